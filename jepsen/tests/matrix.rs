@@ -32,9 +32,8 @@ const CELLS: &[Cell] = &[
 /// A run whose cluster also accepts requests without TLS, although it should be secure.
 const NOT_SECURE: Cell = ("set", "none", 3, &["--secure", "--serve-flag=--tls=optional"]);
 
-/// By how much a run is longer when it is repeated for lack of coverage: a busy machine does less in the
-/// same time.
-const FACTORS: [u32; 4] = [1, 2, 4, 8];
+/// The duration of each try of a cell, as a multiple of its own: a busy machine does less in the same time.
+const FACTORS: [u32; 3] = [1, 2, 4];
 /// What the harness says of a replica that does not catch up, which is no lack of coverage.
 const STUCK: &str = "did not reach equal indexes";
 /// The exit code of the harness for `unknown`.
@@ -74,6 +73,19 @@ fn judged((workload, nemesis, seconds, flags): Cell, factor: u32) -> Output {
     output
 }
 
+/// Runs a cell again, and longer, as long as it covers too little.
+fn judged_with_coverage(cell: Cell) -> Output {
+    let mut outputs = FACTORS.iter().map(|factor| judged(cell, *factor));
+    let mut output = outputs.next().expect("there is a factor");
+    while output.status.code() == UNKNOWN
+        && !String::from_utf8_lossy(&output.stdout).contains(STUCK)
+        && let Some(next) = outputs.next()
+    {
+        output = next;
+    }
+    output
+}
+
 #[test]
 fn short_runs_of_the_matrix_are_valid_and_the_controls_are_not() {
     let what = "cargo test --workspace builds it, or name one by TETRARCH_BINARY";
@@ -81,13 +93,7 @@ fn short_runs_of_the_matrix_are_valid_and_the_controls_are_not() {
     let wrong: Vec<String> = CELLS
         .iter()
         .filter_map(|cell| {
-            let mut output = judged(*cell, 1);
-            for factor in FACTORS {
-                let is_stuck = String::from_utf8_lossy(&output.stdout).contains(STUCK);
-                if output.status.code() == UNKNOWN && !is_stuck {
-                    output = judged(*cell, factor);
-                }
-            }
+            let output = judged_with_coverage(*cell);
             let text = String::from_utf8_lossy(&output.stdout);
             let first = text.lines().next().unwrap_or_default();
             (output.status.code() != Some(0)).then(|| format!("{}/{}: {first}", cell.0, cell.1))
@@ -96,7 +102,7 @@ fn short_runs_of_the_matrix_are_valid_and_the_controls_are_not() {
     assert!(wrong.is_empty(), "{wrong:#?}");
     // Whether a read is stale depends on chance; within some minutes of faults one is.
     let stale: Cell = ("register-stale", "partition,pause", 15, &[]);
-    let seen = [1].iter().chain(&FACTORS).any(|by| judged(stale, *by).status.code() == Some(1));
+    let seen = FACTORS.iter().any(|factor| judged(stale, *factor).status.code() == Some(1));
     assert!(seen, "the harness did not see stale reads");
     let code = judged(NOT_SECURE, 1).status.code();
     assert_eq!(code, Some(1), "the harness did not see that the cluster is not secure");

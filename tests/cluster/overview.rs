@@ -26,18 +26,13 @@ fn problem<'a>(overview: &'a ClusterOverview, code: &str) -> Option<&'a ProblemV
     overview.problems.iter().find(|problem| problem.code == code)
 }
 
-/// Reports whether nothing is wrong but what a machine may have that runs the tests: its disk may be
-/// nearly full.
+/// Reports whether nothing is wrong with the cluster. The disk of the machine that runs the tests may be
+/// nearly full, of which the nodes warn.
 fn is_calm(overview: &ClusterOverview) -> bool {
-    let has = |severity: &str| {
-        let problems = overview.problems.iter().filter(|problem| problem.severity == severity);
-        problems.map(|problem| problem.code.as_str()).collect::<Vec<_>>()
-    };
-    let warnings = has("warning");
-    let health = if warnings.is_empty() { "ok" } else { "warning" };
-    has("critical").is_empty()
-        && warnings.iter().all(|code| *code == "disk_nearly_full")
-        && overview.health == health
+    let is_full = problem(overview, "disk_nearly_full").is_some();
+    let mut others = overview.problems.iter().filter(|found| found.code != "disk_nearly_full");
+    overview.health == if is_full { "warning" } else { "ok" }
+        && others.all(|found| found.severity == "notice")
 }
 
 async fn overview(cluster: &Cluster, node: u64) -> ClusterOverview {

@@ -8,7 +8,6 @@ use reqwest::Method;
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
-use tetrarch::wire::Outcome;
 
 use crate::support::api::{Answer, Api};
 use crate::support::command::tetrarch;
@@ -89,16 +88,7 @@ async fn a_node_whose_disk_hangs_is_alive_and_stops_on_request() {
 async fn a_client_that_waits_for_a_lock_gets_a_response_when_the_node_stops() {
     let setup = Setup::new();
     let mut node = setup.alone(None).await;
-    // A disk that stands still for a second keeps the node from giving up the place in time: then the
-    // outcome is unknown.
-    let mut tries = 0..5;
-    while !stop_while_a_client_waits(&setup, &mut node, tries.next().unwrap()).await {}
-}
-
-/// Stops a node while a client waits for a lock, and starts it again. Returns whether the client learned
-/// that it does not have the lock; otherwise its outcome is unknown.
-async fn stop_while_a_client_waits(setup: &Setup, node: &mut Node, lock: u32) -> bool {
-    let url = format!("{}/v1/ns/default/locks/job-{lock}", node.url());
+    let url = format!("{}/v1/ns/default/locks/job", node.url());
     let ask = |body: &'static str| {
         let request = setup.api.request(Method::POST, &url);
         setup.api.send(request.header("content-type", "application/json").body(body))
@@ -116,18 +106,14 @@ async fn stop_while_a_client_waits(setup: &Setup, node: &mut Node, lock: u32) ->
     let (answer, ()) = tokio::join!(ask(r#"{"ttl":"60s","wait":"15s"}"#), stop);
     let answer = answer.expect("the client gets an answer");
     let problem = answer.problem().unwrap();
-    assert!(node.wait_exit().await.success());
-    node.start();
-    setup.wait_ready(node, "/readyz", 200).await;
-    if problem.outcome == Outcome::Unknown {
-        return false;
-    }
     assert_eq!((answer.status, problem.code.as_str()), (503, "unavailable"), "{}", answer.text());
     assert!(problem.detail.contains("stopping"), "{}", problem.detail);
+    assert!(node.wait_exit().await.success());
     // The place in the lock queue was given up, as the response says.
+    node.start();
+    setup.wait_ready(&mut node, "/readyz", 200).await;
     let lock = json(&setup.api.send(setup.api.request(Method::GET, &url)).await.unwrap());
     assert_eq!(lock["waiting"], 0, "{lock}");
-    true
 }
 
 #[tokio::test(flavor = "multi_thread")]

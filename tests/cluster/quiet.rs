@@ -139,7 +139,7 @@ async fn quiet_groups_serve_requests_without_an_election() {
         if elections(&cluster).await == before {
             break;
         }
-        assert!(tries < 5, "quiet groups needed elections in each of {tries} tries");
+        assert!(tries < 3, "quiet groups needed elections in each of {tries} tries");
         last = third;
         cluster.wait_leaders_home(1).await;
         wait_quiet(&cluster, &[1, 2, 3]).await;

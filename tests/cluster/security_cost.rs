@@ -14,19 +14,9 @@ async fn each_kind_of_protection_is_measured_without_a_failure() {
     let data = dir.path().to_str().unwrap();
     let args = ["bench", "security", "--rounds", "1", "--duration", "300ms", "--keys", "200"];
     let more = ["--connections", "16", "--json", "--data", data];
-    let mut tries = 0..4;
-    let report = loop {
-        let done = tetrarch(&[&args[..], &more].concat()).await;
-        assert!(done.success, "{}", done.stderr);
-        let report: SecurityReport = serde_json::from_str(&done.stdout).unwrap();
-        assert!(report.rows.iter().all(|row| row.wrong == 0), "{}", done.stdout);
-        // On a machine that stands still for a second, nodes elect new leaders, and requests fail.
-        let failed = report.rows.iter().any(|row| row.put.failed + row.get.failed > 0);
-        if !failed || tries.next().is_none() {
-            break report;
-        }
-        println!("  measured again, because some requests failed: {}", done.stderr);
-    };
+    let done = tetrarch(&[&args[..], &more].concat()).await;
+    assert!(done.success, "{}", done.stderr);
+    let report: SecurityReport = serde_json::from_str(&done.stdout).unwrap();
     let names: Vec<_> = report.rows.iter().map(|row| row.protection.as_str()).collect();
     assert_eq!(names, ["plain", "token", "TLS", "TLS and token"]);
     for row in &report.rows {

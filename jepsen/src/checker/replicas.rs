@@ -18,7 +18,7 @@ use crate::checker::verdict::{Anomaly, Verdict};
 use crate::clock::Clock;
 
 /// The time limit for the replicas to reach equal indexes and keys.
-const EQUAL_WITHIN: Duration = Duration::from_secs(60);
+const EQUAL_WITHIN: Duration = Duration::from_secs(30);
 /// The pause between two comparisons.
 const PAUSE: Duration = Duration::from_millis(300);
 /// The maximum number of differences in the verdict.

@@ -21,9 +21,8 @@ use crate::workload::{Completion, OperationOutcome, requests};
 
 /// The time limit for connected nodes to become equal.
 const EQUAL_WITHIN: Duration = Duration::from_secs(60);
-/// The time limit for losses to become final when all nodes are connected. That takes some stability
-/// acks, a second each, on a machine that has time for them.
-const FINAL_WITHIN: Duration = Duration::from_secs(60);
+/// The time limit for losses to become final when all nodes are connected: some stability acks.
+const FINAL_WITHIN: Duration = Duration::from_secs(25);
 /// The maximum number of concurrent requests.
 const AT_A_TIME: usize = 16;
 /// The number of conflicts of a page.
