@@ -8,6 +8,7 @@
 //! Promises: nothing here depends on keys, shards or peers.
 //! Relies on: tokio, getrandom, fastrand.
 
+mod backoff;
 pub mod clock;
 pub mod descriptors;
 mod directory_lock;
@@ -21,8 +22,10 @@ pub mod rng;
 mod secret;
 pub mod task;
 
+use std::cell::Cell;
 use std::sync::Arc;
 
+pub use backoff::Backoff;
 pub use clock::{Clock, Moment};
 pub use directory_lock::DirectoryLock;
 pub use error_chain::causes;
@@ -46,15 +49,22 @@ impl Env {
     /// Creates the real environment: system clocks, entropy from the operating system, tokio tasks
     /// and threads.
     pub fn system() -> Self {
-        Self::with_clock(Arc::new(clock::SystemClock::default()))
+        Self::new(Arc::new(clock::SystemClock::default()), Rng::from_entropy())
     }
 
-    /// Creates the real environment with tokio's clock, for tests that pause the time.
+    /// Creates an environment for tests: tokio's clock, which they can pause, and seeded randomness.
+    ///
+    /// The seed follows from `TETRARCH_SEED`, if that is set, and from the number of environments
+    /// that the thread has created. So the nodes of one test differ, and two runs do not.
     pub fn tokio() -> Self {
-        Self::with_clock(Arc::new(clock::TokioClock::default()))
+        thread_local!(static CREATED: Cell<u64> = const { Cell::new(0) });
+        let nth = CREATED.replace(CREATED.get() + 1);
+        let given = std::env::var("TETRARCH_SEED").ok().and_then(|text| text.parse().ok());
+        let seed = Rng::seeded(given.unwrap_or(1)).next().wrapping_add(nth);
+        Self::new(Arc::new(clock::TokioClock::default()), Rng::seeded(seed))
     }
 
-    fn with_clock(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, rng: Arc::new(Rng::from_entropy()), tasks: Tasks::default() }
+    fn new(clock: Arc<dyn Clock>, rng: Rng) -> Self {
+        Self { clock, rng: Arc::new(rng), tasks: Tasks::default() }
     }
 }

@@ -1,0 +1,125 @@
+//! Parses durations and sizes, with one grammar for all flags, settings and parameters.
+//!
+//! Promises: no text causes a panic. The caller checks the range, and whether it allows zero.
+//! Relies on: humantime, bytesize.
+
+use std::time::Duration;
+
+use bytesize::ByteSize;
+
+/// The error of a text that is no duration or no size.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UnitError {
+    /// The text is no duration.
+    #[error("not a duration; give for example 500ms, 5s, 1h30m or 30d")]
+    Duration,
+    /// The text is no size.
+    #[error("not a size; give for example 4096, 512KiB, 100MB or 1GiB")]
+    Size,
+}
+
+/// Parses a duration such as `250ms`, `1.5s`, `1h30m` or `30d`. A number without a unit is seconds.
+pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
+    if text.ends_with(|last: char| last.is_ascii_digit() || last == '.') {
+        return one_unit(text, SECOND).ok_or(UnitError::Duration);
+    }
+    let simple = UNITS.iter().find_map(|(name, unit)| one_unit(text.strip_suffix(name)?, *unit));
+    // humantime reads `M` as months, which is more likely a mistyped `m`.
+    let composed = || humantime::parse_duration(text).ok().filter(|_| !text.contains('M'));
+    simple.or_else(composed).ok_or(UnitError::Duration)
+}
+
+/// Parses a size in bytes, such as `4096`, `512KiB`, `100MB` or `1.5GiB`.
+pub fn parse_size(text: &str) -> Result<u64, UnitError> {
+    let size = text.parse::<ByteSize>().ok().map(|size| size.as_u64());
+    // bytesize saturates where a size is too large.
+    let fits = |size: &u64| *size < u64::MAX || text.parse() == Ok(u64::MAX);
+    size.filter(fits).ok_or(UnitError::Size)
+}
+
+/// One second in milliseconds.
+const SECOND: u64 = 1_000;
+/// The units that may follow any notation of a number, with their milliseconds.
+const UNITS: [(&str, u64); 4] = [("ms", 1), ("s", SECOND), ("m", 60_000), ("h", 3_600_000)];
+
+/// Parses a number of units of `unit_ms` milliseconds. It also accepts the notations that humantime
+/// refuses, such as `+5`, `.5` and `0.0000000001`.
+fn one_unit(number: &str, unit_ms: u64) -> Option<Duration> {
+    if let Ok(whole) = number.parse::<u64>() {
+        return match unit_ms / SECOND {
+            0 => Some(Duration::from_millis(whole)),
+            seconds => Some(Duration::from_secs(whole.checked_mul(seconds)?)),
+        };
+    }
+    let is_decimal = !number.contains(|c: char| c.is_ascii_alphabetic() || c == '-');
+    let fraction = number.parse::<f64>().ok().filter(|_| is_decimal)?;
+    Duration::try_from_secs_f64(fraction * Duration::from_millis(unit_ms).as_secs_f64()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn durations_have_units_or_are_seconds() {
+        let cases = [
+            ("0", 0),
+            ("0s", 0),
+            ("250ms", 250),
+            ("90", 90_000),
+            ("+5s", 5_000),
+            ("1.5", 1_500),
+            ("1.5s", 1_500),
+            (".5m", 30_000),
+            ("1h30m", 5_400_000),
+            ("1h 30m", 5_400_000),
+            ("30d", 2_592_000_000),
+        ];
+        for (text, ms) in cases {
+            assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
+        }
+    }
+
+    #[test]
+    fn other_texts_are_no_durations() {
+        for text in
+            ["", "s", "-1s", "-0", "5M", "1h30", "1e3", "inf", "5x", "18446744073709551615h"]
+        {
+            assert_eq!(parse_duration(text), Err(UnitError::Duration), "{text}");
+        }
+    }
+
+    #[test]
+    fn sizes_have_units_or_are_bytes() {
+        let cases = [("0", 0), ("4096", 4_096), ("100MB", 100_000_000), ("1.5GiB", 3 << 29)];
+        for (text, bytes) in cases {
+            assert_eq!(parse_size(text), Ok(bytes), "{text}");
+        }
+        for text in ["", "GiB", "-1", "1XB", "99999999999PiB"] {
+            assert_eq!(parse_size(text), Err(UnitError::Size), "{text}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn whole_numbers_are_exact(number: u64) {
+            prop_assert_eq!(parse_size(&number.to_string()), Ok(number));
+            prop_assert_eq!(parse_duration(&number.to_string()), Ok(Duration::from_secs(number)));
+            prop_assert_eq!(parse_duration(&format!("{number}ms")), Ok(Duration::from_millis(number)));
+        }
+
+        #[test]
+        fn no_text_is_both_a_size_with_a_unit_and_a_duration(text in "([0-9.]{0,22} ?[a-zµ]{0,3}){1,3}B") {
+            prop_assert!(parse_size(&text).is_err() || parse_duration(&text).is_err());
+        }
+
+        #[test]
+        fn composed_durations_are_the_sum_of_their_parts(days: u32, minutes: u32, ms: u32) {
+            let seconds = u64::from(days) * 86_400 + u64::from(minutes) * 60;
+            let sum = Duration::from_secs(seconds) + Duration::from_millis(ms.into());
+            prop_assert_eq!(parse_duration(&format!("{days}d{minutes}m{ms}ms")), Ok(sum));
+        }
+    }
+}
