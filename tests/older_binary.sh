@@ -1,23 +1,31 @@
 #!/usr/bin/env bash
-# Builds the server of a git commit, and prints the path of the binary: an older release for
-# `cargo test --test cluster upgrade`. A binary that was built before is used again.
+# Builds the server of a git commit, and prints the path of the binary: an older release for the tests of
+# upgrades. The binary stays in ~/.cache/tetrarch, and is used again.
 #
-#   TETRARCH_OLDER_BINARY=$(tests/older_binary.sh f397150) cargo test --test cluster upgrade
+#   tests/older_binary.sh c439987
 set -euo pipefail
 
 [ $# -eq 1 ] || { sed -n '2,5s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 root=$(cd "$(dirname "$0")/.." && pwd)
 commit=$(git -C "$root" rev-parse --verify --quiet "$1^{commit}") ||
   { echo "there is no commit $1; a shallow clone lacks older ones: git fetch --unshallow" >&2; exit 1; }
-folder=$root/target/older
+folder=${XDG_CACHE_HOME:-$HOME/.cache}/tetrarch
 binary=$folder/tetrarch-$commit
+mkdir -p "$folder"
+# One build at a time: several tests may ask for the same commit.
+exec 9>"$folder/lock"
+flock 9
 if [ ! -x "$binary" ]; then
   source=$(mktemp -d)
   trap 'rm -rf "$source"' EXIT
-  git -C "$root" archive "$commit" | tar -x -C "$source"
-  (cd "$source" && CARGO_TARGET_DIR=$folder/build cargo build --release --locked --bin tetrarch >&2)
-  mkdir -p "$folder"
-  cp "$folder/build/release/tetrarch" "$binary.new"
+  git -C "$root" archive "$commit" | tar -x -m -C "$source"
+  # The build uses the dependencies that `cargo test --workspace` has built here: it has their directory and
+  # profile, and `--test` selects their features. The wrapper changes only the file names of the commit's own
+  # packages, so that they replace nothing.
+  (cd "$source" && CARGO_BUILD_BUILD_DIR=$root/target CARGO_TARGET_DIR=$source/target RUSTC_WORKSPACE_WRAPPER=env \
+    CARGO_INCREMENTAL=0 cargo build --config 'profile.dev.package."*".debug=false' --locked --workspace \
+    --bin tetrarch --test tidy >&2)
+  cp "$source/target/debug/tetrarch" "$binary.new"
   mv "$binary.new" "$binary"
 fi
 echo "$binary"

@@ -180,7 +180,7 @@ fn tags(text: &str) -> String {
 }
 
 #[test]
-fn what_differs_between_clusters_is_replaced_and_nothing_else() {
+fn only_cluster_specific_values_are_replaced() {
     for (raw, form) in [
         ("kv-group: 12", "kv-group: *"),
         ("HTTP/1.1 200 OK", "HTTP/1.1 200 OK"),

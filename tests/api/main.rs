@@ -39,9 +39,9 @@ const PAGES: [&str; 2] = ["docs/api.md", "docs/api-eventual.md"];
 const UPDATE: &str = "TETRARCH_UPDATE_DOCS";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_example_of_the_api_pages_does_what_the_page_says() {
+async fn api_examples_print_what_the_pages_say() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let cluster = Cluster::start(&Shape::default()).await;
+    let cluster = Cluster::start(&Shape::with_default_groups()).await;
     cluster.wait_leaders_home(1).await;
     let mut runner = Runner::new(&cluster);
     let updates = std::env::var_os(UPDATE).is_some();

@@ -115,7 +115,7 @@ impl<'a> Runner<'a> {
         let ask = || self.cluster.api.request(Method::GET, &url);
         let send = async |request| {
             let answer = self.cluster.api.send(request).await;
-            answer.map_err(|silence| format!("{silence:?}"))
+            answer.map_err(|no_response| format!("{no_response:?}"))
         };
         let mut answer = send(ask()).await?;
         if answer.status == 401 {

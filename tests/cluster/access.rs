@@ -12,10 +12,10 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 
 use super::support::cluster::{Cluster, Shape};
-use super::support::command::{Ran, tetrarch};
+use super::support::command::{ProgramOutput, tetrarch};
 use super::support::wait::wait_until;
 
-async fn run(args: &[&str]) -> Ran {
+async fn run(args: &[&str]) -> ProgramOutput {
     let ran = tetrarch(args).await;
     assert!(ran.success, "{args:?}: {}{}", ran.stdout, ran.stderr);
     ran
@@ -41,7 +41,7 @@ async fn wait_status(cluster: &Cluster, node: u64, wanted: u16, token: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revoked_token_is_refused_everywhere_also_after_a_partition() {
+async fn revoked_token_is_refused_at_every_node() {
     let cluster = Cluster::start(&Shape::default()).await;
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
     let file = dir.path().join("admin.token");
@@ -86,7 +86,7 @@ async fn a_revoked_token_is_refused_everywhere_also_after_a_partition() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_is_founded_with_the_token_of_a_file_which_is_also_the_way_back() {
+async fn admin_token_file_sets_and_resets_access() {
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
     let file = |name: &str, text: &str| {
         let path = dir.path().join(name);
@@ -98,7 +98,7 @@ async fn a_cluster_is_founded_with_the_token_of_a_file_which_is_also_the_way_bac
     let (first, second) = ("first-".repeat(8), "second-".repeat(8));
     let (first_file, second_file) = (file("first", &first), file("second", &second));
     let log = dir.path().join("audit.log").display().to_string();
-    let mut cluster = Cluster::start(&Shape { founders: Some(1), ..Shape::default() }).await;
+    let mut cluster = Cluster::start(&Shape::one_node()).await;
     let restart = async |cluster: &mut Cluster, flags: &[&str]| {
         let node = cluster.node_mut(1);
         node.signal(Signal::TERM);

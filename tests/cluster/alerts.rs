@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::support::api::Api;
 use super::support::cluster::{Cluster, Shape};
-use super::support::command::tool;
+use super::support::command::{require_tool, tool};
 use super::support::wait::wait_until;
 use super::tls;
 use expressions::Use;
@@ -57,7 +57,7 @@ async fn metrics_of_a_cluster() -> Metrics {
     let place: &'static str = dir.path().join("backups").display().to_string().leak();
     let files = tls::certificate(&tls::authority(&dir.path().join("tls")), 1);
     let flags = vec!["--backup-to", place, "--backup-every", "10s"];
-    let mut cluster = Cluster::start(&Shape { groups: Some(3), flags, ..Shape::default() }).await;
+    let mut cluster = Cluster::start(&Shape { flags, ..Shape::default() }).await;
     let mut known: Metrics = OWN
         .iter()
         .map(|(name, labels)| {
@@ -153,11 +153,9 @@ fn each_alert_leads_to_a_section_of_the_docs() {
 }
 
 #[test]
-fn alerts_fire_when_they_should_and_only_then() {
+#[ignore = "needs promtool; .ci/run runs it"]
+fn alert_rules_pass_their_promtool_cases() {
     let cases = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/alerts/rules.test.yaml");
-    if tool("promtool", &["--version"]).is_err() {
-        println!("skipped: promtool is not on PATH; Debian has it in the package prometheus");
-        return;
-    }
+    let Some(()) = require_tool("promtool", "prometheus") else { return };
     tool("promtool", &["test", "rules", cases]).unwrap();
 }

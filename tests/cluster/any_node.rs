@@ -15,7 +15,7 @@ const KEY_MAX: usize = 4096;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_lead_a_third_each_and_answer_alike() {
-    let cluster = Cluster::start(&Shape::default()).await;
+    let cluster = Cluster::start(&Shape::with_default_groups()).await;
     each_leads_a_third(&cluster).await;
     what_one_node_wrote_every_node_reads(&cluster).await;
     a_key_can_be_any_bytes(&cluster).await;
@@ -197,8 +197,10 @@ async fn routes_and_figures_are_shown(cluster: &Cluster) {
     let api = &cluster.api;
     for url in cluster.all_urls() {
         let route = wait_until("the preferred node leads the key's group", async || {
-            let route =
-                api.route(&url, "shared/1").await.map_err(|silence| format!("{silence:?}"))?;
+            let route = api
+                .route(&url, "shared/1")
+                .await
+                .map_err(|no_response| format!("{no_response:?}"))?;
             if route.leader == Some(route.preferred) {
                 Ok(route)
             } else {

@@ -12,11 +12,11 @@ use tetrarch::client::{Client, ClientOptions};
 use tetrarch::runtime::Env;
 
 use super::s3_server::{Fault, S3Server};
-use super::support::chance::seeded;
 use super::support::cluster::{Cluster, Shape};
-use super::support::command::{Ran, tetrarch_with};
+use super::support::command::{ProgramOutput, tetrarch_with};
 use super::support::mount::Mount;
 use super::support::node::binary;
+use super::support::seed::seeded;
 use super::support::wait::wait_until;
 
 type Variables = Vec<(&'static str, String)>;
@@ -26,9 +26,9 @@ const KEYS: u64 = 60;
 const VALUE_BYTES: usize = 100_000;
 
 /// Starts a small cluster with keys.
-async fn filled(test: &str) -> Cluster {
-    let mut rng = seeded(test);
-    let shape = Shape { founders: Some(1), groups: Some(3), ..Shape::default() };
+async fn filled() -> Cluster {
+    let mut rng = seeded();
+    let shape = Shape::one_node();
     let cluster = Cluster::start(&shape).await;
     let endpoints = cluster.all_urls();
     let options = ClientOptions { endpoints, timeout: Duration::from_secs(30), pinned: false };
@@ -40,14 +40,14 @@ async fn filled(test: &str) -> Cluster {
     cluster
 }
 
-async fn create(cluster: &Cluster, variables: &Variables, place: &str) -> Ran {
-    tetrarch_with(variables, &["backup", "create", "--endpoint", &cluster.url(1), place]).await
+async fn create(cluster: &Cluster, variables: &Variables, location: &str) -> ProgramOutput {
+    tetrarch_with(variables, &["backup", "create", "--endpoint", &cluster.url(1), location]).await
 }
 
-fn start_create(cluster: &Cluster, variables: &Variables, place: &str, flags: &[&str]) -> Child {
+fn start_create(cluster: &Cluster, variables: &Variables, location: &str, flags: &[&str]) -> Child {
     let mut command = binary();
     command.envs(variables.iter().cloned());
-    command.args(["backup", "create", "--endpoint", &cluster.url(1), place]).args(flags);
+    command.args(["backup", "create", "--endpoint", &cluster.url(1), location]).args(flags);
     let command = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     command.spawn().unwrap()
 }
@@ -76,77 +76,73 @@ fn files(dir: &Path) -> usize {
 }
 
 /// Checks that a place has chunks, and no backup.
-async fn is_cut_off(variables: &Variables, place: &str, dir: &Path) {
+async fn is_cut_off(variables: &Variables, location: &str, dir: &Path) {
     assert!(files(&dir.join("chunks")) > 0, "nothing was stored: the fault came too early");
-    let listed = tetrarch_with(variables, &["backup", "list", place]).await;
+    let listed = tetrarch_with(variables, &["backup", "list", location]).await;
     assert!(!listed.success && listed.stderr.contains("has no backups"), "{listed:?}");
-    let restored = tetrarch_with(variables, &["backup", "verify", place]).await;
+    let restored = tetrarch_with(variables, &["backup", "verify", location]).await;
     assert!(!restored.success, "{restored:?}");
 }
 
 /// Checks that a backup of all keys can be made now.
-async fn is_completed(cluster: &Cluster, variables: &Variables, place: &str) {
-    is_completed_with(cluster, variables, place, KEYS).await;
+async fn is_completed(cluster: &Cluster, variables: &Variables, location: &str) {
+    is_completed_with(cluster, variables, location, KEYS).await;
 }
 
-async fn is_completed_with(cluster: &Cluster, variables: &Variables, place: &str, keys: u64) {
-    let made = create(cluster, variables, place).await;
+async fn is_completed_with(cluster: &Cluster, variables: &Variables, location: &str, keys: u64) {
+    let made = create(cluster, variables, location).await;
     assert!(made.success, "{made:?}");
-    let verified = tetrarch_with(variables, &["backup", "verify", place]).await;
+    let verified = tetrarch_with(variables, &["backup", "verify", location]).await;
     assert!(verified.stdout.contains(&format!("is whole: {keys} keys")), "{verified:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_backup_into_a_directory_is_completed_by_the_next_one() {
-    let cluster = filled("a_killed_backup_into_a_directory").await;
+async fn killed_backup_to_a_directory_is_completed() {
+    let cluster = filled().await;
     let variables = Vec::new();
     // On a machine that stands still for seconds, the backup ends before this test sees its first chunk.
-    let (root, place) = wait_until("a backup is killed while it runs", async || {
+    let (root, location) = wait_until("a backup is killed while it runs", async || {
         let root = TempDir::with_prefix("tetrarch-test-").unwrap();
-        let place = root.path().display().to_string();
-        let running = start_create(&cluster, &variables, &place, &["--limit", "1"]);
+        let location = root.path().display().to_string();
+        let running = start_create(&cluster, &variables, &location, &["--limit", "1"]);
         let chunks = root.path().join("chunks");
         wait_until("a chunk is stored", async || match files(&chunks) {
             0 => Err("none".to_owned()),
             _ => Ok(()),
         })
         .await;
-        if is_killed(running) { Ok((root, place)) } else { Err("it has ended".to_owned()) }
+        if is_killed(running) { Ok((root, location)) } else { Err("it has ended".to_owned()) }
     })
     .await;
-    is_cut_off(&variables, &place, root.path()).await;
-    is_completed(&cluster, &variables, &place).await;
+    is_cut_off(&variables, &location, root.path()).await;
+    is_completed(&cluster, &variables, &location).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_onto_a_full_disk_fails_and_is_completed_with_free_space() {
-    let test = "a_backup_onto_a_full_disk_fails_and_is_completed_with_free_space";
+async fn backup_to_a_full_disk_fails_and_is_completed() {
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let disk = match Mount::tmpfs(dir.path(), "small", 4) {
-        Ok(disk) => disk,
-        Err(reason) => return println!("{test}: skipped, a tmpfs cannot be mounted: {reason}"),
-    };
-    let cluster = filled(test).await;
-    let (place, variables) = (disk.at.display().to_string(), Vec::new());
-    let failed = create(&cluster, &variables, &place).await;
+    let Some(disk) = Mount::tmpfs(dir.path(), "small", 4) else { return };
+    let cluster = filled().await;
+    let (location, variables) = (disk.at.display().to_string(), Vec::new());
+    let failed = create(&cluster, &variables, &location).await;
     assert!(!failed.success && failed.stderr.contains("No space left"), "{failed:?}");
-    is_cut_off(&variables, &place, &disk.at).await;
+    is_cut_off(&variables, &location, &disk.at).await;
     disk.resize(64);
-    is_completed(&cluster, &variables, &place).await;
+    is_completed(&cluster, &variables, &location).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_backup_into_s3_is_completed_by_the_next_one() {
-    let cluster = filled("a_killed_backup_into_s3").await;
+async fn killed_backup_to_s3_is_completed() {
+    let cluster = filled().await;
     let server = S3Server::start().await;
-    let (place, dir) = server.place("of/a-cluster");
+    let (location, dir) = server.place("of/a-cluster");
     let mut chunks = 0;
     server.set_faults(move |method, path| {
         let is_chunk = *method == Method::PUT && path.contains("/chunks/");
         chunks += u64::from(is_chunk);
         if is_chunk && chunks > 1 { Fault::Hang } else { Fault::None }
     });
-    let running = start_create(&cluster, &server.variables, &place, &[]);
+    let running = start_create(&cluster, &server.variables, &location, &[]);
     wait_until("an upload hangs", async || match (server.faults(), files(&dir.join("chunks"))) {
         (1.., 1..) => Ok(()),
         other => Err(format!("{other:?}")),
@@ -155,11 +151,11 @@ async fn a_killed_backup_into_s3_is_completed_by_the_next_one() {
 
     kill(running);
     server.set_faults(|_, _| Fault::None);
-    is_cut_off(&server.variables, &place, &dir).await;
-    is_completed(&cluster, &server.variables, &place).await;
+    is_cut_off(&server.variables, &location, &dir).await;
+    is_completed(&cluster, &server.variables, &location).await;
 
     // The killed process may still run, as far as others know.
-    let prune = ["backup", "prune", "--keep", "1", &place];
+    let prune = ["backup", "prune", "--keep", "1", &location];
     let refused = tetrarch_with(&server.variables, &prune).await;
     assert!(refused.stderr.contains("another process changes"), "{refused:?}");
     for lock in std::fs::read_dir(dir.join("locks")).unwrap() {
@@ -171,11 +167,11 @@ async fn a_killed_backup_into_s3_is_completed_by_the_next_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clean_up_of_s3_waits_for_a_backup_in_progress() {
-    let cluster = filled("a_clean_up_of_s3").await;
+async fn s3_clean_up_waits_for_a_running_backup() {
+    let cluster = filled().await;
     let server = S3Server::start().await;
-    let (place, dir) = server.place("shared");
-    is_completed(&cluster, &server.variables, &place).await;
+    let (location, dir) = server.place("shared");
+    is_completed(&cluster, &server.variables, &location).await;
     let key =
         cluster.api.request(Method::PUT, &format!("{}/v1/ns/default/keys/new", cluster.url(1)));
     assert!(cluster.api.send(key.body("new")).await.unwrap().status < 300);
@@ -187,32 +183,31 @@ async fn a_clean_up_of_s3_waits_for_a_backup_in_progress() {
         let is_first = is_manifest && *first.get_or_insert_with(|| path.to_owned()) == path;
         if is_first { Fault::Hold } else { Fault::None }
     });
-    let mut running = start_create(&cluster, &server.variables, &place, &[]);
+    let mut running = start_create(&cluster, &server.variables, &location, &[]);
     wait_until("the manifest is on its way", async || match server.faults() {
         0 => Err("not yet".to_owned()),
         _ => Ok(()),
     })
     .await;
-    let prune = ["backup", "prune", "--keep", "1", &place];
+    let prune = ["backup", "prune", "--keep", "1", &location];
     let refused = tetrarch_with(&server.variables, &prune).await;
     assert!(running.try_wait().unwrap().is_none(), "the backup ended before the clean-up");
     assert!(refused.stderr.contains("another process changes"), "{refused:?}");
 
     // Another backup does not have to wait.
-    is_completed_with(&cluster, &server.variables, &place, KEYS + 1).await;
+    is_completed_with(&cluster, &server.variables, &location, KEYS + 1).await;
     server.set_faults(|_, _| Fault::None);
     assert!(running.wait().unwrap().success());
     assert_eq!(files(&dir.join("backups")), 3);
     let pruned = tetrarch_with(&server.variables, &prune).await;
     assert!(pruned.stdout.contains("2 backups removed"), "{pruned:?}");
-    let verified = tetrarch_with(&server.variables, &["backup", "verify", &place]).await;
+    let verified = tetrarch_with(&server.variables, &["backup", "verify", &location]).await;
     assert!(verified.success, "{verified:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_store_with_errors_gets_a_whole_backup_and_a_broken_one_none() {
-    let test = "a_slow_store_with_errors_gets_a_whole_backup_and_a_broken_one_none";
-    let cluster = filled(test).await;
+async fn backup_survives_a_slow_store_and_fails_cleanly() {
+    let cluster = filled().await;
     let server = S3Server::start().await;
     let (broken, dir) = server.place("broken");
     let mut chunks = 0;
@@ -226,7 +221,7 @@ async fn a_slow_store_with_errors_gets_a_whole_backup_and_a_broken_one_none() {
     server.set_faults(|_, _| Fault::None);
     is_cut_off(&server.variables, &broken, &dir).await;
 
-    let mut rng = seeded(test);
+    let mut rng = seeded();
     server.set_faults(move |_, _| match rng.u8(..10) {
         0 => Fault::Refuse,
         1 => Fault::Lose,

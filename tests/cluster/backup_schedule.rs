@@ -39,7 +39,7 @@ async fn wait_metric(cluster: &Cluster, nodes: &[u64], since: i64) {
     for node in nodes {
         wait_until(&format!("node {node} reports the newest backup"), async || {
             let answer = cluster.api.get_path(&cluster.url(*node), "/metrics").await;
-            let text = answer.map_err(|silence| format!("{silence:?}"))?.text();
+            let text = answer.map_err(|no_response| format!("{no_response:?}"))?.text();
             let found = text.split_once(METRIC).and_then(|(_, rest)| rest.lines().next());
             match found.and_then(|number| number.parse::<i64>().ok()) {
                 Some(found) if found >= since => Ok(()),
@@ -51,8 +51,8 @@ async fn wait_metric(cluster: &Cluster, nodes: &[u64], since: i64) {
 }
 
 /// Returns when the newest manifest was written, in seconds since 1970.
-fn newest(place: &Path) -> i64 {
-    let manifests = std::fs::read_dir(place.join("backups")).unwrap();
+fn newest(location: &Path) -> i64 {
+    let manifests = std::fs::read_dir(location.join("backups")).unwrap();
     // The cluster removes old backups meanwhile.
     let written = manifests.filter_map(|entry| entry.unwrap().metadata().ok()?.modified().ok());
     let newest = written.max().unwrap().duration_since(std::time::UNIX_EPOCH).unwrap();
@@ -61,45 +61,45 @@ fn newest(place: &Path) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_makes_backups_by_itself_also_after_a_node_has_died() {
+async fn scheduled_backups_continue_after_a_node_dies() {
     let root = TempDir::with_prefix("tetrarch-test-").unwrap();
     let token = root.path().join("token");
     let mut options = std::fs::OpenOptions::new();
     let mut file = options.write(true).create_new(true).mode(0o600).open(&token).unwrap();
     file.write_all(b"a-token-for-a-test-with-enough-characters").unwrap();
     let token: &'static str = token.display().to_string().leak();
-    let place = root.path().join("backups");
-    let dir: &'static str = place.display().to_string().leak();
+    let location = root.path().join("backups");
+    let dir: &'static str = location.display().to_string().leak();
     let mut flags = vec!["--backup-to", dir, "--backup-every", "2s", "--backup-keep", "3"];
     flags.extend(["--admin-token-file", token, "--backup-token-file", token]);
     flags.push("--open-metrics=true");
-    let shape = Shape { groups: Some(3), flags, ..Shape::default() };
+    let shape = Shape { flags, ..Shape::default() };
     let mut cluster = Cluster::start(&shape).await;
     let all = cluster.ids();
     let first = maker(&cluster, &all).await;
-    wait_metric(&cluster, &all, newest(&place)).await;
+    wait_metric(&cluster, &all, newest(&location)).await;
 
     cluster.kill(first);
     let others: Vec<u64> = all.iter().copied().filter(|id| *id != first).collect();
     let second = maker(&cluster, &others).await;
     println!("  node {first} made the backups, then node {second}");
-    wait_metric(&cluster, &others, newest(&place)).await;
+    wait_metric(&cluster, &others, newest(&location)).await;
 
     cluster.kill_all();
     let kept = backups(dir).await;
     assert!((3..=4).contains(&kept.len()), "three are kept, and one may be new: {kept:?}");
     let verified = tetrarch(&["backup", "verify", dir]).await;
     assert!(verified.success, "{verified:?}");
-    let before = newest(&place);
+    let before = newest(&location);
     cluster.restart_all();
     cluster.wait_all_ready().await;
     wait_metric(&cluster, &all, before).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_scheduled_backup_that_fails_is_logged_as_an_error() {
+async fn failed_scheduled_backup_is_logged() {
     let flags = vec!["--backup-to", "/dev/null/backups", "--backup-every", "1s"];
-    let shape = Shape { founders: Some(1), groups: Some(1), flags, ..Shape::default() };
+    let shape = Shape { groups: Some(1), flags, ..Shape::one_node() };
     let cluster = Cluster::start(&shape).await;
     wait_until("the error is logged", async || {
         let log = cluster.node(1).log();

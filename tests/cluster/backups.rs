@@ -14,7 +14,7 @@ use tetrarch::runtime::Env;
 
 use super::s3_server::S3Server;
 use super::support::cluster::{Cluster, Shape};
-use super::support::command::{Ran, tetrarch_with};
+use super::support::command::{ProgramOutput, tetrarch_with};
 use super::support::wait::wait_until;
 
 const KEYS: u64 = 1_500;
@@ -25,7 +25,7 @@ fn client(cluster: &Cluster) -> Client {
     Client::new(options, &Env::system()).unwrap()
 }
 
-async fn run(args: &[&str]) -> Ran {
+async fn run(args: &[&str]) -> ProgramOutput {
     run_with(&[], args).await
 }
 
@@ -99,9 +99,14 @@ async fn read(cluster: &Cluster, path: &str) -> (u16, String, Value) {
 }
 
 /// Checks that a damaged backup changes nothing, and repairs it.
-async fn refuses_damaged(cluster: &Cluster, variables: &[(&str, String)], dir: &str, place: &Path) {
+async fn refuses_damaged(
+    cluster: &Cluster,
+    variables: &[(&str, String)],
+    dir: &str,
+    location: &Path,
+) {
     let at = cluster.url(1);
-    let files: BTreeMap<PathBuf, Vec<u8>> = chunks(place)
+    let files: BTreeMap<PathBuf, Vec<u8>> = chunks(location)
         .into_iter()
         .map(|file| (file.clone(), std::fs::read(file).unwrap()))
         .collect();
@@ -117,13 +122,13 @@ async fn refuses_damaged(cluster: &Cluster, variables: &[(&str, String)], dir: &
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_under_load_is_restored_into_a_cluster_of_another_size() {
-    let place = TempDir::with_prefix("tetrarch-test-").unwrap();
-    round_trip(&[], &place.path().display().to_string(), place.path()).await;
+async fn backup_is_restored_into_another_cluster_size() {
+    let location = TempDir::with_prefix("tetrarch-test-").unwrap();
+    round_trip(&[], &location.path().display().to_string(), location.path()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_in_s3_is_restored_into_a_cluster_of_another_size() {
+async fn s3_backup_is_restored_into_another_cluster_size() {
     let server = S3Server::start().await;
     let (address, files) = server.place("round/trip");
     round_trip(&server.variables, &address, &files).await;
@@ -131,16 +136,16 @@ async fn a_backup_in_s3_is_restored_into_a_cluster_of_another_size() {
 
 type Variables<'a> = &'a [(&'static str, String)];
 
-async fn run_with(variables: Variables<'_>, args: &[&str]) -> Ran {
+async fn run_with(variables: Variables<'_>, args: &[&str]) -> ProgramOutput {
     let ran = tetrarch_with(variables, args).await;
     assert!(ran.success, "{args:?}: {}{}", ran.stdout, ran.stderr);
     ran
 }
 
 /// Makes two backups under load and removes the first one. Returns the number of keys `live/N` that were
-/// acknowledged before the second one began. `place` has the files of `dir`.
-async fn back_up(variables: Variables<'_>, dir: &str, place: &Path) -> u64 {
-    let cluster = Cluster::start(&Shape::default()).await;
+/// acknowledged before the second one began. `location` has the files of `dir`.
+async fn back_up(variables: Variables<'_>, dir: &str, location: &Path) -> u64 {
+    let cluster = Cluster::start(&Shape::steady()).await;
     let at = cluster.url(2);
     fill(&cluster).await;
     let written = Arc::new(AtomicU64::new(0));
@@ -151,11 +156,11 @@ async fn back_up(variables: Variables<'_>, dir: &str, place: &Path) -> u64 {
     })
     .await;
     run_with(variables, &["backup", "create", "--endpoint", &at, dir]).await;
-    let first = chunks(place).len();
+    let first = chunks(location).len();
     let before = written.load(Ordering::SeqCst);
     let newest = run_with(variables, &["backup", "create", "--endpoint", &at, dir]).await.stdout;
     writer.abort();
-    let stored = chunks(place).len();
+    let stored = chunks(location).len();
     assert!(stored < 2 * first, "the second backup stores what has changed: {first}, {stored}");
 
     let listed = run_with(variables, &["backup", "list", "--json", dir]).await.stdout;
@@ -165,7 +170,7 @@ async fn back_up(variables: Variables<'_>, dir: &str, place: &Path) -> u64 {
     assert!(pruned.stdout.contains("1 backups removed"), "{}", pruned.stdout);
     let left = run_with(variables, &["backup", "list", dir]).await.stdout;
     assert!(left.contains(newest.trim()), "{newest} is the newest: {left}");
-    assert!(chunks(place).len() < stored, "the first backup had chunks of its own");
+    assert!(chunks(location).len() < stored, "the first backup had chunks of its own");
     before
 }
 
@@ -200,13 +205,13 @@ async fn has_all(cluster: &Cluster, live: u64) {
 }
 
 /// Makes backups under load, and restores the newest one into a cluster of another size.
-async fn round_trip(variables: Variables<'_>, dir: &str, place: &Path) {
-    let live = back_up(variables, dir, place).await;
+async fn round_trip(variables: Variables<'_>, dir: &str, location: &Path) {
+    let live = back_up(variables, dir, location).await;
     run_with(variables, &["backup", "verify", dir]).await;
-    let shape = Shape { founders: Some(1), groups: Some(5), ..Shape::default() };
+    let shape = Shape { groups: Some(5), ..Shape::one_node() };
     let cluster = Cluster::start(&shape).await;
     let at = cluster.url(1);
-    refuses_damaged(&cluster, variables, dir, place).await;
+    refuses_damaged(&cluster, variables, dir, location).await;
     run_with(variables, &["backup", "restore", "--endpoint", &at, dir]).await;
     has_all(&cluster, live).await;
 

@@ -69,8 +69,8 @@ impl Done {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_bridged_clusters_come_to_the_same_although_one_is_restarted() {
-    let shape = Shape { groups: Some(3), ..Shape::default() };
+async fn bridged_clusters_converge_despite_a_restart() {
+    let shape = Shape::default();
     let one = Cluster::start(&shape).await;
     let mut other = Cluster::start(&shape).await;
     for cluster in [&one, &other] {
@@ -177,7 +177,7 @@ async fn equal(one: &Cluster, other: &Cluster) {
             for cluster in [one, other] {
                 let path = format!("/v1/ns/{space}/convergence");
                 let answer = cluster.api.get_path(&cluster.url(1), &path).await;
-                let answer = answer.map_err(|silence| format!("{silence:?}"))?;
+                let answer = answer.map_err(|no_response| format!("{no_response:?}"))?;
                 let found: Value = serde_json::from_slice(&answer.body)
                     .map_err(|error| format!("{error}: {}", answer.text()))?;
                 assert_ne!(found["state"], "diverged", "{found}");

@@ -33,7 +33,7 @@ async fn restart(cluster: &mut Cluster, id: u64, secret: &Path, proof: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_secret_for_a_running_cluster() {
+async fn running_cluster_gets_a_secret() {
     let root = TempDir::with_prefix("tetrarch-test-").unwrap();
     let (right, wrong) = (secret(root.path(), "right"), secret(root.path(), "wrong"));
     let mut cluster = Cluster::start(&Shape::default()).await;

@@ -25,7 +25,7 @@ fn compare(out: &Path, choice: &[&str]) -> Report {
 }
 
 #[test]
-fn nothing_arrives_before_the_distance_allows_it_and_nothing_is_measured_twice() {
+fn compare_respects_the_delay_and_reuses_results() {
     let dir = tempfile::tempdir().unwrap();
     let choice = ["--modes", "lww", "--workloads", "ycsb-f", "--rtt-ms", "80", "--duration", "2s"];
     let report = compare(dir.path(), &choice);
@@ -40,7 +40,8 @@ fn nothing_arrives_before_the_distance_allows_it_and_nothing_is_measured_twice()
 }
 
 #[test]
-fn a_cut_site_answers_on_one_side_of_cap_only() {
+#[ignore = "long: two benchmark runs with a partition"]
+fn partitioned_site_serves_only_eventual_requests() {
     let dir = tempfile::tempdir().unwrap();
     let choice = ["--faults", "partition", "--duration", "4s", "--rate", "60"];
     let report = compare(dir.path(), &choice);

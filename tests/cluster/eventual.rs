@@ -12,8 +12,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::support::api::{Answer, Api};
-use crate::support::chance::{rounds, seeded};
 use crate::support::cluster::{Cluster, Shape};
+use crate::support::seed::seeded;
 use crate::support::wait::wait_until;
 
 /// The number of clients of each node.
@@ -36,8 +36,8 @@ struct Done {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn counters_and_sets_are_exact_at_every_node_whatever_happens_to_the_nodes() {
-    let mut rng = seeded("counters_and_sets_are_exact_at_every_node_whatever_happens_to_the_nodes");
+async fn counters_and_sets_survive_kills_and_pauses() {
+    let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape::default()).await;
     cluster.wait_leaders_home(1).await;
     for kind in ["counter", "set"] {
@@ -56,7 +56,7 @@ async fn counters_and_sets_are_exact_at_every_node_whatever_happens_to_the_nodes
             clients.spawn(write(api, base, node, client, done));
         }
     }
-    for round in 0..rounds("TETRARCH_ROUNDS", 3) {
+    for round in 0..tetrarch_testkit::number("TETRARCH_ROUNDS", 3) {
         progress(&done, 1, 30).await;
         // Node 1 is a minority of one, and continues.
         cluster.pause(2);
@@ -139,7 +139,7 @@ async fn until_done(api: &Api, base: &str, space: &str, once: &str, op: String) 
             // run.
             Ok(answer) if answer.status == 404 || answer.status >= 500 => last = answer.text(),
             Ok(answer) => panic!("{}: {}", answer.status, answer.text()),
-            Err(silence) => last = format!("{silence:?}"),
+            Err(no_response) => last = format!("{no_response:?}"),
         }
         tokio::time::sleep(REQUEST_PAUSE).await;
     }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::support::chance::{rounds, seeded};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::digests;
-use crate::support::ledger::Reading;
 use crate::support::load::{Load, Plan};
+use crate::support::seed::seeded;
+use crate::support::write_log::Reading;
 
 /// The number of writers; each has one request in flight.
 const WRITERS: usize = 32;
@@ -21,9 +21,9 @@ const WRITES: u64 = 400;
 const SMALL: [&str; 4] = ["--segment-mib", "9", "--checkpoint-after-mib", "1"];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_acknowledged_is_lost_when_all_nodes_are_killed_at_once() {
-    let mut rng = seeded("nothing_acknowledged_is_lost_when_all_nodes_are_killed_at_once");
-    let rounds = rounds("TETRARCH_ROUNDS", 2);
+async fn acknowledged_writes_survive_kill_of_all_nodes() {
+    let mut rng = seeded();
+    let rounds = tetrarch_testkit::number("TETRARCH_ROUNDS", 2);
     let shape = Shape { flags: SMALL.to_vec(), ..Shape::default() };
     let mut cluster = Cluster::start(&shape).await;
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(WRITERS), &mut rng);
@@ -45,8 +45,8 @@ async fn nothing_acknowledged_is_lost_when_all_nodes_are_killed_at_once() {
         );
     }
     load.progress(WRITES).await;
-    let ledger = load.stop().await;
-    assert!(!ledger.unknown.is_empty(), "kill -9 under load leaves requests without answer");
-    ledger.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
+    let write_log = load.stop().await;
+    assert!(!write_log.unknown.is_empty(), "kill -9 under load leaves requests without answer");
+    write_log.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
     digests::agree(&cluster).await;
 }

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
-use crate::support::chance::seeded;
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::node::binary;
+use crate::support::seed::seeded;
 use crate::support::wait::wait_until;
 
 /// Runs a command with this input until it ends.
@@ -38,9 +38,9 @@ async fn done(url: &str, line: &str, input: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_gives_back_what_was_exported() {
-    let mut rng = seeded("an_import_gives_back_what_was_exported");
-    let mut cluster = Cluster::start(&Shape::default()).await;
+async fn import_restores_an_export() {
+    let mut rng = seeded();
+    let mut cluster = Cluster::start(&Shape::one_node()).await;
     cluster.wait_all_ready().await;
     let (url, api) = (cluster.url(1), cluster.api.clone());
     let mut keys = vec![b"a\x7f".to_vec(), b"a".to_vec(), b"\"q\"".to_vec(), "ü\r".into()];
@@ -79,8 +79,8 @@ async fn an_import_gives_back_what_was_exported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_are_taken_and_shown_as_they_are() {
-    let mut cluster = Cluster::start(&Shape::default()).await;
+async fn keys_are_read_and_printed_unchanged() {
+    let mut cluster = Cluster::start(&Shape::one_node()).await;
     cluster.wait_all_ready().await;
     let url = cluster.url(1);
     done(&url, "kv put temp -1", b"").await;
@@ -103,8 +103,8 @@ async fn keys_are_taken_and_shown_as_they_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_input_that_does_not_end_is_written_as_it_arrives_if_its_lines_are_clear() {
-    let mut cluster = Cluster::start(&Shape::default()).await;
+async fn import_writes_endless_input_as_it_arrives() {
+    let mut cluster = Cluster::start(&Shape::one_node()).await;
     cluster.wait_all_ready().await;
     let url = cluster.url(1);
     let start = |line: &str| {
@@ -170,7 +170,7 @@ async fn an_input_that_does_not_end_is_written_as_it_arrives_if_its_lines_are_cl
 }
 
 #[tokio::test]
-async fn an_import_stops_when_no_node_answers() {
+async fn import_stops_when_no_node_answers() {
     // It accepts connections, and never reads from them.
     let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", socket.local_addr().unwrap());

@@ -3,17 +3,17 @@
 use std::fs;
 use std::path::Path;
 
-use crate::support::chance::seeded;
 use crate::support::cluster::{Cluster, Shape};
-use crate::support::ledger::Reading;
 use crate::support::load::{Load, Plan};
+use crate::support::seed::seeded;
+use crate::support::write_log::Reading;
 
 /// The advice that the node must give its operator.
 const ADVICE: &str = "cluster replace";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_directory_is_recognised_and_takes_no_part() {
-    let mut rng = seeded("a_wiped_directory_is_recognised_and_takes_no_part");
+async fn wiped_directory_is_rejected() {
+    let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape::default()).await;
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(16), &mut rng);
     load.progress(200).await;
@@ -21,13 +21,13 @@ async fn a_wiped_directory_is_recognised_and_takes_no_part() {
     fs::remove_dir_all(&cluster.node(2).data_dir).unwrap();
     refused(&mut cluster, 2, "is not the one that the cluster knows").await;
     load.progress(200).await;
-    let ledger = load.stop().await;
-    ledger.check(&cluster.api, &cluster.urls(&[1, 3]), Reading::Linearizable).await;
+    let write_log = load.stop().await;
+    write_log.check(&cluster.api, &cluster.urls(&[1, 3]), Reading::Linearizable).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_restored_from_an_old_copy_is_recognised_and_takes_no_part() {
-    let mut rng = seeded("a_directory_restored_from_an_old_copy_is_recognised_and_takes_no_part");
+async fn directory_from_an_old_copy_is_rejected() {
+    let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape::default()).await;
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(16), &mut rng);
     load.progress(200).await;
@@ -44,8 +44,8 @@ async fn a_directory_restored_from_an_old_copy_is_recognised_and_takes_no_part()
     fs::rename(&backup, &data).unwrap();
     refused(&mut cluster, 3, "is an old copy").await;
     load.progress(200).await;
-    let ledger = load.stop().await;
-    ledger.check(&cluster.api, &cluster.urls(&[1, 2]), Reading::Linearizable).await;
+    let write_log = load.stop().await;
+    write_log.check(&cluster.api, &cluster.urls(&[1, 2]), Reading::Linearizable).await;
 }
 
 /// Starts the node with its old command line: it must end by itself, with an explanation.

@@ -3,25 +3,21 @@
 
 use tempfile::TempDir;
 
-use crate::support::chance::seeded;
 use crate::support::cluster::{Cluster, Shape};
-use crate::support::ledger::Reading;
 use crate::support::load::{Load, Plan};
 use crate::support::mount::Mount;
+use crate::support::seed::seeded;
+use crate::support::write_log::Reading;
 
 /// Enough to start, not enough for what is written then.
 const MIB_BEFORE: u64 = 28;
 const MIB_AFTER: u64 = 1024;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_stops_one_node_with_a_clear_error_and_loses_nothing() {
-    let test = "a_full_disk_stops_one_node_with_a_clear_error_and_loses_nothing";
-    let mut rng = seeded(test);
+async fn full_disk_stops_one_node_without_loss() {
+    let mut rng = seeded();
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let disk = match Mount::tmpfs(dir.path(), "small", MIB_BEFORE) {
-        Ok(disk) => disk,
-        Err(reason) => return println!("{test}: skipped, a tmpfs cannot be mounted: {reason}"),
-    };
+    let Some(disk) = Mount::tmpfs(dir.path(), "small", MIB_BEFORE) else { return };
     let data_dirs = [(2, disk.at.join("data"))].into();
     let flags = vec!["--segment-mib", "9"];
     let mut cluster = Cluster::start(&Shape { flags, data_dirs, ..Shape::default() }).await;
@@ -42,9 +38,9 @@ async fn a_full_disk_stops_one_node_with_a_clear_error_and_loses_nothing() {
     cluster.wait_ready(2).await;
     cluster.wait_leaders_home(1).await;
     load.progress(100).await;
-    let ledger = load.stop().await;
-    ledger.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
-    ledger.check(&cluster.api, &cluster.urls(&[2]), Reading::OwnCopy).await;
+    let write_log = load.stop().await;
+    write_log.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
+    write_log.check(&cluster.api, &cluster.urls(&[2]), Reading::OwnCopy).await;
     // The node must end before its file system is removed.
     drop(cluster);
     drop(disk);

@@ -67,8 +67,8 @@ const COMMANDS: &[(&str, i32)] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_result_that_finds_no_room_is_a_failure() {
-    let mut cluster = Cluster::start(&Shape::default()).await;
+async fn unwritable_output_fails_the_command() {
+    let mut cluster = Cluster::start(&Shape::one_node()).await;
     cluster.wait_all_ready().await;
     let dir = tempfile::tempdir().unwrap();
     for (name, text) in [
@@ -99,8 +99,8 @@ async fn a_result_that_finds_no_room_is_a_failure() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_ends_when_its_reader_is_gone() {
-    let mut cluster = Cluster::start(&Shape::default()).await;
+async fn stream_ends_when_its_reader_is_gone() {
+    let mut cluster = Cluster::start(&Shape::one_node()).await;
     cluster.wait_all_ready().await;
     let url = cluster.url(1);
     assert!(tetrarch(&["kv", "put", "--endpoint", &url, "k", "v"]).await.success);

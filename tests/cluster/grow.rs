@@ -6,14 +6,14 @@ use std::time::Duration;
 use tetrarch::wire::{ClusterStatus, GroupView};
 use tokio::time::Instant;
 
-use crate::support::api::{Fate, fate};
-use crate::support::chance::seeded;
+use crate::support::api::{WriteOutcome, write_outcome};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::tetrarch;
 use crate::support::gaps::longest;
-use crate::support::ledger::{Ledger, Reading};
 use crate::support::load::{Load, Plan};
+use crate::support::seed::seeded;
 use crate::support::wait::wait_at_most;
+use crate::support::write_log::{Reading, WriteLog};
 
 /// The time limit until a cluster is at rest. Replicas move one after the other.
 const REST_MAX: Duration = Duration::from_secs(240);
@@ -63,19 +63,20 @@ async fn wait_shares(cluster: &Cluster, nodes: &[u64], copies: usize) -> Cluster
     .await
 }
 
-fn print_pauses(ledger: &Ledger, phases: &[(&str, Instant)], end: Instant) {
+fn print_pauses(write_log: &WriteLog, phases: &[(&str, Instant)], end: Instant) {
     let ends = phases.iter().skip(1).map(|(_, at)| *at).chain([end]);
     for ((phase, from), to) in phases.iter().zip(ends) {
-        let pauses = longest(&ledger.acks, 1..=12, *from, to);
+        let pauses = longest(&write_log.acks, 1..=12, *from, to);
         let pause = pauses.values().max().copied().unwrap_or_default();
         println!("  {phase}: {:?}, longest pause of a group {pause:?}", to - *from);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_node_grows_to_three_to_five_and_shrinks_to_three_under_load() {
-    let mut rng = seeded("one_node_grows_to_three_to_five_and_shrinks_to_three_under_load");
-    let mut cluster = Cluster::start(&Shape { founders: Some(1), ..Shape::default() }).await;
+#[ignore = "long: six changes of the members on real processes"]
+async fn cluster_grows_and_shrinks_under_load() {
+    let mut rng = seeded();
+    let mut cluster = Cluster::start(&Shape::one_node()).await;
     let load = Load::start(&cluster.api, &cluster.urls(&[1]), &Plan::spread(24), &mut rng);
     load.progress(200).await;
     let mut phases = vec![("one to three nodes", Instant::now())];
@@ -103,21 +104,22 @@ async fn one_node_grows_to_three_to_five_and_shrinks_to_three_under_load() {
     assert!(!ran.success && ran.stderr.contains("2 nodes for 3 copies"), "{}", ran.stderr);
 
     load.progress(200).await;
-    let ledger = load.stop().await;
-    print_pauses(&ledger, &phases, Instant::now());
+    let write_log = load.stop().await;
+    print_pauses(&write_log, &phases, Instant::now());
     let urls = cluster.urls(&[1, 3, 5]);
-    ledger.check(&cluster.api, &urls, Reading::Linearizable).await;
+    write_log.check(&cluster.api, &urls, Reading::Linearizable).await;
     for url in &urls {
-        ledger.check(&cluster.api, std::slice::from_ref(url), Reading::OwnCopy).await;
+        write_log.check(&cluster.api, std::slice::from_ref(url), Reading::OwnCopy).await;
     }
     // The first node is one of many now.
     cluster.kill(1);
-    ledger.check(&cluster.api, &cluster.urls(&[3, 5]), Reading::Linearizable).await;
+    write_log.check(&cluster.api, &cluster.urls(&[3, 5]), Reading::Linearizable).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_zone_of_three_or_two_nodes_of_five_are_lost_without_loss() {
-    let mut rng = seeded("a_zone_of_three_or_two_nodes_of_five_are_lost_without_loss");
+#[ignore = "long: five real processes"]
+async fn cluster_survives_a_lost_zone_or_two_of_five() {
+    let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape { has_zones: true, ..Shape::default() }).await;
     for (node, zone) in [(4, "z1"), (5, "z2"), (6, "z3")] {
         cluster.join(node, 1, &["--zone", zone]);
@@ -150,13 +152,13 @@ async fn a_zone_of_three_or_two_nodes_of_five_are_lost_without_loss() {
     cluster.kill(1);
     cluster.kill(5);
     load.progress_of_each(20).await;
-    let ledger = load.stop().await;
-    ledger.check(&cluster.api, &cluster.urls(&[2, 3, 4]), Reading::Linearizable).await;
+    let write_log = load.stop().await;
+    write_log.check(&cluster.api, &cluster.urls(&[2, 3, 4]), Reading::Linearizable).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reader_has_everything_and_no_vote() {
-    let mut rng = seeded("a_reader_has_everything_and_no_vote");
+async fn reader_has_all_data_and_no_vote() {
+    let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape::default()).await;
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(8), &mut rng);
     load.progress(200).await;
@@ -172,20 +174,24 @@ async fn a_reader_has_everything_and_no_vote() {
         })
         .await;
     load.progress(200).await;
-    let ledger = load.stop().await;
-    ledger.check(&cluster.api, &cluster.urls(&[4]), Reading::OwnCopy).await;
-    ledger.check(&cluster.api, &cluster.urls(&[4]), Reading::Linearizable).await;
+    let write_log = load.stop().await;
+    write_log.check(&cluster.api, &cluster.urls(&[4]), Reading::OwnCopy).await;
+    write_log.check(&cluster.api, &cluster.urls(&[4]), Reading::Linearizable).await;
     // It is no part of a majority.
     cluster.kill(2);
     cluster.kill(3);
     let written = cluster.api.put(&cluster.url(1), b"after", "x".into()).await;
-    assert!(!matches!(fate(written), Fate::Applied(_)), "one of three voters is left");
-    ledger.check(&cluster.api, &cluster.urls(&[4]), Reading::OwnCopy).await;
+    assert!(
+        !matches!(write_outcome(written), WriteOutcome::Applied(_)),
+        "one of three voters is left"
+    );
+    write_log.check(&cluster.api, &cluster.urls(&[4]), Reading::OwnCopy).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_stays_away_is_replaced_by_itself_and_gets_its_share_when_it_returns() {
-    let mut rng = seeded("a_node_that_stays_away_is_replaced_by_itself");
+#[ignore = "long: waits for an automatic replacement"]
+async fn absent_node_is_replaced_automatically() {
+    let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape::default()).await;
     cluster.join(4, 1, &[]);
     wait_rest(&cluster, &[1, 2, 3, 4], 3).await;
@@ -214,25 +220,25 @@ async fn a_node_that_stays_away_is_replaced_by_itself_and_gets_its_share_when_it
         })
         .await;
     wait_shares(&cluster, &[1, 2, 3, 4], 3).await;
-    let ledger = load.stop().await;
-    ledger.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
+    let write_log = load.stop().await;
+    write_log.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_all_have_new_addresses_find_each_other_again() {
-    let mut rng = seeded("nodes_that_all_have_new_addresses_find_each_other_again");
+async fn nodes_find_each_other_at_new_addresses() {
+    let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape::default()).await;
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(4), &mut rng);
     load.progress(50).await;
-    let ledger = load.stop().await;
+    let write_log = load.stop().await;
     cluster.terminate_all().await;
     cluster.restart_at_new_addresses();
     cluster.wait_all_ready().await;
-    ledger.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
+    write_log.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_finds_the_members_after_all_that_it_knew_have_left() {
+async fn node_finds_members_after_all_it_knew_left() {
     let mut cluster = Cluster::start(&Shape::default()).await;
     cluster.join(4, 1, &[]);
     wait_rest(&cluster, &[1, 2, 3, 4], 3).await;

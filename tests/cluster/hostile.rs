@@ -33,9 +33,10 @@ const SERVED: u64 = 30;
 const LISTEN_FOR: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hostile_clients_use_little_memory_and_harm_no_other_client() {
+#[ignore = "long: 10,000 connections"]
+async fn hostile_clients_do_not_harm_other_clients() {
     raise_descriptors();
-    let cluster = Cluster::start(&Shape::default()).await;
+    let cluster = Cluster::start(&Shape::steady()).await;
     cluster.wait_leaders_home(1).await;
     let honest = Honest::start(&cluster);
     honest.served("before anything happens").await;

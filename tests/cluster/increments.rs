@@ -13,9 +13,9 @@ use std::time::Duration;
 use reqwest::Method;
 use tokio::task::JoinSet;
 
-use crate::support::api::{Api, Silence};
-use crate::support::chance::{rounds, seeded};
+use crate::support::api::{Api, NoResponse};
 use crate::support::cluster::{Cluster, Shape};
+use crate::support::seed::seeded;
 use crate::support::wait::wait_until;
 
 const CLIENTS: u64 = 32;
@@ -37,9 +37,10 @@ struct Seen {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn increments_are_counted_exactly_while_leaders_die() {
-    let mut rng = seeded("increments_are_counted_exactly_while_leaders_die");
-    let kills = rounds("TETRARCH_ROUNDS", 4);
+#[ignore = "long: 32 clients on real processes"]
+async fn keyed_increments_are_exact_across_leader_kills() {
+    let mut rng = seeded();
+    let kills = tetrarch_testkit::number("TETRARCH_ROUNDS", 4);
     let mut cluster = Cluster::start(&Shape::default()).await;
     cluster.wait_leaders_home(1).await;
     let seen = Arc::new(Seen::default());
@@ -134,7 +135,7 @@ async fn increment(
                 Ok(answer) => {
                     assert!(answer.status >= 500, "{}: {}", answer.status, answer.text());
                 }
-                Err(Silence::NotSent(_) | Silence::Lost(_)) => {}
+                Err(NoResponse::NotSent(_) | NoResponse::Lost(_)) => {}
             }
             seen.repeated.fetch_add(1, Ordering::Relaxed);
             tokio::time::sleep(REQUEST_PAUSE).await;

@@ -1,10 +1,10 @@
 //! A follower that was disconnected for longer than the log is retained catches up by a snapshot.
 
-use crate::support::chance::seeded;
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::digests;
-use crate::support::ledger::Reading;
 use crate::support::load::{Load, Plan};
+use crate::support::seed::seeded;
+use crate::support::write_log::Reading;
 
 const GROUPS: u64 = 3;
 
@@ -21,8 +21,8 @@ const ABSENCES_MAX: u64 = 5;
 const INSTALLED: &str = "snapshot installed";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_was_away_too_long_comes_back_by_snapshot() {
-    let mut rng = seeded("a_follower_that_was_away_too_long_comes_back_by_snapshot");
+async fn late_follower_catches_up_by_snapshot() {
+    let mut rng = seeded();
     let shape = Shape { groups: Some(GROUPS), flags: FORGETFUL.to_vec(), ..Shape::default() };
     let mut cluster = Cluster::start(&shape).await;
     cluster.wait_leaders_home(1).await;
@@ -45,7 +45,7 @@ async fn a_follower_that_was_away_too_long_comes_back_by_snapshot() {
         }
         assert!(absences < ABSENCES_MAX, "the log was kept each time: the test shows nothing");
     }
-    let ledger = load.stop().await;
+    let write_log = load.stop().await;
     cluster
         .wait_view(1, "the follower has everything", |view| {
             let copies = view.groups.iter().flat_map(|g| g.replicas.iter().map(move |r| (g.id, r)));
@@ -58,7 +58,7 @@ async fn a_follower_that_was_away_too_long_comes_back_by_snapshot() {
         .await;
     println!("  {installed} snapshots were installed on the node that was away");
     let urls = cluster.all_urls();
-    ledger.check(&cluster.api, &urls, Reading::Linearizable).await;
-    ledger.check(&cluster.api, &cluster.urls(&[3]), Reading::OwnCopy).await;
+    write_log.check(&cluster.api, &urls, Reading::Linearizable).await;
+    write_log.check(&cluster.api, &cluster.urls(&[3]), Reading::OwnCopy).await;
     digests::agree(&cluster).await;
 }

@@ -1,16 +1,17 @@
 //! While a leader is dead, only the groups that it led are affected.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use tetrarch::wire::ClusterView;
 use tokio::time::Instant;
 
-use crate::support::chance::seeded;
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::gaps::{NOTICED, longest, worst};
-use crate::support::ledger::{Ledger, Reading};
 use crate::support::load::{Load, Plan};
+use crate::support::seed::seeded;
+use crate::support::write_log::{Reading, WriteLog};
 
 /// The number of acknowledgements of every writer before, during and after the outage.
 const WRITES: u64 = 40;
@@ -18,8 +19,8 @@ const WRITES: u64 = 40;
 const SLOTS: u64 = 16_384;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_leader_stalls_only_what_it_led() {
-    let mut rng = seeded("a_dead_leader_stalls_only_what_it_led");
+async fn dead_leader_stalls_only_its_groups() {
+    let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape::default()).await;
     let view = cluster.wait_leaders_home(1).await;
     let tags = one_tag_per_group(&cluster, &view).await;
@@ -43,7 +44,7 @@ async fn a_dead_leader_stalls_only_what_it_led() {
     let home = Instant::now();
     load.progress_of_each(WRITES).await;
     let end = Instant::now();
-    let ledger = load.stop().await;
+    let write_log = load.stop().await;
 
     println!("  node {victim} was dead for {:?}", restarted - killed);
     println!(
@@ -53,9 +54,9 @@ async fn a_dead_leader_stalls_only_what_it_led() {
     );
     let phases = [("calm", calm, killed), ("dead", killed, restarted), ("back", restarted, end)];
     for (phase, from, to) in phases {
-        report(phase, &ledger, &view, victim, (from, to));
+        report(phase, &write_log, &view, victim, from..to);
     }
-    ledger.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
+    write_log.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
 }
 
 /// Returns a hash tag for each data group: keys with the same tag are in one group.
@@ -76,16 +77,17 @@ async fn one_tag_per_group(cluster: &Cluster, view: &ClusterView) -> Vec<String>
 
 fn report(
     phase: &str,
-    ledger: &Ledger,
+    write_log: &WriteLog,
     view: &ClusterView,
     victim: u64,
-    (from, to): (Instant, Instant),
+    period: Range<Instant>,
 ) {
     let data = view.groups.iter().filter(|group| group.id != 0);
     let (led, others): (Vec<_>, Vec<_>) = data.partition(|group| group.leader == Some(victim));
     let (led, others): (Vec<u64>, Vec<u64>) =
         (led.iter().map(|g| g.id).collect(), others.iter().map(|g| g.id).collect());
-    let pauses = longest(&ledger.acks, led.iter().chain(&others).copied(), from, to);
+    let pauses =
+        longest(&write_log.acks, led.iter().chain(&others).copied(), period.start, period.end);
     let untouched: u64 = view
         .groups
         .iter()
@@ -108,8 +110,9 @@ fn report(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hanging_leader_is_replaced_and_comes_back() {
-    let mut rng = seeded("a_hanging_leader_is_replaced_and_comes_back");
+#[ignore = "long: a paused process under load"]
+async fn paused_leader_is_replaced_and_returns() {
+    let mut rng = seeded();
     let cluster = Cluster::start(&Shape::default()).await;
     cluster.wait_leaders_home(1).await;
     // A client of the hanging node could only wait; these use the others.
@@ -127,6 +130,6 @@ async fn a_hanging_leader_is_replaced_and_comes_back() {
     cluster.resume(3);
     cluster.wait_leaders_home(1).await;
     load.progress(200).await;
-    let ledger = load.stop().await;
-    ledger.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
+    let write_log = load.stop().await;
+    write_log.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
 }

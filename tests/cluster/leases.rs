@@ -15,9 +15,9 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::support::api::{Answer, Api, Silence};
-use crate::support::chance::{rounds, seeded};
+use crate::support::api::{Answer, Api, NoResponse};
 use crate::support::cluster::{Cluster, Shape};
+use crate::support::seed::seeded;
 use crate::support::wait::{GIVE_UP_AFTER, wait_until};
 
 const TTL: Duration = Duration::from_secs(4);
@@ -45,14 +45,16 @@ enum Fault {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_hold_and_end_while_leaders_are_killed() {
-    let mut rng = seeded("leases_hold_and_end_while_leaders_are_killed");
+#[ignore = "long: leases on real processes"]
+async fn leases_hold_and_end_across_leader_kills() {
+    let mut rng = seeded();
     leases_under(Fault::Kill, &mut rng).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_hold_and_end_while_leaders_are_paused() {
-    let mut rng = seeded("leases_hold_and_end_while_leaders_are_paused");
+#[ignore = "long: leases on real processes"]
+async fn leases_hold_and_end_across_leader_pauses() {
+    let mut rng = seeded();
     leases_under(Fault::Pause, &mut rng).await;
 }
 
@@ -69,7 +71,7 @@ async fn leases_under(fault: Fault, rng: &mut fastrand::Rng) {
         keepers.spawn(keep(api, bases, number, stop, counts, rng.fork()));
     }
     let mut left = JoinSet::new();
-    for round in 0..rounds("TETRARCH_ROUNDS", 2) {
+    for round in 0..tetrarch_testkit::number("TETRARCH_ROUNDS", 2) {
         for number in 0..12 {
             let (api, bases) = (cluster.api.clone(), cluster.all_urls());
             left.spawn(leave(api, bases, format!("left/{round}/{number}"), rng.fork()));
@@ -78,7 +80,7 @@ async fn leases_under(fault: Fault, rng: &mut fastrand::Rng) {
         let key = format!("kept/{}/a", rng.u64(..12));
         let leader = wait_until("the key's group has a leader", async || {
             let route = cluster.api.route(&cluster.url(1), &key).await;
-            let route = route.map_err(|silence| format!("{silence:?}"))?;
+            let route = route.map_err(|no_response| format!("{no_response:?}"))?;
             route.leader.ok_or_else(|| "it elects one".to_owned())
         })
         .await;
@@ -261,7 +263,7 @@ async fn ask(api: &Api, method: Method, url: &str, body: Option<String>) -> Opti
     }
     match api.send(request).await {
         Ok(answer) => Some(answer),
-        Err(Silence::NotSent(_) | Silence::Lost(_)) => {
+        Err(NoResponse::NotSent(_) | NoResponse::Lost(_)) => {
             tokio::time::sleep(REQUEST_PAUSE).await;
             None
         }
@@ -269,8 +271,9 @@ async fn ask(api: &Api, method: Method, url: &str, body: Option<String>) -> Opti
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fencing_tokens_only_grow_while_leaders_are_killed_and_paused() {
-    let mut rng = seeded("fencing_tokens_only_grow_while_leaders_are_killed_and_paused");
+#[ignore = "long: locks on real processes"]
+async fn fencing_tokens_grow_across_kills_and_pauses() {
+    let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape::default()).await;
     cluster.wait_leaders_home(1).await;
     let largest = Arc::new(Mutex::new((0_u64, 0_u64)));
@@ -281,7 +284,7 @@ async fn fencing_tokens_only_grow_while_leaders_are_killed_and_paused() {
         let (largest, stop) = (Arc::clone(&largest), Arc::clone(&stop));
         contenders.spawn(contend(api, bases, number, largest, stop, rng.fork()));
     }
-    for round in 0..rounds("TETRARCH_ROUNDS", 4) {
+    for round in 0..tetrarch_testkit::number("TETRARCH_ROUNDS", 4) {
         held_again(&largest, 4).await;
         let leader = cluster.api.route(&cluster.url(1), "the-lock").await.unwrap().leader;
         let Some(leader) = leader else { continue };

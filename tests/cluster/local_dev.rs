@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use super::security_cost::run_benchmarks;
-use super::support::command::{Ran, tetrarch, tool};
+use super::support::command::{ProgramOutput, tetrarch, tool};
 use super::support::node::binary;
 use super::support::ports;
 
@@ -69,14 +69,14 @@ impl Drop for Dev {
     }
 }
 
-async fn put(url: &str, value: &str, ca_file: &str, token_file: Option<&str>) -> Ran {
+async fn put(url: &str, value: &str, ca_file: &str, token_file: Option<&str>) -> ProgramOutput {
     let mut args = vec!["kv", "put", "--endpoint", url, "--ca-file", ca_file, "hello", value];
     args.extend(token_file.into_iter().flat_map(|file| ["--token-file", file]));
     tetrarch(&args).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_secure_cluster_serves_only_requests_with_its_token() {
+async fn secure_dev_cluster_requires_its_token() {
     let dir = tempfile::tempdir().unwrap();
     let port = ports::free(1)[0].to_string();
     let flags = ["--nodes", "1", "--base-port", &port, "--secure", "--json"];
@@ -108,7 +108,7 @@ async fn a_secure_cluster_serves_only_requests_with_its_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plain_cluster_ignores_the_security_settings_of_the_environment() {
+async fn plain_dev_cluster_ignores_security_variables() {
     let dir = tempfile::tempdir().unwrap();
     let port = ports::free(1)[0].to_string();
     let mut dev = Dev::start(dir.path(), &["--nodes", "1", "--base-port", &port, "--json"]);

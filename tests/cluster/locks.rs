@@ -99,8 +99,8 @@ fn runs(pid: u32) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_of_a_command_outlives_its_lock() {
-    let cluster = Cluster::start(&Shape::default()).await;
+async fn command_ends_with_its_lock() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
     for signal in [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM] {
         let locked = Locked::start(&cluster, WAIT, &[]).await;
         locked.signal(signal);
@@ -118,14 +118,14 @@ async fn nothing_of_a_command_outlives_its_lock() {
         if text.ends_with('\n') { Ok(text) } else { Err("not yet".to_owned()) }
     })
     .await;
-    let revoked = tetrarch(&["lease", "revoke", lease.trim(), "--endpoint", &cluster.url(2)]).await;
+    let revoked = tetrarch(&["lease", "revoke", lease.trim(), "--endpoint", &cluster.url(1)]).await;
     assert!(revoked.success, "{}", revoked.stderr);
     assert_eq!(locked.end("the loss of its lease").await.code(), Some(70));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_that_ignores_signals_is_killed_after_the_grace() {
-    let cluster = Cluster::start(&Shape::default()).await;
+async fn command_is_killed_after_the_grace_period() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
     let stubborn = "trap '' TERM INT HUP; touch deaf; while :; do sleep 1000; done";
     let locked = Locked::start(&cluster, stubborn, &["--grace", "200ms"]).await;
     wait_until("the command ignores signals", async || {
@@ -138,8 +138,8 @@ async fn a_command_that_ignores_signals_is_killed_after_the_grace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_in_a_session_of_its_own_keeps_the_lock() {
-    let cluster = Cluster::start(&Shape::default()).await;
+async fn command_in_its_own_session_keeps_the_lock() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
     // `setsid` forks, and does not wait, when it leads its process group.
     let worker = "echo $$ >> pids; until [ -e go ]; do sleep 0.02; done; exit 7";
     let locked = Locked::run(&cluster, &[], &["setsid", "sh", "-c", worker], 1).await;
@@ -156,8 +156,8 @@ async fn a_command_in_a_session_of_its_own_keeps_the_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn processes_older_than_the_command_are_left_alone() {
-    let cluster = Cluster::start(&Shape::default()).await;
+async fn older_processes_are_not_signalled() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
     let dir = tempfile::tempdir().unwrap();
     // `exec` makes a background job of the shell a child of the lock's process, and also the
     // processes that this job leaves behind.
@@ -180,8 +180,8 @@ async fn processes_older_than_the_command_are_left_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_signal_for_the_command_reaches_only_its_own_process() {
-    let cluster = Cluster::start(&Shape::default()).await;
+async fn signal_reaches_only_the_command() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
     let script = r"
         trap 'touch go' USR1 USR2
         sh -c 'echo $$ >> pids; until [ -e go ]; do sleep 0.02; done; exit 7' &

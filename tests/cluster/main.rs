@@ -1,6 +1,6 @@
 //! Tests of whole clusters of real processes: what clients see, and what survives crashes.
 //!
-//! Each file tests one guarantee of the project. `docs/testing.md` lists the command for each.
+//! Each file tests one guarantee of the project. `tests/long.sh` runs the tests that are marked `long`.
 //! Durations are printed, not asserted; order and content are asserted.
 
 #![allow(

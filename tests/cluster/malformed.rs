@@ -6,8 +6,8 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::chance::seeded;
 use crate::support::cluster::{Cluster, Shape};
+use crate::support::seed::seeded;
 
 const UPGRADE: &str = "GET /internal/peer HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\n\
                        upgrade: tetrarch-peer\r\n\r\n";
@@ -17,9 +17,9 @@ const UPGRADE: &str = "GET /internal/peer HTTP/1.1\r\nhost: x\r\nconnection: upg
 const LISTEN_FOR: Duration = Duration::from_millis(300);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_stays_healthy_whatever_arrives_on_its_port() {
-    let mut rng = seeded("a_node_stays_healthy_whatever_arrives_on_its_port");
-    let mut cluster = Cluster::start(&Shape::default()).await;
+async fn malformed_input_does_not_harm_a_node() {
+    let mut rng = seeded();
+    let mut cluster = Cluster::start(&Shape::steady()).await;
     cluster.wait_leaders_home(1).await;
     let address = cluster.node(1).address();
     let mut pieces: Vec<(&str, Vec<u8>)> = vec![

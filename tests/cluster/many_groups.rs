@@ -5,23 +5,24 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::support::api::{Fate, fate};
-use crate::support::chance::{rounds, seeded};
+use crate::support::api::{WriteOutcome, write_outcome};
 use crate::support::cluster::{Cluster, Shape};
+use crate::support::seed::seeded;
 use crate::support::wait::wait_until;
 
 /// Set `TETRARCH_GROUPS=1000` for the full test, with `--release`: a debug build takes minutes.
 /// Usual runs use fewer groups.
 const VARIABLE: &str = "TETRARCH_GROUPS";
-const EVERYDAY: u64 = 64;
+const DEFAULT_GROUPS: u64 = 64;
 
 /// The number of groups that must accept a write.
 const WRITTEN: usize = 100;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_groups_come_up_and_take_writes() {
-    let groups = rounds(VARIABLE, EVERYDAY);
-    let mut rng = seeded("many_groups_come_up_and_take_writes");
+#[ignore = "long: 64 groups on real processes"]
+async fn many_groups_start_and_accept_writes() {
+    let groups = tetrarch_testkit::number(VARIABLE, DEFAULT_GROUPS);
+    let mut rng = seeded();
     let started = Instant::now();
     let mut cluster = Cluster::start(&Shape { groups: Some(groups), ..Shape::default() }).await;
     println!("  {groups} groups were ready after {:?}", started.elapsed());
@@ -36,9 +37,9 @@ async fn many_groups_come_up_and_take_writes() {
         let (url, key) = (rng.choice(&urls).unwrap(), format!("key {}", rng.u64(..)).into_bytes());
         // With so many groups some may still be electing: a write that was not applied is repeated.
         let group = wait_until("a write is acknowledged", async || {
-            match fate(cluster.api.put(url, &key, Bytes::from(key.clone())).await) {
-                Fate::Applied(answer) => Ok(answer.group().unwrap()),
-                Fate::NotApplied(reason) | Fate::Unknown(reason) => Err(reason),
+            match write_outcome(cluster.api.put(url, &key, Bytes::from(key.clone())).await) {
+                WriteOutcome::Applied(answer) => Ok(answer.group().unwrap()),
+                WriteOutcome::NotApplied(reason) | WriteOutcome::Unknown(reason) => Err(reason),
             }
         })
         .await;

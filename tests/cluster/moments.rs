@@ -14,7 +14,7 @@ use tetrarch_backup::time_text;
 use tokio::task::JoinSet;
 
 use super::support::cluster::{Cluster, Shape};
-use super::support::command::{Ran, tetrarch};
+use super::support::command::{ProgramOutput, tetrarch};
 use super::support::node::binary;
 use super::support::wait::wait_until;
 
@@ -27,14 +27,14 @@ fn client(cluster: &Cluster) -> Client {
     Client::new(options, &Env::system()).unwrap()
 }
 
-async fn run(args: &[&str]) -> Ran {
+async fn run(args: &[&str]) -> ProgramOutput {
     let ran = tetrarch(args).await;
     assert!(ran.success, "{args:?}: {}{}", ran.stdout, ran.stderr);
     ran
 }
 
 /// The groups and indexes of writes, in their order.
-type Places = Vec<(u64, u64)>;
+type Positions = Vec<(u64, u64)>;
 
 /// Writes numbers, each after the one before was acknowledged, into the keys in turn. Every tenth write deletes
 /// its key instead.
@@ -74,11 +74,11 @@ async fn moment(client: &Client) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_of_one_moment_has_every_write_before_it_and_none_after_it() {
-    let place = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let dir = place.path().display().to_string();
+async fn consistent_backup_has_exactly_the_earlier_writes() {
+    let location = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let dir = location.path().display().to_string();
     let (before, after) = {
-        let cluster = Cluster::start(&Shape::default()).await;
+        let cluster = Cluster::start(&Shape::steady()).await;
         let written = Arc::new(AtomicU64::new(0));
         let writer = write_numbers(client(&cluster), Arc::clone(&written));
         let at_least = async |count: u64| {
@@ -110,20 +110,19 @@ async fn a_backup_of_one_moment_has_every_write_before_it_and_none_after_it() {
     };
     assert!(after > before + 1, "nothing was written during the backup");
     run(&["backup", "verify", &dir]).await;
-    let cluster =
-        Cluster::start(&Shape { founders: Some(1), groups: Some(4), ..Shape::default() }).await;
+    let cluster = Cluster::start(&Shape { groups: Some(4), ..Shape::one_node() }).await;
     run(&["backup", "restore", "--endpoint", &cluster.url(1), &dir]).await;
     let moment = moment(&client(&cluster)).await;
     assert!((before..=after + 1).contains(&moment), "{before} <= {moment} <= {after}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cut_has_no_write_without_those_that_were_acknowledged_before_it() {
+async fn cut_respects_the_order_of_acknowledgements() {
     const WRITERS: usize = 6;
     const CUTS: usize = 60;
-    let cluster = Cluster::start(&Shape::default()).await;
+    let cluster = Cluster::start(&Shape::steady()).await;
     // Each writer notes the places of its writes in the logs, one after the other.
-    let notes: Vec<Arc<Mutex<Places>>> = (0..WRITERS).map(|_| Arc::default()).collect();
+    let notes: Vec<Arc<Mutex<Positions>>> = (0..WRITERS).map(|_| Arc::default()).collect();
     let mut writers = JoinSet::new();
     for (writer, notes) in notes.iter().cloned().enumerate() {
         let client = client(&cluster);
@@ -169,16 +168,16 @@ async fn a_cut_has_no_write_without_those_that_were_acknowledged_before_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_archive_brings_back_any_of_its_moments() {
-    let place = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let dir = place.path().display().to_string();
+async fn archive_restores_any_point_in_time() {
+    let location = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let dir = location.path().display().to_string();
     let points = || {
-        let backups = std::fs::read_dir(place.path().join("points")).into_iter().flatten();
+        let backups = std::fs::read_dir(location.path().join("points")).into_iter().flatten();
         let files = backups.flat_map(|backup| std::fs::read_dir(backup.unwrap().path()).unwrap());
         files.count()
     };
     let (before, middle, time) = {
-        let cluster = Cluster::start(&Shape::default()).await;
+        let cluster = Cluster::start(&Shape::steady()).await;
         let at = cluster.url(3);
         let written = Arc::new(AtomicU64::new(0));
         let writer = write_numbers(client(&cluster), Arc::clone(&written));
@@ -207,8 +206,7 @@ async fn an_archive_brings_back_any_of_its_moments() {
     let last: serde_json::Value = serde_json::from_str(&last).unwrap();
     assert_eq!(last["backups"].as_array().map(Vec::len), Some(1), "{last}");
     run(&["backup", "verify", &dir]).await;
-    let cluster =
-        Cluster::start(&Shape { founders: Some(1), groups: Some(4), ..Shape::default() }).await;
+    let cluster = Cluster::start(&Shape { groups: Some(4), ..Shape::one_node() }).await;
     let (at, client) = (cluster.url(1), client(&cluster));
     run(&["backup", "restore", "--at", &time, "--endpoint", &at, &dir]).await;
     let found = moment(&client).await;
@@ -218,11 +216,12 @@ async fn an_archive_brings_back_any_of_its_moments() {
     let args = ["backup", "restore", "--at", "2020-01-01T00:00:00Z", "--endpoint", &at, &dir];
     let early = tetrarch(&args).await;
     assert!(early.stderr.contains("no backup of one moment is that old"), "{}", early.stderr);
-    let backup = std::fs::read_dir(place.path().join("points")).unwrap().next().unwrap().unwrap();
+    let backup =
+        std::fs::read_dir(location.path().join("points")).unwrap().next().unwrap().unwrap();
     let mut files: Vec<_> =
         std::fs::read_dir(backup.path()).unwrap().map(|file| file.unwrap().path()).collect();
     files.sort();
-    std::fs::rename(&files[1], place.path().join("lost")).unwrap();
+    std::fs::rename(&files[1], location.path().join("lost")).unwrap();
     let lost = tetrarch(&["backup", "verify", &dir]).await;
     assert!(lost.stderr.contains("does not continue the point before it"), "{}", lost.stderr);
 }
@@ -237,10 +236,10 @@ async fn ask(cluster: &Cluster, node: u64, method: Method, path: &str, body: &st
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_eventual_namespace_is_restored_beside_the_living_one() {
-    let place = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let dir = place.path().display().to_string();
-    let cluster = Cluster::start(&Shape::default()).await;
+async fn eventual_namespace_is_restored_under_a_new_name() {
+    let location = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let dir = location.path().display().to_string();
+    let cluster = Cluster::start(&Shape::steady()).await;
     let at = cluster.url(1);
     run(&["ns", "create", "notes", "--mode", "eventual", "--type", "lww", "--endpoint", &at]).await;
     for n in 0..30 {

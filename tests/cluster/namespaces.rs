@@ -18,7 +18,8 @@ const VALUE_BYTES: usize = 1_000;
 const ROUNDS: u64 = 12;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_namespace_frees_its_data_although_all_nodes_die_meanwhile() {
+#[ignore = "long: a deletion on real processes"]
+async fn deleted_namespace_is_freed_despite_kills() {
     let mut cluster = Cluster::start(&Shape::default()).await;
     cluster.wait_leaders_home(1).await;
     create(&cluster, r#"{"name":"deleted"}"#).await;
@@ -39,7 +40,7 @@ async fn a_deleted_namespace_frees_its_data_although_all_nodes_die_meanwhile() {
     wait_until("the old data is gone from every node", async || {
         for id in cluster.ids() {
             let metrics = cluster.api.get_path(&cluster.url(id), "/metrics").await;
-            let metrics = metrics.map_err(|silence| format!("{silence:?}"))?.text();
+            let metrics = metrics.map_err(|no_response| format!("{no_response:?}"))?.text();
             let left = metrics
                 .lines()
                 .find_map(|line| line.strip_prefix("tetrarch_namespaces_doomed "))
@@ -55,8 +56,9 @@ async fn a_deleted_namespace_frees_its_data_although_all_nodes_die_meanwhile() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_namespace_refuses_alone_and_takes_writes_again_once_there_is_room() {
-    let cluster = Cluster::start(&Shape::default()).await;
+#[ignore = "long: a quota on real processes"]
+async fn quota_refuses_writes_until_there_is_room() {
+    let cluster = Cluster::start(&Shape::steady()).await;
     cluster.wait_leaders_home(1).await;
     create(&cluster, r#"{"name":"small","quota":200000}"#).await;
     create(&cluster, r#"{"name":"one","layout":"ordered","quota":50000}"#).await;
@@ -100,8 +102,9 @@ async fn a_full_namespace_refuses_alone_and_takes_writes_again_once_there_is_roo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_namespace_made_anew_is_the_same_at_every_node_at_once() {
-    let cluster = Cluster::start(&Shape::default()).await;
+#[ignore = "long: a new namespace on real processes"]
+async fn recreated_namespace_is_equal_at_all_nodes() {
+    let cluster = Cluster::start(&Shape::steady()).await;
     cluster.wait_leaders_home(1).await;
     for round in 0..ROUNDS {
         let layout = if round % 2 == 0 { "spread" } else { "ordered" };
@@ -178,7 +181,8 @@ async fn load(cluster: &Cluster, name: &str, keys: u64) {
     wait_until("all keys are written", async || {
         let request = cluster.api.request(Method::POST, &url);
         let request = request.header("content-type", "application/x-ndjson").body(lines.clone());
-        let answer = cluster.api.send(request).await.map_err(|silence| format!("{silence:?}"))?;
+        let answer =
+            cluster.api.send(request).await.map_err(|no_response| format!("{no_response:?}"))?;
         assert_eq!(answer.status, 200, "{}", answer.text());
         let text = answer.text();
         let end: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();

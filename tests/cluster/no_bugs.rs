@@ -5,7 +5,7 @@ const TRACES: [&str; 4] =
     ["TETRARCH_PLANTED_BUG", "PLANTED BUGS", "lose-last-of-group-commit", "swapped-answers"];
 
 #[test]
-fn the_ordinary_binary_has_no_trace_of_a_planted_bug() {
+fn default_binary_has_no_planted_bugs() {
     let binary = std::fs::read(env!("CARGO_BIN_EXE_tetrarch")).unwrap();
     for trace in TRACES {
         let found = binary.windows(trace.len()).any(|bytes| bytes == trace.as_bytes());

@@ -86,7 +86,7 @@ impl Documents {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_node_is_a_problem_until_it_is_back() {
+async fn dead_node_is_a_problem_until_it_returns() {
     let mut cluster = Cluster::start(&Shape::default()).await;
     cluster.wait_leaders_home(1).await;
     let mut documents = Documents::follow(&cluster, 1, None).await;
@@ -126,7 +126,7 @@ async fn a_dead_node_is_a_problem_until_it_is_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_majority_the_overview_says_what_brings_it_back() {
+async fn lost_majority_is_shown_with_its_remedy() {
     let mut cluster = Cluster::start(&Shape::default()).await;
     cluster.wait_leaders_home(1).await;
     let before = wall_ms();
@@ -149,8 +149,8 @@ async fn without_a_majority_the_overview_says_what_brings_it_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_sees_no_other_namespaces_and_loses_the_stream_with_the_token() {
-    let cluster = Cluster::start(&Shape::default()).await;
+async fn overview_follows_the_rights_of_its_user() {
+    let cluster = Cluster::start(&Shape::steady()).await;
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
     let (file, at) = (dir.path().join("admin.token").display().to_string(), cluster.url(1));
     let run = async |args: &[&str]| {
@@ -201,8 +201,8 @@ async fn uptime(cluster: &Cluster, node: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn viewers_share_overviews_and_without_viewers_there_are_none() {
-    let cluster = Cluster::start(&Shape::default()).await;
+async fn overviews_are_shared_and_made_only_for_viewers() {
+    let cluster = Cluster::start(&Shape::steady()).await;
     cluster.wait_leaders_home(1).await;
     assert_eq!(computed(&cluster, 2).await, 0);
     let began = uptime(&cluster, 2).await;

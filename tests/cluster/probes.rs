@@ -52,7 +52,7 @@ impl Setup {
                 panic!("node {} ended with {status}:\n{}", node.id, node.tail());
             }
             let answer = self.api.get_path(&node.url(), path).await;
-            let answer = answer.map_err(|silence| format!("{silence:?}"))?;
+            let answer = answer.map_err(|no_response| format!("{no_response:?}"))?;
             if answer.status == status { Ok(answer) } else { Err(answer.text()) }
         })
         .await
@@ -64,7 +64,7 @@ fn json(answer: &Answer) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_disk_hangs_is_alive_and_stops_on_request() {
+async fn node_with_hung_disk_is_live_and_stops() {
     let setup = Setup::new();
     let port = ports::free(1)[0];
     let mut node = setup.node(1, port, &["--founders", &format!("1=127.0.0.1:{port}")]);
@@ -85,7 +85,7 @@ async fn a_node_whose_disk_hangs_is_alive_and_stops_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_waits_for_a_lock_gets_a_response_when_the_node_stops() {
+async fn lock_waiter_gets_a_response_at_shutdown() {
     let setup = Setup::new();
     let mut node = setup.alone(None).await;
     let url = format!("{}/v1/ns/default/locks/job", node.url());
@@ -97,7 +97,7 @@ async fn a_client_that_waits_for_a_lock_gets_a_response_when_the_node_stops() {
     let stop = async {
         wait_until("somebody waits", async || {
             let look = setup.api.send(setup.api.request(Method::GET, &url)).await;
-            let lock = json(&look.map_err(|silence| format!("{silence:?}"))?);
+            let lock = json(&look.map_err(|no_response| format!("{no_response:?}"))?);
             if lock["waiting"] == 1 { Ok(()) } else { Err(lock.to_string()) }
         })
         .await;
@@ -117,7 +117,7 @@ async fn a_client_that_waits_for_a_lock_gets_a_response_when_the_node_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watchers_beyond_the_limit_of_open_files_are_refused_and_writes_go_on() {
+async fn watchers_over_the_file_limit_are_refused() {
     let setup = Setup::new();
     let mut node = setup.alone(Some(120)).await;
     let watch = format!("{}/v1/ns/default/watch", node.url());
@@ -147,7 +147,7 @@ async fn watchers_beyond_the_limit_of_open_files_are_refused_and_writes_go_on() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_data_is_ready_only_while_it_reaches_those_that_have_it() {
+async fn node_without_replicas_needs_peers_to_be_ready() {
     let setup = Setup::new();
     let mut first = setup.alone(None).await;
     // Otherwise the new node soon has a replica of every group, and serves stale reads.
@@ -167,7 +167,7 @@ async fn a_node_without_data_is_ready_only_while_it_reaches_those_that_have_it()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_founding_node_that_waits_for_others_says_so_in_its_overview() {
+async fn waiting_founder_serves_an_overview() {
     let setup = Setup::new();
     let ports = ports::free(2);
     let founders = format!("1=127.0.0.1:{},2=127.0.0.1:{}", ports[0], ports[1]);
@@ -185,7 +185,7 @@ async fn a_founding_node_that_waits_for_others_says_so_in_its_overview() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_added_to_the_founding_list_later_says_why_it_waits() {
+async fn late_founder_explains_why_it_waits() {
     let setup = Setup::new();
     let old = setup.alone(None).await;
     let port = ports::free(1)[0];

@@ -6,22 +6,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::support::api::{Fate, fate};
+use crate::support::api::{WriteOutcome, write_outcome};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::digests;
 use crate::support::wait::wait_until;
 
-const GROUPS: u64 = 12;
+const GROUPS: u64 = 6;
 
-/// Groups quiesce soon, with the default heartbeat.
-const FLAGS: [&str; 1] = ["--quiesce=300"];
-
-/// The default heartbeat.
-const HEARTBEAT: Duration = Duration::from_millis(300);
+/// The heartbeat of the test that allows no election: no busy machine pauses for five of them.
+const SLOW_HEARTBEAT: Duration = Duration::from_secs(2);
 
 async fn metric(cluster: &Cluster, node: u64, name: &str) -> Result<u64, String> {
     let answer = cluster.api.get_path(&cluster.url(node), "/metrics").await;
-    let text = answer.map_err(|silence| format!("{silence:?}"))?.text();
+    let text = answer.map_err(|no_response| format!("{no_response:?}"))?.text();
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|value| value.parse().ok()).ok_or_else(|| format!("{name} is missing"))
 }
@@ -43,7 +40,7 @@ async fn wait_quiet(cluster: &Cluster, nodes: &[u64]) {
 async fn wait_leases_over() {
     let quiet = Instant::now();
     wait_until("the leases are over", async || {
-        let left = (HEARTBEAT * 7).checked_sub(quiet.elapsed());
+        let left = (SLOW_HEARTBEAT * 7).checked_sub(quiet.elapsed());
         left.map_or(Ok(()), |left| Err(format!("{left:?} to go")))
     })
     .await;
@@ -74,9 +71,9 @@ async fn keys(cluster: &Cluster) -> BTreeMap<u64, String> {
 async fn put(cluster: &Cluster, node: u64, key: &str, value: &str) {
     wait_until("a write is acknowledged", async || {
         let body = Bytes::from(value.to_owned());
-        match fate(cluster.api.put(&cluster.url(node), key.as_bytes(), body).await) {
-            Fate::Applied(_) => Ok(()),
-            Fate::NotApplied(reason) | Fate::Unknown(reason) => Err(reason),
+        match write_outcome(cluster.api.put(&cluster.url(node), key.as_bytes(), body).await) {
+            WriteOutcome::Applied(_) => Ok(()),
+            WriteOutcome::NotApplied(reason) | WriteOutcome::Unknown(reason) => Err(reason),
         }
     })
     .await;
@@ -111,8 +108,10 @@ async fn use_all(
     }
 }
 
-async fn start() -> (Cluster, BTreeMap<u64, String>) {
-    let shape = Shape { groups: Some(GROUPS), flags: FLAGS.to_vec(), ..Shape::default() };
+/// Starts a cluster whose groups quiesce soon, and waits until they have.
+async fn start(flags: &[&'static str]) -> (Cluster, BTreeMap<u64, String>) {
+    let flags = [&["--quiesce=300"], flags].concat();
+    let shape = Shape { groups: Some(GROUPS), flags, ..Shape::default() };
     let cluster = Cluster::start(&shape).await;
     cluster.wait_leaders_home(1).await;
     let keys = keys(&cluster).await;
@@ -124,32 +123,22 @@ async fn start() -> (Cluster, BTreeMap<u64, String>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn quiet_groups_serve_requests_without_an_election() {
-    let (cluster, keys) = start().await;
-    let mut last = "first".to_owned();
-    // A node that the machine does not run for longer than a lease loses its groups, as it should.
-    for tries in 1.. {
-        let (second, third) = (format!("{tries}, second"), format!("{tries}, third"));
-        let before = elections(&cluster).await;
-        use_all(&cluster, &[1, 2, 3], &keys, [&last, &second]).await;
-        wait_quiet(&cluster, &[1, 2, 3]).await;
-        wait_leases_over().await;
-        use_all(&cluster, &[2, 3, 1], &keys, [&second, &third]).await;
-        wait_quiet(&cluster, &[1, 2, 3]).await;
-        if elections(&cluster).await == before {
-            break;
-        }
-        assert!(tries < 3, "quiet groups needed elections in each of {tries} tries");
-        last = third;
-        cluster.wait_leaders_home(1).await;
-        wait_quiet(&cluster, &[1, 2, 3]).await;
-    }
+#[ignore = "long: waits until long leader leases have ended"]
+async fn quiesced_groups_serve_without_an_election() {
+    let (cluster, keys) = start(&["--heartbeat-ms=2000"]).await;
+    let before = elections(&cluster).await;
+    use_all(&cluster, &[1, 2, 3], &keys, ["first", "second"]).await;
+    wait_quiet(&cluster, &[1, 2, 3]).await;
+    wait_leases_over().await;
+    use_all(&cluster, &[2, 3, 1], &keys, ["second", "third"]).await;
+    wait_quiet(&cluster, &[1, 2, 3]).await;
+    assert_eq!(elections(&cluster).await, before, "quiesced groups needed an election");
     digests::agree(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_quiet_groups_of_a_killed_node_are_led_by_others() {
-    let (mut cluster, keys) = start().await;
+async fn quiesced_groups_of_a_killed_node_fail_over() {
+    let (mut cluster, keys) = start(&[]).await;
     let killed = Instant::now();
     cluster.kill(3);
     use_all(&cluster, &[1, 2], &keys, ["first", "second"]).await;
@@ -169,8 +158,9 @@ async fn the_quiet_groups_of_a_killed_node_are_led_by_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_quiet_groups_of_a_hanging_node_are_led_by_others() {
-    let (cluster, keys) = start().await;
+#[ignore = "long: a paused process"]
+async fn quiesced_groups_of_a_paused_node_fail_over() {
+    let (cluster, keys) = start(&[]).await;
     let paused = Instant::now();
     cluster.pause(3);
     // The other nodes only know that a paused node does not answer.

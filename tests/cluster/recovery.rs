@@ -9,17 +9,17 @@ use serde_json::{Value, json};
 
 use super::forgetful::copy;
 use super::grow::wait_rest;
-use super::support::chance::seeded;
 use super::support::cluster::{Cluster, Shape};
-use super::support::command::{Ran, tetrarch};
-use super::support::ledger::{Content, Ledger, Reading};
+use super::support::command::{ProgramOutput, tetrarch};
 use super::support::load::{Load, Plan};
+use super::support::seed::seeded;
 use super::support::wait::wait_until;
+use super::support::write_log::{Content, Reading, WriteLog};
 
 /// Small logs, so that some groups have a checkpoint and others only a log.
 const SMALL: [&str; 4] = ["--segment-mib", "9", "--checkpoint-after-mib", "1"];
 
-async fn run(args: &[&str]) -> Ran {
+async fn run(args: &[&str]) -> ProgramOutput {
     let ran = tetrarch(args).await;
     assert!(ran.success, "{args:?}: {}{}", ran.stdout, ran.stderr);
     ran
@@ -64,14 +64,14 @@ async fn write_notes(cluster: &Cluster, node: u64, round: u64) -> Vec<(String, S
 }
 
 /// Checks every acknowledged write that the report calls certain; returns how many others are missing.
-async fn check(cluster: &Cluster, ledger: &Ledger, report: &Value) -> usize {
+async fn check(cluster: &Cluster, write_log: &WriteLog, report: &Value) -> usize {
     let groups = report["groups"].as_array().unwrap();
     let complete_to: BTreeMap<u64, u64> = groups
         .iter()
         .map(|g| (g["group"].as_u64().unwrap(), g["complete_to"].as_u64().unwrap_or(0)))
         .collect();
     let (mut certain, mut missing) = (0, 0);
-    for record in &ledger.records {
+    for record in &write_log.records {
         let Some(acked) = &record.acked else { continue };
         let answer = cluster.api.get(&cluster.url(1), record.key.as_bytes()).await.unwrap();
         assert!(answer.status == 200 || answer.is_missing_key(), "{}", answer.text());
@@ -167,8 +167,8 @@ async fn grows(mut cluster: Cluster, notes: &[(String, String)], rng: &mut fastr
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_directory_of_three_becomes_a_cluster_that_lacks_only_what_was_named() {
-    let mut rng = seeded("one_directory_of_three_becomes_a_cluster");
+async fn recovery_from_one_directory_names_its_losses() {
+    let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape { flags: SMALL.to_vec(), ..Shape::default() }).await;
     prepare(&cluster).await;
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(16), &mut rng);
@@ -193,7 +193,7 @@ async fn one_directory_of_three_becomes_a_cluster_that_lacks_only_what_was_named
     load.progress(600).await;
     notes.extend(write_notes(&cluster, 2, 2).await);
     cluster.kill_all();
-    let ledger = load.stop().await;
+    let write_log = load.stop().await;
     for node in [2, 3] {
         std::fs::remove_dir_all(&cluster.node(node).data_dir).unwrap();
     }
@@ -213,7 +213,7 @@ async fn one_directory_of_three_becomes_a_cluster_that_lacks_only_what_was_named
 
     cluster.continue_with(1, &new);
     cluster.wait_ready(1).await;
-    let missing = check(&cluster, &ledger, &report).await;
+    let missing = check(&cluster, &write_log, &report).await;
     assert!(missing > 0, "node 1 was away for 600 writes");
     assert!(check_notes(&cluster, &notes, &report).await >= 20, "node 1 was away for 20 notes");
     let url = cluster.url(1);
@@ -231,8 +231,8 @@ async fn one_directory_of_three_becomes_a_cluster_that_lacks_only_what_was_named
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_directories_of_three_have_everything() {
-    let mut rng = seeded("two_directories_of_three_have_everything");
+async fn recovery_from_two_directories_loses_nothing() {
+    let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape { flags: SMALL.to_vec(), ..Shape::default() }).await;
     prepare(&cluster).await;
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(16), &mut rng);
@@ -250,7 +250,7 @@ async fn two_directories_of_three_have_everything() {
         notes.extend(write_notes(&cluster, 1, round).await);
     }
     cluster.kill_all();
-    let ledger = load.stop().await;
+    let write_log = load.stop().await;
     std::fs::remove_dir_all(&cluster.node(3).data_dir).unwrap();
     let (one, two) = (text(&cluster.node(1).data_dir), text(&cluster.node(2).data_dir));
     let new = cluster.node(1).data_dir.with_extension("new");
@@ -288,7 +288,7 @@ async fn two_directories_of_three_have_everything() {
 
     cluster.continue_with(2, &new);
     cluster.wait_ready(2).await;
-    ledger.check(&cluster.api, &cluster.urls(&[2]), Reading::Linearizable).await;
+    write_log.check(&cluster.api, &cluster.urls(&[2]), Reading::Linearizable).await;
     for (key, _) in &notes {
         let path = format!("/v1/ns/notes/keys/{key}");
         assert_eq!(cluster.api.get_path(&cluster.url(2), &path).await.unwrap().text(), *key);
@@ -296,8 +296,8 @@ async fn two_directories_of_three_have_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_directory_is_described_and_recovered_as_far_as_it_is_readable() {
-    let shape = Shape { founders: Some(1), groups: Some(2), ..Shape::default() };
+async fn damaged_directory_is_recovered_in_part() {
+    let shape = Shape { groups: Some(2), ..Shape::one_node() };
     let mut cluster = Cluster::start(&shape).await;
     for n in 0..400 {
         let key = format!("k{n:03}");

@@ -112,8 +112,8 @@ async fn held(client: &Client) -> Result<(), ClientError> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn programs_of_version_0_1_0_go_on_working() {
-    let mut cluster = Cluster::start(&Shape::default()).await;
+async fn programs_of_0_1_0_still_work() {
+    let mut cluster = Cluster::start(&Shape::steady()).await;
     cluster.wait_all_ready().await;
     let options = Options {
         endpoints: (1..=3).map(|node| cluster.url(node)).collect(),

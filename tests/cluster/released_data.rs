@@ -16,6 +16,9 @@ use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::tetrarch;
 use crate::support::wait::wait_until;
 
+/// The archives whose catalog has an older format, so that their upgrade waits to be finalized.
+const OLDER_CATALOGS: [&str; 1] = ["0.1.0.tar.zst"];
+
 /// The block size of a tar archive.
 const BLOCK: usize = 512;
 
@@ -98,7 +101,7 @@ async fn compare(cluster: &Cluster, expected: &[Value]) {
             // The usage of a namespace is known a moment after the start.
             wait_until(&format!("{path} at {url} is as in the release"), async || {
                 let answer = cluster.api.get_path(&url, path).await;
-                let answer = answer.map_err(|silence| format!("{silence:?}"))?;
+                let answer = answer.map_err(|no_response| format!("{no_response:?}"))?;
                 wrong(expected, &answer).map_or(Ok(()), Err)
             })
             .await;
@@ -117,15 +120,17 @@ async fn released_data_directories_open_whole() {
         let expected: Vec<Value> = serde_json::from_slice(&fs::read(expected).unwrap()).unwrap();
         let data_dirs: BTreeMap<u64, PathBuf> =
             (1..=3).map(|node| (node, dir.path().join(format!("node-{node}")))).collect();
-        let mut cluster = Cluster::start(&Shape { data_dirs, ..Shape::default() }).await;
+        let mut cluster = Cluster::start(&Shape { groups: None, data_dirs, ..Shape::default() }).await;
         compare(&cluster, &expected).await;
 
         let url = cluster.url(2);
         let run = async |args: &[&str]| {
             tetrarch(&[&["cluster"], args, &["--endpoint", &url]].concat()).await
         };
-        let refused = run(&["set", "--replace-after", "20m"]).await;
-        assert!(refused.stderr.contains("cluster finalize"), "{}", refused.stderr);
+        if OLDER_CATALOGS.iter().any(|name| archive.ends_with(name)) {
+            let refused = run(&["set", "--replace-after", "20m"]).await;
+            assert!(refused.stderr.contains("cluster finalize"), "{}", refused.stderr);
+        }
         let finalized = run(&["finalize"]).await;
         assert!(finalized.success, "{}", finalized.stderr);
         let changed = run(&["set", "--replace-after", "20m"]).await;

@@ -5,19 +5,20 @@ use std::time::Duration;
 
 use tetrarch::wire::ClusterView;
 
-use crate::support::chance::seeded;
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::tetrarch;
-use crate::support::ledger::Reading;
 use crate::support::load::{Load, Plan};
+use crate::support::seed::seeded;
 use crate::support::wait::wait_at_most;
+use crate::support::write_log::Reading;
 
 /// The time limit for moving the replicas of all groups, one after the other.
 const MOVES_MAX: Duration = Duration::from_secs(240);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_node_is_replaced_while_writes_go_on() {
-    let mut rng = seeded("a_lost_node_is_replaced_while_writes_go_on");
+#[ignore = "long: a replacement on real processes"]
+async fn lost_node_is_replaced_under_load() {
+    let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape::default()).await;
     let load = Load::start(&cluster.api, &cluster.urls(&[1, 3]), &Plan::spread(16), &mut rng);
     load.progress(300).await;
@@ -51,14 +52,14 @@ async fn a_lost_node_is_replaced_while_writes_go_on() {
     cluster.wait_ready(4).await;
     cluster.wait_leaders_home(4).await;
     load.progress(200).await;
-    let ledger = load.stop().await;
+    let write_log = load.stop().await;
     let urls = cluster.urls(&[1, 3, 4]);
-    ledger.check(&cluster.api, &urls, Reading::Linearizable).await;
-    ledger.check(&cluster.api, &cluster.urls(&[4]), Reading::OwnCopy).await;
+    write_log.check(&cluster.api, &urls, Reading::Linearizable).await;
+    write_log.check(&cluster.api, &cluster.urls(&[4]), Reading::OwnCopy).await;
 
     // The new node counts: the cluster can now lose any other node.
     cluster.kill(1);
-    ledger.check(&cluster.api, &cluster.urls(&[3, 4]), Reading::Linearizable).await;
+    write_log.check(&cluster.api, &cluster.urls(&[3, 4]), Reading::Linearizable).await;
 }
 
 fn has_moved(view: &ClusterView) -> Result<(), String> {

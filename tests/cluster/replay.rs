@@ -62,8 +62,8 @@ fn read(path: &Path) -> (Vec<TraceRecord>, TraceEnd, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_asked_of_a_live_namespace_is_recorded_and_driven_through_each_mode() {
-    let cluster = Cluster::start(&Shape::default()).await;
+async fn recorded_requests_are_replayed_in_each_mode() {
+    let cluster = Cluster::start(&Shape::steady()).await;
     let urls = cluster.all_urls();
     let dir = tempfile::tempdir().unwrap();
     let (plain, hashed) = (dir.path().join("plain"), dir.path().join("hashed"));
@@ -108,8 +108,8 @@ async fn wait_recorded(url: &str, many: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_eventual_namespace_is_recorded_too() {
-    let cluster = Cluster::start(&Shape::default()).await;
+async fn eventual_requests_are_recorded() {
+    let cluster = Cluster::start(&Shape::steady()).await;
     let url = cluster.url(1);
     let api = &cluster.api;
     let space = r#"{"name":"carts","mode":"eventual","type":"mv"}"#;

@@ -9,7 +9,8 @@ use tetrarch::bench::suites::security::SecurityReport;
 use super::support::command::tetrarch;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_kind_of_protection_is_measured_without_a_failure() {
+#[ignore = "long: four clusters under full load"]
+async fn bench_security_measures_each_protection() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().to_str().unwrap();
     let args = ["bench", "security", "--rounds", "1", "--duration", "300ms", "--keys", "200"];

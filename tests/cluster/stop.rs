@@ -2,14 +2,14 @@
 
 use tokio::time::Instant;
 
-use crate::support::chance::seeded;
 use crate::support::cluster::{Cluster, Shape};
-use crate::support::ledger::Reading;
 use crate::support::load::{Load, Plan};
+use crate::support::seed::seeded;
+use crate::support::write_log::Reading;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_was_asked_to_stop_starts_again_with_everything() {
-    let mut rng = seeded("a_cluster_that_was_asked_to_stop_starts_again_with_everything");
+async fn clean_stop_of_all_nodes_loses_nothing() {
+    let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape::default()).await;
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(16), &mut rng);
     load.progress(600).await;
@@ -22,13 +22,13 @@ async fn a_cluster_that_was_asked_to_stop_starts_again_with_everything() {
     cluster.wait_all_ready().await;
     println!("  ready again within {:?}", started.elapsed());
     load.progress(100).await;
-    let ledger = load.stop().await;
-    ledger.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
+    let write_log = load.stop().await;
+    write_log.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_stopped_one_after_the_other_cost_no_acknowledged_write() {
-    let mut rng = seeded("nodes_stopped_one_after_the_other_cost_no_acknowledged_write");
+async fn rolling_restart_loses_nothing() {
+    let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape::default()).await;
     cluster.wait_leaders_home(1).await;
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(16), &mut rng);
@@ -43,6 +43,6 @@ async fn nodes_stopped_one_after_the_other_cost_no_acknowledged_write() {
         cluster.wait_ready(id).await;
         cluster.wait_leaders_home(id).await;
     }
-    let ledger = load.stop().await;
-    ledger.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
+    let write_log = load.stop().await;
+    write_log.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
 }

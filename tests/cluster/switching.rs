@@ -40,7 +40,8 @@ struct Known {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn counters_are_exact_after_a_switch_to_consensus_whose_driver_was_killed() {
+#[ignore = "long: a mode switch on real processes"]
+async fn switch_to_linearizable_survives_driver_kill() {
     let mut cluster = cluster().await;
     create(&cluster, r#"{"name":"visits","mode":"eventual","type":"counter"}"#).await;
     fill(&cluster, "visits", |n| format!(r#"{{"patch":"k{n:05}","add":{n}}}"#)).await;
@@ -77,8 +78,8 @@ async fn counters_are_exact_after_a_switch_to_consensus_whose_driver_was_killed(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_acknowledged_key_is_at_every_node_after_a_switch_from_consensus_whose_driver_was_killed()
- {
+#[ignore = "long: a mode switch on real processes"]
+async fn switch_to_eventual_survives_driver_kill() {
     let mut cluster = cluster().await;
     create(&cluster, r#"{"name":"carts"}"#).await;
     fill(&cluster, "carts", |n| format!(r#"{{"put":"k{n:05}","value":"v{n}"}}"#)).await;
@@ -116,7 +117,7 @@ async fn every_acknowledged_key_is_at_every_node_after_a_switch_from_consensus_w
         (least..=least + unsure).contains(&there),
         "{there} keys, not {least} and {unsure} more"
     );
-    println!("  {} keys were acknowledged, {unsure} are of unknown fate", acked.len());
+    println!("  {} keys were acknowledged, {unsure} are of unknown write_outcome", acked.len());
 }
 
 async fn cluster() -> Cluster {
@@ -164,26 +165,26 @@ async fn look(cluster: &Cluster, base: &str, path: &str) -> Result<Value, String
 }
 
 /// The outcome of a write.
-enum Fate {
+enum WriteOutcome {
     Done,
     NotDone,
     Unsure,
 }
 
-async fn attempt(api: &Api, request: reqwest::RequestBuilder, known: &Known) -> Fate {
+async fn attempt(api: &Api, request: reqwest::RequestBuilder, known: &Known) -> WriteOutcome {
     match api.send(request.timeout(REQUEST_TIMEOUT)).await {
-        Ok(answer) if answer.status < 300 => Fate::Done,
+        Ok(answer) if answer.status < 300 => WriteOutcome::Done,
         Ok(answer) => {
             let problem = answer.problem().expect("a refusal says why");
             if problem.code == "switching" {
                 known.refused.fetch_add(1, Ordering::Relaxed);
             }
             match serde_json::to_value(problem.outcome).unwrap().as_str() {
-                Some("not_applied") => Fate::NotDone,
-                _ => Fate::Unsure,
+                Some("not_applied") => WriteOutcome::NotDone,
+                _ => WriteOutcome::Unsure,
             }
         }
-        Err(_silence) => Fate::Unsure,
+        Err(_silence) => WriteOutcome::Unsure,
     }
 }
 
@@ -197,9 +198,9 @@ async fn count(api: Api, base: String, seed: u64, known: Arc<Known>) {
             .header("content-type", "application/kv-op+json")
             .body(r#"{"add":1}"#);
         let count = match attempt(&api, request, &known).await {
-            Fate::Done => &known.acked[at],
-            Fate::Unsure => &known.unsure[at],
-            Fate::NotDone => {
+            WriteOutcome::Done => &known.acked[at],
+            WriteOutcome::Unsure => &known.unsure[at],
+            WriteOutcome::NotDone => {
                 tokio::time::sleep(REQUEST_PAUSE * 4).await;
                 continue;
             }
@@ -218,12 +219,12 @@ async fn put(api: Api, base: String, name: String, known: Arc<Known>) -> (Vec<St
         let key = format!("{name}-{turn}");
         let url = format!("{base}/v1/ns/carts/keys/{key}");
         match attempt(&api, api.request(Method::PUT, &url).body("v"), &known).await {
-            Fate::Done => {
+            WriteOutcome::Done => {
                 acked.push(key);
                 known.acked[0].fetch_add(1, Ordering::Relaxed);
             }
-            Fate::Unsure => unsure += 1,
-            Fate::NotDone => tokio::time::sleep(REQUEST_PAUSE * 4).await,
+            WriteOutcome::Unsure => unsure += 1,
+            WriteOutcome::NotDone => tokio::time::sleep(REQUEST_PAUSE * 4).await,
         }
         tokio::time::sleep(REQUEST_PAUSE).await;
     }
@@ -254,7 +255,8 @@ async fn fill(cluster: &Cluster, name: &str, line: impl Fn(u64) -> String) {
             .header("content-type", "application/x-ndjson")
             .header("idempotency-key", format!("fill-{name}"))
             .body(lines.join("\n"));
-        let answer = cluster.api.send(request).await.map_err(|silence| format!("{silence:?}"))?;
+        let answer =
+            cluster.api.send(request).await.map_err(|no_response| format!("{no_response:?}"))?;
         assert_eq!(answer.status, 200, "{}", answer.text());
         if answer.text().contains(r#""failed":0"#) { Ok(()) } else { Err(answer.text()) }
     })

@@ -7,9 +7,9 @@ use tetrarch::client::{ClientFiles, ReadMode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::support::chance;
 use super::support::node::Node;
 use super::support::ports;
+use super::support::seed;
 use super::tls::{DAY, authority, certificate, client, client_with, flags, secure, wait_ready};
 
 /// Connections that begin a handshake and do not go on.
@@ -36,8 +36,8 @@ fn hello(version: u8, length: u16, rng: &mut fastrand::Rng) -> Vec<u8> {
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hostile_clients_of_tls() {
-    let mut rng = chance::seeded("hostile_clients_of_tls");
+async fn hostile_tls_clients_do_not_harm_others() {
+    let mut rng = seed::seeded();
     let root = TempDir::with_prefix("tetrarch-test-").unwrap();
     let directory = authority(root.path());
     let port = ports::free(1)[0];

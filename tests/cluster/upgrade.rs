@@ -1,30 +1,36 @@
 //! Nodes of an older release are upgraded one after the other, go back, and are upgraded again, and
 //! no request fails. Finalizing the upgrade takes away the way back.
+//!
+//! `tests/older_binary.sh` builds the older releases from git.
 
 mod clients;
 
 use std::path::{Path, PathBuf};
 
 use tetrarch::wire::UpgradeView;
+use tetrarch_testkit::prerequisite;
 
 use crate::support::cluster::{Cluster, Shape};
-use crate::support::command::{Ran, tetrarch};
+use crate::support::command::{ProgramOutput, tetrarch, tool};
 use crate::support::wait::wait_until;
 use clients::Clients;
 
-/// The variable that names the binary of an older release. `tests/older_binary.sh` builds one.
-const OLDER: &str = "TETRARCH_OLDER_BINARY";
+/// The commit of release 0.1.0, whose catalog has an older format.
+const RELEASE_0_1_0: &str = "f397150";
+
+/// The commit of release 0.2.0.
+const RELEASE_0_2_0: &str = "c439987";
 
 /// The rounds that every client completes between two restarts.
 const ROUNDS: u64 = 20;
 
-/// Returns the older binary; without one, prints that the test does nothing.
-fn older_binary() -> Option<PathBuf> {
-    let older = std::env::var_os(OLDER).map(PathBuf::from);
-    if older.is_none() {
-        println!("skipped: {OLDER} does not name an older binary; see docs/testing.md");
-    }
-    older
+/// Returns the binary of a release; `None` if the test is left out.
+fn older_binary(commit: &str) -> Option<PathBuf> {
+    let root = env!("CARGO_MANIFEST_DIR");
+    let found = tool("git", &["-C", root, "cat-file", "-e", &format!("{commit}^{{commit}}")]);
+    prerequisite("the whole git history (git fetch --unshallow)", found)?;
+    let path = tool(&format!("{root}/tests/older_binary.sh"), &[commit]).unwrap();
+    Some(PathBuf::from(path.trim_end()))
 }
 
 /// Starts a cluster of the older release.
@@ -41,7 +47,7 @@ async fn change(cluster: &mut Cluster, node: u64, to: Option<&Path>) {
     cluster.wait_ready(node).await;
 }
 
-async fn run(cluster: &Cluster, args: &[&str]) -> Ran {
+async fn run(cluster: &Cluster, args: &[&str]) -> ProgramOutput {
     let url = cluster.url(1);
     tetrarch(&[&["cluster"], args, &["--endpoint", &url]].concat()).await
 }
@@ -58,17 +64,39 @@ async fn accepted(cluster: &Cluster, args: &[&str]) {
 }
 
 /// Waits until the upgrade, as node 1 reports it, fulfils a condition.
-async fn wait_upgrade(cluster: &Cluster, what: &str, is_so: impl Fn(Option<&UpgradeView>) -> bool) {
+async fn wait_upgrade(cluster: &Cluster, what: &str, check: impl Fn(Option<&UpgradeView>) -> bool) {
     wait_until(what, async || {
         let status = cluster.api.cluster_status(&cluster.url(1)).await?;
-        if is_so(status.upgrade.as_ref()) { Ok(()) } else { Err(format!("{:?}", status.upgrade)) }
+        if check(status.upgrade.as_ref()) { Ok(()) } else { Err(format!("{:?}", status.upgrade)) }
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_are_upgraded_go_back_and_are_upgraded_again_without_a_failed_request() {
-    let Some(older) = older_binary() else { return };
+#[ignore = "builds release 0.2.0; .ci/run runs it"]
+async fn rolling_upgrade_from_0_2_0_fails_no_request() {
+    let Some(older) = older_binary(RELEASE_0_2_0) else { return };
+    let mut cluster = start(&older).await;
+    let clients = Clients::start(&cluster).await;
+    clients.progress(ROUNDS).await;
+    for (direction, to) in [("upgraded", None), ("back", Some(&*older)), ("upgraded again", None)] {
+        for node in cluster.ids() {
+            change(&mut cluster, node, to).await;
+            clients.progress(ROUNDS).await;
+            println!("  node {node} is {direction}");
+        }
+    }
+    accepted(&cluster, &["finalize"]).await;
+    wait_upgrade(&cluster, "no upgrade is pending", |upgrade| upgrade.is_none()).await;
+    accepted(&cluster, &["set", "--replace-after", "20m"]).await;
+    clients.progress(ROUNDS).await;
+    clients.stop_and_check(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: builds release 0.1.0"]
+async fn rolling_upgrade_from_0_1_0_fails_no_request() {
+    let Some(older) = older_binary(RELEASE_0_1_0) else { return };
     let mut cluster = start(&older).await;
     let clients = Clients::start(&cluster).await;
     clients.progress(ROUNDS).await;
@@ -99,8 +127,9 @@ async fn nodes_are_upgraded_go_back_and_are_upgraded_again_without_a_failed_requ
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upgrade_is_finalized_by_itself_unless_a_node_holds_it_back() {
-    let Some(older) = older_binary() else { return };
+#[ignore = "long: builds release 0.1.0"]
+async fn upgrade_is_finalized_unless_a_node_holds_it_back() {
+    let Some(older) = older_binary(RELEASE_0_1_0) else { return };
     let mut cluster = start(&older).await;
     for (node, after) in [(1, "3s"), (2, "1s"), (3, "never")] {
         cluster.node_mut(node).set_flags(vec!["--finalize-after".to_owned(), after.to_owned()]);
@@ -115,8 +144,8 @@ async fn an_upgrade_is_finalized_by_itself_unless_a_node_holds_it_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_cluster_has_no_pending_upgrade() {
-    let cluster = Cluster::start(&Shape::default()).await;
+async fn new_cluster_has_no_pending_upgrade() {
+    let cluster = Cluster::start(&Shape::steady()).await;
     let status = cluster.api.cluster_status(&cluster.url(1)).await.unwrap();
     assert_eq!(status.upgrade, None);
     accepted(&cluster, &["set", "--replace-after", "20m"]).await;

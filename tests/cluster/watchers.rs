@@ -17,9 +17,9 @@ use reqwest::Method;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use crate::support::api::{Api, Fate, fate};
-use crate::support::chance::{rounds, seeded};
+use crate::support::api::{Api, WriteOutcome, write_outcome};
 use crate::support::cluster::{Cluster, Shape};
+use crate::support::seed::seeded;
 use crate::support::wait::wait_until;
 
 const WATCHERS: usize = 200;
@@ -36,10 +36,10 @@ const REQUEST_PAUSE: Duration = Duration::from_millis(50);
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
 /// The position of a change: index, and position within the entry.
-type Place = (u64, u64);
+type Position = (u64, u64);
 
 /// The changes that a watcher has received, by group and in order.
-type Seen = BTreeMap<u64, Vec<(Place, String)>>;
+type Seen = BTreeMap<u64, Vec<(Position, String)>>;
 
 #[derive(Debug, Default)]
 struct Watcher {
@@ -52,9 +52,10 @@ struct Watcher {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watchers_see_each_change_once_in_group_order_while_nodes_die() {
-    let mut rng = seeded("watchers_see_each_change_once_in_group_order_while_nodes_die");
-    let kills = rounds("TETRARCH_ROUNDS", 3);
+#[ignore = "long: 200 watchers on real processes"]
+async fn watchers_see_each_change_once_across_kills() {
+    let mut rng = seeded();
+    let kills = tetrarch_testkit::number("TETRARCH_ROUNDS", 3);
     let mut cluster = Cluster::start(&Shape::default()).await;
     cluster.wait_leaders_home(1).await;
     let stop = Arc::new(AtomicBool::new(false));
@@ -191,18 +192,20 @@ async fn write(
     while !quiet.load(Ordering::Relaxed) {
         let key = format!("{PREFIX}{writer}/{}", rng.u32(..50));
         let base = rng.choice(&bases).expect("there is a node");
-        let came_back = if rng.u32(..6) == 0 {
+        let result = if rng.u32(..6) == 0 {
             api.delete(base, key.as_bytes()).await
         } else {
             api.put(base, key.as_bytes(), format!("{:x}", rng.u64(..)).into()).await
         };
-        match fate(came_back) {
-            Fate::Applied(answer) if answer.status != 404 => {
+        match write_outcome(result) {
+            WriteOutcome::Applied(answer) if answer.status != 404 => {
                 let (group, index) = (answer.group().unwrap(), answer.index().unwrap());
                 acked.lock().push((group, index, key));
             }
-            Fate::Applied(_) => {}
-            Fate::NotApplied(_) | Fate::Unknown(_) => tokio::time::sleep(REQUEST_PAUSE).await,
+            WriteOutcome::Applied(_) => {}
+            WriteOutcome::NotApplied(_) | WriteOutcome::Unknown(_) => {
+                tokio::time::sleep(REQUEST_PAUSE).await;
+            }
         }
     }
 }
@@ -273,8 +276,8 @@ async fn follow(
                 "put" | "delete" => {
                     let number = |name: &str| event[name].as_u64().expect("an event has a place");
                     let key = event["key"].as_str().expect("an event has a key").to_owned();
-                    let place = (number("index"), number("seq"));
-                    watcher.seen.lock().entry(number("group")).or_default().push((place, key));
+                    let position = (number("index"), number("seq"));
+                    watcher.seen.lock().entry(number("group")).or_default().push((position, key));
                     if rng.u32(..MOVE_ONE_IN) == 0 {
                         watcher.moves.fetch_add(1, Ordering::Relaxed);
                         return;

@@ -20,7 +20,7 @@ async fn id(api: &Api, url: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_settings_serves_and_continues_as_who_it_is() {
+async fn node_without_settings_keeps_its_identity() {
     let home = TempDir::with_prefix("tetrarch-test-").unwrap();
     let (api, ports) = (Api::new(), ports::free(2));
     let serve = |args: &[&str]| -> Command {

@@ -48,7 +48,7 @@ fn settings(pod: &str) -> Vec<RawSetting> {
 }
 
 #[test]
-fn the_first_pods_create_the_cluster_and_all_others_join_it() {
+fn first_pods_found_the_cluster_and_others_join() {
     let set = object("StatefulSet", "tetrarch")["spec"].clone();
     let nodes = set["serviceName"].as_str().unwrap().to_owned();
     assert_eq!(object("Service", &nodes)["spec"]["publishNotReadyAddresses"], true);
@@ -74,7 +74,7 @@ fn the_first_pods_create_the_cluster_and_all_others_join_it() {
 }
 
 #[test]
-fn the_objects_name_each_other_by_their_right_names() {
+fn objects_refer_to_each_other_correctly() {
     let set = object("StatefulSet", "tetrarch")["spec"].clone();
     let labels = &set["template"]["metadata"]["labels"];
     let port = &container()["ports"][0];

@@ -3,7 +3,7 @@
 //!
 //! That root is an overlay over the one of this machine: `dpkg` finds everything that it needs, and what
 //! the package leaves behind is what the overlay has in the end. It needs root and the tools of Debian;
-//! without them the test is skipped with a message. There is no systemd in it: the node is started with
+//! without them the test is left out. There is no systemd in it: the node is started with
 //! the command line of the unit, and systemd only checks the unit.
 
 #![allow(
@@ -29,7 +29,7 @@ use std::process::{Child, Command, Stdio};
 use bytes::Bytes;
 use rustix::process::{Pid, Signal, kill_process};
 use support::api::Api;
-use support::command::tool;
+use support::command::{require_tool, tool};
 use support::ports;
 use support::wait::wait_until;
 use tempfile::TempDir;
@@ -95,16 +95,21 @@ impl Drop for Server {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_packages_install_serve_and_leave_nothing_behind() {
+async fn tarball_has_a_server_that_starts() {
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let (tarball, deb) = build(dir.path());
-    let api = Api::new();
-    the_tarball_serves(&tarball, dir.path(), &api).await;
-    let Some(deb) = deb else { return println!("skipped the Debian package: no dpkg-deb") };
-    match Root::create(dir.path(), &deb) {
-        Ok(root) => the_debian_package_serves(&root, &api).await,
-        Err(reason) => println!("skipped the installation of the Debian package: {reason}"),
-    }
+    let (tarball, _) = build(dir.path());
+    the_tarball_serves(&tarball, dir.path(), &Api::new()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: installs the Debian package in an overlay, as root"]
+async fn debian_package_installs_serves_and_is_purged() {
+    let Some(()) = require_tool("dpkg-deb", "dpkg") else { return };
+    let Some(()) = require_tool("systemd-analyze", "systemd") else { return };
+    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let deb = build(dir.path()).1.expect("with dpkg-deb there is a Debian package");
+    let Some(root) = Root::create(dir.path(), &deb) else { return };
+    the_debian_package_serves(&root, &Api::new()).await;
 }
 
 async fn the_tarball_serves(tarball: &Path, dir: &Path, api: &Api) {
@@ -150,9 +155,6 @@ async fn the_debian_package_serves(root: &Root, api: &Api) {
 }
 
 fn the_unit_is_valid(root: &Root) {
-    if root.run("which", &["systemd-analyze"]).is_err() {
-        return println!("skipped the check of the unit: there is no systemd-analyze");
-    }
     // It only warns of settings that it does not know, and also of other units.
     let check = format!("systemd-analyze verify --man=no {} 2>&1", root::UNIT);
     let said = root.run("sh", &["-c", &check]).unwrap();

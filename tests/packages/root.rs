@@ -5,7 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::support::command::tool;
+use tetrarch_testkit::prerequisite;
+
+use super::support::command::{require_tool, tool};
 use super::support::mount::Mount;
 
 /// The service of the Debian package.
@@ -24,37 +26,36 @@ pub(crate) struct Root {
 }
 
 impl Root {
-    /// Creates a root directory with the package as `/package.deb`. The error says what is missing.
-    pub(crate) fn create(dir: &Path, package: &Path) -> Result<Self, String> {
-        if Path::new("/etc/tetrarch").exists() {
-            return Err("the package is installed on this machine".to_owned());
-        }
-        for program in ["adduser", "deb-systemd-helper"] {
-            tool("which", &[program]).map_err(|_missing| format!("there is no {program}"))?;
-        }
+    /// Creates a root directory with the package as `/package.deb`; returns `None` if the test is
+    /// left out.
+    pub(crate) fn create(dir: &Path, package: &Path) -> Option<Self> {
+        let absent =
+            if Path::new("/etc/tetrarch").exists() { Err("it is installed") } else { Ok(()) };
+        prerequisite("a machine without the package", absent)?;
+        require_tool("adduser", "adduser")?;
+        require_tool("deb-systemd-helper", "init-system-helpers")?;
         let memory = Mount::tmpfs(dir, "root", MIB)?;
-        let place = |name| {
+        let [changes, work, at] = ["changes", "work", "at"].map(|name| {
             let path = memory.at.join(name);
-            fs::create_dir(&path).map(|()| path).map_err(|error| error.to_string())
-        };
-        let (changes, work, at) = (place("changes")?, place("work")?, place("at")?);
+            fs::create_dir(&path).unwrap();
+            path
+        });
         let options =
             format!("lowerdir=/,upperdir={},workdir={}", changes.display(), work.display());
         let mut root = Self { at: at.clone(), changes, mounted: Vec::new(), _memory: memory };
-        root.mount(&["-t", "overlay", "-o", &options, "overlay"], "")?;
+        root.mount(&["-t", "overlay", "-o", &options, "overlay"], "");
         // An empty /run: no program finds the service manager of this machine there.
-        root.mount(&["-t", "tmpfs", "tmpfs"], "run")?;
-        root.mount(&["--bind", "/proc"], "proc")?;
-        root.mount(&["--bind", "/dev"], "dev")?;
-        fs::copy(package, at.join("package.deb")).map_err(|error| error.to_string())?;
-        Ok(root)
+        root.mount(&["-t", "tmpfs", "tmpfs"], "run");
+        root.mount(&["--bind", "/proc"], "proc");
+        root.mount(&["--bind", "/dev"], "dev");
+        fs::copy(package, at.join("package.deb")).unwrap();
+        Some(root)
     }
 
-    fn mount(&mut self, what: &[&str], to: &str) -> Result<(), String> {
+    fn mount(&mut self, what: &[&str], to: &str) {
         let at = self.at.join(to);
-        tool("mount", &[what, &[at.to_str().unwrap()]].concat())?;
+        tool("mount", &[what, &[at.to_str().unwrap()]].concat()).unwrap();
         self.mounted.push(at);
-        Ok(())
     }
 
     /// Runs a program with this root directory; the error is its output.

@@ -3,8 +3,7 @@
 //! Each node's data is on a separate ext4 file system on a loop device. A power failure consists
 //! of: kill -9, the file system's shutdown ioctl without flushing its journal, unmount, mount. A
 //! file that was written and not synced must be lost each time, or the test fails: a run without
-//! the fault proves nothing. It needs root, loop devices and python3; without them it is skipped
-//! with a message.
+//! the fault proves nothing. It needs root, loop devices and python3; without them it is left out.
 
 #![allow(
     clippy::unwrap_used,
@@ -23,11 +22,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use support::chance::{rounds, seeded};
 use support::cluster::{Cluster, Shape};
-use support::ledger::Reading;
 use support::load::{Load, Plan};
 use support::mount::Mount;
+use support::seed::seeded;
+use support::write_log::Reading;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
@@ -39,8 +38,8 @@ const WRITERS: usize = 32;
 const WRITES: u64 = 400;
 
 /// Creates a disk for each node.
-fn disks(dir: &Path, ids: std::ops::RangeInclusive<u64>) -> Result<BTreeMap<u64, Mount>, String> {
-    ids.map(|id| Ok((id, Mount::ext4(dir, &format!("disk-{id}"), DISK_MIB)?))).collect()
+fn disks(dir: &Path, ids: std::ops::RangeInclusive<u64>) -> Option<BTreeMap<u64, Mount>> {
+    ids.map(|id| Some((id, Mount::ext4(dir, &format!("disk-{id}"), DISK_MIB)?))).collect()
 }
 
 fn shape(disks: &BTreeMap<u64, Mount>) -> Shape {
@@ -49,15 +48,11 @@ fn shape(disks: &BTreeMap<u64, Mount>) -> Shape {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_acknowledged_is_lost_when_all_nodes_lose_power_at_once() {
-    let test = "nothing_acknowledged_is_lost_when_all_nodes_lose_power_at_once";
-    let mut rng = seeded(test);
-    let rounds = rounds("TETRARCH_POWER_ROUNDS", 2);
+async fn acknowledged_writes_survive_a_power_cut() {
+    let mut rng = seeded();
+    let rounds = tetrarch_testkit::number("TETRARCH_POWER_ROUNDS", 2);
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let mut disks = match disks(dir.path(), 1..=3) {
-        Ok(disks) => disks,
-        Err(reason) => return println!("{test}: skipped, no file system of its own: {reason}"),
-    };
+    let Some(mut disks) = disks(dir.path(), 1..=3) else { return };
     let mut cluster = Cluster::start(&shape(&disks)).await;
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(WRITERS), &mut rng);
     let mut cuts = 0;
@@ -84,22 +79,18 @@ async fn nothing_acknowledged_is_lost_when_all_nodes_lose_power_at_once() {
         load.progress(1).await;
     }
     load.progress(WRITES).await;
-    let ledger = load.stop().await;
+    let write_log = load.stop().await;
     assert_eq!(cuts, rounds * 3, "every disk lost its power in every round");
-    ledger.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
+    write_log.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
     drop(cluster);
     drop(disks);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failing_fsync_stops_one_node_with_a_clear_error_and_loses_nothing() {
-    let test = "a_failing_fsync_stops_one_node_with_a_clear_error_and_loses_nothing";
-    let mut rng = seeded(test);
+async fn failed_fsync_stops_one_node_without_loss() {
+    let mut rng = seeded();
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let mut disks = match disks(dir.path(), 2..=2) {
-        Ok(disks) => disks,
-        Err(reason) => return println!("{test}: skipped, no file system of its own: {reason}"),
-    };
+    let Some(mut disks) = disks(dir.path(), 2..=2) else { return };
     let mut cluster = Cluster::start(&shape(&disks)).await;
     cluster.wait_leaders_home(1).await;
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(WRITERS), &mut rng);
@@ -118,9 +109,9 @@ async fn a_failing_fsync_stops_one_node_with_a_clear_error_and_loses_nothing() {
     cluster.wait_ready(2).await;
     cluster.wait_leaders_home(1).await;
     load.progress(WRITES).await;
-    let ledger = load.stop().await;
-    ledger.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
-    ledger.check(&cluster.api, &cluster.urls(&[2]), Reading::OwnCopy).await;
+    let write_log = load.stop().await;
+    write_log.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
+    write_log.check(&cluster.api, &cluster.urls(&[2]), Reading::OwnCopy).await;
     drop(cluster);
     drop(disks);
 }

@@ -13,7 +13,7 @@ use reqwest::{Method, RequestBuilder};
 use tetrarch::wire::{ClusterStatus, ClusterView, KV_GROUP, KV_INDEX, Outcome, Problem, RouteView};
 use tokio::time::Instant;
 
-use super::wait::{GIVE_UP_AFTER, LOOK_EVERY};
+use super::wait::{GIVE_UP_AFTER, POLL_INTERVAL};
 
 /// Longer than any deadline of the servers.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
@@ -37,7 +37,7 @@ pub(crate) struct Answer {
 
 /// A missing response.
 #[derive(Clone, Debug)]
-pub(crate) enum Silence {
+pub(crate) enum NoResponse {
     /// The connection was refused: the request certainly had no effect.
     NotSent(String),
     /// The connection broke, or the time ran out: the effect is unknown.
@@ -46,7 +46,7 @@ pub(crate) enum Silence {
 
 /// The outcome of a write.
 #[derive(Clone, Debug)]
-pub(crate) enum Fate {
+pub(crate) enum WriteOutcome {
     /// Acknowledged.
     Applied(Answer),
     /// It certainly had no effect, according to the server or the connection.
@@ -76,20 +76,20 @@ impl Api {
         base: &str,
         key: &[u8],
         value: Bytes,
-    ) -> Result<Answer, Silence> {
+    ) -> Result<Answer, NoResponse> {
         self.send(self.request(Method::PUT, &Self::key_url(base, key)).body(value)).await
     }
 
-    pub(crate) async fn get(&self, base: &str, key: &[u8]) -> Result<Answer, Silence> {
+    pub(crate) async fn get(&self, base: &str, key: &[u8]) -> Result<Answer, NoResponse> {
         self.send(self.request(Method::GET, &Self::key_url(base, key))).await
     }
 
-    pub(crate) async fn get_stale(&self, base: &str, key: &[u8]) -> Result<Answer, Silence> {
+    pub(crate) async fn get_stale(&self, base: &str, key: &[u8]) -> Result<Answer, NoResponse> {
         let url = format!("{}?read=stale", Self::key_url(base, key));
         self.send(self.request(Method::GET, &url)).await
     }
 
-    pub(crate) async fn delete(&self, base: &str, key: &[u8]) -> Result<Answer, Silence> {
+    pub(crate) async fn delete(&self, base: &str, key: &[u8]) -> Result<Answer, NoResponse> {
         self.send(self.request(Method::DELETE, &Self::key_url(base, key))).await
     }
 
@@ -99,7 +99,7 @@ impl Api {
     }
 
     /// Sends a GET for any path.
-    pub(crate) async fn get_path(&self, base: &str, path: &str) -> Result<Answer, Silence> {
+    pub(crate) async fn get_path(&self, base: &str, path: &str) -> Result<Answer, NoResponse> {
         self.send(self.request(Method::GET, &format!("{base}{path}"))).await
     }
 
@@ -128,9 +128,9 @@ impl Api {
         self.send_surely(self.request(Method::PUT, &Self::key_url(base, key)).body(value)).await
     }
 
-    /// Sends a write with an idempotency key, and repeats it until its outcome is known. A machine that
-    /// stands still for a moment causes an election, after which the outcome of a single request may be
-    /// unknown. Every other response is returned as it is.
+    /// Sends a write with an idempotency key, and repeats it until a leader has decided it. A busy
+    /// machine can cause an election, during which a request may be refused or have an unknown
+    /// outcome. Every other response is returned as it is.
     pub(crate) async fn send_surely(&self, request: RequestBuilder) -> Answer {
         static SENT: AtomicU64 = AtomicU64::new(0);
         let key = format!("surely-{}", SENT.fetch_add(1, Ordering::Relaxed));
@@ -139,27 +139,34 @@ impl Api {
         loop {
             let again = request.try_clone().expect("the body is in memory");
             let answer = self.send(again).await.expect("the node answers");
-            if answer.problem().is_none_or(|problem| problem.outcome != Outcome::Unknown) {
+            let is_open = |problem: Problem| {
+                problem.outcome == Outcome::Unknown || problem.code == "unavailable"
+            };
+            if !answer.problem().is_some_and(is_open) {
                 return answer;
             }
             let unknown = answer.text();
             // A loop of its own: the future of `wait_until` cannot be moved to another task.
             assert!(began.elapsed() < GIVE_UP_AFTER, "the outcome stays unknown: {unknown}");
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Sends a request and reads its whole response.
-    pub(crate) async fn send(&self, request: RequestBuilder) -> Result<Answer, Silence> {
-        let response = request.send().await.map_err(|error| silence(&error))?;
+    pub(crate) async fn send(&self, request: RequestBuilder) -> Result<Answer, NoResponse> {
+        let response = request.send().await.map_err(|error| no_response(&error))?;
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
-        let body = response.bytes().await.map_err(|error| Silence::Lost(chain(&error)))?;
+        let body = response.bytes().await.map_err(|error| NoResponse::Lost(chain(&error)))?;
         Ok(Answer { status, headers, body })
     }
 }
 
-fn silence(error: &reqwest::Error) -> Silence {
-    if error.is_connect() { Silence::NotSent(chain(error)) } else { Silence::Lost(chain(error)) }
+fn no_response(error: &reqwest::Error) -> NoResponse {
+    if error.is_connect() {
+        NoResponse::NotSent(chain(error))
+    } else {
+        NoResponse::Lost(chain(error))
+    }
 }
 
 /// Returns an error with its causes, which have the details.
@@ -214,19 +221,19 @@ impl Answer {
 }
 
 /// Returns the outcome of a write from its response.
-pub(crate) fn fate(came_back: Result<Answer, Silence>) -> Fate {
-    match came_back {
+pub(crate) fn write_outcome(result: Result<Answer, NoResponse>) -> WriteOutcome {
+    match result {
         Ok(answer) if matches!(answer.status, 201 | 204) || answer.is_missing_key() => {
-            Fate::Applied(answer)
+            WriteOutcome::Applied(answer)
         }
         Ok(answer) => match answer.problem() {
             Some(p) if p.outcome == Outcome::NotApplied => {
-                Fate::NotApplied(format!("{} {}: {}", p.status, p.code, p.detail))
+                WriteOutcome::NotApplied(format!("{} {}: {}", p.status, p.code, p.detail))
             }
-            Some(p) => Fate::Unknown(format!("{} {}: {}", p.status, p.code, p.detail)),
-            None => Fate::Unknown(format!("status {} without a problem", answer.status)),
+            Some(p) => WriteOutcome::Unknown(format!("{} {}: {}", p.status, p.code, p.detail)),
+            None => WriteOutcome::Unknown(format!("status {} without a problem", answer.status)),
         },
-        Err(Silence::NotSent(reason)) => Fate::NotApplied(reason),
-        Err(Silence::Lost(reason)) => Fate::Unknown(reason),
+        Err(NoResponse::NotSent(reason)) => WriteOutcome::NotApplied(reason),
+        Err(NoResponse::Lost(reason)) => WriteOutcome::Unknown(reason),
     }
 }

@@ -1,9 +1,8 @@
 //! A cluster of real processes on loopback.
 //!
-//! Promises: at most two clusters run at a time in a test process, so that tests do not slow each
-//! other down; all processes are killed when the value is dropped; a test that did not fail
-//! otherwise fails if a node's log mentions a panic. After a failure the logs stay and their last
-//! lines are printed.
+//! Promises: all processes are killed when the value is dropped; a test that did not fail otherwise
+//! fails if a node's log mentions a panic. After a failure the logs stay and their last lines are
+//! printed.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,45 +11,71 @@ use std::thread::panicking;
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tetrarch::wire::{ClusterView, Convergence};
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::api::Api;
 use super::node::Node;
 use super::ports;
 use super::wait::{wait_at_most, wait_until};
 
-/// Tests mostly wait for elections, so two can share the machine; more would slow each other down.
-const CLUSTERS_AT_A_TIME: usize = 2;
-
-static TURN: Semaphore = Semaphore::const_new(CLUSTERS_AT_A_TIME);
-
 /// The number of starts after which a taken port is not considered the cause any more.
 const STARTS_MAX: usize = 5;
 
-/// The message of a node that begins a cluster in the format of an older release.
-const SILENT_FOUNDER: &str = "a founding member did not answer in time";
-
 /// The message of a node whose port was taken.
 const PORT_TAKEN: &str = "cannot listen on";
+
+/// The heartbeat of [`Shape::steady`].
+const STEADY_HEARTBEAT_MS: &str = "3000";
 
 /// A word that no log of a healthy node contains.
 const PANIC: &str = "panicked";
 
 /// The options of a cluster.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Shape {
-    /// The number of data groups; `None` for the default.
+    /// The number of data groups; `None` for the default of the server.
     pub(crate) groups: Option<u64>,
     /// Further flags for every node.
     pub(crate) flags: Vec<&'static str>,
-    /// The number of founding members; `None` for three.
-    pub(crate) founders: Option<u64>,
+    /// The number of founding members.
+    pub(crate) founders: u64,
     /// Whether founding member N is in zone `zN`.
     pub(crate) has_zones: bool,
     /// Data directories of nodes that are not beside the logs.
     pub(crate) data_dirs: BTreeMap<u64, PathBuf>,
     /// Another build of the server; `None` for the one under test.
     pub(crate) program: Option<PathBuf>,
+}
+
+impl Default for Shape {
+    /// Three nodes with three groups, which fail over as fast as those of users.
+    fn default() -> Self {
+        Self {
+            groups: Some(3),
+            flags: Vec::new(),
+            founders: 3,
+            has_zones: false,
+            data_dirs: BTreeMap::new(),
+            program: None,
+        }
+    }
+}
+
+impl Shape {
+    /// One node, for tests that need no replication.
+    pub(crate) fn one_node() -> Self {
+        Self { founders: 1, ..Self::default() }
+    }
+
+    /// Three nodes whose leaders stay, for tests that stop no node: an election needs a pause of
+    /// several heartbeats, and these are longer than any pause of a busy machine.
+    pub(crate) fn steady() -> Self {
+        Self { flags: vec!["--heartbeat-ms", STEADY_HEARTBEAT_MS], ..Self::default() }
+    }
+
+    /// Like [`Self::steady`], with as many groups as users get.
+    pub(crate) fn with_default_groups() -> Self {
+        Self { groups: None, ..Self::steady() }
+    }
 }
 
 /// A running cluster: its founding members, and the nodes that joined it.
@@ -60,28 +85,19 @@ pub(crate) struct Cluster {
     /// The client of this test.
     pub(crate) api: Api,
     dir: Option<TempDir>,
-    _turn: SemaphorePermit<'static>,
 }
 
 impl Cluster {
     /// Starts the founding members and waits until all are ready.
     pub(crate) async fn start(shape: &Shape) -> Self {
-        let turn = TURN.acquire().await.expect("the semaphore is never closed");
         let mut tries = 0;
         let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-        let mut cluster =
-            Self { nodes: BTreeMap::new(), api: Api::new(), dir: Some(dir), _turn: turn };
+        let mut cluster = Self { nodes: BTreeMap::new(), api: Api::new(), dir: Some(dir) };
         loop {
             tries += 1;
             cluster.found(shape);
             let lost = cluster.come_up(shape).await;
             match lost {
-                None if tries < STARTS_MAX && cluster.lacked_a_founder() => {
-                    println!(
-                        "a node did not answer while the cluster was founded; it starts again"
-                    );
-                    cluster.clear();
-                }
                 None => return cluster,
                 Some(node) if tries < STARTS_MAX => {
                     println!("node {node} lost its port; the cluster starts again");
@@ -97,7 +113,7 @@ impl Cluster {
     }
 
     fn found(&mut self, shape: &Shape) {
-        let ids: Vec<u64> = (1..=shape.founders.unwrap_or(3)).collect();
+        let ids: Vec<u64> = (1..=shape.founders).collect();
         let ports = ports::free(ids.len());
         let members: Vec<String> =
             ids.iter().zip(&ports).map(|(id, port)| format!("{id}=127.0.0.1:{port}")).collect();
@@ -138,18 +154,12 @@ impl Cluster {
                 match answer {
                     Ok(answer) if answer.status == 200 => {}
                     Ok(answer) => return Err(format!("node {}: {}", node.id, answer.text())),
-                    Err(silence) => return Err(format!("node {}: {silence:?}", node.id)),
+                    Err(no_response) => return Err(format!("node {}: {no_response:?}", node.id)),
                 }
             }
             Ok(None)
         })
         .await
-    }
-
-    /// Reports whether a founding member did not answer for some seconds. The cluster then refuses some
-    /// changes until its upgrade is finalized.
-    fn lacked_a_founder(&self) -> bool {
-        self.nodes.values().any(|node| node.count_in_log(SILENT_FOUNDER) > 0)
     }
 
     fn clear(&mut self) {
@@ -286,7 +296,7 @@ impl Cluster {
             match api.get_path(&url, "/readyz").await {
                 Ok(answer) if answer.status == 200 => Ok(()),
                 Ok(answer) => Err(format!("status {}: {}", answer.status, answer.text())),
-                Err(silence) => Err(format!("{silence:?}")),
+                Err(no_response) => Err(format!("{no_response:?}")),
             }
         })
         .await;
@@ -324,7 +334,7 @@ impl Cluster {
         let (url, path) = (self.url(2), format!("/v1/ns/{namespace}/convergence"));
         wait_until(&format!("{namespace} has converged"), async || {
             let answer = self.api.get_path(&url, &path).await;
-            let answer = answer.map_err(|silence| format!("{silence:?}"))?;
+            let answer = answer.map_err(|no_response| format!("{no_response:?}"))?;
             let view: Convergence =
                 serde_json::from_slice(&answer.body).map_err(|_other| answer.text())?;
             assert_ne!(view.state, "diverged", "{}", answer.text());
@@ -340,12 +350,12 @@ impl Cluster {
         &self,
         at: u64,
         what: &str,
-        is_so: impl Fn(&ClusterView) -> Result<(), String>,
+        check: impl Fn(&ClusterView) -> Result<(), String>,
     ) -> ClusterView {
         let url = self.url(at);
         wait_until(what, async || {
             let view = self.api.cluster(&url).await?;
-            is_so(&view)?;
+            check(&view)?;
             Ok(view)
         })
         .await

@@ -4,23 +4,25 @@
 
 use std::process::{Command, Output, Stdio};
 
+use tetrarch_testkit::prerequisite;
+
 use super::node::binary;
 
 /// The result of a program.
 #[derive(Debug)]
-pub(crate) struct Ran {
+pub(crate) struct ProgramOutput {
     pub(crate) success: bool,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
 }
 
 /// Runs `tetrarch` with arguments until it ends, concurrently with the test's tasks.
-pub(crate) async fn tetrarch(args: &[&str]) -> Ran {
+pub(crate) async fn tetrarch(args: &[&str]) -> ProgramOutput {
     tetrarch_with(&[], args).await
 }
 
 /// Runs `tetrarch` with further variables in its environment.
-pub(crate) async fn tetrarch_with(variables: &[(&str, String)], args: &[&str]) -> Ran {
+pub(crate) async fn tetrarch_with(variables: &[(&str, String)], args: &[&str]) -> ProgramOutput {
     let mut command = binary();
     command.envs(variables.iter().cloned()).args(args).stdin(Stdio::null());
     let output = tokio::process::Command::from(command).output().await.expect("the binary starts");
@@ -42,8 +44,15 @@ pub(crate) fn tool(program: &str, args: &[&str]) -> Result<String, String> {
     }
 }
 
-fn ran(output: &Output) -> Ran {
-    Ran {
+/// Checks that a tool is on `PATH`; returns `None` if the test is left out.
+pub(crate) fn require_tool(program: &str, debian_package: &str) -> Option<()> {
+    let found = tool("sh", &["-c", "command -v \"$0\"", program]).map(drop);
+    let advice = format!("it is not on PATH; Debian has it in the package {debian_package}");
+    prerequisite(program, found.map_err(|_missing| advice))
+}
+
+fn ran(output: &Output) -> ProgramOutput {
+    ProgramOutput {
         success: output.status.success(),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),

@@ -15,14 +15,14 @@ pub(crate) async fn agree(cluster: &Cluster) {
         let mut applied: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for id in cluster.ids() {
             let answer = cluster.api.get_path(&cluster.url(id), DIGEST_PATH).await;
-            let answer = answer.map_err(|silence| format!("{silence:?}"))?;
+            let answer = answer.map_err(|no_response| format!("{no_response:?}"))?;
             let view: DigestView = serde_json::from_slice(&answer.body)
                 .map_err(|error| format!("status {}: {error}", answer.status))?;
             assert_eq!(view.node, id, "a node answers for itself");
             for replica in view.groups {
                 applied.entry(replica.group).or_default().push(replica.applied);
-                let place = (replica.group, replica.applied);
-                let other = seen.entry(place).or_insert_with(|| replica.clone());
+                let position = (replica.group, replica.applied);
+                let other = seen.entry(position).or_insert_with(|| replica.clone());
                 assert_eq!(*other, replica, "node {id} differs from a node that was asked before");
             }
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::ledger::Ack;
+use super::write_log::Ack;
 
 /// The minimum pause that counts as noticeable: several times a slow write, far below any election.
 pub(crate) const NOTICED: Duration = Duration::from_millis(500);

@@ -14,9 +14,9 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::api::{Answer, Api, Fate, fate};
-use super::ledger::{Ack, Acked, Content, Ledger, Record};
+use super::api::{Answer, Api, WriteOutcome, write_outcome};
 use super::wait::wait_until;
+use super::write_log::{Ack, Acked, Content, Record, WriteLog};
 
 /// The pause after a failure, so that a cluster that is down does not get requests in a tight loop.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -48,7 +48,7 @@ impl Plan {
 /// The running writers.
 #[derive(Debug)]
 pub(crate) struct Load {
-    writers: JoinSet<Ledger>,
+    writers: JoinSet<WriteLog>,
     stop: CancellationToken,
     acked: Vec<Arc<AtomicU64>>,
 }
@@ -69,7 +69,7 @@ impl Load {
                 value_bytes: plan.value_bytes.clone(),
                 rng: rng.fork(),
                 acked: count,
-                ledger: Ledger::default(),
+                write_log: WriteLog::default(),
             };
             writers.spawn(writer.run(stop.clone()));
         }
@@ -108,11 +108,11 @@ impl Load {
     }
 
     /// Waits until every writer has finished its request, and returns all records.
-    pub(crate) async fn stop(mut self) -> Ledger {
+    pub(crate) async fn stop(mut self) -> WriteLog {
         self.stop.cancel();
-        let mut all = Ledger::default();
-        while let Some(ledger) = self.writers.join_next().await {
-            all.merge(ledger.expect("a writer does not panic"));
+        let mut all = WriteLog::default();
+        while let Some(write_log) = self.writers.join_next().await {
+            all.merge(write_log.expect("a writer does not panic"));
         }
         println!("  {}", all.summary());
         for (kind, reasons) in [("refused", &all.not_applied), ("unknown", &all.unknown)] {
@@ -131,11 +131,11 @@ struct Writer {
     value_bytes: Range<usize>,
     rng: fastrand::Rng,
     acked: Arc<AtomicU64>,
-    ledger: Ledger,
+    write_log: WriteLog,
 }
 
 impl Writer {
-    async fn run(mut self, stop: CancellationToken) -> Ledger {
+    async fn run(mut self, stop: CancellationToken) -> WriteLog {
         let mut number = 0_u64;
         while !stop.is_cancelled() {
             number += 1;
@@ -146,9 +146,9 @@ impl Writer {
                 version += 1;
                 self.write(&mut record, version).await;
             }
-            self.ledger.records.push(record);
+            self.write_log.records.push(record);
         }
-        self.ledger
+        self.write_log
     }
 
     fn base(&mut self) -> String {
@@ -166,25 +166,25 @@ impl Writer {
     async fn write(&mut self, record: &mut Record, version: u32) {
         let base = self.base();
         let deletes = version > 1 && self.rng.u32(..DELETE_ONE_IN) == 0;
-        let (content, came_back) = if deletes {
+        let (content, result) = if deletes {
             (Content::Absent, self.api.delete(&base, record.key.as_bytes()).await)
         } else {
             let value = self.value(&record.key, version);
             (Content::of(&value), self.api.put(&base, record.key.as_bytes(), value).await)
         };
-        match fate(came_back) {
-            Fate::Applied(answer) => {
+        match write_outcome(result) {
+            WriteOutcome::Applied(answer) => {
                 self.enter(record, content, &answer, deletes);
                 if self.rng.u32(..READ_BACK_ONE_IN) == 0 {
                     self.read_back(record).await;
                 }
             }
-            Fate::NotApplied(reason) => {
-                *self.ledger.not_applied.entry(gist(&reason)).or_default() += 1;
+            WriteOutcome::NotApplied(reason) => {
+                *self.write_log.not_applied.entry(gist(&reason)).or_default() += 1;
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
-            Fate::Unknown(reason) => {
-                *self.ledger.unknown.entry(gist(&reason)).or_default() += 1;
+            WriteOutcome::Unknown(reason) => {
+                *self.write_log.unknown.entry(gist(&reason)).or_default() += 1;
                 record.maybe = Some(content);
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
@@ -206,7 +206,7 @@ impl Writer {
         let before = record.acked.as_ref().map_or(0, |acked| acked.index);
         assert!(index > before, "{key}: index {index} after index {before}");
         record.acked = Some(Acked { content, etag, group, index });
-        self.ledger.acks.push(Ack { at: Instant::now(), group, index });
+        self.write_log.acks.push(Ack { at: Instant::now(), group, index });
         self.acked.fetch_add(1, Ordering::Relaxed);
     }
 

@@ -9,15 +9,14 @@
 //! every random choice comes from a seed that is printed.
 
 pub(crate) mod api;
-pub(crate) mod browser;
-pub(crate) mod chance;
 pub(crate) mod cluster;
 pub(crate) mod command;
 pub(crate) mod digests;
 pub(crate) mod gaps;
-pub(crate) mod ledger;
 pub(crate) mod load;
 pub(crate) mod mount;
 pub(crate) mod node;
 pub(crate) mod ports;
+pub(crate) mod seed;
 pub(crate) mod wait;
+pub(crate) mod write_log;

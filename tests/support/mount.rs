@@ -3,14 +3,19 @@
 //!
 //! Why it exists: kill -9 leaves the page cache intact, so that it cannot reveal missing syncs. The
 //! shutdown ioctl of ext4 drops the cache, as a power failure does. It needs root and loop devices;
-//! the error says what is missing, and the caller is skipped with that message.
+//! a test on a machine without them is left out. Any other failure of a setup fails the test.
 //!
 //! Promises: everything is unmounted when the value is dropped.
 
 use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
 
-use super::command::tool;
+use tetrarch_testkit::prerequisite;
+
+use super::command::{require_tool, tool};
+
+/// The capability that `mount` needs.
+const CAP_SYS_ADMIN: u64 = 1 << 21;
 
 /// ext4's shutdown ioctl, `_IOR('X', 125, __u32)`, with flag 2: stop at once, do not flush the
 /// journal. An ioctl needs unsafe code, which is forbidden in this package; python3 calls it.
@@ -33,25 +38,30 @@ pub(crate) struct Mount {
 }
 
 impl Mount {
-    /// Creates and mounts an ext4 of so many MiB in an image file under `dir`.
-    pub(crate) fn ext4(dir: &Path, name: &str, mib: u64) -> Result<Self, String> {
+    /// Creates and mounts an ext4 of so many MiB in an image file under `dir`; returns `None` if the
+    /// test is left out.
+    pub(crate) fn ext4(dir: &Path, name: &str, mib: u64) -> Option<Self> {
+        may_mount()?;
+        require_tool("mkfs.ext4", "e2fsprogs")?;
+        require_tool("python3", "python3")?;
+        prerequisite("a loop device", tool("losetup", &["--find"]))?;
         let image = dir.join(format!("{name}.img"));
-        let file = OpenOptions::new().write(true).create_new(true).open(&image);
-        let file = file.map_err(|error| error.to_string())?;
-        file.set_len(mib * 1024 * 1024).map_err(|error| error.to_string())?;
-        tool("mkfs.ext4", &["-q", "-F", text(&image)])?;
+        let file = OpenOptions::new().write(true).create_new(true).open(&image).unwrap();
+        file.set_len(mib * 1024 * 1024).unwrap();
+        tool("mkfs.ext4", &["-q", "-F", text(&image)]).unwrap();
         let mut mount = Self { at: dir.join(name), image: Some(image), mounted: false };
-        fs::create_dir_all(&mount.at).map_err(|error| error.to_string())?;
-        mount.mount()?;
-        Ok(mount)
+        fs::create_dir_all(&mount.at).unwrap();
+        mount.mount().unwrap();
+        Some(mount)
     }
 
-    /// Mounts a tmpfs of so many MiB under `dir`.
-    pub(crate) fn tmpfs(dir: &Path, name: &str, mib: u64) -> Result<Self, String> {
+    /// Mounts a tmpfs of so many MiB under `dir`; returns `None` if the test is left out.
+    pub(crate) fn tmpfs(dir: &Path, name: &str, mib: u64) -> Option<Self> {
+        may_mount()?;
         let at = dir.join(name);
-        fs::create_dir_all(&at).map_err(|error| error.to_string())?;
-        tool("mount", &["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs", text(&at)])?;
-        Ok(Self { at, image: None, mounted: true })
+        fs::create_dir_all(&at).unwrap();
+        tool("mount", &["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs", text(&at)]).unwrap();
+        Some(Self { at, image: None, mounted: true })
     }
 
     /// Changes the size of a tmpfs.
@@ -100,6 +110,15 @@ impl Drop for Mount {
             println!("{} stays mounted: {error}", self.at.display());
         }
     }
+}
+
+/// Checks that this process may mount file systems, which root in a container often may not.
+fn may_mount() -> Option<()> {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let capabilities = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
+    let capabilities = capabilities.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok());
+    let found = capabilities.filter(|bits| bits & CAP_SYS_ADMIN != 0).map(drop);
+    prerequisite("root on Linux", found.ok_or("this process may not mount file systems"))
 }
 
 fn text(path: &Path) -> &str {

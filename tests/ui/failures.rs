@@ -1,12 +1,13 @@
 //! What the page shows while nodes fail: leaders move, and a dead node needs its operator.
 
-use crate::support::browser::{Browser, Screen, css, role};
+use crate::browser::{Browser, Screen, css, role};
 use crate::support::cluster::{Cluster, Shape};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_watches_leaders_move_and_learns_what_to_do_about_a_dead_node() {
+#[ignore = "needs Chromium; .ci/run runs it"]
+async fn page_shows_failover_and_a_dead_node() {
     let Some(browser) = Browser::start(Screen::WIDE).await else { return };
-    let mut cluster = Cluster::start(&Shape { groups: Some(3), ..Shape::default() }).await;
+    let mut cluster = Cluster::start(&Shape::default()).await;
     let view = cluster.wait_leaders_home(1).await;
     let led = view.groups.iter().find(|group| group.leader == Some(3));
     let group = led.expect("node 3 leads a group").id;

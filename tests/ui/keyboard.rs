@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use fantoccini::key::Key;
 
-use crate::support::browser::{Browser, Screen, css, role};
+use crate::browser::{Browser, Screen, css, role};
 use crate::support::cluster::{Cluster, Shape};
 
 /// More elements than the page has.
@@ -27,9 +27,10 @@ async fn tab_to(browser: &Browser, wanted: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_is_found_and_changed_and_a_group_looked_at_by_keyboard_alone() {
+#[ignore = "needs Chromium; .ci/run runs it"]
+async fn page_works_by_keyboard_alone() {
     let Some(browser) = Browser::start(Screen::WIDE).await else { return };
-    let cluster = Cluster::start(&Shape { groups: Some(3), ..Shape::default() }).await;
+    let cluster = Cluster::start(&Shape::steady()).await;
     cluster.wait_leaders_home(1).await;
     let url = cluster.url(1);
     cluster.api.put(&url, b"colour", Bytes::from("red")).await.unwrap();

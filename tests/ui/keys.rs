@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use fantoccini::key::Key;
 
-use crate::support::browser::{Browser, Screen, css, role};
+use crate::browser::{Browser, Screen, css, role};
 use crate::support::cluster::{Cluster, Shape};
 
 /// The message after a change.
@@ -19,9 +19,10 @@ async fn get(cluster: &Cluster, key: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_creates_finds_and_changes_a_key() {
+#[ignore = "needs Chromium; .ci/run runs it"]
+async fn user_creates_finds_and_changes_a_key() {
     let Some(browser) = Browser::start(Screen::WIDE).await else { return };
-    let cluster = Cluster::start(&Shape::default()).await;
+    let cluster = Cluster::start(&Shape::steady()).await;
     put(&cluster, "users/ada", "first").await;
     browser.open(&format!("{}/ui#/keys/default", cluster.url(2))).await;
     browser.click(role("link", "New key")).await;
@@ -49,9 +50,10 @@ async fn a_user_creates_finds_and_changes_a_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_sees_that_another_client_was_faster_and_decides() {
+#[ignore = "needs Chromium; .ci/run runs it"]
+async fn user_resolves_a_conflicting_edit() {
     let Some(browser) = Browser::start(Screen::WIDE).await else { return };
-    let cluster = Cluster::start(&Shape::default()).await;
+    let cluster = Cluster::start(&Shape::steady()).await;
     put(&cluster, "stock", "ten").await;
     browser.open(&format!("{}/ui#/keys/default", cluster.url(1))).await;
     browser.click(role("link", "stock")).await;
@@ -81,9 +83,10 @@ async fn a_user_sees_that_another_client_was_faster_and_decides() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_that_comes_too_late_is_not_saved() {
+#[ignore = "needs Chromium; .ci/run runs it"]
+async fn late_write_is_not_saved() {
     let Some(browser) = Browser::start(Screen::WIDE).await else { return };
-    let cluster = Cluster::start(&Shape::default()).await;
+    let cluster = Cluster::start(&Shape::steady()).await;
     put(&cluster, "stock", "ten").await;
     // Without a history the page does not hear of changes while the user types.
     let url = format!("{}/v1/namespaces", cluster.url(1));

@@ -2,8 +2,8 @@
 
 use reqwest::Method;
 
+use crate::browser::{Browser, Screen, css, role};
 use crate::support::api::{Answer, Api};
-use crate::support::browser::{Browser, Screen, css, role};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::wait::wait_until;
 
@@ -31,7 +31,7 @@ pub(super) async fn lose(cluster: &Cluster, key: &str, value: &str) -> String {
         let totals = format!("{}/v1/ns/notes/conflicts/totals", cluster.url(node));
         wait_until(&format!("node {node} knows that the loss is final"), async || {
             let answer = cluster.api.get_path(&totals, "").await;
-            let totals = answer.map_err(|silence| format!("{silence:?}"))?.text();
+            let totals = answer.map_err(|no_response| format!("{no_response:?}"))?.text();
             if totals.contains(r#""lost":1,"#) { Ok(()) } else { Err(totals) }
         })
         .await;
@@ -40,9 +40,10 @@ pub(super) async fn lose(cluster: &Cluster, key: &str, value: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_restores_a_lost_write() {
+#[ignore = "needs Chromium; .ci/run runs it"]
+async fn user_restores_a_lost_write() {
     let Some(browser) = Browser::start(Screen::WIDE).await else { return };
-    let cluster = Cluster::start(&Shape::default()).await;
+    let cluster = Cluster::start(&Shape::steady()).await;
     let key = lose(&cluster, "list", "milk").await;
     browser.open(&format!("{}/ui", cluster.url(2))).await;
     browser.click(role("link", "Lost writes")).await;

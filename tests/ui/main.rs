@@ -1,7 +1,7 @@
 //! Tests of the page that every node serves at `/ui`, in a headless Chromium, against real clusters.
 //!
-//! A test does what a user does and looks at what a user sees. Without a browser it is skipped with a
-//! message. `TETRARCH_SCREENSHOTS=DIR cargo test --test ui` also writes pictures.
+//! A test does what a user does and looks at what a user sees. `cargo test --test ui -- --ignored`
+//! runs them; with `TETRARCH_SCREENSHOTS=DIR` it also writes pictures.
 
 #![allow(
     clippy::unwrap_used,
@@ -16,6 +16,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod browser;
 mod failures;
 mod keyboard;
 mod keys;

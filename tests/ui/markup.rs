@@ -4,8 +4,8 @@ use fantoccini::key::Key;
 use reqwest::Method;
 
 use super::lost::lose;
+use crate::browser::{Browser, Screen, css, role};
 use crate::support::api::Api;
-use crate::support::browser::{Browser, Screen, css, role};
 use crate::support::cluster::{Cluster, Shape};
 
 const KEY: &str = r#"<img src=x onerror="window.hit=1">"#;
@@ -20,9 +20,10 @@ async fn check(browser: &Browser, at: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn markup_in_keys_values_and_names_stays_text() {
+#[ignore = "needs Chromium; .ci/run runs it"]
+async fn markup_in_keys_and_values_stays_text() {
     let Some(browser) = Browser::start(Screen::WIDE).await else { return };
-    let cluster = Cluster::start(&Shape::default()).await;
+    let cluster = Cluster::start(&Shape::steady()).await;
     let url = cluster.url(1);
     lose(&cluster, KEY, VALUE).await;
     let key = Api::key_url(&url, KEY.as_bytes());

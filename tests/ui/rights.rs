@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tempfile::TempDir;
 
-use crate::support::browser::{Browser, Screen, css, role};
+use crate::browser::{Browser, Screen, css, role};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::tetrarch;
 
@@ -14,9 +14,10 @@ async fn run(args: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_who_may_only_read_is_offered_no_change() {
+#[ignore = "needs Chromium; .ci/run runs it"]
+async fn read_only_user_is_offered_no_change() {
     let Some(browser) = Browser::start(Screen::WIDE).await else { return };
-    let cluster = Cluster::start(&Shape::default()).await;
+    let cluster = Cluster::start(&Shape::one_node()).await;
     let url = cluster.url(1);
     cluster.api.put(&url, b"eu/1", Bytes::from("red")).await.unwrap();
     cluster.api.put(&url, b"us/1", Bytes::from("blue")).await.unwrap();

@@ -1,12 +1,13 @@
 //! The page on each kind of screen.
 
-use crate::support::browser::{Browser, Screen, css, role};
+use crate::browser::{Browser, Screen, css, role};
 use crate::support::cluster::{Cluster, Shape};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_page_fits_a_desktop_and_a_phone_in_light_and_dark() {
+#[ignore = "needs Chromium; .ci/run runs it"]
+async fn page_fits_each_screen_and_colour_scheme() {
     let Some(browser) = Browser::start(Screen::WIDE).await else { return };
-    let cluster = Cluster::start(&Shape::default()).await;
+    let cluster = Cluster::start(&Shape::with_default_groups()).await;
     browser.open(&format!("{}/ui", cluster.url(1))).await;
     let screens = [
         ("wide", Screen::WIDE),

@@ -5,8 +5,7 @@
 //! label in the accessibility tree, so a test also fails if a screen reader could not name them.
 //!
 //! Promises: browser and driver end with the value, also after a failure. Every method waits until what it needs is
-//! there. Without a browser the test is skipped with a message, unless `CI` or
-//! `TETRARCH_REQUIRE_BROWSER` is set. If `TETRARCH_SCREENSHOTS` names a directory, pictures go there.
+//! there. Without a browser the test is left out. If `TETRARCH_SCREENSHOTS` names a directory, pictures go there.
 
 mod processes;
 
@@ -24,7 +23,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use reqwest::{Method, Url};
 use serde_json::{Value, json};
 
-use super::wait::look_at_most;
+use crate::support::wait::poll_at_most;
 use processes::Processes;
 
 /// The key of a reference to an element in WebDriver's JSON.
@@ -134,7 +133,7 @@ impl Browser {
         what: &str,
         look: impl AsyncFnMut() -> Result<T, String>,
     ) -> T {
-        match look_at_most(WAIT_MAX, look).await {
+        match poll_at_most(WAIT_MAX, look).await {
             Ok(found) => found,
             Err(missing) => {
                 self.screenshot("failure").await;
@@ -208,14 +207,6 @@ impl Browser {
             answer.ok().and_then(|answer| answer.as_str().map(str::to_owned)).unwrap_or_default()
         };
         format!("{} \"{}\"", ask("computedrole").await, ask("computedlabel").await)
-    }
-
-    /// Returns the visible text of an element.
-    pub(crate) async fn text(&self, locator: Locator<'_>) -> String {
-        self.wait(&format!("{locator} can be read"), async || {
-            self.only(locator).await?.text().await.map_err(text_of)
-        })
-        .await
     }
 
     /// Returns what a field holds now.

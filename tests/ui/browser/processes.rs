@@ -7,16 +7,23 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
+use tetrarch_testkit::prerequisite;
 
-use super::super::wait::wait_until;
+use crate::support::wait::wait_until;
 
-/// Each program: the variable that can name it, and its names on `PATH`.
-const CHROMIUM: (&str, &[&str]) =
-    ("TETRARCH_CHROMIUM", &["chromium", "chromium-browser", "google-chrome", "chrome"]);
-const DRIVER: (&str, &[&str]) = ("TETRARCH_CHROMEDRIVER", &["chromedriver"]);
+/// Where to look for a program.
+struct Program {
+    /// The variable that can name it.
+    variable: &'static str,
+    /// Its names on `PATH`.
+    names: &'static [&'static str],
+}
 
-/// With one of these variables a missing browser fails the test.
-const REQUIRED: [&str; 2] = ["CI", "TETRARCH_REQUIRE_BROWSER"];
+const CHROMIUM: Program = Program {
+    variable: "TETRARCH_CHROMIUM",
+    names: &["chromium", "chromium-browser", "google-chrome", "chrome"],
+};
+const DRIVER: Program = Program { variable: "TETRARCH_CHROMEDRIVER", names: &["chromedriver"] };
 
 /// A closed network must not disturb the browser, and it asks nobody anything.
 const FLAGS: &[&str] = &[
@@ -36,7 +43,7 @@ pub(super) struct Processes {
     pub(super) browser: String,
     /// The URL of the driver.
     pub(super) driver: String,
-    running: Vec<Running>,
+    _running: Vec<Running>,
     _dir: TempDir,
 }
 
@@ -49,14 +56,10 @@ struct Running {
 impl Processes {
     /// Starts both; returns `None` if this machine lacks one.
     pub(super) async fn start() -> Option<Self> {
-        let (Some(chromium), Some(driver)) = (find(&CHROMIUM), find(&DRIVER)) else {
-            let missing = "no chromium and chromedriver on PATH: install Debian's packages chromium \
-                           and chromium-driver, or set TETRARCH_CHROMIUM and TETRARCH_CHROMEDRIVER";
-            let is_required = REQUIRED.iter().any(|name| std::env::var_os(name).is_some());
-            assert!(!is_required, "{missing}");
-            println!("skipped: {missing}");
-            return None;
-        };
+        let missing = "install Debian's packages chromium and chromium-driver, or set \
+                       TETRARCH_CHROMIUM and TETRARCH_CHROMEDRIVER";
+        let found = find(&CHROMIUM).zip(find(&DRIVER)).ok_or(missing);
+        let (chromium, driver) = prerequisite("chromium and chromedriver", found)?;
         let dir = TempDir::with_prefix("tetrarch-browser-").unwrap();
         let profile = dir.path().join("profile");
         let mut command = Command::new(chromium);
@@ -84,7 +87,7 @@ impl Processes {
         Some(Self {
             browser: format!("127.0.0.1:{browser_port}"),
             driver: format!("http://127.0.0.1:{driver_port}/"),
-            running: vec![driver, browser],
+            _running: vec![driver, browser],
             _dir: dir,
         })
     }
@@ -95,7 +98,8 @@ fn port(text: &str) -> Option<u16> {
 }
 
 /// Returns the program that the setting names, or the first on `PATH`.
-fn find((setting, names): &(&str, &[&str])) -> Option<PathBuf> {
+fn find(program: &Program) -> Option<PathBuf> {
+    let Program { variable: setting, names } = program;
     if let Some(named) = std::env::var_os(setting).filter(|named| !named.is_empty()) {
         return Some(named.into());
     }

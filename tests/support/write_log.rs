@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::api::{Answer, Api, Silence};
+use super::api::{Answer, Api, NoResponse};
 use super::wait::wait_until;
 
 /// The maximum number of concurrent reads during a check.
@@ -61,7 +61,7 @@ pub(crate) struct Ack {
 
 /// The responses to all writers.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Ledger {
+pub(crate) struct WriteLog {
     pub(crate) records: Vec<Record>,
     pub(crate) acks: Vec<Ack>,
     pub(crate) not_applied: BTreeMap<String, u64>,
@@ -77,7 +77,7 @@ pub(crate) enum Reading {
     OwnCopy,
 }
 
-impl Ledger {
+impl WriteLog {
     /// Merges the records of several writers.
     pub(crate) fn merge(&mut self, other: Self) {
         self.records.extend(other.records);
@@ -101,10 +101,10 @@ impl Ledger {
 
     /// Checks that no two acknowledged writes have the same index in a group's log.
     pub(crate) fn check_order(&self) {
-        let mut places = HashSet::new();
+        let mut positions = HashSet::new();
         for ack in &self.acks {
             let (group, index) = (ack.group, ack.index);
-            assert!(places.insert((group, index)), "two writes were given {group}-{index}");
+            assert!(positions.insert((group, index)), "two writes were given {group}-{index}");
         }
     }
 
@@ -138,14 +138,14 @@ impl Record {
     async fn check(&self, api: &Api, base: &str, reading: Reading) -> Option<String> {
         let key = &self.key;
         wait_until(&format!("{key} is read at {base}"), async || {
-            let came_back = match reading {
+            let result = match reading {
                 Reading::Linearizable => api.get(base, key.as_bytes()).await,
                 Reading::OwnCopy => api.get_stale(base, key.as_bytes()).await,
             };
-            let answer = match came_back {
+            let answer = match result {
                 Ok(answer) if answer.status == 200 || answer.is_missing_key() => answer,
                 Ok(answer) => return Err(format!("status {}: {}", answer.status, answer.text())),
-                Err(Silence::NotSent(reason) | Silence::Lost(reason)) => return Err(reason),
+                Err(NoResponse::NotSent(reason) | NoResponse::Lost(reason)) => return Err(reason),
             };
             match self.wrong(&answer) {
                 Some(wrong) if reading == Reading::OwnCopy && self.is_early(&answer) => Err(wrong),

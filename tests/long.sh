@@ -1,0 +1,114 @@
+#!/usr/bin/env bash
+# Runs the long tests, with a new seed. They must pass before a release.
+#
+#   tests/long.sh [PART...]               all parts, or these
+#   TETRARCH_SEED=N tests/long.sh PART    repeats the random choices of a run
+#
+#   unit        the unit tests of all packages, with their long forms
+#   processes   the tests with real processes, with their long forms; power cuts; the page
+#   upgrades    rolling upgrades from each release
+#   packages    the tarball, and the installation of the Debian package
+#   simulation  all tests of the simulation and of the model, and sweeps over many seeds
+#   harness     the tests of tetrarch-jepsen, and each of its workloads under each fault
+#   planted     the planted bugs, which simulation, unit tests and harness must find
+#   scripts     anomalies, an import with a crash, a million keys, fuzzing of the API, and measurements
+# shellcheck disable=SC2317 # `step` and the loop at the end call the functions.
+set -uo pipefail
+cd "$(dirname "$0")/.." || exit 1
+
+readonly PARTS=(unit processes upgrades packages simulation harness planted scripts)
+[ $# -gt 0 ] || set -- "${PARTS[@]}"
+for part in "$@"; do
+  [[ " ${PARTS[*]} " = *" $part "* ]] || { sed -n '2,14s/^# \{0,1\}//p' "$0" >&2; exit 2; }
+done
+# shellcheck source=.ci/steps.sh
+. .ci/steps.sh
+
+seed=${TETRARCH_SEED:-$((RANDOM * 32768 + RANDOM))}
+export TETRARCH_SEED=$seed PROPTEST_RNG_SEED=$seed TETRARCH_TEST_LIMIT=${TETRARCH_TEST_LIMIT:-900}
+summary+=("TETRARCH_SEED=$seed")
+echo "TETRARCH_SEED=$seed"
+programs=$PWD/target/long
+
+# all_tests ARGUMENT...: runs the selected test programs, with their ignored tests.
+all_tests() {
+  cargo test --workspace --locked --no-fail-fast "$@" -- --include-ignored --skip upgrade::rolling --skip upgrade::upgrade
+}
+
+# build NAME ARGUMENT...: builds an optimized server as target/long/NAME, where no other build replaces it.
+build() {
+  local name=$1
+  shift
+  mkdir -p "$programs" && cargo build --release --locked --bin tetrarch "$@" &&
+    cp --remove-destination target/release/tetrarch "$programs/$name"
+}
+
+jepsen() {
+  cargo run --release --locked --package tetrarch-jepsen -- "$@"
+}
+
+part_unit() {
+  step "unit tests" all_tests --lib --exclude tetrarch-jepsen --test scripts
+}
+
+part_processes() {
+  TETRARCH_ROUNDS=20 TETRARCH_POWER_ROUNDS=10 \
+    step "real processes" all_tests --test cluster --test api --test power_cut --test ui
+}
+
+part_upgrades() {
+  step "build of release 0.1.0" tests/older_binary.sh f397150 &&
+    step "build of release 0.2.0" tests/older_binary.sh c439987 &&
+    step "upgrades" cargo test --workspace --locked --test cluster -- --include-ignored upgrade::
+}
+
+part_packages() {
+  step "packages" all_tests --test packages
+}
+
+part_simulation() {
+  step "tests of simulation and model" all_tests --test sim --test model
+  step "sweep of the simulation" cargo run --release --locked --example sim -- --from "$seed" --seeds 200
+  step "sweep of the model" cargo run --release --locked --example model -- 20000
+}
+
+part_harness() {
+  step "build of the server" cargo build --workspace --locked --bin tetrarch --test matrix &&
+    step "tests of the harness" cargo test --locked --no-fail-fast --package tetrarch-jepsen -- --include-ignored
+  step "optimized server" build tetrarch &&
+    step "matrix" jepsen test-all --binary "$programs/tetrarch" --http2 --nodes 3 --time-limit 30s --seed "$seed"
+}
+
+part_planted() {
+  step "planted bugs in the simulation" cargo test --locked --features planted-bugs --test sim -- --include-ignored planted
+  local bug
+  for bug in quiet-lagging quiet-forgotten; do
+    step "planted bug $bug" is_found_by_unit_tests "$bug"
+  done
+  step "server with planted bugs" build tetrarch-planted --features planted-bugs &&
+    step "planted bugs in the harness" jepsen self-test --binary "$programs/tetrarch-planted"
+}
+
+# Succeeds if a test of quiesced groups fails with this bug.
+is_found_by_unit_tests() {
+  local output
+  output=$(TETRARCH_PLANTED_BUG=$1 cargo test --locked --features planted-bugs \
+    --package tetrarch --package tetrarch-consensus --lib quiesce::)
+  grep -E '^test .* FAILED$' <<<"$output" | sed -E 's/^test (.*) \.\.\. FAILED$/found by \1/'
+}
+
+part_scripts() {
+  step "optimized server" build tetrarch || return
+  local -x TETRARCH_BINARY=$programs/tetrarch TETRARCH_BIN=$programs/tetrarch
+  step "anomalies" tests/anomalies.sh
+  step "import with a crash" tests/demo_import.sh
+  step "a million keys" tests/million.sh
+  step "fuzzing of the API" tests/fuzz_api.sh 120 "$seed"
+  step "simulated and real delay" tests/outside_delay.py --binary "$TETRARCH_BINARY"
+  step "cost of eventual namespaces" tests/eventual_figures.sh
+}
+
+for part in "$@"; do
+  "part_$part"
+done
+finish
