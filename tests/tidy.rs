@@ -7,6 +7,7 @@
 //! literals are ignored. Code that a macro generates is not checked. The manifests determine which
 //! package may import which.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -34,6 +35,25 @@ const BANNED_FROM: &[(&str, &[&str])] = &[
 const EMPTY_WORDS: &[&str] =
     &["manager", "managers", "util", "utils", "helper", "helpers", "common", "commons"];
 
+/// Words that no name may contain, each with the standard term: metaphors, and former names of types.
+const RETIRED_WORDS: &[(&str, &str)] = &[
+    ("charter", "bootstrap record"),
+    ("door", "peer verifier"),
+    ("draft", "batch"),
+    ("ground", "context"),
+    ("lane", "connection"),
+    ("lanes", "connections"),
+    ("manner", "behaviour"),
+    ("patience", "timeout"),
+    ("scene", "view"),
+    ("shop", "runner"),
+    ("tally", "stats"),
+    ("wish", "request"),
+];
+
+/// The maximum length of the name of a test. About 50 characters say the subject and what it does.
+const TEST_NAME_MAX: usize = 70;
+
 /// The keywords that precede the name of a declared item.
 const DECLARING: &[&str] = &["mod", "struct", "enum", "trait", "type", "union"];
 
@@ -44,6 +64,10 @@ const RULES: &[Rule] = &[
     is_not_too_long,
     keeps_words_in_their_packages,
     names_say_something,
+    names_have_no_retired_word,
+    test_names_are_short,
+    parameters_are_not_tuples,
+    no_test_is_skipped_in_silence,
     mentions_no_outside_place,
 ];
 
@@ -97,6 +121,69 @@ fn names_say_something(path: &str, text: &str) -> Vec<String> {
         .filter(|name| words_of(name).iter().any(|word| EMPTY_WORDS.contains(&word.as_str())))
         .map(|name| format!("the name {name} says nothing about what it names"))
         .collect()
+}
+
+fn names_have_no_retired_word(path: &str, text: &str) -> Vec<String> {
+    if !is_rust(path) {
+        return Vec::new();
+    }
+    let code = code_of(text);
+    let names: BTreeSet<&str> = code.split(|c: char| !is_name(c)).collect();
+    let violation = |name: &str| {
+        let is_constant = !name.contains(char::is_lowercase);
+        let words = if is_constant { words_of(&name.to_lowercase()) } else { words_of(name) };
+        let is_used = |retired: &str| words.iter().any(|word| word == retired);
+        let (word, standard) = RETIRED_WORDS.iter().find(|(word, _)| is_used(word))?;
+        Some(format!("the name {name} has the retired word \"{word}\": say \"{standard}\""))
+    };
+    names.into_iter().filter_map(violation).collect()
+}
+
+fn test_names_are_short(path: &str, text: &str) -> Vec<String> {
+    if !is_rust(path) {
+        return Vec::new();
+    }
+    let code = code_of(text);
+    let after_attributes = code.split("#[test]").skip(1).chain(code.split("#[tokio::test").skip(1));
+    after_attributes
+        .filter_map(|rest| rest.split_once("fn ")?.1.split(|c: char| !is_name(c)).next())
+        .filter(|name| name.len() > TEST_NAME_MAX)
+        .map(|name| format!("the name of the test {name} has over {TEST_NAME_MAX} characters"))
+        .collect()
+}
+
+fn parameters_are_not_tuples(path: &str, text: &str) -> Vec<String> {
+    if !is_rust(path) {
+        return Vec::new();
+    }
+    let code: String = code_of(text).split_whitespace().collect::<Vec<_>>().join(" ");
+    // A signature ends before its body; in it, only the pattern of a tuple is followed by a colon.
+    let signatures = code.split("fn ").skip(1).filter_map(|rest| rest.split(['{', ';']).next());
+    signatures
+        .filter(|signature| {
+            signature.match_indices("): ").any(|(end, _)| is_tuple_pattern(&signature[..end]))
+        })
+        .filter_map(|signature| signature.split(|c: char| !is_name(c)).next())
+        .map(|name| format!("{name} takes a tuple apart: give it parameters or a struct"))
+        .collect()
+}
+
+/// Returns whether the last parenthesis that is open in this text begins a tuple, and not the
+/// fields of a type such as `Path(key)`.
+fn is_tuple_pattern(text: &str) -> bool {
+    let mut depth = 0;
+    let open = text.rfind(|c| {
+        depth += i32::from(c == ')') - i32::from(c == '(');
+        depth < 0
+    });
+    open.is_some_and(|open| !text[..open].ends_with(is_name))
+}
+
+fn no_test_is_skipped_in_silence(path: &str, text: &str) -> Vec<String> {
+    // In parts, since this file is checked too.
+    let skips = |line: &&str| line.contains(concat!("print", "ln!(")) && line.contains("skipped");
+    let lines = text.lines().filter(|_| is_rust(path)).filter(skips);
+    lines.map(|_| "cargo hides that a test skips: call tetrarch_testkit::prerequisite".into()).collect()
 }
 
 fn mentions_no_outside_place(_path: &str, text: &str) -> Vec<String> {

@@ -97,3 +97,42 @@ fn a_place_that_nobody_else_has_is_caught() {
     }
     passes(rule, "docs/a.md", "the library does the work; shared/x");
 }
+
+#[test]
+fn a_retired_word_is_caught() {
+    let rule = names_have_no_retired_word;
+    for text in ["let door = 1;", "struct MomentWish;", "const LANES_MAX: u8", "x.the_draft()"] {
+        caught(rule, "src/model/row.rs", text, "retired word");
+    }
+    for text in ["let background = 1;", "// a draft", "name(\"door\")", "const PLANE: u8"] {
+        passes(rule, "src/model/row.rs", text);
+    }
+}
+
+#[test]
+fn a_long_test_name_is_caught() {
+    let rule = test_names_are_short;
+    let (longest, too_long) = ("a".repeat(TEST_NAME_MAX), "a".repeat(TEST_NAME_MAX + 1));
+    for attribute in ["#[test]\n", "#[tokio::test(start_paused = true)]\n#[ignore]\nasync "] {
+        caught(rule, "src/lib.rs", &format!("{attribute}fn {too_long}() {{}}"), "characters");
+        passes(rule, "src/lib.rs", &format!("{attribute}fn {longest}() {{}} fn {too_long}()"));
+    }
+}
+
+#[test]
+fn a_tuple_parameter_is_caught() {
+    let rule = parameters_are_not_tuples;
+    for text in ["fn f((a, b): (A, B)) {}", "fn f(\n    &self,\n    (a, (b, c)): Nested,\n);"] {
+        caught(rule, "src/lib.rs", text, "f takes a tuple");
+    }
+    for text in ["fn f(Path((a, b)): Path<P>) {}", "fn f(a: (A, B)) { let (b, c): T = a; }"] {
+        passes(rule, "src/lib.rs", text);
+    }
+}
+
+#[test]
+fn a_silent_skip_is_caught() {
+    let rule = no_test_is_skipped_in_silence;
+    caught(rule, "tests/a.rs", concat!("return print", "ln!(\"skipped: no root\");"), "skips");
+    passes(rule, "tests/a.rs", "let skipped = 1;");
+}
