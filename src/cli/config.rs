@@ -5,16 +5,22 @@
 //! or a TOML file, in that order of precedence. [`resolve`] checks all of them and reports **all**
 //! problems at once, each with the setting, its value, its source, the problem and the remedy.
 //!
+//! `settings.rs` declares the settings, `parsers.rs` converts each text, and `checks.rs` relates the
+//! settings to each other.
+//!
 //! Promises: a [`Config`] is valid, and no other module reads settings.
 //!
 //! Relies on: the command line, which passes flags and environment as [`RawSetting`] values;
 //! `toml`.
 
 mod checks;
+mod declaration;
 pub mod limits;
 mod log_targets;
 mod machine;
+mod parsers;
 mod sample;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -22,6 +28,7 @@ mod text;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use crate::config::limits::QUIESCE_HEARTBEAT;
@@ -30,50 +37,13 @@ use tetrarch_model::NodeId;
 use tetrarch_tls::NodeFiles;
 
 pub use checks::resolve;
+pub(crate) use declaration::SettingArgs;
 pub use machine::Machine;
 pub use sample::sample;
 
 /// The names of all settings, as in the flags; the TOML file has `_` in place of `-`.
-pub const SETTINGS: &[&str] = &[
-    "data-dir",
-    "listen",
-    "advertise",
-    "peer-source",
-    "tls-cert",
-    "tls-key",
-    "tls-ca",
-    "tls",
-    "cluster-secret-file",
-    "peer-proof",
-    "insecure",
-    "admin-token-file",
-    "open-metrics",
-    "host-names",
-    "cors-origins",
-    "audit-log",
-    "audit-data",
-    "backup-to",
-    "backup-every",
-    "backup-keep",
-    "backup-token-file",
-    "node",
-    "founders",
-    "join",
-    "zone",
-    "reader",
-    "finalize-after",
-    "groups",
-    "replicas",
-    "heartbeat-ms",
-    "quiesce",
-    "segment-mib",
-    "checkpoint-after-mib",
-    "log-keep-entries",
-    "eventual-log-kib",
-    "worker-threads",
-    "log-format",
-    "log-level",
-];
+pub static SETTINGS: LazyLock<Vec<&str>> =
+    LazyLock::new(|| settings::DECLARATIONS.iter().map(|setting| setting.name.as_str()).collect());
 
 /// The largest number of groups with the short heartbeat. Above it the heartbeats alone would keep
 /// an idle node busy.

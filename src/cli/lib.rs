@@ -48,15 +48,16 @@ mod serve;
 mod survey;
 mod tsv;
 mod txn_batch;
+mod units;
 
 use std::error::Error;
 use std::pin::Pin;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::reach::ConnectionArgs;
+use self::units::duration;
 use crate::config::Config;
 use tetrarch_client::ClientError;
 use tetrarch_runtime::{Env, planted};
@@ -163,17 +164,6 @@ enum KvCommand {
     Verify(export::VerifyArgs),
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
-    let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("", 1_000)];
-    let parsed = units.iter().find_map(|(unit, ms)| Some((text.strip_suffix(unit)?, *ms)));
-    match parsed.map(|(number, unit)| (number.parse::<u64>(), unit)) {
-        Some((Ok(number), unit)) if number > 0 => {
-            Ok(Duration::from_millis(number.saturating_mul(unit)))
-        }
-        _ => Err("not a duration; give for example 500ms, 5s or 2m".to_owned()),
-    }
-}
-
 /// The error of a command, with its exit code.
 #[derive(Debug)]
 struct CommandError {
@@ -250,8 +240,8 @@ pub fn run(serve: ServeNode) -> ExitCode {
         Ok(matches) => matches,
         Err(error) if error.use_stderr() => error.exit(),
         // Help or the version was requested.
-        Err(asked) => {
-            print::coloured(&asked.render().ansi().to_string());
+        Err(help) => {
+            print::coloured(&help.render().ansi().to_string());
             return print::written()
                 .map_or_else(|lost| report(&lost, false), |()| ExitCode::SUCCESS);
         }
@@ -260,10 +250,10 @@ pub fn run(serve: ServeNode) -> ExitCode {
         Ok(cli) => cli,
         Err(error) => error.exit(),
     };
-    let config = match (&cli.command, matches.subcommand_matches("serve")) {
-        (Command::Serve(args), Some(matches)) => match serve::settings(args, matches) {
+    let config = match &cli.command {
+        Command::Serve(args) => match serve::settings(args) {
             Ok(config) => config,
-            Err(failure) => return report(&failure, false),
+            Err(error) => return report(&error, false),
         },
         _ => None,
     };
@@ -274,8 +264,8 @@ pub fn run(serve: ServeNode) -> ExitCode {
     let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            let failure = CommandError::failed(format!("cannot start the async runtime: {error}"));
-            return report(&failure, wants_json(&matches));
+            let error = CommandError::failed(format!("cannot start the async runtime: {error}"));
+            return report(&error, wants_json(&matches));
         }
     };
     reach::set_json_notes(wants_json(&matches));
@@ -293,7 +283,7 @@ pub fn run(serve: ServeNode) -> ExitCode {
     runtime.shutdown_background();
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => report(&failure, wants_json(&matches)),
+        Err(error) => report(&error, wants_json(&matches)),
     }
 }
 
@@ -306,14 +296,17 @@ fn wants_json(matches: &clap::ArgMatches) -> bool {
 /// Runs a command other than `serve`.
 async fn run_client(command: Command, env: &Env) -> Result<(), CommandError> {
     match command {
-        Command::Serve(_) => serve::print_config(),
+        Command::Serve(_) => {
+            serve::print_config();
+            Ok(())
+        }
         Command::Dev(args) => dev::run(args, env).await,
         Command::Kv(command) => run_kv(command, env).await,
         Command::Ns(command) => namespaces::run(command, env).await,
         Command::Lease(command) => lease::run(command, env).await,
         Command::Lock(args) => lock::run(args, env).await,
         Command::Cert(command) => cert::run(command, env),
-        Command::Limits(asked) => namespaces::limits(asked, env).await,
+        Command::Limits(cluster) => namespaces::limits(cluster, env).await,
         Command::Completions { shell } => {
             let mut text = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "tetrarch", &mut text);
@@ -350,15 +343,15 @@ async fn run_kv(command: KvCommand, env: &Env) -> Result<(), CommandError> {
     }
 }
 
-fn report(failure: &CommandError, as_json: bool) -> ExitCode {
-    match (failure.text.is_empty(), as_json) {
+fn report(error: &CommandError, as_json: bool) -> ExitCode {
+    match (error.text.is_empty(), as_json) {
         (true, _) => {}
-        (false, false) => print::error(&failure.text),
+        (false, false) => print::error(&error.text),
         (false, true) => {
-            print::note(serde_json::json!({"error": failure.text, "exit": failure.code}));
+            print::note(serde_json::json!({"error": error.text, "exit": error.code}));
         }
     }
-    ExitCode::from(failure.code)
+    ExitCode::from(error.code)
 }
 
 /// Completes on Ctrl-C or SIGTERM, for commands that must clean up before they end.
@@ -385,22 +378,12 @@ mod tests {
         Cli::command().debug_assert();
     }
 
-    #[test]
-    fn durations_have_units() {
-        assert_eq!(duration("500ms").unwrap(), Duration::from_millis(500));
-        assert_eq!(duration("5s").unwrap(), duration("5").unwrap());
-        assert_eq!(duration("2m").unwrap(), duration("120s").unwrap());
-        for bad in ["", "s", "0", "-1s", "five"] {
-            duration(bad).unwrap_err();
-        }
-    }
-
     fn parse(line: &str) -> Result<Cli, clap::Error> {
         Cli::try_parse_from(line.split(' '))
     }
 
     #[test]
-    fn every_command_is_taken_as_documented() {
+    fn documented_commands_are_accepted() {
         for line in [
             "tetrarch kv get --read 250ms --json k",
             "tetrarch kv get --key64 Li4",
@@ -470,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_arguments_are_refused() {
         for line in [
             "tetrarch kv patch k",
             "tetrarch kv patch --add 1 --max 2 k",

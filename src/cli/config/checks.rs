@@ -6,28 +6,20 @@
 //! Promises: a `Config` is returned only when there is no problem, so it contains no value that
 //! replaces an invalid one. The checks access the disk only to examine the data directory.
 
-mod backup;
 mod entry;
-mod raft_log;
 mod security;
-mod upgrade;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::net::{IpAddr, SocketAddr};
-use std::ops::RangeInclusive;
-use std::time::Duration;
 
+use super::declaration::{Declaration, name_of_key};
+use super::settings::{DECLARATIONS, Values};
 use super::{
-    ClusterEntry, Config, ConfigError, LogFormat, Machine, RawSetting, SETTINGS, SettingError,
-    SettingsFile, Source, log_targets,
+    BackupSettings, ClusterEntry, Config, ConfigError, LogSettings, Machine, RawSetting, SETTINGS,
+    SettingError, SettingsFile, Source,
 };
-use crate::config::limits::{QUIESCE_AFTER, WORKER_THREADS_MAX};
-use entry::Entry;
-use tetrarch_model::zone::check_node_zone;
-
-/// The settings that are on or off.
-const SWITCHES: [&str; 4] = ["reader", "insecure", "open-metrics", "audit-data"];
+use crate::units::ValueError;
+use tetrarch_backup::Schedule;
 
 /// Checks the settings of the command line, the environment and the file. Those in `given` take
 /// precedence over the file. `machine` has what some absent settings are taken from.
@@ -41,28 +33,29 @@ pub fn resolve(
     machine: Machine,
 ) -> Result<Config, ConfigError> {
     let (given_settings, problems, empty) = (BTreeMap::new(), Vec::new(), Vec::new());
-    let mut checks = SettingsResolver { given: given_settings, problems, machine, empty };
+    let mut resolver = SettingsResolver { given: given_settings, problems, machine, empty };
     if let Some(file) = file {
-        checks.read_file(file);
+        resolver.read_file(file);
     }
     // An empty text counts as absent, since scripts also pass on variables that are not set.
     for raw in given.iter().filter(|raw| !raw.text.trim().is_empty()) {
-        checks.given.insert(raw.setting.clone(), raw.clone());
+        resolver.given.insert(raw.setting.clone(), raw.clone());
     }
-    let all = given.iter().chain(checks.given.values());
-    checks.empty =
+    let all = given.iter().chain(resolver.given.values());
+    resolver.empty =
         all.filter(|raw| raw.text.trim().is_empty()).map(|r| r.setting.clone()).collect();
-    checks.given.retain(|_, raw| !raw.text.trim().is_empty());
-    let config = checks.config();
-    if checks.problems.is_empty() {
+    resolver.given.retain(|_, raw| !raw.text.trim().is_empty());
+    let config = resolver.config();
+    if resolver.problems.is_empty() {
         return Ok(config);
     }
     let position = |p: &SettingError| SETTINGS.iter().position(|s| *s == p.setting);
-    checks.problems.sort_by_key(|p| position(p).unwrap_or(usize::MAX));
-    Err(ConfigError { problems: checks.problems })
+    resolver.problems.sort_by_key(|p| position(p).unwrap_or(usize::MAX));
+    Err(ConfigError { problems: resolver.problems })
 }
 
-struct SettingsResolver {
+/// The texts of the settings, and the problems found so far.
+pub(super) struct SettingsResolver {
     given: BTreeMap<String, RawSetting>,
     problems: Vec<SettingError>,
     machine: Machine,
@@ -91,10 +84,11 @@ impl SettingsResolver {
             }
         };
         for (key, value) in table {
-            let setting = key.replace('_', "-");
-            let known = SETTINGS.contains(&setting.as_str());
+            let setting = name_of_key(&key);
+            let declaration = Declaration::find(&setting);
+            let known = declaration.is_some();
             let text = match &value {
-                toml::Value::Boolean(is_on) if SWITCHES.contains(&setting.as_str()) => {
+                toml::Value::Boolean(is_on) if declaration.is_some_and(|d| d.is_switch) => {
                     Some(is_on.to_string())
                 }
                 value => setting_text(value),
@@ -104,7 +98,7 @@ impl SettingsResolver {
                 self.given.insert(given.setting.clone(), given);
                 continue;
             }
-            let names: Vec<_> = SETTINGS.iter().map(|s| s.replace('-', "_")).collect();
+            let names: Vec<_> = DECLARATIONS.iter().map(|setting| setting.key).collect();
             let (problem, remedy) = if known {
                 ("it has the wrong type", "write a string, a number or a list of strings".into())
             } else {
@@ -121,6 +115,7 @@ impl SettingsResolver {
     }
 
     fn problem(&mut self, setting: &str, problem: impl Display, remedy: impl Display) {
+        debug_assert!(Declaration::find(setting).is_some(), "{setting} is no setting");
         let given = self.given.get(setting);
         self.problems.push(SettingError {
             setting: setting.to_owned(),
@@ -131,165 +126,88 @@ impl SettingsResolver {
         });
     }
 
-    fn text(&self, setting: &str) -> Option<String> {
-        self.given.get(setting).map(|g| g.text.trim().to_owned())
+    fn is_given(&self, setting: &str) -> bool {
+        debug_assert!(Declaration::find(setting).is_some(), "{setting} is no setting");
+        self.given.contains_key(setting)
     }
 
-    fn number(&mut self, setting: &str, range: RangeInclusive<u64>) -> Option<u64> {
-        let text = self.text(setting)?;
-        let remedy = format!("give a number from {} to {}", range.start(), range.end());
-        match text.parse::<u64>() {
-            Ok(number) if range.contains(&number) => return Some(number),
-            Ok(_) => self.problem(setting, "it is out of bounds", remedy),
-            Err(_) => self.problem(setting, "it is not a whole number", remedy),
-        }
-        None
+    /// Returns the value, or records the problem of the setting.
+    fn accept<T>(&mut self, setting: &str, parsed: Result<T, ValueError>) -> Option<T> {
+        parsed.map_err(|error| self.problem(setting, error.problem, error.remedy)).ok()
+    }
+
+    /// Parses a setting; returns `None` if it is absent or invalid.
+    pub(super) fn parse<T>(
+        &mut self,
+        setting: &str,
+        parser: impl Fn(&str) -> Result<T, ValueError>,
+    ) -> Option<T> {
+        let parsed = parser(self.given.get(setting)?.text.trim());
+        self.accept(setting, parsed)
+    }
+
+    /// Parses a setting, or its default if it is absent or invalid.
+    pub(super) fn parse_or<T>(
+        &mut self,
+        setting: &str,
+        parser: impl Fn(&str) -> Result<T, ValueError>,
+        default: &str,
+    ) -> T {
+        let value = self.parse(setting, &parser);
+        value.unwrap_or_else(|| parser(default).expect("a declared default is valid"))
     }
 
     fn config(&mut self) -> Config {
-        let listen = self.listen();
-        let entry = self.entry(listen);
-        let peer_source = self.peer_source();
-        let zone = self.zone();
-        let is_reader = self.switch("reader");
-        if is_reader && matches!(entry.start, ClusterEntry::Found(_)) {
-            self.problem(
-                "reader",
-                "founding members vote",
-                "let the reader join the cluster with --join",
-            );
+        let values = Values::parse(self);
+        let identity = self.identity(&values);
+        if values.reader && matches!(identity.entry, ClusterEntry::Found(_)) {
+            let remedy = "let the reader join the cluster with --join";
+            self.problem("reader", "founding members vote", remedy);
         }
-        let finalize_after = self.finalize_after();
-        let heartbeat = self.number("heartbeat-ms", 50..=60_000).map(Duration::from_millis);
-        let quiesce = self.quiesce();
-        let security = self.security();
-        let backup = self.backup();
-        let log = self.log();
-        let worker_threads = self
-            .number("worker-threads", 1..=WORKER_THREADS_MAX)
-            .and_then(|threads| usize::try_from(threads).ok());
-        let log_format = self.log_format();
-        let log_level = self.log_level();
+        let security = self.security(&values);
+        let backup = self.backup(&values);
         if self.problems.is_empty() {
-            self.refuse_empty(&entry);
+            self.refuse_empty(&identity);
         }
-        let Entry { data_dir, node, start, advertise } = entry;
         Config {
-            data_dir,
-            listen,
-            advertise,
-            peer_source,
+            data_dir: identity.data_dir,
+            listen: values.listen,
+            advertise: identity.advertise,
+            peer_source: values.peer_source,
             security,
             backup,
-            node,
-            start,
-            zone,
-            is_reader,
-            finalize_after,
-            heartbeat,
-            quiesce,
-            log,
-            worker_threads,
-            log_format,
-            log_level,
+            node: identity.node,
+            start: identity.entry,
+            zone: values.zone.unwrap_or_default(),
+            is_reader: values.reader,
+            finalize_after: values.finalize_after,
+            heartbeat: values.heartbeat_ms,
+            quiesce: values.quiesce,
+            log: LogSettings {
+                segment_bytes: values.segment_mib,
+                checkpoint_after_bytes: values.checkpoint_after_mib,
+                keep_entries: values.log_keep_entries,
+                eventual_bytes: values.eventual_log_kib,
+            },
+            worker_threads: values.worker_threads,
+            log_format: values.log_format,
+            log_level: values.log_level,
             lab: None,
         }
     }
 
-    fn zone(&mut self) -> String {
-        let zone = self.text("zone").unwrap_or_default();
-        if let Err(reason) = check_node_zone(&zone) {
-            self.problem("zone", "no node can have this zone", &reason);
-        }
-        zone
-    }
-
-    /// Returns whether a setting is on; absent means off.
-    fn switch(&mut self, setting: &str) -> bool {
-        assert!(SWITCHES.contains(&setting), "{setting} is no switch for settings files");
-        match self.text(setting).as_deref() {
-            Some("true" | "on") => true,
-            None | Some("false" | "off") => false,
-            Some(_) => {
-                self.problem(setting, "it is neither true nor false", "give true or false");
-                false
+    fn backup(&mut self, values: &Values) -> Option<BackupSettings> {
+        for setting in ["backup-every", "backup-keep", "backup-token-file"] {
+            if self.is_given(setting) && !self.is_given("backup-to") {
+                let remedy = "give --backup-to PLACE too, or remove the setting";
+                self.problem(setting, "the cluster makes no backups by itself", remedy);
             }
         }
-    }
-
-    fn quiesce(&mut self) -> Option<Duration> {
-        match self.text("quiesce").as_deref() {
-            None | Some("on") => Some(QUIESCE_AFTER),
-            Some("off") => None,
-            Some(number) if number.bytes().all(|byte| byte.is_ascii_digit()) => {
-                self.number("quiesce", 50..=3_600_000).map(Duration::from_millis)
-            }
-            Some(_) => {
-                self.problem(
-                    "quiesce",
-                    "it is not on, off or a number",
-                    "give on, off or milliseconds",
-                );
-                None
-            }
-        }
-    }
-
-    fn listen(&mut self) -> SocketAddr {
-        let default_address = SocketAddr::from(([127, 0, 0, 1], 7101));
-        let Some(text) = self.text("listen") else { return default_address };
-        text.parse().unwrap_or_else(|_| {
-            self.problem("listen", "it is not ip:port", "give for example 127.0.0.1:7101");
-            default_address
+        let place = values.backup_to.clone()?;
+        Some(BackupSettings {
+            schedule: Schedule { place, every: values.backup_every, keep: values.backup_keep },
+            token_file: values.backup_token_file.clone(),
         })
-    }
-
-    fn peer_source(&mut self) -> Option<IpAddr> {
-        let remedy = "give an address of this machine, such as 10.0.0.1, or remove the setting";
-        match self.text("peer-source")?.parse::<IpAddr>() {
-            Ok(address) if !address.is_unspecified() && !address.is_multicast() => Some(address),
-            Ok(_) => {
-                self.problem("peer-source", "it cannot be the source of connections", remedy);
-                None
-            }
-            Err(_) => {
-                self.problem("peer-source", "it is not an IP address", remedy);
-                None
-            }
-        }
-    }
-
-    fn log_format(&mut self) -> LogFormat {
-        match self.text("log-format").as_deref() {
-            None | Some("text") => LogFormat::Text,
-            Some("json") => LogFormat::Json,
-            Some(_) => {
-                self.problem("log-format", "there is no such format", "give text or json");
-                LogFormat::Text
-            }
-        }
-    }
-
-    fn log_level(&mut self) -> String {
-        let Some(text) =
-            self.text("log-level").map(|text| log_targets::with_current_modules(&text))
-        else {
-            // openraft logs every failed call to an unreachable node.
-            return "info,openraft=error".to_owned();
-        };
-        let levels = ["off", "error", "warn", "info", "debug", "trace"];
-        let plain_word = !text.contains(['=', ',', ':']);
-        if (plain_word && !levels.contains(&text.as_str()))
-            || tracing_subscriber::EnvFilter::try_new(&text).is_err()
-        {
-            self.problem(
-                "log-level",
-                "it is neither a level nor a list of directives",
-                "give off, error, warn, info, debug or trace, or for example \
-                 info,tetrarch::peer=debug",
-            );
-        }
-        text
     }
 }
 

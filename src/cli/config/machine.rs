@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_place_for_data_is_that_of_the_user() {
+    fn data_home_follows_xdg_and_home() {
         let with = |pairs: &'static [(&str, &str)]| {
             data_home(|name| {
                 pairs.iter().find(|(known, _)| *known == name).map(|(_, value)| value.into())
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_a_host_gives_the_id_of_its_node() {
+    fn host_name_gives_the_node_id() {
         let node = |name: &str| {
             Machine { data_home: Err(String::new()), host_name: Some(name.to_owned()) }.node()
         };

@@ -59,11 +59,67 @@ fn a_cluster_of_one_founding_node_can_grow() {
 }
 
 #[test]
-fn a_node_has_as_many_worker_threads_as_processors_unless_told_otherwise() {
+fn worker_threads_are_optional_and_bounded() {
     assert_eq!(with(&[]).unwrap().worker_threads, None);
     assert_eq!(with(&[("worker-threads", "3")]).unwrap().worker_threads, Some(3));
     let error = with(&[("worker-threads", "0")]).unwrap_err().to_string();
     assert!(error.contains("give a number from 1 to 1024"), "{error}");
+}
+
+#[test]
+fn durations_and_sizes_may_have_units() {
+    let plain = with(&[
+        ("heartbeat-ms", "1500"),
+        ("quiesce", "90000"),
+        ("finalize-after", "2592000"),
+        ("segment-mib", "96"),
+        ("checkpoint-after-mib", "1024"),
+        ("eventual-log-kib", "2048"),
+        ("backup-to", "/b"),
+        ("backup-every", "90m"),
+    ]);
+    let text = r#"
+        heartbeat_ms = "1.5s"
+        quiesce = "1m30s"
+        finalize_after = "30d"
+        segment_mib = "100MB"
+        checkpoint_after_mib = "1GiB"
+        eventual_log_kib = "2MiB"
+        backup_to = "/b"
+        backup_every = "1h30m"
+    "#;
+    let file = SettingsFile { path: "t.toml".into(), text: text.to_owned() };
+    assert_eq!(resolved(&flags(&founders()), Some(&file)).unwrap(), plain.unwrap());
+    for (setting, text, problem) in [
+        ("heartbeat-ms", "2m", "out of bounds; give 50ms to 60000ms"),
+        ("heartbeat-ms", "1.5", "not a whole number"),
+        ("quiesce", "1us", "out of bounds"),
+        ("quiesce", "soon", "not on, off or a number"),
+        ("segment-mib", "16KiB", "out of bounds"),
+        ("checkpoint-after-mib", "18446744073709551615", "out of bounds"),
+        ("finalize-after", "0d", "not a time"),
+    ] {
+        let error = with(&[(setting, text)]).unwrap_err().to_string();
+        assert!(error.contains(problem), "{error}");
+    }
+}
+
+#[test]
+fn absent_settings_have_their_defaults() {
+    let config = with(&[]).unwrap();
+    assert_eq!((config.log.segment_bytes, config.log.eventual_bytes), (16 << 20, 64 << 20));
+    assert_eq!(config.finalize_after, Some(Duration::from_secs(24 * 3_600)));
+    assert_eq!(config.quiesce, Some(Duration::from_secs(2)));
+    assert_eq!((config.log_format, &*config.log_level), (LogFormat::Text, "info,openraft=error"));
+    assert_eq!((config.security, config.is_reader), (SecuritySettings::default(), false));
+}
+
+#[test]
+fn the_manual_names_every_setting() {
+    let manual = include_str!("../../../docs/command-line.md");
+    for setting in SETTINGS.iter() {
+        assert!(manual.contains(&format!("`{setting}`")), "docs/command-line.md lacks {setting}");
+    }
 }
 
 #[test]
@@ -77,7 +133,7 @@ fn flags_take_precedence_over_the_file() {
 }
 
 #[test]
-fn all_problems_are_reported_at_once_with_their_source() {
+fn problems_are_reported_at_once_with_their_source() {
     let text = "data_dirr = \"x\"\ngroups = 0\nlisten = true\n";
     let file = SettingsFile { path: "t.toml".into(), text: text.to_owned() };
     let mut given = flags(&[("founders", "1=a:1,1=a:1,zwei=b:2,3"), ("log-level", "loud")]);
@@ -111,7 +167,7 @@ fn founding_and_joining_exclude_each_other() {
 }
 
 #[test]
-fn a_joining_node_does_not_set_the_number_of_groups() {
+fn joining_node_cannot_set_groups() {
     let base = [("data-dir", "no-such-directory"), ("node", "4"), ("listen", "127.0.0.1:0")];
     let mut pairs = base.to_vec();
     pairs.push(("join", "http://a:1/, http://[::1]:2"));
@@ -137,7 +193,7 @@ fn an_empty_directory_cannot_be_recovered() {
 }
 
 #[test]
-fn an_address_to_which_no_node_can_connect_is_refused() {
+fn unspecified_advertise_address_is_refused() {
     let pairs = [("data-dir", "d"), ("node", "4"), ("listen", "0.0.0.0:1"), ("join", "http://a:1")];
     let error = resolved(&flags(&pairs), None).unwrap_err().to_string();
     assert!(error.contains("advertise: it is required"), "{error}");
@@ -146,7 +202,7 @@ fn an_address_to_which_no_node_can_connect_is_refused() {
 }
 
 #[test]
-fn the_source_address_of_connections_must_be_one_that_can_be_bound() {
+fn peer_source_must_be_a_unicast_address() {
     assert_eq!(with(&[]).unwrap().peer_source, None);
     let source = with(&[("peer-source", " 127.0.1.2 ")]).unwrap().peer_source;
     assert_eq!(source, Some("127.0.1.2".parse().unwrap()));
@@ -164,7 +220,7 @@ fn a_segment_must_hold_the_longest_value() {
 }
 
 #[test]
-fn the_files_of_tls_are_given_together() {
+fn security_and_backup_settings_are_checked() {
     let files = [("tls-cert", "c"), ("tls-key", "k"), ("tls-ca", "a")];
     let tls = with(&files).unwrap().security.tls.unwrap();
     assert_eq!((tls.files.authority, tls.accepts_plain), ("a".into(), false));
@@ -212,20 +268,20 @@ fn started(pairs: &[(&str, &str)]) -> (NodeId, ClusterEntry) {
     (config.node, config.start)
 }
 
-fn members(start: &ClusterEntry) -> Vec<(u64, &str)> {
-    let ClusterEntry::Found(settings) = start else { panic!("{start:?}") };
+fn members(entry: &ClusterEntry) -> Vec<(u64, &str)> {
+    let ClusterEntry::Found(settings) = entry else { panic!("{entry:?}") };
     settings.members.iter().map(|(id, address)| (id.0, address.as_str())).collect()
 }
 
 #[test]
-fn a_node_without_settings_is_a_cluster_of_its_own() {
+fn node_without_settings_founds_its_own_cluster() {
     let config = resolved(&[], None).unwrap();
     assert_eq!(config.data_dir, PathBuf::from("no-such-directory/tetrarch"));
     assert_eq!((config.node, members(&config.start)), (NodeId(1), vec![(1, "127.0.0.1:7101")]));
-    let (_, start) = started(&[("listen", "0.0.0.0:7"), ("data-dir", "x"), ("groups", "24")]);
-    assert_eq!(members(&start), [(1, "tetrarch-1:7")], "other machines reach it by its name");
-    let (_, start) = started(&[("listen", "0.0.0.0:7"), ("advertise", "a:8")]);
-    assert_eq!(members(&start), [(1, "a:8")]);
+    let (_, entry) = started(&[("listen", "0.0.0.0:7"), ("data-dir", "x"), ("groups", "24")]);
+    assert_eq!(members(&entry), [(1, "tetrarch-1:7")], "other machines reach it by its name");
+    let (_, entry) = started(&[("listen", "0.0.0.0:7"), ("advertise", "a:8")]);
+    assert_eq!(members(&entry), [(1, "a:8")]);
     let config = resolved(&flags(&[("listen", "127.0.0.1:0")]), None).unwrap();
     assert_eq!(config.advertised("127.0.0.1:9".parse().unwrap()), "127.0.0.1:9");
     let homeless = Machine { data_home: Err("HOME is not set".into()), host_name: None };
@@ -243,7 +299,7 @@ fn settings_without_a_value_create_no_cluster() {
 }
 
 #[test]
-fn nothing_is_taken_for_granted_when_other_nodes_are_named() {
+fn cluster_member_needs_explicit_settings() {
     for (pairs, problem) in [
         (vec![("node", "1")], "data-dir: it is required"),
         (vec![("join", "http://a:1")], "data-dir: it is required"),

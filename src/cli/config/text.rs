@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn every_encoding_of_a_file_gives_the_same_settings() {
+    fn encodings_give_the_same_settings() {
         let ascii = TEXT.replace("# Grüße\n", "");
         let expected = resolved(&[], Some(&read(TEXT.as_bytes()).unwrap())).unwrap();
         let with = |mark: &[u8], bytes: Vec<u8>| [mark, &bytes].concat();
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_encoding_is_refused_with_its_line_and_cause() {
+    fn invalid_encoding_is_refused_with_line_and_cause() {
         let odd_length = [&b"\xFF\xFE"[..], &units("node = 1\n", u16::to_le_bytes), b"x"].concat();
         for (bytes, problem) in [
             (&b"node = 2\n# na\xEFve\n"[..], "line 2 has the byte 0xef, which is not UTF-8"),
@@ -143,7 +143,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_in_utf_16_is_decoded_and_no_bytes_cause_a_panic(
+        fn decoder_reads_any_utf_16_and_never_panics(
             text in "[a-z# ][^\r\u{FEFF}]{0,40}",
             bytes in proptest::collection::vec(any::<u8>(), 0..60),
         ) {

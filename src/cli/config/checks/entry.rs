@@ -10,7 +10,9 @@ use std::path::{Path, PathBuf};
 
 use super::{SettingsResolver, check_host_port};
 use crate::config::limits::GROUPS_MIN;
+use crate::config::settings::Values;
 use crate::config::{BootstrapSettings, ClusterEntry};
+use crate::units::number;
 use tetrarch_model::limits::{REPLICAS_DEFAULT, REPLICAS_MAX};
 use tetrarch_model::{NodeId, Slot};
 use tetrarch_recovery::{DirectoryOwner, Entered};
@@ -22,22 +24,22 @@ const FROM_HOST_NAME: &str = "from-hostname";
 const FOUNDERS_FORMAT: &str = "write ID=HOST:PORT,ID=HOST:PORT,...";
 
 /// What the settings say about the node and its cluster.
-pub(super) struct Entry {
+pub(super) struct Identity {
     pub(super) data_dir: PathBuf,
     pub(super) node: NodeId,
-    pub(super) start: ClusterEntry,
+    pub(super) entry: ClusterEntry,
     pub(super) advertise: Option<String>,
 }
 
 impl SettingsResolver {
-    pub(super) fn entry(&mut self, listen: SocketAddr) -> Entry {
-        let names_nodes = ["node", "founders", "join"];
-        let is_alone = names_nodes.iter().all(|name| self.text(name).is_none());
-        let data_dir = self.data_dir(is_alone);
-        let has_number = self.text("node").is_some_and(|text| !text.starts_with(FROM_HOST_NAME));
+    pub(super) fn identity(&mut self, values: &Values) -> Identity {
+        let node_settings = ["node", "founders", "join"];
+        let is_alone = node_settings.iter().all(|name| !self.is_given(name));
+        let data_dir = self.data_dir(values, is_alone);
+        let has_number = values.node.as_ref().is_some_and(|text| !text.starts_with(FROM_HOST_NAME));
         let owner = if has_number { None } else { self.owner(&data_dir) };
         // A script whose variables are not set wants to enter a cluster, not to create another one.
-        let empty = names_nodes.iter().find(|name| self.empty.iter().any(|empty| empty == *name));
+        let empty = node_settings.iter().find(|name| self.empty.iter().any(|empty| empty == *name));
         if let (true, None, Some(name)) = (is_alone, owner, empty) {
             let problem = "it has no value, and the node would create a cluster of its own";
             self.problem(
@@ -46,27 +48,28 @@ impl SettingsResolver {
                 "give it a value, or leave it out to create such a cluster",
             );
         }
-        let node = self.node(owner, is_alone);
-        let start = if is_alone { self.alone(owner, listen) } else { self.start(node) };
-        let advertise = self.advertise(listen, node, &start);
-        Entry { data_dir, node, start, advertise }
+        let node = self.node(values, owner, is_alone);
+        let entry =
+            if is_alone { self.entry_alone(values, owner) } else { self.entry(values, node) };
+        let advertise = self.advertise(values, node, &entry);
+        Identity { data_dir, node, entry, advertise }
     }
 
     /// Reports a node that shall continue in its cluster, and has none.
-    pub(super) fn refuse_empty(&mut self, entry: &Entry) {
-        if matches!(entry.start, ClusterEntry::Recover) && is_empty(&entry.data_dir) {
+    pub(super) fn refuse_empty(&mut self, identity: &Identity) {
+        if matches!(identity.entry, ClusterEntry::Recover) && is_empty(&identity.data_dir) {
             self.problem(
                 "founders",
-                format!("the data directory {} holds no cluster yet", entry.data_dir.display()),
+                format!("the data directory {} holds no cluster yet", identity.data_dir.display()),
                 "give --founders 1=HOST:PORT,2=... to bootstrap one, or --join URL to join one; \
                  without --node, the node creates a cluster of its own",
             );
         }
     }
 
-    fn data_dir(&mut self, is_alone: bool) -> PathBuf {
-        let path = match (self.text("data-dir"), &self.machine.data_home) {
-            (Some(text), _) => PathBuf::from(text),
+    fn data_dir(&mut self, values: &Values, is_alone: bool) -> PathBuf {
+        let path = match (&values.data_dir, &self.machine.data_home) {
+            (Some(path), _) => path.clone(),
             (None, Ok(data)) if is_alone => data.join("tetrarch"),
             (None, Err(reason)) if is_alone => {
                 let problem = format!("it is required, since {reason}");
@@ -99,9 +102,9 @@ impl SettingsResolver {
         })
     }
 
-    fn node(&mut self, owner: Option<DirectoryOwner>, is_alone: bool) -> NodeId {
+    fn node(&mut self, values: &Values, owner: Option<DirectoryOwner>, is_alone: bool) -> NodeId {
         let range = 1..=u64::from(u32::MAX);
-        let Some(text) = self.text("node") else {
+        let Some(text) = &values.node else {
             if owner.is_none() && !is_alone {
                 let remedy = "give --node N, a number that no node ever had";
                 self.problem("node", "it is required", remedy);
@@ -110,12 +113,12 @@ impl SettingsResolver {
             return owner.map_or(NodeId(1), |owner| owner.node);
         };
         let Some(more) = text.strip_prefix(FROM_HOST_NAME) else {
-            return NodeId(self.number("node", range).unwrap_or(0));
+            return NodeId(self.accept("node", number(text, &range)).unwrap_or(0));
         };
         if let Some(owner) = owner {
             return owner.node;
         }
-        let more = if more.is_empty() { Some(0) } else { parse_more(more) };
+        let more = if more.is_empty() { Some(0) } else { parse_offset(more) };
         let Some(more) = more else {
             let remedy = format!("give a number, {FROM_HOST_NAME} or {FROM_HOST_NAME}+N");
             self.problem("node", "it is neither a number nor taken from the host name", remedy);
@@ -133,7 +136,8 @@ impl SettingsResolver {
     }
 
     /// Returns the entry of a node whose settings name neither the node nor other nodes.
-    fn alone(&mut self, owner: Option<DirectoryOwner>, listen: SocketAddr) -> ClusterEntry {
+    fn entry_alone(&mut self, values: &Values, owner: Option<DirectoryOwner>) -> ClusterEntry {
+        let listen = values.listen;
         let node = match owner {
             None => NodeId(1),
             Some(DirectoryOwner { node, entered: Some(Entered::Alone) }) => node,
@@ -148,26 +152,26 @@ impl SettingsResolver {
                 return ClusterEntry::Recover;
             }
             Some(DirectoryOwner { entered: Some(Entered::WithOthers), .. }) => {
-                self.refuse_shape();
+                self.refuse_bootstrap_settings();
                 return ClusterEntry::Recover;
             }
         };
         let host = self.machine.host_name.clone();
-        let address = match (self.text("advertise"), host) {
+        let address = match (values.advertise.clone(), host) {
             (Some(address), _) => address,
             (None, Some(host)) if listen.ip().is_unspecified() => {
                 format!("{host}:{}", listen.port())
             }
             (None, _) => listen.to_string(),
         };
-        ClusterEntry::Found(self.shape(BTreeMap::from([(node, address)])))
+        ClusterEntry::Found(self.bootstrap(values, BTreeMap::from([(node, address)])))
     }
 
-    fn start(&mut self, node: NodeId) -> ClusterEntry {
-        match (self.text("founders"), self.text("join")) {
-            (Some(founders), Some(join)) => self.found_or_join(node, &founders, &join),
+    fn entry(&mut self, values: &Values, node: NodeId) -> ClusterEntry {
+        match (values.founders.as_deref(), values.join.as_deref()) {
+            (Some(founders), Some(join)) => self.found_or_join(values, node, founders, join),
             (Some(text), None) => {
-                let members = self.founders(&text);
+                let members = self.founders(text);
                 if !members.is_empty() && node != NodeId(0) && !members.contains_key(&node) {
                     self.problem(
                         "founders",
@@ -175,11 +179,11 @@ impl SettingsResolver {
                         format!("add {node}=HOST:PORT, or use --join to join a running cluster"),
                     );
                 }
-                ClusterEntry::Found(self.shape(members))
+                ClusterEntry::Found(self.bootstrap(values, members))
             }
             (None, join) => {
-                self.refuse_shape();
-                join.map_or(ClusterEntry::Recover, |text| ClusterEntry::Join(self.join(&text)))
+                self.refuse_bootstrap_settings();
+                join.map_or(ClusterEntry::Recover, |text| ClusterEntry::Join(self.join(text)))
             }
         }
     }
@@ -187,7 +191,13 @@ impl SettingsResolver {
     /// Returns the entry of a node whose settings are those of all nodes: the founding members create
     /// the cluster, and all others join it. `join` must name founding members, since otherwise there
     /// would be two clusters.
-    fn found_or_join(&mut self, node: NodeId, founders: &str, join: &str) -> ClusterEntry {
+    fn found_or_join(
+        &mut self,
+        values: &Values,
+        node: NodeId,
+        founders: &str,
+        join: &str,
+    ) -> ClusterEntry {
         let members = self.founders(founders);
         let urls = self.join(join);
         let is_founder = |url: &String| {
@@ -201,18 +211,18 @@ impl SettingsResolver {
                 "remove one of the two settings, or let join name only founding members",
             );
         }
-        let shape = self.shape(members);
-        if shape.members.iter().any(|(id, _)| *id == node) {
-            ClusterEntry::Found(shape)
+        let bootstrap = self.bootstrap(values, members);
+        if bootstrap.members.iter().any(|(id, _)| *id == node) {
+            ClusterEntry::Found(bootstrap)
         } else {
             ClusterEntry::Join(urls)
         }
     }
 
     /// Reports the settings that only a new cluster has.
-    fn refuse_shape(&mut self) {
+    fn refuse_bootstrap_settings(&mut self) {
         for setting in ["groups", "replicas"] {
-            if self.given.contains_key(setting) {
+            if self.is_given(setting) {
                 self.problem(
                     setting,
                     "it is fixed when the cluster is founded",
@@ -254,11 +264,17 @@ impl SettingsResolver {
     }
 
     /// Returns the settings of a new cluster of these members.
-    fn shape(&mut self, members: BTreeMap<NodeId, String>) -> BootstrapSettings {
+    fn bootstrap(
+        &mut self,
+        values: &Values,
+        members: BTreeMap<NodeId, String>,
+    ) -> BootstrapSettings {
         let nodes = u64::try_from(members.len()).unwrap_or(u64::MAX).max(1);
         let groups_max = u64::from(Slot::COUNT);
-        let groups = self.number("groups", 1..=groups_max);
-        let replicas = self.number("replicas", 1..=REPLICAS_MAX.max(nodes));
+        let groups = values.groups;
+        let range = 1..=REPLICAS_MAX.max(nodes);
+        let replicas =
+            values.replicas.as_ref().and_then(|text| self.accept("replicas", number(text, &range)));
         BootstrapSettings {
             members: members.into_iter().collect(),
             groups: groups.unwrap_or_else(|| default_groups(nodes).min(groups_max)),
@@ -284,13 +300,9 @@ impl SettingsResolver {
         urls
     }
 
-    fn advertise(
-        &mut self,
-        listen: SocketAddr,
-        node: NodeId,
-        start: &ClusterEntry,
-    ) -> Option<String> {
-        let founder = match start {
+    fn advertise(&mut self, values: &Values, node: NodeId, entry: &ClusterEntry) -> Option<String> {
+        let listen = values.listen;
+        let founder = match entry {
             ClusterEntry::Found(f) => {
                 let member = f.members.iter().find(|(id, _)| *id == node);
                 // Port 0 stands for one that is known only when the node listens.
@@ -298,7 +310,7 @@ impl SettingsResolver {
             }
             ClusterEntry::Join(_) | ClusterEntry::Recover => None,
         };
-        let Some(text) = self.text("advertise") else {
+        let Some(text) = values.advertise.clone() else {
             if founder.is_none() && listen.ip().is_unspecified() {
                 self.problem(
                     "advertise",
@@ -342,6 +354,6 @@ fn is_empty(dir: &Path) -> bool {
 }
 
 /// Returns N of `+N`.
-fn parse_more(text: &str) -> Option<u64> {
+fn parse_offset(text: &str) -> Option<u64> {
     text.strip_prefix('+')?.parse::<u32>().ok().map(u64::from)
 }

@@ -1,0 +1,176 @@
+//! The settings of `tetrarch serve`. Each is declared here, once.
+//!
+//! ```text
+//! /// The help.
+//! key: Type = parser, "PLACEHOLDER", default VALUE;
+//! key: Option<Type> = parser, "PLACEHOLDER", example VALUE;
+//! ```
+//!
+//! The flag, the variable, the key in the file, the sample file and a field of [`Values`] derive
+//! from the declaration. `VALUE` is written as for the flag, and `[default]` in the help shows it. A
+//! `bool` is a switch, and a placeholder that ends with `,...` marks a list.
+//!
+//! Promises: the compiler warns of a setting that [`super::checks`] does not read.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use super::LogFormat;
+use super::checks::SettingsResolver;
+use super::declaration::{Declaration, declare_settings, name_of_key};
+use super::limits::GROUPS_MIN;
+use super::parsers::{
+    Requirement, backup_interval, backup_place, count, duration_or_never, host_names, idle_time,
+    log_filter, log_format, number, origins, path, requirement, segment_size, socket_address,
+    source_address, switch, text, zone,
+};
+use crate::units::{KIB, MIB, MS, duration_in, size_in};
+use tetrarch_backup::Place;
+use tetrarch_model::Slot;
+use tetrarch_model::limits::REPLICAS_DEFAULT;
+use tetrarch_runtime::limits::EVENTUAL_LOG_BYTES;
+
+declare_settings! {
+    /// The data directory [default: tetrarch in the user's directory for data, usually
+    /// ~/.local/share]; required with --node, --founders or --join.
+    data_dir: Option<PathBuf> = path, "DIR", example "/var/lib/tetrarch";
+
+    /// The address to listen on [default]; port 0 lets the system choose.
+    listen: SocketAddr = socket_address, "IP:PORT", default "127.0.0.1:7101";
+
+    /// The address for other nodes and clients [default: as in --founders, else as --listen].
+    advertise: Option<String> = text, "HOST:PORT", example "10.0.0.1:7101";
+
+    /// The local address of connections to other nodes [default: the system's choice].
+    peer_source: Option<IpAddr> = source_address, "IP", example "10.0.0.1";
+
+    /// The node's certificate in PEM format: clients and other nodes then connect by TLS. The node
+    /// uses new files without a restart.
+    tls_cert: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/node-1.pem";
+
+    /// The key of the certificate.
+    tls_key: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/node-1.key";
+
+    /// The certificates of the authorities that sign for nodes and users.
+    tls_ca: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/ca.pem";
+
+    /// Whether TLS is required or optional, for a cluster that is changing to TLS [default:
+    /// required with --tls-cert].
+    tls: Option<Requirement> = requirement, "required|optional", example "required";
+
+    /// A file with a secret of at least 32 bytes, the same for all nodes: without TLS, nodes prove
+    /// with it that they belong together.
+    cluster_secret_file: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/cluster.secret";
+
+    /// Whether other nodes must prove that they have the secret: required, or optional for a
+    /// cluster whose nodes are getting it [default: required with --cluster-secret-file].
+    peer_proof: Option<Requirement> = requirement, "required|optional", example "required";
+
+    /// Does not warn that every program in the network can pose as a node.
+    insecure: bool = switch, "BOOL", default false;
+
+    /// A file with the token of an administrator: the cluster then requires tokens, and a node that
+    /// joins presents this one.
+    admin_token_file: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/admin.token";
+
+    /// Lets `/metrics` answer without a token.
+    open_metrics: bool = switch, "BOOL", default false;
+
+    /// Names by which web pages reach this node, besides its own address.
+    host_names: Option<Vec<String>> = host_names, "NAME,...", example "kv.example";
+
+    /// Other origins whose web pages may use this node, such as https://app.example (CORS).
+    cors_origins: Option<Vec<String>> = origins, "ORIGIN,...", example "https://app.example";
+
+    /// The audit log, a file: administrative changes and refused requests, one JSON object a line.
+    audit_log: Option<PathBuf> = path, "FILE", example "/var/log/tetrarch/audit.log";
+
+    /// Records all requests in the audit log.
+    audit_data: bool = switch, "BOOL", default false;
+
+    /// Lets the cluster make backups by itself: the place for them, as for `tetrarch backup
+    /// create`. Give the same to all nodes.
+    backup_to: Option<Place> = backup_place, "PLACE", example "s3://my-bucket/my-cluster";
+
+    /// The time from one backup to the next, such as 30m [default].
+    backup_every: Duration = backup_interval, "DURATION", default "24h";
+
+    /// The number of the newest backups to keep [default: all].
+    backup_keep: Option<usize> = count(1..=1_000_000), "N", example 7;
+
+    /// A file with the token of an administrator, for the backups of a cluster that requires tokens
+    /// [default: that of --admin-token-file].
+    backup_token_file: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/backup.token";
+
+    /// The node's id, at least 1, never used before [default: that of the data directory]; required
+    /// in a new directory with --founders or --join. from-hostname takes it from a host name: node
+    /// 1 runs on tetrarch-0.
+    node: Option<String> = text, "N|from-hostname", example 1;
+
+    /// Bootstraps a cluster of these members; give the same list to all of them [default: without
+    /// --node and --join, a new directory gets a cluster of one node].
+    founders: Option<String> = text, "ID=HOST:PORT,...",
+        example "1=10.0.0.1:7101,2=10.0.0.2:7101,3=10.0.0.3:7101";
+
+    /// Joins the cluster of these members instead. With --founders, only a node that is not among
+    /// those joins, so that all nodes can have the same settings.
+    join: Option<String> = text, "URL,...", example "http://10.0.0.1:7101";
+
+    /// The node's zone, from the widest part to the narrowest, such as north/rack-2: copies of a
+    /// key are put into different zones.
+    zone: Option<String> = zone, "ZONE", example "north/rack-2";
+
+    /// Makes a node that joins hold a copy of all data without a vote: it serves stale reads,
+    /// sessions and watches, and no write waits for it.
+    reader: bool = switch, "BOOL", default false;
+
+    // Until then every node can go back to the older release.
+    /// How long every node must have run before an upgrade is finalized without `tetrarch cluster
+    /// finalize`, or never; the longest time of all nodes counts [default].
+    finalize_after: Option<Duration> = duration_or_never, "TIME|never", default "24h";
+
+    /// The number of groups of a new cluster [default: 2 a node, at least 12].
+    groups: Option<u64> = number(1..=u64::from(Slot::COUNT)), "N", example GROUPS_MIN;
+
+    /// The copies of each key in a new cluster, once there are enough nodes [default].
+    replicas: Option<String> = text, "N", example REPLICAS_DEFAULT;
+
+    /// The heartbeat interval in milliseconds [default: 300; 1000 above 300 groups].
+    heartbeat_ms: Option<Duration> = duration_in(MS, 50..=60_000), "MS", example 300;
+
+    /// Quiesces idle groups: on, off, or the idle time in milliseconds [default].
+    quiesce: Option<Duration> = idle_time, "ON|OFF|MS", default "on";
+
+    // The default is large enough that preallocation is rare, and small enough that segments are
+    // soon free for reuse.
+    /// The size of a log segment in MiB [default].
+    segment_mib: u64 = segment_size, "MIB", default 16;
+
+    // A restart replays about as much, or up to three times as much if checkpoints are large, and
+    // the disk stores as much in addition to the data.
+    /// The size of the node's log in MiB above which its largest group is checkpointed [default].
+    checkpoint_after_mib: u64 = size_in(MIB, 1..=65_536), "MIB", default 64;
+
+    // With the default, a follower that was unreachable for a moment needs no snapshot.
+    /// Log entries kept for late followers although a checkpoint covers them [default].
+    log_keep_entries: u64 = number(16..=10_000_000), "N", default 4096;
+
+    /// The log kept of one eventual namespace, in KiB [default]; a node that was away for longer
+    /// receives rows.
+    eventual_log_kib: u64 = size_in(KIB, 1..=1024 * 1024), "KIB",
+        default EVENTUAL_LOG_BYTES / KIB.factor;
+
+    // The maximum is more than the largest machines have processors.
+    /// The threads that serve requests [default: one for each processor]; fewer if other programs
+    /// need the machine too.
+    worker_threads: Option<usize> = count(1..=1024), "N", example 2;
+
+    /// The format of log lines: text or json [default].
+    log_format: LogFormat = log_format, "FORMAT", default "text";
+
+    // openraft logs every failed call to an unreachable node.
+    /// The log filter: a level or directives [default].
+    log_level: String = log_filter, "LEVEL", default "info,openraft=error";
+}
