@@ -11,7 +11,7 @@ use clap::Args;
 use indicatif::HumanBytes;
 use serde_json::json;
 
-use super::backup::{failed, wrong};
+use super::backup::{failed, usage_error};
 use super::namespaces::ClusterArgs;
 use super::{CommandError, print};
 use tetrarch_backup::{
@@ -23,7 +23,7 @@ use tetrarch_runtime::{Env, Moment, causes};
 #[derive(Debug, Args)]
 pub(super) struct ArchiveArgs {
     #[command(flatten)]
-    asked: ClusterArgs,
+    cluster: ClusterArgs,
     /// The time between two moments. All writes wait for some milliseconds at each.
     #[arg(long, default_value = "1m", value_parser = super::duration)]
     every: Duration,
@@ -45,8 +45,8 @@ struct Progress {
 }
 
 pub(super) async fn run(args: ArchiveArgs, env: &Env) -> Result<(), CommandError> {
-    let place = Place::parse(&args.place).map_err(wrong)?;
-    let client = args.asked.reach.client(env)?;
+    let place = Place::parse(&args.place).map_err(usage_error)?;
+    let client = args.cluster.connection.client(env)?;
     let mut progress = Progress { client, last: None, backup_began: None };
     let mut has_worked = false;
     let mut stop = std::pin::pin!(super::stopped());
@@ -68,7 +68,7 @@ pub(super) async fn run(args: ArchiveArgs, env: &Env) -> Result<(), CommandError
                 match stored {
                     None => return Ok(()),
                     Some(Ok(archived)) => {
-                        tell(&args, &archived);
+                        print_archived(&args, &archived);
                         None
                     }
                     Some(Err(error)) => Some(error),
@@ -95,7 +95,7 @@ async fn step(
     progress: &mut Progress,
     env: &Env,
 ) -> Result<Archived, BackupError> {
-    let node = |address: &str| args.asked.reach.node(env, address);
+    let node = |address: &str| args.cluster.connection.node(env, address);
     let source = Source {
         client: progress.client.clone(),
         node: &node,
@@ -105,11 +105,11 @@ async fn step(
     };
     let now = env.clock.now();
     let is_old = progress.backup_began.is_some_and(|began| now.since(began) >= args.backup_every);
-    let made = match is_old {
+    let result = match is_old {
         true => Archive::begin(repository, source, env).await,
         false => Archive::step(progress.last.take(), repository, source, env).await,
     };
-    let (archive, archived) = made?;
+    let (archive, archived) = result?;
     if progress.backup_began.is_none() || matches!(archived, Archived::Backup(_)) {
         progress.backup_began = Some(now);
     }
@@ -117,11 +117,11 @@ async fn step(
     Ok(archived)
 }
 
-fn tell(args: &ArchiveArgs, archived: &Archived) {
+fn print_archived(args: &ArchiveArgs, archived: &Archived) {
     match archived {
-        Archived::Backup(id) if args.asked.json => print::json(&json!({ "backup": id })),
+        Archived::Backup(id) if args.cluster.json => print::json(&json!({ "backup": id })),
         Archived::Backup(id) => print::line(format!("backup {id}")),
-        Archived::Changes(bytes) if args.asked.json => print::json(&json!({ "changes": bytes })),
+        Archived::Changes(bytes) if args.cluster.json => print::json(&json!({ "changes": bytes })),
         Archived::Changes(bytes) => print::note(format!("changes: {}", HumanBytes(*bytes))),
         Archived::Nothing => {}
     }

@@ -16,6 +16,7 @@ use serde_json::json;
 
 use super::namespaces::ClusterArgs;
 use super::{CommandError, print};
+use crate::units::duration_for_node;
 use tetrarch_client::{Client, ClientError};
 use tetrarch_runtime::{Env, random_token};
 use tetrarch_wire::{
@@ -30,7 +31,7 @@ pub(super) enum AuthCommand {
     /// Requires a token for every request from now on, and prints that of an administrator.
     Require {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         /// The administrator, who is created if there is no such user.
         #[arg(long, default_value = "admin")]
         user: String,
@@ -40,24 +41,24 @@ pub(super) enum AuthCommand {
     /// Serves requests without a token again; users, roles and tokens stay.
     Open {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
     },
     /// Lists users, roles and tokens.
     Show {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
     },
     /// Shows the user of the token in use, and what the user may do.
     Whoami {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
     },
     /// Creates a role, or replaces its rules.
     SetRole(SetRoleArgs),
     /// Deletes a role that no user has.
     DeleteRole {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         /// The role.
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         role: String,
@@ -65,7 +66,7 @@ pub(super) enum AuthCommand {
     /// Creates a user, or replaces the user's roles.
     SetUser {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         /// A role of the user; `admin` has all rights. May be given several times.
         #[arg(long = "role", required_unless_present = "no_roles")]
         roles: Vec<String>,
@@ -79,7 +80,7 @@ pub(super) enum AuthCommand {
     /// Deletes a user, and revokes the user's tokens.
     DeleteUser {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         /// The user.
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         user: String,
@@ -87,7 +88,7 @@ pub(super) enum AuthCommand {
     /// Creates a token and prints it.
     CreateToken {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         /// How long it is valid, such as `720h` [default: until it is revoked].
         #[arg(long)]
         ttl: Option<String>,
@@ -103,7 +104,7 @@ pub(super) enum AuthCommand {
     /// Revokes a token.
     RevokeToken {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         /// Its id, as `show` lists it.
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         id: String,
@@ -121,7 +122,7 @@ pub(super) struct TokenOut {
 #[derive(Debug, Args)]
 pub(super) struct SetRoleArgs {
     #[command(flatten)]
-    asked: ClusterArgs,
+    cluster: ClusterArgs,
     /// NAMESPACE[/PREFIX]:RIGHT,…, such as `orders/eu/:read,write` or `team-*:all`; the rights are
     /// read, write, delete, watch, lock and admin. May be given several times.
     #[arg(long = "rule", required = true, value_parser = rule)]
@@ -167,50 +168,51 @@ pub(super) async fn run(command: AuthCommand, env: &Env) -> Result<(), CommandEr
     let write = |error: ClientError| CommandError::write(&error);
     let read = |error: ClientError| CommandError::read(&error);
     match command {
-        AuthCommand::Require { asked, user, out } => require(&asked, user, &out, env).await?,
-        AuthCommand::Open { asked } => {
-            let reply = asked.reach.client(env)?.open_auth().await.map_err(write)?;
+        AuthCommand::Require { cluster, user, out } => require(&cluster, user, &out, env).await?,
+        AuthCommand::Open { cluster } => {
+            let reply = cluster.connection.client(env)?.open_auth().await.map_err(write)?;
             done(
-                &asked,
+                &cluster,
                 reply.epoch,
                 "no request needs a token now, unless a node runs with --admin-token-file",
             );
         }
-        AuthCommand::Show { asked } => {
-            let view = asked.reach.client(env)?.auth().await.map_err(read)?;
-            if asked.json {
+        AuthCommand::Show { cluster } => {
+            let view = cluster.connection.client(env)?.auth().await.map_err(read)?;
+            if cluster.json {
                 print::json(&json!(view));
             } else {
                 show(&view);
             }
         }
-        AuthCommand::Whoami { asked } => whoami(&asked, env).await?,
-        AuthCommand::SetRole(SetRoleArgs { asked, rules, role }) => {
-            let client: Client = asked.reach.client(env)?;
+        AuthCommand::Whoami { cluster } => whoami(&cluster, env).await?,
+        AuthCommand::SetRole(SetRoleArgs { cluster, rules, role }) => {
+            let client: Client = cluster.connection.client(env)?;
             let reply = client.put_role(&role, &RoleChange { rules }).await.map_err(write)?;
-            done(&asked, reply.epoch, &format!("role {role} is set"));
+            done(&cluster, reply.epoch, &format!("role {role} is set"));
         }
-        AuthCommand::DeleteRole { asked, role } => {
-            let reply = asked.reach.client(env)?.delete_role(&role).await.map_err(write)?;
-            done(&asked, reply.epoch, &format!("role {role} is deleted"));
+        AuthCommand::DeleteRole { cluster, role } => {
+            let reply = cluster.connection.client(env)?.delete_role(&role).await.map_err(write)?;
+            done(&cluster, reply.epoch, &format!("role {role} is deleted"));
         }
-        AuthCommand::SetUser { asked, roles, user, .. } => {
-            let client = asked.reach.client(env)?;
+        AuthCommand::SetUser { cluster, roles, user, .. } => {
+            let client = cluster.connection.client(env)?;
             let reply = client.put_user(&user, &UserChange { roles }).await.map_err(write)?;
-            done(&asked, reply.epoch, &format!("user {user} is set"));
+            done(&cluster, reply.epoch, &format!("user {user} is set"));
         }
-        AuthCommand::DeleteUser { asked, user } => {
-            let reply = asked.reach.client(env)?.delete_user(&user).await.map_err(write)?;
-            done(&asked, reply.epoch, &format!("user {user} is deleted"));
+        AuthCommand::DeleteUser { cluster, user } => {
+            let reply = cluster.connection.client(env)?.delete_user(&user).await.map_err(write)?;
+            done(&cluster, reply.epoch, &format!("user {user} is deleted"));
         }
-        AuthCommand::CreateToken { asked, ttl, label, out, user } => {
+        AuthCommand::CreateToken { cluster, ttl, label, out, user } => {
+            let ttl = ttl.as_deref().map(duration_for_node);
             let request = TokenRequest { user, label, ttl, token: Some(token()?) };
-            let client = asked.reach.client(env)?;
+            let client = cluster.connection.client(env)?;
             let file = out.open(&request)?;
-            hand_over(client.create_token(&request).await, &request, file, asked.json)?;
+            hand_over(client.create_token(&request).await, &request, file, cluster.json)?;
         }
-        AuthCommand::RevokeToken { asked, id } => {
-            let client = asked.reach.client(env)?;
+        AuthCommand::RevokeToken { cluster, id } => {
+            let client = cluster.connection.client(env)?;
             let known = client.auth().await.map_err(read)?.tokens;
             let reply = client.revoke_token(&id).await.map_err(write)?;
             if known.iter().any(|token| token.id == id && token.label == "admin-token-file") {
@@ -219,20 +221,20 @@ pub(super) async fn run(command: AuthCommand, env: &Env) -> Result<(), CommandEr
                      nodes with another file",
                 );
             }
-            done(&asked, reply.epoch, &format!("token {id} is revoked"));
+            done(&cluster, reply.epoch, &format!("token {id} is revoked"));
         }
     }
     Ok(())
 }
 
 async fn require(
-    asked: &ClusterArgs,
+    cluster: &ClusterArgs,
     user: String,
     out: &TokenOut,
     env: &Env,
 ) -> Result<(), CommandError> {
     let request = TokenRequest { user, token: Some(token()?), ..TokenRequest::default() };
-    let client = asked.reach.client(env)?;
+    let client = cluster.connection.client(env)?;
     let file = out.open(&request)?;
     let mut created = client.require_auth(&request).await;
     if let (Err(error), Some(token)) = (&created, &request.token)
@@ -244,7 +246,7 @@ async fn require(
         let (user, token) = (request.user.clone(), token.clone());
         created = Ok(TokenCreated { user, token, ..TokenCreated::default() });
     }
-    hand_over(created, &request, file, asked.json)?;
+    hand_over(created, &request, file, cluster.json)?;
     print::note(match &out.out {
         None => {
             "every request needs a token now: put this one into a file that only you can read, \
@@ -260,10 +262,14 @@ async fn require(
     Ok(())
 }
 
-async fn whoami(asked: &ClusterArgs, env: &Env) -> Result<(), CommandError> {
-    let own =
-        asked.reach.client(env)?.auth_self().await.map_err(|error| CommandError::read(&error))?;
-    if asked.json {
+async fn whoami(cluster: &ClusterArgs, env: &Env) -> Result<(), CommandError> {
+    let own = cluster
+        .connection
+        .client(env)?
+        .auth_self()
+        .await
+        .map_err(|error| CommandError::read(&error))?;
+    if cluster.json {
         print::json(&json!(own));
         return Ok(());
     }
@@ -346,8 +352,8 @@ fn hand_over(
     failure.map_or(Ok(()), Err)
 }
 
-fn done(asked: &ClusterArgs, epoch: u64, text: &str) {
-    if asked.json {
+fn done(cluster: &ClusterArgs, epoch: u64, text: &str) {
+    if cluster.json {
         print::json(&json!({ "epoch": epoch }));
     } else {
         print::line(text);
@@ -384,7 +390,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_are_read_as_they_are_shown() {
+    fn rules_round_trip_through_text() {
         for (text, namespace, prefix) in [
             ("orders:read", "orders", None),
             ("orders/eu/:read,write", "orders", Some("eu/")),

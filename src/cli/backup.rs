@@ -13,6 +13,7 @@ use serde_json::json;
 use super::archive::ArchiveArgs;
 use super::namespaces::ClusterArgs;
 use super::{CommandError, advice, print};
+use crate::units::{MIB, size_in};
 use tetrarch_backup::{
     BackupError, Change, Counts, Manifest, MomentWish, Place, Repository, Selection, Source,
 };
@@ -25,9 +26,9 @@ pub(super) enum BackupCommand {
     /// What an earlier backup in the same place has is not stored again.
     Create {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         /// The most MiB that are read in a second [default: no limit].
-        #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+        #[arg(long, value_name = "MIB", value_parser = size_in(MIB, 1..=1_000_000))]
         limit: Option<u64>,
         /// All groups have their keys of one moment. Without it, each group has its own moment.
         #[arg(long)]
@@ -74,7 +75,7 @@ pub(super) struct StoredArgs {
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
     #[command(flatten)]
-    asked: ClusterArgs,
+    cluster: ClusterArgs,
     /// Restores only this namespace, under another name if one is given. May be given several times
     /// [default: all].
     #[arg(long = "ns", value_name = "NAME[=NEW]", value_delimiter = ',')]
@@ -92,31 +93,31 @@ pub(super) struct RestoreArgs {
 
 pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), CommandError> {
     match command {
-        BackupCommand::Create { asked, limit, one_moment, place } => {
-            let client = asked.reach.client(env)?;
-            let place = Place::parse(&place).map_err(wrong)?;
+        BackupCommand::Create { cluster, limit, one_moment, place } => {
+            let client = cluster.connection.client(env)?;
+            let place = Place::parse(&place).map_err(usage_error)?;
             let repository = open_to_change(&place, Change::Add, env).await?;
             let progress = Progress::new();
-            let node = |address: &str| asked.reach.node(env, address);
+            let node = |address: &str| cluster.connection.node(env, address);
             let source = Source {
                 client,
                 node: &node,
-                bytes_per_second: limit.map(|mib| mib * 1024 * 1024),
+                bytes_per_second: limit,
                 moment: if one_moment { MomentWish::Required } else { MomentWish::No },
                 progress: &|bytes, what| progress.set(bytes, what),
             };
-            let made = tetrarch_backup::create(&repository, source, env).await;
+            let manifest = tetrarch_backup::create(&repository, source, env).await;
             repository.close().await;
             progress.end();
-            let made = made.map_err(failed)?;
-            if asked.json {
-                print::json(&summary(&made, made.moment_ms));
+            let manifest = manifest.map_err(failed)?;
+            if cluster.json {
+                print::json(&summary(&manifest, manifest.moment_ms));
             } else {
-                print::line(&made.id);
+                print::line(&manifest.id);
                 print::note(format!(
                     "{} keys and leases, {}; to check it: tetrarch backup verify {}",
-                    rows(&made),
-                    HumanBytes(made.bytes()),
+                    rows(&manifest),
+                    HumanBytes(manifest.bytes()),
                     place
                 ));
             }
@@ -127,8 +128,8 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
             let repository = existing(&stored.place).await?.1;
             let backup = repository.latest(id.as_deref()).await.map_err(failed)?;
             let progress = Progress::new();
-            let said = |bytes, what: &str| progress.set(bytes, what);
-            let read = tetrarch_backup::verify(&repository, &backup, &said).await;
+            let on_progress = |bytes, what: &str| progress.set(bytes, what);
+            let read = tetrarch_backup::verify(&repository, &backup, &on_progress).await;
             progress.end();
             let read = read.map_err(failed)?;
             if stored.json {
@@ -190,7 +191,7 @@ async fn list(StoredArgs { json, place }: StoredArgs) -> Result<(), CommandError
 }
 
 async fn restore(args: RestoreArgs, env: &Env) -> Result<(), CommandError> {
-    let RestoreArgs { asked, namespaces, at, place, id } = args;
+    let RestoreArgs { cluster, namespaces, at, place, id } = args;
     let (_, repository) = existing(&place).await?;
     let backup = match at {
         Some(at) => repository.at(id.as_deref(), at).await,
@@ -207,22 +208,23 @@ async fn restore(args: RestoreArgs, env: &Env) -> Result<(), CommandError> {
             return Err(CommandError::usage(format!("--ns {name} is given twice")));
         }
     }
-    let client = asked.reach.client(env)?;
+    let client = cluster.connection.client(env)?;
     let progress = Progress::new();
-    let said = |bytes, what: &str| progress.set(bytes, what);
-    let written =
-        tetrarch_backup::restore(&repository, &backup, (&client, &selection), &said, env).await;
+    let on_progress = |bytes, what: &str| progress.set(bytes, what);
+    let restored =
+        tetrarch_backup::restore(&repository, &backup, (&client, &selection), &on_progress, env)
+            .await;
     progress.end();
-    let written = written.map_err(failed)?;
-    if asked.json {
+    let restored = restored.map_err(failed)?;
+    if cluster.json {
         let moment = backup.moment_ms.map(tetrarch_backup::time_text);
-        print::json(&json!({ "id": backup.id, "moment": moment, "restored": written }));
+        print::json(&json!({ "id": backup.id, "moment": moment, "restored": restored }));
     } else {
         let state = match backup.moment_ms {
             Some(moment) => format!("as of {}", tetrarch_backup::time_text(moment)),
             None => format!("from the backup {}", backup.id),
         };
-        let Counts { namespaces, keys, changes, .. } = written;
+        let Counts { namespaces, keys, changes, .. } = restored;
         print::line(format!(
             "{namespaces} namespaces restored {state}: {keys} keys, {changes} changes"
         ));
@@ -251,7 +253,7 @@ fn damage(manifests: usize) -> Result<(), CommandError> {
 
 /// Opens a place that must have backups: a misspelt name must not create a directory.
 async fn existing(place: &OsString) -> Result<(Place, Repository), CommandError> {
-    let place = Place::parse(place).map_err(wrong)?;
+    let place = Place::parse(place).map_err(usage_error)?;
     let missing = || {
         let text = format!("{place} has no backups: name the place of `backup create`");
         CommandError::usage(text)
@@ -275,7 +277,7 @@ async fn open_to_change(
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "it is the argument of `map_err`")]
-pub(super) fn wrong(error: BackupError) -> CommandError {
+pub(super) fn usage_error(error: BackupError) -> CommandError {
     CommandError::usage(causes(&error))
 }
 

@@ -22,13 +22,13 @@ use super::namespaces::ClusterArgs;
 use super::{CommandError, duration, print};
 use crate::limits::BRIDGE_PAUSE_MAX;
 use tetrarch_client::{Client, ClientError, lacks};
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Backoff, Env};
 use tetrarch_wire::ImportView;
 
 #[derive(Debug, Args)]
 pub(super) struct BridgeArgs {
     #[command(flatten)]
-    asked: ClusterArgs,
+    cluster: ClusterArgs,
     /// Addresses of nodes of the other cluster.
     #[arg(long, value_name = "URL", value_delimiter = ',', required = true)]
     to: Vec<String>,
@@ -42,7 +42,7 @@ pub(super) struct BridgeArgs {
     #[arg(long)]
     once: bool,
     #[command(flatten)]
-    on: NameArgs,
+    name: NameArgs,
 }
 
 /// One of the two clusters.
@@ -52,7 +52,7 @@ struct BridgeEnd {
     /// One client for each node given: a vector is valid only for the node that the export goes to.
     clients: Vec<Client>,
     /// The index of the client in use.
-    at: usize,
+    current: usize,
 }
 
 /// An error, and the cluster that it came from.
@@ -72,18 +72,19 @@ struct Bridge {
 }
 
 pub(super) async fn run(args: BridgeArgs, env: &Env) -> Result<(), CommandError> {
-    let reach = &args.asked.reach;
+    let connection = &args.cluster.connection;
     let side = |ns: &str, endpoints: &[String]| -> Result<BridgeEnd, CommandError> {
-        let clients = endpoints.iter().map(|endpoint| reach.client_at(env, endpoint));
-        Ok(BridgeEnd { ns: ns.to_owned(), clients: clients.collect::<Result<_, _>>()?, at: 0 })
+        let clients = endpoints.iter().map(|endpoint| connection.client_at(env, endpoint));
+        Ok(BridgeEnd { ns: ns.to_owned(), clients: clients.collect::<Result<_, _>>()?, current: 0 })
     };
     let mut bridge = Bridge {
-        here: side(args.on.get(), &reach.endpoints)?,
-        there: side(args.to_ns.as_deref().unwrap_or(args.on.get()), &args.to)?,
-        as_json: args.asked.json,
+        here: side(args.name.get(), &connection.endpoints)?,
+        there: side(args.to_ns.as_deref().unwrap_or(args.name.get()), &args.to)?,
+        as_json: args.cluster.json,
         waiting: [0; 2],
     };
-    let (mut pause, mut last_error) = (args.interval, String::new());
+    let mut backoff = Backoff::new(args.interval, BRIDGE_PAUSE_MAX.max(args.interval));
+    let mut last_error = String::new();
     loop {
         match bridge.pass().await {
             Ok(()) if args.once => return Ok(()),
@@ -91,37 +92,39 @@ pub(super) async fn run(args: BridgeArgs, env: &Env) -> Result<(), CommandError>
                 if !std::mem::take(&mut last_error).is_empty() {
                     print::note("both clusters answer again");
                 }
-                pause = args.interval;
+                backoff.reset();
             }
-            Err(broken) => {
-                let text = broken.error().to_string();
-                if args.once || broken.is_for_good() {
+            Err(error) => {
+                let text = error.cause().to_string();
+                if args.once || error.is_permanent() {
                     return Err(CommandError::failed(text));
                 }
-                bridge.use_next_node(&broken);
+                bridge.use_next_node(&error);
                 if last_error != text {
                     print::note(format!("{text}; retrying"));
                     last_error = text;
                 }
-                pause = (pause * 2).min(BRIDGE_PAUSE_MAX.max(args.interval));
+                backoff.grow();
             }
         }
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(backoff.pause()).await;
     }
 }
 
 impl BridgeError {
-    fn error(&self) -> &ClientError {
+    fn cause(&self) -> &ClientError {
         match self {
             Self::Here(error) | Self::There(error) => error,
         }
     }
 
     /// Whether a retry cannot succeed.
-    fn is_for_good(&self) -> bool {
-        const FOR_GOOD: [&str; 2] = ["copy_mismatch", "mode_unsupported"];
-        match self.error() {
-            ClientError::Refused { problem, .. } => FOR_GOOD.contains(&problem.code.as_str()),
+    fn is_permanent(&self) -> bool {
+        const PERMANENT_CODES: [&str; 2] = ["copy_mismatch", "mode_unsupported"];
+        match self.cause() {
+            ClientError::Refused { problem, .. } => {
+                PERMANENT_CODES.contains(&problem.code.as_str())
+            }
             _ => false,
         }
     }
@@ -129,8 +132,11 @@ impl BridgeError {
 
 impl BridgeEnd {
     fn client(&self) -> &Client {
-        // There is at least one client, and `at` is below their number.
-        self.clients.get(self.at).or_else(|| self.clients.first()).expect("each cluster has a node")
+        // There is at least one client, and `current` is below their number.
+        self.clients
+            .get(self.current)
+            .or_else(|| self.clients.first())
+            .expect("each cluster has a node")
     }
 
     async fn vector(&self) -> Result<String, ClientError> {
@@ -151,45 +157,45 @@ impl Bridge {
         if lacks(&theirs, &ours).unwrap_or(true) {
             let copy = self.here.client().export_copy(&self.here.ns, Some(&theirs));
             let copy = copy.await.map_err(BridgeError::Here)?.into_stream();
-            let came = self.there.client().import_copy(&self.there.ns, copy).await;
-            self.report(0, &came.map_err(BridgeError::There)?);
+            let imported = self.there.client().import_copy(&self.there.ns, copy).await;
+            self.report(0, &imported.map_err(BridgeError::There)?);
         }
         if lacks(&ours, &theirs).unwrap_or(true) {
             let copy = self.there.client().export_copy(&self.there.ns, Some(&ours));
             let copy = copy.await.map_err(BridgeError::There)?.into_stream();
-            let came = self.here.client().import_copy(&self.here.ns, copy).await;
-            self.report(1, &came.map_err(BridgeError::Here)?);
+            let imported = self.here.client().import_copy(&self.here.ns, copy).await;
+            self.report(1, &imported.map_err(BridgeError::Here)?);
         }
         Ok(())
     }
 
     /// Switches to the next node of the cluster that failed.
-    fn use_next_node(&mut self, broken: &BridgeError) {
-        let side = match broken {
+    fn use_next_node(&mut self, error: &BridgeError) {
+        let side = match error {
             BridgeError::Here(_) => &mut self.here,
             BridgeError::There(_) => &mut self.there,
         };
-        side.at = (side.at + 1) % side.clients.len().max(1);
+        side.current = (side.current + 1) % side.clients.len().max(1);
     }
 
-    fn report(&mut self, direction: usize, came: &ImportView) {
+    fn report(&mut self, direction: usize, imported: &ImportView) {
         let (from, to) = match direction {
             0 => (&self.here, &self.there),
             _ => (&self.there, &self.here),
         };
         let Some(waiting) = self.waiting.get_mut(direction) else { return };
-        if came.applied == 0 && came.waiting == *waiting {
+        if imported.applied == 0 && imported.waiting == *waiting {
             return;
         }
-        *waiting = came.waiting;
+        *waiting = imported.waiting;
         if self.as_json {
             let (from, to) = (from.name(), to.name());
-            print::json(&json!({"from": from, "to": to, "applied": came.applied,
-                "known": came.known, "waiting": came.waiting, "by_rows": came.by_rows}));
+            print::json(&json!({"from": from, "to": to, "applied": imported.applied,
+                "known": imported.known, "waiting": imported.waiting, "by_rows": imported.by_rows}));
         } else {
-            let rows = if came.by_rows { ", by rows" } else { "" };
+            let rows = if imported.by_rows { ", by rows" } else { "" };
             let (from, to) = (from.name(), to.name());
-            print::note(format!("{from} -> {to}: {} writes{rows}", came.applied));
+            print::note(format!("{from} -> {to}: {} writes{rows}", imported.applied));
         }
     }
 }

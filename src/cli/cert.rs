@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::{CommandError, print};
+use crate::units::{DAYS, duration_in};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::{Env, causes};
 use tetrarch_tls::{CertificateDirectory, CreateError};
@@ -54,14 +55,8 @@ pub(super) struct ClientArgs {
 #[derive(Debug, Args)]
 struct ValidityArgs {
     /// The number of days for which the certificate is valid.
-    #[arg(long, default_value_t = 730, value_parser = clap::value_parser!(u32).range(1..=3_650))]
-    days: u32,
-}
-
-impl ValidityArgs {
-    fn duration(&self) -> Duration {
-        Duration::from_secs(u64::from(self.days) * 24 * 60 * 60)
-    }
+    #[arg(long, default_value = "730", value_parser = duration_in(DAYS, 1..=3_650))]
+    days: Duration,
 }
 
 pub(super) fn run(command: CertCommand, env: &Env) -> Result<(), CommandError> {
@@ -77,7 +72,7 @@ pub(super) fn run(command: CertCommand, env: &Env) -> Result<(), CommandError> {
             ));
         }
         CertCommand::Node(NodeArgs { node, dir, hosts, validity }) => {
-            let created = directory(&dir).create_node(NodeId(node), &hosts, validity.duration());
+            let created = directory(&dir).create_node(NodeId(node), &hosts, validity.days);
             let created = created.map_err(failed)?;
             report(&created.certificate, &created.key);
             print::note(format!(
@@ -89,7 +84,7 @@ pub(super) fn run(command: CertCommand, env: &Env) -> Result<(), CommandError> {
         }
         CertCommand::Client(ClientArgs { user, dir, validity }) => {
             let directory = directory(&dir);
-            let created = directory.create_client(&user, validity.duration()).map_err(failed)?;
+            let created = directory.create_client(&user, validity.days).map_err(failed)?;
             report(&created.certificate, &created.key);
             print::note(format!(
                 "next: tetrarch cluster status --endpoint https://HOST:PORT --ca-file {} --cert-file {} \

@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{CommandError, ConnectionArgs, cluster_grid, print};
+use crate::units::MIB;
 use tetrarch_client::{Client, ClientError};
 use tetrarch_model::zone;
 use tetrarch_runtime::Env;
@@ -25,7 +26,7 @@ pub(super) enum ClusterCommand {
     /// Shows the nodes, the groups with their leaders, and what is wrong.
     Status {
         #[command(flatten)]
-        reach: ConnectionArgs,
+        connection: ConnectionArgs,
         /// Refreshes the output every second until interrupted.
         #[arg(long)]
         watch: bool,
@@ -36,7 +37,7 @@ pub(super) enum ClusterCommand {
     /// Moves all replicas of a node to another one that has joined.
     Replace {
         #[command(flatten)]
-        reach: ConnectionArgs,
+        connection: ConnectionArgs,
         /// The node to remove.
         #[arg(value_name = "OLD")]
         old: u64,
@@ -50,7 +51,7 @@ pub(super) enum ClusterCommand {
     /// Removes a node: its replicas move to the others, and then its process ends.
     Remove {
         #[command(flatten)]
-        reach: ConnectionArgs,
+        connection: ConnectionArgs,
         /// The node to remove. It may be dead.
         #[arg(value_name = "NODE")]
         node: u64,
@@ -61,7 +62,7 @@ pub(super) enum ClusterCommand {
     /// Moves one replica of a group to another node.
     Move {
         #[command(flatten)]
-        reach: ConnectionArgs,
+        connection: ConnectionArgs,
         /// The group.
         #[arg(value_name = "GROUP")]
         group: u64,
@@ -78,7 +79,7 @@ pub(super) enum ClusterCommand {
     /// Explains why a group lies and is led where it is.
     Explain {
         #[command(flatten)]
-        reach: ConnectionArgs,
+        connection: ConnectionArgs,
         /// The group's number, as `tetrarch cluster status` shows it.
         #[arg(value_name = "GROUP")]
         group: u64,
@@ -90,7 +91,7 @@ pub(super) enum ClusterCommand {
     /// go back to it.
     Finalize {
         #[command(flatten)]
-        reach: ConnectionArgs,
+        connection: ConnectionArgs,
         /// A node that is gone for good, and need not answer.
         #[arg(long, value_name = "NODE")]
         without: Option<u64>,
@@ -101,7 +102,7 @@ pub(super) enum ClusterCommand {
     /// Shows the settings of the cluster, or changes those that are given.
     Set {
         #[command(flatten)]
-        reach: ConnectionArgs,
+        connection: ConnectionArgs,
         /// The copies of each key, 1 to 7.
         #[arg(long, value_name = "N")]
         replicas: Option<u64>,
@@ -135,7 +136,7 @@ pub(super) struct Choice<T>(Option<T>);
 fn time_or_never(text: &str) -> Result<Choice<u64>, String> {
     match text {
         "never" => Ok(Choice(None)),
-        time => super::duration(time).map(|time| Choice(Some(time.as_secs()))),
+        time => super::duration(time).map(|time| Choice(Some(time.as_secs().max(1)))),
     }
 }
 
@@ -147,19 +148,20 @@ fn rate_or_unlimited(text: &str) -> Result<Choice<u64>, String> {
     if text == "unlimited" {
         return Ok(Choice(None));
     }
-    let mib: Option<u64> = text.parse().ok().filter(|mib| (1..=1 << 20).contains(mib));
-    mib.map(|mib| Choice(Some(mib << 20)))
-        .ok_or_else(|| "give a number of MiB, or unlimited".to_owned())
+    let bytes = MIB.parse(text, &(1..=1 << 20));
+    bytes
+        .map(|bytes| Choice(Some(bytes)))
+        .map_err(|_invalid| "give a number of MiB, or unlimited".to_owned())
 }
 
 pub(super) async fn run(command: ClusterCommand, env: &Env) -> Result<(), CommandError> {
     match command {
-        ClusterCommand::Status { reach, watch, json } => {
-            let client = reach.client(env)?;
+        ClusterCommand::Status { connection, watch, json } => {
+            let client = connection.client(env)?;
             if watch { watch_status(&client, json).await } else { status(&client, json).await }
         }
-        ClusterCommand::Replace { reach, old, new, json } => {
-            let reply = reach.client(env)?.replace(&ReplaceRequest { old, new }).await;
+        ClusterCommand::Replace { connection, old, new, json } => {
+            let reply = connection.client(env)?.replace(&ReplaceRequest { old, new }).await;
             let reply = reply.map_err(|error| CommandError::write(&error))?;
             if json {
                 print::json(&json!({"epoch": reply.epoch, "old": old, "new": new}));
@@ -172,18 +174,20 @@ pub(super) async fn run(command: ClusterCommand, env: &Env) -> Result<(), Comman
             }
             Ok(())
         }
-        ClusterCommand::Remove { reach, node, json } => {
-            let reply = reach.client(env)?.remove_node(&RemoveRequest { node }).await;
+        ClusterCommand::Remove { connection, node, json } => {
+            let reply = connection.client(env)?.remove_node(&RemoveRequest { node }).await;
             let text = format!("node {node} leaves: its replicas move to the other nodes");
             accepted(reply, &text, json!({"node": node}), json)
         }
-        ClusterCommand::Move { reach, group, from, to, json } => {
-            let reply = reach.client(env)?.move_replica(&MoveRequest { group, from, to }).await;
+        ClusterCommand::Move { connection, group, from, to, json } => {
+            let reply =
+                connection.client(env)?.move_replica(&MoveRequest { group, from, to }).await;
             let text = format!("group {group} moves from node {from} to node {to}");
             accepted(reply, &text, json!({"group": group, "from": from, "to": to}), json)
         }
-        ClusterCommand::Finalize { reach, without, json } => {
-            let reply = reach.client(env)?.finalize_upgrade(&FinalizeRequest { without }).await;
+        ClusterCommand::Finalize { connection, without, json } => {
+            let reply =
+                connection.client(env)?.finalize_upgrade(&FinalizeRequest { without }).await;
             let reply = reply.map_err(|error| CommandError::write(&error))?;
             if json {
                 print::json(&json!({"epoch": reply.epoch}));
@@ -193,18 +197,11 @@ pub(super) async fn run(command: ClusterCommand, env: &Env) -> Result<(), Comman
             }
             Ok(())
         }
-        ClusterCommand::Explain { reach, group, json } => {
-            let explained = reach.client(env)?.explain_group(group).await;
-            let explained = explained.map_err(|error| CommandError::read(&error))?;
-            if json {
-                print::json(&json!(explained));
-            } else {
-                print::line(explanation(&explained));
-            }
-            Ok(())
+        ClusterCommand::Explain { connection, group, json } => {
+            explain(&connection.client(env)?, group, json).await
         }
         ClusterCommand::Set {
-            reach,
+            connection,
             replicas,
             replace_after,
             leader_zone,
@@ -217,7 +214,7 @@ pub(super) async fn run(command: ClusterCommand, env: &Env) -> Result<(), Comman
                 leader_zone: leader_zone.map(|choice| choice.0),
                 copy_bytes_per_s: copy_mib_per_s.map(|choice| choice.0),
             };
-            set(&reach.client(env)?, &change, json).await
+            set(&connection.client(env)?, &change, json).await
         }
     }
 }
@@ -240,6 +237,17 @@ fn accepted(
             "{text} (epoch {}); `tetrarch cluster status --watch` shows the progress",
             reply.epoch
         ));
+    }
+    Ok(())
+}
+
+async fn explain(client: &Client, group: u64, json: bool) -> Result<(), CommandError> {
+    let explained = client.explain_group(group).await;
+    let explained = explained.map_err(|error| CommandError::read(&error))?;
+    if json {
+        print::json(&json!(explained));
+    } else {
+        print::line(explanation(&explained));
     }
     Ok(())
 }
@@ -283,7 +291,7 @@ fn width() -> usize {
     columns.map_or(WIDTH, usize::from)
 }
 
-async fn picture(client: &Client, json: bool) -> Result<String, CommandError> {
+async fn status_text(client: &Client, json: bool) -> Result<String, CommandError> {
     let overview = client.cluster_overview().await.map_err(|error| CommandError::read(&error))?;
     let overview = match overview {
         Some(overview) => overview,
@@ -312,7 +320,7 @@ fn as_json(view: &impl Serialize) -> Result<String, CommandError> {
 }
 
 async fn status(client: &Client, json: bool) -> Result<(), CommandError> {
-    print::coloured(&format!("{}\n", picture(client, json).await?));
+    print::coloured(&format!("{}\n", status_text(client, json).await?));
     Ok(())
 }
 
@@ -324,7 +332,7 @@ async fn watch_status(client: &Client, json: bool) -> Result<(), CommandError> {
             _ = second.tick() => {}
         }
         // While no node answers, the error is shown instead.
-        let text = picture(client, json).await.unwrap_or_else(|failure| failure.text);
+        let text = status_text(client, json).await.unwrap_or_else(|error| error.text);
         let clear = if json { "" } else { "\x1b[2J\x1b[H" };
         print::coloured(&format!("{clear}{text}\n"));
     }

@@ -179,7 +179,7 @@ fn heading(block: &[GroupView], wide: bool) -> String {
 
 fn node_line(node: &NodeView, status: &ClusterStatus, scheme: &str) -> String {
     let mut described = status.placement.iter().flat_map(|placement| &placement.nodes);
-    let placed = described.find(|placed| placed.id == node.id);
+    let placement = described.find(|placement| placement.id == node.id);
     let state = match (&node.replaced_by, node.reachable) {
         (Some(by), _) => format!("{} by {by}", node.state),
         (None, _) if node.state == "removed" => node.state.clone(),
@@ -188,9 +188,9 @@ fn node_line(node: &NodeView, status: &ClusterStatus, scheme: &str) -> String {
     };
     let uptime = node.uptime_ms.map_or_else(String::new, |ms| format!(", up {}", uptime(ms)));
     let version = node.version.as_ref().map_or_else(String::new, |v| format!(", {v}"));
-    let zone = placed.filter(|placed| !placed.zone.is_empty());
-    let zone = zone.map_or_else(String::new, |placed| format!(", {}", placed.zone));
-    let role = if placed.is_some_and(|placed| placed.reader) { ", reader" } else { "" };
+    let zone = placement.filter(|placement| !placement.zone.is_empty());
+    let zone = zone.map_or_else(String::new, |placement| format!(", {}", placement.zone));
+    let role = if placement.is_some_and(|placement| placement.reader) { ", reader" } else { "" };
     format!(
         "node {:<4} {scheme}://{:<21} {state}{uptime}{version}{zone}{role}, leads {} of {}",
         node.id, node.address, node.leads, node.replicas
@@ -209,7 +209,7 @@ pub(super) fn uptime(ms: u64) -> String {
 
 fn counts(view: &ClusterView, node: &NodeView) -> String {
     let marks: Vec<char> = view.groups.iter().map(|group| mark(group, node.id)).collect();
-    let of = |wanted: char| marks.iter().filter(|mark| **mark == wanted).count();
+    let of = |kind: char| marks.iter().filter(|mark| **mark == kind).count();
     format!(
         "node {:<4} leads {:<5} follows {:<5} learns {:<5} lags {:<5} no answer {}",
         node.id,
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_grid_shows_leaders_lagging_replicas_and_unreachable_nodes() {
+    fn grid_shows_leaders_lag_and_unreachable_nodes() {
         let text = plain(&draw(&view(5), "http", 80));
         assert!(text.contains("group    0  1  2  3  4"), "{text}");
         assert!(text.contains("node 1   ●  ·  ●  ·  ·"), "{text}");
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_that_have_lost_their_majority_are_named_with_the_nodes_they_need() {
+    fn groups_without_majority_name_the_missing_nodes() {
         let mut view = view(3);
         view.view.nodes[1].reachable = false;
         view.view.groups[1].voters = vec![1];
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_that_is_not_finalized_is_shown_with_what_to_do() {
+    fn pending_upgrade_is_shown_with_its_next_step() {
         let mut status = view(3);
         let mut shows = |upgrade: UpgradeView, part: &str| {
             status.upgrade = Some(upgrade);
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn many_groups_wrap_and_very_many_are_counted() {
+    fn grid_wraps_or_counts_many_groups() {
         let text = plain(&draw(&view(200), "http", 80));
         assert!(text.contains("groups   0 to 70") && text.contains("142 to 199"), "{text}");
         assert!(text.lines().all(|l| l.chars().count() <= 80), "{text}");

@@ -12,7 +12,7 @@ use tetrarch_wire::{Conflict, ReceiptView};
 #[derive(Debug, Args)]
 pub(super) struct AddArgs {
     #[command(flatten)]
-    on: KeyArgs,
+    target: KeyArgs,
     /// The number to add; a negative number subtracts.
     #[arg(allow_hyphen_values = true)]
     number: String,
@@ -21,7 +21,7 @@ pub(super) struct AddArgs {
 #[derive(Debug, Args)]
 pub(super) struct ElementArgs {
     #[command(flatten)]
-    on: KeyArgs,
+    target: KeyArgs,
     /// The elements.
     #[arg(required = true, allow_negative_numbers = true)]
     elements: Vec<String>,
@@ -32,7 +32,7 @@ pub(super) enum LossCommand {
     /// Lists the writes of an eventual namespace that were lost to other writes.
     Conflicts {
         #[command(flatten)]
-        space: NamespaceArgs,
+        namespace: NamespaceArgs,
         /// Only keys that begin with this.
         #[arg(long, default_value = "")]
         prefix: String,
@@ -46,7 +46,7 @@ pub(super) enum LossCommand {
     /// Shows whether all nodes have the same data of an eventual namespace; exit code 1 if not.
     Convergence {
         #[command(flatten)]
-        space: NamespaceArgs,
+        namespace: NamespaceArgs,
         /// Requests one pass over the link of mode `manual` from this node to the node at
         /// --endpoint instead.
         #[arg(long, value_name = "FROM")]
@@ -59,7 +59,7 @@ pub(super) enum LossCommand {
     #[command(override_usage = "tetrarch ns receipt [OPTIONS] [NS] <KEY> <RECEIPT>")]
     Receipt {
         #[command(flatten)]
-        on: KeyArgs,
+        target: KeyArgs,
         /// The receipt of the write (`KV-Receipt`).
         receipt: String,
         /// With three arguments the first one is the namespace.
@@ -70,7 +70,7 @@ pub(super) enum LossCommand {
     #[command(override_usage = "tetrarch ns restore [OPTIONS] [NS] <KEY> <RECEIPT>")]
     Restore {
         #[command(flatten)]
-        on: KeyArgs,
+        target: KeyArgs,
         /// The receipt of the lost write.
         receipt: String,
         /// With three arguments the first one is the namespace.
@@ -82,27 +82,29 @@ pub(super) enum LossCommand {
 /// `kv add`.
 pub(super) async fn add(args: AddArgs, env: &Env) -> Result<(), CommandError> {
     // The number stays text, since JSON parsers round long numbers.
-    change(&args.on, &Patch::Add(json!(args.number)), env).await
+    change(&args.target, &Patch::Add(json!(args.number)), env).await
 }
 
 /// `kv set-add`.
 pub(super) async fn set_add(args: ElementArgs, env: &Env) -> Result<(), CommandError> {
-    change(&args.on, &Patch::SetEdit { add: args.elements, remove: Vec::new() }, env).await
+    change(&args.target, &Patch::SetEdit { add: args.elements, remove: Vec::new() }, env).await
 }
 
 /// `kv set-remove`.
 pub(super) async fn set_remove(args: ElementArgs, env: &Env) -> Result<(), CommandError> {
-    change(&args.on, &Patch::SetEdit { add: Vec::new(), remove: args.elements }, env).await
+    change(&args.target, &Patch::SetEdit { add: Vec::new(), remove: args.elements }, env).await
 }
 
-async fn change(on: &KeyArgs, patch: &Patch, env: &Env) -> Result<(), CommandError> {
-    let (space, key) = (&on.space, on.bytes()?);
-    let wrote = space.reach.client(env)?.patch(&space.ns, &key, patch).await;
-    let wrote = wrote.map_err(|error| CommandError::write(&error))?;
-    let value = wrote.value.unwrap_or_default();
-    if space.json {
+async fn change(target: &KeyArgs, patch: &Patch, env: &Env) -> Result<(), CommandError> {
+    let (namespace, key) = (&target.namespace, target.bytes()?);
+    let response = namespace.connection.client(env)?.patch(&namespace.ns, &key, patch).await;
+    let response = response.map_err(|error| CommandError::write(&error))?;
+    let value = response.value.unwrap_or_default();
+    if namespace.json {
         let value = String::from_utf8_lossy(&value);
-        print::json(&json!({"value": value, "receipt": wrote.receipt, "replayed": wrote.replayed}));
+        print::json(
+            &json!({"value": value, "receipt": response.receipt, "replayed": response.replayed}),
+        );
     } else {
         print::line(String::from_utf8_lossy(&value));
     }
@@ -112,34 +114,36 @@ async fn change(on: &KeyArgs, patch: &Patch, env: &Env) -> Result<(), CommandErr
 /// `ns conflicts`, `convergence`, `receipt`, `restore`.
 pub(super) async fn losses(command: LossCommand, env: &Env) -> Result<(), CommandError> {
     match command {
-        LossCommand::Conflicts { space, prefix, totals: true, name } => {
-            totals(&space.or_named(name), &prefix, env).await
+        LossCommand::Conflicts { namespace, prefix, totals: true, name } => {
+            totals(&namespace.or_named(name), &prefix, env).await
         }
-        LossCommand::Conflicts { space, prefix, name, .. } => {
-            conflicts(&space.or_named(name), &prefix, env).await
+        LossCommand::Conflicts { namespace, prefix, name, .. } => {
+            conflicts(&namespace.or_named(name), &prefix, env).await
         }
-        LossCommand::Convergence { space, pass: None, name } => {
-            convergence(&space.or_named(name), env).await
+        LossCommand::Convergence { namespace, pass: None, name } => {
+            convergence(&namespace.or_named(name), env).await
         }
-        LossCommand::Convergence { space, pass: Some(from), name } => {
-            pass(&space.or_named(name), from, env).await
+        LossCommand::Convergence { namespace, pass: Some(from), name } => {
+            pass(&namespace.or_named(name), from, env).await
         }
-        LossCommand::Receipt { on, receipt, third } => {
-            let (on, receipt) = on.with_receipt(receipt, third);
-            let (space, key) = (&on.space, on.bytes()?);
-            let view = space.reach.client(env)?.receipt(&space.ns, &key, &receipt).await;
-            show_receipt(&view.map_err(|error| CommandError::read(&error))?, space.json);
+        LossCommand::Receipt { target, receipt, third } => {
+            let (target, receipt) = target.with_receipt(receipt, third);
+            let (namespace, key) = (&target.namespace, target.bytes()?);
+            let view =
+                namespace.connection.client(env)?.receipt(&namespace.ns, &key, &receipt).await;
+            show_receipt(&view.map_err(|error| CommandError::read(&error))?, namespace.json);
             Ok(())
         }
-        LossCommand::Restore { on, receipt, third } => {
-            let (on, receipt) = on.with_receipt(receipt, third);
-            let (space, key) = (&on.space, on.bytes()?);
-            let wrote = space.reach.client(env)?.restore(&space.ns, &key, &receipt).await;
-            let wrote = wrote.map_err(|error| CommandError::write(&error))?;
-            if space.json {
-                print::json(&json!(wrote));
+        LossCommand::Restore { target, receipt, third } => {
+            let (target, receipt) = target.with_receipt(receipt, third);
+            let (namespace, key) = (&target.namespace, target.bytes()?);
+            let response =
+                namespace.connection.client(env)?.restore(&namespace.ns, &key, &receipt).await;
+            let response = response.map_err(|error| CommandError::write(&error))?;
+            if namespace.json {
+                print::json(&json!(response));
             } else {
-                print::line(format!("written again as {}", wrote.receipt));
+                print::line(format!("written again as {}", response.receipt));
             }
             Ok(())
         }
@@ -155,11 +159,11 @@ fn show_receipt(view: &ReceiptView, as_json: bool) {
     print::line(format!("{}{by}, {until}", view.fate));
 }
 
-async fn totals(space: &NamespaceArgs, prefix: &str, env: &Env) -> Result<(), CommandError> {
-    let client = space.reach.client(env)?;
-    let totals = client.conflict_totals(&space.ns, prefix.as_bytes()).await;
+async fn totals(namespace: &NamespaceArgs, prefix: &str, env: &Env) -> Result<(), CommandError> {
+    let client = namespace.connection.client(env)?;
+    let totals = client.conflict_totals(&namespace.ns, prefix.as_bytes()).await;
     let totals = totals.map_err(|error| CommandError::read(&error))?;
-    if space.json {
+    if namespace.json {
         print::json(&json!(totals));
     } else {
         print::line(format!(
@@ -170,13 +174,14 @@ async fn totals(space: &NamespaceArgs, prefix: &str, env: &Env) -> Result<(), Co
     Ok(())
 }
 
-async fn conflicts(space: &NamespaceArgs, prefix: &str, env: &Env) -> Result<(), CommandError> {
-    let client = space.reach.client(env)?;
+async fn conflicts(namespace: &NamespaceArgs, prefix: &str, env: &Env) -> Result<(), CommandError> {
+    let client = namespace.connection.client(env)?;
     let mut cursor: Option<String> = None;
     loop {
-        let page = client.conflicts(&space.ns, prefix.as_bytes(), None, cursor.as_deref()).await;
+        let page =
+            client.conflicts(&namespace.ns, prefix.as_bytes(), None, cursor.as_deref()).await;
         let page = page.map_err(|error| CommandError::read(&error))?;
-        page.conflicts.iter().for_each(|lost| show_lost(lost, space.json));
+        page.conflicts.iter().for_each(|lost| show_lost(lost, namespace.json));
         cursor = page.next;
         if cursor.is_none() {
             return Ok(());
@@ -199,21 +204,24 @@ fn show_lost(lost: &Conflict, as_json: bool) {
     ));
 }
 
-async fn pass(space: &NamespaceArgs, from: u64, env: &Env) -> Result<(), CommandError> {
-    let asked = space.reach.client(env)?.ask_pass(&space.ns, from).await;
-    let asked = asked.map_err(|error| CommandError::write(&error))?;
-    if space.json {
-        print::json(&json!(asked));
+async fn pass(namespace: &NamespaceArgs, from: u64, env: &Env) -> Result<(), CommandError> {
+    let response = namespace.connection.client(env)?.ask_pass(&namespace.ns, from).await;
+    let response = response.map_err(|error| CommandError::write(&error))?;
+    if namespace.json {
+        print::json(&json!(response));
     } else {
-        print::line(format!("requested a pass from node {} to node {}", asked.from, asked.to));
+        print::line(format!(
+            "requested a pass from node {} to node {}",
+            response.from, response.to
+        ));
     }
     Ok(())
 }
 
-async fn convergence(space: &NamespaceArgs, env: &Env) -> Result<(), CommandError> {
-    let found = space.reach.client(env)?.convergence(&space.ns).await;
+async fn convergence(namespace: &NamespaceArgs, env: &Env) -> Result<(), CommandError> {
+    let found = namespace.connection.client(env)?.convergence(&namespace.ns).await;
     let found = found.map_err(|error| CommandError::read(&error))?;
-    if space.json {
+    if namespace.json {
         print::json(&json!(found));
     } else {
         print::line(&found.state);
@@ -233,13 +241,13 @@ async fn convergence(space: &NamespaceArgs, env: &Env) -> Result<(), CommandErro
         "converged" if silent == 0 => Ok(()),
         "converged" => Err(CommandError::failed(format!(
             "{}: those that answer have converged, but {silent} of {} nodes do not answer",
-            space.ns,
+            namespace.ns,
             found.members.len()
         ))),
         "lagging" => Err(CommandError::failed(format!(
             "{} has not converged yet: repeat the command in a moment",
-            space.ns
+            namespace.ns
         ))),
-        state => Err(CommandError::failed(format!("{} is {state}", space.ns))),
+        state => Err(CommandError::failed(format!("{} is {state}", namespace.ns))),
     }
 }

@@ -24,7 +24,7 @@ use tetrarch_wire::Sibling;
 #[derive(Debug, Args)]
 pub(super) struct ExportArgs {
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
     /// The namespace.
     #[arg(long, default_value = "default")]
     ns: String,
@@ -46,7 +46,7 @@ pub(super) struct ExportArgs {
 #[derive(Debug, Args)]
 pub(super) struct VerifyArgs {
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
     /// The namespace.
     #[arg(long, default_value = "default")]
     ns: String,
@@ -72,23 +72,23 @@ pub(super) async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandErr
     if args.format == Format::Deb822 {
         return Err(CommandError::usage("export supports only the formats ndjson and tsv"));
     }
-    let source = Source { client: args.reach.client(env)?, env, args: &args };
-    let mut written = OutputFormat::default();
+    let source = Source { client: args.connection.client(env)?, env, args: &args };
+    let mut output = ExportOutput::default();
     let missing = match &args.keys {
-        Some(path) => source.export_named(path, &mut written).await?,
-        None => source.export_all(&mut written).await.map(|()| 0)?,
+        Some(path) => source.export_named(path, &mut output).await?,
+        None => source.export_all(&mut output).await.map(|()| 0)?,
     };
-    if written.types + written.ends > 0 {
-        let OutputFormat { types, ends, .. } = written;
+    if output.types + output.expiries > 0 {
+        let ExportOutput { types, expiries, .. } = output;
         print::note(format!(
-            "tsv carries only keys and values: {types} media types and the expiry of {ends} keys were left \
+            "tsv carries only keys and values: {types} media types and the expiry of {expiries} keys were left \
              out; --format ndjson includes them"
         ));
     }
-    if written.unfit > 0 {
-        let unfit = written.unfit;
+    if output.omitted > 0 {
+        let omitted = output.omitted;
         let text = format!(
-            "{unfit} records were left out, since a tab or newline in the key or a newline in the value \
+            "{omitted} records were left out, since a tab or newline in the key or a newline in the value \
              ends it in tsv; use --format ndjson for them"
         );
         return Err(CommandError::failed(text));
@@ -101,17 +101,17 @@ pub(super) async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandErr
 
 /// The output and the counts of what its format could not carry.
 #[derive(Debug, Default)]
-struct OutputFormat {
+struct ExportOutput {
     tsv: tsv::Writer,
     /// Records that were left out.
-    unfit: u64,
+    omitted: u64,
     /// Media types that were left out.
     types: u64,
     /// Keys whose expiry was left out.
-    ends: u64,
+    expiries: u64,
 }
 
-impl OutputFormat {
+impl ExportOutput {
     fn write(&mut self, record: &Record, format: Format) {
         if format == Format::Ndjson {
             return print::json(&record_json(record));
@@ -120,9 +120,9 @@ impl OutputFormat {
             Some(line) => {
                 print::bytes(&line);
                 self.types += u64::from(record.content_type.is_some());
-                self.ends += u64::from(record.is_leased);
+                self.expiries += u64::from(record.is_leased);
             }
-            None => self.unfit += 1,
+            None => self.omitted += 1,
         }
     }
 }
@@ -139,7 +139,7 @@ impl Source<'_> {
         self.args.concurrency.clamp(1, limits::IMPORT_CONCURRENCY_MAX)
     }
 
-    async fn export_all(&self, written: &mut OutputFormat) -> Result<(), CommandError> {
+    async fn export_all(&self, output: &mut ExportOutput) -> Result<(), CommandError> {
         let prefix = self.args.prefix.clone().into();
         let request = ScanRequest { prefix, ..ScanRequest::default() };
         let bar = progress(None);
@@ -152,7 +152,7 @@ impl Source<'_> {
         let mut records = std::pin::pin!(records.buffered(self.concurrency()));
         while let Some(record) = records.next().await {
             if let Some(record) = record? {
-                written.write(&record, self.args.format);
+                output.write(&record, self.args.format);
                 bar.inc(1);
             }
         }
@@ -164,18 +164,18 @@ impl Source<'_> {
     async fn export_named(
         &self,
         keys: &Path,
-        written: &mut OutputFormat,
+        output: &mut ExportOutput,
     ) -> Result<u64, CommandError> {
         let lines = open(keys)?.split(b'\n');
         let reads = stream::iter(lines.filter(|l| !l.as_ref().is_ok_and(Vec::is_empty))).map(
             async |line| -> Result<_, CommandError> {
                 let line = line.map_err(|e| CommandError::file("read", keys, &e))?;
                 let key = key_of(line.strip_suffix(b"\r").unwrap_or(&line))?;
-                let got = self.client.get(&self.args.ns, &key, ReadMode::Usual).await;
-                let Some(got) = got.map_err(|error| CommandError::read(&error))? else {
+                let response = self.client.get(&self.args.ns, &key, ReadMode::Usual).await;
+                let Some(response) = response.map_err(|error| CommandError::read(&error))? else {
                     return Ok(None);
                 };
-                let GetResponse { value, content_type, lease, siblings, .. } = got;
+                let GetResponse { value, content_type, lease, siblings, .. } = response;
                 let value = Some(value);
                 self.record(Row { key, value, content_type, lease, siblings, ..Row::default() })
                     .await
@@ -185,7 +185,7 @@ impl Source<'_> {
         let mut missing = 0_u64;
         while let Some(read) = reads.next().await {
             match read? {
-                Some(record) => written.write(&record, self.args.format),
+                Some(record) => output.write(&record, self.args.format),
                 None => missing += 1,
             }
         }
@@ -238,24 +238,24 @@ pub(super) async fn verify(args: VerifyArgs, env: &Env) -> Result<(), CommandErr
     let acked = journal::load(&args.acked)
         .map_err(|error| CommandError::file("read", &args.acked, &error))?;
     let mut wrong = 0;
-    for endpoint in &args.reach.endpoints {
-        let client = args.reach.client_at(env, endpoint)?;
+    for endpoint in &args.connection.endpoints {
+        let client = args.connection.client_at(env, endpoint)?;
         let bar = progress(u64::try_from(acked.len()).ok());
         let (client, bar, ns) = (&client, &bar, &args.ns);
         let concurrency = args.concurrency.clamp(1, limits::IMPORT_CONCURRENCY_MAX);
         let mut checks = std::pin::pin!(
             stream::iter(&acked)
                 .map(async |(key, hash)| {
-                    let got = client.get(ns, key, ReadMode::Usual).await;
+                    let response = client.get(ns, key, ReadMode::Usual).await;
                     bar.inc(1);
-                    (key, *hash, got)
+                    (key, *hash, response)
                 })
                 .buffer_unordered(concurrency)
         );
         let (mut right, mut missing, mut different, mut failed) = (0_u64, 0_u64, 0_u64, 0_u64);
-        while let Some((key, hash, got)) = checks.next().await {
-            let (count, what) = match got {
-                Ok(Some(got)) if journal::hash(&got.value) == hash => (&mut right, None),
+        while let Some((key, hash, response)) = checks.next().await {
+            let (count, what) = match response {
+                Ok(Some(response)) if journal::hash(&response.value) == hash => (&mut right, None),
                 Ok(Some(_)) => (&mut different, Some("has a different value".to_owned())),
                 Ok(None) => (&mut missing, Some("does not exist".to_owned())),
                 Err(error) => (&mut failed, Some(format!("could not be read: {error}"))),

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::input::{Kept, is_file, open, open_raw};
+use super::input::{RereadableInput, is_file, open, open_raw};
 use super::journal::{self, Acked, Journal};
 use super::load::{Counts, Import};
 use super::records::{Dialect, Format, Record, Records};
@@ -32,7 +32,7 @@ use tetrarch_runtime::Env;
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
     /// The namespace.
     #[arg(long, default_value = "default")]
     ns: String,
@@ -105,7 +105,7 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
         }
         None => None,
     };
-    let client = args.reach.client(env)?;
+    let client = args.connection.client(env)?;
     let (file, format, raw) = (args.file, args.format, args.raw);
     // Each line of NDJSON can be interpreted alone, so a pipe without an end is not buffered.
     let as_it_arrives = raw || (format == Format::Ndjson && !is_file(&file)?);
@@ -114,7 +114,7 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
         (false, true) => Ok(Records::new(open(&file)?, format, Dialect::default())),
         (false, false) => records(&file, format, header),
     });
-    let records = if as_it_arrives { records.await } else { or_remark(records).await }?;
+    let records = if as_it_arrives { records.await } else { with_note_if_slow(records).await }?;
     let import = Arc::new(Import {
         client,
         ns: args.ns,
@@ -156,7 +156,7 @@ type AllRecords = Records<Box<dyn BufRead + Send>>;
 
 /// Prints a note if reading takes long, since nothing is written meanwhile and the input may be
 /// endless.
-async fn or_remark<T>(reading: impl Future<Output = T>) -> T {
+async fn with_note_if_slow<T>(reading: impl Future<Output = T>) -> T {
     let mut reading = std::pin::pin!(reading);
     if let Ok(read) = tokio::time::timeout(limits::IMPORT_SURVEY_QUIET, &mut reading).await {
         return read;
@@ -169,7 +169,7 @@ async fn or_remark<T>(reading: impl Future<Output = T>) -> T {
 
 /// Opens the records of an input; fails if the input is ambiguous.
 fn records(file: &Path, format: Format, header: Option<bool>) -> Result<AllRecords, CommandError> {
-    let mut input = Kept::open(file)?;
+    let mut input = RereadableInput::open(file)?;
     let reading = survey(&mut input, format, header).map_err(|refusal| {
         CommandError::failed(format!("{}: {refusal}\nnothing was written", file.display()))
     })?;
@@ -189,7 +189,7 @@ fn read(import: &Import, records: AllRecords, done: &Acked, workers: &[mpsc::Sen
             return;
         }
         if let Ok(record) = &record {
-            import.look_at(record);
+            import.count_record(record);
         }
         match record {
             Ok(record) if done.get(&record.key[..]) == Some(&journal::hash(&record.value)) => {

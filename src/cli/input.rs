@@ -2,7 +2,7 @@
 //!
 //! Promises: a byte-order mark is skipped, and UTF-16 with such a mark is converted to UTF-8. The
 //! detected encoding never depends on how much input has arrived: a pipe reads like a file with the
-//! same bytes. A [`Kept`] input can be read more than once; [`open`] and [`open_raw`] return data
+//! same bytes. A [`RereadableInput`] input can be read more than once; [`open`] and [`open_raw`] return data
 //! as it arrives.
 
 use std::fs::File;
@@ -154,13 +154,13 @@ impl<R: BufRead> Read for Utf16<R> {
 
 /// An input that can be read more than once: a file, or a temporary copy of a pipe.
 #[derive(Debug)]
-pub(super) struct Kept {
+pub(super) struct RereadableInput {
     file: File,
     /// The offset at which the text begins.
     start: u64,
 }
 
-impl Kept {
+impl RereadableInput {
     /// Opens a file; `-` is standard input. An input that cannot be read twice, such as a pipe, is
     /// copied to an unnamed temporary file first.
     pub(super) fn open(path: &Path) -> Result<Self, CommandError> {
@@ -199,14 +199,14 @@ impl Kept {
     }
 
     /// Reads the input from the beginning.
-    pub(super) fn look(&mut self) -> io::Result<BufReader<&File>> {
+    pub(super) fn reread(&mut self) -> io::Result<BufReader<&File>> {
         self.file.seek(SeekFrom::Start(self.start))?;
         Ok(BufReader::with_capacity(READ_BYTES, &self.file))
     }
 
     /// Detects the encoding from the first bytes.
     pub(super) fn encoding(&mut self) -> io::Result<Result<Encoding, &'static str>> {
-        Ok(Encoding::of(&first_bytes(&mut self.look()?)?))
+        Ok(Encoding::of(&first_bytes(&mut self.reread()?)?))
     }
 
     /// Reads the input from the beginning, converted to UTF-8.
@@ -318,9 +318,11 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_takes_no_copy_is_named() {
+    fn copy_error_names_the_unwritable_folder() {
         let folder = Path::new("/there/is/no/such/folder");
-        let CopyError::Unwritten(named, _) = Kept::copy(&b"a\t1\n"[..], folder).unwrap_err() else {
+        let CopyError::Unwritten(named, _) =
+            RereadableInput::copy(&b"a\t1\n"[..], folder).unwrap_err()
+        else {
             panic!("the input can be read")
         };
         assert_eq!(named, folder);
@@ -344,7 +346,7 @@ mod tests {
 
         /// The result does not depend on how much of the input has arrived.
         #[test]
-        fn an_encoding_shows_in_the_first_bytes(
+        fn encoding_is_detected_from_the_first_bytes(
             bytes in prop::collection::vec(prop::sample::select(&b"\0\0\0a\n\xff\xfe\xef\xbb\xbf"[..]), 0..50),
             at_a_time in 1_usize..40
         ) {

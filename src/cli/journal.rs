@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_journal_goes_on_after_a_torn_line() {
+    fn journal_continues_after_a_torn_line() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("acked");
         let mut journal = Journal::open(&path).unwrap();

@@ -14,7 +14,7 @@ use tetrarch_client::from_base64;
 #[derive(Debug, Args)]
 pub(super) struct NamespaceArgs {
     #[command(flatten)]
-    pub(super) reach: ConnectionArgs,
+    pub(super) connection: ConnectionArgs,
     /// The namespace.
     #[arg(long, default_value = "default")]
     pub(super) ns: String,
@@ -75,7 +75,7 @@ impl NamespaceArgs {
 #[derive(Debug, Args)]
 pub(super) struct KeyArgs {
     #[command(flatten)]
-    pub(super) space: NamespaceArgs,
+    pub(super) namespace: NamespaceArgs,
     /// KEY is in hex.
     #[arg(long)]
     key_hex: bool,
@@ -92,7 +92,7 @@ impl KeyArgs {
         match third {
             None => (self, second),
             Some(receipt) => {
-                self.space.ns = std::mem::replace(&mut self.key, second);
+                self.namespace.ns = std::mem::replace(&mut self.key, second);
                 (self, receipt)
             }
         }
@@ -110,7 +110,7 @@ impl KeyArgs {
     }
 
     pub(super) fn missing(&self) -> CommandError {
-        let (key, ns) = (&self.key, &self.space.ns);
+        let (key, ns) = (&self.key, &self.namespace.ns);
         CommandError::not_found(format!("there is no key \"{key}\" in namespace {ns}"))
     }
 }

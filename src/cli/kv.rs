@@ -20,7 +20,7 @@ use tetrarch_wire::{JSON_PATCH, MERGE_PATCH};
 #[derive(Debug, Args)]
 pub(super) struct GetArgs {
     #[command(flatten)]
-    on: KeyArgs,
+    target: KeyArgs,
     /// The consistency of the read: linearizable, stale, session, or a maximum age such as `250ms`
     /// [default: as the namespace promises].
     #[arg(long, value_parser = read_mode)]
@@ -57,7 +57,7 @@ struct WriteArgs {
 #[derive(Debug, Args)]
 pub(super) struct PutArgs {
     #[command(flatten)]
-    on: KeyArgs,
+    target: KeyArgs,
     #[command(flatten)]
     write: WriteArgs,
     /// The value; `-` reads it from standard input.
@@ -80,7 +80,7 @@ pub(super) struct PutArgs {
 #[derive(Debug, Args)]
 pub(super) struct DeleteArgs {
     #[command(flatten)]
-    on: KeyArgs,
+    target: KeyArgs,
     #[command(flatten)]
     write: WriteArgs,
     /// Deletes all keys that begin with KEY and prints their number; asks for confirmation first.
@@ -95,7 +95,7 @@ pub(super) struct DeleteArgs {
 #[command(group = ArgGroup::new("how").required(true))]
 pub(super) struct PatchArgs {
     #[command(flatten)]
-    on: KeyArgs,
+    target: KeyArgs,
     #[command(flatten)]
     write: WriteArgs,
     /// Adds N to a number.
@@ -145,28 +145,28 @@ impl WriteArgs {
 
 pub(super) async fn get(args: GetArgs, env: &Env) -> Result<(), CommandError> {
     let mode = if args.stale { ReadMode::Stale } else { args.read.unwrap_or_default() };
-    let (space, key) = (&args.on.space, args.on.bytes()?);
-    let client = space.reach.client(env)?;
+    let (namespace, key) = (&args.target.namespace, args.target.bytes()?);
+    let client = namespace.connection.client(env)?;
     if let Some(session) = &args.session {
         client.adopt_session(session);
     }
-    if space.json {
-        let row = client.get_row(&space.ns, &key, mode).await;
+    if namespace.json {
+        let row = client.get_row(&namespace.ns, &key, mode).await;
         let row = row.map_err(|error| CommandError::read(&error))?;
-        print::json(&row.ok_or_else(|| args.on.missing())?.to_json());
+        print::json(&row.ok_or_else(|| args.target.missing())?.to_json());
         return Ok(());
     }
-    let got =
-        client.get(&space.ns, &key, mode).await.map_err(|error| CommandError::read(&error))?;
-    let got = got.ok_or_else(|| args.on.missing())?;
-    if let Some(all) = &got.siblings {
-        let context = got.context.unwrap_or_default();
+    let response =
+        client.get(&namespace.ns, &key, mode).await.map_err(|error| CommandError::read(&error))?;
+    let response = response.ok_or_else(|| args.target.missing())?;
+    if let Some(all) = &response.siblings {
+        let context = response.context.unwrap_or_default();
         print::note(format!(
             "the key has {} concurrent values; put one with --context {context} to replace them",
             all.len()
         ));
     }
-    print::bytes(&got.value);
+    print::bytes(&response.value);
     Ok(())
 }
 
@@ -184,7 +184,7 @@ fn check_value(text: &str) -> Result<(), CommandError> {
 }
 
 pub(super) async fn put(args: PutArgs, env: &Env) -> Result<(), CommandError> {
-    let (space, key) = (&args.on.space, args.on.bytes()?);
+    let (namespace, key) = (&args.target.namespace, args.target.bytes()?);
     args.value.as_deref().map_or(Ok(()), check_value)?;
     let value = match (args.value, args.file) {
         (_, Some(path)) => {
@@ -205,27 +205,27 @@ pub(super) async fn put(args: PutArgs, env: &Env) -> Result<(), CommandError> {
         content_type: args.content_type,
         ..args.write.options()
     };
-    let client = space.reach.client(env)?;
-    let wrote = client.put_with(&space.ns, &key, Bytes::from(value), &options).await;
-    let wrote = wrote.map_err(|error| CommandError::write(&error))?;
-    if space.json {
-        show(&args.on, &wrote, "created", !wrote.existed);
+    let client = namespace.connection.client(env)?;
+    let response = client.put_with(&namespace.ns, &key, Bytes::from(value), &options).await;
+    let response = response.map_err(|error| CommandError::write(&error))?;
+    if namespace.json {
+        show(&args.target, &response, "created", !response.existed);
     }
     Ok(())
 }
 
 /// Deletes all keys that begin with a prefix.
 async fn delete_prefix(args: &DeleteArgs, env: &Env) -> Result<(), CommandError> {
-    let (space, prefix) = (&args.on.space, args.on.bytes()?);
-    let client = space.reach.client(env)?;
+    let (namespace, prefix) = (&args.target.namespace, args.target.bytes()?);
+    let client = namespace.connection.client(env)?;
     if !args.yes {
         let request = ScanRequest { prefix: prefix.clone(), ..ScanRequest::default() };
-        let count = client.count(&space.ns, &request).await;
-        confirm(count.map_err(|error| CommandError::read(&error))?, &prefix, &space.ns)?;
+        let count = client.count(&namespace.ns, &request).await;
+        confirm(count.map_err(|error| CommandError::read(&error))?, &prefix, &namespace.ns)?;
     }
-    let deleted = client.delete_prefix(&space.ns, &prefix).await;
+    let deleted = client.delete_prefix(&namespace.ns, &prefix).await;
     let deleted = deleted.map_err(|error| CommandError::write(&error))?;
-    if space.json {
+    if namespace.json {
         print::json(&json!({"deleted": deleted}));
     } else {
         print::line(format!("{deleted} keys removed"));
@@ -254,31 +254,31 @@ pub(super) async fn delete(args: DeleteArgs, env: &Env) -> Result<(), CommandErr
     if args.prefix {
         return delete_prefix(&args, env).await;
     }
-    let (space, key) = (&args.on.space, args.on.bytes()?);
-    let client = space.reach.client(env)?;
-    let wrote = client.delete_with(&space.ns, &key, &args.write.options()).await;
-    let wrote = wrote.map_err(|error| CommandError::write(&error))?;
-    if space.json {
-        show(&args.on, &wrote, "existed", wrote.existed);
+    let (namespace, key) = (&args.target.namespace, args.target.bytes()?);
+    let client = namespace.connection.client(env)?;
+    let response = client.delete_with(&namespace.ns, &key, &args.write.options()).await;
+    let response = response.map_err(|error| CommandError::write(&error))?;
+    if namespace.json {
+        show(&args.target, &response, "existed", response.existed);
     }
-    if wrote.existed { Ok(()) } else { Err(args.on.missing()) }
+    if response.existed { Ok(()) } else { Err(args.target.missing()) }
 }
 
 pub(super) async fn patch(args: PatchArgs, env: &Env) -> Result<(), CommandError> {
-    let asked = args.asked()?;
-    let (space, key) = (&args.on.space, args.on.bytes()?);
-    let client = space.reach.client(env)?;
+    let change = args.change()?;
+    let (namespace, key) = (&args.target.namespace, args.target.bytes()?);
+    let client = namespace.connection.client(env)?;
     let options = args.write.options();
-    let wrote = match asked {
-        Asked::Change(patch) => client.patch_with(&space.ns, &key, &patch, &options).await,
-        Asked::Text(media_type, text) => {
-            client.patch_as(&space.ns, &key, media_type, text, &options).await
+    let response = match change {
+        PatchBody::Typed(patch) => client.patch_with(&namespace.ns, &key, &patch, &options).await,
+        PatchBody::Text(media_type, text) => {
+            client.patch_as(&namespace.ns, &key, media_type, text, &options).await
         }
     };
-    let wrote = wrote.map_err(|error| CommandError::write(&error))?;
-    let value = wrote.value.clone().unwrap_or_default();
-    if space.json {
-        show(&args.on, &wrote, "value", String::from_utf8_lossy(&value));
+    let response = response.map_err(|error| CommandError::write(&error))?;
+    let value = response.value.clone().unwrap_or_default();
+    if namespace.json {
+        show(&args.target, &response, "value", String::from_utf8_lossy(&value));
     } else {
         print::bytes(&value);
         print::line("");
@@ -287,20 +287,20 @@ pub(super) async fn patch(args: PatchArgs, env: &Env) -> Result<(), CommandError
 }
 
 /// The change that a patch makes.
-enum Asked {
-    Change(Patch),
+enum PatchBody {
+    Typed(Patch),
     /// JSON with its media type, unparsed: a JSON parser would round long numbers.
     Text(&'static str, String),
 }
 
 impl PatchArgs {
-    fn asked(&self) -> Result<Asked, CommandError> {
+    fn change(&self) -> Result<PatchBody, CommandError> {
         let json = |media_type, text: &String| match serde_json::from_str::<IgnoredAny>(text) {
-            Ok(_) => Ok(Asked::Text(media_type, text.clone())),
+            Ok(_) => Ok(PatchBody::Text(media_type, text.clone())),
             Err(error) => Err(CommandError::usage(format!("\"{text}\" is not JSON: {error}"))),
         };
         let number = |text: &String| Value::String(text.clone());
-        Ok(Asked::Change(match self {
+        Ok(PatchBody::Typed(match self {
             Self { add: Some(text), .. } => Patch::Add(number(text)),
             Self { max: Some(text), .. } => Patch::Max(number(text)),
             Self { min: Some(text), .. } => Patch::Min(number(text)),
@@ -316,15 +316,15 @@ impl PatchArgs {
     }
 }
 
-fn show(on: &KeyArgs, wrote: &WriteResponse, name: &str, value: impl serde::Serialize) {
-    let LogPosition { group, index, served_by } = wrote.place;
-    let (key, key64) = tetrarch_client::to_text(&on.bytes().unwrap_or_default());
-    let mut answer = json!({name: value, "etag": wrote.etag, "revision": wrote.revision,
-        "replayed": wrote.replayed, "group": group, "index": index, "served_by": served_by});
+fn show(target: &KeyArgs, response: &WriteResponse, name: &str, value: impl serde::Serialize) {
+    let LogPosition { group, index, served_by } = response.place;
+    let (key, key64) = tetrarch_client::to_text(&target.bytes().unwrap_or_default());
+    let mut answer = json!({name: value, "etag": response.etag, "revision": response.revision,
+        "replayed": response.replayed, "group": group, "index": index, "served_by": served_by});
     if let Some(fields) = answer.as_object_mut() {
-        if let Some(receipt) = &wrote.receipt {
+        if let Some(receipt) = &response.receipt {
             fields.insert("receipt".to_owned(), json!(receipt));
-            fields.insert("context".to_owned(), json!(wrote.context));
+            fields.insert("context".to_owned(), json!(response.context));
         }
         let name = if key.is_some() { "key" } else { "key64" };
         fields.insert(name.to_owned(), json!(key.or(key64)));
@@ -340,7 +340,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_may_begin_with_a_dash_and_flags_stay_flags() {
+    fn value_may_begin_with_a_dash() {
         for line in [
             "tetrarch kv put temp -1",
             "tetrarch kv put temp -1 --ttl 5s",
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_looks_like_a_flag_is_refused_as_a_value() {
+    fn value_that_looks_like_a_flag_is_refused() {
         for value in ["-1", "-", "- milk", "-----BEGIN CERTIFICATE-----", "--", "-5°C", "a --b"] {
             check_value(value).unwrap();
         }

@@ -16,7 +16,7 @@ pub(super) enum LeaseCommand {
     /// Creates a lease and prints its id.
     Grant {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         /// The time to live without a renewal.
         #[arg(long, default_value = "30s", value_parser = super::duration)]
         ttl: Duration,
@@ -27,28 +27,28 @@ pub(super) enum LeaseCommand {
     /// Shows the state of a lease.
     Get {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         /// The lease.
         id: String,
     },
     /// Restarts the time to live of a lease.
     Renew {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         /// The lease.
         id: String,
     },
     /// Renews a lease until interrupted, or until it is lost.
     KeepAlive {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         /// The lease.
         id: String,
     },
     /// Ends a lease and removes the keys and locks attached to it.
     Revoke {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         /// The lease.
         id: String,
     },
@@ -63,26 +63,26 @@ fn failure(error: &ClientError) -> CommandError {
 
 pub(super) async fn run(command: LeaseCommand, env: &Env) -> Result<(), CommandError> {
     match command {
-        LeaseCommand::Grant { asked, ttl, near } => {
+        LeaseCommand::Grant { cluster, ttl, near } => {
             let near = near.as_deref().map(|key| ("default", key));
-            let lease = asked.reach.client(env)?.grant_lease(ttl, near).await;
+            let lease = cluster.connection.client(env)?.grant_lease(ttl, near).await;
             let lease = lease.map_err(|error| failure(&error))?;
-            if asked.json {
+            if cluster.json {
                 print::json(&json!(lease));
             } else {
                 print::line(&lease.id);
             }
         }
-        LeaseCommand::Get { asked, id } => {
-            let lease = asked.reach.client(env)?.lease(&id).await;
-            show(&lease.map_err(|error| failure(&error))?, asked.json);
+        LeaseCommand::Get { cluster, id } => {
+            let lease = cluster.connection.client(env)?.lease(&id).await;
+            show(&lease.map_err(|error| failure(&error))?, cluster.json);
         }
-        LeaseCommand::Renew { asked, id } => {
-            let lease = asked.reach.client(env)?.renew_lease(&id).await;
-            show(&lease.map_err(|error| failure(&error))?, asked.json);
+        LeaseCommand::Renew { cluster, id } => {
+            let lease = cluster.connection.client(env)?.renew_lease(&id).await;
+            show(&lease.map_err(|error| failure(&error))?, cluster.json);
         }
-        LeaseCommand::KeepAlive { asked, id } => {
-            let keeper = asked.reach.client(env)?.keep_lease_of(&id).await;
+        LeaseCommand::KeepAlive { cluster, id } => {
+            let keeper = cluster.connection.client(env)?.keep_lease_of(&id).await;
             let keeper = keeper.map_err(|error| failure(&error))?;
             print::note(format!("renewing lease {id}; after Ctrl-C it expires"));
             tokio::select! {
@@ -90,10 +90,10 @@ pub(super) async fn run(command: LeaseCommand, env: &Env) -> Result<(), CommandE
                 _ = tokio::signal::ctrl_c() => {}
             }
         }
-        LeaseCommand::Revoke { asked, id } => {
-            let keys = asked.reach.client(env)?.revoke_lease(&id).await;
+        LeaseCommand::Revoke { cluster, id } => {
+            let keys = cluster.connection.client(env)?.revoke_lease(&id).await;
             let keys = keys.map_err(|error| failure(&error))?;
-            if asked.json {
+            if cluster.json {
                 print::json(&json!({"id": id, "keys": keys}));
             }
         }

@@ -36,7 +36,7 @@ pub const DEV_NODES_MAX: u64 = 15;
 pub const BRIDGE_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// How often `lock` checks whether its command still runs, once the command has to end.
-pub const COMMAND_LOOK_EVERY: Duration = Duration::from_millis(20);
+pub const COMMAND_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often `lock` reads the sessions of its command's processes. A process in a session of its
 /// own whose parent is killed sooner after its start counts as a daemon.

@@ -80,7 +80,7 @@ fn is_missing_response(error: &ClientError) -> bool {
 }
 
 /// The remaining time to live of a record.
-fn left(record: &Record, now_ms: u64) -> Option<Duration> {
+fn remaining_ttl(record: &Record, now_ms: u64) -> Option<Duration> {
     let remaining = Duration::from_millis(record.expires_at_ms?.saturating_sub(now_ms));
     Some(remaining.clamp(limits::LEASE_TTL_MIN, limits::LEASE_TTL_MAX))
 }
@@ -92,7 +92,7 @@ impl Import {
     }
 
     /// Counts a record that loses information or may have been read wrongly.
-    pub(super) fn look_at(&self, record: &Record) {
+    pub(super) fn count_record(&self, record: &Record) {
         add(&self.counts.leased, u64::from(record.is_leased));
         add(&self.counts.not_text, u64::from(record.is_doubtful));
     }
@@ -110,15 +110,16 @@ impl Import {
         let put = |record: &Record| {
             let mut op = ops::put(&record.key, &record.value);
             op.content_type.clone_from(&record.content_type);
-            op.ttl = left(record, now_ms).map(|remaining| format!("{}ms", remaining.as_millis()));
+            op.ttl = remaining_ttl(record, now_ms)
+                .map(|remaining| format!("{}ms", remaining.as_millis()));
             BatchOp { op, ..BatchOp::default() }
         };
         let ops: Vec<_> = records.iter().map(put).collect();
         let answers = of(&self.counts.answers);
         let mut results = std::pin::pin!(self.client.batch(&self.ns, stream::iter(ops)));
-        let mut broken: Option<ClientError> = None;
+        let mut batch_error: Option<ClientError> = None;
         for record in records {
-            let result = match &broken {
+            let result = match &batch_error {
                 None => results.next().await,
                 Some(_) => None,
             };
@@ -139,11 +140,11 @@ impl Import {
                     {
                         self.stop_if_silent(&error);
                     }
-                    broken = Some(error);
+                    batch_error = Some(error);
                     failure
                 }
                 // After an error the remaining records were in the same request, or were not sent.
-                None => match &broken {
+                None => match &batch_error {
                     Some(error) => (error.outcome(), error.to_string()),
                     None => (Outcome::Unknown, "the response has no result for it".to_owned()),
                 },
@@ -188,7 +189,7 @@ impl Import {
         for _ in 0..UNKNOWN_TRIES_MAX {
             add(&self.counts.repeated, 1);
             let options = WriteOptions {
-                ttl: left(&record, self.env.clock.wall_ms()),
+                ttl: remaining_ttl(&record, self.env.clock.wall_ms()),
                 content_type: record.content_type.clone(),
                 ..WriteOptions::default()
             };
@@ -238,7 +239,7 @@ impl Import {
     /// Prints the outcomes of all records. Fails unless each one was written or did not have to be.
     pub(super) fn finish(&self, took: Duration, as_json: bool) -> Result<(), CommandError> {
         let flushed = self.journal.as_ref().map_or(Ok(()), |(_, journal)| journal.lock().flush());
-        let broken = self.journal_error.lock().take().or(flushed.err());
+        let journal_error = self.journal_error.lock().take().or(flushed.err());
         let c = &self.counts;
         let (acknowledged, skipped, malformed) =
             (of(&c.acknowledged), of(&c.skipped), of(&c.malformed));
@@ -259,8 +260,8 @@ impl Import {
                 took.as_secs_f64()
             ));
         }
-        self.remark();
-        if let Some(error) = broken {
+        self.print_notes();
+        if let Some(error) = journal_error {
             return Err(CommandError::failed(format!("the journal cannot be written: {error}")));
         }
         let text = self.advice(malformed, not_applied, unknown);
@@ -272,7 +273,7 @@ impl Import {
     }
 
     /// Prints notes on records that lost information or may have been read wrongly.
-    fn remark(&self) {
+    fn print_notes(&self) {
         let (leased, not_text) = (of(&self.counts.leased), of(&self.counts.not_text));
         if leased > 0 {
             print::note(format!(

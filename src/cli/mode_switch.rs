@@ -14,14 +14,14 @@ use tetrarch_runtime::Env;
 use tetrarch_wire::{SwitchRequest, SwitchView};
 
 /// The polling interval while waiting for a switch.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(super) struct SwitchArgs {
     #[command(flatten)]
-    asked: ClusterArgs,
+    cluster: ClusterArgs,
     #[command(flatten)]
-    on: NameArgs,
+    name: NameArgs,
     /// Starts a switch to this mode, linearizable or eventual; without it, shows the state of the
     /// newest switch.
     #[arg(long, value_name = "MODE")]
@@ -47,21 +47,21 @@ pub(super) struct SwitchArgs {
 }
 
 pub(super) async fn run(args: SwitchArgs, env: &Env) -> Result<(), CommandError> {
-    let client = args.asked.reach.client(env)?;
-    let (name, as_json) = (args.on.get(), args.asked.json);
-    let wanted = args.to.clone().map(|to| SwitchRequest {
+    let client = args.cluster.connection.client(env)?;
+    let (name, as_json) = (args.name.get(), args.cluster.json);
+    let request = args.to.clone().map(|to| SwitchRequest {
         to,
         data_type: args.data_type.clone(),
         layout: args.ordered.then(|| "ordered".to_owned()),
         siblings: args.latest.then(|| "latest".to_owned()),
         ..SwitchRequest::default()
     });
-    if let (true, Some(wanted)) = (args.check, &wanted) {
-        return check(&client, name, wanted, as_json).await;
+    if let (true, Some(request)) = (args.check, &request) {
+        return check(&client, name, request, as_json).await;
     }
-    let view = match &wanted {
-        Some(wanted) => {
-            client.begin_switch(name, wanted).await.map_err(|error| CommandError::write(&error))?
+    let view = match &request {
+        Some(request) => {
+            client.begin_switch(name, request).await.map_err(|error| CommandError::write(&error))?
         }
         None if args.cancel => {
             client.cancel_switch(name).await.map_err(|error| CommandError::write(&error))?
@@ -81,11 +81,11 @@ pub(super) async fn run(args: SwitchArgs, env: &Env) -> Result<(), CommandError>
 async fn check(
     client: &Client,
     name: &str,
-    wanted: &SwitchRequest,
+    request: &SwitchRequest,
     as_json: bool,
 ) -> Result<(), CommandError> {
     let found =
-        client.check_switch(name, wanted).await.map_err(|error| CommandError::read(&error))?;
+        client.check_switch(name, request).await.map_err(|error| CommandError::read(&error))?;
     if as_json {
         print::json(&json!(found));
     } else {
@@ -109,7 +109,7 @@ async fn wait(client: &Client, mut view: SwitchView) -> Result<SwitchView, Comma
         bar.set_position(view.copied.unwrap_or_default());
         let waits = view.waits_for.as_ref().map(|reason| format!(": {reason}"));
         bar.set_message(format!("{}{}", view.phase, waits.unwrap_or_default()));
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         view = client.switch(&view.namespace).await.map_err(|error| CommandError::read(&error))?;
     }
     bar.finish_and_clear();

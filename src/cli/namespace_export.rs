@@ -31,13 +31,13 @@ pub(super) enum CopyCommand {
     #[command(override_usage = "tetrarch ns import [OPTIONS] <NAME> <FILE>")]
     Import {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         /// Also accepts an export of another namespace of the same cluster, and imports its writes as new
         /// ones.
         #[arg(long)]
         as_new: bool,
         #[command(flatten)]
-        on: NameAndFile,
+        operands: NameAndFile,
     },
     /// Replicates an eventual namespace between two clusters, both ways, until it is stopped.
     Bridge(bridge::BridgeArgs),
@@ -47,7 +47,7 @@ pub(super) enum CopyCommand {
 #[command(override_usage = "tetrarch ns export [OPTIONS] <NAME> <FILE>")]
 pub(super) struct ExportArgs {
     #[command(flatten)]
-    asked: ClusterArgs,
+    cluster: ClusterArgs,
     /// Leaves out the writes that this vector covers (`KV-Vector`, or the output of an import).
     #[arg(long, value_name = "VECTOR", conflicts_with = "since_of")]
     since: Option<String>,
@@ -56,23 +56,24 @@ pub(super) struct ExportArgs {
     #[arg(long, value_name = "URL")]
     since_of: Option<String>,
     #[command(flatten)]
-    on: NameAndFile,
+    operands: NameAndFile,
 }
 
 pub(super) async fn run(command: CopyCommand, env: &Env) -> Result<(), CommandError> {
     match command {
         CopyCommand::Export(args) => export(args, env).await,
-        CopyCommand::Import { asked, as_new, on } => {
-            let (ns, file) = on.get();
-            let client = asked.reach.client(env)?;
-            let pieces = pieces(&file).await?;
-            let came = match as_new {
-                true => client.import_copy_as_new(&ns, pieces).await,
-                false => client.import_copy(&ns, pieces).await,
+        CopyCommand::Import { cluster, as_new, operands } => {
+            let (ns, file) = operands.get();
+            let client = cluster.connection.client(env)?;
+            let chunks = chunks(&file).await?;
+            let imported = match as_new {
+                true => client.import_copy_as_new(&ns, chunks).await,
+                false => client.import_copy(&ns, chunks).await,
             };
-            let came =
-                came.map_err(|error| with_way(CommandError::write(&error), &error, "import", &ns));
-            show(&came?, asked.json);
+            let imported = imported.map_err(|error| {
+                with_alternative(CommandError::write(&error), &error, "import", &ns)
+            });
+            show(&imported?, cluster.json);
             Ok(())
         }
         CopyCommand::Bridge(args) => bridge::run(args, env).await,
@@ -80,19 +81,20 @@ pub(super) async fn run(command: CopyCommand, env: &Env) -> Result<(), CommandEr
 }
 
 async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
-    let reach = &args.asked.reach;
-    let (ns, target) = args.on.get();
+    let connection = &args.cluster.connection;
+    let (ns, target) = args.operands.get();
     let read = |error| CommandError::read(&error);
     let since = match (args.since, &args.since_of) {
         (None, Some(other)) => {
-            let other = reach.client_at(env, other)?;
+            let other = connection.client_at(env, other)?;
             Some(other.vector(&ns).await.map_err(read)?.vector)
         }
         (since, _) => since,
     };
-    let client: Client = reach.client(env)?;
+    let client: Client = connection.client(env)?;
     let copy = client.export_copy(&ns, since.as_deref()).await;
-    let copy = copy.map_err(|error| with_way(CommandError::read(&error), &error, "export", &ns))?;
+    let copy =
+        copy.map_err(|error| with_alternative(CommandError::read(&error), &error, "export", &ns))?;
     let bytes = if target == Path::new("-") {
         print_all(copy).await?
     } else {
@@ -101,14 +103,14 @@ async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
         let part = PathBuf::from(part);
         let failed = |error| CommandError::file("written", &part, &error);
         let mut file = File::create(&part).await.map_err(failed)?;
-        let bytes = pour(copy, &mut file, &part).await?;
+        let bytes = write_all_to(copy, &mut file, &part).await?;
         file.sync_all().await.map_err(failed)?;
         tokio::fs::rename(&part, &target)
             .await
             .map_err(|error| CommandError::file("renamed", &target, &error))?;
         bytes
     };
-    if args.asked.json {
+    if args.cluster.json {
         print::note(json!({"bytes": bytes}));
     } else {
         print::note(format!("{bytes} bytes"));
@@ -117,38 +119,43 @@ async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
 }
 
 /// Adds the equivalent command to the error when the namespace is not eventual.
-fn with_way(failure: CommandError, error: &ClientError, what: &str, ns: &str) -> CommandError {
+fn with_alternative(
+    command_error: CommandError,
+    error: &ClientError,
+    what: &str,
+    ns: &str,
+) -> CommandError {
     if error.code() != Some("mode_unsupported") {
-        return failure;
+        return command_error;
     }
-    let way = format!("use `tetrarch kv {what} --ns {ns}` for a linearizable namespace");
-    CommandError { text: format!("{}\n{way}", failure.text), ..failure }
+    let alternative = format!("use `tetrarch kv {what} --ns {ns}` for a linearizable namespace");
+    CommandError { text: format!("{}\n{alternative}", command_error.text), ..command_error }
 }
 
 async fn print_all(mut copy: Copy) -> Result<u64, CommandError> {
     let mut bytes = 0;
-    while let Some(piece) = copy.next().await.map_err(|error| CommandError::read(&error))? {
-        print::bytes(&piece);
-        bytes += u64::try_from(piece.len()).unwrap_or(u64::MAX);
+    while let Some(chunk) = copy.next().await.map_err(|error| CommandError::read(&error))? {
+        print::bytes(&chunk);
+        bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
     }
     Ok(bytes)
 }
 
-async fn pour(
+async fn write_all_to(
     mut copy: Copy,
     to: &mut (impl AsyncWrite + Unpin),
     path: &Path,
 ) -> Result<u64, CommandError> {
     let mut bytes = 0;
-    while let Some(piece) = copy.next().await.map_err(|error| CommandError::read(&error))? {
-        to.write_all(&piece).await.map_err(|error| CommandError::file("written", path, &error))?;
-        bytes += u64::try_from(piece.len()).unwrap_or(u64::MAX);
+    while let Some(chunk) = copy.next().await.map_err(|error| CommandError::read(&error))? {
+        to.write_all(&chunk).await.map_err(|error| CommandError::file("written", path, &error))?;
+        bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
     }
     to.flush().await.map_err(|error| CommandError::file("written", path, &error))?;
     Ok(bytes)
 }
 
-async fn pieces(
+async fn chunks(
     path: &Path,
 ) -> Result<impl Stream<Item = std::io::Result<Bytes>> + Send + 'static, CommandError> {
     let file: Box<dyn AsyncRead + Send + Unpin> = if path == Path::new("-") {
@@ -160,14 +167,17 @@ async fn pieces(
     Ok(ReaderStream::with_capacity(file, READ_BYTES))
 }
 
-fn show(came: &ImportView, as_json: bool) {
+fn show(imported: &ImportView, as_json: bool) {
     if as_json {
-        return print::json(&json!(came));
+        return print::json(&json!(imported));
     }
-    let waiting = match came.waiting {
+    let waiting = match imported.waiting {
         0 => String::new(),
         waiting => format!(", {waiting} wait for other writes or for their time"),
     };
-    print::line(format!("{} writes were new, {} were known{waiting}", came.applied, came.known));
-    print::line(format!("vector {}", came.vector));
+    print::line(format!(
+        "{} writes were new, {} were known{waiting}",
+        imported.applied, imported.known
+    ));
+    print::line(format!("vector {}", imported.vector));
 }

@@ -7,14 +7,16 @@ use serde_json::json;
 
 use super::key::NameArgs;
 use super::{CommandError, ConnectionArgs, print};
+use crate::units::duration_for_node;
 use tetrarch_runtime::Env;
+use tetrarch_units::parse_size;
 use tetrarch_wire::{NamespaceChange, NamespaceCreate, NamespaceLimits, NamespaceView, Topology};
 
 /// The connection and the output format of a command.
 #[derive(Debug, Args)]
 pub(super) struct ClusterArgs {
     #[command(flatten)]
-    pub(super) reach: ConnectionArgs,
+    pub(super) connection: ConnectionArgs,
     /// Prints JSON.
     #[arg(long)]
     pub(super) json: bool,
@@ -22,18 +24,18 @@ pub(super) struct ClusterArgs {
 
 /// The settings of a namespace.
 #[derive(Debug, Args)]
-pub(super) struct Settings {
+pub(super) struct NamespaceSettingsArgs {
     /// The maximum size of all keys and values; writes beyond it fail.
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = parse_size)]
     quota: Option<u64>,
     /// How long changes are kept for watches and scans, such as `5m`; `0s` for not at all.
     #[arg(long, value_name = "TIME")]
     history: Option<String>,
     /// The maximum length of a key.
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = parse_size)]
     key_bytes: Option<u64>,
     /// The maximum length of a value.
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = parse_size)]
     value_bytes: Option<u64>,
     /// Eventual namespaces: the links between the nodes: mesh, ring, or JSON such as `{"hub":1}`.
     #[arg(long, value_parser = topology)]
@@ -52,21 +54,21 @@ pub(super) enum NsCommand {
     /// Lists all namespaces.
     List {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
     },
     /// Shows a namespace.
     Get {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         #[command(flatten)]
-        on: NameArgs,
+        name: NameArgs,
     },
     /// Creates a namespace; succeeds if it exists with the same settings.
     Create {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         #[command(flatten)]
-        settings: Settings,
+        settings: NamespaceSettingsArgs,
         /// Uses one order for all keys, in one group, instead of many groups.
         #[arg(long)]
         ordered: bool,
@@ -77,19 +79,19 @@ pub(super) enum NsCommand {
         #[arg(long = "type", value_name = "TYPE")]
         data_type: Option<String>,
         #[command(flatten)]
-        on: NameArgs,
+        name: NameArgs,
     },
     /// Changes the settings of a namespace.
     Set {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         #[command(flatten)]
-        settings: Settings,
+        settings: NamespaceSettingsArgs,
         /// Removes the quota.
         #[arg(long, conflicts_with = "quota")]
         no_quota: bool,
         #[command(flatten)]
-        on: NameArgs,
+        name: NameArgs,
     },
     #[command(flatten)]
     Loss(super::eventual::LossCommand),
@@ -100,16 +102,16 @@ pub(super) enum NsCommand {
     /// Deletes a namespace with all its keys.
     Delete {
         #[command(flatten)]
-        asked: ClusterArgs,
+        cluster: ClusterArgs,
         /// Does not ask for confirmation.
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
-        on: NameArgs,
+        name: NameArgs,
     },
 }
 
-impl Settings {
+impl NamespaceSettingsArgs {
     fn limits(&self) -> Option<NamespaceLimits> {
         let limits = NamespaceLimits { key_bytes: self.key_bytes, value_bytes: self.value_bytes };
         (limits != NamespaceLimits::default()).then_some(limits)
@@ -118,51 +120,52 @@ impl Settings {
 
 pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandError> {
     match command {
-        NsCommand::List { asked } => {
-            let spaces = asked.reach.client(env)?.namespaces().await;
-            show(&spaces.map_err(|error| CommandError::read(&error))?, asked.json);
+        NsCommand::List { cluster } => {
+            let namespaces = cluster.connection.client(env)?.namespaces().await;
+            show(&namespaces.map_err(|error| CommandError::read(&error))?, cluster.json);
         }
-        NsCommand::Get { asked, on } => {
-            let space = asked.reach.client(env)?.namespace(on.get()).await;
-            show(&[space.map_err(|error| CommandError::read(&error))?], asked.json);
+        NsCommand::Get { cluster, name } => {
+            let namespace = cluster.connection.client(env)?.namespace(name.get()).await;
+            show(&[namespace.map_err(|error| CommandError::read(&error))?], cluster.json);
         }
-        NsCommand::Create { asked, settings, ordered, mode, data_type, on } => {
+        NsCommand::Create { cluster, settings, ordered, mode, data_type, name } => {
             let limits = settings.limits();
-            let wanted = NamespaceCreate {
-                name: on.get().to_owned(),
+            let request = NamespaceCreate {
+                name: name.get().to_owned(),
                 mode,
                 data_type,
                 topology: settings.topology,
                 layout: ordered.then(|| "ordered".to_owned()),
                 limits,
                 quota: settings.quota,
-                history: settings.history,
+                history: settings.history.as_deref().map(duration_for_node),
             };
-            let space = asked.reach.client(env)?.create_namespace(&wanted).await;
-            show(&[space.map_err(|error| CommandError::write(&error))?], asked.json);
+            let namespace = cluster.connection.client(env)?.create_namespace(&request).await;
+            show(&[namespace.map_err(|error| CommandError::write(&error))?], cluster.json);
         }
-        NsCommand::Set { asked, settings, no_quota, on } => {
+        NsCommand::Set { cluster, settings, no_quota, name } => {
             let quota = if no_quota { Some(None) } else { settings.quota.map(Some) };
             let limits = settings.limits();
-            let (history, topology) = (settings.history, settings.topology);
-            let change = NamespaceChange { limits, quota, history, topology };
+            let history = settings.history.as_deref().map(duration_for_node);
+            let change = NamespaceChange { limits, quota, history, topology: settings.topology };
             if change == NamespaceChange::default() {
                 return Err(CommandError::usage("give a setting to change: --quota, --history, …"));
             }
-            let space = asked.reach.client(env)?.change_namespace(on.get(), &change).await;
-            show(&[space.map_err(|error| CommandError::write(&error))?], asked.json);
+            let namespace =
+                cluster.connection.client(env)?.change_namespace(name.get(), &change).await;
+            show(&[namespace.map_err(|error| CommandError::write(&error))?], cluster.json);
         }
         NsCommand::Loss(command) => super::eventual::losses(command, env).await?,
         NsCommand::Copy(command) => super::namespace_export::run(command, env).await?,
         NsCommand::Switch(args) => super::mode_switch::run(args, env).await?,
-        NsCommand::Delete { asked, yes, on } => {
-            let name = on.get();
+        NsCommand::Delete { cluster, yes, name } => {
+            let name = name.get();
             if !yes {
                 confirm(name)?;
             }
-            let done = asked.reach.client(env)?.delete_namespace(name).await;
+            let done = cluster.connection.client(env)?.delete_namespace(name).await;
             done.map_err(|error| CommandError::write(&error))?;
-            if asked.json {
+            if cluster.json {
                 print::json(&json!({"name": name, "state": "deleting"}));
             } else {
                 print::line(format!("{name} is deleted; its rows are being purged"));
@@ -189,34 +192,38 @@ fn confirm(name: &str) -> Result<(), CommandError> {
     Err(CommandError::failed("not confirmed; nothing was deleted"))
 }
 
-fn show(spaces: &[NamespaceView], as_json: bool) {
+fn show(namespaces: &[NamespaceView], as_json: bool) {
     if as_json {
-        return spaces.iter().for_each(|space| print::json(&json!(space)));
+        return namespaces.iter().for_each(|namespace| print::json(&json!(namespace)));
     }
     let mut table = comfy_table::Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
     table.set_header(["name", "id", "kind", "keys", "bytes", "quota", "history", "groups"]);
-    for space in spaces {
-        let quota = space.quota.map_or_else(|| "-".to_owned(), |quota| quota.to_string());
+    for namespace in namespaces {
+        let quota = namespace.quota.map_or_else(|| "-".to_owned(), |quota| quota.to_string());
         table.add_row([
-            space.name.clone(),
-            space.id.to_string(),
-            space.data_type.clone().unwrap_or_else(|| space.layout.clone()),
-            space.keys.map_or_else(unknown, |keys| keys.to_string()),
-            space.bytes.map_or_else(unknown, |bytes| bytes.to_string()),
+            namespace.name.clone(),
+            namespace.id.to_string(),
+            namespace.data_type.clone().unwrap_or_else(|| namespace.layout.clone()),
+            namespace.keys.map_or_else(unknown, |keys| keys.to_string()),
+            namespace.bytes.map_or_else(unknown, |bytes| bytes.to_string()),
             quota,
-            space.history.clone(),
-            space.groups.to_string(),
+            namespace.history.clone(),
+            namespace.groups.to_string(),
         ]);
     }
     print::line(table);
 }
 
 /// `tetrarch limits`: prints the limits that the server enforces.
-pub(super) async fn limits(asked: ClusterArgs, env: &Env) -> Result<(), CommandError> {
-    let view =
-        asked.reach.client(env)?.limits().await.map_err(|error| CommandError::read(&error))?;
-    if asked.json {
+pub(super) async fn limits(cluster: ClusterArgs, env: &Env) -> Result<(), CommandError> {
+    let view = cluster
+        .connection
+        .client(env)?
+        .limits()
+        .await
+        .map_err(|error| CommandError::read(&error))?;
+    if cluster.json {
         print::json(&json!(view));
         return Ok(());
     }

@@ -114,8 +114,8 @@ impl Purpose {
         }
         let is_set = |flag| matches!(chosen.try_get_one::<bool>(flag), Ok(Some(true)));
         let is_to_stdout = || {
-            let on = NameAndFile::from_arg_matches(chosen);
-            on.is_ok_and(|on| on.get().1 == Path::new("-"))
+            let operands = NameAndFile::from_arg_matches(chosen);
+            operands.is_ok_and(|operands| operands.get().1 == Path::new("-"))
         };
         match words.join(" ").as_str() {
             // With `--json` it only writes one line for each transfer.

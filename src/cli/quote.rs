@@ -69,7 +69,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn what_cannot_be_seen_can_be_typed_again() {
+    fn invisible_characters_are_escaped() {
         for (bytes, shown) in [
             (&b"users/ada"[..], "users/ada"),
             (b"a'b \\n", "a'b \\n"),

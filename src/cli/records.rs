@@ -76,7 +76,7 @@ pub(super) struct Records<R> {
     lines: Lines<R>,
     format: Format,
     dialect: Dialect,
-    mark: tsv::Seeker,
+    mark: tsv::MarkDetector,
     /// Whether all bytes are taken unchanged.
     is_exact: bool,
     ended: bool,
@@ -86,7 +86,14 @@ impl<R: BufRead> Records<R> {
     /// Creates a reader of text in a known dialect.
     pub(super) fn new(input: R, format: Format, dialect: Dialect) -> Self {
         let lines = Lines::new(input, dialect.line_end());
-        Self { lines, format, dialect, mark: tsv::Seeker::default(), is_exact: false, ended: false }
+        Self {
+            lines,
+            format,
+            dialect,
+            mark: tsv::MarkDetector::default(),
+            is_exact: false,
+            ended: false,
+        }
     }
 
     /// Creates a reader that takes all bytes unchanged.
@@ -320,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_line_is_reported_and_the_next_one_is_read() {
+    fn malformed_line_is_reported_and_skipped() {
         let text = b"a\t1\nno tab\r\n\nb\t\t2\r\n\tempty key\nc\t";
         let seen = read(text, Format::Tsv);
         assert_eq!(
@@ -366,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_beyond_the_bound_is_skipped_whole() {
+    fn overlong_line_is_skipped_whole() {
         let mut records =
             Records::new(&b"aaaa\tbbbbbbbbb\nk\tv\n"[..], Format::Tsv, Dialect::default());
         records.lines.bytes_max = 8;

@@ -51,7 +51,7 @@ pub(super) async fn run(args: RecoverArgs, env: &Env) -> Result<(), CommandError
     }
     // The report is what the operator decides by.
     print::written()?;
-    if !yes && !env.tasks.blocking(move || asked(&dir)).await? {
+    if !yes && !env.tasks.blocking(move || confirm(&dir)).await? {
         return Err(CommandError::failed("nothing was written"));
     }
     let writing = Arc::clone(&plan);
@@ -89,7 +89,7 @@ fn show(report: &RecoveryReport) {
 }
 
 /// Asks whether to write the new cluster.
-fn asked(dir: &str) -> Result<bool, CommandError> {
+fn confirm(dir: &str) -> Result<bool, CommandError> {
     let input = std::io::stdin();
     if !input.is_terminal() {
         return Err(CommandError::usage(

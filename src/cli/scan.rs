@@ -31,7 +31,7 @@ pub(super) struct RangeArgs {
 #[derive(Debug, Args)]
 pub(super) struct ScanArgs {
     #[command(flatten)]
-    space: NamespaceArgs,
+    namespace: NamespaceArgs,
     #[command(flatten)]
     range: RangeArgs,
     /// Lists from the last key to the first.
@@ -51,7 +51,7 @@ pub(super) struct ScanArgs {
 #[derive(Debug, Args)]
 pub(super) struct CountArgs {
     #[command(flatten)]
-    space: NamespaceArgs,
+    namespace: NamespaceArgs,
     #[command(flatten)]
     range: RangeArgs,
 }
@@ -59,7 +59,7 @@ pub(super) struct CountArgs {
 #[derive(Debug, Args)]
 pub(super) struct WatchArgs {
     #[command(flatten)]
-    space: NamespaceArgs,
+    namespace: NamespaceArgs,
     #[command(flatten)]
     range: RangeArgs,
     /// Only this key.
@@ -116,10 +116,10 @@ pub(super) async fn scan(args: ScanArgs, env: &Env) -> Result<(), CommandError> 
         delimiter: args.delimiter,
         ..args.range.request()
     };
-    let items = args.space.reach.client(env)?.scan(&args.space.ns, request);
+    let items = args.namespace.connection.client(env)?.scan(&args.namespace.ns, request);
     let mut items = std::pin::pin!(items);
     while let Some(item) = items.next().await {
-        match (item.map_err(|error| CommandError::read(&error))?, args.space.json) {
+        match (item.map_err(|error| CommandError::read(&error))?, args.namespace.json) {
             (Item::Row(row), true) => print::json(&row.to_json()),
             (Item::Prefix(prefix), true) => print::json(&match to_text(&prefix) {
                 (Some(text), _) => json!({"prefix": text}),
@@ -138,10 +138,10 @@ pub(super) async fn scan(args: ScanArgs, env: &Env) -> Result<(), CommandError> 
 }
 
 pub(super) async fn count(args: CountArgs, env: &Env) -> Result<(), CommandError> {
-    let client = args.space.reach.client(env)?;
-    let count = client.count(&args.space.ns, &args.range.request()).await;
+    let client = args.namespace.connection.client(env)?;
+    let count = client.count(&args.namespace.ns, &args.range.request()).await;
     let count = count.map_err(|error| CommandError::read(&error))?;
-    if args.space.json {
+    if args.namespace.json {
         print::json(&json!({"count": count}));
     } else {
         print::line(count);
@@ -172,8 +172,8 @@ pub(super) async fn watch(args: WatchArgs, env: &Env) -> Result<(), CommandError
         patience: args.patience,
         ..watched
     };
-    let events = args.space.reach.client(env)?.watch(&args.space.ns, request);
-    let shown = show_events(events, args.space.json, args.count.unwrap_or(u64::MAX));
+    let events = args.namespace.connection.client(env)?.watch(&args.namespace.ns, request);
+    let shown = show_events(events, args.namespace.json, args.count.unwrap_or(u64::MAX));
     tokio::select! {
         ended = shown => ended,
         _ = tokio::signal::ctrl_c() => Ok(()),

@@ -8,7 +8,7 @@
 
 use std::io::{self, BufRead};
 
-use super::input::{Encoding, Kept};
+use super::input::{Encoding, RereadableInput};
 use super::lines::{Line, Lines};
 use super::records::{Dialect, Format, Records, seems_tsv};
 use super::tsv;
@@ -43,7 +43,7 @@ pub(super) struct Reading {
 /// Detects how to read an input. `header` says whether the first line names the columns, if the
 /// user has specified it.
 pub(super) fn survey(
-    input: &mut Kept,
+    input: &mut RereadableInput,
     format: Format,
     header: Option<bool>,
 ) -> Result<Reading, Refusal> {
@@ -66,9 +66,9 @@ pub(super) fn survey(
         check_utf8(text(input, encoding)?, format, dialect)?;
     }
     if format == Format::Ndjson {
-        let mut misfit = None;
+        let mut violation = None;
         each_line(text(input, encoding)?, dialect, |number, line| {
-            misfit = if line.trim_ascii().starts_with(b"[") {
+            violation = if line.trim_ascii().starts_with(b"[") {
                 Some((number, "it begins a JSON array", ONE_A_LINE))
             } else if seems_tsv(line) {
                 Some((number, "it is not JSON", SAY_TSV))
@@ -77,7 +77,7 @@ pub(super) fn survey(
             };
             false
         })?;
-        if let Some((number, why, advice)) = misfit {
+        if let Some((number, why, advice)) = violation {
             return Err(refused(number, why, advice));
         }
     }
@@ -86,7 +86,7 @@ pub(super) fn survey(
         if columns.has_quotes {
             let quotes = Quotes::of(text(input, encoding)?, dialect)?;
             dialect.quoted = quotes.all || quotes.needed;
-            if let (Some((line, why)), true) = (quotes.misfit, columns.in_quotes) {
+            if let (Some((line, why)), true) = (quotes.violation, columns.in_quotes) {
                 return Err(Refusal::Line { line, why, advice: TWO_COLUMNS });
             }
         }
@@ -104,8 +104,11 @@ pub(super) fn survey(
     Ok(Reading { encoding, dialect })
 }
 
-fn text(input: &mut Kept, encoding: Encoding) -> io::Result<Box<dyn BufRead + Send + '_>> {
-    encoding.decode(input.look()?)
+fn text(
+    input: &mut RereadableInput,
+    encoding: Encoding,
+) -> io::Result<Box<dyn BufRead + Send + '_>> {
+    encoding.decode(input.reread()?)
 }
 
 /// The kinds of bytes in a text.
@@ -168,7 +171,7 @@ fn each_line(
     mut take: impl FnMut(u64, &[u8]) -> bool,
 ) -> io::Result<()> {
     let mut lines = Lines::new(text, dialect.line_end());
-    let mut mark = tsv::Seeker::default();
+    let mut mark = tsv::MarkDetector::default();
     while let Some(line) = lines.next()? {
         let Line::Whole(line) = line else { continue };
         if mark.found(&line) {
@@ -247,14 +250,14 @@ struct Quotes {
     /// Whether a column needs its quotation marks, and all of them are valid.
     needed: bool,
     /// The first line that is not a quoted key and value, with the reason.
-    misfit: Option<(u64, String)>,
+    violation: Option<(u64, String)>,
 }
 
 impl Quotes {
     fn of(text: impl BufRead, dialect: Dialect) -> io::Result<Self> {
         let mut found = Self { all: true, ..Self::default() };
         let mut lines = Lines::new(text, dialect.line_end());
-        let mut mark = tsv::Seeker::default();
+        let mut mark = tsv::MarkDetector::default();
         loop {
             let first = lines.number + 1;
             let line = match lines.next_quoted()? {
@@ -262,7 +265,7 @@ impl Quotes {
                 Some(Line::Whole(line)) => line,
                 Some(Line::TooLong) => {
                     let why = "its quotation marks are misplaced or not closed".to_owned();
-                    return Ok(Self { misfit: Some((first, why)), ..Self::default() });
+                    return Ok(Self { violation: Some((first, why)), ..Self::default() });
                 }
             };
             if mark.found(&line) {
@@ -280,7 +283,7 @@ impl Quotes {
                 false => Err("its quotation marks are misplaced or not closed".to_owned()),
             });
             if let Err(why) = fits {
-                return Ok(Self { misfit: Some((first, why)), ..Self::default() });
+                return Ok(Self { violation: Some((first, why)), ..Self::default() });
             }
             let columns = tsv::columns(text).unwrap_or_default();
             found.all &= columns.iter().all(|column| column.is_quoted);

@@ -15,11 +15,11 @@ pub(super) const EXACT: &[u8] = b"\n\r\n";
 
 /// Finds [`EXACT`] in a sequence of lines.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Seeker {
+pub(super) struct MarkDetector {
     is_within: bool,
 }
 
-impl Seeker {
+impl MarkDetector {
     /// Whether the marker ends with this line.
     pub(super) fn found(&mut self, line: &[u8]) -> bool {
         let found = self.is_within && line == b"\r\n";
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quoted_columns_are_read_as_spreadsheets_mean_them() {
+    fn quoted_columns_follow_spreadsheet_rules() {
         let read = |line: &[u8]| split_quoted(line).map(|(key, value)| [key, value]);
         assert_eq!(read(b"\"a\"\t\"b\tc\"").unwrap(), [&b"a"[..], b"b\tc"]);
         assert_eq!(read(b"a\t\"{\"\"b\"\":1}\"").unwrap(), [&b"a"[..], b"{\"b\":1}"]);
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn only_records_that_could_be_misread_are_marked() {
+    fn only_ambiguous_records_are_marked() {
         let mut writer = Writer::default();
         assert_eq!(writer.record(b"a", b"\"1\"").unwrap(), b"a\t\"1\"\n");
         assert_eq!(writer.record(b"key", b"value").unwrap(), b"key\tvalue\n");

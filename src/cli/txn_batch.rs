@@ -18,7 +18,7 @@ use tetrarch_wire::{Outcome, TxnRequest};
 #[derive(Debug, Args)]
 pub(super) struct TxnArgs {
     #[command(flatten)]
-    space: NamespaceArgs,
+    namespace: NamespaceArgs,
     /// The file with the transaction in JSON: `{"if": […], "then": […], "else": […]}`; `-` is
     /// standard input.
     #[arg(default_value = "-")]
@@ -31,7 +31,7 @@ pub(super) struct TxnArgs {
 #[derive(Debug, Args)]
 pub(super) struct BatchArgs {
     #[command(flatten)]
-    space: NamespaceArgs,
+    namespace: NamespaceArgs,
     /// The file with one operation in JSON per line, such as `{"put": "k", "value": "v"}`; `-` is
     /// standard input.
     #[arg(default_value = "-")]
@@ -51,18 +51,18 @@ pub(super) async fn txn(args: TxnArgs, env: &Env) -> Result<(), CommandError> {
     read.map_err(|error| CommandError::file("read", &args.file, &error))?;
     let request: TxnRequest = serde_json::from_str(&text)
         .map_err(|error| CommandError::usage(format!("the input is not a transaction: {error}")))?;
-    let client = args.space.reach.client(env)?;
+    let client = args.namespace.connection.client(env)?;
     let idempotency = args.idempotency_key.map_or(Idempotency::Generated, Idempotency::Key);
     let txn = Txn::from(request).idempotency(idempotency);
-    let done = client.txn(&args.space.ns, &txn).await;
-    let done = done.map_err(|error| CommandError::write(&error))?;
-    let results: Vec<Value> = done.results.iter().map(|result| json!(result)).collect();
-    if args.space.json {
-        print::json(&json!(done));
+    let response = client.txn(&args.namespace.ns, &txn).await;
+    let response = response.map_err(|error| CommandError::write(&error))?;
+    let results: Vec<Value> = response.results.iter().map(|result| json!(result)).collect();
+    if args.namespace.json {
+        print::json(&json!(response));
         return Ok(());
     }
-    let which = if done.succeeded { "the conditions held" } else { "a condition did not hold" };
-    print::line(format!("{which}; revision {}", done.revision));
+    let which = if response.succeeded { "the conditions held" } else { "a condition did not hold" };
+    print::line(format!("{which}; revision {}", response.revision));
     for result in results {
         print::json(&result);
     }
@@ -71,9 +71,9 @@ pub(super) async fn txn(args: TxnArgs, env: &Env) -> Result<(), CommandError> {
 
 pub(super) async fn batch(args: BatchArgs, env: &Env) -> Result<(), CommandError> {
     let input = open(&args.file)?;
-    let client = args.space.reach.client(env)?;
+    let client = args.namespace.connection.client(env)?;
     let bad = std::sync::Arc::new(parking_lot::Mutex::new(None));
-    let broken = std::sync::Arc::clone(&bad);
+    let input_error = std::sync::Arc::clone(&bad);
     let lines = (1_u64..).zip(input.lines()).map_while(move |(number, line)| {
         let line = line.map_err(|error| error.to_string());
         let parsed = line.and_then(|line| match line.trim() {
@@ -83,7 +83,7 @@ pub(super) async fn batch(args: BatchArgs, env: &Env) -> Result<(), CommandError
         match parsed {
             Ok(op) => Some(op),
             Err(reason) => {
-                *broken.lock() = Some(format!("line {number}: {reason}"));
+                *input_error.lock() = Some(format!("line {number}: {reason}"));
                 None
             }
         }
@@ -92,14 +92,14 @@ pub(super) async fn batch(args: BatchArgs, env: &Env) -> Result<(), CommandError
     let bar = progress(None);
     let (mut failed, mut unknown) = (0_u64, 0_u64);
     let idempotency = args.idempotency_key.map_or(Idempotency::Generated, Idempotency::Key);
-    let mut results = std::pin::pin!(client.batch_with(&args.space.ns, ops, idempotency));
+    let mut results = std::pin::pin!(client.batch_with(&args.namespace.ns, ops, idempotency));
     while let Some(result) = results.next().await {
         let result = result.map_err(|error| CommandError::write(&error))?;
         bar.inc(1);
         let is_bad = result.status >= 400;
         failed += u64::from(is_bad);
         unknown += u64::from(is_bad && result.outcome == Outcome::Unknown);
-        if is_bad || (args.space.json && !args.quiet) {
+        if is_bad || (args.namespace.json && !args.quiet) {
             bar.suspend(|| print::json(&json!(result)));
         }
     }
@@ -110,7 +110,7 @@ pub(super) async fn batch(args: BatchArgs, env: &Env) -> Result<(), CommandError
             "{reason}\nthe {done} operations before it were sent, those after it were not"
         )));
     }
-    if !args.space.json {
+    if !args.namespace.json {
         print::line(format!("{} done, {failed} failed", done - failed));
     }
     match (failed, unknown) {

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_problem_says_since_when_it_exists_what_it_affects_and_what_to_do() {
+    fn problem_shows_age_effect_and_remedy() {
         let problems = vec![problem("critical", Some(10_000)), problem("notice", None)];
         let overview = ClusterOverview { wall_ms: 75_000, problems, ..ClusterOverview::default() };
         let shown = anstream::adapter::strip_str(&draw(&overview, 24)).to_string();

@@ -6,9 +6,9 @@
 //!
 //! Promises: `dev` prints the table when every node is ready. When a child exits, the others
 //! continue, and `dev` prints how it ended and how to start it again. On Ctrl-C or SIGTERM `dev`
-//! stops all children, and kills a child only after a time limit. A data directory stores the shape
-//! of its cluster (`dev.toml`), and another shape is an error. With `--secure` the directory also has
-//! the certificates and the administrator's token, which are made when they are missing.
+//! stops all children, and kills a child only after a time limit. A data directory stores the
+//! settings of its cluster (`dev.toml`), and other ones are an error. With `--secure` the directory
+//! also has the certificates and the administrator's token, which are made when they are missing.
 
 mod settings;
 mod table;
@@ -54,26 +54,26 @@ pub(super) struct DevArgs {
 pub(super) async fn run(args: DevArgs, env: &Env) -> Result<(), CommandError> {
     let DevArgs { nodes, groups, base_port, secure, .. } = args;
     let given = GivenSettings { nodes, groups, base_port, secure };
-    let shape = DevSettings::settle(&args.data_dir, given)?;
+    let settings = DevSettings::resolve(&args.data_dir, given)?;
     let _lock = settings::lock(&args.data_dir)?;
-    shape.check_ports()?;
-    let protection = if shape.secure { Protection::FULL } else { Protection::default() };
+    settings.check_ports()?;
+    let protection = if settings.secure { Protection::FULL } else { Protection::default() };
     let secure_dir = settings::secure_dir(&args.data_dir);
-    let files = SecureFiles::prepare(secure_dir, protection, shape.nodes, &*env.clock);
+    let files = SecureFiles::prepare(secure_dir, protection, settings.nodes, &*env.clock);
     let files = files.map_err(|error| CommandError::failed(error.to_string()))?;
-    shape.remember(&args.data_dir)?;
+    settings.save(&args.data_dir)?;
     // The handlers exist before the first child, so that no signal leaves a child without its
     // parent.
     let mut stop = Stop::listen()?;
     let mut children = Vec::new();
-    for node in 1..=shape.nodes {
-        children
-            .push(NodeProcess::start(&shape.birth(node, &args.data_dir, &files)).map_err(failed)?);
+    for node in 1..=settings.nodes {
+        let command = settings.node_command(node, &args.data_dir, &files);
+        children.push(NodeProcess::start(&command).map_err(failed)?);
     }
-    let client = client(&shape, &files, env)?;
+    let client = client(&settings, &files, env)?;
     let result = tokio::select! {
-        () = stop.asked() => Ok(()),
-        result = ready_then_watch(&client, (&shape, &files), &mut children, args.json, env) => result,
+        () = stop.received() => Ok(()),
+        result = ready_then_watch(&client, &settings, &files, &mut children, args.json, env) => result,
     };
     print::note("stopping the nodes");
     let stopped = join_all(children.iter_mut().map(NodeProcess::stop)).await;
@@ -108,7 +108,7 @@ impl Stop {
         })
     }
 
-    async fn asked(&mut self) {
+    async fn received(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
@@ -116,9 +116,9 @@ impl Stop {
     }
 }
 
-fn client(shape: &DevSettings, files: &SecureFiles, env: &Env) -> Result<Client, CommandError> {
+fn client(settings: &DevSettings, files: &SecureFiles, env: &Env) -> Result<Client, CommandError> {
     let options = ClientOptions {
-        endpoints: (1..=shape.nodes).map(|node| files.url(&shape.address(node))).collect(),
+        endpoints: (1..=settings.nodes).map(|node| files.url(&settings.address(node))).collect(),
         timeout: Duration::from_secs(5),
         pinned: false,
     };
@@ -129,14 +129,15 @@ fn client(shape: &DevSettings, files: &SecureFiles, env: &Env) -> Result<Client,
 
 async fn ready_then_watch(
     client: &Client,
-    (shape, files): (&DevSettings, &SecureFiles),
+    settings: &DevSettings,
+    files: &SecureFiles,
     children: &mut [NodeProcess],
     as_json: bool,
     env: &Env,
 ) -> Result<(), CommandError> {
     wait_ready(std::slice::from_ref(client), children, env).await.map_err(failed)?;
     let view = client.cluster().await.map_err(|error| CommandError::read(&error))?;
-    table::print(&view, (shape, files), children, as_json);
+    table::print(&view, settings, files, children, as_json);
     print::written()?;
     watch(children).await
 }
@@ -154,9 +155,9 @@ async fn watch(children: &mut [NodeProcess]) -> Result<(), CommandError> {
             return Err(CommandError::failed("all nodes have ended"));
         }
         let waits = living.iter_mut().map(|child| Box::pin(child.wait()));
-        let (how, which, _) = select_all(waits).await;
-        if let Some(child) = living.get(which) {
-            print::note(child.exit_message(&how.map_err(failed)?));
+        let (status, index, _) = select_all(waits).await;
+        if let Some(child) = living.get(index) {
+            print::note(child.exit_message(&status.map_err(failed)?));
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The shape of a local cluster: nodes, groups, ports, TLS and tokens; fixed when its data directory
-//! is created.
+//! The settings of a local cluster: nodes, groups, ports, TLS and tokens; fixed when its data
+//! directory is created.
 
 use std::fs::OpenOptions;
 use std::net::TcpListener;
@@ -37,26 +37,26 @@ pub(super) struct GivenSettings {
 }
 
 impl DevSettings {
-    /// Reads the shape from the data directory, or creates one from the flags. A flag that
+    /// Reads the settings from the data directory, or creates them from the flags. A flag that
     /// contradicts the directory is an error.
-    pub(super) fn settle(dir: &Path, given: GivenSettings) -> Result<Self, CommandError> {
+    pub(super) fn resolve(dir: &Path, given: GivenSettings) -> Result<Self, CommandError> {
         let GivenSettings { nodes, groups, base_port, secure } = given;
         let path = dir.join(FILE);
-        let kept = match std::fs::read_to_string(&path) {
+        let stored = match std::fs::read_to_string(&path) {
             Ok(text) => Some(toml::from_str::<Self>(&text).map_err(|error| {
                 CommandError::usage(format!("{}: {}", path.display(), error.message()))
             })?),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(error) => return Err(CommandError::file("read", &path, &error)),
         };
-        let shape = match kept {
+        let settings = match stored {
             None => Self {
                 nodes: nodes.unwrap_or(3),
                 groups,
                 base_port: base_port.unwrap_or(7101),
                 secure,
             },
-            Some(kept) => {
+            Some(stored) => {
                 let refuse = |given: String, has: String| {
                     Err(CommandError::usage(format!(
                         "{given}, but the cluster in {} has {has}; leave the flag out, \
@@ -64,41 +64,41 @@ impl DevSettings {
                         dir.display()
                     )))
                 };
-                if let Some(nodes) = nodes.filter(|nodes| *nodes != kept.nodes) {
-                    return refuse(format!("--nodes {nodes}"), kept.nodes.to_string());
+                if let Some(nodes) = nodes.filter(|nodes| *nodes != stored.nodes) {
+                    return refuse(format!("--nodes {nodes}"), stored.nodes.to_string());
                 }
-                if let Some(groups) = groups.filter(|groups| Some(*groups) != kept.groups) {
-                    let has = kept.groups.map_or("the default".to_owned(), |g| g.to_string());
+                if let Some(groups) = groups.filter(|groups| Some(*groups) != stored.groups) {
+                    let has = stored.groups.map_or("the default".to_owned(), |g| g.to_string());
                     return refuse(format!("--groups {groups}"), has);
                 }
-                if let Some(port) = base_port.filter(|port| *port != kept.base_port) {
-                    return refuse(format!("--base-port {port}"), kept.base_port.to_string());
+                if let Some(port) = base_port.filter(|port| *port != stored.base_port) {
+                    return refuse(format!("--base-port {port}"), stored.base_port.to_string());
                 }
-                if secure && !kept.secure {
+                if secure && !stored.secure {
                     return refuse("--secure".to_owned(), "neither TLS nor tokens".to_owned());
                 }
-                kept
+                stored
             }
         };
         let max = GROUPS_MAX;
-        if let Some(groups) = shape.groups.filter(|groups| !(1..=max).contains(groups)) {
+        if let Some(groups) = settings.groups.filter(|groups| !(1..=max).contains(groups)) {
             return Err(CommandError::usage(format!("--groups {groups}: give 1 to {max}")));
         }
-        if !(1..=limits::DEV_NODES_MAX).contains(&shape.nodes) {
+        if !(1..=limits::DEV_NODES_MAX).contains(&settings.nodes) {
             let max = limits::DEV_NODES_MAX;
             return Err(CommandError::usage(format!("--nodes must be from 1 to {max}")));
         }
-        let last = u64::from(shape.base_port) + shape.nodes - 1;
-        if shape.base_port == 0 || last > u64::from(u16::MAX) {
+        let last = u64::from(settings.base_port) + settings.nodes - 1;
+        if settings.base_port == 0 || last > u64::from(u16::MAX) {
             return Err(CommandError::usage(
                 "--base-port must be above 0 and leave a port for each node",
             ));
         }
-        Ok(shape)
+        Ok(settings)
     }
 
-    pub(super) fn remember(&self, dir: &Path) -> Result<(), CommandError> {
-        let text = toml::to_string(self).expect("a shape is plain TOML");
+    pub(super) fn save(&self, dir: &Path) -> Result<(), CommandError> {
+        let text = toml::to_string(self).expect("the settings are plain TOML");
         let path = dir.join(FILE);
         std::fs::write(&path, text).map_err(|error| CommandError::file("written", &path, &error))
     }
@@ -121,7 +121,7 @@ impl DevSettings {
     }
 
     /// The command that starts a node with the files that protect it.
-    pub(super) fn birth(&self, node: u64, root: &Path, files: &SecureFiles) -> NodeCommand {
+    pub(super) fn node_command(&self, node: u64, root: &Path, files: &SecureFiles) -> NodeCommand {
         let dir = root.join(format!("node-{node}"));
         // Environment variables must not override the settings of `dev`; log settings may differ.
         let mut unset = vec!["JOIN", "ADVERTISE", "CONFIG", "REPLICAS"];
@@ -184,59 +184,56 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_keeps_its_shape() {
+    fn directory_keeps_its_settings() {
         let dir = tempfile::tempdir().unwrap();
-        let settle = |given| DevSettings::settle(dir.path(), given);
+        let resolve = |given| DevSettings::resolve(dir.path(), given);
         let none = GivenSettings::default();
         let five = GivenSettings { nodes: Some(5), ..none };
-        let shape = settle(GivenSettings { base_port: Some(9000), ..five }).unwrap();
-        shape.remember(dir.path()).unwrap();
-        assert_eq!(settle(none).unwrap(), shape);
-        assert_eq!(settle(five).unwrap(), shape);
+        let settings = resolve(GivenSettings { base_port: Some(9000), ..five }).unwrap();
+        settings.save(dir.path()).unwrap();
+        assert_eq!(resolve(none).unwrap(), settings);
+        assert_eq!(resolve(five).unwrap(), settings);
         for given in [
             GivenSettings { nodes: Some(3), ..none },
             GivenSettings { groups: Some(7), ..none },
             GivenSettings { base_port: Some(1), ..none },
             GivenSettings { secure: true, ..none },
         ] {
-            let error = settle(given).unwrap_err();
+            let error = resolve(given).unwrap_err();
             assert!(error.text.contains("another --data-dir"), "{}", error.text);
         }
     }
 
     #[test]
-    fn a_secure_directory_stays_secure_and_one_of_an_older_release_is_plain() {
+    fn secure_flag_is_stored_only_when_set() {
         let [dir, secure_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let settle = |dir: &tempfile::TempDir, secure| {
-            DevSettings::settle(dir.path(), GivenSettings { secure, ..Default::default() }).unwrap()
+        let resolve = |dir: &tempfile::TempDir, secure| {
+            DevSettings::resolve(dir.path(), GivenSettings { secure, ..Default::default() })
+                .unwrap()
         };
         std::fs::write(dir.path().join(FILE), "nodes = 3\nbase_port = 7101\n").unwrap();
-        let plain = settle(&dir, false);
+        let plain = resolve(&dir, false);
         assert!(!plain.secure);
-        plain.remember(dir.path()).unwrap();
+        plain.save(dir.path()).unwrap();
         let text = std::fs::read_to_string(dir.path().join(FILE)).unwrap();
         assert!(!text.contains("secure"), "older releases refuse unknown fields: {text}");
 
-        settle(&secure_dir, true).remember(secure_dir.path()).unwrap();
-        assert!(settle(&secure_dir, false).secure && settle(&secure_dir, true).secure);
+        resolve(&secure_dir, true).save(secure_dir.path()).unwrap();
+        assert!(resolve(&secure_dir, false).secure && resolve(&secure_dir, true).secure);
     }
 
     #[test]
-    fn a_directory_in_use_and_a_port_in_use_are_refused() {
+    fn directory_or_port_in_use_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let held = lock(dir.path()).unwrap();
         assert!(lock(dir.path()).unwrap_err().text.contains("in use"));
-        drop(held);
-        // A process that a parallel test is starting may hold a copy of the file for a moment.
-        let free = (0..1_000).any(|_| {
-            std::thread::park_timeout(std::time::Duration::from_millis(10));
-            lock(dir.path()).is_ok()
-        });
-        assert!(free, "it is still locked");
+        // Closing is not enough: a process that a parallel test is starting has a copy of the file.
+        held.unlock().unwrap();
+        lock(dir.path()).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let given = GivenSettings { nodes: Some(1), base_port: Some(port), ..Default::default() };
-        let shape = DevSettings::settle(dir.path(), given).unwrap();
-        assert!(shape.check_ports().unwrap_err().text.contains("--base-port"));
+        let settings = DevSettings::resolve(dir.path(), given).unwrap();
+        assert!(settings.check_ports().unwrap_err().text.contains("--base-port"));
     }
 }

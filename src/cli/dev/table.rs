@@ -14,13 +14,14 @@ use tetrarch_wire::ClusterView;
 /// Prints the table, or the same as one JSON line.
 pub(super) fn print(
     view: &ClusterView,
-    (shape, files): (&DevSettings, &SecureFiles),
+    settings: &DevSettings,
+    files: &SecureFiles,
     children: &[NodeProcess],
     as_json: bool,
 ) {
     let groups = view.groups.len();
     let leads = |node: u64| view.groups.iter().filter(|g| g.leader == Some(node)).count();
-    let url = |node| files.url(&shape.address(node));
+    let url = |node| files.url(&settings.address(node));
     let absolute = |path| std::path::absolute(&path).unwrap_or(path);
     let secure = files.ca_file().map(absolute).zip(files.token_file().map(absolute));
     if as_json {

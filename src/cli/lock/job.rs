@@ -39,14 +39,14 @@ pub(super) struct Job {
     group: Pid,
     membership: Membership,
     /// The receiver of SIGCHLD.
-    news: unix::Signal,
+    child_signals: unix::Signal,
     terminal: Option<Terminal>,
     has_terminal: bool,
 }
 
 impl Job {
     pub(super) fn start(mut command: Command) -> io::Result<Self> {
-        let news = unix::signal(SignalKind::child())?;
+        let child_signals = unix::signal(SignalKind::child())?;
         // A process that loses its parent becomes a child of this process, so that it can be found.
         #[cfg(target_os = "linux")]
         rustix::process::set_child_subreaper(Some(getpid())).ok();
@@ -61,7 +61,7 @@ impl Job {
         };
         let membership = Membership::new(command, before.as_ref());
         let terminal = Terminal::open();
-        Ok(Self { command, group, membership, news, terminal, has_terminal: false })
+        Ok(Self { command, group, membership, child_signals, terminal, has_terminal: false })
     }
 
     /// Waits until the command ends or is stopped. Processes that it has started may continue.
@@ -81,9 +81,9 @@ impl Job {
             {
                 return Change::Stopped(signal);
             }
-            self.look();
+            self.refresh();
             tokio::select! {
-                _ = self.news.recv() => {}
+                _ = self.child_signals.recv() => {}
                 () = tokio::time::sleep(limits::COMMAND_SESSIONS_EVERY) => {}
             }
         }
@@ -91,7 +91,7 @@ impl Job {
 
     /// Records the sessions of the command's processes, and reads the exit status of those that
     /// lost their parents: unread ones fill the process table.
-    fn look(&mut self) {
+    fn refresh(&mut self) {
         let Ok(all) = Processes::read() else { return };
         self.membership.forget_sessions();
         self.membership.keep_sessions(&all);
@@ -130,7 +130,7 @@ impl Job {
     /// Waits until no process of the command runs.
     pub(super) async fn over(&self) {
         while !self.is_over() {
-            tokio::time::sleep(limits::COMMAND_LOOK_EVERY).await;
+            tokio::time::sleep(limits::COMMAND_POLL_INTERVAL).await;
         }
     }
 
@@ -193,14 +193,14 @@ impl Job {
     /// signal and is stopped too. Returns when the shell continues this process; [`Job::go_on`]
     /// then continues the command. Returns `false` when there is no such shell.
     pub(super) async fn suspend(&self) -> bool {
-        if Processes::read().is_ok_and(|all| all.are_we_orphaned()) {
+        if Processes::read().is_ok_and(|all| all.is_own_group_orphaned()) {
             return false;
         }
         self.signal(Signal::TSTP);
         let all_stopped = async {
             let running = |process: &Process| !process.is_stopped();
             while self.running().is_some_and(|all| all.iter().any(running)) {
-                tokio::time::sleep(limits::COMMAND_LOOK_EVERY).await;
+                tokio::time::sleep(limits::COMMAND_POLL_INTERVAL).await;
             }
         };
         // Editors use the signal to reset the terminal; a process that ignores it is stopped
@@ -217,7 +217,7 @@ impl Job {
 
     /// Continues the stopped processes, with the terminal if they had it and this process is in the
     /// foreground.
-    pub(super) fn go_on(&mut self) {
+    pub(super) fn resume(&mut self) {
         if self.has_terminal {
             self.lend_terminal();
         }

@@ -43,7 +43,7 @@ const BUSY: u8 = 75;
 #[derive(Debug, Args)]
 pub(super) struct LockArgs {
     #[command(flatten)]
-    space: NamespaceArgs,
+    namespace: NamespaceArgs,
     /// How long the lock stays held after this process has vanished.
     #[arg(long, default_value = "10s", value_parser = super::duration)]
     ttl: Duration,
@@ -68,18 +68,18 @@ pub(super) struct LockArgs {
 }
 
 pub(super) async fn run(args: LockArgs, env: &Env) -> Result<(), CommandError> {
-    let client = args.space.reach.client(env)?;
+    let client = args.namespace.connection.client(env)?;
     if args.get {
         return show(&client, &args).await;
     }
     let program = args.command.first().map_or("", String::as_str);
-    if !is_there(program) {
+    if !program_exists(program) {
         return Err(CommandError::usage(format!("there is no command \"{program}\" to run")));
     }
     let no_signals =
         |error: std::io::Error| CommandError::failed(format!("cannot listen for signals: {error}"));
     let mut signals = Signals::listen().map_err(no_signals)?;
-    let guard = match take(&client, &args, &mut signals).await? {
+    let guard = match acquire(&client, &args, &mut signals).await? {
         Ok(guard) => guard,
         // The exit code is the same as if the signal had ended this process.
         Err(signal) => return Err(silent(128 + signal.as_raw())),
@@ -90,7 +90,7 @@ pub(super) async fn run(args: LockArgs, env: &Env) -> Result<(), CommandError> {
             let ended = supervise::run(&mut job, &guard, &mut signals, args.grace).await;
             (ended, job.was_interrupted_alone())
         }
-        Err(failure) => (Err(failure), false),
+        Err(error) => (Err(error), false),
     };
     let was_held = guard.is_held();
     let released = tokio::select! {
@@ -106,15 +106,15 @@ pub(super) async fn run(args: LockArgs, env: &Env) -> Result<(), CommandError> {
         // A calling script expects to receive Ctrl-C too.
         kill_current_process_group(Signal::INT).ok();
     }
-    ended.map_err(|failure| match failure.code {
+    ended.map_err(|error| match error.code {
         // The message was already printed when it happened; programs read the last line.
-        LOST if !args.space.json => silent(LOST.into()),
-        _ => failure,
+        LOST if !args.namespace.json => silent(LOST.into()),
+        _ => error,
     })
 }
 
 /// Acquires the lock, waiting in its queue if necessary, unless a signal ends the wait.
-async fn take(
+async fn acquire(
     client: &Client,
     args: &LockArgs,
     signals: &mut Signals,
@@ -126,7 +126,7 @@ async fn take(
     };
     let mut ended_by = None;
     let signal = async { ended_by = Some(signals.next_end().await) };
-    let guard = client.lock_unless(&args.space.ns, &args.name, &options, signal).await;
+    let guard = client.lock_unless(&args.namespace.ns, &args.name, &options, signal).await;
     match (guard, ended_by) {
         (_, Some(signal)) => Ok(Err(signal)),
         (Ok(guard), None) => Ok(Ok(guard)),
@@ -146,7 +146,7 @@ fn this_process() -> String {
 
 /// Whether the program exists, checked first so that a typing error makes no client wait for the
 /// lock.
-fn is_there(program: &str) -> bool {
+fn program_exists(program: &str) -> bool {
     if program.contains('/') {
         return std::path::Path::new(program).is_file();
     }
@@ -172,9 +172,9 @@ fn silent(code: i32) -> CommandError {
 }
 
 async fn show(client: &Client, args: &LockArgs) -> Result<(), CommandError> {
-    let view = client.lock_state(&args.space.ns, &args.name).await;
+    let view = client.lock_state(&args.namespace.ns, &args.name).await;
     let view = view.map_err(|error| CommandError::read(&error))?;
-    if args.space.json {
+    if args.namespace.json {
         print::json(&json!(view));
         return Ok(());
     }

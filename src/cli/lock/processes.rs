@@ -176,7 +176,7 @@ impl Processes {
 
     /// Whether no shell waits for the process group of this process, so that nothing could continue
     /// it after a stop.
-    pub(super) fn are_we_orphaned(&self) -> bool {
+    pub(super) fn is_own_group_orphaned(&self) -> bool {
         let group = getpgrp();
         let parent = |process: &Process| {
             self.0.iter().find(|other| other.pid.as_raw_pid() == process.parent)
@@ -198,7 +198,7 @@ mod tests {
     const OURS: i32 = 5;
 
     #[test]
-    fn a_name_may_contain_anything() {
+    fn process_name_may_contain_any_character() {
         let rest = "S 7 41 40 34816 41 4194304 1 0 0 0 0 0 0 0 20 0 3 0 100 1 1";
         for name in ["sh", "a b", "x) Z 1 (y", ")", "(", ""] {
             let process = Process::parse(&format!("42 ({name}) {rest}\n")).unwrap();
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_of_a_command_outlive_its_processes_but_for_daemons() {
+    fn command_keeps_its_sessions_but_not_daemons() {
         let us = getpid().as_raw_pid();
         let command = Pid::from_raw(MAX + 1).unwrap();
         let daemon = [MAX + 2, us, MAX + 2, MAX + 2];
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_older_than_the_command_does_not_belong_to_it() {
+    fn older_processes_do_not_belong_to_the_command() {
         let us = getpid().as_raw_pid();
         let older = [MAX + 1, us, MAX + 1, OURS];
         let before = with_us(&[older, [MAX + 2, MAX + 1, MAX + 2, OURS]]);

@@ -28,7 +28,7 @@ const FOR_THE_COMMAND: [Signal; 2] = [Signal::USR1, Signal::USR2];
 
 /// The action that a signal requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asks {
+pub(super) enum SignalAction {
     /// To end the command.
     End(Signal),
     /// Suspend the command, as Ctrl-Z does.
@@ -41,41 +41,40 @@ pub(super) enum Asks {
 
 /// The handled signals.
 #[derive(Debug)]
-pub(super) struct Signals(Vec<(Asks, unix::Signal)>);
+pub(super) struct Signals(Vec<(SignalAction, unix::Signal)>);
 
 impl Signals {
     /// Handles all signals that would end this process.
     pub(super) fn listen() -> std::io::Result<Self> {
-        let ending = ENDING.map(|signal| (signal, Asks::End(signal)));
-        let passed = FOR_THE_COMMAND.map(|signal| (signal, Asks::Pass(signal)));
+        let ending = ENDING.map(|signal| (signal, SignalAction::End(signal)));
+        let passed = FOR_THE_COMMAND.map(|signal| (signal, SignalAction::Pass(signal)));
         let mut signals = Self(Vec::new());
-        let resize = (Signal::WINCH, Asks::Resize);
-        for (signal, asks) in ending.into_iter().chain(passed).chain([resize]) {
-            signals.add(signal, asks)?;
+        let resize = (Signal::WINCH, SignalAction::Resize);
+        for (signal, action) in ending.into_iter().chain(passed).chain([resize]) {
+            signals.add(signal, action)?;
         }
         Ok(signals)
     }
 
     /// Handles Ctrl-Z too. Before the command runs, Ctrl-Z stops this process by default.
     pub(super) fn listen_for_stops(&mut self) -> std::io::Result<()> {
-        self.add(Signal::TSTP, Asks::Stop)
+        self.add(Signal::TSTP, SignalAction::Stop)
     }
 
-    fn add(&mut self, signal: Signal, asks: Asks) -> std::io::Result<()> {
+    fn add(&mut self, signal: Signal, action: SignalAction) -> std::io::Result<()> {
         if !is_ignored(signal) {
-            self.0.push((asks, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
+            self.0.push((action, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
         }
         Ok(())
     }
 
     /// Waits for the next signal.
-    pub(super) async fn next(&mut self) -> Asks {
+    pub(super) async fn next(&mut self) -> SignalAction {
         poll_fn(|context| {
-            let mut came = self
-                .0
-                .iter_mut()
-                .filter_map(|(asks, stream)| stream.poll_recv(context).is_ready().then_some(*asks));
-            came.next().map_or(Poll::Pending, Poll::Ready)
+            let mut received = self.0.iter_mut().filter_map(|(action, stream)| {
+                stream.poll_recv(context).is_ready().then_some(*action)
+            });
+            received.next().map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }
@@ -83,7 +82,7 @@ impl Signals {
     /// Waits for the next signal that asks for an end.
     pub(super) async fn next_end(&mut self) -> Signal {
         loop {
-            if let Asks::End(signal) = self.next().await {
+            if let SignalAction::End(signal) = self.next().await {
                 return signal;
             }
         }

@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use tokio::time::sleep;
 
 use super::job::{Change, Job};
-use super::signals::{Asks, Signals};
+use super::signals::{SignalAction, Signals};
 use super::{CommandError, LOST, silent};
 use crate::{limits, print};
 use tetrarch_client::LockGuard;
@@ -50,11 +50,11 @@ pub(super) async fn run(
                     }
                 }
             },
-            asked = signals.next() => match asked {
-                Asks::Pass(signal) => job.signal_command(signal),
-                Asks::Resize => job.signal(Signal::WINCH),
-                Asks::Stop => drop(suspend(job, guard).await),
-                Asks::End(signal) => {
+            action = signals.next() => match action {
+                SignalAction::Pass(signal) => job.signal_command(signal),
+                SignalAction::Resize => job.signal(Signal::WINCH),
+                SignalAction::Stop => drop(suspend(job, guard).await),
+                SignalAction::End(signal) => {
                     end(job, signals, signal, end_of_grace(guard, grace)).await;
                     break;
                 }
@@ -75,8 +75,8 @@ async fn take_stop(job: &mut Job, guard: &LockGuard, signal: i32) -> bool {
         job.signal(Signal::CONT);
         return true;
     }
-    let goes_on = !(wants_terminal || job.has_terminal()) || suspend(job, guard).await;
-    goes_on || !wants_terminal
+    let continues = !(wants_terminal || job.has_terminal()) || suspend(job, guard).await;
+    continues || !wants_terminal
 }
 
 /// Stops the command and this process until a shell continues them. If the lock has ended by then,
@@ -85,7 +85,7 @@ async fn take_stop(job: &mut Job, guard: &LockGuard, signal: i32) -> bool {
 async fn suspend(job: &mut Job, guard: &LockGuard) -> bool {
     let was_stopped = job.suspend().await;
     if !was_stopped || guard.is_held() {
-        job.go_on();
+        job.resume();
     }
     was_stopped
 }
@@ -154,7 +154,7 @@ async fn end(
         tokio::select! {
             () = &mut timeout => return kill(job).await,
             again = signals.next_end() => job.ask_to_end(again),
-            () = sleep(limits::COMMAND_LOOK_EVERY) => {}
+            () = sleep(limits::COMMAND_POLL_INTERVAL) => {}
         }
     }
 }
@@ -164,7 +164,7 @@ async fn kill(job: &Job) {
     let killed = async {
         while !job.is_over() {
             job.signal(Signal::KILL);
-            sleep(limits::COMMAND_LOOK_EVERY).await;
+            sleep(limits::COMMAND_POLL_INTERVAL).await;
         }
     };
     let mut killed = pin!(killed);

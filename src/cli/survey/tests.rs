@@ -20,7 +20,7 @@ fn import(bytes: &[u8], format: Format, header: Option<bool>) -> Result<Pairs, S
 }
 
 fn import_from(path: &Path, format: Format, header: Option<bool>) -> Result<Pairs, String> {
-    let mut input = Kept::open(path).unwrap();
+    let mut input = RereadableInput::open(path).unwrap();
     let reading = survey(&mut input, format, header).map_err(|refusal| refusal.to_string())?;
     let text = input.into_text(reading.encoding).unwrap();
     let pair = |record: Record| (record.key.to_vec(), record.value.to_vec());
@@ -73,7 +73,7 @@ fn saved(text: &str) -> Vec<(&'static str, Vec<u8>)> {
 }
 
 #[test]
-fn a_file_reads_the_same_however_it_was_saved() {
+fn file_reads_the_same_in_every_encoding() {
     let stanzas = "Package: a\nVersion: 1\n é\n\nPackage: b\nVersion: 2\n";
     let stanza_pairs =
         pairs(&[("a/1", "Package: a\nVersion: 1\n é\n"), ("b/2", "Package: b\nVersion: 2\n")]);
@@ -99,7 +99,7 @@ fn a_file_reads_the_same_however_it_was_saved() {
 }
 
 #[test]
-fn a_pipe_reads_as_a_file_however_its_text_arrives() {
+fn pipe_reads_like_a_file_in_any_chunks() {
     let quoted = "\"k\"\t\"v\"\n".repeat(6000);
     let cases: [(Format, &[&[u8]]); 10] = [
         (Format::Tsv, &[b"a\t5\" pipe\n", b"b\t\"x\"\n", b"c\tplain\n"]),
@@ -120,7 +120,7 @@ fn a_pipe_reads_as_a_file_however_its_text_arrives() {
 }
 
 #[test]
-fn cells_of_a_spreadsheet_are_read_as_it_means_them() {
+fn spreadsheet_cells_are_unquoted() {
     let text = "a\t\"{\"\"x\"\":1}\"\r\nb\t\"two\nlines\"\r\nc\tplain\r\n";
     let right = pairs(&[("a", "{\"x\":1}"), ("b", "two\nlines"), ("c", "plain")]);
     for (how, bytes) in saved(&text.replace("\r\n", "\n")) {
@@ -157,7 +157,7 @@ fn ambiguous_input_is_refused_with_its_line() {
 }
 
 #[test]
-fn the_header_option_overrides_the_detection_of_a_header() {
+fn header_option_overrides_detection() {
     let text = b"key\tvalue\na\t1\n";
     let both = pairs(&[("key", "value"), ("a", "1")]);
     assert_eq!(import(text, Format::Tsv, Some(true)), Ok(pairs(&[("a", "1")])));
@@ -209,7 +209,7 @@ fn tricky() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn what_is_exported_is_imported_the_same(
+    fn export_round_trips_through_import(
         records in prop::collection::vec((tricky().prop_filter("a key", |k| !k.is_empty()), tricky()), 0..6),
         content_type in prop::option::of("[a-z]{1,5}/[a-z]{1,5}"), expires_at_ms: Option<u64>
     ) {
