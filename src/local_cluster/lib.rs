@@ -89,14 +89,14 @@ pub async fn wait_ready(
     let deadline = env.clock.now() + std::time::Duration::from_secs(seconds);
     loop {
         for child in children.iter_mut() {
-            if let Some(how) = child.ended()? {
-                return Err(LocalClusterError::Ended(child.exit_message(&how)));
+            if let Some(status) = child.ended()? {
+                return Err(LocalClusterError::Ended(child.exit_message(&status)));
             }
         }
-        let asked = clients
+        let requests = clients
             .iter()
             .flat_map(|client| client.endpoints().iter().map(move |url| client.ready(url)));
-        let answers = futures_util::future::join_all(asked).await;
+        let answers = futures_util::future::join_all(requests).await;
         if answers.iter().all(|ready| *ready) {
             return Ok(());
         }

@@ -196,8 +196,8 @@ impl NodeProcess {
 
     /// A message with the node, its exit status, its last log lines and the command that starts it
     /// again.
-    pub fn exit_message(&self, how: &ExitStatus) -> String {
-        let how = match (how.signal(), how.code()) {
+    pub fn exit_message(&self, status: &ExitStatus) -> String {
+        let status = match (status.signal(), status.code()) {
             (Some(signal), _) => format!("was ended by signal {signal}"),
             (None, Some(code)) => format!("exited with code {code}"),
             (None, None) => "ended".to_owned(),
@@ -206,7 +206,7 @@ impl NodeProcess {
         let tail =
             if tail.is_empty() { String::new() } else { format!("; its last lines:\n{tail}") };
         format!(
-            "node {} (pid {}) {how}{tail}\nits log is {}; to start it again:\n  {}",
+            "node {} (pid {}) {status}{tail}\nits log is {}; to start it again:\n  {}",
             self.node,
             self.pid,
             self.log.display(),

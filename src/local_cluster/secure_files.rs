@@ -274,12 +274,14 @@ mod tests {
     }
 
     #[test]
-    fn files_are_kept_until_a_certificate_ends_soon() {
+    fn certificates_are_renewed_only_near_expiry() {
         let root = tempfile::tempdir().unwrap();
-        let clock = Env::system().clock;
-        let files = prepare(root.path(), &*clock);
+        let system = Env::system().clock;
+        // The clock stands still, so the speed of the machine does not matter.
+        let clock = RenewalClock { now: system.now(), wall_ms: system.wall_ms() };
+        let files = prepare(root.path(), &clock);
         let before = contents(&files);
-        assert_eq!(contents(&prepare(root.path(), &*clock)), before);
+        assert_eq!(contents(&prepare(root.path(), &clock)), before);
 
         let valid = LOCAL_CERTIFICATE_VALID - LOCAL_CERTIFICATE_RENEW_BEFORE;
         let later = |seconds: u64| RenewalClock {
@@ -293,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_or_damaged_preparation_is_repaired() {
+    fn incomplete_files_are_repaired() {
         let root = tempfile::tempdir().unwrap();
         let clock = Env::system().clock;
         let files = prepare(root.path(), &*clock);
@@ -304,8 +306,8 @@ mod tests {
         assert_ne!(after[3], before[3]);
         // Without its certificate, the key of the authority is useless, and so is all it has signed.
         remove(&files.ca_file().unwrap()).unwrap();
-        let anew = contents(&prepare(root.path(), &*clock));
-        assert!(anew[0] != after[0] && anew[2] != after[2] && anew[3] != after[3]);
+        let recreated = contents(&prepare(root.path(), &*clock));
+        assert!(recreated[0] != after[0] && recreated[2] != after[2] && recreated[3] != after[3]);
         files.credentials().unwrap();
     }
 
