@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
-use axum::http::{Extensions, HeaderMap, Method, StatusCode, Uri, header};
+use axum::http::{Extensions, HeaderMap, Method, Uri, header};
 use axum::response::Response;
 use futures_util::future::{BoxFuture, Shared, ready};
 use futures_util::{FutureExt, StreamExt, stream};
@@ -20,7 +20,8 @@ use futures_util::{FutureExt, StreamExt, stream};
 use tetrarch_model::WriteOp;
 use tetrarch_placement::Right;
 use tetrarch_service::{
-    Access, Credentials, KeyRange, KeyRequest, Proof, Service, Step, TxnRequest, Unauthenticated,
+    Access, Credentials, ErrorCode, KeyRange, KeyRequest, Proof, Service, Step, TxnRequest,
+    Unauthenticated,
 };
 use tetrarch_tls::CertificateOwner;
 use tetrarch_wire::{FINALIZE_PATH, NODES_PATH};
@@ -28,11 +29,11 @@ use tetrarch_wire::{FINALIZE_PATH, NODES_PATH};
 use super::keys::read::key_of;
 use super::parse::{Query, lock_path, namespace_text, segment};
 use super::routes::{KEYS_ROUTE, RouteEntry};
-use super::scan::range_of;
 use super::server::concurrency_limits::LimitClass;
 use super::server::error::HttpError;
 use super::watch::watched;
 use super::{ApiState, ClientCertificate, RequestContext};
+use crate::parameters::query::{KEY, KEY64, PREV};
 
 /// What a request needs. The namespace and the keys are those that it names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -252,11 +253,11 @@ fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
 }
 
 fn unavailable(detail: &str) -> HttpError {
-    HttpError::refused(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)
+    HttpError::refused(ErrorCode::Unavailable, detail)
 }
 
 fn unauthenticated(reason: Unauthenticated) -> HttpError {
-    HttpError::refused(StatusCode::UNAUTHORIZED, "unauthenticated", reason.to_string())
+    HttpError::refused(ErrorCode::Unauthenticated, reason.to_string())
 }
 
 /// Creates the refusal of what the client's user may not do.
@@ -265,7 +266,7 @@ fn forbidden(access: &Access, what: &str) -> HttpError {
         "user {} lacks {what}: an administrator can give it with a role",
         access.user().unwrap_or_default()
     );
-    HttpError::refused(StatusCode::FORBIDDEN, "forbidden", detail)
+    HttpError::refused(ErrorCode::Forbidden, detail)
 }
 
 /// Refuses a key for which the client lacks a right.
@@ -365,7 +366,7 @@ fn check(access: &Access, need: Need, uri: &Uri) -> Result<(), HttpError> {
         Need::Key(right) => {
             let (namespace, key) = key_of(uri)?;
             // The response has the previous value.
-            if query.raw("prev").is_some() {
+            if query.has(&PREV) {
                 check_key(access, Right::Read, &namespace, &key)?;
             }
             check_key(access, right, &namespace, &key)
@@ -377,7 +378,7 @@ fn check(access: &Access, need: Need, uri: &Uri) -> Result<(), HttpError> {
             check_key(access, Right::Write, &namespace, &key)
         }
         Need::QueryKey(right) => {
-            let key = query.bytes_or_base64("key", "key64")?.unwrap_or_default();
+            let key = query.either(&KEY, &KEY64)?.unwrap_or_default();
             check_key(access, right, &namespace_text(path)?, &key)
         }
         Need::Lock => {
@@ -385,10 +386,7 @@ fn check(access: &Access, need: Need, uri: &Uri) -> Result<(), HttpError> {
             check_key(access, Right::Lock, &namespace, name.as_bytes())
         }
         Need::Range(right) => {
-            let range = match query.raw("key").or_else(|| query.raw("key64")) {
-                Some(_) => watched(&query)?,
-                None => range_of(&query)?.0,
-            };
+            let range = watched(&query)?;
             check_range(access, right, &namespace_text(path)?, &range)
         }
         Need::Namespace(right) => check_namespace(access, right, &namespace_of(path)?),

@@ -2,11 +2,11 @@
 
 use axum::Json;
 use axum::extract::Request;
-use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
 use crate::limits::ADMIN_BODY_BYTES_MAX;
 use tetrarch_model::{Incarnation, NodeId};
+use tetrarch_service::ErrorCode;
 use tetrarch_tls::CertificateOwner;
 use tetrarch_wire::{
     ChangeReply, DigestView, GroupDigest, JoinRequest, KnownNode, ReplaceRequest, RouteReplica,
@@ -14,8 +14,7 @@ use tetrarch_wire::{
 };
 
 use super::access::check_known;
-use super::openapi::params::RouteQuery;
-use super::parse::{query, route_query};
+use super::parse::{refuse_query, route_query};
 use super::server::body::read_json;
 use super::server::error::HttpError;
 use super::server::response_headers::KvHeaders;
@@ -29,7 +28,7 @@ pub(super) async fn cluster(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    query(request.uri().query(), &[])?;
+    refuse_query(request.uri().query())?;
     let view = cluster_json::cluster(&state.service.cluster().await);
     Ok(answer(state, request_ctx, view))
 }
@@ -42,7 +41,7 @@ pub(super) async fn digest(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    query(request.uri().query(), &[])?;
+    refuse_query(request.uri().query())?;
     let made = state.service.digests(&request_ctx.context()).await?;
     let groups = made.into_iter().map(|(group, digest)| GroupDigest {
         group: group.0,
@@ -56,7 +55,6 @@ pub(super) async fn digest(
 
 /// Returns the group and the nodes that hold a key.
 #[utoipa::path(get, path = "/v1/route", operation_id = "get_route", tag = "cluster",
-    params(RouteQuery),
     responses((status = 200, description = "Its group and nodes", body = RouteView)))]
 pub(super) async fn route(
     state: &ApiState,
@@ -103,7 +101,7 @@ pub(super) async fn join(
         && !nodes.iter().any(|node| node.0 == id)
     {
         let detail = format!("the certificate is not that of node {id}: give the node its own one");
-        return Err(HttpError::refused(StatusCode::FORBIDDEN, "forbidden", detail));
+        return Err(HttpError::refused(ErrorCode::Forbidden, detail));
     }
     let digits = incarnation.len() == 16 && incarnation.bytes().all(|b| b.is_ascii_hexdigit());
     let incarnation = digits.then(|| u64::from_str_radix(&incarnation, 16).ok()).flatten();

@@ -29,6 +29,7 @@ use super::parse::time::rfc3339;
 use super::routes::RouteEntry;
 use super::trace::RequestOrigin;
 use crate::limits::{AUDIT_FILE_BYTES, AUDIT_FILES_MAX, AUDIT_QUEUE_RECORDS, AUDIT_TARGET_BYTES};
+use crate::parameters::query::{END, KEY, PREFIX, START};
 
 /// Whether a node of this process has an audit log. Its requests then know where they come from.
 static IS_ON: AtomicBool = AtomicBool::new(false);
@@ -47,13 +48,12 @@ pub struct AuditLog {
 }
 
 /// A line of the log.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize)]
 struct AuditRecord {
     time: String,
     request_id: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     user: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     from: Option<String>,
     method: &'static str,
     /// The path, which names the namespace and the key, and the range of a scan.
@@ -216,7 +216,7 @@ fn target(request: &Request) -> String {
     let mut target = request.uri().path().to_owned();
     let names_keys = |pair: &&str| {
         let name = pair.split('=').next().unwrap_or_default();
-        matches!(name.trim_end_matches("64"), "key" | "prefix" | "start" | "end")
+        [KEY, PREFIX, START, END].iter().any(|known| known.name() == name.trim_end_matches("64"))
     };
     let pairs = request.uri().query().unwrap_or_default().split('&').filter(names_keys);
     for (number, pair) in pairs.enumerate() {

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use axum::extract::Request;
-use axum::http::{StatusCode, Uri};
+use axum::http::Uri;
 use axum::response::Response;
 use bytes::Bytes;
 
 use tetrarch_placement::{AccessCommand, AccessState, Right, Rule, TokenEntry, TokenHash};
 use tetrarch_runtime::random_token;
-use tetrarch_service::{Access, token_hash};
+use tetrarch_service::{Access, ErrorCode, token_hash};
 use tetrarch_wire::{
     AUTH_PATH, AuthRole, AuthRule, AuthSelf, AuthToken, AuthUser, AuthView, ChangeReply,
     RoleChange, TokenCreated, TokenRequest, UserChange,
@@ -20,9 +20,8 @@ use tetrarch_wire::{
 
 use super::admin::{answer, changed};
 use super::keys::envelope::text_or_64;
-use super::openapi::params::{RolePath, TokenPath, UserPath};
 use super::parse::time::{duration_of, rfc3339};
-use super::parse::{base64url, query, segment};
+use super::parse::{base64url, refuse_query, segment};
 use super::server::body::read_json;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
@@ -36,7 +35,7 @@ pub(super) async fn show(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    query(request.uri().query(), &[])?;
+    refuse_query(request.uri().query())?;
     let access = state.service.access_state(&request_ctx.context()).await?;
     Ok(answer(state, request_ctx, view(&access)))
 }
@@ -49,7 +48,7 @@ pub(super) async fn own(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    query(request.uri().query(), &[])?;
+    refuse_query(request.uri().query())?;
     let rules = match &request_ctx.access {
         Access::Open => Vec::new(),
         Access::Of(grant) => grant.rules().iter().map(rule_view).collect(),
@@ -81,11 +80,10 @@ pub(super) async fn open(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    query(request.uri().query(), &[])?;
+    refuse_query(request.uri().query())?;
     if state.must_require_auth {
         return Err(HttpError::refused(
-            StatusCode::CONFLICT,
-            "refused",
+            ErrorCode::Refused,
             "this node runs with admin-token-file, so the cluster requires tokens: restart all nodes \
              without that setting first",
         ));
@@ -95,7 +93,7 @@ pub(super) async fn open(
 
 /// Creates a user, or replaces the roles of one.
 #[utoipa::path(put, path = "/v1/auth/users/{user}", operation_id = "put_user", tag = "auth",
-    params(UserPath), request_body = UserChange,
+    request_body = UserChange,
     responses((status = 200, description = "The user has these roles", body = ChangeReply)))]
 pub(super) async fn put_user(
     state: &ApiState,
@@ -110,7 +108,6 @@ pub(super) async fn put_user(
 
 /// Deletes a user, and revokes all tokens of this user.
 #[utoipa::path(delete, path = "/v1/auth/users/{user}", operation_id = "delete_user", tag = "auth",
-    params(UserPath),
     responses((status = 200, description = "Deleted", body = ChangeReply)))]
 pub(super) async fn delete_user(
     state: &ApiState,
@@ -122,7 +119,7 @@ pub(super) async fn delete_user(
 
 /// Creates a role, or replaces the rules of one.
 #[utoipa::path(put, path = "/v1/auth/roles/{role}", operation_id = "put_role", tag = "auth",
-    params(RolePath), request_body = RoleChange,
+    request_body = RoleChange,
     responses((status = 200, description = "The role has these rules", body = ChangeReply)))]
 pub(super) async fn put_role(
     state: &ApiState,
@@ -137,7 +134,6 @@ pub(super) async fn put_role(
 
 /// Deletes a role that no user has.
 #[utoipa::path(delete, path = "/v1/auth/roles/{role}", operation_id = "delete_role", tag = "auth",
-    params(RolePath),
     responses((status = 200, description = "Deleted", body = ChangeReply)))]
 pub(super) async fn delete_role(
     state: &ApiState,
@@ -162,7 +158,6 @@ pub(super) async fn create_token(
 
 /// Revokes a token.
 #[utoipa::path(delete, path = "/v1/auth/tokens/{token}", operation_id = "revoke_token", tag = "auth",
-    params(TokenPath),
     responses((status = 200, description = "Revoked", body = ChangeReply)))]
 pub(super) async fn revoke_token(
     state: &ApiState,
@@ -179,7 +174,7 @@ async fn remove(
     uri: &Uri,
     command: impl FnOnce(String) -> AccessCommand,
 ) -> Result<Response, HttpError> {
-    query(uri.query(), &[])?;
+    refuse_query(uri.query())?;
     change(state, request_ctx, command(name_in(uri.path())?)).await
 }
 
@@ -237,7 +232,7 @@ fn checked(token: String) -> Result<String, HttpError> {
 fn no_randomness(reason: &str) -> HttpError {
     let detail =
         format!("the system gives this node no random numbers ({reason}); ask another one");
-    HttpError::refused(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)
+    HttpError::refused(ErrorCode::Unavailable, detail)
 }
 
 /// Returns the name in the last segment of the path.

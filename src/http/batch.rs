@@ -35,13 +35,12 @@ use tokio_util::sync::CancellationToken;
 use crate::limits::{BATCH_PORTIONS_MAX, BATCH_STALL_MAX, BATCH_UNREAD_MAX};
 use tetrarch_runtime::{Clock, Tasks};
 use tetrarch_service::eventual::{EventualBatchOp, EventualNamespace};
-use tetrarch_service::{Batch, BatchOp, Context, IdempotencyKey};
+use tetrarch_service::{Batch, BatchOp, Context, ErrorCode, IdempotencyKey};
 use tetrarch_wire::{BatchEnd, BatchLine, BatchResult, NDJSON};
 
 use super::access::{check_known, check_rights};
 use super::idempotency::once;
-use super::openapi::params::{OnceHeaders, SpacePath};
-use super::parse::{content_type, namespace_path, query};
+use super::parse::{content_type, namespace_path, refuse_query};
 use super::server::concurrency_limits::Permit;
 use super::server::error::HttpError;
 use super::server::response_headers::KvHeaders;
@@ -51,7 +50,9 @@ use lines::{BatchChunk, BodyEnd, LineReader, NamespaceMode, NextChunk, ParsedLin
 use result::{ChunkResults, write_line};
 use results::{Results, Unread};
 
-pub(super) use result::{empty as empty_result, refused as refused_result};
+pub(super) use result::{
+    empty as empty_result, failed as failed_result, refused as refused_result,
+};
 pub(super) use results::ResultRoom;
 
 /// Executes many operations, each independently.
@@ -60,7 +61,6 @@ pub(super) use results::ResultRoom;
     path = "/v1/ns/{ns}/batch",
     operation_id = "batch",
     tag = "keys",
-    params(SpacePath, OnceHeaders),
     request_body(content = BatchLine, content_type = "application/x-ndjson",
         description = "One operation per line"),
     responses((status = 200,
@@ -73,7 +73,7 @@ pub(super) async fn batch(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, body) = request.into_parts();
-    query(parts.uri.query(), &[])?;
+    refuse_query(parts.uri.query())?;
     lines_or_nothing(&parts.headers)?;
     let namespace = namespace_path(parts.uri.path())?;
     check_known(&request_ctx.access, &namespace)?;
@@ -238,7 +238,7 @@ impl BatchRun {
             }
         };
         let Some(BodyEnd { code, detail }) = ended else { return };
-        let (end, code) = (true, code.map(str::to_owned));
+        let (end, code) = (true, code.map(|code| code.as_str().to_owned()));
         if code.is_some() {
             lines.discard().await;
         }
@@ -254,7 +254,7 @@ impl From<Unread> for BodyEnd {
              lines without a result were not run; send them again in a smaller batch, or read the \
              answer while sending"
         );
-        Self { code: Some("results_unread"), detail: Some(detail) }
+        Self { code: Some(ErrorCode::ResultsUnread), detail: Some(detail) }
     }
 }
 

@@ -14,18 +14,20 @@ use tetrarch_service::GroupRows;
 use tetrarch_wire::{CHANGES_TYPE, CutView, GroupIndex, ROWS_TYPE};
 
 use super::admin::answer;
-use super::parse::{Query, query};
+use super::parse::{Query, refuse_query};
 use super::placement::group_in;
 use super::server::concurrency_limits::Permit;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
 use crate::limits::{ROW_STREAM_BYTES, ROW_STREAM_SIGN};
+use crate::parameters::query::AFTER;
+use crate::parameters::sets;
 
 /// Streams the rows of this node's replica of a group.
 ///
 /// They reflect every write that was acknowledged before the request.
 #[utoipa::path(get, path = "/v1/cluster/groups/{group}/rows", operation_id = "get_group_rows",
-    tag = "cluster", params(("group" = u64, Path, description = "The group's id")),
+    tag = "cluster",
     responses((status = 200, description = "The rows; complete if they have their end",
         content((String = "application/vnd.tetrarch.rows")))))]
 pub(super) async fn rows(
@@ -33,7 +35,7 @@ pub(super) async fn rows(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    query(request.uri().query(), &[])?;
+    refuse_query(request.uri().query())?;
     let group: GroupId = group_in(request.uri().path())?;
     let permit = state.permits.rows()?;
     let rows = state.service.group_rows(group, &request_ctx.context()).await?;
@@ -48,8 +50,7 @@ pub(super) async fn rows(
 ///
 /// The page may end before the newest change: its last index tells from where to go on.
 #[utoipa::path(get, path = "/v1/cluster/groups/{group}/changes", operation_id = "get_group_changes",
-    tag = "cluster", params(("group" = u64, Path, description = "The group's id"),
-        ("after" = Option<u64>, Query, description = "The last index that is known; 0 if omitted")),
+    tag = "cluster",
     responses((status = 200, description = "A page of changes",
         content((String = "application/vnd.tetrarch.changes")))))]
 pub(super) async fn changes(
@@ -57,7 +58,8 @@ pub(super) async fn changes(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let after = Query::of(request.uri().query(), &["after"])?.number("after")?.unwrap_or_default();
+    let query = Query::of(request.uri().query(), sets::GROUP_CHANGES.names())?;
+    let after = query.get(&AFTER)?.unwrap_or_default();
     let group: GroupId = group_in(request.uri().path())?;
     let page = state.service.group_changes(group, after, &request_ctx.context()).await?;
     let mut response = Response::new(Body::from(page.encode()));
@@ -77,7 +79,7 @@ pub(super) async fn cut(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    query(request.uri().query(), &[])?;
+    refuse_query(request.uri().query())?;
     let cut = state.service.cut(&request_ctx.context()).await?;
     let groups = cut.groups.into_iter().map(|(group, index)| GroupIndex { group: group.0, index });
     let view = CutView { wall_ms: cut.wall_ms, groups: groups.collect() };

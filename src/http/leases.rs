@@ -13,9 +13,8 @@ use tetrarch_wire::{self as wire, LEASES_PATH, LeaseEnded, LeaseGrant};
 use super::access::check_known;
 use super::idempotency::once;
 use super::keys::envelope::json;
-use super::openapi::params::{LeasePath, OnceHeaders};
 use super::parse::time::duration_of;
-use super::parse::{lease_id, query, segment, ttl_ms};
+use super::parse::{lease_id, refuse_query, segment, ttl_ms};
 use super::server::body::read_json_and_bytes;
 use super::server::error::HttpError;
 use super::server::middleware::record_group;
@@ -24,7 +23,6 @@ use super::{ApiState, RequestContext};
 
 /// Grants a lease.
 #[utoipa::path(post, path = "/v1/leases", operation_id = "grant_lease", tag = "leases",
-    params(OnceHeaders),
     request_body = LeaseGrant,
     responses((status = 201, description = "Granted", body = wire::LeaseView)))]
 pub(super) async fn grant(
@@ -32,7 +30,7 @@ pub(super) async fn grant(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    query(request.uri().query(), &[])?;
+    refuse_query(request.uri().query())?;
     let (parts, body) = request.into_parts();
     let (wanted, body) =
         read_json_and_bytes((&parts.headers, body), ADMIN_BODY_BYTES_MAX, request_ctx, state)
@@ -55,7 +53,6 @@ pub(super) async fn grant(
 
 /// Reads a lease.
 #[utoipa::path(get, path = "/v1/leases/{id}", operation_id = "get_lease", tag = "leases",
-    params(LeasePath),
     responses((status = 200, description = "The lease", body = wire::LeaseView)))]
 pub(super) async fn get(
     state: &ApiState,
@@ -69,7 +66,6 @@ pub(super) async fn get(
 
 /// Renews a lease: its full time to live begins again.
 #[utoipa::path(post, path = "/v1/leases/{id}/renew", operation_id = "renew_lease", tag = "leases",
-    params(LeasePath),
     responses((status = 200, description = "Renewed", body = wire::LeaseView)))]
 pub(super) async fn renew(
     state: &ApiState,
@@ -84,7 +80,6 @@ pub(super) async fn renew(
 
 /// Ends a lease; keys and locks attached to it end too.
 #[utoipa::path(delete, path = "/v1/leases/{id}", operation_id = "end_lease", tag = "leases",
-    params(LeasePath, OnceHeaders),
     responses((status = 200, description = "Ended", body = LeaseEnded)))]
 pub(super) async fn end(
     state: &ApiState,
@@ -103,7 +98,7 @@ pub(super) async fn end(
 
 /// Returns the lease id in the path.
 fn id(uri: &Uri, behind: &str) -> Result<LeaseId, HttpError> {
-    query(uri.query(), &[])?;
+    refuse_query(uri.query())?;
     let path = uri.path();
     let rest = path.strip_prefix(LEASES_PATH).and_then(|rest| rest.strip_prefix('/'));
     let raw = rest.and_then(|rest| rest.strip_suffix(behind)).unwrap_or_default();

@@ -40,6 +40,7 @@ mod namespaces;
 mod openapi;
 mod origin;
 mod overview;
+mod parameters;
 mod parse;
 mod placement;
 mod probes;

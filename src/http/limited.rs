@@ -12,21 +12,20 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::Response;
 use tokio::sync::SetOnce;
 
 use tetrarch_peer::PEER_PATH;
 use tetrarch_runtime::Env;
+use tetrarch_service::{ErrorCode, Outcome};
 use tetrarch_wire::{self as wire, PROBLEM_JSON, Problem, Readiness, Serves};
 
 use super::parse::request_id;
 use super::probes::{alive, not_ready};
 use super::server::dispatch::HttpService;
-use super::server::error::title;
+use super::server::error::{problem, status};
 use super::ui;
-
-const UNAVAILABLE: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
 
 const PROBES: [&str; 3] = ["/livez", "/readyz", "/metrics"];
 
@@ -78,10 +77,10 @@ impl Starting {
         let doing = doing.unwrap_or_else(|| "no progress reported yet".to_owned());
         let detail = format!("the node is starting: {doing}");
         if path != "/readyz" {
-            return refusal(&self.env, &request, (UNAVAILABLE, "unavailable"), detail).0;
+            return refusal(&self.env, &request, ErrorCode::Unavailable, detail).0;
         }
         let reasons = vec![detail.clone()];
-        let (response, problem) = refusal(&self.env, &request, (UNAVAILABLE, "not_ready"), detail);
+        let (response, problem) = refusal(&self.env, &request, ErrorCode::NotReady, detail);
         not_ready(response, problem, Readiness { ready: false, serves: Serves::default(), reasons })
     }
 }
@@ -91,8 +90,7 @@ pub(super) fn without_tls(env: &Env) -> HttpService {
     let env = env.clone();
     let answer = move |request: Request| {
         let detail = "this node requires TLS: use https:// instead of http://";
-        let refused = (StatusCode::BAD_REQUEST, "tls_required");
-        let (mut response, _) = refusal(&env, &request, refused, detail.to_owned());
+        let (mut response, _) = refusal(&env, &request, ErrorCode::TlsRequired, detail.to_owned());
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         std::future::ready(response)
     };
@@ -115,7 +113,7 @@ pub(super) fn without_permit(service: &HttpService, env: &Env) -> HttpService {
                 service.refused_connection();
                 let detail = "this node is at its connection limit: use another node, or \
                     raise its limit of open files";
-                refusal(&env, &request, (UNAVAILABLE, "overloaded"), detail.to_owned()).0
+                refusal(&env, &request, ErrorCode::Overloaded, detail.to_owned()).0
             };
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             response
@@ -124,32 +122,14 @@ pub(super) fn without_permit(service: &HttpService, env: &Env) -> HttpService {
     Router::new().fallback(answer).into()
 }
 
-fn refusal(
-    env: &Env,
-    request: &Request,
-    (status, code): (StatusCode, &str),
-    detail: String,
-) -> (Response, Problem) {
+fn refusal(env: &Env, request: &Request, code: ErrorCode, detail: String) -> (Response, Problem) {
     let id = request_id(request.headers()).map(|(id, _)| id);
     let id = id.unwrap_or_else(|| format!("{:016x}", env.rng.next()));
     let id_value = HeaderValue::try_from(&id);
-    let problem = Problem {
-        kind: format!("urn:tetrarch:problem:{code}"),
-        title: title(code).to_owned(),
-        status: status.as_u16(),
-        detail,
-        code: code.to_owned(),
-        outcome: wire::Outcome::NotApplied,
-        request_id: id,
-        leader: None,
-        retry_after: (status == UNAVAILABLE).then_some(1),
-        groups: None,
-        restart: None,
-        holder: None,
-    };
+    let problem = problem(code, detail, Outcome::NotApplied, id);
     let body = serde_json::to_vec(&problem).expect("a problem holds only strings and numbers");
     let mut response = Response::new(Body::from(body));
-    *response.status_mut() = status;
+    *response.status_mut() = status(code);
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
     if let Some(seconds) = problem.retry_after {

@@ -31,7 +31,7 @@ use tetrarch_storage::limits::HISTORY_BYTES;
 use tetrarch_wire::{LimitView, LimitsView};
 
 use super::keys::envelope::json;
-use super::parse::query;
+use super::parse::refuse_query;
 use super::server::error::HttpError;
 use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext};
@@ -44,7 +44,7 @@ pub(super) async fn limits(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    query(request.uri().query(), &[])?;
+    refuse_query(request.uri().query())?;
     let mut response = json(StatusCode::OK, &view());
     KvHeaders::default().insert_headers(response.headers_mut(), state, request_ctx);
     Ok(response)

@@ -15,24 +15,24 @@ use tetrarch_model::limits::LOCK_OWNER_BYTES_MAX;
 use tetrarch_model::{GroupId, HolderProof};
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_service::limits::REQUEST_TIMEOUT_MAX;
-use tetrarch_service::{LockLifetime, LockRequest, ceil_ms};
+use tetrarch_service::{ErrorCode, LockLifetime, LockRequest, ceil_ms};
 use tetrarch_wire::{LockAcquire, LockHeld, LockHolder, LockReleased, LockView};
 
 use super::idempotency::once;
 use super::keys::envelope::json;
-use super::openapi::params::{LockPath, LockReleaseQuery, OnceHeaders};
 use super::parse::time::duration_of;
-use super::parse::{Query, lease_id, lock_path, query, ttl_ms};
+use super::parse::{Query, lease_id, lock_path, refuse_query, ttl_ms};
 use super::server::body::read_json_and_bytes;
 use super::server::connection_activity::MayWait;
 use super::server::error::HttpError;
 use super::server::middleware::record_group;
 use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext};
+use crate::parameters::query::{LEASE, TOKEN};
+use crate::parameters::sets;
 
 /// Acquires a lock; waits in its queue if requested.
 #[utoipa::path(post, path = "/v1/ns/{ns}/locks/{name}", operation_id = "acquire_lock", tag = "locks",
-    params(LockPath, OnceHeaders),
     request_body = LockAcquire,
     responses((status = 200, description = "Held", body = LockHeld)))]
 pub(super) async fn acquire(
@@ -40,7 +40,7 @@ pub(super) async fn acquire(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    query(request.uri().query(), &[])?;
+    refuse_query(request.uri().query())?;
     let (namespace, name) = lock(request.uri().path())?;
     let (parts, body) = request.into_parts();
     let (wanted, body) =
@@ -93,7 +93,6 @@ fn parse_acquire(wanted: LockAcquire) -> Result<LockRequest, HttpError> {
 
 /// Reads a lock.
 #[utoipa::path(get, path = "/v1/ns/{ns}/locks/{name}", operation_id = "get_lock", tag = "locks",
-    params(LockPath),
     responses((status = 200, description = "The lock; without a holder when it is free",
         body = LockView)))]
 pub(super) async fn get(
@@ -102,7 +101,7 @@ pub(super) async fn get(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
-    query(parts.uri.query(), &[])?;
+    refuse_query(parts.uri.query())?;
     let (namespace, name) = lock(parts.uri.path())?;
     let bytes = Bytes::from(name.clone());
     let found = state.service.lock_get(&namespace, bytes, request_ctx.context()).await?;
@@ -120,7 +119,6 @@ pub(super) async fn get(
 /// Releases a lock, or leaves its queue.
 #[utoipa::path(delete, path = "/v1/ns/{ns}/locks/{name}", operation_id = "release_lock",
     tag = "locks",
-    params(LockPath, LockReleaseQuery, OnceHeaders),
     responses((status = 200, description = "Released", body = LockReleased)))]
 pub(super) async fn release(
     state: &ApiState,
@@ -129,10 +127,10 @@ pub(super) async fn release(
 ) -> Result<Response, HttpError> {
     let (namespace, name) = lock(request.uri().path())?;
     let (parts, _) = request.into_parts();
-    let query = Query::of(parts.uri.query(), &["token", "lease"])?;
-    let claim = match (query.number("token")?, query.text("lease")?) {
+    let query = Query::of(parts.uri.query(), sets::RELEASE_LOCK.names())?;
+    let claim = match (query.get(&TOKEN)?, query.get(&LEASE)?) {
         (Some(token), None) => HolderProof::Token(token),
-        (None, Some(lease)) => HolderProof::Lease(lease_id(&lease)?),
+        (None, Some(lease)) => HolderProof::Lease(lease),
         _ => return Err(HttpError::invalid("the query needs token= or lease=, and not both")),
     };
     let context = request_ctx.context_with_idempotency(once(&parts, &[])?);
@@ -147,7 +145,7 @@ fn lock(path: &str) -> Result<(String, String), HttpError> {
     let (namespace, name) = lock_path(path)?;
     if name.len() > KEY_BYTES_MAX {
         let detail = format!("a lock's name has at most {KEY_BYTES_MAX} bytes");
-        return Err(HttpError::refused(StatusCode::URI_TOO_LONG, "key_too_long", detail));
+        return Err(HttpError::refused(ErrorCode::KeyTooLong, detail));
     }
     Ok((namespace, name))
 }

@@ -19,8 +19,7 @@ use tetrarch_wire::{self as wire, NAMESPACES_PATH, NamespaceDeleted, NamespacesV
 use super::access::check_namespace;
 use super::idempotency::once;
 use super::keys::envelope::json;
-use super::openapi::params::{OnceHeaders, SpacePath};
-use super::parse::query;
+use super::parse::refuse_query;
 use super::parse::time::{duration_of, duration_text};
 use super::server::body::read_json_and_bytes;
 use super::server::error::HttpError;
@@ -36,7 +35,7 @@ pub(super) async fn list(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
-    query(parts.uri.query(), &[])?;
+    refuse_query(parts.uri.query())?;
     let namespaces = state.service.namespaces(request_ctx.context()).await?;
     let is_known =
         |found: &&service::NamespaceView| request_ctx.access.knows_namespace(&found.name);
@@ -52,7 +51,6 @@ pub(super) async fn list(
 
 /// Creates a namespace.
 #[utoipa::path(post, path = "/v1/namespaces", operation_id = "create_namespace", tag = "namespaces",
-    params(OnceHeaders),
     request_body = wire::NamespaceCreate,
     responses(
         (status = 201, description = "Created", body = wire::NamespaceView),
@@ -63,7 +61,7 @@ pub(super) async fn create(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    query(request.uri().query(), &[])?;
+    refuse_query(request.uri().query())?;
     let (parts, body) = request.into_parts();
     let (wanted, body): (wire::NamespaceCreate, _) =
         read_json_and_bytes((&parts.headers, body), ADMIN_BODY_BYTES_MAX, request_ctx, state)
@@ -83,7 +81,6 @@ pub(super) async fn create(
 
 /// Reads a namespace.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}", operation_id = "get_namespace", tag = "namespaces",
-    params(SpacePath),
     responses((status = 200, description = "The namespace", body = wire::NamespaceView)))]
 pub(super) async fn describe(
     state: &ApiState,
@@ -99,7 +96,6 @@ pub(super) async fn describe(
 /// Changes the limits, quota, history or topology of a namespace.
 #[utoipa::path(patch, path = "/v1/namespaces/{ns}", operation_id = "change_namespace",
     tag = "namespaces",
-    params(SpacePath, OnceHeaders),
     request_body = wire::NamespaceChange,
     responses((status = 200, description = "The changed namespace", body = wire::NamespaceView)))]
 pub(super) async fn change(
@@ -127,7 +123,6 @@ pub(super) async fn change(
 /// Deletes a namespace with all its keys.
 #[utoipa::path(delete, path = "/v1/namespaces/{ns}", operation_id = "delete_namespace",
     tag = "namespaces",
-    params(SpacePath, OnceHeaders),
     responses((status = 202, description = "Deleted; its data is removed in the background",
         body = NamespaceDeleted)))]
 pub(super) async fn delete(
@@ -145,7 +140,7 @@ pub(super) async fn delete(
 
 /// Returns the namespace that the path names. Refuses a query.
 pub(super) async fn name_without_query(parts: &mut Parts) -> Result<String, HttpError> {
-    query(parts.uri.query(), &[])?;
+    refuse_query(parts.uri.query())?;
     let name = Path::<String>::from_request_parts(parts, &()).await;
     name.map(|Path(name)| name).map_err(|error| HttpError::invalid(error.body_text()))
 }

@@ -14,7 +14,9 @@
 
 use std::net::IpAddr;
 
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderValue, Method, Uri, header};
+
+use tetrarch_service::ErrorCode;
 
 use super::server::error::HttpError;
 
@@ -61,7 +63,7 @@ fn check_host(host: Option<&str>, is_own_name: impl Fn(&str) -> bool) -> Result<
         "a web page requests a change through the name {name:?}, which is not a name of this node: add \
          it to the node's setting host-names if it is yours"
     );
-    Err(HttpError::refused(StatusCode::FORBIDDEN, "cross_origin", detail))
+    Err(HttpError::refused(ErrorCode::CrossOrigin, detail))
 }
 
 fn refusal(name: &str, value: &HeaderValue, headers: &HeaderMap) -> HttpError {
@@ -72,7 +74,7 @@ fn refusal(name: &str, value: &HeaderValue, headers: &HeaderMap) -> HttpError {
          origin in the node's setting cors-origins, or use a client other than a browser",
         host.unwrap_or(&HeaderValue::from_static(""))
     );
-    HttpError::refused(StatusCode::FORBIDDEN, "cross_origin", detail)
+    HttpError::refused(ErrorCode::CrossOrigin, detail)
 }
 
 /// Returns the host and port that the client requested: those of the request target if it has them,

@@ -26,7 +26,6 @@ use tetrarch_wire::{
     NamespaceSummary, NodeLoad, ProblemView,
 };
 
-use super::openapi::params::OverviewQuery;
 use super::parse::Query;
 use super::scan::line;
 use super::server::concurrency_limits::Permit;
@@ -34,13 +33,14 @@ use super::server::error::HttpError;
 use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext, cluster_json};
 use crate::limits::{OVERVIEW_EVERY_MAX, OVERVIEW_EVERY_MIN};
+use crate::parameters::query::FOLLOW;
+use crate::parameters::sets;
 
 /// Returns the state of the cluster, its problems and its load.
 ///
 /// With `follow=1` the response is a stream of such documents, one a line: a new one when something
 /// has changed, and at least every ten seconds.
 #[utoipa::path(get, path = "/v1/cluster/overview", operation_id = "get_overview", tag = "cluster",
-    params(OverviewQuery),
     responses((status = 200, description = "The state, the problems and the load",
         content((ClusterOverview = "application/json"), (ClusterOverview = "application/x-ndjson")))))]
 pub(super) async fn overview(
@@ -48,9 +48,9 @@ pub(super) async fn overview(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let query = Query::of(request.uri().query(), &["follow"])?;
+    let query = Query::of(request.uri().query(), sets::OVERVIEW.names())?;
     let permit = state.permits.overview()?;
-    let mut response = if query.flag("follow")? {
+    let mut response = if query.flag(&FOLLOW)? {
         let documents = follow(state.clone(), request_ctx.access.clone(), permit);
         let mut response = Response::new(Body::from_stream(documents));
         let headers = response.headers_mut();

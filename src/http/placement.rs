@@ -14,7 +14,7 @@ use tetrarch_wire::{
 };
 
 use super::admin::{answer, changed};
-use super::parse::query;
+use super::parse::refuse_query;
 use super::server::body::read_json;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
@@ -76,7 +76,7 @@ pub(super) async fn settings(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    query(request.uri().query(), &[])?;
+    refuse_query(request.uri().query())?;
     let settings = state.service.settings(&request_ctx.context()).await?;
     Ok(answer(state, request_ctx, view(&settings)))
 }
@@ -112,14 +112,14 @@ pub(super) fn group_in(path: &str) -> Result<GroupId, HttpError> {
 
 /// Explains why a group lies and is led where it is.
 #[utoipa::path(get, path = "/v1/cluster/groups/{group}", operation_id = "explain_group",
-    tag = "cluster", params(("group" = u64, Path, description = "The group's id")),
+    tag = "cluster",
     responses((status = 200, description = "The reasons", body = GroupExplanation)))]
 pub(super) async fn explain(
     state: &ApiState,
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    query(request.uri().query(), &[])?;
+    refuse_query(request.uri().query())?;
     let group = group_in(request.uri().path())?;
     let (explained, leader) = state.service.explain(group).await?;
     let reasons = explained.replicas.into_iter();

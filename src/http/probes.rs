@@ -6,15 +6,17 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 
+use tetrarch_placement::Mode;
 use tetrarch_service as service;
+use tetrarch_service::ErrorCode;
 use tetrarch_wire::{KV_CLUSTER, Problem, Readiness, Serves};
 
 use super::access::knows_all_namespaces;
 use super::keys::envelope::json;
-use super::openapi::params::ReadyQuery;
 use super::parse::accept::Accept;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
+use crate::parameters::query::SERVES;
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain";
@@ -51,7 +53,6 @@ pub(super) fn alive() -> Response {
 ///
 /// Query parameters other than `serves` are ignored: monitoring tools add parameters of their own.
 #[utoipa::path(get, path = "/readyz", operation_id = "readyz", tag = "operations",
-    params(ReadyQuery),
     responses((status = 200, description = "It can",
         content((String = "text/plain"), (Readiness = "application/json")))))]
 pub(super) async fn readyz(
@@ -62,19 +63,16 @@ pub(super) async fn readyz(
     let (parts, _) = request.into_parts();
     let service::Readiness { linearizable, stale, eventual, obstacles } = state.service.readiness();
     let parameters = parts.uri.query().unwrap_or_default().split('&');
-    let ready = match parameters.filter_map(|one| one.strip_prefix("serves=")).next_back() {
-        None | Some("" | "linearizable") => linearizable,
-        Some("eventual") => eventual,
-        Some(_) => {
-            let detail = "serves is linearizable (everything) or eventual";
-            return Err(HttpError::invalid(detail));
-        }
+    let mode = parameters.filter_map(|pair| SERVES.value_in(pair)).next_back();
+    let ready = match mode.map(|raw| SERVES.parse(raw)).transpose()? {
+        None | Some(Mode::Linearizable) => linearizable,
+        Some(Mode::Eventual) => eventual,
     };
     let serves = Serves { linearizable, stale, eventual };
     let readiness = Readiness { ready, serves, reasons: obstacles };
     if !ready {
         let detail = readiness.reasons.join("; ");
-        let refused = HttpError::refused(StatusCode::SERVICE_UNAVAILABLE, "not_ready", detail);
+        let refused = HttpError::refused(ErrorCode::NotReady, detail);
         let problem = refused.problem(state, request_ctx);
         return Ok(not_ready(refused.response(state, request_ctx), problem, readiness));
     }

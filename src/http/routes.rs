@@ -5,10 +5,11 @@
 
 use axum::Router;
 use axum::extract::{Extension, Request, State};
-use axum::http::{Method, StatusCode};
+use axum::http::Method;
 use axum::response::Response;
 use axum::routing::MethodRouter;
 
+use tetrarch_service::ErrorCode;
 use tetrarch_wire::{
     AUTH_PATH, CLUSTER_PATH, CUT_PATH, DIGEST_PATH, FINALIZE_PATH, LEASES_PATH, LIMITS_PATH,
     MOVE_PATH, NAMESPACES_PATH, NODES_PATH, OPENAPI_PATH, OVERVIEW_PATH, REMOVE_PATH, REPLACE_PATH,
@@ -218,7 +219,7 @@ async fn method_not_allowed(
     _request: Request,
 ) -> Result<Response, HttpError> {
     let detail = "the Allow header lists the methods that this resource supports";
-    Err(HttpError::refused(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail))
+    Err(HttpError::refused(ErrorCode::MethodNotAllowed, detail))
 }
 
 async fn not_found(
@@ -227,5 +228,5 @@ async fn not_found(
     _request: Request,
 ) -> Result<Response, HttpError> {
     let detail = "/openapi.json lists all resources";
-    Err(HttpError::refused(StatusCode::NOT_FOUND, "not_found", detail))
+    Err(HttpError::refused(ErrorCode::NotFound, detail))
 }

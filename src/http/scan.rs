@@ -14,26 +14,28 @@ use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
 
-use crate::limits::{DELIMITER_BYTES_MAX, SCAN_LIMIT_DEFAULT};
-use tetrarch_service::limits::SCAN_LIMIT_MAX;
-use tetrarch_service::{Item, KeyRange, ReadMode, RowFields, ScanRequest, ScanStream, Session};
+use crate::limits::SCAN_LIMIT_DEFAULT;
+use tetrarch_service::{
+    ErrorCode, Item, KeyRange, ReadMode, RowFields, ScanRequest, ScanStream, Session,
+};
 use tetrarch_wire::{
     ENTRY_TYPE, KV_CONFIRM, NDJSON, PrefixDeleted, ScanEnd, ScanItem, ScanName, ScanPage,
     StreamError,
 };
 
 use super::keys::envelope::{envelope, json, text_or_64};
-use super::openapi::params::{PrefixHeaders, PrefixQuery, ScanQuery, SpacePath};
 use super::parse::accept::Accept;
 use super::parse::{Query, namespace_path, text_header};
 use super::server::concurrency_limits::Permit;
 use super::server::error::HttpError;
 use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext, eventual};
+use crate::parameters::query::{
+    CURSOR, DELIMITER, END, END64, FIELDS, Fields, LIMIT, PREFIX, PREFIX64, REVERSE, START, START64,
+};
+use crate::parameters::sets;
 
 const JSON: &str = "application/json";
-/// The query parameters that limit a range.
-pub(super) const RANGE: [&str; 6] = ["prefix", "prefix64", "start", "start64", "end", "end64"];
 
 /// Lists keys in order.
 ///
@@ -43,7 +45,6 @@ pub(super) const RANGE: [&str; 6] = ["prefix", "prefix64", "start", "start64", "
     path = "/v1/ns/{ns}/keys",
     operation_id = "scan",
     tag = "keys",
-    params(SpacePath, ScanQuery),
     responses((status = 200, description = "A page, or one line per item and a final line",
         content((ScanPage = "application/json"), (ScanItem = "application/x-ndjson"))))
 )]
@@ -57,7 +58,7 @@ pub(super) async fn list(
         return eventual::scan::list(&here, &parts).await;
     }
     let namespace = namespace_path(parts.uri.path())?;
-    let ScanParams { request, fields, limit, cursor } = wanted(&parts)?;
+    let ScanParams { request, fields, limit, cursor } = parse_scan(&parts)?;
     // The items of a page are envelopes already, so the media type of envelopes is accepted too.
     let form = Accept::of(&parts.headers).best(&[JSON, NDJSON, ENTRY_TYPE])?;
     let read = request.read;
@@ -103,13 +104,6 @@ pub(super) async fn list(
     Ok(answered(state, request_ctx, response, read, scanned.view))
 }
 
-/// Which part of each row a scan returns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fields {
-    Rows(RowFields),
-    Count,
-}
-
 struct ScanParams {
     request: ScanRequest,
     fields: Fields,
@@ -119,60 +113,30 @@ struct ScanParams {
 
 /// Returns the range of keys that the query selects, and the length of its prefix.
 pub(super) fn range_of(query: &Query<'_>) -> Result<(KeyRange, usize), HttpError> {
-    let prefix = query.bytes_or_base64("prefix", "prefix64")?.unwrap_or_default();
-    let start = query.bytes_or_base64("start", "start64")?.unwrap_or_default();
-    let end = query.bytes_or_base64("end", "end64")?;
+    let prefix = query.either(&PREFIX, &PREFIX64)?.unwrap_or_default();
+    let start = query.either(&START, &START64)?.unwrap_or_default();
+    let end = query.either(&END, &END64)?;
     Ok((KeyRange::new(&prefix, &start, end.as_deref()), prefix.len()))
 }
 
-/// Returns the delimiter by which keys are grouped.
-pub(super) fn delimiter_of(query: &Query<'_>) -> Result<Option<Bytes>, HttpError> {
-    let delimiter = query.bytes("delimiter")?.filter(|delimiter| !delimiter.is_empty());
-    if delimiter.as_ref().is_some_and(|delimiter| delimiter.len() > DELIMITER_BYTES_MAX) {
-        let detail = format!("delimiter has at most {DELIMITER_BYTES_MAX} bytes");
-        return Err(HttpError::invalid(detail));
-    }
-    Ok(delimiter)
-}
-
-/// Returns the maximum number of items of a page.
-pub(super) fn limit_of(query: &Query<'_>) -> Result<Option<usize>, HttpError> {
-    let limit = query.number("limit")?;
-    let limit = limit.map(|limit| usize::try_from(limit).unwrap_or(usize::MAX));
-    if limit.is_some_and(|limit| limit == 0 || limit > SCAN_LIMIT_MAX) {
-        return Err(HttpError::invalid(format!("limit is between 1 and {SCAN_LIMIT_MAX}")));
-    }
-    Ok(limit)
-}
-
-fn wanted(parts: &Parts) -> Result<ScanParams, HttpError> {
-    let mut known = RANGE.to_vec();
-    known.extend(["reverse", "limit", "fields", "delimiter", "cursor", "read"]);
-    let query = Query::of(parts.uri.query(), &known)?;
+fn parse_scan(parts: &Parts) -> Result<ScanParams, HttpError> {
+    let query = Query::of(parts.uri.query(), sets::SCAN.names())?;
     let (range, prefix_bytes) = range_of(&query)?;
-    let fields = match query.text("fields")?.as_deref() {
-        None | Some("value") => Fields::Rows(RowFields::Rows),
-        Some("meta") => Fields::Rows(RowFields::Heads),
-        Some("key") => Fields::Rows(RowFields::Keys),
-        Some("count") => Fields::Count,
-        Some(other) => {
-            let detail = format!("fields={other} is not known (known: key, meta, value, count)");
-            return Err(HttpError::invalid(detail));
-        }
-    };
-    let delimiter = delimiter_of(&query)?;
+    let fields = query.get(&FIELDS)?.unwrap_or_default();
+    let delimiter = query.get(&DELIMITER)?.flatten();
     let read = query.read_mode()?;
     if matches!(read, ReadMode::Bounded(_)) {
         return Err(HttpError::invalid("a scan reads linearizable, stale or session"));
     }
-    let limit = limit_of(&query)?;
+    let limit = query.get(&LIMIT)?;
     let show = match fields {
-        Fields::Rows(show) => show,
-        Fields::Count => RowFields::Keys,
+        Fields::Value => RowFields::Rows,
+        Fields::Meta => RowFields::Heads,
+        Fields::Key | Fields::Count => RowFields::Keys,
     };
-    let reverse = query.flag("reverse")?;
+    let reverse = query.flag(&REVERSE)?;
     let request = ScanRequest { range, prefix_bytes, reverse, show, delimiter, read };
-    Ok(ScanParams { request, fields, limit, cursor: query.text("cursor")? })
+    Ok(ScanParams { request, fields, limit, cursor: query.get(&CURSOR)? })
 }
 
 fn answered(
@@ -192,9 +156,9 @@ fn answered(
 /// Returns a link to the same request with the cursor of the next page (RFC 8288).
 pub(super) fn link(parts: &Parts, next: &str) -> Option<HeaderValue> {
     let query = parts.uri.query().unwrap_or_default();
-    let kept = query.split('&').filter(|pair| !pair.is_empty() && !pair.starts_with("cursor="));
+    let kept = query.split('&').filter(|pair| !pair.is_empty() && CURSOR.value_in(pair).is_none());
     let mut all: Vec<&str> = kept.collect();
-    let cursor = format!("cursor={next}");
+    let cursor = format!("{}={next}", CURSOR.name());
     all.push(&cursor);
     HeaderValue::try_from(format!("<{}?{}>; rel=\"next\"", parts.uri.path(), all.join("&"))).ok()
 }
@@ -266,7 +230,6 @@ fn lines(
     path = "/v1/ns/{ns}/keys",
     operation_id = "delete_prefix",
     tag = "keys",
-    params(SpacePath, PrefixQuery, PrefixHeaders),
     responses((status = 200, description = "All keys that existed before are deleted",
         body = PrefixDeleted))
 )]
@@ -292,14 +255,13 @@ const CONFIRM: HeaderName = HeaderName::from_static(KV_CONFIRM);
 
 /// Returns the range to delete; fails without the confirmation header.
 pub(super) fn prefix_to_delete(parts: &Parts) -> Result<KeyRange, HttpError> {
-    let query = Query::of(parts.uri.query(), &["prefix", "prefix64"])?;
-    let prefix = query.bytes_or_base64("prefix", "prefix64")?;
+    let query = Query::of(parts.uri.query(), sets::DELETE_PREFIX.names())?;
+    let prefix = query.either(&PREFIX, &PREFIX64)?;
     let prefix =
         prefix.ok_or_else(|| HttpError::invalid("the query needs prefix= (it may be empty)"))?;
     if text_header(&parts.headers, CONFIRM.as_str())? != Some("prefix") {
         let detail = "deleting many keys needs the header KV-Confirm: prefix";
-        let status = StatusCode::PRECONDITION_REQUIRED;
-        return Err(HttpError::refused(status, "confirmation_missing", detail));
+        return Err(HttpError::refused(ErrorCode::ConfirmationMissing, detail));
     }
     Ok(KeyRange::new(&prefix, b"", None))
 }

@@ -17,7 +17,8 @@ mod access_changes;
 mod clients;
 mod cors;
 mod keys;
-mod spaces;
+mod namespaces;
+mod parameters;
 
 pub(super) struct TestApi {
     service: Service,
@@ -167,7 +168,7 @@ async fn bad_requests_are_problems_with_a_reason_and_reach_no_log() {
         ("GET", "/v1/ns/default/keys/", 400, "invalid"),
         ("PUT", "/v1/ns/default/keys/a%2", 400, "invalid"),
         ("GET", "/v1/ns/default/keys/a?read=lease", 400, "invalid"),
-        ("PUT", "/v1/ns/default/keys/a?ttl=1", 400, "invalid"),
+        ("PUT", "/v1/ns/default/keys/a?ttl=1x", 400, "invalid"),
         ("PUT", long.as_str(), 414, "key_too_long"),
         ("PUT", "/v1/ns/nope/keys/a", 404, "namespace_not_found"),
         ("GET", "/v1/nowhere", 404, "not_found"),

@@ -18,8 +18,7 @@ use super::exact::{Exact, ExactTxn};
 use super::idempotency::once;
 use super::json_ops::{Verb, comparison, parse_op};
 use super::keys::envelope::{envelope, json, text_or_64};
-use super::openapi::params::{OnceHeaders, SpacePath};
-use super::parse::{etag, namespace_path, query};
+use super::parse::{etag, namespace_path, refuse_query};
 use super::server::body::read_json_and_bytes;
 use super::server::error::HttpError;
 use super::server::middleware::record_group;
@@ -32,7 +31,6 @@ use super::{ApiState, RequestContext};
     path = "/v1/ns/{ns}/txn",
     operation_id = "txn",
     tag = "keys",
-    params(SpacePath, OnceHeaders),
     request_body = wire::TxnRequest,
     responses((status = 200, description = "Executed, also if a condition did not hold",
         body = wire::TxnReply))
@@ -43,7 +41,7 @@ pub(super) async fn txn(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, body) = request.into_parts();
-    query(parts.uri.query(), &[])?;
+    refuse_query(parts.uri.query())?;
     let namespace = namespace_path(parts.uri.path())?;
     let read =
         read_json_and_bytes((&parts.headers, body), TXN_BODY_BYTES_MAX, request_ctx, state).await?;

@@ -19,17 +19,20 @@ use tetrarch_service::{KeyRange, Kinds, Since, Watch, WatchEvent, WatchRequest, 
 use tetrarch_wire::{self as wire, KV_CURSOR, NDJSON, WatchPoll, WatchRow};
 
 use super::keys::envelope::{envelope, json, text_or_64};
-use super::openapi::params::{SpacePath, WatchHeaders, WatchQuery};
 use super::parse::accept::{Accept, Prefer};
 use super::parse::{Query, namespace_path, text_header};
-use super::scan::{RANGE, line, range_of};
+use super::scan::{line, range_of};
 use super::server::concurrency_limits::Permit;
 use super::server::error::HttpError;
 use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext};
+use crate::parameters::query::{
+    END, END64, INITIAL, KEY, KEY64, KINDS, PREFIX, PREFIX64, PREV, SINCE, START, START64,
+};
+use crate::parameters::sets;
 
 const SSE: &str = "text/event-stream";
-const CURSOR: HeaderName = HeaderName::from_static(KV_CURSOR);
+const CURSOR_HEADER: HeaderName = HeaderName::from_static(KV_CURSOR);
 
 /// How soon an SSE client reconnects, in milliseconds.
 const RETRY_MS: u64 = 1_000;
@@ -42,7 +45,6 @@ const RETRY_MS: u64 = 1_000;
     path = "/v1/ns/{ns}/watch",
     operation_id = "watch",
     tag = "keys",
-    params(SpacePath, WatchQuery, WatchHeaders),
     responses(
         (status = 200, description = "Events",
             content((String = "text/event-stream"), (wire::WatchEvent = "application/x-ndjson"),
@@ -81,60 +83,39 @@ pub(super) async fn watch(
 }
 
 fn parse_watch(parts: &Parts) -> Result<WatchRequest, HttpError> {
-    let known = [
-        "key", "key64", "prefix", "prefix64", "start", "start64", "end", "end64", "since",
-        "initial", "prev", "kinds",
-    ];
-    let query = Query::of(parts.uri.query(), &known)?;
+    let query = Query::of(parts.uri.query(), sets::WATCH.names())?;
     let range = watched(&query)?;
     // A browser that reconnects repeats the original query, so `Last-Event-ID` takes precedence
     // over it.
     let last = text_header(&parts.headers, "last-event-id")?.filter(|last| !last.is_empty());
     let resumed = last.is_some();
-    let since = last.map(str::to_owned).or(query.text("since")?);
+    let since = last.map(str::to_owned).or(query.get(&SINCE)?);
     let since = match since.as_deref() {
         None | Some("now") => Since::Now,
         Some("start") => Since::Start,
         Some(cursor) => Since::Cursor(cursor.to_owned()),
     };
-    let initial = query.flag("initial")? && !resumed;
+    let initial = query.flag(&INITIAL)? && !resumed;
     if initial && matches!(since, Since::Cursor(_)) {
         return Err(HttpError::invalid("initial=1 goes with since=now, not with a cursor"));
     }
-    let previous = query.flag("prev")?;
-    let kinds = kinds(query.text("kinds")?.as_deref())?;
+    let previous = query.flag(&PREV)?;
+    let kinds = query.get(&KINDS)?.unwrap_or(Kinds::ALL);
     Ok(WatchRequest { range, since, initial, previous, kinds })
 }
 
 /// Returns the key or range that the query selects.
 pub(super) fn watched(query: &Query<'_>) -> Result<KeyRange, HttpError> {
-    let Some(key) = query.bytes_or_base64("key", "key64")? else {
+    let Some(key) = query.either(&KEY, &KEY64)? else {
         return range_of(query).map(|(range, _)| range);
     };
-    if RANGE.iter().any(|name| query.raw(name).is_some()) {
+    if [PREFIX, PREFIX64, START, START64, END, END64].iter().any(|bound| query.has(bound)) {
         return Err(HttpError::invalid("a watch takes a key, or prefix, start and end, not both"));
     }
     if key.is_empty() {
         return Err(HttpError::invalid("the key is empty: leave key= out to watch all keys"));
     }
     Ok(KeyRange::of_key(&key))
-}
-
-fn kinds(text: Option<&str>) -> Result<Kinds, HttpError> {
-    let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(Kinds::ALL) };
-    let mut kinds = Kinds { put: false, delete: false, expire: false };
-    for name in text.split(',') {
-        match name {
-            "put" => kinds.put = true,
-            "delete" => kinds.delete = true,
-            "expire" => kinds.expire = true,
-            other => {
-                let detail = format!("kinds={other} is not known (known: put, delete, expire)");
-                return Err(HttpError::invalid(detail));
-            }
-        }
-    }
-    Ok(kinds)
 }
 
 fn events(
@@ -212,7 +193,7 @@ fn long_poll_response(
         json(StatusCode::OK, &WatchPoll { events, cursor })
     };
     let headers = response.headers_mut();
-    headers.insert(CURSOR, value);
+    headers.insert(CURSOR_HEADER, value);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert("preference-applied", HeaderValue::from_static("wait"));
     KvHeaders::default().insert_headers(headers, state, request_ctx);

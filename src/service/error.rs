@@ -5,6 +5,8 @@
 //! `Unknown`, except that of a write that is done but lacks the acknowledgements that were
 //! requested.
 
+mod code;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +16,8 @@ use tetrarch_model::{GroupId, LeaseId, LockPlace, NodeId};
 use tetrarch_placement::RejectionCode;
 
 use super::request::EntityTag;
+
+pub use code::ErrorCode;
 
 /// The effect of a failed request, which decides whether a client may repeat it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +98,7 @@ pub enum ErrorKind {
         limit: u64,
     },
     /// The condition did not hold: nothing was changed.
-    #[error("the condition does not hold: {}", found(*tag))]
+    #[error("the condition does not hold: {}", describe_newest_write(*tag))]
     PreconditionFailed {
         /// The newest write of the key; `None` when there is no such key.
         tag: Option<EntityTag>,
@@ -251,7 +255,7 @@ pub enum ExpiredCursor {
     History,
 }
 
-fn found(tag: Option<EntityTag>) -> String {
+fn describe_newest_write(tag: Option<EntityTag>) -> String {
     match tag {
         Some(EntityTag { group, at }) => format!("the newest write is \"{group}-{at}\""),
         None => "the key does not exist".into(),
@@ -327,42 +331,61 @@ impl ServiceError {
         matches!(self.kind, ErrorKind::NamespaceNotFound { .. })
     }
 
-    /// Returns the machine-readable code of the error, which is part of the public API.
+    /// Returns the text of [`Self::error_code`].
     pub fn code(&self) -> &'static str {
+        self.error_code().as_str()
+    }
+
+    /// Returns the code of the error, which is part of the public API.
+    pub fn error_code(&self) -> ErrorCode {
         match &self.kind {
-            ErrorKind::Invalid { .. } => "invalid",
-            ErrorKind::NamespaceNotFound { .. } => "namespace_not_found",
-            ErrorKind::NamespaceDeleted { .. } => "namespace_deleted",
-            ErrorKind::ModeUnsupported { .. } => "mode_unsupported",
-            ErrorKind::Switching => "switching",
-            ErrorKind::NoSwitch { .. } => "no_switch",
-            ErrorKind::KeyTooLong { .. } => "key_too_long",
-            ErrorKind::TooLarge { .. } => "too_large",
-            ErrorKind::Refused { .. } => "refused",
-            ErrorKind::NamespaceExists { .. } => "namespace_exists",
-            ErrorKind::Quota { .. } => "quota_exceeded",
-            ErrorKind::PreconditionFailed { .. } => "precondition_failed",
-            ErrorKind::CrossGroup { .. } => "cross_group",
-            ErrorKind::DuplicateKey { .. } => "duplicate_key",
-            ErrorKind::CursorGone { gone: ExpiredCursor::View, .. } => "view_gone",
-            ErrorKind::CursorGone { gone: ExpiredCursor::History, .. } => "history_trimmed",
-            ErrorKind::InvalidCursor { .. } => "invalid_cursor",
-            ErrorKind::SessionBehind { .. } | ErrorKind::VectorBehind { .. } => "session_behind",
-            ErrorKind::Unacknowledged { .. } => "unacknowledged",
-            ErrorKind::TooStale { .. } => "too_stale",
-            ErrorKind::IdempotencyMismatch => "idempotency_mismatch",
-            ErrorKind::NoLease { .. } => "lease_not_found",
-            ErrorKind::LockBusy { .. } => "lock_held",
-            ErrorKind::LockNotHeld => "lock_not_held",
-            ErrorKind::Patch { conflict: true, .. } => "patch_conflict",
-            ErrorKind::Patch { conflict: false, .. } => "patch_invalid",
-            ErrorKind::HistoryOff { .. } => "watch_off",
-            ErrorKind::TooManyWatches { .. } => "too_many_watches",
-            ErrorKind::Rejected { code, .. } => code,
-            ErrorKind::Unavailable { .. } => "unavailable",
-            ErrorKind::Overloaded { .. } => "overloaded",
-            ErrorKind::OutcomeUnknown { .. } => "undetermined",
-            ErrorKind::Internal { .. } => "internal",
+            ErrorKind::Invalid { .. } => ErrorCode::Invalid,
+            ErrorKind::NamespaceNotFound { .. } => ErrorCode::NamespaceNotFound,
+            ErrorKind::NamespaceDeleted { .. } => ErrorCode::NamespaceDeleted,
+            ErrorKind::ModeUnsupported { .. } => ErrorCode::ModeUnsupported,
+            ErrorKind::Switching => ErrorCode::Switching,
+            ErrorKind::NoSwitch { .. } => ErrorCode::NoSwitch,
+            ErrorKind::KeyTooLong { .. } => ErrorCode::KeyTooLong,
+            ErrorKind::TooLarge { .. } => ErrorCode::TooLarge,
+            ErrorKind::Refused { code: RejectionCode::Invalid, .. } => ErrorCode::RefusedInvalid,
+            ErrorKind::Refused {
+                code:
+                    RejectionCode::UnknownNode
+                    | RejectionCode::UnknownName
+                    | RejectionCode::UnknownNamespace
+                    | RejectionCode::UnknownGroup,
+                ..
+            } => ErrorCode::RefusedNotFound,
+            ErrorKind::Refused { .. } => ErrorCode::Refused,
+            ErrorKind::NamespaceExists { .. } => ErrorCode::NamespaceExists,
+            ErrorKind::Quota { .. } => ErrorCode::QuotaExceeded,
+            ErrorKind::PreconditionFailed { .. } => ErrorCode::PreconditionFailed,
+            ErrorKind::CrossGroup { .. } => ErrorCode::CrossGroup,
+            ErrorKind::DuplicateKey { .. } => ErrorCode::DuplicateKey,
+            ErrorKind::CursorGone { gone: ExpiredCursor::View, .. } => ErrorCode::ViewGone,
+            ErrorKind::CursorGone { gone: ExpiredCursor::History, .. } => ErrorCode::HistoryTrimmed,
+            ErrorKind::InvalidCursor { .. } => ErrorCode::InvalidCursor,
+            ErrorKind::SessionBehind { .. } | ErrorKind::VectorBehind { .. } => {
+                ErrorCode::SessionBehind
+            }
+            ErrorKind::Unacknowledged { .. } => ErrorCode::Unacknowledged,
+            ErrorKind::TooStale { .. } => ErrorCode::TooStale,
+            ErrorKind::IdempotencyMismatch => ErrorCode::IdempotencyMismatch,
+            ErrorKind::NoLease { .. } => ErrorCode::LeaseNotFound,
+            ErrorKind::LockBusy { .. } => ErrorCode::LockHeld,
+            ErrorKind::LockNotHeld => ErrorCode::LockNotHeld,
+            ErrorKind::Patch { conflict: true, .. } => ErrorCode::PatchConflict,
+            ErrorKind::Patch { conflict: false, .. } => ErrorCode::PatchInvalid,
+            ErrorKind::HistoryOff { .. } => ErrorCode::WatchOff,
+            ErrorKind::TooManyWatches { .. } => ErrorCode::TooManyWatches,
+            ErrorKind::Rejected { code, .. } => {
+                let row = ErrorCode::ALL.iter().find(|row| row.as_str() == *code);
+                row.copied().unwrap_or(ErrorCode::Refused)
+            }
+            ErrorKind::Unavailable { .. } => ErrorCode::Unavailable,
+            ErrorKind::Overloaded { .. } => ErrorCode::Overloaded,
+            ErrorKind::OutcomeUnknown { .. } => ErrorCode::Undetermined,
+            ErrorKind::Internal { .. } => ErrorCode::Internal,
         }
     }
 
@@ -384,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_handed_over_has_an_unknown_outcome() {
+    fn outcome_is_unknown_only_after_a_proposal() {
         let reason = String::new();
         for (kind, outcome) in [
             (ErrorKind::Unavailable { reason: reason.clone() }, Outcome::NotApplied),

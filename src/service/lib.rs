@@ -72,7 +72,7 @@ pub use access::{Access, Credentials, Proof, Unauthenticated, token_hash};
 pub use backup::GroupRows;
 pub use cluster::ClusterView;
 pub use cut::Cut;
-pub use error::{ErrorKind, ExpiredCursor, Outcome, ServiceError};
+pub use error::{ErrorCode, ErrorKind, ExpiredCursor, Outcome, ServiceError};
 pub use eventual::LocalShards;
 pub use keys::batch::Batch;
 pub use local_groups::{LocalGroups, LocalRow};

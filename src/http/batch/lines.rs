@@ -25,7 +25,7 @@ use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::Tasks;
 use tetrarch_service::eventual::EventualBatchStep;
 use tetrarch_service::limits::BATCH_PORTION;
-use tetrarch_service::{KeyStep, Step};
+use tetrarch_service::{ErrorCode, KeyStep, Step};
 use tetrarch_wire::BatchLine;
 
 use super::super::access::rights_of;
@@ -118,7 +118,7 @@ impl BatchChunk {
 /// Why there are no more lines. Without a code, the body ended normally.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct BodyEnd {
-    pub(super) code: Option<&'static str>,
+    pub(super) code: Option<ErrorCode>,
     pub(super) detail: Option<String>,
 }
 
@@ -218,10 +218,13 @@ impl LineReader {
             match received {
                 Err(_) if pending => return NextChunk::Chunk(self.take_chunk()),
                 Err(Stall::Client) => {
-                    self.end("request_timeout", "the client sent no data for too long".to_owned());
+                    self.end(
+                        ErrorCode::RequestTimeout,
+                        "the client sent no data for too long".to_owned(),
+                    );
                 }
                 Err(Stall::Node) => self.end(
-                    "unavailable",
+                    ErrorCode::Unavailable,
                     "the node is stopping: send lines without a result to another one".to_owned(),
                 ),
                 Ok(None) => self.close(),
@@ -231,7 +234,7 @@ impl LineReader {
                     }
                 }
                 Ok(Some(Err(error))) => {
-                    self.end("invalid", format!("the body cannot be read: {error}"));
+                    self.end(ErrorCode::Invalid, format!("the body cannot be read: {error}"));
                 }
             }
         }
@@ -253,7 +256,7 @@ impl LineReader {
         } {}
     }
 
-    fn end(&mut self, code: &'static str, detail: String) {
+    fn end(&mut self, code: ErrorCode, detail: String) {
         self.buffer.clear();
         self.ended = Some(BodyEnd { code: Some(code), detail: Some(detail) });
     }
@@ -290,10 +293,10 @@ impl LineReader {
     fn too_long(&mut self) {
         let detail = format!("a line has at most {BATCH_LINE_BYTES_MAX} bytes");
         self.number += 1;
-        let too_long = HttpError { detail: detail.clone(), ..HttpError::too_large(0) };
+        let too_long = HttpError::refused(ErrorCode::TooLarge, detail.clone());
         self.chunk.lines.push(ParsedLine { number: self.number, id: None, step: Err(too_long) });
         self.searched = 0;
-        self.end("too_large", detail);
+        self.end(ErrorCode::TooLarge, detail);
     }
 
     fn add(&mut self, line: &Bytes) {

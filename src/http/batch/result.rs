@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use serde::Serialize;
 
 use tetrarch_model::{KeyReply, Row};
-use tetrarch_service::{BatchOpResult, EntityTag, ErrorKind, Outcome, ServiceError};
+use tetrarch_service::{BatchOpResult, EntityTag, ErrorCode, ErrorKind, Outcome, ServiceError};
 use tetrarch_wire::{self as wire, BatchResult};
 
 use super::super::keys::envelope::text_or_64;
@@ -75,7 +75,7 @@ pub(super) fn all<T>(
     let mut done = done.into_iter();
     for WaitingLine { number, id, refusal } in lines {
         let mut result = match refusal {
-            Some(failure) => self::refusal(number, &failure),
+            Some(error) => failed(number, error.code, error.detail),
             None => match done.next() {
                 Some(done) => convert(number, done),
                 None => {
@@ -90,13 +90,12 @@ pub(super) fn all<T>(
     results
 }
 
-/// Returns the result of a line that was refused before it reached the coordinator.
-fn refusal(number: u64, failure: &HttpError) -> BatchResult {
+/// Returns the result of a line that has an error and had no effect.
+pub(in super::super) fn failed(number: u64, code: ErrorCode, detail: String) -> BatchResult {
     BatchResult {
-        status: failure.status.as_u16(),
-        code: Some(failure.code.to_owned()),
-        detail: Some(failure.detail.clone()),
-        ..empty(number, StatusCode::BAD_REQUEST)
+        code: Some(code.as_str().to_owned()),
+        detail: Some(detail),
+        ..empty(number, status(code))
     }
 }
 
@@ -145,11 +144,9 @@ pub(super) fn success(number: u64, done: BatchOpResult) -> BatchResult {
             let valued = valued(number, &row);
             BatchResult { etag: tag(row.write_index), revision: Some(row.revision), ..valued }
         }
-        KeyReply::Deleted { existed: false, .. } | KeyReply::Found(None) => BatchResult {
-            code: Some("key_not_found".to_owned()),
-            detail: Some("the key does not exist".to_owned()),
-            ..empty(number, StatusCode::NOT_FOUND)
-        },
+        KeyReply::Deleted { existed: false, .. } | KeyReply::Found(None) => {
+            failed(number, ErrorCode::KeyNotFound, "the key does not exist".to_owned())
+        }
         // The coordinator returns these two as errors.
         KeyReply::PreconditionFailed { .. } | KeyReply::Rejected(_) => {
             empty(number, StatusCode::CONFLICT)
@@ -169,16 +166,14 @@ pub(in super::super) fn refused(number: u64, error: &ServiceError) -> BatchResul
         ErrorKind::PreconditionFailed { tag, .. } => tag.map(etag::text),
         _ => None,
     };
-    let inside = matches!(error.kind, ErrorKind::Internal { .. });
+    let is_internal = matches!(error.kind, ErrorKind::Internal { .. });
     let detail =
-        if inside { "the cause is in the node's log".to_owned() } else { error.to_string() };
+        if is_internal { "the cause is in the node's log".to_owned() } else { error.to_string() };
     let outcome: Outcome = error.outcome();
     BatchResult {
         etag: tag,
         outcome: wire_outcome(outcome),
-        code: Some(error.code().to_owned()),
-        detail: Some(detail),
         replayed: error.replayed,
-        ..empty(number, status(&error.kind))
+        ..failed(number, error.error_code(), detail)
     }
 }

@@ -11,7 +11,7 @@ use super::super::server::concurrency_limits::ConcurrencyLimits;
 use super::super::tests::TestApi;
 use super::*;
 use crate::limits::BATCH_LINE_BYTES_MAX;
-use tetrarch_service::Access;
+use tetrarch_service::{Access, ErrorCode};
 
 fn body(chunks: Vec<Vec<u8>>) -> Body {
     Body::from_stream(futures_util::stream::iter(chunks.into_iter().map(Ok::<_, Infallible>)))
@@ -101,7 +101,7 @@ async fn the_lines_of_a_client_that_stalls_are_executed_before_the_batch_ends() 
     let NextChunk::Chunk(chunk) = lines.next().await else { panic!("the line comes first") };
     assert_eq!(chunk.lines.len(), 1);
     let NextChunk::End(ended) = lines.next().await else { panic!("nothing else comes") };
-    assert_eq!(ended.code, Some("request_timeout"));
+    assert_eq!(ended.code, Some(ErrorCode::RequestTimeout));
 }
 
 #[tokio::test]
@@ -116,7 +116,7 @@ async fn a_node_that_stops_waits_for_no_further_lines() {
     tasks.end_waits();
     let NextChunk::End(ended) = lines.next().await else { panic!("nothing else comes") };
     // The client reads this code, and sends the rest to another node.
-    assert_eq!(ended.code, Some("unavailable"));
+    assert_eq!(ended.code, Some(ErrorCode::Unavailable));
     lines.discard().await;
 }
 

@@ -5,13 +5,13 @@
 use axum::http::StatusCode;
 
 use tetrarch_model::eventual::{Context, KeyContent, KeyView};
-use tetrarch_service::ServiceError;
 use tetrarch_service::eventual::{
     EventualBatchResult, EventualNamespace, EventualRead, EventualWriteResult,
 };
+use tetrarch_service::{ErrorCode, ServiceError};
 use tetrarch_wire::BatchResult;
 
-use super::super::batch::{empty_result, refused_result};
+use super::super::batch::{empty_result, failed_result, refused_result};
 use super::super::keys::envelope::text_or_64;
 use super::super::parse::etag;
 use super::render;
@@ -36,11 +36,8 @@ pub(in super::super) fn result(
 }
 
 fn missing(number: u64) -> BatchResult {
-    BatchResult {
-        code: Some("key_not_found".to_owned()),
-        detail: Some("the key does not exist, as far as this node has heard".to_owned()),
-        ..empty_result(number, StatusCode::NOT_FOUND)
-    }
+    let detail = "the key does not exist, as far as this node has heard";
+    failed_result(number, ErrorCode::KeyNotFound, detail.to_owned())
 }
 
 fn wrote(space: &EventualNamespace, number: u64, done: &EventualWriteResult) -> BatchResult {

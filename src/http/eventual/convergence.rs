@@ -12,19 +12,20 @@ use axum::response::Response;
 use tetrarch_eventual::{ConvergenceReport, ConvergenceState, MemberState, ReplicationLag};
 use tetrarch_model::NodeId;
 use tetrarch_placement::LinkMode;
-use tetrarch_service::ceil_ms;
+use tetrarch_service::{ErrorCode, ceil_ms};
 use tetrarch_wire::{self as wire, ConvergenceLag, ConvergenceMember, PassView};
 
 use super::super::keys::envelope::json;
-use super::super::openapi::params::{PassQuery, SpacePath};
-use super::super::parse::{Query, query};
+use super::super::parse::{Query, refuse_query};
 use super::super::server::error::HttpError;
 use super::super::{ApiState, RequestContext};
 use super::EventualRequest;
+use crate::parameters::query::FROM;
+use crate::parameters::sets;
 
 /// Returns whether the nodes hold the same data.
 #[utoipa::path(get, path = "/v1/ns/{ns}/convergence", operation_id = "get_convergence",
-    tag = "eventual", params(SpacePath),
+    tag = "eventual",
     responses((status = 200, description = "What each node has received, and what it lacks",
         body = wire::Convergence)))]
 pub(in super::super) async fn convergence(
@@ -33,7 +34,7 @@ pub(in super::super) async fn convergence(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (here, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
-    query(parts.uri.query(), &[])?;
+    refuse_query(parts.uri.query())?;
     let found = here.namespace.convergence(&here.request_ctx.context()).await?;
     Ok(here.read(json(StatusCode::OK, &view(found)), &here.namespace.vector()))
 }
@@ -43,7 +44,7 @@ pub(in super::super) async fn convergence(
 /// Send it to the node that the link leads to. The pass begins within the link's hours, and
 /// transfers what the source had at that moment. Several requests before it begins cause one pass.
 #[utoipa::path(post, path = "/v1/ns/{ns}/convergence/pass", operation_id = "ask_pass",
-    tag = "eventual", params(SpacePath, PassQuery),
+    tag = "eventual",
     responses((status = 202, description = "The pass is requested", body = PassView)))]
 pub(in super::super) async fn pass(
     state: &ApiState,
@@ -51,8 +52,8 @@ pub(in super::super) async fn pass(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (here, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
-    let query = Query::of(parts.uri.query(), &["from"])?;
-    let from = query.number("from")?;
+    let query = Query::of(parts.uri.query(), sets::PASS.eventual_names())?;
+    let from = query.get(&FROM)?;
     let from = from.ok_or_else(|| HttpError::invalid("the query needs from=, a node's id"))?;
     let to = here.namespace.node().0;
     match here.namespace.ask_pass(NodeId(from)) {
@@ -62,14 +63,14 @@ pub(in super::super) async fn pass(
                 "the link from node {from} to node {to} carries by itself: only links of mode \
                  manual are asked"
             );
-            Err(HttpError::refused(StatusCode::CONFLICT, "link_not_manual", detail))
+            Err(HttpError::refused(ErrorCode::LinkNotManual, detail))
         }
         None => {
             let detail = format!(
                 "no link of the namespace leads from node {from} to node {to}, which was asked: \
                  ask the node that the link leads to"
             );
-            Err(HttpError::refused(StatusCode::NOT_FOUND, "link_not_found", detail))
+            Err(HttpError::refused(ErrorCode::LinkNotFound, detail))
         }
     }
 }

@@ -17,21 +17,20 @@ use futures_util::{Stream, StreamExt};
 use crate::limits::{BODY_DISCARD_BYTES_MAX, EXPORT_SIGN_EVERY, HTTP_BODY_STALL_MAX};
 use tetrarch_eventual::export::{ImportError, ImportErrorKind, ImportSummary, NamespaceExport};
 use tetrarch_eventual::limits::EXPORT_STALL_MAX;
-use tetrarch_model::eventual::Vector;
-use tetrarch_service::Outcome;
+use tetrarch_service::{ErrorCode, Outcome};
 use tetrarch_wire::{COPY_TYPE, ImportView, VectorView};
 
 use super::super::keys::envelope::json;
-use super::super::openapi::params::{ExportQuery, ImportQuery, SpacePath};
-use super::super::parse::{Query, content_type, namespace_path, query};
+use super::super::parse::{Query, content_type, namespace_path, refuse_query};
 use super::super::server::concurrency_limits::Permit;
 use super::super::server::error::HttpError;
 use super::super::{ApiState, RequestContext};
 use super::EventualRequest;
+use crate::parameters::query::{NEW, SINCE_VECTOR};
+use crate::parameters::sets;
 
 /// Returns the vector of what this node has received.
 #[utoipa::path(get, path = "/v1/ns/{ns}/vector", operation_id = "get_vector", tag = "eventual",
-    params(SpacePath),
     responses((status = 200, description = "The vector", body = VectorView)))]
 pub(in super::super) async fn vector(
     state: &ApiState,
@@ -39,7 +38,7 @@ pub(in super::super) async fn vector(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (here, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
-    query(parts.uri.query(), &[])?;
+    refuse_query(parts.uri.query())?;
     let vector = here.namespace.vector();
     let view = VectorView {
         data_type: here.namespace.data_type().name().to_owned(),
@@ -51,7 +50,6 @@ pub(in super::super) async fn vector(
 
 /// Exports what this node holds, or only what another replica lacks.
 #[utoipa::path(post, path = "/v1/ns/{ns}/export", operation_id = "export_copy", tag = "eventual",
-    params(SpacePath, ExportQuery),
     responses((status = 200, description = "An export; complete if it has its end record",
         content((String = "application/vnd.tetrarch.copy")))))]
 pub(in super::super) async fn export(
@@ -60,9 +58,8 @@ pub(in super::super) async fn export(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (here, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
-    let query = Query::of(parts.uri.query(), &["since"])?;
-    let since = query.text("since")?.map(|text| text.parse::<Vector>()).transpose();
-    let since = since.map_err(|error| HttpError::invalid(format!("since: {error}")))?;
+    let query = Query::of(parts.uri.query(), sets::EXPORT.eventual_names())?;
+    let since = query.get(&SINCE_VECTOR)?;
     let permit = here.state.permits.scan()?;
     let name = namespace_path(parts.uri.path())?;
     let giving = here.namespace.give_copy(&name, since.unwrap_or_default()).await?;
@@ -107,7 +104,6 @@ fn bytes_of(
 
 /// Imports an export from any replica of any namespace of the same type.
 #[utoipa::path(post, path = "/v1/ns/{ns}/import", operation_id = "import_copy", tag = "eventual",
-    params(SpacePath, ImportQuery),
     request_body(content = String, content_type = "application/vnd.tetrarch.copy",
         description = "The body of an export"),
     responses((status = 200, description = "What was applied", body = ImportView)))]
@@ -117,7 +113,7 @@ pub(in super::super) async fn import(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (here, parts, body) = EventualRequest::of(state, request_ctx, request).await?;
-    let as_new = Query::of(parts.uri.query(), &["new"])?.flag("new")?;
+    let as_new = Query::of(parts.uri.query(), sets::IMPORT.eventual_names())?.flag(&NEW)?;
     copy_or_nothing(content_type(&parts.headers)?.as_deref())?;
     let permit = here.state.permits.copy()?;
     let taken = take(&here, as_new, body).await?;
@@ -187,18 +183,14 @@ fn copy_or_nothing(content_type: Option<&str>) -> Result<(), HttpError> {
 
 fn failure(untaken: ImportError) -> HttpError {
     let ImportError { why, partially_applied: partly } = untaken;
-    let (status, code) = match &why {
-        ImportErrorKind::Damaged(_) => (StatusCode::UNPROCESSABLE_ENTITY, "copy_damaged"),
-        ImportErrorKind::Type { .. } | ImportErrorKind::SameCluster(_) => {
-            (StatusCode::CONFLICT, "copy_mismatch")
-        }
-        ImportErrorKind::Gap { .. } => (StatusCode::CONFLICT, "copy_gap"),
-        ImportErrorKind::Reader => (StatusCode::CONFLICT, "read_replica"),
-        ImportErrorKind::Full | ImportErrorKind::Busy => {
-            (StatusCode::SERVICE_UNAVAILABLE, "overloaded")
-        }
-        ImportErrorKind::Body(_) => (StatusCode::REQUEST_TIMEOUT, "request_timeout"),
-        ImportErrorKind::Stop(_) => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
+    let code = match &why {
+        ImportErrorKind::Damaged(_) => ErrorCode::CopyDamaged,
+        ImportErrorKind::Type { .. } | ImportErrorKind::SameCluster(_) => ErrorCode::CopyMismatch,
+        ImportErrorKind::Gap { .. } => ErrorCode::CopyGap,
+        ImportErrorKind::Reader => ErrorCode::ReadReplica,
+        ImportErrorKind::Full | ImportErrorKind::Busy => ErrorCode::Overloaded,
+        ImportErrorKind::Body(_) => ErrorCode::RequestTimeout,
+        ImportErrorKind::Stop(_) => ErrorCode::Unavailable,
     };
     let (detail, outcome) = if partly {
         let detail = format!("{why}; a part was applied before that and stays: repeat the import");
@@ -206,5 +198,5 @@ fn failure(untaken: ImportError) -> HttpError {
     } else {
         (why.to_string(), Outcome::NotApplied)
     };
-    HttpError { outcome, ..HttpError::refused(status, code, detail) }
+    HttpError { outcome, ..HttpError::refused(code, detail) }
 }

@@ -12,6 +12,7 @@ use axum::response::Response;
 
 use tetrarch_model::eventual::{Context, DataType, KeyChange, KeyContent, Vector};
 use tetrarch_placement::Right;
+use tetrarch_service::ErrorCode;
 use tetrarch_service::eventual::{EventualRead, EventualWrite, EventualWriteResult};
 use tetrarch_wire::{KV_CONTEXT, KV_RECEIPT, KV_SIBLINGS};
 
@@ -29,15 +30,14 @@ use super::super::server::error::{ErrorExtras, HttpError};
 use super::{
     EventualRequest, ack, parse_header, read_query, reject_unsupported, render, write_requests,
 };
+use crate::parameters::sets;
 
 /// Reads a key.
 pub(in super::super) async fn get(
     here: &EventualRequest,
     parts: &Parts,
 ) -> Result<Response, HttpError> {
-    let known = ["read", "max_staleness", "min_vector"];
-    let known64 = ["read", "max_staleness", "min_vector", "key64"];
-    let KeyTarget { key, query, .. } = key_address(&parts.uri, &known, &known64)?;
+    let KeyTarget { key, query, .. } = key_address(&parts.uri, sets::GET_KEY.eventual_names())?;
     refuse_content_range(&parts.headers)?;
     let need = read_query(&query)?;
     let accept = Accept::of(&parts.headers);
@@ -73,9 +73,7 @@ pub(in super::super) async fn put(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, body) = request.into_parts();
-    let known = ["ttl", "prev", "ack"];
-    let address = key_address(&parts.uri, &known, &["ttl", "prev", "ack", "key64"])?;
-    let KeyTarget { key, query, .. } = address;
+    let KeyTarget { key, query, .. } = key_address(&parts.uri, sets::PUT_KEY.eventual_names())?;
     reject_unknown_conditions(&parts.headers)?;
     refuse_encodings(&parts.headers)?;
     reject_unsupported(&parts, &query)?;
@@ -119,7 +117,7 @@ pub(in super::super) async fn patch(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, body) = request.into_parts();
-    let KeyTarget { key, query, .. } = key_address(&parts.uri, &["ack"], &["ack", "key64"])?;
+    let KeyTarget { key, query, .. } = key_address(&parts.uri, sets::PATCH_KEY.eventual_names())?;
     reject_unknown_conditions(&parts.headers)?;
     refuse_encodings(&parts.headers)?;
     reject_unsupported(&parts, &query)?;
@@ -147,8 +145,7 @@ pub(in super::super) async fn delete(
     here: &EventualRequest,
     parts: &Parts,
 ) -> Result<Response, HttpError> {
-    let known64 = ["prev", "ack", "key64"];
-    let KeyTarget { key, query, .. } = key_address(&parts.uri, &["prev", "ack"], &known64)?;
+    let KeyTarget { key, query, .. } = key_address(&parts.uri, sets::DELETE_KEY.eventual_names())?;
     reject_unknown_conditions(&parts.headers)?;
     reject_unsupported(parts, &query)?;
     let (ack, seen) = (ack(&query)?, parse_header::<Context>(&parts.headers, KV_CONTEXT)?);
@@ -170,7 +167,7 @@ impl EventualRequest {
     /// Returns the error for a key that does not exist, as far as this node knows.
     fn missing(&self, vector: &Vector) -> HttpError {
         let detail = "the key does not exist, as far as this node has heard";
-        let failure = HttpError::refused(StatusCode::NOT_FOUND, "key_not_found", detail);
+        let failure = HttpError::refused(ErrorCode::KeyNotFound, detail);
         HttpError { facts: Box::new(self.facts(vector, false)), ..failure }
     }
 

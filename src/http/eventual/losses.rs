@@ -22,23 +22,22 @@ use tetrarch_wire::{
 };
 
 use super::super::keys::envelope::{json, text_or_64};
-use super::super::openapi::params::{
-    ConflictQuery, FollowHeaders, LostKeyQuery, PrefixOnlyQuery, ReceiptPath, SpacePath,
-};
 use super::super::parse::accept::Accept;
 use super::super::parse::{Query, segment};
-use super::super::scan::{limit_of, line};
+use super::super::scan::line;
 use super::super::server::concurrency_limits::Permit;
 use super::super::server::error::HttpError;
 use super::super::{ApiState, RequestContext};
 use super::EventualRequest;
 use super::render::moment;
+use crate::parameters::query::{CURSOR, FOLLOW, KEY, KEY64, LIMIT, PREFIX, PREFIX64};
+use crate::parameters::sets;
 
 const JSON: &str = "application/json";
 
 /// Returns the fate of a write.
 #[utoipa::path(get, path = "/v1/ns/{ns}/receipts/{receipt}", operation_id = "get_receipt",
-    tag = "eventual", params(ReceiptPath, LostKeyQuery),
+    tag = "eventual",
     responses((status = 200, description = "Its fate, as far as this node knows",
         body = ReceiptView)))]
 pub(in super::super) async fn receipt(
@@ -58,7 +57,7 @@ pub(in super::super) async fn receipt(
 /// Returns pages, or with `Accept: application/x-ndjson` a stream of all losses, one per line. With
 /// `follow=1` the stream goes on with new losses.
 #[utoipa::path(get, path = "/v1/ns/{ns}/conflicts", operation_id = "list_conflicts",
-    tag = "eventual", params(SpacePath, ConflictQuery, FollowHeaders),
+    tag = "eventual",
     responses((status = 200, description = "A page, or one line per loss",
         content((ConflictPage = "application/json"), (Conflict = "application/x-ndjson")))))]
 pub(in super::super) async fn conflicts(
@@ -67,11 +66,10 @@ pub(in super::super) async fn conflicts(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (here, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
-    let known = ["prefix", "prefix64", "limit", "cursor", "follow"];
-    let query = Query::of(parts.uri.query(), &known)?;
-    let prefix = query.bytes_or_base64("prefix", "prefix64")?.unwrap_or_default();
-    let (limit, cursor) = (limit_of(&query)?, query.text("cursor")?);
-    let follow = query.flag("follow")?;
+    let query = Query::of(parts.uri.query(), sets::LIST_CONFLICTS.eventual_names())?;
+    let prefix = query.either(&PREFIX, &PREFIX64)?.unwrap_or_default();
+    let (limit, cursor) = (query.get(&LIMIT)?, query.get(&CURSOR)?);
+    let follow = query.flag(&FOLLOW)?;
     let form = Accept::of(&parts.headers).best(&[JSON, NDJSON])?;
     let vector = here.namespace.vector();
     if follow || form == NDJSON {
@@ -96,7 +94,7 @@ pub(in super::super) async fn conflicts(
 
 /// Returns how many writes were lost.
 #[utoipa::path(get, path = "/v1/ns/{ns}/conflicts/totals", operation_id = "get_conflict_totals",
-    tag = "eventual", params(SpacePath, PrefixOnlyQuery),
+    tag = "eventual",
     responses((status = 200, description = "The totals", body = LossTotals)))]
 pub(in super::super) async fn totals(
     state: &ApiState,
@@ -104,8 +102,8 @@ pub(in super::super) async fn totals(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (here, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
-    let query = Query::of(parts.uri.query(), &["prefix", "prefix64"])?;
-    let prefix = query.bytes_or_base64("prefix", "prefix64")?.unwrap_or_default();
+    let query = Query::of(parts.uri.query(), sets::CONFLICT_TOTALS.eventual_names())?;
+    let prefix = query.either(&PREFIX, &PREFIX64)?.unwrap_or_default();
     let sum = here.namespace.totals(&prefix, &here.request_ctx.context()).await?;
     let totals = LossTotals {
         lost: sum.lost,
@@ -121,7 +119,7 @@ pub(in super::super) async fn totals(
 /// This is a new write: to the field of a map, or else to the key. It becomes a sibling of the
 /// current values if the type is `mv`, and replaces the value otherwise.
 #[utoipa::path(post, path = "/v1/ns/{ns}/conflicts/{receipt}/restore",
-    operation_id = "restore_conflict", tag = "eventual", params(ReceiptPath, LostKeyQuery),
+    operation_id = "restore_conflict", tag = "eventual",
     responses((status = 200, description = "Written", body = Restored)))]
 pub(in super::super) async fn restore(
     state: &ApiState,
@@ -139,8 +137,8 @@ pub(in super::super) async fn restore(
 
 /// Returns the write that the path names, and its key from the query.
 fn lost_write(parts: &Parts) -> Result<(Dot, Bytes), HttpError> {
-    let query = Query::of(parts.uri.query(), &["key", "key64"])?;
-    let key = query.bytes_or_base64("key", "key64")?.filter(|key| !key.is_empty());
+    let query = Query::of(parts.uri.query(), sets::LOST_WRITE.eventual_names())?;
+    let key = query.either(&KEY, &KEY64)?.filter(|key| !key.is_empty());
     let key = key.ok_or_else(|| HttpError::invalid("the query needs key= or key64="))?;
     let receipt = parts.uri.path().split('/').nth(5).unwrap_or_default();
     let dot = segment(receipt)?.parse::<Dot>();

@@ -23,18 +23,19 @@ pub(super) mod write_requests;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderValue, Uri, header};
 use axum::response::Response;
 
 use tetrarch_model::eventual::Vector;
 use tetrarch_service::eventual::EventualNamespace;
-use tetrarch_service::{ReadMode, Session};
+use tetrarch_service::{ErrorCode, ReadMode, Session};
 use tetrarch_wire::{KV_LEASE, KV_READ, KV_VECTOR};
 
 use super::parse::{Query, namespace_text, text_header};
 use super::server::error::HttpError;
 use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext};
+use crate::parameters::query::{ACK, MIN_VECTOR, PREV, READ, TTL};
 
 /// A request to an eventual namespace.
 #[derive(Clone, Debug)]
@@ -61,7 +62,7 @@ pub(super) async fn eventual_request(
 
 /// Creates the error for what the mode of the namespace does not support.
 pub(super) fn unsupported(reason: impl Into<String>) -> HttpError {
-    HttpError::refused(StatusCode::UNPROCESSABLE_ENTITY, "mode_unsupported", reason)
+    HttpError::refused(ErrorCode::ModeUnsupported, reason)
 }
 
 impl EventualRequest {
@@ -116,7 +117,7 @@ impl EventualRequest {
 /// Returns the vector that a read must reflect at least. Refuses read modes that this mode cannot
 /// guarantee.
 fn read_query(query: &Query<'_>) -> Result<Option<Vector>, HttpError> {
-    let is_explicit = query.raw("read").is_some();
+    let is_explicit = query.has(&READ);
     match query.read_mode()? {
         ReadMode::Stale | ReadMode::Session => {}
         ReadMode::Linearizable if !is_explicit => {}
@@ -127,19 +128,12 @@ fn read_query(query: &Query<'_>) -> Result<Option<Vector>, HttpError> {
             ));
         }
     }
-    min_vector(query)
-}
-
-/// Reads `?min_vector=`.
-fn min_vector(query: &Query<'_>) -> Result<Option<Vector>, HttpError> {
-    let text = query.text("min_vector")?;
-    let read = text.map(|text| text.parse::<Vector>());
-    read.transpose().map_err(|error| HttpError::invalid(format!("min_vector: {error}")))
+    query.get(&MIN_VECTOR)
 }
 
 /// Reads `?ack=`: on how many nodes a write must be flushed before the response.
 fn ack(query: &Query<'_>) -> Result<usize, HttpError> {
-    let nodes = query.number("ack")?.unwrap_or(1);
+    let nodes = query.get(&ACK)?.unwrap_or(1);
     Ok(usize::try_from(nodes).unwrap_or(usize::MAX))
 }
 
@@ -153,12 +147,12 @@ fn reject_unsupported(parts: &Parts, query: &Query<'_>) -> Result<(), HttpError>
             return Err(unsupported(detail));
         }
     }
-    if parts.headers.contains_key(KV_LEASE) || query.raw("ttl").is_some() {
+    if parts.headers.contains_key(KV_LEASE) || query.has(&TTL) {
         let detail = "no node of an eventual namespace can expire a key for all nodes: it takes no \
                       ttl and no lease";
         return Err(unsupported(detail));
     }
-    if query.flag("prev")? {
+    if query.flag(&PREV)? {
         let detail = "this node does not know what a write replaces on others: prev=1 needs a \
                       linearizable namespace";
         return Err(unsupported(detail));

@@ -25,50 +25,28 @@ use tetrarch_wire::{
 use super::super::keys::envelope::{json, text_or_64};
 use super::super::parse::Query;
 use super::super::parse::accept::Accept;
-use super::super::scan::{RANGE, delimiter_of, limit_of, line, link, prefix_to_delete, range_of};
+use super::super::scan::{line, link, prefix_to_delete, range_of};
 use super::super::server::concurrency_limits::Permit;
 use super::super::server::error::HttpError;
 use super::{EventualRequest, read_query, render};
+use crate::parameters::query::{CURSOR, DELIMITER, FIELDS, Fields, LIMIT, REVERSE};
+use crate::parameters::sets;
 
 const JSON: &str = "application/json";
-
-/// Which part of each key a scan returns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fields {
-    Value,
-    Meta,
-    Key,
-    Count,
-}
-
-fn fields_of(query: &Query<'_>) -> Result<Fields, HttpError> {
-    match query.text("fields")?.as_deref() {
-        None | Some("value") => Ok(Fields::Value),
-        Some("meta") => Ok(Fields::Meta),
-        Some("key") => Ok(Fields::Key),
-        Some("count") => Ok(Fields::Count),
-        Some(other) => Err(HttpError::invalid(format!(
-            "fields={other} is not known (known: key, meta, value, count)"
-        ))),
-    }
-}
 
 /// Lists keys.
 pub(in super::super) async fn list(
     here: &EventualRequest,
     parts: &Parts,
 ) -> Result<Response, HttpError> {
-    let mut known = RANGE.to_vec();
-    known.extend(["reverse", "limit", "fields", "delimiter", "cursor", "read", "max_staleness"]);
-    known.push("min_vector");
-    let query = Query::of(parts.uri.query(), &known)?;
+    let query = Query::of(parts.uri.query(), sets::SCAN.eventual_names())?;
     let (range, prefix_bytes) = range_of(&query)?;
-    let fields = fields_of(&query)?;
+    let fields = query.get(&FIELDS)?.unwrap_or_default();
     let need = read_query(&query)?;
-    let limit = limit_of(&query)?;
-    let cursor = query.text("cursor")?;
-    let reverse = query.flag("reverse")?;
-    let delimiter = delimiter_of(&query)?;
+    let limit = query.get(&LIMIT)?;
+    let cursor = query.get(&CURSOR)?;
+    let reverse = query.flag(&REVERSE)?;
+    let delimiter = query.get(&DELIMITER)?.flatten();
     let scan = EventualScanRequest { range, prefix_bytes, reverse, delimiter, need };
     // The items of a page are envelopes already, so the media type of envelopes is accepted too.
     let form = Accept::of(&parts.headers).best(&[JSON, NDJSON, ENTRY_TYPE])?;

@@ -3,7 +3,7 @@
 //! Promises: what no eventual type supports is refused here, with what to do instead. Whether the
 //! type of this namespace supports an operation is checked where the operation is created.
 
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::HeaderMap;
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 
@@ -173,9 +173,7 @@ fn line_patch(op: Op, exact: &Exact<'_>) -> Result<KeyChange, HttpError> {
     match merge {
         Some(merge) if !other => Ok(KeyChange::Merge(exact.merge(&merge))),
         None => exactly_one(add, set_add, set_remove, fields, exact),
-        Some(_) => Err(HttpError::refused(
-            StatusCode::BAD_REQUEST,
-            "invalid",
+        Some(_) => Err(HttpError::invalid(
             "a patch is exactly one of merge, add, set_add with set_remove, and fields",
         )),
     }
@@ -192,7 +190,7 @@ mod tests {
                 let exact = Exact::of(body.as_bytes());
                 exactly_one(op.add, op.set_add, op.set_remove, op.fields, &exact)
             })
-            .map_err(|failure| failure.status.as_u16())
+            .map_err(|failure| failure.code.status())
     }
 
     #[test]

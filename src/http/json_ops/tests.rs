@@ -57,7 +57,7 @@ fn operations_that_are_two_or_none_are_refused() {
         r#"{"patch":"a","add":1e300}"#,
         r#"{"patch":"a","add":"five"}"#,
     ] {
-        let status = read(json).unwrap_err().status.as_u16();
+        let status = read(json).unwrap_err().code.status();
         assert!(matches!(status, 400 | 422), "{json}: {status}");
     }
     assert!(serde_json::from_str::<Op>(r#"{"put":"a","valeu":""}"#).is_err());
@@ -91,7 +91,7 @@ fn a_condition_has_one_key_and_one_test() {
         r#"{"key":"a","revision":7,"version":7}"#,
         r#"{"key":"a","revision":7,"op":"like"}"#,
     ] {
-        assert_eq!(read(json).unwrap_err().status.as_u16(), 400, "{json}");
+        assert_eq!(read(json).unwrap_err().code.status(), 400, "{json}");
     }
 }
 

@@ -3,11 +3,12 @@
 //! Promises: a patch that no value could accept is refused here with 422 and never reaches a log.
 //! Whether it fits the stored value is decided where that value is.
 
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::HeaderMap;
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 
 use tetrarch_model::{Decimal, NumberOp, Patch};
+use tetrarch_service::ErrorCode;
 use tetrarch_wire::{Amount, JSON_PATCH, KV_OP, KvOp, MERGE_PATCH};
 
 use crate::eventual::unsupported;
@@ -144,7 +145,7 @@ fn exact(float: f64) -> bool {
 }
 
 pub(crate) fn invalid(detail: String) -> HttpError {
-    HttpError::refused(StatusCode::UNPROCESSABLE_ENTITY, "patch_invalid", detail)
+    HttpError::refused(ErrorCode::PatchInvalid, detail)
 }
 
 pub(crate) fn not_json(error: &serde_json::Error) -> HttpError {

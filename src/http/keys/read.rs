@@ -13,10 +13,11 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::FutureExt;
 
-use tetrarch_service::{EntityTag, ReadResult};
+use tetrarch_service::{EntityTag, ErrorCode, ReadResult};
 
 use super::envelope::{content_type, row_headers, row_response, tag};
-use crate::openapi::params::{KeyPath, ReadHeaders, ReadQuery};
+use crate::parameters::query::TARGET_KEY64;
+use crate::parameters::{Names, sets};
 use crate::parse::accept::{Accept, Form};
 use crate::parse::etag::{Comparison, Tags, envelope_value, listed};
 use crate::parse::time::http_seconds;
@@ -35,20 +36,14 @@ pub(crate) struct KeyTarget<'a> {
 }
 
 /// Returns the key of the path, or of `?key64=` if the path has none.
-pub(crate) fn key_address<'a>(
-    uri: &'a Uri,
-    known: &[&str],
-    known64: &[&str],
-) -> Result<KeyTarget<'a>, HttpError> {
+pub(crate) fn key_address(uri: &Uri, known: impl Names) -> Result<KeyTarget<'_>, HttpError> {
     if names_key(uri.path()) {
         let (namespace, key) = key_path(uri.path())?;
         return Ok(KeyTarget { namespace, key, query: Query::of(uri.query(), known)? });
     }
-    let query = Query::of(uri.query(), known64)?;
-    let key = match query.text("key64")? {
-        Some(text) => crate::parse::base64url("key64", &text)?,
-        None => return Err(HttpError::invalid("the query needs key64=")),
-    };
+    let query = Query::of(uri.query(), known.chain([TARGET_KEY64.name()]))?;
+    let key = query.get(&TARGET_KEY64)?;
+    let key = key.ok_or_else(|| HttpError::invalid("the query needs key64="))?;
     if key.is_empty() {
         return Err(HttpError::invalid("the key is empty"));
     }
@@ -60,8 +55,8 @@ pub(crate) fn key_of(uri: &Uri) -> Result<(Cow<'_, str>, Bytes), HttpError> {
     if names_key(uri.path()) {
         return key_path(uri.path());
     }
-    let text = Query::any(uri.query()).text("key64")?.unwrap_or_default();
-    Ok((namespace_text(uri.path())?, crate::parse::base64url("key64", &text)?))
+    let key = Query::any(uri.query()).get(&TARGET_KEY64)?.unwrap_or_default();
+    Ok((namespace_text(uri.path())?, key))
 }
 
 /// Reads a key.
@@ -73,7 +68,6 @@ pub(crate) fn key_of(uri: &Uri) -> Result<(Cow<'_, str>, Bytes), HttpError> {
     path = "/v1/ns/{ns}/keys/{key}",
     operation_id = "get_key",
     tag = "keys",
-    params(KeyPath, ReadQuery, ReadHeaders),
     responses(
         (status = 200, description = "The value",
             content((Vec<u8> = "*/*"), (tetrarch_wire::Envelope = "application/json"))),
@@ -91,9 +85,7 @@ pub(crate) async fn get_key(
     if let Some(here) = eventual::eventual_request(state, request_ctx, &parts.uri).await? {
         return eventual::keys::get(&here, &parts).boxed().await;
     }
-    let known = ["read", "max_staleness"];
-    let address = key_address(&parts.uri, &known, &["read", "max_staleness", "key64"])?;
-    let KeyTarget { namespace, key, query } = address;
+    let KeyTarget { namespace, key, query } = key_address(&parts.uri, sets::GET_KEY.names())?;
     let special = special_headers(&parts.headers);
     refuse_content_range(special)?;
     let mode = query.read_mode()?;
@@ -140,7 +132,6 @@ pub(crate) async fn get_key(
     path = "/v1/ns/{ns}/keys/{key}",
     operation_id = "head_key",
     tag = "keys",
-    params(KeyPath, ReadQuery, ReadHeaders),
     responses(
         (status = 200, description = "The key exists; the headers are those of a GET"),
         (status = 300, description = "It has several values"),
@@ -224,8 +215,7 @@ impl Conditions {
             Some(_) => "the key's newest write is none of those in If-Match",
             None => "the key was written after the time in If-Unmodified-Since",
         };
-        let status = StatusCode::PRECONDITION_FAILED;
-        let failure = HttpError::refused(status, "precondition_failed", detail);
+        let failure = HttpError::refused(ErrorCode::PreconditionFailed, detail);
         HttpError { facts: Box::new(facts), more: Box::new(more), ..failure }
     }
 }

@@ -22,9 +22,8 @@ use super::envelope::{content_type, envelope, json, row_response, text_or_64};
 use super::patch;
 use super::read::{KeyTarget, key_address, reject_unknown_conditions};
 use crate::idempotency::once;
-use crate::openapi::params::{
-    ChangeHeaders, ChangeQuery, KeyPath, PatchHeaders, PatchQuery, PutHeaders, PutQuery,
-};
+use crate::parameters::query::{PREV, TARGET_KEY64, TTL};
+use crate::parameters::sets;
 use crate::parse::accept::{Accept, Prefer};
 use crate::parse::{self, Query, etag, lease_id, special_headers, text_header};
 use crate::server::body::read_body;
@@ -40,7 +39,6 @@ use crate::{ApiState, RequestContext, eventual};
     path = "/v1/ns/{ns}/keys/{key}",
     operation_id = "put_key",
     tag = "keys",
-    params(KeyPath, PutQuery, PutHeaders),
     request_body(content = Vec<u8>, content_type = "application/octet-stream",
         description = "The value, of any content type"),
     responses(
@@ -62,8 +60,7 @@ pub(crate) async fn put_key(
     if let Some(here) = eventual::eventual_request(state, request_ctx, &parts.uri).await? {
         return eventual::keys::put(&here, Request::from_parts(parts, body)).boxed().await;
     }
-    let address = key_address(&parts.uri, &["ttl", "prev"], &["ttl", "prev", "key64"])?;
-    let KeyTarget { namespace, key, query } = address;
+    let KeyTarget { namespace, key, query } = key_address(&parts.uri, sets::PUT_KEY.names())?;
     let special = special_headers(&parts.headers);
     reject_unknown_conditions(special)?;
     refuse_encodings(special)?;
@@ -103,7 +100,7 @@ pub(crate) async fn put_key(
 /// Returns the URL of the key, without the query parameters that only concern this request.
 pub(crate) fn location(parts: &Parts) -> Cow<'_, str> {
     let key64 = parts.uri.query().unwrap_or_default();
-    match key64.split('&').find(|pair| pair.starts_with("key64=")) {
+    match key64.split('&').find(|pair| TARGET_KEY64.value_in(pair).is_some()) {
         Some(key64) if !parse::names_key(parts.uri.path()) => {
             format!("{}?{key64}", parts.uri.path()).into()
         }
@@ -117,7 +114,6 @@ pub(crate) fn location(parts: &Parts) -> Cow<'_, str> {
     path = "/v1/ns/{ns}/keys/{key}",
     operation_id = "delete_key",
     tag = "keys",
-    params(KeyPath, ChangeQuery, ChangeHeaders),
     responses(
         (status = 200, description = "Deleted; the previous value if requested", body = Changed),
         (status = 204, description = "Deleted"),
@@ -132,11 +128,10 @@ pub(crate) async fn delete_key(
     if let Some(here) = eventual::eventual_request(state, request_ctx, &parts.uri).await? {
         return eventual::keys::delete(&here, &parts).boxed().await;
     }
-    let address = key_address(&parts.uri, &["prev"], &["prev", "key64"])?;
-    let KeyTarget { namespace, key, query } = address;
+    let KeyTarget { namespace, key, query } = key_address(&parts.uri, sets::DELETE_KEY.names())?;
     reject_unknown_conditions(&parts.headers)?;
     let require = etag::condition(&parts.headers)?;
-    let previous = query.flag("prev")?;
+    let previous = query.flag(&PREV)?;
     let give = if previous { ReturnRow::Before } else { ReturnRow::Nothing };
     let request = KeyRequest { require, op: WriteOp::Delete, give };
     let context = request_ctx.context_with_idempotency(once(&parts, &[])?);
@@ -161,7 +156,6 @@ pub(crate) async fn delete_key(
     path = "/v1/ns/{ns}/keys/{key}",
     operation_id = "patch_key",
     tag = "keys",
-    params(KeyPath, PatchQuery, PatchHeaders),
     request_body(content(
         (tetrarch_wire::KvOp = "application/kv-op+json"),
         (serde_json::Value = "application/merge-patch+json"),
@@ -182,7 +176,7 @@ pub(crate) async fn patch_key(
         return eventual::keys::patch(&here, request).boxed().await;
     }
     let (parts, body) = request.into_parts();
-    let KeyTarget { namespace, key, .. } = key_address(&parts.uri, &[], &["key64"])?;
+    let KeyTarget { namespace, key, .. } = key_address(&parts.uri, sets::PATCH_KEY.names())?;
     reject_unknown_conditions(&parts.headers)?;
     refuse_encodings(&parts.headers)?;
     let require = etag::condition(&parts.headers)?;
@@ -212,7 +206,7 @@ struct ReturnPreference {
 
 impl ReturnPreference {
     fn of(query: &Query<'_>, special: &HeaderMap, accept: Accept) -> Result<Self, HttpError> {
-        let previous = query.flag("prev")?;
+        let previous = query.flag(&PREV)?;
         let representation = Prefer::of(special)?.representation && !previous;
         Ok(Self { previous, representation, accept })
     }
@@ -251,7 +245,7 @@ fn changed(
 
 /// Reads when the key expires: `?ttl=` or `KV-Lease`.
 fn attach(query: &Query<'_>, headers: &HeaderMap) -> Result<KeyExpiry, HttpError> {
-    match (query.duration("ttl")?, text_header(headers, KV_LEASE)?) {
+    match (query.get(&TTL)?, text_header(headers, KV_LEASE)?) {
         (None, None) => Ok(KeyExpiry::None),
         (Some(ttl), None) => parse::ttl_ms("ttl", ttl).map(KeyExpiry::Ttl),
         (None, Some(lease)) => lease_id(lease).map(KeyExpiry::Lease),

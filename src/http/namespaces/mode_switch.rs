@@ -16,7 +16,6 @@ use tetrarch_wire as wire;
 use super::{name_without_query, topology};
 use crate::idempotency::once;
 use crate::keys::envelope::{json, text_or_64};
-use crate::openapi::params::{OnceHeaders, SpacePath};
 use crate::parse::time::duration_of;
 use crate::server::body::read_json_and_bytes;
 use crate::server::error::HttpError;
@@ -25,7 +24,6 @@ use crate::{ApiState, RequestContext};
 /// Begins to switch a namespace to the other mode.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/switch", operation_id = "begin_switch",
     tag = "namespaces",
-    params(SpacePath, OnceHeaders),
     request_body = wire::SwitchRequest,
     responses((status = 202, description = "The switch has begun", body = wire::SwitchView)))]
 pub(crate) async fn begin(
@@ -47,7 +45,6 @@ pub(crate) async fn begin(
 /// Checks what would block a switch.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/switch/check", operation_id = "check_switch",
     tag = "namespaces",
-    params(SpacePath),
     request_body = wire::SwitchRequest,
     responses((status = 200, description = "Keys that block it", body = wire::SwitchSurvey)))]
 pub(crate) async fn check(
@@ -75,7 +72,6 @@ pub(crate) async fn check(
 /// Returns the progress of a switch, or the result of the latest one.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}/switch", operation_id = "get_switch",
     tag = "namespaces",
-    params(SpacePath),
     responses((status = 200, description = "The switch", body = wire::SwitchView)))]
 pub(crate) async fn get(
     state: &ApiState,
@@ -91,7 +87,6 @@ pub(crate) async fn get(
 /// Cancels a switch that is not complete.
 #[utoipa::path(delete, path = "/v1/namespaces/{ns}/switch", operation_id = "cancel_switch",
     tag = "namespaces",
-    params(SpacePath, OnceHeaders),
     responses((status = 200, description = "The switch is cancelled", body = wire::SwitchView)))]
 pub(crate) async fn cancel(
     state: &ApiState,

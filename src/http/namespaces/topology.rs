@@ -87,7 +87,7 @@ mod tests {
         let mode: wire::Topology =
             serde_json::from_str(r#"{"links":[{"from":1,"to":2,"mode":{"interval":"soon"}}]}"#)
                 .unwrap();
-        assert_eq!(plan(mode).unwrap_err().code, "invalid");
+        assert_eq!(plan(mode).unwrap_err().code.as_str(), "invalid");
     }
 
     #[test]

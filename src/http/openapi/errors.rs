@@ -1,187 +1,201 @@
-//! The errors that each operation can return: statuses and their codes.
+//! The errors that each operation can return.
 //!
 //! Promises: every response that a test of the HTTP API gets is declared here; the tests check it.
 
-/// A status, and the codes that it can have.
-pub(super) type Errors = (u16, &'static [&'static str]);
+use tetrarch_service::ErrorCode as Code;
 
 /// Errors of every request, from the middleware and the parsing of queries.
-const EVERY: &[Errors] = &[
-    (400, &["invalid"]),
-    (401, &["unauthenticated"]),
-    (403, &["forbidden"]),
-    (503, &["overloaded", "unavailable"]),
-];
+const EVERY: &[Code] =
+    &[Code::Invalid, Code::Unauthenticated, Code::Forbidden, Code::Overloaded, Code::Unavailable];
 /// Errors of requests that a group executes.
-const GROUP: &[Errors] = &[(500, &["internal"]), (504, &["undetermined"])];
+const GROUP: &[Code] = &[Code::Internal, Code::Undetermined];
 /// Errors of requests to a namespace.
-const SPACE: &[Errors] =
-    &[(404, &["namespace_not_found"]), (422, &["mode_unsupported"]), (503, &["switching"])];
+const NAMESPACE: &[Code] = &[Code::NamespaceNotFound, Code::ModeUnsupported, Code::Switching];
 /// Errors of requests with a key.
-const KEY: &[Errors] = &[(414, &["key_too_long"])];
+const KEY: &[Code] = &[Code::KeyTooLong];
 /// Errors of requests with a body.
-const BODY: &[Errors] =
-    &[(408, &["request_timeout"]), (413, &["too_large"]), (415, &["unsupported_media_type"])];
+const BODY: &[Code] = &[Code::RequestTimeout, Code::TooLarge, Code::UnsupportedMediaType];
 /// Errors of reads.
-const READ: &[Errors] = &[(404, &["key_not_found"]), (503, &["session_behind", "too_stale"])];
+const READ: &[Code] = &[Code::KeyNotFound, Code::SessionBehind, Code::TooStale];
 /// Errors of conditional requests.
-const CONDITION: &[Errors] = &[(412, &["precondition_failed"])];
+const CONDITION: &[Code] = &[Code::PreconditionFailed];
 /// Errors of requests that accept an idempotency key.
-const ONCE: &[Errors] = &[(422, &["idempotency_mismatch"])];
+const IDEMPOTENCY: &[Code] = &[Code::IdempotencyMismatch];
 /// Errors of requests that add data, or attach keys to leases.
-const GROW: &[Errors] =
-    &[(404, &["lease_not_found"]), (409, &["lease_keys_exceeded"]), (507, &["quota_exceeded"])];
+const GROW: &[Code] = &[Code::LeaseNotFound, Code::LeaseKeysExceeded, Code::QuotaExceeded];
 /// Errors of patches.
-const PATCH: &[Errors] = &[(409, &["patch_conflict"]), (422, &["patch_invalid"])];
+const PATCH: &[Code] = &[Code::PatchConflict, Code::PatchInvalid];
 /// Errors of requests to a lease.
-const LEASE: &[Errors] = &[(404, &["lease_not_found"])];
+const LEASE: &[Code] = &[Code::LeaseNotFound];
 /// Errors of requests that create leases.
-const LEASED: &[Errors] = &[(409, &["lease_exists", "leases_exceeded"])];
+const NEW_LEASE: &[Code] = &[Code::LeaseExists, Code::LeasesExceeded];
 /// Errors of transactions.
-const TXN: &[Errors] = &[(422, &["cross_group", "duplicate_key"])];
+const TXN: &[Code] = &[Code::CrossGroup, Code::DuplicateKey];
 /// Errors of watches.
-const WATCH: &[Errors] = &[
-    (400, &["invalid_cursor"]),
-    (406, &["not_acceptable"]),
-    (410, &["history_trimmed", "view_gone"]),
-    (422, &["watch_off"]),
-    (503, &["too_many_watches"]),
+const WATCH: &[Code] = &[
+    Code::InvalidCursor,
+    Code::NotAcceptable,
+    Code::HistoryTrimmed,
+    Code::ViewGone,
+    Code::WatchOff,
+    Code::TooManyWatches,
 ];
 /// Errors of writes to eventual namespaces.
-const MANY: &[Errors] = &[
-    (409, &["patch_conflict", "too_many_siblings", "read_replica"]),
-    (422, &["patch_invalid"]),
-    (503, &["session_behind"]),
-    (504, &["unacknowledged"]),
+const EVENTUAL_WRITE: &[Code] = &[
+    Code::PatchConflict,
+    Code::TooManySiblings,
+    Code::ReadReplica,
+    Code::PatchInvalid,
+    Code::SessionBehind,
+    Code::Unacknowledged,
 ];
 /// Errors of requests that only eventual namespaces support.
-const LOSS: &[Errors] = &[(503, &["session_behind"])];
+const EVENTUAL_READ: &[Code] = &[Code::SessionBehind];
 /// Errors of requests for a pass over a link.
-const LINK: &[Errors] = &[(404, &["link_not_found"]), (409, &["link_not_manual"])];
+const LINK: &[Code] = &[Code::LinkNotFound, Code::LinkNotManual];
 /// Errors of imports.
-const COPY: &[Errors] = &[
-    (408, &["request_timeout"]),
-    (409, &["copy_gap", "copy_mismatch", "read_replica"]),
-    (415, &["unsupported_media_type"]),
-    (422, &["copy_damaged"]),
+const IMPORT: &[Code] = &[
+    Code::RequestTimeout,
+    Code::CopyGap,
+    Code::CopyMismatch,
+    Code::ReadReplica,
+    Code::UnsupportedMediaType,
+    Code::CopyDamaged,
 ];
 /// Errors of changes to the catalog.
-const CATALOG: &[Errors] = &[(400, &["refused"]), (409, &["refused"])];
+const CATALOG: &[Code] = &[Code::RefusedInvalid, Code::Refused];
 
 /// Returns the errors of an operation by its id; `None` if they are not declared.
-pub(super) fn of(operation: &str) -> Option<Vec<&'static [Errors]>> {
-    let errors: &[&'static [Errors]] = match operation {
-        "get_key" | "head_key" => &[EVERY, GROUP, SPACE, KEY, READ, CONDITION],
-        "put_key" => &[EVERY, GROUP, SPACE, KEY, BODY, CONDITION, ONCE, GROW, MANY],
-        "delete_key" => &[EVERY, GROUP, SPACE, KEY, READ, CONDITION, ONCE, GROW, MANY],
-        "patch_key" => &[EVERY, GROUP, SPACE, KEY, BODY, CONDITION, ONCE, GROW, PATCH, MANY],
-        "import_copy" => &[EVERY, GROUP, SPACE, COPY],
-        "get_convergence" | "get_vector" | "export_copy" | "trace" => &[EVERY, GROUP, SPACE],
-        "ask_pass" => &[EVERY, GROUP, SPACE, LINK],
-        "get_receipt" | "get_conflict_totals" => &[EVERY, GROUP, SPACE, KEY, LOSS],
+pub(super) fn of(operation: &str) -> Option<Vec<&'static [Code]>> {
+    let errors: &[&'static [Code]] = match operation {
+        "get_key" | "head_key" => &[EVERY, GROUP, NAMESPACE, KEY, READ, CONDITION],
+        "put_key" => {
+            &[EVERY, GROUP, NAMESPACE, KEY, BODY, CONDITION, IDEMPOTENCY, GROW, EVENTUAL_WRITE]
+        }
+        "delete_key" => {
+            &[EVERY, GROUP, NAMESPACE, KEY, READ, CONDITION, IDEMPOTENCY, GROW, EVENTUAL_WRITE]
+        }
+        "patch_key" => &[
+            EVERY,
+            GROUP,
+            NAMESPACE,
+            KEY,
+            BODY,
+            CONDITION,
+            IDEMPOTENCY,
+            GROW,
+            PATCH,
+            EVENTUAL_WRITE,
+        ],
+        "import_copy" => &[EVERY, GROUP, NAMESPACE, IMPORT],
+        "get_convergence" | "get_vector" | "export_copy" | "trace" => &[EVERY, GROUP, NAMESPACE],
+        "ask_pass" => &[EVERY, GROUP, NAMESPACE, LINK],
+        "get_receipt" | "get_conflict_totals" => &[EVERY, GROUP, NAMESPACE, KEY, EVENTUAL_READ],
         "list_conflicts" => &[
             EVERY,
             GROUP,
-            SPACE,
-            LOSS,
-            &[(400, &["invalid_cursor"]), (406, &["not_acceptable"]), (410, &["history_trimmed"])],
-            &[(503, &["too_many_watches"])],
+            NAMESPACE,
+            EVENTUAL_READ,
+            &[Code::InvalidCursor, Code::NotAcceptable, Code::HistoryTrimmed],
+            &[Code::TooManyWatches],
         ],
-        "restore_conflict" => &[EVERY, GROUP, SPACE, KEY, MANY, &[(409, &["nothing_to_restore"])]],
-        "txn" => &[EVERY, GROUP, SPACE, KEY, BODY, CONDITION, ONCE, GROW, PATCH, TXN],
+        "restore_conflict" => {
+            &[EVERY, GROUP, NAMESPACE, KEY, EVENTUAL_WRITE, &[Code::NothingToRestore]]
+        }
+        "txn" => &[EVERY, GROUP, NAMESPACE, KEY, BODY, CONDITION, IDEMPOTENCY, GROW, PATCH, TXN],
         "scan" => &[
             EVERY,
             GROUP,
-            SPACE,
-            LOSS,
-            &[(400, &["invalid_cursor"]), (406, &["not_acceptable"]), (410, &["view_gone"])],
+            NAMESPACE,
+            EVENTUAL_READ,
+            &[Code::InvalidCursor, Code::NotAcceptable, Code::ViewGone],
         ],
         "delete_prefix" => {
-            &[EVERY, GROUP, SPACE, MANY, &[(410, &["view_gone"]), (428, &["confirmation_missing"])]]
+            &[EVERY, GROUP, NAMESPACE, EVENTUAL_WRITE, &[Code::ViewGone, Code::ConfirmationMissing]]
         }
-        "watch" => &[EVERY, GROUP, SPACE, WATCH],
-        "batch" => &[EVERY, SPACE, &[(415, &["unsupported_media_type"])]],
+        "watch" => &[EVERY, GROUP, NAMESPACE, WATCH],
+        "batch" => &[EVERY, NAMESPACE, &[Code::UnsupportedMediaType]],
         "acquire_lock" => &[
             EVERY,
             GROUP,
-            SPACE,
+            NAMESPACE,
             KEY,
             BODY,
-            ONCE,
+            IDEMPOTENCY,
             LEASE,
-            LEASED,
-            &[(409, &["lock_held", "lock_not_held", "lock_queue_full", "lease_keys_exceeded"])],
+            NEW_LEASE,
+            &[Code::LockHeld, Code::LockNotHeld, Code::LockQueueFull, Code::LeaseKeysExceeded],
         ],
-        "get_lock" => &[EVERY, GROUP, SPACE, KEY],
-        "release_lock" => &[EVERY, GROUP, SPACE, KEY, ONCE, LEASE, &[(409, &["lock_not_held"])]],
+        "get_lock" => &[EVERY, GROUP, NAMESPACE, KEY],
+        "release_lock" => &[EVERY, GROUP, NAMESPACE, KEY, IDEMPOTENCY, LEASE, &[Code::LockNotHeld]],
         "list_namespaces" => &[EVERY],
         "create_namespace" => &[
             EVERY,
             GROUP,
             BODY,
-            ONCE,
+            IDEMPOTENCY,
             CATALOG,
-            &[(409, &["namespace_exists", "namespace_deleted"])],
+            &[Code::NamespaceExists, Code::NamespaceDeleted],
         ],
-        "get_namespace" => &[EVERY, SPACE],
+        "get_namespace" => &[EVERY, NAMESPACE],
         "change_namespace" => {
-            &[EVERY, GROUP, SPACE, BODY, ONCE, CATALOG, &[(409, &["namespace_deleted"])]]
+            &[EVERY, GROUP, NAMESPACE, BODY, IDEMPOTENCY, CATALOG, &[Code::NamespaceDeleted]]
         }
-        "delete_namespace" => &[EVERY, GROUP, SPACE, ONCE, CATALOG],
-        "grant_lease" => &[EVERY, GROUP, SPACE, KEY, BODY, ONCE, LEASED],
+        "delete_namespace" => &[EVERY, GROUP, NAMESPACE, IDEMPOTENCY, CATALOG],
+        "grant_lease" => &[EVERY, GROUP, NAMESPACE, KEY, BODY, IDEMPOTENCY, NEW_LEASE],
         "get_lease" | "renew_lease" => &[EVERY, GROUP, LEASE],
-        "end_lease" => &[EVERY, GROUP, LEASE, ONCE],
+        "end_lease" => &[EVERY, GROUP, LEASE, IDEMPOTENCY],
         "get_limits" | "openapi" | "root" | "ui" => &[EVERY],
-        "get_route" => &[EVERY, SPACE, KEY],
-        "livez" | "metrics" => &[&[(400, &["invalid"])]],
-        "readyz" => &[&[(400, &["invalid"]), (503, &["not_ready"])]],
+        "get_route" => &[EVERY, NAMESPACE, KEY],
+        "livez" | "metrics" => &[&[Code::Invalid]],
+        "readyz" => &[&[Code::Invalid, Code::NotReady]],
         _ => return of_switches(operation).or_else(|| of_cluster(operation)),
     };
     Some(errors.to_vec())
 }
 
 /// Returns the errors of the operations on nodes and groups.
-fn of_cluster(operation: &str) -> Option<Vec<&'static [Errors]>> {
-    let errors: &[&'static [Errors]] = match operation {
+fn of_cluster(operation: &str) -> Option<Vec<&'static [Code]>> {
+    let errors: &[&'static [Code]] = match operation {
         "get_cluster" | "get_overview" => &[EVERY],
-        "get_digest" => &[EVERY, &[(500, &["internal"])]],
+        "get_digest" => &[EVERY, &[Code::Internal]],
         "add_node" | "replace_node" | "remove_node" | "move_replica" | "change_settings" => {
-            &[EVERY, GROUP, BODY, CATALOG, &[(404, &["refused"])]]
+            &[EVERY, GROUP, BODY, CATALOG, &[Code::RefusedNotFound]]
         }
         "finalize_upgrade" => &[EVERY, GROUP, BODY, CATALOG],
         "get_settings" | "get_auth" => &[EVERY, GROUP],
         "get_auth_self" => &[EVERY],
         "open_auth" => &[EVERY, GROUP, CATALOG],
         "require_auth" | "create_token" | "put_user" | "put_role" => {
-            &[EVERY, GROUP, BODY, CATALOG, &[(404, &["refused"])]]
+            &[EVERY, GROUP, BODY, CATALOG, &[Code::RefusedNotFound]]
         }
         "delete_user" | "delete_role" | "revoke_token" => {
-            &[EVERY, GROUP, CATALOG, &[(404, &["refused"])]]
+            &[EVERY, GROUP, CATALOG, &[Code::RefusedNotFound]]
         }
-        "get_group_changes" => &[EVERY, GROUP, &[(404, &["refused"]), (410, &["view_gone"])]],
+        "get_group_changes" => &[EVERY, GROUP, &[Code::RefusedNotFound, Code::ViewGone]],
         "cut" => &[EVERY, GROUP],
-        "get_group_rows" => &[EVERY, GROUP, &[(404, &["refused"])]],
-        "explain_group" => &[EVERY, GROUP, &[(404, &["refused"])]],
+        "get_group_rows" => &[EVERY, GROUP, &[Code::RefusedNotFound]],
+        "explain_group" => &[EVERY, GROUP, &[Code::RefusedNotFound]],
         _ => return None,
     };
     Some(errors.to_vec())
 }
 
 /// Returns the errors of the operations that switch a namespace's mode.
-fn of_switches(operation: &str) -> Option<Vec<&'static [Errors]>> {
-    let errors: &[&'static [Errors]] = match operation {
+fn of_switches(operation: &str) -> Option<Vec<&'static [Code]>> {
+    let errors: &[&'static [Code]] = match operation {
         "begin_switch" => &[
             EVERY,
             GROUP,
-            SPACE,
+            NAMESPACE,
             BODY,
-            ONCE,
+            IDEMPOTENCY,
             CATALOG,
-            &[(404, &["no_switch"]), (409, &["switch_blocked"])],
+            &[Code::NoSwitch, Code::SwitchBlocked],
         ],
-        "check_switch" => &[EVERY, GROUP, SPACE, BODY],
-        "get_switch" => &[EVERY, GROUP, SPACE, &[(404, &["no_switch"])]],
-        "cancel_switch" => &[EVERY, GROUP, SPACE, ONCE, CATALOG, &[(404, &["no_switch"])]],
+        "check_switch" => &[EVERY, GROUP, NAMESPACE, BODY],
+        "get_switch" => &[EVERY, GROUP, NAMESPACE, &[Code::NoSwitch]],
+        "cancel_switch" => &[EVERY, GROUP, NAMESPACE, IDEMPOTENCY, CATALOG, &[Code::NoSwitch]],
         _ => return None,
     };
     Some(errors.to_vec())

@@ -1,13 +1,12 @@
 //! `GET /openapi.json`: a description of the whole API, generated from the code that serves it.
 //!
 //! Why it exists: clients and test tools are generated from it, so it must be complete and correct.
-//! Schemas come from the wire types, parameters and successful responses from the handlers, errors
-//! from one table. This module combines them.
+//! Schemas come from the wire types, successful responses from the handlers, parameters from
+//! `parameters`, errors from one table. This module combines them.
 //!
 //! Promises: OpenAPI 3.1; all routes of the table and no others; every response is declared.
 
 mod errors;
-pub(super) mod params;
 
 #[cfg(test)]
 pub(super) mod tests;
@@ -23,11 +22,14 @@ use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 
+use tetrarch_service::ErrorCode;
 use tetrarch_wire as wire;
 
-use super::parse::query;
+use super::parameters::{Declaration, documented};
+use super::parse::refuse_query;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
+use crate::parameters::query::TARGET_KEY64;
 
 #[derive(OpenApi)]
 #[openapi(
@@ -126,7 +128,7 @@ pub(super) async fn openapi(
     _request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    query(request.uri().query(), &[])?;
+    refuse_query(request.uri().query())?;
     static TEXT: OnceLock<Bytes> = OnceLock::new();
     let text = TEXT.get_or_init(|| {
         let text = serde_json::to_vec(&document()).expect("a JSON value is written as JSON");
@@ -146,6 +148,7 @@ pub(super) fn document() -> Value {
         info.insert("version".to_owned(), json!(env!("CARGO_PKG_VERSION")));
     }
     if let Some(paths) = document.get_mut("paths").and_then(Value::as_object_mut) {
+        add_parameters(paths);
         also_by_key64(paths);
         for (path, item) in paths.iter_mut() {
             for (method, operation) in item.as_object_mut().into_iter().flatten() {
@@ -202,6 +205,20 @@ fn one_of(document: &mut Value, schema: &str, members: &[&str]) {
     }
 }
 
+/// Adds to each operation the parameters of its path and of its set.
+fn add_parameters(paths: &mut Map<String, Value>) {
+    for (path, item) in paths {
+        for operation in item.as_object_mut().into_iter().flat_map(Map::values_mut) {
+            let id = operation["operationId"].as_str().unwrap_or_default();
+            let parameters = documented(path, id);
+            if !parameters.is_empty() {
+                operation["parameters"] =
+                    parameters.into_iter().map(Declaration::to_openapi).collect();
+            }
+        }
+    }
+}
+
 /// Adds the operations on a key a second time, with the key in `?key64=`.
 fn also_by_key64(paths: &mut Map<String, Value>) {
     let Some(mut item) = paths.get("/v1/ns/{ns}/keys/{key}").cloned() else { return };
@@ -210,18 +227,7 @@ fn also_by_key64(paths: &mut Map<String, Value>) {
         operation["operationId"] = json!(format!("{id}64"));
         let parameters = operation["parameters"].as_array_mut().into_iter().flatten();
         for parameter in parameters.filter(|parameter| parameter["name"] == "key") {
-            *parameter = json!({
-                "name": "key64",
-                "in": "query",
-                "required": true,
-                "description": "The key in base64url, with or without padding.",
-                "schema": {
-                    "type": "string",
-                    "minLength": 2,
-                    "maxLength": 5464,
-                    "pattern": "^[A-Za-z0-9_-]+=*$",
-                },
-            });
+            *parameter = TARGET_KEY64.declaration.to_openapi();
         }
     }
     paths.insert("/v1/ns/{ns}/key".to_owned(), item);
@@ -230,12 +236,13 @@ fn also_by_key64(paths: &mut Map<String, Value>) {
 /// Returns the errors of an operation by status.
 fn errors_of(operation: &str, method: &str) -> BTreeMap<u16, Vec<&'static str>> {
     let mut codes: BTreeMap<u16, Vec<&str>> = BTreeMap::new();
-    for (status, names) in errors::of(operation).into_iter().flatten().flatten() {
-        let of_status = codes.entry(*status).or_default();
-        of_status.extend(names.iter().filter(|name| !of_status.contains(name)).collect::<Vec<_>>());
-    }
-    if !matches!(method, "get" | "head") {
-        codes.entry(403).or_default().push("cross_origin");
+    let is_change = !matches!(method, "get" | "head");
+    let declared = errors::of(operation).into_iter().flatten().flatten().copied();
+    for code in declared.chain(is_change.then_some(ErrorCode::CrossOrigin)) {
+        let of_status = codes.entry(code.status()).or_default();
+        if !of_status.contains(&code.as_str()) {
+            of_status.push(code.as_str());
+        }
     }
     codes
 }

@@ -114,20 +114,3 @@ fn the_description_is_openapi_3_1_with_unique_ids_and_references_that_resolve() 
         assert!(document.pointer(pointer).is_some(), "{reference} leads nowhere");
     }
 }
-
-#[test]
-fn every_code_of_the_description_has_a_title_of_its_own() {
-    let document = document();
-    for (_, _, operation) in operations(&document) {
-        for response in operation["responses"].as_object().unwrap().values() {
-            for code in response["x-codes"].as_array().into_iter().flatten() {
-                let code = code.as_str().unwrap();
-                let broken = super::super::server::error::title("internal");
-                assert!(
-                    code == "internal" || super::super::server::error::title(code) != broken,
-                    "{code}"
-                );
-            }
-        }
-    }
-}

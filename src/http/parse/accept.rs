@@ -6,10 +6,11 @@
 
 use std::time::Duration;
 
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, header};
 
 use super::super::server::error::HttpError;
 use super::is_token;
+use tetrarch_service::ErrorCode;
 use tetrarch_wire::{ENTRY_TYPE, PROBLEM_JSON};
 
 const JSON: &str = "application/json";
@@ -125,7 +126,7 @@ impl Accept {
         }
         best.map(|(offer, _)| offer).ok_or_else(|| {
             let detail = format!("this resource is available as {}", offers.join(" or "));
-            HttpError::refused(StatusCode::NOT_ACCEPTABLE, "not_acceptable", detail)
+            HttpError::refused(ErrorCode::NotAcceptable, detail)
         })
     }
 
@@ -313,7 +314,7 @@ mod tests {
         ] {
             assert_eq!(accept(text.as_bytes()).best(&offers).ok(), best, "{text}");
         }
-        assert_eq!(accept(b"a/b").best(&offers).unwrap_err().status.as_u16(), 406);
+        assert_eq!(accept(b"a/b").best(&offers).unwrap_err().code.status(), 406);
     }
 
     #[test]

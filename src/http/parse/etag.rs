@@ -264,7 +264,7 @@ mod tests {
         headers.append(header::IF_MATCH, HeaderValue::from_static("\"3-4\""));
         assert_eq!(condition(&headers).unwrap(), Condition::Any(vec![tag(1, 2), tag(3, 4)]));
         headers.append(header::IF_NONE_MATCH, HeaderValue::from_static("*"));
-        assert_eq!(condition(&headers).unwrap_err().status.as_u16(), 400);
+        assert_eq!(condition(&headers).unwrap_err().code.status(), 400);
         headers.remove(header::IF_MATCH);
         assert_eq!(condition(&headers).unwrap(), Condition::Missing);
     }

@@ -22,12 +22,15 @@ use percent_encoding::percent_decode;
 use crate::limits::{REQUEST_ID_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT};
 use tetrarch_model::LeaseId;
 use tetrarch_model::limits::CONTENT_TYPE_BYTES_MAX;
+use tetrarch_placement::catalog::DEFAULT_NAMESPACE;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_service::ReadMode;
 use tetrarch_service::limits::REQUEST_TIMEOUT_MAX;
 use tetrarch_wire::{REQUEST_ID, REQUEST_TIMEOUT};
 
 use super::server::error::HttpError;
+use crate::parameters::query::{KEY, MAX_STALENESS, NAMESPACE, READ};
+use crate::parameters::{Names, QueryParameter, sets};
 
 /// Returns whether a path contains a key (`/v1/ns/{ns}/keys/{key…}`), rather than `?key64=`.
 pub(super) fn names_key(path: &str) -> bool {
@@ -110,34 +113,18 @@ fn utf8(bytes: Bytes) -> Result<String, HttpError> {
 }
 
 /// Decodes a query's value, in which `+` is a space and `%2B` a plus.
-fn form_decoded(raw: &str) -> Result<Bytes, HttpError> {
+pub(super) fn form_decoded(raw: &str) -> Result<Bytes, HttpError> {
     if raw.contains('+') { decoded(&raw.replace('+', " ")) } else { decoded(raw) }
 }
 
 /// Decodes a query's value as text.
-fn form_text(raw: &str) -> Result<String, HttpError> {
+pub(super) fn form_text(raw: &str) -> Result<String, HttpError> {
     utf8(form_decoded(raw)?)
 }
 
-/// Splits a query into parameters, still encoded. Each name may occur once.
-pub(super) fn query<'a>(
-    query: Option<&'a str>,
-    known: &[&str],
-) -> Result<Vec<(&'a str, &'a str)>, HttpError> {
-    let mut pairs: Vec<(&str, &str)> = Vec::new();
-    for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        if !known.contains(&name) {
-            let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-            let detail = format!("query parameter {name:?} is not known here (known: {known})");
-            return Err(HttpError::invalid(detail));
-        }
-        if pairs.iter().any(|(seen, _)| *seen == name) {
-            return Err(HttpError::invalid(format!("query parameter {name:?} occurs twice")));
-        }
-        pairs.push((name, value));
-    }
-    Ok(pairs)
+/// Refuses a query that has any parameter.
+pub(super) fn refuse_query(raw: Option<&str>) -> Result<(), HttpError> {
+    Query::of(raw, std::iter::empty()).map(drop)
 }
 
 /// The parameters of a query, by name.
@@ -145,9 +132,23 @@ pub(super) fn query<'a>(
 pub(super) struct Query<'a>(Vec<(&'a str, &'a str)>);
 
 impl<'a> Query<'a> {
-    /// Parses a query. Refuses parameters that are not in `known` or occur twice.
-    pub(super) fn of(raw: Option<&'a str>, known: &[&str]) -> Result<Self, HttpError> {
-        query(raw, known).map(Self)
+    /// Splits a query into parameters. Refuses those that are not in `known` or occur twice.
+    pub(super) fn of(raw: Option<&'a str>, known: impl Names) -> Result<Self, HttpError> {
+        let mut pairs: Vec<(&str, &str)> = Vec::new();
+        for pair in raw.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            if !known.clone().any(|known| known == name) {
+                let known = known.collect::<Vec<_>>().join(", ");
+                let known = if known.is_empty() { "none" } else { &known };
+                let detail = format!("query parameter {name:?} is not known here (known: {known})");
+                return Err(HttpError::invalid(detail));
+            }
+            if pairs.iter().any(|(seen, _)| *seen == name) {
+                return Err(HttpError::invalid(format!("query parameter {name:?} occurs twice")));
+            }
+            pairs.push((name, value));
+        }
+        Ok(Self(pairs))
     }
 
     /// Parses a query with any parameters, of which the first of each name counts. The handler
@@ -158,62 +159,42 @@ impl<'a> Query<'a> {
     }
 
     /// Returns a parameter's value, still encoded.
-    pub(super) fn raw(&self, name: &str) -> Option<&'a str> {
+    fn raw(&self, name: &str) -> Option<&'a str> {
         self.0.iter().find(|(known, _)| *known == name).map(|(_, value)| *value)
     }
 
-    /// Returns a parameter's value as text.
-    pub(super) fn text(&self, name: &str) -> Result<Option<String>, HttpError> {
-        self.raw(name).map(form_text).transpose()
+    /// Returns whether the query has a parameter, whatever its value.
+    pub(super) fn has<T>(&self, parameter: &QueryParameter<T>) -> bool {
+        self.raw(parameter.name()).is_some()
     }
 
-    /// Returns a parameter's value as bytes.
-    pub(super) fn bytes(&self, name: &str) -> Result<Option<Bytes>, HttpError> {
-        self.raw(name).map(form_decoded).transpose()
+    /// Returns a parameter's value; `None` if the query does not have the parameter.
+    pub(super) fn get<T>(&self, parameter: &QueryParameter<T>) -> Result<Option<T>, HttpError> {
+        self.raw(parameter.name()).map(|raw| parameter.parse(raw)).transpose()
     }
 
-    /// Returns the bytes of parameter `name`, or of `name64` in base64url.
-    pub(super) fn bytes_or_base64(
+    /// Returns whether a flag is set; `name=0` has the same meaning as no parameter.
+    pub(super) fn flag(&self, parameter: &QueryParameter<bool>) -> Result<bool, HttpError> {
+        Ok(self.get(parameter)?.unwrap_or(false))
+    }
+
+    /// Returns the value of one of two parameters that exclude each other.
+    pub(super) fn either<T>(
         &self,
-        name: &str,
-        name64: &str,
-    ) -> Result<Option<Bytes>, HttpError> {
-        match (self.bytes(name)?, self.text(name64)?) {
-            (Some(_), Some(_)) => {
-                Err(HttpError::invalid(format!("the query takes {name} or {name64}, not both")))
-            }
-            (plain, None) => Ok(plain),
-            (None, Some(encoded)) => base64url(name64, &encoded).map(Some),
+        one: &QueryParameter<T>,
+        other: &QueryParameter<T>,
+    ) -> Result<Option<T>, HttpError> {
+        if self.has(one) && self.has(other) {
+            let detail = format!("the query takes {} or {}, not both", one.name(), other.name());
+            return Err(HttpError::invalid(detail));
         }
-    }
-
-    /// Returns whether `name=1`; `name=0` has the same meaning as no parameter.
-    pub(super) fn flag(&self, name: &str) -> Result<bool, HttpError> {
-        match self.text(name)?.as_deref() {
-            None | Some("0" | "false") => Ok(false),
-            Some("1" | "true") => Ok(true),
-            Some(other) => Err(HttpError::invalid(format!("{name} is 1 or 0, not {other:?}"))),
-        }
-    }
-
-    /// Returns a parameter's value as a whole number.
-    pub(super) fn number(&self, name: &str) -> Result<Option<u64>, HttpError> {
-        let read = |text: String| {
-            parse_u64(&text)
-                .ok_or_else(|| HttpError::invalid(format!("{name} is a number, not {text:?}")))
-        };
-        self.text(name)?.map(read).transpose()
-    }
-
-    /// Returns a parameter's value as a duration.
-    pub(super) fn duration(&self, name: &str) -> Result<Option<Duration>, HttpError> {
-        self.text(name)?.map(|text| time::duration_of(name, &text)).transpose()
+        self.get(if self.has(one) { one } else { other })
     }
 
     /// Returns the read mode: `?read=`, and `max_staleness=` if that is needed.
     pub(super) fn read_mode(&self) -> Result<ReadMode, HttpError> {
-        let bound = self.duration("max_staleness")?;
-        let read = self.text("read")?;
+        let bound = self.get(&MAX_STALENESS)?;
+        let read = self.get(&READ)?;
         match (read.as_deref().unwrap_or("linearizable"), bound) {
             ("bounded", Some(bound)) => Ok(ReadMode::Bounded(bound)),
             ("bounded", None) => Err(HttpError::invalid("read=bounded needs max_staleness=")),
@@ -349,28 +330,26 @@ pub(super) fn lease_id(text: &str) -> Result<LeaseId, HttpError> {
 
 /// Returns the namespace and key of `/v1/route?ns=&key=`; the namespace is optional.
 pub(super) fn route_query(raw: Option<&str>) -> Result<(String, Bytes), HttpError> {
-    let pairs = query(raw, &["ns", "key"])?;
-    let value = |name| pairs.iter().find(|(n, _)| *n == name).map(|(_, value)| *value);
-    let key = value("key").filter(|key| !key.is_empty());
+    let query = Query::of(raw, sets::ROUTE.names())?;
+    let key = query.get(&KEY)?.filter(|key| !key.is_empty());
     let key = key.ok_or_else(|| HttpError::invalid("the query needs key="))?;
-    let namespace = value("ns").unwrap_or(tetrarch_placement::catalog::DEFAULT_NAMESPACE);
-    Ok((form_text(namespace)?, form_decoded(key)?))
+    let namespace = query.get(&NAMESPACE)?.unwrap_or_else(|| DEFAULT_NAMESPACE.to_owned());
+    Ok((namespace, key))
 }
 
-/// Returns the client's timeout: `500ms`, `5s`, or a plain number of seconds.
+/// Returns the client's timeout, which is above zero and at most [`REQUEST_TIMEOUT_MAX`].
 pub(super) fn request_timeout(headers: &HeaderMap) -> Result<Duration, HttpError> {
     let Some(text) = text_header(headers, REQUEST_TIMEOUT)? else {
         return Ok(REQUEST_TIMEOUT_DEFAULT);
     };
-    let timeout = parse_u64(text).map(Duration::from_secs).or_else(|| time::duration(text));
-    let timeout = timeout.filter(|time| !time.is_zero());
+    let timeout = time::duration(text).filter(|time| !time.is_zero());
     timeout.map(|time| time.min(REQUEST_TIMEOUT_MAX)).ok_or_else(|| {
         HttpError::invalid("Request-Timeout is a time such as 500ms, 5s or 5 (seconds), not 0")
     })
 }
 
 /// Parses digits only: `parse` alone would accept a sign.
-fn parse_u64(text: &str) -> Option<u64> {
+pub(super) fn parse_u64(text: &str) -> Option<u64> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
 }
 

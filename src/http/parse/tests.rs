@@ -1,6 +1,7 @@
 //! Tests of `http::parse`.
 
 use super::*;
+use crate::parameters::query::{ACK, KEY64, KINDS, LIMIT, PREV, TTL};
 
 #[test]
 fn keys_are_the_decoded_bytes_of_the_path() {
@@ -29,13 +30,13 @@ fn broken_escapes_and_empty_keys_are_refused() {
         "/v1/ns/%ff/keys/a",
         "/v1/ns/default",
     ] {
-        assert_eq!(key_path(path).unwrap_err().status.as_u16(), 400, "{path}");
+        assert_eq!(key_path(path).unwrap_err().code.status(), 400, "{path}");
     }
 }
 
 #[test]
 fn queries_that_are_not_understood_are_refused() {
-    let read_mode = |raw| Query::of(raw, &["read", "max_staleness"])?.read_mode();
+    let read_mode = |raw| Query::of(raw, sets::GET_KEY.names())?.read_mode();
     assert_eq!(read_mode(None).unwrap(), ReadMode::Linearizable);
     assert_eq!(read_mode(Some("read=linearizable")).unwrap(), ReadMode::Linearizable);
     assert_eq!(read_mode(Some("read=stale&")).unwrap(), ReadMode::Stale);
@@ -50,9 +51,9 @@ fn queries_that_are_not_understood_are_refused() {
         "read=bounded",
         "max_staleness=1s",
         "read=stale&max_staleness=1s",
-        "read=bounded&max_staleness=1",
+        "read=bounded&max_staleness=1x",
     ] {
-        assert_eq!(read_mode(Some(query)).unwrap_err().code, "invalid", "{query}");
+        assert_eq!(read_mode(Some(query)).unwrap_err().code.as_str(), "invalid", "{query}");
     }
 }
 
@@ -80,8 +81,8 @@ fn times_are_milliseconds_seconds_or_plain_seconds_within_bounds() {
         ("99999", Some(REQUEST_TIMEOUT_MAX)),
         ("0", None),
         ("-1", None),
-        ("+1", None),
-        ("1.5s", None),
+        ("1.5s", Some(Duration::from_millis(1_500))),
+        ("30d", Some(REQUEST_TIMEOUT_MAX)),
         ("", None),
         ("ms", None),
         ("soon", None),
@@ -109,7 +110,7 @@ fn a_header_that_may_occur_once_is_refused_when_it_occurs_twice() {
     headers.append(REQUEST_TIMEOUT, HeaderValue::from_static("1s"));
     assert!(request_timeout(&headers).is_ok());
     headers.append(REQUEST_TIMEOUT, HeaderValue::from_static("2s"));
-    assert_eq!(request_timeout(&headers).unwrap_err().status.as_u16(), 400);
+    assert_eq!(request_timeout(&headers).unwrap_err().code.status(), 400);
 }
 
 #[test]
@@ -148,10 +149,12 @@ fn ttls_and_lease_ids_are_checked() {
 
 proptest::proptest! {
     #[test]
-    fn any_query_is_understood_or_refused(raw in "[ -~]{0,60}") {
-        if let Ok(query) = Query::of(Some(&raw), &["read", "max_staleness", "ttl", "prev", "key64"]) {
-            drop((query.read_mode(), query.duration("ttl"), query.flag("prev")));
-            drop((query.number("ttl"), query.text("prev"), query.bytes_or_base64("prev", "key64")));
+    fn any_query_is_understood_or_refused(raw in "(read|max_staleness|ttl|prev|ack|limit|kinds|key|key64)?=?[ -~]{0,60}") {
+        for set in [sets::PUT_KEY, sets::SCAN, sets::WATCH] {
+            if let Ok(query) = Query::of(Some(&raw), set.eventual_names()) {
+                drop((query.read_mode(), query.get(&TTL), query.flag(&PREV), query.get(&ACK)));
+                drop((query.get(&LIMIT), query.get(&KINDS), query.either(&KEY, &KEY64)));
+            }
         }
     }
 

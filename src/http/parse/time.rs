@@ -1,38 +1,42 @@
-//! Times as text: `250ms`, `30s`, `5m`, `2h`; RFC 3339; the dates of HTTP.
+//! Times as text: durations, RFC 3339, the dates of HTTP.
 //!
-//! Promises: a duration has digits and one unit, and nothing else. An instant out of range is shown
-//! as the end of the range, since instants are for people.
+//! Promises: a duration is read with the grammar of [`tetrarch_units`], and written with digits and
+//! one unit of `ms`, `s`, `m` and `h`, which clients of every release read. An instant out of range
+//! is shown as the end of the range, since instants are for people.
 
 use std::time::{Duration, UNIX_EPOCH};
 
 use httpdate::HttpDate;
+use time::OffsetDateTime;
+
+use tetrarch_units::parse_duration;
 
 use super::super::server::error::HttpError;
-use super::parse_u64;
 
 /// The last second of the year 9999: the formats have four digits for a year.
 const LAST_SECOND: u64 = 253_402_300_799;
 
 /// Parses a duration; `None` if the text is not one.
 pub(in super::super) fn duration(text: &str) -> Option<Duration> {
-    let seconds =
-        |digits: &str, each: u64| Some(Duration::from_secs(parse_u64(digits)?.checked_mul(each)?));
-    if let Some(digits) = text.strip_suffix("ms") {
-        return Some(Duration::from_millis(parse_u64(digits)?));
-    }
-    if let Some(digits) = text.strip_suffix('s') {
-        return seconds(digits, 1);
-    }
-    if let Some(digits) = text.strip_suffix('m') {
-        return seconds(digits, 60);
-    }
-    seconds(text.strip_suffix('h')?, 3600)
+    if sum_may_overflow(text) { None } else { parse_duration(text).ok() }
+}
+
+/// Returns whether a text has several numbers whose sum may come near [`Duration::MAX`]. humantime
+/// panics if they add up to exactly 2^64 seconds.
+fn sum_may_overflow(text: &str) -> bool {
+    let digits = |number: &str| number.bytes().filter(u8::is_ascii_digit).count();
+    let mut numbers = text.split(char::is_alphabetic).map(digits).filter(|digits| *digits > 0);
+    // 16 numbers of years with 10 digits each are less than 2^63 seconds.
+    let count = numbers.clone().count();
+    count > 16 || (count > 1 && numbers.any(|digits| digits > 10))
 }
 
 /// Parses a duration; the error names the parameter.
 pub(in super::super) fn duration_of(name: &str, text: &str) -> Result<Duration, HttpError> {
     duration(text).ok_or_else(|| {
-        HttpError::invalid(format!("{name} is a time such as 250ms, 30s, 5m or 2h, not {text:?}"))
+        HttpError::invalid(format!(
+            "{name} is a time such as 250ms, 30s, 1h30m or 7d, not {text:?}"
+        ))
     })
 }
 
@@ -50,24 +54,11 @@ pub(in super::super) fn duration_text(time: Duration) -> String {
 /// Formats milliseconds since 1970 as RFC 3339.
 pub(in super::super) fn rfc3339(ms: u64) -> String {
     let ms = ms.min(LAST_SECOND * 1000 + 999);
-    let (seconds, part) = (ms / 1000, ms % 1000);
-    let (year, month, day) = civil(seconds / 86_400);
-    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    let instant = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(ms);
+    let (year, month, day) = (instant.year(), u8::from(instant.month()), instant.day());
+    // The library's own format of RFC 3339 leaves out trailing zeros of the fraction.
+    let (hour, minute, second, part) = instant.to_hms_milli();
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{part:03}Z")
-}
-
-/// Returns year, month and day for a day since 1970. Years are counted from March, so that the leap
-/// day is the last of its year.
-fn civil(days: u64) -> (u64, u64, u64) {
-    let days = days + 719_468;
-    let era = days / 146_097;
-    let of_era = days % 146_097;
-    let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let shifted = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    (year + era * 400 + u64::from(month <= 2), month, day)
 }
 
 /// Returns milliseconds since 1970 as an HTTP date, which has whole seconds only.
@@ -88,23 +79,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_digits_and_one_unit() {
+    fn durations_follow_the_common_grammar() {
         for (text, ms) in [
             ("250ms", Some(250)),
             ("30s", Some(30_000)),
             ("5m", Some(300_000)),
             ("2h", Some(7_200_000)),
             ("0s", Some(0)),
-            ("5", None),
+            ("5", Some(5_000)),
+            ("1.5s", Some(1_500)),
+            ("1h30m", Some(5_400_000)),
+            ("30d", Some(2_592_000_000)),
+            ("18446744073709551615ms", Some(u64::MAX)),
             ("", None),
             ("s", None),
-            ("+5s", None),
             ("-5s", None),
-            ("1.5s", None),
-            ("5 s", None),
             ("5S", None),
             ("99999999999999999999s", None),
             ("9999999999999999999h", None),
+            ("18446744073709551615s1000ms", None),
+            ("1844674407 3709551615s 500ms 500ms", None),
         ] {
             assert_eq!(duration(text), ms.map(Duration::from_millis), "{text}");
         }
@@ -141,10 +135,9 @@ mod tests {
 
         #[test]
         fn the_two_formats_name_the_same_day(seconds in 0..LAST_SECOND) {
-            let day = |text: &str| text.to_owned();
             let rfc = rfc3339(seconds * 1000);
             let http = http_date(seconds * 1000).to_string();
-            prop_assert_eq!(&rfc[..4], &day(&http)[12..16]);
+            prop_assert_eq!(&rfc[..4], &http[12..16]);
             prop_assert_eq!(&rfc[8..10], &http[5..7]);
             prop_assert_eq!(&rfc[11..19], &http[17..25]);
         }

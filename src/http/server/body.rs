@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, header};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -15,10 +15,12 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
+use tetrarch_service::ErrorCode;
+
 use crate::limits::{BODY_DISCARD_BYTES_MAX, HTTP_BODY_STALL_MAX};
 
 use super::error::HttpError;
-use crate::parse::{content_type, query};
+use crate::parse::{content_type, refuse_query};
 use crate::{ApiState, RequestContext};
 
 /// Reads the body. Fails when it is longer than `limit` or does not arrive before the deadline.
@@ -76,7 +78,7 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
     limit: usize,
 ) -> Result<T, HttpError> {
     let (parts, body) = request.into_parts();
-    query(parts.uri.query(), &[])?;
+    refuse_query(parts.uri.query())?;
     let (value, _) = read_json_and_bytes((&parts.headers, body), limit, request_ctx, state).await?;
     Ok(value)
 }
@@ -93,7 +95,7 @@ pub(crate) async fn read_json_and_bytes<T: DeserializeOwned>(
     let read = read_body((headers, body), limit, request_ctx, state).await;
     let body = read.map_err(|failure| {
         let detail = format!("the body is longer than the limit of {limit} bytes");
-        if failure.code == "too_large" { HttpError { detail, ..failure } } else { failure }
+        if failure.code == ErrorCode::TooLarge { HttpError { detail, ..failure } } else { failure }
     })?;
     // serde would read a struct from a JSON array too.
     if body.iter().find(|byte| !byte.is_ascii_whitespace()).is_some_and(|first| *first != b'{') {
@@ -124,7 +126,7 @@ fn json_or_nothing(headers: &HeaderMap) -> Result<(), HttpError> {
 
 fn late(why: &str) -> HttpError {
     let detail = format!("the body did not arrive in time: {why}");
-    HttpError::refused(StatusCode::REQUEST_TIMEOUT, "request_timeout", detail)
+    HttpError::refused(ErrorCode::RequestTimeout, detail)
 }
 
 enum BodyError {

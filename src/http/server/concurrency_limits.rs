@@ -16,6 +16,7 @@ use crate::limits::{
     SCAN_STREAMS_MAX,
 };
 use tetrarch_runtime::descriptors::Descriptors;
+use tetrarch_service::ErrorCode;
 use tetrarch_service::limits::WATCHES_MAX;
 
 use super::body::SlowBodies;
@@ -102,9 +103,9 @@ impl ConcurrencyLimits {
 
     /// Returns a permit for a watch.
     pub(crate) fn watch(&self) -> Result<Permit, HttpError> {
-        taken(&self.watches).ok_or_else(|| HttpError {
-            code: "too_many_watches",
-            ..HttpError::overloaded("this node serves as many watches as it can")
+        taken(&self.watches).ok_or_else(|| {
+            let detail = "this node serves as many watches as it can";
+            HttpError::refused(ErrorCode::TooManyWatches, detail)
         })
     }
 

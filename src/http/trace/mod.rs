@@ -40,12 +40,13 @@ use tetrarch_runtime::{Env, Moment};
 use tetrarch_service::Outcome;
 use tetrarch_wire::{NDJSON, TRACE_VERSION, TraceEnd, TraceHead, TraceMissed, TraceRecord};
 
-use super::openapi::params::{SpacePath, TraceQuery};
 use super::parse::{Query, namespace_path};
 use super::scan::line;
 use super::server::error::HttpError;
 use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext};
+use crate::parameters::query::{DURATION, RECORDS, SALT};
+use crate::parameters::sets;
 
 pub(super) use record::RequestOrigin;
 use record::{PendingRecord, op};
@@ -144,7 +145,6 @@ impl Drop for RecordingGuard {
     path = "/v1/ns/{ns}/trace",
     operation_id = "trace",
     tag = "operations",
-    params(SpacePath, TraceQuery),
     responses((status = 200, description = "A first line, one line per request, a final line",
         content((TraceRecord = "application/x-ndjson"))))
 )]
@@ -155,15 +155,15 @@ pub(super) async fn trace(
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
     let namespace = namespace_path(parts.uri.path())?;
-    let query = Query::of(parts.uri.query(), &["duration", "records", "salt"])?;
-    let lasts = query.duration("duration")?.unwrap_or(TRACE_TIME_DEFAULT);
-    let max = query.number("records")?.unwrap_or(TRACE_RECORDS_MAX);
+    let query = Query::of(parts.uri.query(), sets::TRACE.names())?;
+    let lasts = query.get(&DURATION)?.unwrap_or(TRACE_TIME_DEFAULT);
+    let max = query.get(&RECORDS)?.unwrap_or(TRACE_RECORDS_MAX);
     if lasts > TRACE_TIME_MAX || !(1..=TRACE_RECORDS_MAX).contains(&max) {
         let hours = TRACE_TIME_MAX.as_secs() / 3_600;
         let detail = format!("a trace has at most {hours}h and {TRACE_RECORDS_MAX} records");
         return Err(HttpError::invalid(detail));
     }
-    let salt = query.text("salt")?.map(|salt| xxh3_64(salt.as_bytes()));
+    let salt = query.get(&SALT)?.map(|salt| xxh3_64(salt.as_bytes()));
     state.service.check_namespace_exists(&namespace, &request_ctx.context()).await?;
     let env = state.service.env();
     let (queue, taken) = mpsc::channel(TRACE_QUEUE_RECORDS);

@@ -23,6 +23,8 @@ use tetrarch_wire::{JSON_PATCH, KV_CONTEXT, KV_OP, KV_RECEIPT, MERGE_PATCH, Trac
 use super::super::keys::envelope::text_or_64;
 use super::super::keys::read::key_address;
 use super::super::parse::Query;
+use crate::parameters::query::READ;
+use crate::parameters::{Names, ParameterSet, sets};
 
 /// The address of the client. It is known for each connection, and attached to a request only while
 /// something is recorded.
@@ -78,9 +80,9 @@ impl PendingRecord {
             });
         let keeps_head = op == "patch" && media_type(headers) == KV_OP;
         let key = matches!(op, "get" | "head" | "put" | "delete" | "patch")
-            .then(|| Some(key_address(request.uri(), ANY, ANY).ok()?.key))
+            .then(|| Some(key_address(request.uri(), any_key_parameter()).ok()?.key))
             .flatten();
-        let read = Query::of(request.uri().query(), ANY).ok();
+        let read = Query::of(request.uri().query(), any_key_parameter()).ok();
         let record = TraceRecord {
             op: op.to_owned(),
             kind: kind.map(str::to_owned),
@@ -88,7 +90,7 @@ impl PendingRecord {
                 .extensions()
                 .get::<RequestOrigin>()
                 .map(|RequestOrigin(address)| address.to_string()),
-            read: read.and_then(|query| query.text("read").ok().flatten()),
+            read: read.and_then(|query| query.get(&READ).ok().flatten()),
             if_match: tag(header::IF_MATCH.as_str()),
             if_none_match: tag(header::IF_NONE_MATCH.as_str()),
             context: tag(KV_CONTEXT),
@@ -130,32 +132,13 @@ impl PendingRecord {
     }
 }
 
-/// All query parameters of requests about keys. Refusing unknown ones is left to the handler.
-const ANY: &[&str] = &[
-    "ack",
-    "cursor",
-    "delimiter",
-    "end",
-    "end64",
-    "initial",
-    "key64",
-    "keys_only",
-    "kinds",
-    "limit",
-    "max_staleness",
-    "min_vector",
-    "prefix",
-    "prefix64",
-    "prev",
-    "read",
-    "reverse",
-    "since",
-    "start",
-    "start64",
-    "ttl",
-    "view",
-    "wait",
-];
+/// Returns the query parameters of all requests about keys. The handler refuses those that are not
+/// its own.
+fn any_key_parameter() -> impl Names {
+    let all =
+        [sets::GET_KEY, sets::PUT_KEY, sets::DELETE_KEY, sets::PATCH_KEY, sets::SCAN, sets::WATCH];
+    all.into_iter().flat_map(ParameterSet::eventual_names)
+}
 
 /// A complete record, and the key of its request.
 #[derive(Clone, Debug)]

@@ -1,0 +1,43 @@
+//! The headers of requests, as `/openapi.json` describes them. Handlers read them through `parse`.
+
+use tetrarch_model::limits::IDEMPOTENCY_KEY_BYTES_MAX;
+
+use super::path::LEASE_PATTERN;
+use super::query::CURSOR_LENGTH_MAX;
+use super::{Location, Parameter};
+
+const fn header(name: &'static str) -> Parameter {
+    Parameter::new(Location::Header, name, ())
+}
+
+pub(super) const IF_MATCH: Parameter = header("If-Match")
+    .describe("Only if the newest write is one of these; `*`: if there is one.")
+    .max(1024);
+pub(super) const IF_NONE_MATCH: Parameter = header("If-None-Match")
+    .describe("Only if the newest write is none of these; `*`: if there is none.")
+    .max(1024);
+pub(super) const IF_MODIFIED_SINCE: Parameter = header("If-Modified-Since")
+    .describe("Only if it was written later; otherwise 304. Ignored if `If-None-Match` is present.")
+    .max(64);
+pub(super) const SESSION: Parameter =
+    header("KV-Session").describe("What the client has seen.").max(24_576);
+pub(super) const LEASE: Parameter =
+    header("KV-Lease").describe("The lease to attach the key to.").pattern(LEASE_PATTERN);
+pub(super) const PREFER: Parameter =
+    header("Prefer").describe("`return=representation`: returns the new value.").max(255);
+pub(super) const IDEMPOTENCY_KEY: Parameter = header("Idempotency-Key")
+    .describe("Allows the client to repeat the request without a second effect.")
+    .min(1)
+    .max(IDEMPOTENCY_KEY_BYTES_MAX as u64);
+pub(super) const CONTEXT: Parameter = header("KV-Context")
+    .describe(
+        "Eventual namespaces: the context of a read; the write replaces what that read showed.",
+    )
+    .max(65_536);
+pub(super) const CONFIRM: Parameter =
+    header("KV-Confirm").describe("Must be `prefix`.").pattern("^prefix$").required();
+pub(super) const LAST_EVENT_ID: Parameter = header("Last-Event-ID")
+    .describe(
+        "The cursor of the last event that the client received; takes precedence over `since`.",
+    )
+    .max(CURSOR_LENGTH_MAX);

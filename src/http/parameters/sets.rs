@@ -1,0 +1,123 @@
+//! The parameters that each operation takes, besides those of its path.
+//!
+//! Promises: a handler accepts the query parameters of its set and no others, and `/openapi.json`
+//! lists them in this order. An operation without a set takes none.
+
+use super::{ParameterSet, headers, query};
+
+/// Declares sets, each with the ids of the operations that take it.
+macro_rules! sets {
+    ($($set:ident for $($operation:literal),+ => [$($parameter:expr),+ $(,)?];)+) => {
+        $(pub(crate) const $set: ParameterSet = ParameterSet(&[$($parameter.declaration),+]);)+
+
+        /// The set of each operation that has one.
+        pub(crate) const BY_OPERATION: &[(&str, ParameterSet)] = &[$($(($operation, $set),)+)+];
+    };
+}
+
+sets! {
+    GET_KEY for "get_key", "head_key" => [
+        query::READ,
+        query::MAX_STALENESS,
+        query::MIN_VECTOR,
+        headers::IF_MATCH.describe("Only if the newest write is one of these."),
+        headers::IF_NONE_MATCH.describe("Only if the newest write is none of these; otherwise 304."),
+        headers::IF_MODIFIED_SINCE,
+        headers::SESSION,
+    ];
+    PUT_KEY for "put_key" => [
+        query::TTL,
+        query::PREV,
+        query::ACK,
+        headers::IF_MATCH,
+        headers::IF_NONE_MATCH,
+        headers::LEASE,
+        headers::PREFER,
+        headers::IDEMPOTENCY_KEY,
+        headers::CONTEXT,
+    ];
+    DELETE_KEY for "delete_key" => [
+        query::PREV,
+        query::ACK,
+        headers::IF_MATCH,
+        headers::IF_NONE_MATCH,
+        headers::IDEMPOTENCY_KEY,
+        headers::CONTEXT,
+    ];
+    PATCH_KEY for "patch_key" => [
+        query::ACK,
+        headers::IF_MATCH,
+        headers::IF_NONE_MATCH,
+        headers::IDEMPOTENCY_KEY,
+        headers::CONTEXT,
+    ];
+    SCAN for "scan" => [
+        query::PREFIX,
+        query::PREFIX64,
+        query::START,
+        query::START64,
+        query::END,
+        query::END64,
+        query::REVERSE,
+        query::LIMIT,
+        query::FIELDS,
+        query::DELIMITER,
+        query::CURSOR,
+        query::READ
+            .describe("`linearizable` (the default), `stale` or `session`.")
+            .pattern("^(linearizable|stale|session)$"),
+        // Accepted so that `read=bounded` is refused as it is for a key: with `mode_unsupported`.
+        query::MAX_STALENESS.eventual_only().undocumented(),
+        query::MIN_VECTOR,
+    ];
+    DELETE_PREFIX for "delete_prefix" => [
+        query::PREFIX.describe("All keys with this prefix; it may be empty."),
+        query::PREFIX64,
+        headers::CONFIRM,
+    ];
+    WATCH for "watch" => [
+        query::KEY.describe("Only this key; not together with `prefix`, `start` and `end`."),
+        query::KEY64
+            .describe("The key in base64url, instead of `key`.")
+            .pattern("^[A-Za-z0-9_-]+$"),
+        query::PREFIX,
+        query::PREFIX64,
+        query::START,
+        query::START64,
+        query::END,
+        query::END64,
+        query::SINCE,
+        query::INITIAL,
+        query::PREV.describe("`1`: each change includes the previous row."),
+        query::KINDS,
+        headers::LAST_EVENT_ID,
+        headers::PREFER
+            .describe("`wait=30`: a long poll, which is answered after at most this many seconds."),
+    ];
+    TRACE for "trace" => [query::DURATION, query::RECORDS, query::SALT];
+    RELEASE_LOCK for "release_lock" => [query::TOKEN, query::LEASE, headers::IDEMPOTENCY_KEY];
+    LOST_WRITE for "get_receipt", "restore_conflict" => [query::KEY, query::KEY64];
+    LIST_CONFLICTS for "list_conflicts" => [
+        query::PREFIX,
+        query::PREFIX64,
+        query::LIMIT.describe("Maximum number of losses on a page."),
+        query::CURSOR.describe("`next` of the previous page."),
+        query::FOLLOW,
+        headers::SESSION,
+    ];
+    CONFLICT_TOTALS for "get_conflict_totals" => [query::PREFIX, query::PREFIX64];
+    PASS for "ask_pass" => [query::FROM];
+    EXPORT for "export_copy" => [query::SINCE_VECTOR];
+    IMPORT for "import_copy" => [query::NEW];
+    ROUTE for "get_route" => [query::NAMESPACE, query::KEY.required()];
+    OVERVIEW for "get_overview" => [
+        query::FOLLOW.describe("`1` for a stream of documents instead of one.").pattern("^[01]$"),
+    ];
+    GROUP_CHANGES for "get_group_changes" => [query::AFTER];
+    // The handler ignores other parameters.
+    READYZ for "readyz" => [query::SERVES];
+    IDEMPOTENT for
+        "txn", "batch", "acquire_lock", "grant_lease", "end_lease", "create_namespace",
+        "change_namespace", "delete_namespace", "begin_switch", "cancel_switch"
+        => [headers::IDEMPOTENCY_KEY];
+}
