@@ -84,7 +84,8 @@ pub(super) fn may_last(entry: Option<&RouteEntry>, access: &Access) -> bool {
 /// off, a long poll is refused, and so is the rest of a body that is being received.
 pub(super) async fn serve_while_allowed<F: Future<Output = Response>>(
     service: &Service,
-    (request_ctx, request): (RequestContext, Request),
+    request_ctx: RequestContext,
+    request: Request,
     serve: impl FnOnce(RequestContext, Request) -> F,
 ) -> Result<Response, HttpError> {
     let start = match (&request_ctx.access, credentials((&request).into())) {

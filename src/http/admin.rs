@@ -65,7 +65,7 @@ pub(super) async fn route(
     check_known(&request_ctx.access, &namespace)?;
     state.service.check_namespace_exists(&namespace, &request_ctx.context()).await?;
     let route = state.service.route(&namespace, &key)?;
-    let facts =
+    let kv_headers =
         KvHeaders { group: Some(route.group), leader: route.leader, ..KvHeaders::default() };
     let replica = |(node, address): &(NodeId, Option<String>)| RouteReplica {
         node: node.0,
@@ -76,12 +76,12 @@ pub(super) async fn route(
         group: route.group.0,
         leader: route.leader.map(|node| node.0),
         preferred: route.preferred.0,
-        leader_url: facts.leader_url(state),
+        leader_url: kv_headers.leader_url(state),
         replicas: route.replicas.iter().map(replica).collect(),
         epoch: route.epoch,
     };
     let mut response = Json(view).into_response();
-    facts.insert_headers(response.headers_mut(), state, request_ctx);
+    kv_headers.insert_headers(response.headers_mut(), state, request_ctx);
     Ok(response)
 }
 

@@ -184,7 +184,8 @@ impl AuditedRequest {
     pub(super) fn answered(
         self,
         log: &AuditLog,
-        (method, request_id): (&'static str, &str),
+        method: &'static str,
+        request_id: &str,
         response: &Response,
         now_ms: u64,
     ) {

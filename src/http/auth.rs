@@ -68,8 +68,9 @@ pub(super) async fn require(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let wanted = read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
-    create(state, request_ctx, wanted, |hash, token| AccessCommand::Require { hash, token }).await
+    let requested = read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
+    create(state, request_ctx, requested, |hash, token| AccessCommand::Require { hash, token })
+        .await
 }
 
 /// Serves requests without a token again.
@@ -152,8 +153,9 @@ pub(super) async fn create_token(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let wanted = read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
-    create(state, request_ctx, wanted, |hash, token| AccessCommand::AddToken { hash, token }).await
+    let requested = read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
+    create(state, request_ctx, requested, |hash, token| AccessCommand::AddToken { hash, token })
+        .await
 }
 
 /// Revokes a token.
@@ -190,10 +192,10 @@ async fn change(
 async fn create(
     state: &ApiState,
     request_ctx: &RequestContext,
-    wanted: TokenRequest,
+    requested: TokenRequest,
     command: impl FnOnce(TokenHash, TokenEntry) -> AccessCommand,
 ) -> Result<Response, HttpError> {
-    let TokenRequest { user, label, ttl, token } = wanted;
+    let TokenRequest { user, label, ttl, token } = requested;
     let token = match token {
         Some(token) => checked(token)?,
         None => random_token().map_err(|error| no_randomness(&error.to_string()))?,

@@ -24,7 +24,6 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::Response;
 use bytes::Bytes;
@@ -39,7 +38,7 @@ use tetrarch_service::{Batch, BatchOp, Context, ErrorCode, IdempotencyKey};
 use tetrarch_wire::{BatchEnd, BatchLine, BatchResult, NDJSON};
 
 use super::access::{check_known, check_rights};
-use super::idempotency::once;
+use super::idempotency;
 use super::parse::{content_type, namespace_path, refuse_query};
 use super::server::concurrency_limits::Permit;
 use super::server::error::HttpError;
@@ -79,26 +78,23 @@ pub(super) async fn batch(
     check_known(&request_ctx.access, &namespace)?;
     // An error here concerns the whole batch, so it is reported once and not for each line.
     let backend = match eventual::eventual_request(state, request_ctx, &parts.uri).await? {
-        Some(here) => BatchBackend::Eventual(here.namespace),
+        Some(eventual) => BatchBackend::Eventual(eventual.namespace),
         None => BatchBackend::Linearizable(state.service.batch(&namespace)),
     };
     let lines = LineReader::new(backend.mode(), body, BATCH_STALL_MAX, &state.service.env().tasks);
     let clock = Arc::clone(&state.service.env().clock);
-    let (request_ctx_of_lines, once) = (request_ctx.clone(), once_of(&parts)?);
-    let run = BatchRun { clock, request_ctx: request_ctx_of_lines, once, namespace, backend };
+    // The number of a line identifies its operation. The coordinator compares the operation itself.
+    let idempotency_key = idempotency::key_of(&parts, &[])?;
+    let run =
+        BatchRun { clock, request_ctx: request_ctx.clone(), idempotency_key, namespace, backend };
     let permit = state.permits.batch()?;
     let results = state.permits.batch_results.queue();
-    let answer = answer(run, lines, results, (&state.service.env().tasks, permit));
+    let answer = answer(run, lines, results, &state.service.env().tasks, permit);
     let mut response = Response::new(Body::from_stream(answer));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(NDJSON));
     KvHeaders::default().insert_headers(headers, state, request_ctx);
     Ok(response)
-}
-
-/// The number of a line identifies its operation. The coordinator compares the operation itself.
-fn once_of(parts: &Parts) -> Result<Option<IdempotencyKey>, HttpError> {
-    once(parts, &[])
 }
 
 fn lines_or_nothing(headers: &HeaderMap) -> Result<(), HttpError> {
@@ -115,7 +111,7 @@ fn lines_or_nothing(headers: &HeaderMap) -> Result<(), HttpError> {
 struct BatchRun {
     clock: Arc<dyn Clock>,
     request_ctx: RequestContext,
-    once: Option<IdempotencyKey>,
+    idempotency_key: Option<IdempotencyKey>,
     namespace: String,
     backend: BatchBackend,
 }
@@ -137,13 +133,13 @@ impl BatchBackend {
 
     async fn run(&self, lines: Vec<ParsedLine>, context: Context) -> ChunkResults {
         match self {
-            Self::Linearizable(batch) => in_groups(batch, lines, context).await,
-            Self::Eventual(space) => in_space(space, lines, context).await,
+            Self::Linearizable(batch) => run_linearizable(batch, lines, context).await,
+            Self::Eventual(namespace) => run_eventual(namespace, lines, context).await,
         }
     }
 }
 
-async fn in_groups(batch: &Batch, lines: Vec<ParsedLine>, context: Context) -> ChunkResults {
+async fn run_linearizable(batch: &Batch, lines: Vec<ParsedLine>, context: Context) -> ChunkResults {
     let (lines, ops) = result::divide(lines, |number, op| match op {
         ParsedOp::Linearizable(step, earlier) => Some(BatchOp { number, step, earlier }),
         ParsedOp::Eventual(..) => None,
@@ -164,8 +160,8 @@ async fn in_groups(batch: &Batch, lines: Vec<ParsedLine>, context: Context) -> C
     result::all(lines, done, convert)
 }
 
-async fn in_space(
-    space: &EventualNamespace,
+async fn run_eventual(
+    namespace: &EventualNamespace,
     lines: Vec<ParsedLine>,
     context: Context,
 ) -> ChunkResults {
@@ -173,8 +169,8 @@ async fn in_space(
         ParsedOp::Eventual(key, step) => Some(EventualBatchOp { number, key, step }),
         ParsedOp::Linearizable(..) => None,
     });
-    let done = if ops.is_empty() { Vec::new() } else { space.run(ops, &context).await };
-    result::all(lines, done, |number, result| eventual::batch::result(space, number, result))
+    let done = if ops.is_empty() { Vec::new() } else { namespace.run(ops, &context).await };
+    result::all(lines, done, |number, result| eventual::batch::result(namespace, number, result))
 }
 
 impl BatchRun {
@@ -196,7 +192,7 @@ impl BatchRun {
             // Each chunk has the timeout of a request; the batch as a whole has none.
             deadline: now + self.request_ctx.timeout,
             request_id: self.request_ctx.id.clone(),
-            once: self.once.clone(),
+            once: self.idempotency_key.clone(),
             session: self.request_ctx.session.clone(),
         };
         let backend = self.backend.clone();
@@ -206,24 +202,24 @@ impl BatchRun {
     /// Executes all lines, and adds their results and then the final line to `results`.
     async fn all(self, mut lines: LineReader, results: &Results) {
         let mut running = InFlightChunks::default();
-        let (mut held, mut ended) = (None::<BatchChunk>, None::<BodyEnd>);
+        let (mut held, mut body_end) = (None::<BatchChunk>, None::<BodyEnd>);
         let (mut ops, mut failed) = (0u64, 0u64);
         let mut text = loop {
             let has_room = results.has_room();
-            if has_room && let Some(mut chunk) = held.take_if(|chunk| running.takes(chunk)) {
+            if has_room && let Some(mut chunk) = held.take_if(|chunk| running.can_start(chunk)) {
                 let keys = std::mem::take(&mut chunk.keys);
                 running.add(keys, self.start(chunk));
             }
             tokio::select! {
-                next = lines.next(), if held.is_none() && ended.is_none() => match next {
+                next = lines.next(), if held.is_none() && body_end.is_none() => match next {
                     NextChunk::Chunk(chunk) => held = Some(chunk),
-                    NextChunk::End(why) => ended = Some(why),
+                    NextChunk::End(why) => body_end = Some(why),
                 },
                 Some(done) = running.done(), if !running.is_empty() => {
                     lines.adapt_chunk_size(done.longest);
                     ops += done.ops;
                     failed += done.failed;
-                    let is_complete = ended.as_ref().is_some_and(|ended| ended.code.is_none());
+                    let is_complete = body_end.as_ref().is_some_and(|end| end.code.is_none());
                     if is_complete && held.is_none() && running.is_empty() {
                         break done.text;
                     }
@@ -231,13 +227,13 @@ impl BatchRun {
                 }
                 waited = results.wait_for_room(), if held.is_some() && !has_room => {
                     if let Err(unread) = waited {
-                        (held, ended) = (None, Some(unread.into()));
+                        (held, body_end) = (None, Some(unread.into()));
                     }
                 }
                 else => break Vec::new(),
             }
         };
-        let Some(BodyEnd { code, detail }) = ended else { return };
+        let Some(BodyEnd { code, detail }) = body_end else { return };
         let (end, code) = (true, code.map(|code| code.as_str().to_owned()));
         if code.is_some() {
             lines.discard().await;
@@ -264,10 +260,11 @@ fn answer(
     run: BatchRun,
     lines: LineReader,
     results: Arc<Results>,
-    (tasks, permit): (&Tasks, Permit),
+    tasks: &Tasks,
+    permit: Permit,
 ) -> impl futures_util::Stream<Item = Result<Bytes, Infallible>> + use<> {
     let (remaining, given) = (CancellationToken::new(), Arc::clone(&results));
-    let left_guard = remaining.clone().drop_guard();
+    let cancel_on_drop = remaining.clone().drop_guard();
     tasks.spawn("batch", async move {
         remaining.run_until_cancelled(run.all(lines, &given)).await;
         given.end();
@@ -276,7 +273,7 @@ fn answer(
         while let Some(lines) = results.next().await {
             yield Ok(lines);
         }
-        drop((permit, left_guard));
+        drop((permit, cancel_on_drop));
     }
 }
 
@@ -291,7 +288,7 @@ struct InFlightChunks {
 impl InFlightChunks {
     /// Returns whether a chunk may start: there is room for it, and no chunk in progress has one of
     /// its keys. So operations on one key are executed in the order of their lines.
-    fn takes(&self, chunk: &BatchChunk) -> bool {
+    fn can_start(&self, chunk: &BatchChunk) -> bool {
         self.keys.len() < BATCH_PORTIONS_MAX
             && self.keys.iter().all(|keys| are_disjoint(keys, &chunk.keys))
     }

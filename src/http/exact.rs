@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_keep_their_digits_and_others_stay_as_they_were_read() {
+    fn amounts_keep_their_digits() {
         let text = br#"{"add":2.50,"max":1e3,"min":"7.0"}"#;
         let number = |value: Value| match value {
             Value::Number(number) => Some(Amount::Number(number)),

@@ -40,7 +40,7 @@ mod tests {
     use tetrarch_wire::{JSON_PATCH, KV_OP, MERGE_PATCH};
 
     #[test]
-    fn all_patches_are_named() {
+    fn accept_patch_lists_all_patch_types() {
         assert_eq!(KEY_PATCHES, [MERGE_PATCH, JSON_PATCH, KV_OP].join(", "));
     }
 }

@@ -52,7 +52,7 @@ fn unquoted(text: &str) -> Option<String> {
 }
 
 /// Returns the idempotency key with the fingerprint of the request.
-pub(super) fn once(parts: &Parts, body: &[u8]) -> Result<Option<IdempotencyKey>, HttpError> {
+pub(super) fn key_of(parts: &Parts, body: &[u8]) -> Result<Option<IdempotencyKey>, HttpError> {
     let key = key(special_headers(&parts.headers))?;
     let named =
         |(key, quoted)| IdempotencyKey { key, fingerprint: fingerprint(parts, body), quoted };
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_decides_about_a_request_changes_its_fingerprint_and_nothing_else() {
+    fn fingerprint_covers_only_relevant_parts() {
         let first = fingerprint_of("PUT", "/k?ttl=1s", &[("if-match", "\"1-2\"")], "v");
         for other in [
             fingerprint_of("DELETE", "/k?ttl=1s", &[("if-match", "\"1-2\"")], "v"),

@@ -11,7 +11,7 @@ use tetrarch_service::{LeaseGranted, LeaseView, ceil_ms};
 use tetrarch_wire::{self as wire, LEASES_PATH, LeaseEnded, LeaseGrant};
 
 use super::access::check_known;
-use super::idempotency::once;
+use super::idempotency;
 use super::keys::envelope::json;
 use super::parse::time::duration_of;
 use super::parse::{lease_id, refuse_query, segment, ttl_ms};
@@ -32,17 +32,16 @@ pub(super) async fn grant(
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
     let (parts, body) = request.into_parts();
-    let (wanted, body) =
-        read_json_and_bytes((&parts.headers, body), ADMIN_BODY_BYTES_MAX, request_ctx, state)
-            .await?;
-    let LeaseGrant { ttl, near } = wanted;
+    let (requested, body) =
+        read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
+    let LeaseGrant { ttl, near } = requested;
     let ttl = duration_of("ttl", &ttl)?;
     ttl_ms("ttl", ttl)?;
     if let Some(near) = &near {
         check_known(&request_ctx.access, &near.ns)?;
     }
     let near = near.as_ref().map(|near| (near.ns.as_str(), Bytes::from(near.key.clone())));
-    let context = request_ctx.context_with_idempotency(once(&parts, &body)?);
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
     let granted = state.service.lease_grant(ttl, near, context).await?;
     let mut response = granted_lease(StatusCode::CREATED, &granted, state, request_ctx);
     if let Ok(location) = HeaderValue::try_from(format!("{LEASES_PATH}/{}", granted.id)) {
@@ -88,11 +87,10 @@ pub(super) async fn end(
 ) -> Result<Response, HttpError> {
     let id = id(request.uri(), "")?;
     let (parts, _) = request.into_parts();
-    let context = request_ctx.context_with_idempotency(once(&parts, &[])?);
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &[])?);
     let revoked = state.service.lease_revoke(id, context).await?;
     let mut response = json(StatusCode::OK, &LeaseEnded { keys: revoked.keys });
-    let seen = (revoked.group, revoked.index, revoked.replayed);
-    add_headers(&mut response, seen, state, request_ctx);
+    add_headers(&mut response, revoked.group, revoked.index, revoked.replayed, state, request_ctx);
     Ok(response)
 }
 
@@ -118,7 +116,7 @@ fn granted_lease(
         expires_in_ms: Some(ceil_ms(lease.ttl)),
     };
     let mut response = json(status, &view);
-    add_headers(&mut response, (lease.group, lease.index, lease.replayed), state, request_ctx);
+    add_headers(&mut response, lease.group, lease.index, lease.replayed, state, request_ctx);
     response
 }
 
@@ -129,19 +127,21 @@ fn lease_view(lease: &LeaseView, state: &ApiState, request_ctx: &RequestContext)
         expires_in_ms: lease.remaining.map(ceil_ms),
     };
     let mut response = json(StatusCode::OK, &view);
-    add_headers(&mut response, (lease.group, lease.index, false), state, request_ctx);
+    add_headers(&mut response, lease.group, lease.index, false, state, request_ctx);
     response
 }
 
 /// Adds the headers: group, index, and whether this repeats an earlier response.
-fn add_headers(
+pub(super) fn add_headers(
     response: &mut Response,
-    (group, index, replayed): (GroupId, u64, bool),
+    group: GroupId,
+    index: u64,
+    replayed: bool,
     state: &ApiState,
     request_ctx: &RequestContext,
 ) {
     record_group(group);
-    let facts =
+    let kv_headers =
         KvHeaders { group: Some(group), index: Some(index), replayed, ..KvHeaders::default() };
-    facts.insert_headers(response.headers_mut(), state, request_ctx);
+    kv_headers.insert_headers(response.headers_mut(), state, request_ctx);
 }

@@ -156,7 +156,7 @@ mod tests {
         (status, serde_json::from_slice(&body).unwrap_or_default())
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_starting_node_is_alive_and_reports_its_progress() {
         let env = Env::tokio();
         let starting = Starting::new(&env);
@@ -178,7 +178,7 @@ mod tests {
         assert_eq!(get(&service, "/v1/cluster").await, (200, Value::from(7)));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn without_a_permit_only_probes_and_nodes_are_served() {
         let inner: HttpService = Router::new().fallback(|| async { "7" }).into();
         let service = without_permit(&inner, &Env::tokio());

@@ -11,22 +11,21 @@ use axum::response::Response;
 use bytes::Bytes;
 
 use crate::limits::ADMIN_BODY_BYTES_MAX;
+use tetrarch_model::HolderProof;
 use tetrarch_model::limits::LOCK_OWNER_BYTES_MAX;
-use tetrarch_model::{GroupId, HolderProof};
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_service::limits::REQUEST_TIMEOUT_MAX;
 use tetrarch_service::{ErrorCode, LockLifetime, LockRequest, ceil_ms};
 use tetrarch_wire::{LockAcquire, LockHeld, LockHolder, LockReleased, LockView};
 
-use super::idempotency::once;
+use super::idempotency;
 use super::keys::envelope::json;
+use super::leases::add_headers;
 use super::parse::time::duration_of;
 use super::parse::{Query, lease_id, lock_path, refuse_query, ttl_ms};
 use super::server::body::read_json_and_bytes;
 use super::server::connection_activity::MayWait;
 use super::server::error::HttpError;
-use super::server::middleware::record_group;
-use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext};
 use crate::parameters::query::{LEASE, TOKEN};
 use crate::parameters::sets;
@@ -43,22 +42,21 @@ pub(super) async fn acquire(
     refuse_query(request.uri().query())?;
     let (namespace, name) = lock(request.uri().path())?;
     let (parts, body) = request.into_parts();
-    let (wanted, body) =
-        read_json_and_bytes((&parts.headers, body), ADMIN_BODY_BYTES_MAX, request_ctx, state)
-            .await?;
-    let wanted = parse_acquire(wanted)?;
-    let mut context = request_ctx.context_with_idempotency(once(&parts, &body)?);
-    let waits = (!wanted.wait.is_zero()).then(|| state.permits.lock_wait()).transpose()?;
+    let (requested, body) =
+        read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
+    let requested = parse_acquire(requested)?;
+    let mut context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
+    let waits = (!requested.wait.is_zero()).then(|| state.permits.lock_wait()).transpose()?;
     if waits.is_some()
         && let Some(client) = parts.extensions.get::<MayWait>()
     {
         client.waits();
     }
     // The client requested the wait, so it is added to the timeout of the request.
-    context.deadline = context.deadline + wanted.wait;
-    let owner = wanted.owner.clone();
+    context.deadline = context.deadline + requested.wait;
+    let owner = requested.owner.clone();
     let name_bytes = Bytes::from(name.clone());
-    let done = state.service.lock_acquire(&namespace, name_bytes, wanted, context).await?;
+    let done = state.service.lock_acquire(&namespace, name_bytes, requested, context).await?;
     drop(waits);
     let held = LockHeld {
         name,
@@ -68,12 +66,12 @@ pub(super) async fn acquire(
         owner,
     };
     let mut response = json(StatusCode::OK, &held);
-    lock_response(&mut response, (done.group, done.index, done.replayed), state, request_ctx);
+    add_headers(&mut response, done.group, done.index, done.replayed, state, request_ctx);
     Ok(response)
 }
 
-fn parse_acquire(wanted: LockAcquire) -> Result<LockRequest, HttpError> {
-    let LockAcquire { ttl, lease, owner, wait } = wanted;
+fn parse_acquire(requested: LockAcquire) -> Result<LockRequest, HttpError> {
+    let LockAcquire { ttl, lease, owner, wait } = requested;
     let life = match (ttl, lease) {
         (Some(ttl), None) => {
             let ttl = duration_of("ttl", &ttl)?;
@@ -112,7 +110,7 @@ pub(super) async fn get(
     });
     let waiting = u64::try_from(found.queue.len()).unwrap_or(u64::MAX);
     let mut response = json(StatusCode::OK, &LockView { name, holder, waiting });
-    lock_response(&mut response, (found.group, found.index, false), state, request_ctx);
+    add_headers(&mut response, found.group, found.index, false, state, request_ctx);
     Ok(response)
 }
 
@@ -133,11 +131,11 @@ pub(super) async fn release(
         (None, Some(lease)) => HolderProof::Lease(lease),
         _ => return Err(HttpError::invalid("the query needs token= or lease=, and not both")),
     };
-    let context = request_ctx.context_with_idempotency(once(&parts, &[])?);
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &[])?);
     let bytes = Bytes::from(name.clone());
     let done = state.service.lock_release(&namespace, bytes, claim, context).await?;
     let mut response = json(StatusCode::OK, &LockReleased { name, released: true });
-    lock_response(&mut response, (done.group, done.index, done.replayed), state, request_ctx);
+    add_headers(&mut response, done.group, done.index, done.replayed, state, request_ctx);
     Ok(response)
 }
 
@@ -148,17 +146,4 @@ fn lock(path: &str) -> Result<(String, String), HttpError> {
         return Err(HttpError::refused(ErrorCode::KeyTooLong, detail));
     }
     Ok((namespace, name))
-}
-
-/// Adds the headers: group, index, and whether this repeats an earlier response.
-fn lock_response(
-    response: &mut Response,
-    (group, index, replayed): (GroupId, u64, bool),
-    state: &ApiState,
-    request_ctx: &RequestContext,
-) {
-    record_group(group);
-    let facts =
-        KvHeaders { group: Some(group), index: Some(index), replayed, ..KvHeaders::default() };
-    facts.insert_headers(response.headers_mut(), state, request_ctx);
 }

@@ -17,7 +17,7 @@ use tetrarch_service::{self as service, NamespaceChange, NamespaceRequest};
 use tetrarch_wire::{self as wire, NAMESPACES_PATH, NamespaceDeleted, NamespacesView};
 
 use super::access::check_namespace;
-use super::idempotency::once;
+use super::idempotency;
 use super::keys::envelope::json;
 use super::parse::refuse_query;
 use super::parse::time::{duration_of, duration_text};
@@ -63,12 +63,11 @@ pub(super) async fn create(
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
     let (parts, body) = request.into_parts();
-    let (wanted, body): (wire::NamespaceCreate, _) =
-        read_json_and_bytes((&parts.headers, body), ADMIN_BODY_BYTES_MAX, request_ctx, state)
-            .await?;
-    check_namespace(&request_ctx.access, Right::Admin, &wanted.name)?;
-    let context = request_ctx.context_with_idempotency(once(&parts, &body)?);
-    let made = state.service.create_namespace(parse_create(wanted)?, context).await?;
+    let (requested, body): (wire::NamespaceCreate, _) =
+        read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
+    check_namespace(&request_ctx.access, Right::Admin, &requested.name)?;
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
+    let made = state.service.create_namespace(parse_create(requested)?, context).await?;
     let status = if made.created { StatusCode::CREATED } else { StatusCode::OK };
     let mut response =
         namespace_response(status, &view(&made.view), made.replayed, state, request_ctx);
@@ -105,12 +104,11 @@ pub(super) async fn change(
 ) -> Result<Response, HttpError> {
     let (mut parts, body) = request.into_parts();
     let name = name_without_query(&mut parts).await?;
-    let (wanted, body) =
-        read_json_and_bytes((&parts.headers, body), ADMIN_BODY_BYTES_MAX, request_ctx, state)
-            .await?;
-    let wanted = parse_change(wanted)?;
-    let context = request_ctx.context_with_idempotency(once(&parts, &body)?);
-    let changed = state.service.change_namespace(&name, wanted, context).await?;
+    let (requested, body) =
+        read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
+    let requested = parse_change(requested)?;
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
+    let changed = state.service.change_namespace(&name, requested, context).await?;
     Ok(namespace_response(
         StatusCode::OK,
         &view(&changed.view),
@@ -132,7 +130,7 @@ pub(super) async fn delete(
 ) -> Result<Response, HttpError> {
     let (mut parts, _) = request.into_parts();
     let name = name_without_query(&mut parts).await?;
-    let context = request_ctx.context_with_idempotency(once(&parts, &[])?);
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &[])?);
     let gone = state.service.delete_namespace(&name, context).await?;
     let body = NamespaceDeleted { state: "deleting".to_owned() };
     Ok(namespace_response(StatusCode::ACCEPTED, &body, gone.replayed, state, request_ctx))
@@ -153,14 +151,14 @@ fn namespace_response<T: serde::Serialize>(
     request_ctx: &RequestContext,
 ) -> Response {
     let mut response = json(status, body);
-    let facts = KvHeaders { replayed, ..KvHeaders::default() };
-    facts.insert_headers(response.headers_mut(), state, request_ctx);
+    let kv_headers = KvHeaders { replayed, ..KvHeaders::default() };
+    kv_headers.insert_headers(response.headers_mut(), state, request_ctx);
     response
 }
 
-fn parse_create(wanted: wire::NamespaceCreate) -> Result<NamespaceRequest, HttpError> {
+fn parse_create(requested: wire::NamespaceCreate) -> Result<NamespaceRequest, HttpError> {
     let wire::NamespaceCreate { name, mode, data_type, topology, layout, limits, quota, history } =
-        wanted;
+        requested;
     let mode = match mode.as_deref() {
         None | Some("linearizable") => Mode::Linearizable,
         Some("eventual") => Mode::Eventual,
@@ -192,16 +190,16 @@ fn parse_create(wanted: wire::NamespaceCreate) -> Result<NamespaceRequest, HttpE
         quota,
         history: history.unwrap_or(usual),
         data_type: data_type.as_deref().map(topology::type_of).transpose()?,
-        topology: topology.map(topology::plan).transpose()?.unwrap_or_default(),
+        topology: topology.map(topology::from_wire).transpose()?.unwrap_or_default(),
     })
 }
 
-fn parse_change(wanted: wire::NamespaceChange) -> Result<NamespaceChange, HttpError> {
-    let wire::NamespaceChange { limits, quota, history, topology } = wanted;
+fn parse_change(requested: wire::NamespaceChange) -> Result<NamespaceChange, HttpError> {
+    let wire::NamespaceChange { limits, quota, history, topology } = requested;
     let history = history.map(|text| duration_of("history", &text)).transpose()?;
     let limits = limits.unwrap_or_default();
     let (key_bytes_max, value_bytes_max) = (limits.key_bytes, limits.value_bytes);
-    let topology = topology.map(topology::plan).transpose()?;
+    let topology = topology.map(topology::from_wire).transpose()?;
     Ok(NamespaceChange { key_bytes_max, value_bytes_max, quota, history, topology, if_epoch: None })
 }
 
@@ -213,28 +211,28 @@ fn merged(requested: wire::NamespaceLimits, before: NamespaceLimits) -> Namespac
     }
 }
 
-fn view(space: &service::NamespaceView) -> wire::NamespaceView {
+fn view(namespace: &service::NamespaceView) -> wire::NamespaceView {
     wire::NamespaceView {
-        name: space.name.clone(),
-        id: space.id,
-        mode: match space.mode {
+        name: namespace.name.clone(),
+        id: namespace.id,
+        mode: match namespace.mode {
             Mode::Linearizable => "linearizable".to_owned(),
             Mode::Eventual => "eventual".to_owned(),
         },
-        layout: match space.layout {
+        layout: match namespace.layout {
             Layout::Spread => "spread".to_owned(),
             Layout::Ordered => "ordered".to_owned(),
         },
         limits: wire::NamespaceLimits {
-            key_bytes: Some(space.limits.key_bytes_max),
-            value_bytes: Some(space.limits.value_bytes_max),
+            key_bytes: Some(namespace.limits.key_bytes_max),
+            value_bytes: Some(namespace.limits.value_bytes_max),
         },
-        quota: space.quota,
-        history: duration_text(space.history),
-        keys: space.keys,
-        bytes: space.bytes,
-        groups: space.groups,
-        data_type: space.data_type.map(|data_type| data_type.name().to_owned()),
-        topology: space.topology.as_ref().map(topology::shown),
+        quota: namespace.quota,
+        history: duration_text(namespace.history),
+        keys: namespace.keys,
+        bytes: namespace.bytes,
+        groups: namespace.groups,
+        data_type: namespace.data_type.map(|data_type| data_type.name().to_owned()),
+        topology: namespace.topology.as_ref().map(topology::to_wire),
     }
 }

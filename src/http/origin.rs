@@ -172,8 +172,9 @@ mod tests {
             assert!(is_allowed(&Method::GET, "/", &headers), "a read changes nothing");
         }
         let evil = "http://evil.example";
-        let lies = [("host", "a"), ("x-forwarded-host", "evil.example"), ("origin", evil)];
-        assert!(!is_allowed(&Method::PUT, "/", &lies));
+        let forged_headers =
+            [("host", "a"), ("x-forwarded-host", "evil.example"), ("origin", evil)];
+        assert!(!is_allowed(&Method::PUT, "/", &forged_headers));
         assert!(is_allowed(
             &Method::PUT,
             "http://a:1/",
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_not_of_this_node_may_have_been_pointed_at_it() {
+    fn foreign_host_name_is_refused() {
         for (host, is_here) in [
             ("evil.example:7101", false),
             ("kv.example:7101", true),

@@ -54,8 +54,8 @@ pub(super) async fn list(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
-    if let Some(here) = eventual::eventual_request(state, request_ctx, &parts.uri).await? {
-        return eventual::scan::list(&here, &parts).await;
+    if let Some(eventual) = eventual::eventual_request(state, request_ctx, &parts.uri).await? {
+        return eventual::scan::list(&eventual, &parts).await;
     }
     let namespace = namespace_path(parts.uri.path())?;
     let ScanParams { request, fields, limit, cursor } = parse_scan(&parts)?;
@@ -70,7 +70,13 @@ pub(super) async fn list(
         let counted = state.service.count(&namespace, request, request_ctx.context()).await?;
         let view = counted.view.to_string();
         let page = ScanPage { count: Some(counted.count), view, ..ScanPage::default() };
-        return Ok(answered(state, request_ctx, json(StatusCode::OK, &page), read, counted.view));
+        return Ok(with_headers(
+            state,
+            request_ctx,
+            json(StatusCode::OK, &page),
+            read,
+            counted.view,
+        ));
     }
     if form == NDJSON {
         if !whole {
@@ -83,7 +89,7 @@ pub(super) async fn list(
         let body = Body::from_stream(lines(state.clone(), request_ctx.clone(), stream, permit));
         let mut response = Response::new(body);
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(NDJSON));
-        return Ok(answered(state, request_ctx, response, read, view));
+        return Ok(with_headers(state, request_ctx, response, read, view));
     }
     let limit = limit.unwrap_or(SCAN_LIMIT_DEFAULT);
     let scanned = state
@@ -101,7 +107,7 @@ pub(super) async fn list(
     if let Some(link) = link {
         response.headers_mut().insert(header::LINK, link);
     }
-    Ok(answered(state, request_ctx, response, read, scanned.view))
+    Ok(with_headers(state, request_ctx, response, read, scanned.view))
 }
 
 struct ScanParams {
@@ -139,17 +145,18 @@ fn parse_scan(parts: &Parts) -> Result<ScanParams, HttpError> {
     Ok(ScanParams { request, fields, limit, cursor: query.get(&CURSOR)? })
 }
 
-fn answered(
+fn with_headers(
     state: &ApiState,
     request_ctx: &RequestContext,
     mut response: Response,
     read: ReadMode,
     seen: Session,
 ) -> Response {
-    let facts = KvHeaders { read: Some((read, None)), seen: Some(seen), ..KvHeaders::default() };
+    let kv_headers =
+        KvHeaders { read: Some((read, None)), seen: Some(seen), ..KvHeaders::default() };
     let headers = response.headers_mut();
     headers.insert(header::VARY, HeaderValue::from_static("accept"));
-    facts.insert_headers(headers, state, request_ctx);
+    kv_headers.insert_headers(headers, state, request_ctx);
     response
 }
 
@@ -239,15 +246,15 @@ pub(super) async fn delete_prefix(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
-    if let Some(here) = eventual::eventual_request(state, request_ctx, &parts.uri).await? {
-        return eventual::scan::delete(&here, &parts).await;
+    if let Some(eventual) = eventual::eventual_request(state, request_ctx, &parts.uri).await? {
+        return eventual::scan::delete(&eventual, &parts).await;
     }
     let namespace = namespace_path(parts.uri.path())?;
     let range = prefix_to_delete(&parts)?;
     let deleted = state.service.delete_range(&namespace, range, request_ctx.context()).await?;
     let mut response = json(StatusCode::OK, &PrefixDeleted { deleted: deleted.keys });
-    let facts = KvHeaders { seen: Some(deleted.seen), ..KvHeaders::default() };
-    facts.insert_headers(response.headers_mut(), state, request_ctx);
+    let kv_headers = KvHeaders { seen: Some(deleted.seen), ..KvHeaders::default() };
+    kv_headers.insert_headers(response.headers_mut(), state, request_ctx);
     Ok(response)
 }
 

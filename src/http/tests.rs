@@ -19,6 +19,7 @@ mod cors;
 mod keys;
 mod namespaces;
 mod parameters;
+pub(crate) mod sockets;
 
 pub(super) struct TestApi {
     service: Service,
@@ -67,7 +68,7 @@ impl TestApi {
 
     /// Serves on a socket of its own, until the test ends.
     pub(super) async fn listen(&self) -> std::net::SocketAddr {
-        let listener = listen("127.0.0.1:0".parse().unwrap()).unwrap();
+        let listener = sockets::listen();
         let address = listener.local_addr().unwrap();
         let (router, env) = (self.router.clone(), self.service.env().clone());
         let serving = async move { serve(listener, router, &env, CancellationToken::new()).await };
@@ -125,8 +126,8 @@ impl TestApi {
     }
 }
 
-#[tokio::test]
-async fn a_key_lives_from_put_to_delete() {
+#[tokio::test(start_paused = true)]
+async fn key_is_put_read_and_deleted() {
     let api = TestApi::new(8);
     let uri = "/v1/ns/default/keys/a%2Fb/%00%ff";
     let created = api.request("PUT", uri, "one").await;
@@ -151,7 +152,7 @@ async fn a_key_lives_from_put_to_delete() {
     assert_eq!(api.request("HEAD", uri, "").await.status, 404);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stale_read_is_marked_as_stale() {
     let api = TestApi::new(8);
     api.world.set_age(None);
@@ -160,8 +161,8 @@ async fn a_stale_read_is_marked_as_stale() {
     assert_eq!((got.status, got.header(KV_READ)), (200, "stale; age=unknown"));
 }
 
-#[tokio::test]
-async fn bad_requests_are_problems_with_a_reason_and_reach_no_log() {
+#[tokio::test(start_paused = true)]
+async fn invalid_requests_are_refused_before_the_log() {
     let api = TestApi::new(8);
     let long = format!("/v1/ns/default/keys/{}", "k".repeat(4_097));
     for (method, uri, status, code) in [
@@ -189,7 +190,7 @@ async fn bad_requests_are_problems_with_a_reason_and_reach_no_log() {
     assert_eq!(api.world.proposals(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_405_lists_the_supported_methods() {
     let api = TestApi::new(8);
     let answer = api.request("POST", "/v1/ns/default/keys/a", "").await;
@@ -197,8 +198,8 @@ async fn a_405_lists_the_supported_methods() {
     assert!(["GET", "HEAD", "PUT", "DELETE"].iter().all(|m| allow.contains(m)), "{allow}");
 }
 
-#[tokio::test]
-async fn a_value_beyond_the_limit_is_refused_with_and_without_a_length() {
+#[tokio::test(start_paused = true)]
+async fn oversized_value_is_refused() {
     let api = TestApi::new(8);
     let uri = "/v1/ns/default/keys/k";
     let value = vec![7u8; 1024 * 1024];
@@ -213,7 +214,7 @@ async fn a_value_beyond_the_limit_is_refused_with_and_without_a_length() {
     assert_eq!(api.world.proposals(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_body_that_does_not_come_ends_at_the_deadline() {
     let api = TestApi::new(8);
     let body = Body::from_stream(futures_util::stream::pending::<std::io::Result<Bytes>>());
@@ -222,8 +223,8 @@ async fn a_body_that_does_not_come_ends_at_the_deadline() {
     assert_eq!((answer.status, answer.problem().code.as_str()), (408, "request_timeout"));
 }
 
-#[tokio::test]
-async fn without_a_leader_the_answer_is_503_with_retry_after_within_the_asked_time() {
+#[tokio::test(start_paused = true)]
+async fn missing_leader_gives_503_within_the_timeout() {
     let api = TestApi::new(8);
     api.world.leader.send_replace(None);
     let answer = tokio::select! {
@@ -237,8 +238,8 @@ async fn without_a_leader_the_answer_is_503_with_retry_after_within_the_asked_ti
     assert_eq!((ready.status, ready.problem().code.as_str()), (503, "not_ready"));
 }
 
-#[tokio::test]
-async fn a_group_without_a_majority_names_the_nodes_that_are_missing() {
+#[tokio::test(start_paused = true)]
+async fn lost_majority_names_the_missing_nodes() {
     let api = TestApi::new(8);
     api.world.leader.send_replace(None);
     let detail =
@@ -251,8 +252,8 @@ async fn a_group_without_a_majority_names_the_nodes_that_are_missing() {
     assert!(reason.contains("node 1 does not reach nodes 2 and 3"), "{reason}");
 }
 
-#[tokio::test]
-async fn a_key_in_quotes_is_the_same_request() {
+#[tokio::test(start_paused = true)]
+async fn quoted_idempotency_key_is_the_same_key() {
     let api = TestApi::new(8);
     let add = async |key: &str| {
         let headers = [("idempotency-key", key), ("content-type", "application/kv-op+json")];
@@ -263,8 +264,8 @@ async fn a_key_in_quotes_is_the_same_request() {
     assert_eq!([add("\"q-2\"").await, add("q-2").await], ["", "?1"]);
 }
 
-#[tokio::test]
-async fn request_ids_are_taken_or_made_and_come_back() {
+#[tokio::test(start_paused = true)]
+async fn request_id_is_echoed_or_generated() {
     let api = TestApi::new(8);
     assert_eq!(
         api.request_with_header("PUT", "request-id", "mine-1").await.header(REQUEST_ID),
@@ -274,8 +275,8 @@ async fn request_ids_are_taken_or_made_and_come_back() {
     assert_eq!(made.problem().request_id.len(), 16);
 }
 
-#[tokio::test]
-async fn beyond_the_limit_requests_are_refused_and_probes_are_served() {
+#[tokio::test(start_paused = true)]
+async fn overload_refuses_requests_but_not_probes() {
     let api = TestApi::new(0);
     let answer = api.request("GET", "/v1/cluster", "").await;
     assert_eq!((answer.status, answer.problem().code.as_str()), (503, "overloaded"));
@@ -284,7 +285,7 @@ async fn beyond_the_limit_requests_are_refused_and_probes_are_served() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_cluster_the_route_and_the_metrics_can_be_read() {
     let api = TestApi::new(8);
     api.request("PUT", "/v1/ns/default/keys/k", "v").await;
@@ -300,7 +301,7 @@ async fn the_cluster_the_route_and_the_metrics_can_be_read() {
     assert!(text.contains(put), "{text}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_join_and_are_replaced() {
     let api = TestApi::new(8);
     let join = r#"{"id":9,"address":"127.0.0.1:7109","incarnation":"00000000000000aa"}"#;
@@ -316,7 +317,7 @@ async fn nodes_join_and_are_replaced() {
     assert!(view.moves_left > 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_future_of_a_request_is_small() {
     // Every request copies it to the heap: what few requests need should be boxed.
     let api = TestApi::new(8);

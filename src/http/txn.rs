@@ -15,7 +15,7 @@ use tetrarch_wire::{self as wire, KV_REVISION, OpResult};
 
 use super::access::check_txn;
 use super::exact::{Exact, ExactTxn};
-use super::idempotency::once;
+use super::idempotency;
 use super::json_ops::{Verb, comparison, parse_op};
 use super::keys::envelope::{envelope, json, text_or_64};
 use super::parse::{etag, namespace_path, refuse_query};
@@ -44,16 +44,16 @@ pub(super) async fn txn(
     refuse_query(parts.uri.query())?;
     let namespace = namespace_path(parts.uri.path())?;
     let read =
-        read_json_and_bytes((&parts.headers, body), TXN_BODY_BYTES_MAX, request_ctx, state).await?;
+        read_json_and_bytes(&parts.headers, body, TXN_BODY_BYTES_MAX, request_ctx, state).await?;
     let (txn, body): (wire::TxnRequest, _) = read;
-    let context = request_ctx.context_with_idempotency(once(&parts, &body)?);
-    let (txn, then, otherwise) = understood(txn, &ExactTxn::of(&body))?;
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
+    let (txn, then, otherwise) = parse_txn(txn, &ExactTxn::of(&body))?;
     check_txn(&request_ctx.access, &namespace, &txn)?;
     let done = state.service.txn(&namespace, txn, context).await?;
     record_group(done.group);
     let ran = if done.reply.succeeded { then } else { otherwise };
     let TxnResult { reply, group, index, leader, replayed } = done;
-    let facts = KvHeaders {
+    let kv_headers = KvHeaders {
         group: Some(group),
         index: Some(index),
         leader,
@@ -72,7 +72,7 @@ pub(super) async fn txn(
     let mut response = json(StatusCode::OK, &body);
     let headers = response.headers_mut();
     headers.insert(KV_REVISION, HeaderValue::from(body.revision));
-    facts.insert_headers(headers, state, request_ctx);
+    kv_headers.insert_headers(headers, state, request_ctx);
     Ok(response)
 }
 
@@ -80,7 +80,7 @@ type TxnOpName = Vec<(Verb, bytes::Bytes)>;
 
 /// Converts the transaction for the coordinator; also returns the names of the operations of both
 /// branches.
-fn understood(
+fn parse_txn(
     txn: wire::TxnRequest,
     exact: &ExactTxn<'_>,
 ) -> Result<(TxnRequest, TxnOpName, TxnOpName), HttpError> {

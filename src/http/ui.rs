@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_needs_nothing_from_elsewhere_and_reads_no_text_as_markup() {
+    fn page_is_self_contained_and_escapes_text() {
         let (page, _) = &*PAGE;
         assert!(!page.contains("/*{"), "a part is missing");
         // The end of an element in a script would end the script.

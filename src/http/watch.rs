@@ -149,7 +149,7 @@ fn events(
 }
 
 /// Returns the available events, or waits for the first one; without bookmarks.
-async fn poll(mut watch: Watch, wait: Duration) -> (Vec<wire::WatchEvent>, String) {
+async fn poll(mut watch: Watch, wait: Duration) -> WatchPoll {
     let mut events: Vec<wire::WatchEvent> = Vec::new();
     let mut bytes = 0;
     let end = tokio::time::Instant::now() + wait;
@@ -165,7 +165,7 @@ async fn poll(mut watch: Watch, wait: Duration) -> (Vec<wire::WatchEvent>, Strin
             }
         }
     }
-    (events, watch.cursor().to_string())
+    WatchPoll { events, cursor: watch.cursor().to_string() }
 }
 
 fn size(event: &WatchEvent) -> usize {
@@ -182,7 +182,7 @@ fn size(event: &WatchEvent) -> usize {
 fn long_poll_response(
     state: &ApiState,
     request_ctx: &RequestContext,
-    (events, cursor): (Vec<wire::WatchEvent>, String),
+    WatchPoll { events, cursor }: WatchPoll,
 ) -> Response {
     let value = HeaderValue::try_from(&cursor).expect("base64url is a header value");
     let mut response = if events.is_empty() {

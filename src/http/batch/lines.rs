@@ -168,7 +168,7 @@ pub(super) struct LineReader {
     values_max: usize,
     /// The length of the longest value in a result so far.
     longest: usize,
-    ended: Option<BodyEnd>,
+    body_end: Option<BodyEnd>,
 }
 
 impl LineReader {
@@ -184,7 +184,7 @@ impl LineReader {
             chunk: BatchChunk::default(),
             values_max: BATCH_PORTION_VALUES,
             longest: 0,
-            ended: None,
+            body_end: None,
         }
     }
 
@@ -201,12 +201,12 @@ impl LineReader {
         loop {
             self.take_lines();
             if self.chunk.is_full(self.values_max)
-                || (self.ended.is_some() && !self.chunk.lines.is_empty())
+                || (self.body_end.is_some() && !self.chunk.lines.is_empty())
             {
                 return NextChunk::Chunk(self.take_chunk());
             }
-            if let Some(ended) = &self.ended {
-                return NextChunk::End(ended.clone());
+            if let Some(body_end) = &self.body_end {
+                return NextChunk::End(body_end.clone());
             }
             let pending = !self.chunk.lines.is_empty();
             let timeout = if pending { BATCH_LINGER } else { self.stall };
@@ -258,7 +258,7 @@ impl LineReader {
 
     fn end(&mut self, code: ErrorCode, detail: String) {
         self.buffer.clear();
-        self.ended = Some(BodyEnd { code: Some(code), detail: Some(detail) });
+        self.body_end = Some(BodyEnd { code: Some(code), detail: Some(detail) });
     }
 
     /// Handles the end of the body; bytes after the last line break are a line too.
@@ -266,7 +266,7 @@ impl LineReader {
         let last = self.buffer.split().freeze();
         self.searched = 0;
         self.add(&last);
-        self.ended = Some(BodyEnd { code: None, detail: None });
+        self.body_end = Some(BodyEnd { code: None, detail: None });
     }
 
     /// Moves complete lines from the buffer to the chunk.
@@ -308,7 +308,7 @@ impl LineReader {
             }
             return;
         }
-        let (id, step) = understood(self.mode, line);
+        let (id, step) = parse_line(self.mode, line);
         if let Ok(step) = &step {
             self.chunk.keys.push(xxh3_64(step.key()));
             self.chunk.values += usize::from(step.gives_value());
@@ -325,7 +325,7 @@ fn line_break(mut text: &[u8]) -> Option<usize> {
     (all.get(at) == Some(&b'\n')).then_some(at)
 }
 
-fn understood(mode: NamespaceMode, text: &Bytes) -> (Option<String>, Result<ParsedOp, HttpError>) {
+fn parse_line(mode: NamespaceMode, text: &Bytes) -> (Option<String>, Result<ParsedOp, HttpError>) {
     if mode == NamespaceMode::Linearizable
         && let Some((id, step)) = plain(text)
     {

@@ -137,12 +137,16 @@ pub(super) fn success(number: u64, done: BatchOpResult) -> BatchResult {
             BatchResult { revision: Some(revision), ..empty(number, StatusCode::NO_CONTENT) }
         }
         KeyReply::Patched { at, revision, row, .. } => {
-            let valued = valued(number, &row);
-            BatchResult { etag: tag(at), revision: Some(revision), ..valued }
+            let result_with_value = result_with_value(number, &row);
+            BatchResult { etag: tag(at), revision: Some(revision), ..result_with_value }
         }
         KeyReply::Found(Some(row)) => {
-            let valued = valued(number, &row);
-            BatchResult { etag: tag(row.write_index), revision: Some(row.revision), ..valued }
+            let result_with_value = result_with_value(number, &row);
+            BatchResult {
+                etag: tag(row.write_index),
+                revision: Some(row.revision),
+                ..result_with_value
+            }
         }
         KeyReply::Deleted { existed: false, .. } | KeyReply::Found(None) => {
             failed(number, ErrorCode::KeyNotFound, "the key does not exist".to_owned())
@@ -155,7 +159,7 @@ pub(super) fn success(number: u64, done: BatchOpResult) -> BatchResult {
     BatchResult { replayed, ..result }
 }
 
-fn valued(number: u64, row: &Row) -> BatchResult {
+fn result_with_value(number: u64, row: &Row) -> BatchResult {
     let (value, value64) = text_or_64(&row.value);
     BatchResult { value, value64, ..empty(number, StatusCode::OK) }
 }

@@ -166,8 +166,8 @@ mod tests {
         vec![b'x'; bytes].into()
     }
 
-    #[tokio::test]
-    async fn waiting_results_are_limited_for_one_batch_and_for_all() {
+    #[tokio::test(start_paused = true)]
+    async fn unread_results_are_limited_per_batch_and_node() {
         let room = ResultRoom::new(80, 60, Duration::from_millis(20));
         let (first, second, third) = (room.queue(), room.queue(), room.queue());
         first.add(lines(40));
@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(room.common.bytes.load(Ordering::Relaxed), 0, "dropped results make room");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn results_come_in_order_and_end() {
         let results = ResultRoom::default().queue();
         let take = async {

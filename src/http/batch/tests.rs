@@ -27,8 +27,8 @@ async fn send(api: &TestApi, body: Body, headers: &[(&str, &str)]) -> (u16, Vec<
     (answer.status, lines.map(|line| serde_json::from_slice(line).unwrap()).collect())
 }
 
-#[tokio::test]
-async fn each_line_has_its_own_result_and_an_invalid_one_affects_no_other() {
+#[tokio::test(start_paused = true)]
+async fn invalid_line_affects_no_other_line() {
     let api = TestApi::new(8);
     let text = concat!(
         "{\"id\":\"first\",\"put\":\"a\",\"value\":\"1\"}\n",
@@ -74,8 +74,8 @@ async fn each_line_has_its_own_result_and_an_invalid_one_affects_no_other() {
     assert_eq!(end["failed"], 5);
 }
 
-#[tokio::test]
-async fn a_line_that_is_too_long_ends_the_batch_and_what_stood_before_is_done() {
+#[tokio::test(start_paused = true)]
+async fn overlong_line_ends_batch_after_earlier_lines() {
     let api = TestApi::new(8);
     let mut text = b"{\"put\":\"a\",\"value\":\"1\"}\n".to_vec();
     text.extend(vec![b'x'; BATCH_LINE_BYTES_MAX + 2]);
@@ -87,8 +87,8 @@ async fn a_line_that_is_too_long_ends_the_batch_and_what_stood_before_is_done() 
     assert_eq!(api.request("GET", "/v1/ns/default/keys/b", "").await.status, 404);
 }
 
-#[tokio::test]
-async fn the_lines_of_a_client_that_stalls_are_executed_before_the_batch_ends() {
+#[tokio::test(start_paused = true)]
+async fn stalled_batch_executes_received_lines() {
     let first =
         futures_util::stream::iter([Ok::<_, Infallible>("{\"put\":\"a\",\"value\":\"1\"}\n")]);
     let never = first.chain(futures_util::stream::pending());
@@ -104,7 +104,7 @@ async fn the_lines_of_a_client_that_stalls_are_executed_before_the_batch_ends() 
     assert_eq!(ended.code, Some(ErrorCode::RequestTimeout));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_stops_waits_for_no_further_lines() {
     let first =
         futures_util::stream::iter([Ok::<_, Infallible>("{\"put\":\"a\",\"value\":\"1\"}\n")]);
@@ -120,8 +120,8 @@ async fn a_node_that_stops_waits_for_no_further_lines() {
     lines.discard().await;
 }
 
-#[tokio::test]
-async fn few_lines_with_a_value_in_their_result_share_a_chunk() {
+#[tokio::test(start_paused = true)]
+async fn chunks_limit_lines_that_return_values() {
     let text = "{\"get\":\"a\"}\n{\"put\":\"b\",\"value\":\"1\"}\n".repeat(200);
     let mut lines = LineReader::new(
         NamespaceMode::Linearizable,
@@ -138,7 +138,7 @@ async fn few_lines_with_a_value_in_their_result_share_a_chunk() {
     assert_eq!(gets, [full, full, full, 200 - 3 * full]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ten_thousand_lines_come_back_in_order() {
     use std::fmt::Write as _;
     let api = TestApi::new(8);
@@ -154,8 +154,8 @@ async fn ten_thousand_lines_come_back_in_order() {
     assert_eq!(lines[10_000]["failed"], 0);
 }
 
-#[tokio::test]
-async fn a_batch_is_refused_as_a_whole_only_before_it_begins() {
+#[tokio::test(start_paused = true)]
+async fn batch_is_refused_only_before_it_begins() {
     let api = TestApi::new(8);
     let (status, _) = send(&api, Body::empty(), &[("content-type", "image/png")]).await;
     assert_eq!(status, 415);
@@ -165,13 +165,13 @@ async fn a_batch_is_refused_as_a_whole_only_before_it_begins() {
     assert_eq!((status, lines[0]["ops"].as_u64()), (200, Some(0)));
 }
 
-#[tokio::test]
-async fn any_part_of_a_batch_is_sent_again_with_its_key_and_done_once() {
+#[tokio::test(start_paused = true)]
+async fn repeated_batch_lines_are_executed_once() {
     let api = TestApi::new(8);
-    let once = [("idempotency-key", "order-17")];
+    let key_header = [("idempotency-key", "order-17")];
     let add = |key: &str, by: u64| format!("{{\"patch\":\"{key}\",\"add\":{by}}}");
     let run = async |lines: [String; 4]| {
-        let (status, mut lines) = send(&api, Body::from(lines.join("\n")), &once).await;
+        let (status, mut lines) = send(&api, Body::from(lines.join("\n")), &key_header).await;
         assert_eq!(status, 200);
         assert_eq!(lines.pop().unwrap()["end"], true);
         let text = |line: &Value, name: &str| line[name].as_str().unwrap_or_default().to_owned();
@@ -200,7 +200,11 @@ async fn any_part_of_a_batch_is_sent_again_with_its_key_and_done_once() {
 proptest! {
     #[test]
     fn any_bytes_are_lines_or_an_end(chunks: Vec<Vec<u8>>) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build()
+            .unwrap();
         runtime.block_on(async {
             let count: usize = {
                 let all = chunks.concat();
@@ -216,8 +220,8 @@ proptest! {
     }
 }
 
-#[tokio::test]
-async fn a_batch_holds_its_permit_until_its_last_line_is_read() {
+#[tokio::test(start_paused = true)]
+async fn batch_holds_permit_until_last_line_is_read() {
     let api = TestApi::new(8);
     let mut running = Vec::new();
     for _ in 0..crate::limits::BATCHES_MAX {
@@ -236,13 +240,13 @@ async fn a_client_may_send_everything_before_it_reads() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let api = TestApi::new(8);
     let address = api.listen().await;
-    // More than the buffers of both sides hold, in both directions: each result contains its line's
-    // id.
+    // Several times what the sockets and the chunks in progress hold, in both directions: each
+    // result contains its line's id.
     let id = "x".repeat(32 * 1024);
     let lines: Vec<String> =
-        (0..2_000).map(|n| format!("{{\"id\":\"{id}\",\"delete\":\"k{n}\"}}\n")).collect();
+        (0..400).map(|n| format!("{{\"id\":\"{id}\",\"delete\":\"k{n}\"}}\n")).collect();
     let length: usize = lines.iter().map(String::len).sum();
-    let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
+    let mut stream = crate::tests::sockets::connect(address).await;
     let head = format!(
         "POST /v1/ns/default/batch HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\
          content-length: {length}\r\n\r\n"
@@ -254,11 +258,11 @@ async fn a_client_may_send_everything_before_it_reads() {
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).await.unwrap();
     let end = String::from_utf8_lossy(&answer[answer.len() - 80..]).into_owned();
-    assert!(end.contains("{\"end\":true,\"ops\":2000,\"failed\":2000}"), "{end}");
+    assert!(end.contains("{\"end\":true,\"ops\":400,\"failed\":400}"), "{end}");
 }
 
-#[tokio::test]
-async fn lines_beyond_the_limit_on_unread_results_are_not_executed() {
+#[tokio::test(start_paused = true)]
+async fn unread_results_limit_stops_execution() {
     let api = TestApi::new(8);
     let service = api.world.service(1, true);
     let env = service.env().clone();
@@ -286,7 +290,7 @@ async fn lines_beyond_the_limit_on_unread_results_are_not_executed() {
     let run = BatchRun {
         clock: Arc::clone(&env.clock),
         request_ctx,
-        once: None,
+        idempotency_key: None,
         namespace: "default".to_owned(),
         backend,
     };
@@ -294,7 +298,7 @@ async fn lines_beyond_the_limit_on_unread_results_are_not_executed() {
         LineReader::new(NamespaceMode::Linearizable, Body::from_stream(body), timeout, &env.tasks);
     let results = ResultRoom::new(1 << 20, 1, Duration::from_millis(20)).queue();
     let permit = ConcurrencyLimits::new(&HttpOptions::default()).batch().unwrap();
-    let answer = answer(run, lines, results, (&env.tasks, permit));
+    let answer = answer(run, lines, results, &env.tasks, permit);
     // The client reads nothing until everything is sent.
     end.await.unwrap();
     let body = to_bytes(Body::from_stream(answer), usize::MAX).await.unwrap();
@@ -313,7 +317,7 @@ async fn lines_beyond_the_limit_on_unread_results_are_not_executed() {
     assert_eq!(status(results.len()).await, 404, "what has no result was not done");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_line_is_answered_before_the_next_one_is_sent() {
     let api = TestApi::new(8);
     let (sender, mut lines) = tokio::sync::mpsc::channel::<String>(1);
@@ -335,8 +339,8 @@ async fn a_line_is_answered_before_the_next_one_is_sent() {
     assert_eq!(end["ops"], 3);
 }
 
-#[tokio::test]
-async fn a_patch_keeps_the_digits_and_the_order_that_were_written() {
+#[tokio::test(start_paused = true)]
+async fn patch_keeps_digits_and_member_order() {
     let api = TestApi::new(8);
     let merge = r#"{"long":98765432109876543210987,"price":2.50,"a":1}"#;
     let patch = |key: &str| format!(r#"{{"patch":"{key}","merge":{merge}}}"#);

@@ -18,20 +18,22 @@ use super::render;
 
 /// Returns the result of a line's operation.
 pub(in super::super) fn result(
-    space: &EventualNamespace,
+    namespace: &EventualNamespace,
     number: u64,
     done: Result<EventualBatchResult, ServiceError>,
 ) -> BatchResult {
     match done {
         Err(error) => refused_result(number, &error),
         Ok(EventualBatchResult::Missing) => missing(number),
-        Ok(EventualBatchResult::Got(EventualRead { shown, .. }))
-            if shown.what == KeyContent::Missing =>
+        Ok(EventualBatchResult::Got(EventualRead { shown: view, .. }))
+            if view.what == KeyContent::Missing =>
         {
             missing(number)
         }
-        Ok(EventualBatchResult::Got(EventualRead { shown, .. })) => valued(space, number, &shown),
-        Ok(EventualBatchResult::Wrote(done)) => wrote(space, number, &done),
+        Ok(EventualBatchResult::Got(EventualRead { shown: view, .. })) => {
+            result_with_value(namespace, number, &view)
+        }
+        Ok(EventualBatchResult::Wrote(done)) => write_result(namespace, number, &done),
     }
 }
 
@@ -40,34 +42,38 @@ fn missing(number: u64) -> BatchResult {
     failed_result(number, ErrorCode::KeyNotFound, detail.to_owned())
 }
 
-fn wrote(space: &EventualNamespace, number: u64, done: &EventualWriteResult) -> BatchResult {
-    let wrote = &done.wrote;
+fn write_result(
+    namespace: &EventualNamespace,
+    number: u64,
+    done: &EventualWriteResult,
+) -> BatchResult {
+    let written = &done.wrote;
     let status = if done.created { StatusCode::CREATED } else { StatusCode::NO_CONTENT };
-    let result = match &wrote.after {
-        Some(after) => valued(space, number, after),
+    let result = match &written.after {
+        Some(after) => result_with_value(namespace, number, after),
         None => {
-            let context = Context { namespace: space.id(), dots: vec![wrote.dot] };
+            let context = Context { namespace: namespace.id(), dots: vec![written.dot] };
             BatchResult { context: Some(context.to_string()), ..empty_result(number, status) }
         }
     };
-    BatchResult { receipt: Some(wrote.dot.to_string()), replayed: wrote.replayed, ..result }
+    BatchResult { receipt: Some(written.dot.to_string()), replayed: written.replayed, ..result }
 }
 
-fn valued(space: &EventualNamespace, number: u64, shown: &KeyView) -> BatchResult {
-    let status = match &shown.what {
+fn result_with_value(namespace: &EventualNamespace, number: u64, view: &KeyView) -> BatchResult {
+    let status = match &view.what {
         KeyContent::Missing => StatusCode::NO_CONTENT,
         KeyContent::Siblings(_) => StatusCode::MULTIPLE_CHOICES,
         KeyContent::Value(_) | KeyContent::Text(_) | KeyContent::Json(_) => StatusCode::OK,
     };
     let mut result = BatchResult {
-        etag: Some(etag::text(render::tag(space.id(), shown))),
-        context: (!shown.context.is_empty()).then(|| {
-            let context = Context { namespace: space.id(), dots: shown.context.clone() };
+        etag: Some(etag::text(render::tag(namespace.id(), view))),
+        context: (!view.context.is_empty()).then(|| {
+            let context = Context { namespace: namespace.id(), dots: view.context.clone() };
             context.to_string()
         }),
         ..empty_result(number, status)
     };
-    match &shown.what {
+    match &view.what {
         KeyContent::Missing => result.etag = None,
         KeyContent::Value(value) => (result.value, result.value64) = text_or_64(&value.value),
         KeyContent::Text(text) => result.value = Some(text.clone()),

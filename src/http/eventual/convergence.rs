@@ -33,10 +33,10 @@ pub(in super::super) async fn convergence(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (here, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
+    let (eventual, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
     refuse_query(parts.uri.query())?;
-    let found = here.namespace.convergence(&here.request_ctx.context()).await?;
-    Ok(here.read(json(StatusCode::OK, &view(found)), &here.namespace.vector()))
+    let found = eventual.namespace.convergence(&eventual.request_ctx.context()).await?;
+    Ok(eventual.read(json(StatusCode::OK, &view(found)), &eventual.namespace.vector()))
 }
 
 /// Requests one pass over a link of mode `manual`.
@@ -51,12 +51,12 @@ pub(in super::super) async fn pass(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (here, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
+    let (eventual, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
     let query = Query::of(parts.uri.query(), sets::PASS.eventual_names())?;
     let from = query.get(&FROM)?;
     let from = from.ok_or_else(|| HttpError::invalid("the query needs from=, a node's id"))?;
-    let to = here.namespace.node().0;
-    match here.namespace.ask_pass(NodeId(from)) {
+    let to = eventual.namespace.node().0;
+    match eventual.namespace.ask_pass(NodeId(from)) {
         Some(LinkMode::Manual) => Ok(json(StatusCode::ACCEPTED, &PassView { from, to })),
         Some(LinkMode::Push | LinkMode::Interval(_)) => {
             let detail = format!(

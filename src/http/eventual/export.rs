@@ -37,15 +37,15 @@ pub(in super::super) async fn vector(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (here, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
+    let (eventual, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
     refuse_query(parts.uri.query())?;
-    let vector = here.namespace.vector();
+    let vector = eventual.namespace.vector();
     let view = VectorView {
-        data_type: here.namespace.data_type().name().to_owned(),
-        node: here.namespace.node().0,
+        data_type: eventual.namespace.data_type().name().to_owned(),
+        node: eventual.namespace.node().0,
         vector: vector.to_string(),
     };
-    Ok(here.read(json(StatusCode::OK, &view), &vector))
+    Ok(eventual.read(json(StatusCode::OK, &view), &vector))
 }
 
 /// Exports what this node holds, or only what another replica lacks.
@@ -57,29 +57,29 @@ pub(in super::super) async fn export(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (here, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
+    let (eventual, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
     let query = Query::of(parts.uri.query(), sets::EXPORT.eventual_names())?;
     let since = query.get(&SINCE_VECTOR)?;
-    let permit = here.state.permits.scan()?;
+    let permit = eventual.state.permits.scan()?;
     let name = namespace_path(parts.uri.path())?;
-    let giving = here.namespace.give_copy(&name, since.unwrap_or_default()).await?;
-    let vector = giving.vector().clone();
-    let mut response = Response::new(Body::from_stream(bytes_of(giving, permit)));
+    let export = eventual.namespace.give_copy(&name, since.unwrap_or_default()).await?;
+    let vector = export.vector().clone();
+    let mut response = Response::new(Body::from_stream(bytes_of(export, permit)));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(COPY_TYPE));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(here.read(response, &vector))
+    Ok(eventual.read(response, &vector))
 }
 
 fn bytes_of(
-    mut giving: NamespaceExport,
+    mut export: NamespaceExport,
     permit: Permit,
 ) -> impl Stream<Item = Result<Bytes, std::io::Error>> {
     async_stream::try_stream! {
         // The rows may be copied first, and the receiver must see that this goes on.
         let mut sent = 0;
         let first = {
-            let mut first = std::pin::pin!(giving.next());
+            let mut first = std::pin::pin!(export.next());
             loop {
                 match tokio::time::timeout(EXPORT_SIGN_EVERY, &mut first).await {
                     Ok(first) => break first,
@@ -95,7 +95,7 @@ fn bytes_of(
         if let Some(mut first) = first.map_err(std::io::Error::other)? {
             yield first.split_off(sent);
         }
-        while let Some(bytes) = giving.next().await.map_err(std::io::Error::other)? {
+        while let Some(bytes) = export.next().await.map_err(std::io::Error::other)? {
             yield bytes;
         }
         drop(permit);
@@ -112,52 +112,53 @@ pub(in super::super) async fn import(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (here, parts, body) = EventualRequest::of(state, request_ctx, request).await?;
+    let (eventual, parts, body) = EventualRequest::of(state, request_ctx, request).await?;
     let as_new = Query::of(parts.uri.query(), sets::IMPORT.eventual_names())?.flag(&NEW)?;
-    copy_or_nothing(content_type(&parts.headers)?.as_deref())?;
-    let permit = here.state.permits.copy()?;
-    let taken = take(&here, as_new, body).await?;
+    check_export_type(content_type(&parts.headers)?.as_deref())?;
+    let permit = eventual.state.permits.copy()?;
+    let summary = import_body(&eventual, as_new, body).await?;
     drop(permit);
     let view = ImportView {
-        applied: taken.applied,
-        known: taken.known,
-        waiting: taken.waiting,
-        by_rows: taken.pages > 0,
-        vector: taken.vector.to_string(),
+        applied: summary.applied,
+        known: summary.known,
+        waiting: summary.waiting,
+        by_rows: summary.pages > 0,
+        vector: summary.vector.to_string(),
     };
-    Ok(here.with_vector_headers(json(StatusCode::OK, &view), &taken.vector, &taken.vector, false))
+    let response = json(StatusCode::OK, &view);
+    Ok(eventual.with_vector_headers(response, &summary.vector, &summary.vector, false))
 }
 
-async fn take(
-    here: &EventualRequest,
+async fn import_body(
+    eventual: &EventualRequest,
     as_new: bool,
     body: Body,
 ) -> Result<ImportSummary, HttpError> {
-    let mut pieces = std::pin::pin!(pieces(body));
-    let taken = here.namespace.take_copy(as_new, pieces.as_mut()).await;
-    let Err(untaken) = taken else { return taken.map_err(failure) };
+    let mut chunks = std::pin::pin!(chunks(body));
+    let summary = eventual.namespace.take_copy(as_new, chunks.as_mut()).await;
+    let Err(error) = summary else { return summary.map_err(import_error) };
     // The client is probably still sending, and reads the error only when it has finished.
     let discard = async {
         let mut remaining = BODY_DISCARD_BYTES_MAX;
-        while let Some(Ok(piece)) = pieces.next().await {
-            remaining = remaining.saturating_sub(piece.len().max(1));
+        while let Some(Ok(chunk)) = chunks.next().await {
+            remaining = remaining.saturating_sub(chunk.len().max(1));
             if remaining == 0 {
                 return;
             }
         }
     };
     drop(tokio::time::timeout(HTTP_BODY_STALL_MAX, discard).await);
-    Err(failure(untaken))
+    Err(import_error(error))
 }
 
 /// Returns the chunks of a body. Fails when the client pauses for too long.
-fn pieces(body: Body) -> impl Stream<Item = Result<Bytes, String>> {
+fn chunks(body: Body) -> impl Stream<Item = Result<Bytes, String>> {
     const STALL: Duration = EXPORT_STALL_MAX;
     async_stream::stream! {
         let mut body = body.into_data_stream();
         loop {
             match tokio::time::timeout(STALL, body.next()).await {
-                Ok(Some(Ok(piece))) => yield Ok(piece),
+                Ok(Some(Ok(chunk))) => yield Ok(chunk),
                 Ok(Some(Err(error))) => {
                     yield Err(error.to_string());
                     return;
@@ -172,7 +173,7 @@ fn pieces(body: Body) -> impl Stream<Item = Result<Bytes, String>> {
     }
 }
 
-fn copy_or_nothing(content_type: Option<&str>) -> Result<(), HttpError> {
+fn check_export_type(content_type: Option<&str>) -> Result<(), HttpError> {
     let essence = content_type.unwrap_or_default().split(';').next().unwrap_or_default();
     match essence.trim().to_ascii_lowercase().as_str() {
         // `curl --data-binary` sends the last of these types by default.
@@ -181,8 +182,8 @@ fn copy_or_nothing(content_type: Option<&str>) -> Result<(), HttpError> {
     }
 }
 
-fn failure(untaken: ImportError) -> HttpError {
-    let ImportError { why, partially_applied: partly } = untaken;
+fn import_error(error: ImportError) -> HttpError {
+    let ImportError { why, partially_applied: partly } = error;
     let code = match &why {
         ImportErrorKind::Damaged(_) => ErrorCode::CopyDamaged,
         ImportErrorKind::Type { .. } | ImportErrorKind::SameCluster(_) => ErrorCode::CopyMismatch,

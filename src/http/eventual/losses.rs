@@ -29,7 +29,7 @@ use super::super::server::concurrency_limits::Permit;
 use super::super::server::error::HttpError;
 use super::super::{ApiState, RequestContext};
 use super::EventualRequest;
-use super::render::moment;
+use super::render::timestamp_text;
 use crate::parameters::query::{CURSOR, FOLLOW, KEY, KEY64, LIMIT, PREFIX, PREFIX64};
 use crate::parameters::sets;
 
@@ -45,11 +45,11 @@ pub(in super::super) async fn receipt(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (here, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
+    let (eventual, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
     let (dot, key) = lost_write(&parts)?;
-    let seen = here.namespace.fate(dot, &key, &here.request_ctx.context()).await?;
+    let seen = eventual.namespace.fate(dot, &key, &eventual.request_ctx.context()).await?;
     let response = json(StatusCode::OK, &fate(dot, &seen));
-    Ok(here.read(response, &here.namespace.vector()))
+    Ok(eventual.read(response, &eventual.namespace.vector()))
 }
 
 /// Lists writes that were lost for good.
@@ -65,31 +65,31 @@ pub(in super::super) async fn conflicts(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (here, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
+    let (eventual, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
     let query = Query::of(parts.uri.query(), sets::LIST_CONFLICTS.eventual_names())?;
     let prefix = query.either(&PREFIX, &PREFIX64)?.unwrap_or_default();
     let (limit, cursor) = (query.get(&LIMIT)?, query.get(&CURSOR)?);
     let follow = query.flag(&FOLLOW)?;
     let form = Accept::of(&parts.headers).best(&[JSON, NDJSON])?;
-    let vector = here.namespace.vector();
+    let vector = eventual.namespace.vector();
     if follow || form == NDJSON {
         if limit.is_some() {
             return Err(HttpError::invalid("a stream returns everything: it takes no limit"));
         }
-        let permit = here.state.permits.watch()?;
-        let losses = ConflictStream { here: here.clone(), prefix, cursor, follow, permit };
+        let permit = eventual.state.permits.watch()?;
+        let losses = ConflictStream { eventual: eventual.clone(), prefix, cursor, follow, permit };
         let mut response = Response::new(Body::from_stream(losses.lines()));
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(NDJSON));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        return Ok(here.read(response, &vector));
+        return Ok(eventual.read(response, &vector));
     }
     let limit = limit.unwrap_or(SCAN_LIMIT_DEFAULT);
-    let context = here.request_ctx.context();
-    let page = here.namespace.losses(&prefix, limit, cursor.as_deref(), &context).await?;
+    let context = eventual.request_ctx.context();
+    let page = eventual.namespace.losses(&prefix, limit, cursor.as_deref(), &context).await?;
     let page =
         ConflictPage { conflicts: page.records.iter().map(conflict).collect(), next: page.next };
-    Ok(here.read(json(StatusCode::OK, &page), &vector))
+    Ok(eventual.read(json(StatusCode::OK, &page), &vector))
 }
 
 /// Returns how many writes were lost.
@@ -101,17 +101,17 @@ pub(in super::super) async fn totals(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (here, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
+    let (eventual, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
     let query = Query::of(parts.uri.query(), sets::CONFLICT_TOTALS.eventual_names())?;
     let prefix = query.either(&PREFIX, &PREFIX64)?.unwrap_or_default();
-    let sum = here.namespace.totals(&prefix, &here.request_ctx.context()).await?;
+    let sum = eventual.namespace.totals(&prefix, &eventual.request_ctx.context()).await?;
     let totals = LossTotals {
         lost: sum.lost,
         lost_bytes: sum.lost_bytes,
         pending: sum.open,
         effective: sum.without_effect,
     };
-    Ok(here.read(json(StatusCode::OK, &totals), &here.namespace.vector()))
+    Ok(eventual.read(json(StatusCode::OK, &totals), &eventual.namespace.vector()))
 }
 
 /// Writes a lost value again.
@@ -126,13 +126,13 @@ pub(in super::super) async fn restore(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (here, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
+    let (eventual, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
     let (dot, key) = lost_write(&parts)?;
-    let wrote = here.namespace.restore(key, dot, &here.request_ctx.context()).await?;
-    let restored = Restored { receipt: wrote.dot.to_string(), restored: dot.to_string() };
-    let seen = Vector([(wrote.dot.actor, wrote.dot.counter)].into());
+    let written = eventual.namespace.restore(key, dot, &eventual.request_ctx.context()).await?;
+    let restored = Restored { receipt: written.dot.to_string(), restored: dot.to_string() };
+    let seen = Vector([(written.dot.actor, written.dot.counter)].into());
     let response = json(StatusCode::OK, &restored);
-    Ok(here.with_vector_headers(response, &wrote.vector, &seen, wrote.replayed))
+    Ok(eventual.with_vector_headers(response, &written.vector, &seen, written.replayed))
 }
 
 /// Returns the write that the path names, and its key from the query.
@@ -158,7 +158,7 @@ fn fate(dot: Dot, seen: &WriteFate) -> ReceiptView {
         fate: fate.to_owned(),
         is_final: seen.is_final,
         by: by.map(|by| by.to_string()),
-        written: seen.lost.as_ref().map(|lost| moment(lost.hlc)),
+        written: seen.lost.as_ref().map(|lost| timestamp_text(lost.hlc)),
     }
 }
 
@@ -179,14 +179,14 @@ fn conflict(lost: &LostRecord) -> Conflict {
         value,
         value64,
         content_type,
-        written: moment(lost.hlc),
+        written: timestamp_text(lost.hlc),
         by: lost.by.to_string(),
     }
 }
 
 /// A stream of losses.
 struct ConflictStream {
-    here: EventualRequest,
+    eventual: EventualRequest,
     prefix: Bytes,
     cursor: Option<String>,
     follow: bool,
@@ -198,10 +198,10 @@ impl ConflictStream {
         async_stream::stream! {
             // Taken before the first page, so that losses recorded in the meantime follow after the
             // pages.
-            let mut at = self.here.namespace.losses_from_now();
+            let mut at = self.eventual.namespace.losses_from_now();
             let cursor = self.cursor.as_deref();
             let resumed =
-                cursor.and_then(|text| self.here.namespace.losses_place(&self.prefix, text));
+                cursor.and_then(|text| self.eventual.namespace.losses_place(&self.prefix, text));
             let mut more = resumed.is_none();
             at = resumed.unwrap_or(at);
             while more {
@@ -211,15 +211,15 @@ impl ConflictStream {
                         more = has_more;
                     }
                     Err(error) => {
-                        yield Ok(self.broken(error));
+                        yield Ok(self.error_line(error));
                         return;
                     }
                 }
             }
-            let tasks = self.here.state.service.env().tasks.clone();
+            let tasks = self.eventual.state.service.env().tasks.clone();
             let mut idle_ticks = LOSSES_BOOKMARK_TICKS;
             while self.follow && !tasks.are_waits_ended() {
-                match self.here.namespace.losses_since(at).await {
+                match self.eventual.namespace.losses_since(at).await {
                     Ok(since) => {
                         let is_behind = since.next > at && !self.is_up_to_date(since.next);
                         at = since.next;
@@ -233,7 +233,7 @@ impl ConflictStream {
                         }
                     }
                     Err(error) => {
-                        yield Ok(self.broken(error));
+                        yield Ok(self.error_line(error));
                         return;
                     }
                 }
@@ -245,7 +245,7 @@ impl ConflictStream {
 
     /// Returns whether no loss was recorded after this position in the log.
     fn is_up_to_date(&self, at: u64) -> bool {
-        at >= self.here.namespace.losses_from_now()
+        at >= self.eventual.namespace.losses_from_now()
     }
 
     /// Returns the lines of newly recorded losses, and from time to time a bookmark to resume from.
@@ -256,7 +256,7 @@ impl ConflictStream {
         }
         if *idle_ticks >= LOSSES_BOOKMARK_TICKS {
             *idle_ticks = 0;
-            let bookmark = self.here.namespace.losses_bookmark(&self.prefix, at);
+            let bookmark = self.eventual.namespace.losses_bookmark(&self.prefix, at);
             line(&mut text, &ConflictBookmark { bookmark });
         }
         text.into()
@@ -264,13 +264,13 @@ impl ConflictStream {
 
     /// Returns the lines of the next page, and whether there are more pages.
     async fn page(&mut self) -> Result<(Bytes, bool), ServiceError> {
-        let mut context = self.here.request_ctx.context();
+        let mut context = self.eventual.request_ctx.context();
         context.deadline =
-            self.here.state.service.env().clock.now() + self.here.request_ctx.timeout;
+            self.eventual.state.service.env().clock.now() + self.eventual.request_ctx.timeout;
         let cursor = self.cursor.take();
-        let space = &self.here.namespace;
+        let namespace = &self.eventual.namespace;
         let page =
-            space.losses(&self.prefix, SCAN_LIMIT_DEFAULT, cursor.as_deref(), &context).await?;
+            namespace.losses(&self.prefix, SCAN_LIMIT_DEFAULT, cursor.as_deref(), &context).await?;
         let mut text = Vec::new();
         for lost in &page.records {
             line(&mut text, &conflict(lost));
@@ -279,8 +279,9 @@ impl ConflictStream {
         Ok((text.into(), self.cursor.is_some()))
     }
 
-    fn broken(&self, error: ServiceError) -> Bytes {
-        let error = HttpError::from(error).problem(&self.here.state, &self.here.request_ctx);
+    fn error_line(&self, error: ServiceError) -> Bytes {
+        let error =
+            HttpError::from(error).problem(&self.eventual.state, &self.eventual.request_ctx);
         let mut text = Vec::new();
         line(&mut text, &StreamError { error });
         text.into()

@@ -52,11 +52,11 @@ pub(super) async fn eventual_request(
     uri: &Uri,
 ) -> Result<Option<EventualRequest>, HttpError> {
     let namespace = namespace_text(uri.path())?;
-    let space = state.service.eventual(&namespace, &request_ctx.context()).await?;
-    Ok(space.map(|space| EventualRequest {
+    let eventual = state.service.eventual(&namespace, &request_ctx.context()).await?;
+    Ok(eventual.map(|namespace| EventualRequest {
         state: state.clone(),
         request_ctx: request_ctx.clone(),
-        namespace: space,
+        namespace,
     }))
 }
 
@@ -74,17 +74,17 @@ impl EventualRequest {
         request: Request,
     ) -> Result<(Self, Parts, Body), HttpError> {
         let (parts, body) = request.into_parts();
-        let here = eventual_request(state, request_ctx, &parts.uri).await?.ok_or_else(|| {
+        let eventual = eventual_request(state, request_ctx, &parts.uri).await?.ok_or_else(|| {
             unsupported(
                 "the namespace is linearizable: its writes are never lost to each other, and its \
                  replicas are compared by GET /v1/cluster/digest",
             )
         })?;
-        Ok((here, parts, body))
+        Ok((eventual, parts, body))
     }
 
     /// Returns the headers for the state that a response reflects.
-    fn facts(&self, vector: &Vector, replayed: bool) -> KvHeaders {
+    fn kv_headers(&self, vector: &Vector, replayed: bool) -> KvHeaders {
         let mut seen = Session::default();
         seen.note_vector(self.namespace.id(), vector);
         seen.note_recoveries(self.state.service.recoveries().unwrap_or(0));
@@ -103,7 +103,7 @@ impl EventualRequest {
         if let Ok(text) = HeaderValue::try_from(vector.to_string()) {
             headers.insert(KV_VECTOR, text);
         }
-        self.facts(seen, replayed).insert_headers(headers, &self.state, &self.request_ctx);
+        self.kv_headers(seen, replayed).insert_headers(headers, &self.state, &self.request_ctx);
         response
     }
 

@@ -26,8 +26,8 @@ const JSON: &str = "application/json";
 const TEXT: &str = "text/plain";
 
 /// Returns the media type of the content.
-pub(super) fn kind(shown: &KeyView) -> &str {
-    match &shown.what {
+pub(super) fn kind(view: &KeyView) -> &str {
+    match &view.what {
         KeyContent::Value(value) => value.content_type.as_deref().unwrap_or(OCTETS),
         KeyContent::Text(_) => TEXT,
         KeyContent::Missing | KeyContent::Siblings(_) | KeyContent::Json(_) => JSON,
@@ -36,9 +36,9 @@ pub(super) fn kind(shown: &KeyView) -> &str {
 
 /// Returns the ETag of the content. Its group is the namespace's storage group, an id that no Raft
 /// group has.
-pub(super) fn tag(namespace: NamespaceId, shown: &KeyView) -> EntityTag {
+pub(super) fn tag(namespace: NamespaceId, view: &KeyView) -> EntityTag {
     let mut hash = Xxh3::new();
-    for dot in &shown.context {
+    for dot in &view.context {
         for part in [
             dot.actor.node,
             u64::from(dot.actor.short_incarnation),
@@ -48,7 +48,7 @@ pub(super) fn tag(namespace: NamespaceId, shown: &KeyView) -> EntityTag {
             hash.update(&part.to_be_bytes());
         }
     }
-    match &shown.what {
+    match &view.what {
         KeyContent::Missing | KeyContent::Value(_) | KeyContent::Siblings(_) => {}
         KeyContent::Text(text) => hash.update(text.as_bytes()),
         KeyContent::Json(text) => hash.update(text),
@@ -57,13 +57,13 @@ pub(super) fn tag(namespace: NamespaceId, shown: &KeyView) -> EntityTag {
 }
 
 /// Returns when the newest part of the content was written, in milliseconds.
-pub(super) fn modified_ms(shown: &KeyView) -> Option<u64> {
-    shown.latest.map(|(_, hlc)| hlc.ms())
+pub(super) fn modified_ms(view: &KeyView) -> Option<u64> {
+    view.latest.map(|(_, hlc)| hlc.ms())
 }
 
 /// Returns the context with which the next write replaces what is shown.
-fn context(namespace: NamespaceId, shown: &KeyView) -> String {
-    Context { namespace, dots: shown.context.clone() }.to_string()
+fn context(namespace: NamespaceId, view: &KeyView) -> String {
+    Context { namespace, dots: view.context.clone() }.to_string()
 }
 
 /// Converts one of several values into its JSON type.
@@ -74,12 +74,12 @@ pub(super) fn sibling(value: &Sibling) -> wire::Sibling {
         value64: encoded,
         content_type: value.content_type.clone(),
         receipt: value.dot.to_string(),
-        modified: moment(value.hlc),
+        modified: timestamp_text(value.hlc),
     }
 }
 
 /// Formats a timestamp of the hybrid clock as a date.
-pub(super) fn moment(hlc: Hlc) -> String {
+pub(super) fn timestamp_text(hlc: Hlc) -> String {
     rfc3339(hlc.ms())
 }
 
@@ -87,20 +87,20 @@ pub(super) fn moment(hlc: Hlc) -> String {
 pub(super) fn row(
     key: &[u8],
     namespace: NamespaceId,
-    shown: &KeyView,
+    view: &KeyView,
     with_value: bool,
 ) -> EventualRow {
     let (key, key64) = text_or_64(key);
     let mut row = EventualRow {
         key,
         key64,
-        etag: etag::text(tag(namespace, shown)),
-        modified: shown.latest.map(|(_, hlc)| moment(hlc)),
-        context: context(namespace, shown),
-        partial: shown.partial,
+        etag: etag::text(tag(namespace, view)),
+        modified: view.latest.map(|(_, hlc)| timestamp_text(hlc)),
+        context: context(namespace, view),
+        partial: view.partial,
         ..EventualRow::default()
     };
-    let (value, kind): (&[u8], &str) = match &shown.what {
+    let (value, kind): (&[u8], &str) = match &view.what {
         KeyContent::Missing => return row,
         KeyContent::Siblings(all) => {
             row.siblings = with_value.then(|| all.iter().map(sibling).collect());
@@ -108,7 +108,7 @@ pub(super) fn row(
         }
         KeyContent::Value(value) => {
             row.receipt = Some(value.dot.to_string());
-            (&value.value, kind(shown))
+            (&value.value, kind(view))
         }
         KeyContent::Text(text) => (text.as_bytes(), TEXT),
         KeyContent::Json(text) => (text, JSON),
@@ -122,26 +122,26 @@ pub(super) fn row(
 
 /// Adds the headers that do not depend on the form of the value. They are also sent without a body
 /// (304).
-pub(super) fn headers(to: &mut HeaderMap, namespace: NamespaceId, shown: &KeyView) {
+pub(super) fn headers(to: &mut HeaderMap, namespace: NamespaceId, view: &KeyView) {
     to.insert(header::VARY, HeaderValue::from_static("accept"));
-    to.insert(header::ETAG, etag::header_value(tag(namespace, shown)));
+    to.insert(header::ETAG, etag::header_value(tag(namespace, view)));
     let mut put = |name: &'static str, value: String| {
         if let Ok(value) = HeaderValue::try_from(value) {
             to.insert(name, value);
         }
     };
-    if let Some(ms) = modified_ms(shown) {
+    if let Some(ms) = modified_ms(view) {
         put("last-modified", http_date(ms).to_string());
     }
-    if !shown.context.is_empty() {
-        put(KV_CONTEXT, context(namespace, shown));
+    if !view.context.is_empty() {
+        put(KV_CONTEXT, context(namespace, view));
     }
-    match &shown.what {
+    match &view.what {
         KeyContent::Value(value) => put(KV_RECEIPT, value.dot.to_string()),
         KeyContent::Siblings(all) => put(KV_SIBLINGS, siblings(all.len())),
         KeyContent::Missing | KeyContent::Text(_) | KeyContent::Json(_) => {}
     }
-    if shown.partial {
+    if view.partial {
         put(KV_PARTIAL, "?1".to_owned());
     }
 }
@@ -153,13 +153,8 @@ pub(super) fn siblings(count: usize) -> String {
 
 /// Renders the content in the form that the client accepts, with its headers. Siblings get status
 /// 300, and always an envelope.
-pub(super) fn response(
-    key: &[u8],
-    namespace: NamespaceId,
-    shown: &KeyView,
-    form: Form,
-) -> Response {
-    let raw = match &shown.what {
+pub(super) fn response(key: &[u8], namespace: NamespaceId, view: &KeyView, form: Form) -> Response {
+    let raw = match &view.what {
         KeyContent::Siblings(_) => None,
         _ if form.is_envelope() => None,
         KeyContent::Value(value) => Some(value.value.clone()),
@@ -167,7 +162,7 @@ pub(super) fn response(
         KeyContent::Json(text) => Some(text.clone()),
         KeyContent::Missing => Some(Bytes::new()),
     };
-    let status = match &shown.what {
+    let status = match &view.what {
         KeyContent::Siblings(_) => StatusCode::MULTIPLE_CHOICES,
         KeyContent::Missing => StatusCode::NO_CONTENT,
         _ => StatusCode::OK,
@@ -177,12 +172,12 @@ pub(super) fn response(
         Form::Value => JSON,
     };
     let mut response = match raw {
-        None => json_as(envelope_kind, status, &row(key, namespace, shown, true)),
+        None => json_as(envelope_kind, status, &row(key, namespace, view, true)),
         Some(value) => {
             let mut response = Response::new(Body::from(value));
             *response.status_mut() = status;
-            if shown.what != KeyContent::Missing {
-                let kind = HeaderValue::from_str(kind(shown));
+            if view.what != KeyContent::Missing {
+                let kind = HeaderValue::from_str(kind(view));
                 let kind = kind.unwrap_or(HeaderValue::from_static(OCTETS));
                 response.headers_mut().insert(header::CONTENT_TYPE, kind);
             }
@@ -192,6 +187,6 @@ pub(super) fn response(
     let to = response.headers_mut();
     // The writer sets the type of a value; browsers must not guess another one.
     to.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers(to, namespace, shown);
+    headers(to, namespace, view);
     response
 }

@@ -36,7 +36,7 @@ const JSON: &str = "application/json";
 
 /// Lists keys.
 pub(in super::super) async fn list(
-    here: &EventualRequest,
+    eventual: &EventualRequest,
     parts: &Parts,
 ) -> Result<Response, HttpError> {
     let query = Query::of(parts.uri.query(), sets::SCAN.eventual_names())?;
@@ -51,56 +51,56 @@ pub(in super::super) async fn list(
     // The items of a page are envelopes already, so the media type of envelopes is accepted too.
     let form = Accept::of(&parts.headers).best(&[JSON, NDJSON, ENTRY_TYPE])?;
     let whole = limit.is_none() && cursor.is_none();
-    let context = here.request_ctx.context();
+    let context = eventual.request_ctx.context();
     if fields == Fields::Count {
         if !whole {
             return Err(HttpError::invalid("fields=count takes no limit and no cursor"));
         }
-        let (count, vector) = here.namespace.count(&scan, &context).await?;
-        let view = view(here, &vector);
+        let (count, vector) = eventual.namespace.count(&scan, &context).await?;
+        let view = view(eventual, &vector);
         let page = ScanPage { count: Some(count), view, ..ScanPage::default() };
-        return Ok(listed(here, json(StatusCode::OK, &page), &vector));
+        return Ok(with_headers(eventual, json(StatusCode::OK, &page), &vector));
     }
     if form == NDJSON {
         if !whole {
             let detail = "a stream returns everything: it takes no limit and no cursor";
             return Err(HttpError::invalid(detail));
         }
-        here.namespace.reach(scan.need.as_ref(), &context).await?;
-        let permit = here.state.permits.scan()?;
-        let vector = here.namespace.vector();
-        let body = Body::from_stream(lines(here.clone(), scan, fields, permit));
+        eventual.namespace.reach(scan.need.as_ref(), &context).await?;
+        let permit = eventual.state.permits.scan()?;
+        let vector = eventual.namespace.vector();
+        let body = Body::from_stream(lines(eventual.clone(), scan, fields, permit));
         let mut response = Response::new(body);
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(NDJSON));
-        return Ok(listed(here, response, &vector));
+        return Ok(with_headers(eventual, response, &vector));
     }
     let limit = limit.unwrap_or(SCAN_LIMIT_DEFAULT);
-    let scanned = here.namespace.scan(&scan, limit, cursor.as_deref(), &context).await?;
+    let scanned = eventual.namespace.scan(&scan, limit, cursor.as_deref(), &context).await?;
     let link = scanned.next.as_ref().and_then(|next| link(parts, next));
-    let item = |found: &EventualScanItem| item(here.namespace.id(), found, fields);
+    let item = |found: &EventualScanItem| item(eventual.namespace.id(), found, fields);
     let page = ScanPage {
         items: Some(scanned.items.iter().map(item).collect()),
         count: None,
         next: scanned.next,
-        view: view(here, &scanned.vector),
+        view: view(eventual, &scanned.vector),
     };
     let mut response = json(StatusCode::OK, &page);
     if let Some(link) = link {
         response.headers_mut().insert(header::LINK, link);
     }
-    Ok(listed(here, response, &scanned.vector))
+    Ok(with_headers(eventual, response, &scanned.vector))
 }
 
-fn listed(here: &EventualRequest, mut response: Response, vector: &Vector) -> Response {
+fn with_headers(eventual: &EventualRequest, mut response: Response, vector: &Vector) -> Response {
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("accept"));
-    here.read(response, vector)
+    eventual.read(response, vector)
 }
 
 /// Returns what a page reflects, as a session.
-fn view(here: &EventualRequest, vector: &Vector) -> String {
+fn view(eventual: &EventualRequest, vector: &Vector) -> String {
     let mut seen = Session::default();
-    seen.note_vector(here.namespace.id(), vector);
-    seen.note_recoveries(here.state.service.recoveries().unwrap_or(0));
+    seen.note_vector(eventual.namespace.id(), vector);
+    seen.note_recoveries(eventual.state.service.recoveries().unwrap_or(0));
     seen.to_string()
 }
 
@@ -114,15 +114,15 @@ fn item(namespace: NamespaceId, found: &EventualScanItem, fields: Fields) -> Sca
             let (key, key64) = text_or_64(key);
             ScanItem::Name(ScanName { key, key64, ..ScanName::default() })
         }
-        EventualScanItem::Key { key, shown } => {
+        EventualScanItem::Key { key, shown: view } => {
             let with_value = fields == Fields::Value;
-            ScanItem::Held(Box::new(render::row(key, namespace, shown, with_value)))
+            ScanItem::Held(Box::new(render::row(key, namespace, view, with_value)))
         }
     }
 }
 
 fn lines(
-    here: EventualRequest,
+    eventual: EventualRequest,
     scan: EventualScanRequest,
     fields: Fields,
     permit: Permit,
@@ -132,15 +132,15 @@ fn lines(
         loop {
             let mut text = Vec::new();
             // A stream has no deadline as a whole: each page has the timeout of a request.
-            let mut context = here.request_ctx.context();
-            context.deadline = here.state.service.env().clock.now() + here.request_ctx.timeout;
-            let page =
-                here.namespace.scan(&scan, SCAN_LIMIT_DEFAULT, cursor.as_deref(), &context).await;
-            match page {
+            let mut context = eventual.request_ctx.context();
+            context.deadline =
+                eventual.state.service.env().clock.now() + eventual.request_ctx.timeout;
+            let after = cursor.as_deref();
+            match eventual.namespace.scan(&scan, SCAN_LIMIT_DEFAULT, after, &context).await {
                 Ok(page) => {
                     count += page.items.len() as u64;
                     for found in &page.items {
-                        line(&mut text, &item(here.namespace.id(), found, fields));
+                        line(&mut text, &item(eventual.namespace.id(), found, fields));
                     }
                     cursor = page.next;
                     if cursor.is_none() {
@@ -152,7 +152,8 @@ fn lines(
                     }
                 }
                 Err(error) => {
-                    let error = HttpError::from(error).problem(&here.state, &here.request_ctx);
+                    let error =
+                        HttpError::from(error).problem(&eventual.state, &eventual.request_ctx);
                     line(&mut text, &StreamError { error });
                     yield Ok(text.into());
                     break;
@@ -165,14 +166,14 @@ fn lines(
 
 /// Deletes all keys with a prefix that this node knows.
 pub(in super::super) async fn delete(
-    here: &EventualRequest,
+    eventual: &EventualRequest,
     parts: &Parts,
 ) -> Result<Response, HttpError> {
     let range = prefix_to_delete(parts)?;
-    let context = here.request_ctx.context();
-    let (deleted, vector) = here.namespace.delete_range(range, &context).await?;
+    let context = eventual.request_ctx.context();
+    let (deleted, vector) = eventual.namespace.delete_range(range, &context).await?;
     let response = json(StatusCode::OK, &PrefixDeleted { deleted });
-    Ok(here.with_vector_headers(response, &vector, &vector, false))
+    Ok(eventual.with_vector_headers(response, &vector, &vector, false))
 }
 
 const _: () = assert!(SCAN_LIMIT_DEFAULT <= SCAN_LIMIT_MAX, "a stream's pages are pages");

@@ -190,11 +190,11 @@ mod tests {
                 let exact = Exact::of(body.as_bytes());
                 exactly_one(op.add, op.set_add, op.set_remove, op.fields, &exact)
             })
-            .map_err(|failure| failure.code.status())
+            .map_err(|error| error.code.status())
     }
 
     #[test]
-    fn an_operation_is_one_thing() {
+    fn patch_has_exactly_one_operation() {
         let text = |text: &'static str| Bytes::from_static(text.as_bytes());
         assert_eq!(op(r#"{"add":-5}"#), Ok(KeyChange::Add(-5)));
         assert_eq!(op(r#"{"add":"9223372036854775807"}"#), Ok(KeyChange::Add(i64::MAX)));
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_is_dotted_or_spelt_out() {
+    fn field_path_is_dotted_or_a_list() {
         let names = |path: &str| {
             let names = path_of(path).unwrap().into_iter();
             names.map(|name| String::from_utf8(name.into()).unwrap()).collect::<Vec<_>>()

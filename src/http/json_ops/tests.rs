@@ -26,13 +26,13 @@ fn every_operation_is_read() {
         (r#"{"patch":"a","max":"12.50"}"#, Verb::Patch, "a"),
         (r#"{"patch":"a","append":"x"}"#, Verb::Patch, "a"),
     ] {
-        let (found, step) = read(json).unwrap_or_else(|failure| panic!("{json}: {failure:?}"));
+        let (found, step) = read(json).unwrap_or_else(|error| panic!("{json}: {error:?}"));
         assert_eq!((found, step.key.as_ref()), (verb, key.as_bytes()), "{json}");
     }
 }
 
 #[test]
-fn operations_that_are_two_or_none_are_refused() {
+fn operation_needs_exactly_one_verb() {
     for json in [
         r"{}",
         r#"{"put":"a"}"#,

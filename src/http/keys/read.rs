@@ -82,8 +82,8 @@ pub(crate) async fn get_key(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
-    if let Some(here) = eventual::eventual_request(state, request_ctx, &parts.uri).await? {
-        return eventual::keys::get(&here, &parts).boxed().await;
+    if let Some(eventual) = eventual::eventual_request(state, request_ctx, &parts.uri).await? {
+        return eventual::keys::get(&eventual, &parts).boxed().await;
     }
     let KeyTarget { namespace, key, query } = key_address(&parts.uri, sets::GET_KEY.names())?;
     let special = special_headers(&parts.headers);
@@ -94,7 +94,7 @@ pub(crate) async fn get_key(
     let got = state.service.get(&namespace, key.clone(), mode, request_ctx.context()).await?;
     record_group(got.group);
     let ReadResult { row, group, index, read, staleness, served_by, leader } = got;
-    let facts = KvHeaders {
+    let kv_headers = KvHeaders {
         group: Some(group),
         index: Some(index),
         read: Some((read, staleness)),
@@ -102,7 +102,7 @@ pub(crate) async fn get_key(
         served_by: Some(served_by),
         ..KvHeaders::default()
     };
-    let Some(row) = row else { return Err(HttpError::no_key(facts)) };
+    let Some(row) = row else { return Err(HttpError::no_key(kv_headers)) };
     let (form, tag) = (accept.form(content_type(&row)), tag(group, &row));
     let mut response = match conditions.evaluate_conditions(tag, form, row.modified_ms) {
         PreconditionOutcome::Send => row_response(&key, group, &row, form),
@@ -113,16 +113,16 @@ pub(crate) async fn get_key(
             response
         }
         PreconditionOutcome::Unmet => {
-            let more = ErrorExtras {
+            let extras = ErrorExtras {
                 etag: Some(tag),
                 revision: Some(row.revision),
                 ..ErrorExtras::default()
             };
-            return Err(conditions.unmet(facts, more));
+            return Err(conditions.unmet(kv_headers, extras));
         }
     };
     tag_form(&mut response, tag, form);
-    facts.insert_headers(response.headers_mut(), state, request_ctx);
+    kv_headers.insert_headers(response.headers_mut(), state, request_ctx);
     Ok(response)
 }
 
@@ -156,8 +156,8 @@ pub(crate) fn tag_form(response: &mut Response, tag: EntityTag, form: Form) {
 /// The conditions of a read.
 #[derive(Debug)]
 pub(crate) struct Conditions {
-    wanted: Option<Tags>,
-    unwanted: Option<Tags>,
+    if_match: Option<Tags>,
+    if_none_match: Option<Tags>,
     /// In seconds since 1970, like the one below.
     modified_since: Option<u64>,
     unmodified_since: Option<u64>,
@@ -178,8 +178,8 @@ impl Conditions {
             Ok(value.and_then(|value| value.to_str().ok()).and_then(http_seconds))
         };
         Ok(Self {
-            wanted: listed(headers, &header::IF_MATCH, Comparison::Strong)?,
-            unwanted: listed(headers, &header::IF_NONE_MATCH, Comparison::Weak)?,
+            if_match: listed(headers, &header::IF_MATCH, Comparison::Strong)?,
+            if_none_match: listed(headers, &header::IF_NONE_MATCH, Comparison::Weak)?,
             modified_since: date(header::IF_MODIFIED_SINCE)?,
             unmodified_since: date(header::IF_UNMODIFIED_SINCE)?,
         })
@@ -193,7 +193,7 @@ impl Conditions {
         modified_ms: u64,
     ) -> PreconditionOutcome {
         let seconds = modified_ms / 1000;
-        let is_wanted = match (&self.wanted, self.unmodified_since) {
+        let is_wanted = match (&self.if_match, self.unmodified_since) {
             (Some(tags), _) => tags.name_write(tag),
             (None, Some(since)) => seconds <= since,
             (None, None) => true,
@@ -201,7 +201,7 @@ impl Conditions {
         if !is_wanted {
             return PreconditionOutcome::Unmet;
         }
-        let is_known = match (&self.unwanted, self.modified_since) {
+        let is_known = match (&self.if_none_match, self.modified_since) {
             (Some(tags), _) => tags.name_form(tag, form),
             (None, Some(since)) => seconds <= since,
             (None, None) => false,
@@ -210,13 +210,13 @@ impl Conditions {
     }
 
     /// Returns the error for a read whose condition does not hold.
-    pub(crate) fn unmet(&self, facts: KvHeaders, more: ErrorExtras) -> HttpError {
-        let detail = match self.wanted {
+    pub(crate) fn unmet(&self, kv_headers: KvHeaders, extras: ErrorExtras) -> HttpError {
+        let detail = match self.if_match {
             Some(_) => "the key's newest write is none of those in If-Match",
             None => "the key was written after the time in If-Unmodified-Since",
         };
-        let failure = HttpError::refused(ErrorCode::PreconditionFailed, detail);
-        HttpError { facts: Box::new(facts), more: Box::new(more), ..failure }
+        let error = HttpError::refused(ErrorCode::PreconditionFailed, detail);
+        HttpError { kv_headers: Box::new(kv_headers), extras: Box::new(extras), ..error }
     }
 }
 

@@ -21,7 +21,7 @@ use tetrarch_wire::{Changed, KV_LEASE};
 use super::envelope::{content_type, envelope, json, row_response, text_or_64};
 use super::patch;
 use super::read::{KeyTarget, key_address, reject_unknown_conditions};
-use crate::idempotency::once;
+use crate::idempotency;
 use crate::parameters::query::{PREV, TARGET_KEY64, TTL};
 use crate::parameters::sets;
 use crate::parse::accept::{Accept, Prefer};
@@ -57,34 +57,34 @@ pub(crate) async fn put_key(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, body) = request.into_parts();
-    if let Some(here) = eventual::eventual_request(state, request_ctx, &parts.uri).await? {
-        return eventual::keys::put(&here, Request::from_parts(parts, body)).boxed().await;
+    if let Some(eventual) = eventual::eventual_request(state, request_ctx, &parts.uri).await? {
+        return eventual::keys::put(&eventual, Request::from_parts(parts, body)).boxed().await;
     }
     let KeyTarget { namespace, key, query } = key_address(&parts.uri, sets::PUT_KEY.names())?;
     let special = special_headers(&parts.headers);
     reject_unknown_conditions(special)?;
     refuse_encodings(special)?;
     let require = etag::condition(special)?;
-    let attach = attach(&query, special)?;
+    let expiry = expiry(&query, special)?;
     let content_type = parse::content_type(&parts.headers)?;
-    let wishes = ReturnPreference::of(&query, special, Accept::of(&parts.headers))?;
+    let preference = ReturnPreference::of(&query, special, Accept::of(&parts.headers))?;
     let limits = state.service.check_key_and_limits(&namespace, &key)?;
-    let value =
-        read_body((&parts.headers, body), limits.value_bytes_max, request_ctx, state).await?;
-    let once = if special.is_empty() { None } else { once(&parts, &value)? };
-    let context = request_ctx.context_with_idempotency(once);
-    let op = WriteOp::Put { value, content_type, attach };
-    let request = KeyRequest { require, op, give: wishes.give() };
-    let wrote = state.service.write(&namespace, key.clone(), request, context).await?;
-    let KeyReply::Put { created, at, revision, row } = wrote.reply.clone() else {
-        return Err(unexpected_reply(&wrote));
+    let value = read_body(&parts.headers, body, limits.value_bytes_max, request_ctx, state).await?;
+    let idempotency_key =
+        if special.is_empty() { None } else { idempotency::key_of(&parts, &value)? };
+    let context = request_ctx.context_with_idempotency(idempotency_key);
+    let op = WriteOp::Put { value, content_type, attach: expiry };
+    let request = KeyRequest { require, op, give: preference.give() };
+    let result = state.service.write(&namespace, key.clone(), request, context).await?;
+    let KeyReply::Put { created, at, revision, row } = result.reply.clone() else {
+        return Err(unexpected_reply(&result));
     };
-    let tag = EntityTag { group: wrote.group, at };
-    let mut response = if wishes.previous {
-        let changed = changed(&key, &wrote, Some(tag), revision, created, row);
+    let tag = EntityTag { group: result.group, at };
+    let mut response = if preference.previous {
+        let changed = changed(&key, &result, Some(tag), revision, created, row);
         json(StatusCode::OK, &changed)
     } else {
-        let mut response = wishes.representation(&key, &wrote, row);
+        let mut response = preference.representation(&key, &result, row);
         if created {
             *response.status_mut() = StatusCode::CREATED;
             if let Ok(location) = HeaderValue::from_str(&location(&parts)) {
@@ -94,7 +94,7 @@ pub(crate) async fn put_key(
         response
     };
     response.headers_mut().insert(header::ETAG, etag::header_value(tag));
-    Ok(with_headers(response, state, request_ctx, &wrote, revision))
+    Ok(with_headers(response, state, request_ctx, &result, revision))
 }
 
 /// Returns the URL of the key, without the query parameters that only concern this request.
@@ -125,8 +125,8 @@ pub(crate) async fn delete_key(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
-    if let Some(here) = eventual::eventual_request(state, request_ctx, &parts.uri).await? {
-        return eventual::keys::delete(&here, &parts).boxed().await;
+    if let Some(eventual) = eventual::eventual_request(state, request_ctx, &parts.uri).await? {
+        return eventual::keys::delete(&eventual, &parts).boxed().await;
     }
     let KeyTarget { namespace, key, query } = key_address(&parts.uri, sets::DELETE_KEY.names())?;
     reject_unknown_conditions(&parts.headers)?;
@@ -134,20 +134,20 @@ pub(crate) async fn delete_key(
     let previous = query.flag(&PREV)?;
     let give = if previous { ReturnRow::Before } else { ReturnRow::Nothing };
     let request = KeyRequest { require, op: WriteOp::Delete, give };
-    let context = request_ctx.context_with_idempotency(once(&parts, &[])?);
-    let wrote = state.service.write(&namespace, key.clone(), request, context).await?;
-    let KeyReply::Deleted { existed, revision, row, .. } = wrote.reply.clone() else {
-        return Err(unexpected_reply(&wrote));
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &[])?);
+    let result = state.service.write(&namespace, key.clone(), request, context).await?;
+    let KeyReply::Deleted { existed, revision, row, .. } = result.reply.clone() else {
+        return Err(unexpected_reply(&result));
     };
     if !existed {
-        return Err(HttpError::no_key(kv_headers(&wrote)));
+        return Err(HttpError::no_key(kv_headers(&result)));
     }
     let response = if previous {
-        json(StatusCode::OK, &changed(&key, &wrote, None, revision, false, row))
+        json(StatusCode::OK, &changed(&key, &result, None, revision, false, row))
     } else {
         empty()
     };
-    Ok(with_headers(response, state, request_ctx, &wrote, revision))
+    Ok(with_headers(response, state, request_ctx, &result, revision))
 }
 
 /// Patches the value of a key.
@@ -172,8 +172,8 @@ pub(crate) async fn patch_key(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    if let Some(here) = eventual::eventual_request(state, request_ctx, request.uri()).await? {
-        return eventual::keys::patch(&here, request).boxed().await;
+    if let Some(eventual) = eventual::eventual_request(state, request_ctx, request.uri()).await? {
+        return eventual::keys::patch(&eventual, request).boxed().await;
     }
     let (parts, body) = request.into_parts();
     let KeyTarget { namespace, key, .. } = key_address(&parts.uri, sets::PATCH_KEY.names())?;
@@ -183,17 +183,16 @@ pub(crate) async fn patch_key(
     let accept = Accept::of(&parts.headers);
     let kind = patch::Kind::of(&parts.headers)?;
     let limits = state.service.check_key_and_limits(&namespace, &key)?;
-    let body =
-        read_body((&parts.headers, body), limits.value_bytes_max, request_ctx, state).await?;
+    let body = read_body(&parts.headers, body, limits.value_bytes_max, request_ctx, state).await?;
     let patch = kind.read(&body)?;
-    let context = request_ctx.context_with_idempotency(once(&parts, &body)?);
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
     let request = KeyRequest { require, op: WriteOp::Patch { patch }, give: ReturnRow::After };
-    let wrote = state.service.write(&namespace, key.clone(), request, context).await?;
-    let KeyReply::Patched { revision, row, .. } = wrote.reply.clone() else {
-        return Err(unexpected_reply(&wrote));
+    let result = state.service.write(&namespace, key.clone(), request, context).await?;
+    let KeyReply::Patched { revision, row, .. } = result.reply.clone() else {
+        return Err(unexpected_reply(&result));
     };
-    let response = row_response(&key, wrote.group, &row, accept.form(content_type(&row)));
-    Ok(with_headers(response, state, request_ctx, &wrote, revision))
+    let response = row_response(&key, result.group, &row, accept.form(content_type(&row)));
+    Ok(with_headers(response, state, request_ctx, &result, revision))
 }
 
 /// What the client wants to get back from a write.
@@ -220,10 +219,10 @@ impl ReturnPreference {
     }
 
     /// Returns the response to a put, with the new value if the client prefers that.
-    fn representation(&self, key: &[u8], wrote: &WriteResult, row: Option<Row>) -> Response {
+    fn representation(&self, key: &[u8], result: &WriteResult, row: Option<Row>) -> Response {
         let Some(row) = row.filter(|_| self.representation) else { return empty() };
         let form = self.accept.form(content_type(&row));
-        let mut response = row_response(key, wrote.group, &row, form);
+        let mut response = row_response(key, result.group, &row, form);
         let applied = HeaderValue::from_static("return=representation");
         response.headers_mut().insert("preference-applied", applied);
         response
@@ -232,19 +231,19 @@ impl ReturnPreference {
 
 fn changed(
     key: &[u8],
-    wrote: &WriteResult,
+    result: &WriteResult,
     tag: Option<EntityTag>,
     revision: u64,
     created: bool,
     before: Option<Row>,
 ) -> Changed {
-    let previous = before.map(|row| envelope(key, wrote.group, &row, true));
+    let previous = before.map(|row| envelope(key, result.group, &row, true));
     let (key, key64) = text_or_64(key);
     Changed { key, key64, etag: tag.map(etag::text), revision, created, previous }
 }
 
 /// Reads when the key expires: `?ttl=` or `KV-Lease`.
-fn attach(query: &Query<'_>, headers: &HeaderMap) -> Result<KeyExpiry, HttpError> {
+fn expiry(query: &Query<'_>, headers: &HeaderMap) -> Result<KeyExpiry, HttpError> {
     match (query.get(&TTL)?, text_header(headers, KV_LEASE)?) {
         (None, None) => Ok(KeyExpiry::None),
         (Some(ttl), None) => parse::ttl_ms("ttl", ttl).map(KeyExpiry::Ttl),
@@ -278,28 +277,28 @@ fn with_headers(
     mut response: Response,
     state: &ApiState,
     request_ctx: &RequestContext,
-    wrote: &WriteResult,
+    result: &WriteResult,
     revision: u64,
 ) -> Response {
-    record_group(wrote.group);
+    record_group(result.group);
     let headers = response.headers_mut();
     headers.insert(REVISION, number(revision));
-    kv_headers(wrote).insert_headers(headers, state, request_ctx);
+    kv_headers(result).insert_headers(headers, state, request_ctx);
     response
 }
 
-fn kv_headers(wrote: &WriteResult) -> KvHeaders {
+fn kv_headers(result: &WriteResult) -> KvHeaders {
     KvHeaders {
-        group: Some(wrote.group),
-        index: Some(wrote.index),
-        leader: wrote.leader,
-        served_by: wrote.leader,
-        replayed: wrote.replayed,
+        group: Some(result.group),
+        index: Some(result.index),
+        leader: result.leader,
+        served_by: result.leader,
+        replayed: result.replayed,
         ..KvHeaders::default()
     }
 }
 
-fn unexpected_reply(wrote: &WriteResult) -> HttpError {
-    let reason = format!("unexpected reply to a write: {:?}", wrote.reply);
+fn unexpected_reply(result: &WriteResult) -> HttpError {
+    let reason = format!("unexpected reply to a write: {:?}", result.reply);
     tetrarch_service::ServiceError::from(tetrarch_service::ErrorKind::Internal { reason }).into()
 }

@@ -14,7 +14,7 @@ use tetrarch_service::{self as service, ceil_ms};
 use tetrarch_wire as wire;
 
 use super::{name_without_query, topology};
-use crate::idempotency::once;
+use crate::idempotency;
 use crate::keys::envelope::{json, text_or_64};
 use crate::parse::time::duration_of;
 use crate::server::body::read_json_and_bytes;
@@ -33,11 +33,10 @@ pub(crate) async fn begin(
 ) -> Result<Response, HttpError> {
     let (mut parts, body) = request.into_parts();
     let name = name_without_query(&mut parts).await?;
-    let (wanted, body) =
-        read_json_and_bytes((&parts.headers, body), ADMIN_BODY_BYTES_MAX, request_ctx, state)
-            .await?;
-    let to = parse_switch(state, wanted)?;
-    let context = request_ctx.context_with_idempotency(once(&parts, &body)?);
+    let (requested, body) =
+        read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
+    let to = parse_switch(state, requested)?;
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
     let found = state.service.switch_namespace(&name, to, context).await?;
     Ok(json(StatusCode::ACCEPTED, &view(name, found)))
 }
@@ -54,10 +53,9 @@ pub(crate) async fn check(
 ) -> Result<Response, HttpError> {
     let (mut parts, body) = request.into_parts();
     let name = name_without_query(&mut parts).await?;
-    let (wanted, _) =
-        read_json_and_bytes((&parts.headers, body), ADMIN_BODY_BYTES_MAX, request_ctx, state)
-            .await?;
-    let to = parse_switch(state, wanted)?;
+    let (requested, _) =
+        read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
+    let to = parse_switch(state, requested)?;
     let found = state.service.survey_switch(&name, &to, &request_ctx.context()).await?;
     let service::Precheck { keys, obstacles, named, is_complete } = found;
     let named = named.into_iter().map(|service::BlockedKey { key, why }| {
@@ -95,16 +93,16 @@ pub(crate) async fn cancel(
 ) -> Result<Response, HttpError> {
     let (mut parts, _) = request.into_parts();
     let name = name_without_query(&mut parts).await?;
-    let context = request_ctx.context_with_idempotency(once(&parts, &[])?);
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &[])?);
     let found = state.service.cancel_switch(&name, context).await?;
     Ok(json(StatusCode::OK, &view(name, found)))
 }
 
 fn parse_switch(
     state: &ApiState,
-    wanted: wire::SwitchRequest,
+    requested: wire::SwitchRequest,
 ) -> Result<ModeSwitchTarget, HttpError> {
-    let wire::SwitchRequest { to, data_type, topology: plan, layout, history, siblings } = wanted;
+    let wire::SwitchRequest { to, data_type, topology, layout, history, siblings } = requested;
     let (mode, usual) = match to.as_str() {
         "linearizable" => (Mode::Linearizable, HISTORY_MS_DEFAULT),
         "eventual" => (Mode::Eventual, 0),
@@ -133,7 +131,7 @@ fn parse_switch(
         layout,
         history_ms: history.map_or(usual, ceil_ms),
         data_type: data_type.as_deref().map(topology::type_of).transpose()?,
-        topology: plan.map(topology::plan).transpose()?.unwrap_or_default(),
+        topology: topology.map(topology::from_wire).transpose()?.unwrap_or_default(),
         siblings,
         began_ms: state.service.env().clock.wall_ms(),
     })

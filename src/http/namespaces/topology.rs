@@ -23,8 +23,8 @@ pub(crate) fn type_of(name: &str) -> Result<DataType, HttpError> {
 }
 
 /// Converts a topology from JSON for the catalog.
-pub(crate) fn plan(wanted: wire::Topology) -> Result<Topology, HttpError> {
-    Ok(match wanted {
+pub(crate) fn from_wire(requested: wire::Topology) -> Result<Topology, HttpError> {
+    Ok(match requested {
         wire::Topology::Mesh => Topology::Mesh,
         wire::Topology::Ring => Topology::Ring,
         wire::Topology::Hub(node) => Topology::Hub(NodeId(node)),
@@ -34,8 +34,8 @@ pub(crate) fn plan(wanted: wire::Topology) -> Result<Topology, HttpError> {
     })
 }
 
-fn link(wanted: wire::SiteLink) -> Result<SiteLink, HttpError> {
-    let wire::SiteLink { from, to, mode, bytes_per_s, hours } = wanted;
+fn link(requested: wire::SiteLink) -> Result<SiteLink, HttpError> {
+    let wire::SiteLink { from, to, mode, bytes_per_s, hours } = requested;
     let mode = match mode {
         wire::LinkMode::Push => LinkMode::Push,
         wire::LinkMode::Manual => LinkMode::Manual,
@@ -47,16 +47,16 @@ fn link(wanted: wire::SiteLink) -> Result<SiteLink, HttpError> {
 }
 
 /// Converts a topology of the catalog into its JSON type.
-pub(crate) fn shown(plan: &Topology) -> wire::Topology {
-    match plan {
+pub(crate) fn to_wire(topology: &Topology) -> wire::Topology {
+    match topology {
         Topology::Mesh => wire::Topology::Mesh,
         Topology::Ring => wire::Topology::Ring,
         Topology::Hub(node) => wire::Topology::Hub(node.0),
-        Topology::Links(links) => wire::Topology::Links(links.iter().map(shown_link).collect()),
+        Topology::Links(links) => wire::Topology::Links(links.iter().map(link_to_wire).collect()),
     }
 }
 
-fn shown_link(link: &SiteLink) -> wire::SiteLink {
+fn link_to_wire(link: &SiteLink) -> wire::SiteLink {
     let SiteLink { from, to, mode, bytes_per_s, hours } = *link;
     let mode = match mode {
         LinkMode::Push => wire::LinkMode::Push,
@@ -81,13 +81,13 @@ mod tests {
             r#"{"links":[{"from":1,"to":2,"mode":"push"},{"from":2,"to":1,"mode":{"interval":"5m"},"bytes_per_s":1000,"hours":[22,6]},{"from":1,"to":3,"mode":"manual"}]}"#,
         ] {
             let sent: wire::Topology = serde_json::from_str(text).unwrap();
-            let returned = shown(&plan(sent).unwrap());
+            let returned = to_wire(&from_wire(sent).unwrap());
             assert_eq!(serde_json::to_string(&returned).unwrap(), text);
         }
         let mode: wire::Topology =
             serde_json::from_str(r#"{"links":[{"from":1,"to":2,"mode":{"interval":"soon"}}]}"#)
                 .unwrap();
-        assert_eq!(plan(mode).unwrap_err().code.as_str(), "invalid");
+        assert_eq!(from_wire(mode).unwrap_err().code.as_str(), "invalid");
     }
 
     #[test]

@@ -115,6 +115,22 @@ pub(super) fn of(operation: &str) -> Option<Vec<&'static [Code]>> {
         }
         "watch" => &[EVERY, GROUP, NAMESPACE, WATCH],
         "batch" => &[EVERY, NAMESPACE, &[Code::UnsupportedMediaType]],
+        "get_limits" | "openapi" | "root" | "ui" => &[EVERY],
+        "get_route" => &[EVERY, NAMESPACE, KEY],
+        "livez" | "metrics" => &[&[Code::Invalid]],
+        "readyz" => &[&[Code::Invalid, Code::NotReady]],
+        _ => {
+            return of_locks(operation)
+                .or_else(|| of_namespaces(operation))
+                .or_else(|| of_cluster(operation));
+        }
+    };
+    Some(errors.to_vec())
+}
+
+/// Returns the errors of the operations on locks and leases.
+fn of_locks(operation: &str) -> Option<Vec<&'static [Code]>> {
+    let errors: &[&'static [Code]] = match operation {
         "acquire_lock" => &[
             EVERY,
             GROUP,
@@ -128,28 +144,10 @@ pub(super) fn of(operation: &str) -> Option<Vec<&'static [Code]>> {
         ],
         "get_lock" => &[EVERY, GROUP, NAMESPACE, KEY],
         "release_lock" => &[EVERY, GROUP, NAMESPACE, KEY, IDEMPOTENCY, LEASE, &[Code::LockNotHeld]],
-        "list_namespaces" => &[EVERY],
-        "create_namespace" => &[
-            EVERY,
-            GROUP,
-            BODY,
-            IDEMPOTENCY,
-            CATALOG,
-            &[Code::NamespaceExists, Code::NamespaceDeleted],
-        ],
-        "get_namespace" => &[EVERY, NAMESPACE],
-        "change_namespace" => {
-            &[EVERY, GROUP, NAMESPACE, BODY, IDEMPOTENCY, CATALOG, &[Code::NamespaceDeleted]]
-        }
-        "delete_namespace" => &[EVERY, GROUP, NAMESPACE, IDEMPOTENCY, CATALOG],
         "grant_lease" => &[EVERY, GROUP, NAMESPACE, KEY, BODY, IDEMPOTENCY, NEW_LEASE],
         "get_lease" | "renew_lease" => &[EVERY, GROUP, LEASE],
         "end_lease" => &[EVERY, GROUP, LEASE, IDEMPOTENCY],
-        "get_limits" | "openapi" | "root" | "ui" => &[EVERY],
-        "get_route" => &[EVERY, NAMESPACE, KEY],
-        "livez" | "metrics" => &[&[Code::Invalid]],
-        "readyz" => &[&[Code::Invalid, Code::NotReady]],
-        _ => return of_switches(operation).or_else(|| of_cluster(operation)),
+        _ => return None,
     };
     Some(errors.to_vec())
 }
@@ -181,9 +179,23 @@ fn of_cluster(operation: &str) -> Option<Vec<&'static [Code]>> {
     Some(errors.to_vec())
 }
 
-/// Returns the errors of the operations that switch a namespace's mode.
-fn of_switches(operation: &str) -> Option<Vec<&'static [Code]>> {
+/// Returns the errors of the operations that manage namespaces.
+fn of_namespaces(operation: &str) -> Option<Vec<&'static [Code]>> {
     let errors: &[&'static [Code]] = match operation {
+        "list_namespaces" => &[EVERY],
+        "create_namespace" => &[
+            EVERY,
+            GROUP,
+            BODY,
+            IDEMPOTENCY,
+            CATALOG,
+            &[Code::NamespaceExists, Code::NamespaceDeleted],
+        ],
+        "get_namespace" => &[EVERY, NAMESPACE],
+        "change_namespace" => {
+            &[EVERY, GROUP, NAMESPACE, BODY, IDEMPOTENCY, CATALOG, &[Code::NamespaceDeleted]]
+        }
+        "delete_namespace" => &[EVERY, GROUP, NAMESPACE, IDEMPOTENCY, CATALOG],
         "begin_switch" => &[
             EVERY,
             GROUP,

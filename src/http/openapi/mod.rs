@@ -287,11 +287,12 @@ fn finish(path: &str, method: &str, operation: &mut Value) {
             or_the_value(response);
         }
     }
-    for (status, what) in BARE {
+    for (status, what) in LIBRARY_ERRORS {
         responses.entry(status).or_insert_with(|| json!({ "description": what }));
     }
-    let perhaps = PERHAPS.iter().filter(|(status, _)| *status != "201" || known == "put_key");
-    for (status, what) in perhaps {
+    let optional =
+        OPTIONAL_BODIES.iter().filter(|(status, _)| *status != "201" || known == "put_key");
+    for (status, what) in optional {
         if let Some(response) = responses.get_mut(*status).and_then(Value::as_object_mut)
             && let Some(content) = response.remove("content")
         {
@@ -307,10 +308,10 @@ fn finish(path: &str, method: &str, operation: &mut Value) {
 fn as_entry(response: &mut Value) {
     let Some(content) = response.get_mut("content").and_then(Value::as_object_mut) else { return };
     let Some(json) = content.get("application/json") else { return };
-    let held = json!({ "$ref": "#/components/schemas/EventualRow" });
-    let has_siblings = json["schema"] == held;
-    let either = json!({ "anyOf": [{ "$ref": "#/components/schemas/Envelope" }, held] });
-    let schema = if has_siblings { held } else { either };
+    let eventual_row = json!({ "$ref": "#/components/schemas/EventualRow" });
+    let has_siblings = json["schema"] == eventual_row;
+    let either = json!({ "anyOf": [{ "$ref": "#/components/schemas/Envelope" }, eventual_row] });
+    let schema = if has_siblings { eventual_row } else { either };
     content.insert(wire::ENTRY_TYPE.to_owned(), json!({ "schema": schema }));
 }
 
@@ -323,14 +324,14 @@ fn or_the_value(response: &mut Value) {
 }
 
 /// Errors that the HTTP library returns by itself, before a request reaches the middleware.
-const BARE: [(&str, &str); 2] = [
+const LIBRARY_ERRORS: [(&str, &str); 2] = [
     ("414", "Refused without a body: the URI is too long for HTTP here"),
     ("431", "Refused without a body: request line and headers are longer than 64 KiB, or too many"),
 ];
 
 /// Responses with an optional body. OpenAPI cannot express that: a declared body is always present.
 /// So it is declared under an extension of our own.
-const PERHAPS: [(&str, &str); 2] = [
+const OPTIONAL_BODIES: [(&str, &str); 2] = [
     ("201", "The body is present only if requested, and then as x-content describes"),
     ("414", "The HTTP library refuses longer URIs without the body of x-content"),
 ];

@@ -50,7 +50,7 @@ fn operations(document: &Value) -> Vec<(String, String, &Value)> {
 }
 
 #[test]
-fn the_description_knows_every_route_and_method_and_no_others() {
+fn openapi_lists_exactly_the_routes() {
     let document = document();
     let described: BTreeSet<(String, String)> =
         operations(&document).into_iter().map(|(path, method, _)| (path, method)).collect();
@@ -65,7 +65,7 @@ fn the_description_knows_every_route_and_method_and_no_others() {
 }
 
 #[test]
-fn the_description_is_openapi_3_1_with_unique_ids_and_references_that_resolve() {
+fn openapi_is_well_formed() {
     fn references(value: &Value, found: &mut Vec<String>) {
         match value {
             Value::Object(map) => {

@@ -1,4 +1,4 @@
-//! All query parameters: name, type, parser and description. `sets` says which operations take them.
+//! All query parameters: name, type, parser and description. `sets` says where they apply.
 
 use std::time::Duration;
 

@@ -21,7 +21,8 @@ sets! {
         query::MAX_STALENESS,
         query::MIN_VECTOR,
         headers::IF_MATCH.describe("Only if the newest write is one of these."),
-        headers::IF_NONE_MATCH.describe("Only if the newest write is none of these; otherwise 304."),
+        headers::IF_NONE_MATCH
+            .describe("Only if the newest write is none of these; otherwise 304."),
         headers::IF_MODIFIED_SINCE,
         headers::SESSION,
     ];

@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_takes_the_value_gets_the_value_and_json_alone_an_envelope() {
+    fn accept_selects_value_or_envelope() {
         let (value, json, entry) = (Form::Value, Form::Envelope(JSON), Form::Envelope(ENTRY_TYPE));
         assert_eq!(Accept::of(&HeaderMap::new()).form("text/plain"), value);
         for (text, stored, form) in [
@@ -371,14 +371,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_an_accept(text in "[ -~\u{e9}]{0,80}") {
+        fn accept_parses_any_bytes(text in "[ -~\u{e9}]{0,80}") {
             let accept = accept(text.as_bytes());
             drop(accept.best(&[JSON]));
             accept.form("text/plain");
         }
 
         #[test]
-        fn ranges_read_back_as_written_among_others_that_mean_nothing(
+        fn ranges_round_trip_among_invalid_ones(
             written in proptest::collection::vec(
                 (ranges(), proptest::option::of("[a-z @?=]{0,8}|[a-z]/[a-z];q=[2-9]")), 0..8),
         ) {

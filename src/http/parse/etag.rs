@@ -99,25 +99,25 @@ pub(in super::super) fn demands_weak(headers: &HeaderMap) -> bool {
 
 /// Returns the condition of a write from its headers.
 pub(in super::super) fn condition(headers: &HeaderMap) -> Result<Condition, HttpError> {
-    let wanted = listed(headers, &header::IF_MATCH, Comparison::Strong)?;
-    let unwanted = listed(headers, &header::IF_NONE_MATCH, Comparison::Weak)?;
-    joined(wanted, unwanted)
+    let if_match = listed(headers, &header::IF_MATCH, Comparison::Strong)?;
+    let if_none_match = listed(headers, &header::IF_NONE_MATCH, Comparison::Weak)?;
+    joined(if_match, if_none_match)
 }
 
 /// Returns the condition of a line of a batch.
 pub(in super::super) fn line_condition(
-    wanted: Option<&str>,
-    unwanted: Option<&str>,
+    if_match: Option<&str>,
+    if_none_match: Option<&str>,
 ) -> Result<Condition, HttpError> {
     let read = |text: Option<&str>, comparison| {
         text.map(|text| tags("if_match or if_none_match", text.as_bytes(), comparison)).transpose()
     };
-    joined(read(wanted, Comparison::Strong)?, read(unwanted, Comparison::Weak)?)
+    joined(read(if_match, Comparison::Strong)?, read(if_none_match, Comparison::Weak)?)
 }
 
-fn joined(wanted: Option<Tags>, unwanted: Option<Tags>) -> Result<Condition, HttpError> {
+fn joined(if_match: Option<Tags>, if_none_match: Option<Tags>) -> Result<Condition, HttpError> {
     let writes = |all: Vec<Named>| all.into_iter().map(|named| named.tag).collect();
-    match (wanted, unwanted) {
+    match (if_match, if_none_match) {
         (None, None) => Ok(Condition::None),
         (Some(Tags::Any), None) => Ok(Condition::Exists),
         (Some(Tags::List(tags)), None) => Ok(Condition::Any(writes(tags))),
@@ -148,11 +148,13 @@ pub(in super::super) fn single(text: &str) -> Result<EntityTag, HttpError> {
         return Err(HttpError::invalid(format!("{text:?} cannot be a condition: {WEAK}")));
     }
     let inner = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-    inner.and_then(|inner| ours(inner.as_bytes())).map(|named| named.tag).ok_or_else(|| {
-        HttpError::invalid(format!(
-            "{text:?} is not an ETag of this store, such as \"3-17\" in quotes"
-        ))
-    })
+    inner.and_then(|inner| parse_own_tag(inner.as_bytes())).map(|named| named.tag).ok_or_else(
+        || {
+            HttpError::invalid(format!(
+                "{text:?} is not an ETag of this store, such as \"3-17\" in quotes"
+            ))
+        },
+    )
 }
 
 fn tags(name: &str, text: &[u8], comparison: Comparison) -> Result<Tags, HttpError> {
@@ -184,7 +186,7 @@ fn tags(name: &str, text: &[u8], comparison: Comparison) -> Result<Tags, HttpErr
             return Err(HttpError::invalid(format!("{name} has more than {ETAGS_MAX} ETags")));
         }
         if !weak || comparison == Comparison::Weak {
-            found.extend(ours(opaque));
+            found.extend(parse_own_tag(opaque));
         }
         rest = after.get(1..).unwrap_or_default().trim_ascii_start();
         if !rest.is_empty() && !rest.starts_with(b",") {
@@ -196,7 +198,7 @@ fn tags(name: &str, text: &[u8], comparison: Comparison) -> Result<Tags, HttpErr
 
 /// Parses the text between the quotes, if this store could have created it. Only the canonical
 /// spelling matches: tags are compared byte by byte.
-fn ours(opaque: &[u8]) -> Option<Named> {
+fn parse_own_tag(opaque: &[u8]) -> Option<Named> {
     let text = std::str::from_utf8(opaque).ok()?;
     let of_value = text.strip_suffix(OF_ENVELOPE);
     let (group, at) = of_value.unwrap_or(text).split_once('-')?;
@@ -221,7 +223,7 @@ mod tests {
         let named = |is_envelope| move |tag: &EntityTag| Named { tag: *tag, is_envelope };
         let list = |tags: &[EntityTag]| Some(Tags::List(tags.iter().map(named(false)).collect()));
         let entries = |tags: &[EntityTag]| Some(Tags::List(tags.iter().map(named(true)).collect()));
-        for (text, comparison, wanted) in [
+        for (text, comparison, if_match) in [
             ("*", Strong, Some(Tags::Any)),
             (" * ", Weak, Some(Tags::Any)),
             ("\"1-2\"", Strong, list(&[tag(1, 2)])),
@@ -250,14 +252,14 @@ mod tests {
             ("\"1-2\", *", Strong, None),
             ("\"a b\"", Strong, None),
         ] {
-            assert_eq!(tags("x", text.as_bytes(), comparison).ok(), wanted, "{text}");
+            assert_eq!(tags("x", text.as_bytes(), comparison).ok(), if_match, "{text}");
         }
         let many = vec!["\"1-2\""; ETAGS_MAX + 1].join(",");
         assert!(tags("x", many.as_bytes(), Strong).is_err());
     }
 
     #[test]
-    fn a_header_that_occurs_twice_is_one_list_and_both_kinds_are_refused() {
+    fn conditions_join_repeats_and_refuse_both_kinds() {
         let mut headers = HeaderMap::new();
         assert_eq!(condition(&headers).unwrap(), Condition::None);
         headers.append(header::IF_MATCH, HeaderValue::from_static("\"1-2\""));
@@ -270,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn both_tags_name_the_write_and_each_its_own_form() {
+    fn tags_match_their_write_and_their_form() {
         let (value, envelope) = (header_value(tag(1, 2)), envelope_value(tag(1, 2)));
         assert_eq!(
             (value.to_str().unwrap(), envelope.to_str().unwrap()),

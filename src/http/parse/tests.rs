@@ -67,7 +67,7 @@ fn a_route_query_takes_any_key() {
 }
 
 #[test]
-fn times_are_milliseconds_seconds_or_plain_seconds_within_bounds() {
+fn request_timeout_is_a_bounded_duration() {
     let parsed = |value: &str| {
         let mut headers = HeaderMap::new();
         headers.insert(REQUEST_TIMEOUT, HeaderValue::from_str(value).unwrap());
@@ -92,7 +92,7 @@ fn times_are_milliseconds_seconds_or_plain_seconds_within_bounds() {
 }
 
 #[test]
-fn only_names_fit_for_a_log_are_taken_as_request_ids() {
+fn request_id_must_be_short_and_printable() {
     let parsed = |value: &[u8]| {
         let mut headers = HeaderMap::new();
         headers.insert(REQUEST_ID, HeaderValue::from_bytes(value).unwrap());
@@ -105,7 +105,7 @@ fn only_names_fit_for_a_log_are_taken_as_request_ids() {
 }
 
 #[test]
-fn a_header_that_may_occur_once_is_refused_when_it_occurs_twice() {
+fn repeated_single_header_is_refused() {
     let mut headers = HeaderMap::new();
     headers.append(REQUEST_TIMEOUT, HeaderValue::from_static("1s"));
     assert!(request_timeout(&headers).is_ok());
@@ -125,7 +125,7 @@ fn headers_that_every_client_sends_are_not_special() {
 }
 
 #[test]
-fn base64_is_read_in_both_alphabets_with_and_without_padding() {
+fn base64_accepts_both_alphabets_and_padding() {
     for text in ["_-8", "_-8=", "/+8", "/+8="] {
         assert_eq!(base64_any("x", text).unwrap().as_ref(), [255, 239], "{text}");
     }
@@ -149,7 +149,9 @@ fn ttls_and_lease_ids_are_checked() {
 
 proptest::proptest! {
     #[test]
-    fn any_query_is_understood_or_refused(raw in "(read|max_staleness|ttl|prev|ack|limit|kinds|key|key64)?=?[ -~]{0,60}") {
+    fn any_query_is_understood_or_refused(
+        raw in "(read|max_staleness|ttl|prev|ack|limit|kinds|key|key64)?=?[ -~]{0,60}"
+    ) {
         for set in [sets::PUT_KEY, sets::SCAN, sets::WATCH] {
             if let Ok(query) = Query::of(Some(&raw), set.eventual_names()) {
                 drop((query.read_mode(), query.get(&TTL), query.flag(&PREV), query.get(&ACK)));

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn instants_are_what_calendars_say() {
+    fn instants_are_formatted_as_dates() {
         for (ms, text) in [
             (0, "1970-01-01T00:00:00.000Z"),
             (951_782_400_000, "2000-02-29T00:00:00.000Z"),

@@ -26,7 +26,7 @@ fn names(page: &Value) -> Vec<&str> {
     items.map(|item| item[name(item).unwrap()].as_str().unwrap()).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keys_are_listed_in_order_with_the_requested_fields() {
     let api = filled().await;
     let page = get(&api, "").await;
@@ -46,8 +46,8 @@ async fn keys_are_listed_in_order_with_the_requested_fields() {
     assert_eq!(get(&api, "fields=count&delimiter=/").await["count"], 4);
 }
 
-#[tokio::test]
-async fn the_pages_of_a_cursor_are_of_one_view_and_link_to_each_other() {
+#[tokio::test(start_paused = true)]
+async fn pages_share_one_view_and_are_linked() {
     let api = filled().await;
     let mut uri = "/v1/ns/default/keys?limit=2&fields=key".to_owned();
     let mut found = Vec::new();
@@ -69,8 +69,8 @@ async fn the_pages_of_a_cursor_are_of_one_view_and_link_to_each_other() {
     assert_eq!((gone.status, gone.problem().code.as_str()), (410, "view_gone"));
 }
 
-#[tokio::test]
-async fn a_stream_has_a_line_for_each_item_and_one_for_the_end() {
+#[tokio::test(start_paused = true)]
+async fn stream_has_item_lines_and_an_end_line() {
     let api = filled().await;
     let ndjson = [("accept", "application/x-ndjson")];
     let answer = api.with("GET", "/v1/ns/default/keys?prefix=a/", &ndjson, "").await;
@@ -82,7 +82,7 @@ async fn a_stream_has_a_line_for_each_item_and_one_for_the_end() {
     assert_eq!(lines[2], serde_json::json!({"end": true, "count": 2}));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_scans_are_refused() {
     let api = filled().await;
     let page = get(&api, "limit=1").await;
@@ -103,7 +103,7 @@ async fn invalid_scans_are_refused() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_prefix_is_deleted_only_with_a_confirmation() {
     let api = filled().await;
     let uri = "/v1/ns/default/keys?prefix=a/";

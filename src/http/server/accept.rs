@@ -51,7 +51,7 @@ use super::connection_activity::{
 use super::dispatch::HttpService;
 use crate::limited::without_permit;
 use connection_limits::ConnectionLimits;
-use tls::TlsEntrance;
+use tls::TlsListener;
 
 pub use tls::ServerTls;
 
@@ -92,7 +92,7 @@ pub async fn serve_with_tls(
     tls: Option<ServerTls>,
 ) {
     let limits = ConnectionLimits::default();
-    serve_within(listener, service.into(), env, closing, (limits, tls)).await;
+    serve_within(listener, service.into(), env, closing, limits, tls).await;
 }
 
 async fn serve_within(
@@ -100,12 +100,13 @@ async fn serve_within(
     service: HttpService,
     env: &Env,
     closing: CancellationToken,
-    (limits, tls): (ConnectionLimits, Option<ServerTls>),
+    limits: ConnectionLimits,
+    tls: Option<ServerTls>,
 ) {
     let permits = Arc::new(Semaphore::new(limits.connections));
     let spare_permits = Arc::new(Semaphore::new(HTTP_SPARE_CONNECTIONS_MAX));
     let tracker = ConnectionTracker::default();
-    let tls = tls.map(|tls| TlsEntrance::new(tls, env));
+    let tls = tls.map(|tls| TlsListener::new(tls, env));
     loop {
         let accepted = tokio::select! {
             biased;
@@ -121,8 +122,11 @@ async fn serve_within(
                             service.refused_connection();
                             continue;
                         };
-                        let limits =
-                            ConnectionLimits { idle: HTTP_SPARE_TIMEOUT, once: true, ..limits };
+                        let limits = ConnectionLimits {
+                            idle: HTTP_SPARE_TIMEOUT,
+                            has_one_request: true,
+                            ..limits
+                        };
                         (
                             permit,
                             ConnectionTracker::default(),

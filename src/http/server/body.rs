@@ -25,7 +25,8 @@ use crate::{ApiState, RequestContext};
 
 /// Reads the body. Fails when it is longer than `limit` or does not arrive before the deadline.
 pub(crate) async fn read_body(
-    (headers, body): (&HeaderMap, Body),
+    headers: &HeaderMap,
+    body: Body,
     limit: u64,
     request_ctx: &RequestContext,
     state: &ApiState,
@@ -61,9 +62,9 @@ pub(crate) async fn read_body(
     };
     read.map_err(|error| match error {
         BodyError::TooLong => HttpError::too_large(limit),
-        BodyError::Stalled => late("the client sent no data for too long"),
-        BodyError::PushedOut => late("the node has too many slow uploads"),
-        BodyError::PastDeadline => late("the request's deadline has passed"),
+        BodyError::Stalled => timed_out("the client sent no data for too long"),
+        BodyError::PushedOut => timed_out("the node has too many slow uploads"),
+        BodyError::PastDeadline => timed_out("the request's deadline has passed"),
         BodyError::Unreadable(error) => {
             HttpError::invalid(format!("the body cannot be read: {error}"))
         }
@@ -79,23 +80,24 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
 ) -> Result<T, HttpError> {
     let (parts, body) = request.into_parts();
     refuse_query(parts.uri.query())?;
-    let (value, _) = read_json_and_bytes((&parts.headers, body), limit, request_ctx, state).await?;
+    let (value, _) = read_json_and_bytes(&parts.headers, body, limit, request_ctx, state).await?;
     Ok(value)
 }
 
 /// Reads a JSON body, and returns its bytes too, for callers that need their fingerprint.
 pub(crate) async fn read_json_and_bytes<T: DeserializeOwned>(
-    (headers, body): (&HeaderMap, Body),
+    headers: &HeaderMap,
+    body: Body,
     limit: usize,
     request_ctx: &RequestContext,
     state: &ApiState,
 ) -> Result<(T, Bytes), HttpError> {
     json_or_nothing(headers)?;
     let limit = u64::try_from(limit).unwrap_or(u64::MAX);
-    let read = read_body((headers, body), limit, request_ctx, state).await;
-    let body = read.map_err(|failure| {
+    let read = read_body(headers, body, limit, request_ctx, state).await;
+    let body = read.map_err(|error| {
         let detail = format!("the body is longer than the limit of {limit} bytes");
-        if failure.code == ErrorCode::TooLarge { HttpError { detail, ..failure } } else { failure }
+        if error.code == ErrorCode::TooLarge { HttpError { detail, ..error } } else { error }
     })?;
     // serde would read a struct from a JSON array too.
     if body.iter().find(|byte| !byte.is_ascii_whitespace()).is_some_and(|first| *first != b'{') {
@@ -124,7 +126,7 @@ fn json_or_nothing(headers: &HeaderMap) -> Result<(), HttpError> {
     }
 }
 
-fn late(why: &str) -> HttpError {
+fn timed_out(why: &str) -> HttpError {
     let detail = format!("the body did not arrive in time: {why}");
     HttpError::refused(ErrorCode::RequestTimeout, detail)
 }

@@ -103,7 +103,7 @@ impl ConcurrencyLimits {
 
     /// Returns a permit for a watch.
     pub(crate) fn watch(&self) -> Result<Permit, HttpError> {
-        taken(&self.watches).ok_or_else(|| {
+        try_permit(&self.watches).ok_or_else(|| {
             let detail = "this node serves as many watches as it can";
             HttpError::refused(ErrorCode::TooManyWatches, detail)
         })
@@ -111,41 +111,41 @@ impl ConcurrencyLimits {
 
     /// Returns a permit for a batch.
     pub(crate) fn batch(&self) -> Result<Permit, HttpError> {
-        taken(&self.batches)
+        try_permit(&self.batches)
             .ok_or_else(|| HttpError::overloaded("this node serves as many batches as it can"))
     }
 
     /// Returns a permit for a streamed scan.
     pub(crate) fn scan(&self) -> Result<Permit, HttpError> {
-        taken(&self.scans)
+        try_permit(&self.scans)
             .ok_or_else(|| HttpError::overloaded("this node streams as many scans as it can"))
     }
 
     /// Returns a permit for the rows of a group.
     pub(crate) fn rows(&self) -> Result<Permit, HttpError> {
-        taken(&self.rows)
+        try_permit(&self.rows)
             .ok_or_else(|| HttpError::overloaded("this node serves as many backups as it can"))
     }
 
     /// Returns a permit for an overview of the cluster.
     pub(crate) fn overview(&self) -> Result<Permit, HttpError> {
-        taken(&self.overviews)
+        try_permit(&self.overviews)
             .ok_or_else(|| HttpError::overloaded("this node shows as many overviews as it can"))
     }
 
     /// Returns a permit for an import.
     pub(crate) fn copy(&self) -> Result<Permit, HttpError> {
-        taken(&self.copies)
+        try_permit(&self.copies)
             .ok_or_else(|| HttpError::overloaded("this node runs as many imports as it can"))
     }
 
     /// Returns a permit for a request that waits for a lock.
     pub(crate) fn lock_wait(&self) -> Result<Permit, HttpError> {
-        taken(&self.lock_waits)
+        try_permit(&self.lock_waits)
             .ok_or_else(|| HttpError::overloaded("too many requests wait for locks at this node"))
     }
 }
 
-fn taken(semaphore: &Arc<Semaphore>) -> Option<Permit> {
+fn try_permit(semaphore: &Arc<Semaphore>) -> Option<Permit> {
     Arc::clone(semaphore).try_acquire_owned().ok()
 }

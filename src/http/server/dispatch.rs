@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_reads_and_puts_of_one_named_key_take_the_fast_path() {
+    fn fast_path_takes_only_key_reads_and_puts() {
         let goes = |method: &str, uri: &str| {
             fast_path_route(
                 &Request::builder().method(method).uri(uri).body(Body::empty()).unwrap(),

@@ -22,9 +22,9 @@ pub(crate) struct HttpError {
     pub(crate) detail: String,
     pub(crate) outcome: Outcome,
     /// Boxed to keep the `Result` of successful responses small.
-    pub(crate) facts: Box<KvHeaders>,
+    pub(crate) kv_headers: Box<KvHeaders>,
     /// What only some errors carry.
-    pub(crate) more: Box<ErrorExtras>,
+    pub(crate) extras: Box<ErrorExtras>,
 }
 
 /// Members and headers that only some errors have.
@@ -42,8 +42,8 @@ pub(crate) struct ErrorExtras {
 impl HttpError {
     /// Creates a refusal: the request certainly had no effect.
     pub(crate) fn refused(code: ErrorCode, detail: impl Into<String>) -> Self {
-        let (facts, more) = (Box::default(), Box::default());
-        Self { code, detail: detail.into(), outcome: Outcome::NotApplied, facts, more }
+        let (kv_headers, extras) = (Box::default(), Box::default());
+        Self { code, detail: detail.into(), outcome: Outcome::NotApplied, kv_headers, extras }
     }
 
     /// Creates the error for a body whose media type is not supported.
@@ -57,11 +57,12 @@ impl HttpError {
     }
 
     /// Creates the error for a key that does not exist.
-    pub(crate) fn no_key(facts: KvHeaders) -> Self {
-        let (group, index) = (facts.group.unwrap_or_default(), facts.index.unwrap_or_default());
+    pub(crate) fn no_key(kv_headers: KvHeaders) -> Self {
+        let (group, index) =
+            (kv_headers.group.unwrap_or_default(), kv_headers.index.unwrap_or_default());
         let detail = format!("the key does not exist as of index {index} of group {group}");
-        let failure = Self::refused(ErrorCode::KeyNotFound, detail);
-        Self { facts: Box::new(facts), ..failure }
+        let error = Self::refused(ErrorCode::KeyNotFound, detail);
+        Self { kv_headers: Box::new(kv_headers), ..error }
     }
 
     /// Creates the error for an invalid request.
@@ -86,11 +87,11 @@ impl HttpError {
             );
         }
         Problem {
-            leader: self.facts.leader_url(state),
-            groups: self.more.groups.clone(),
-            restart: self.more.restart.clone(),
-            holder: self.more.holder.clone(),
-            ..problem(self.code, self.explained(state), self.outcome, request_ctx.id.to_string())
+            leader: self.kv_headers.leader_url(state),
+            groups: self.extras.groups.clone(),
+            restart: self.extras.restart.clone(),
+            holder: self.extras.holder.clone(),
+            ..problem(self.code, self.full_detail(state), self.outcome, request_ctx.id.to_string())
         }
     }
 
@@ -101,7 +102,7 @@ impl HttpError {
         if status == StatusCode::PRECONDITION_FAILED && request_ctx.demands_weak {
             problem.detail = format!("{}; {}", problem.detail, parse::etag::WEAK);
         }
-        let ErrorExtras { etag, revision, receipt, .. } = *self.more;
+        let ErrorExtras { etag, revision, receipt, .. } = *self.extras;
         let body = serde_json::to_vec(&problem).expect("a problem holds only strings and numbers");
         let mut response = Response::new(Body::from(body));
         *response.status_mut() = status;
@@ -127,15 +128,15 @@ impl HttpError {
         if let Some(receipt) = receipt.and_then(|dot| HeaderValue::try_from(dot.to_string()).ok()) {
             headers.insert(KV_RECEIPT, receipt);
         }
-        self.facts.insert_headers(headers, state, request_ctx);
+        self.kv_headers.insert_headers(headers, state, request_ctx);
         response.extensions_mut().insert(self.outcome);
         response
     }
 
     /// Returns the detail. It names the missing voters if that is why a group could not decide.
-    fn explained(&self, state: &ApiState) -> String {
+    fn full_detail(&self, state: &ApiState) -> String {
         let detail = self.public_detail();
-        match state.service.missing_majority(self.code.as_str(), self.facts.group) {
+        match state.service.missing_majority(self.code.as_str(), self.kv_headers.group) {
             Some(missing) => format!("{detail}; {missing}"),
             None => detail,
         }
@@ -169,18 +170,18 @@ impl From<ServiceError> for HttpError {
             code: error.error_code(),
             detail,
             outcome: error.outcome(),
-            facts: Box::new(KvHeaders {
+            kv_headers: Box::new(KvHeaders {
                 group: error.group,
                 leader: error.leader,
                 replayed: error.replayed,
                 ..KvHeaders::default()
             }),
-            more: Box::new(more(error.kind)),
+            extras: Box::new(extras(error.kind)),
         }
     }
 }
 
-fn more(kind: ErrorKind) -> ErrorExtras {
+fn extras(kind: ErrorKind) -> ErrorExtras {
     match kind {
         ErrorKind::Unacknowledged { dot, .. } => {
             ErrorExtras { receipt: Some(dot), ..ErrorExtras::default() }
@@ -268,10 +269,10 @@ mod tests {
             (ErrorKind::Internal { reason: reason() }, 500, "internal"),
         ];
         for (kind, status, code) in table {
-            let failure = HttpError::from(ServiceError::from(kind));
-            assert_eq!((failure.code.status(), failure.code.as_str()), (status, code));
+            let error = HttpError::from(ServiceError::from(kind));
+            assert_eq!((error.code.status(), error.code.as_str()), (status, code));
             let unknown = status == 504 || status == 500 || code == "namespace_deleted";
-            assert_eq!(failure.outcome == Outcome::Unknown, unknown, "{code}");
+            assert_eq!(error.outcome == Outcome::Unknown, unknown, "{code}");
         }
     }
 
@@ -289,7 +290,7 @@ mod tests {
     #[test]
     fn details_of_internal_errors_are_not_sent() {
         let kind = ErrorKind::Internal { reason: "secret".into() };
-        let failure = HttpError::from(ServiceError::from(kind));
-        assert!(!failure.public_detail().contains("secret"));
+        let error = HttpError::from(ServiceError::from(kind));
+        assert!(!error.public_detail().contains("secret"));
     }
 }

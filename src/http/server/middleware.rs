@@ -57,9 +57,9 @@ impl RequestContext {
     }
 
     /// Returns the context of a call that the client may repeat under an idempotency key.
-    pub(crate) fn context_with_idempotency(&self, once: Option<IdempotencyKey>) -> Context {
+    pub(crate) fn context_with_idempotency(&self, key: Option<IdempotencyKey>) -> Context {
         let (deadline, request_id) = (self.deadline, self.id.clone());
-        Context { deadline, request_id, once, session: self.session.clone() }
+        Context { deadline, request_id, once: key, session: self.session.clone() }
     }
 }
 
@@ -137,7 +137,8 @@ pub(crate) async fn handle_with_limits<F: Future<Output = Response>>(
             if access::may_last(entry, &request_ctx.access) {
                 let served = access::serve_while_allowed(
                     &state.service,
-                    (request_ctx.clone(), request),
+                    request_ctx.clone(),
+                    request,
                     |request_ctx, request| serve(request_ctx, request).instrument(span),
                 );
                 served.await.unwrap_or_else(|refusal| refusal.response(state, &request_ctx))
@@ -199,7 +200,7 @@ impl<'a> RequestInProgress<'a> {
         let parsed = timeout_and_session(state, request, headers);
         let (refusal, (timeout, session)) = match parsed {
             Ok(parsed) => (None, parsed),
-            Err(failure) => (Some(failure), Default::default()),
+            Err(error) => (Some(error), Default::default()),
         };
         let demands_weak = demands_weak(headers);
         let request_ctx = RequestContext {
@@ -273,12 +274,12 @@ impl<'a> RequestInProgress<'a> {
         let Self { state, entry, method, began, counted, id, traced, audited, cors, .. } = self;
         if let (Some(audited), Some(log)) = (audited, &state.audit) {
             let now_ms = state.service.env().clock.wall_ms();
-            audited.answered(log, (method, id.to_str().unwrap_or_default()), &response, now_ms);
+            audited.answered(log, method, id.to_str().unwrap_or_default(), &response, now_ms);
         }
         response.headers_mut().insert(REQUEST_ID, id);
         finish(&mut response, entry, method);
         if let Some(origin) = cors {
-            cors::show_to(&mut response, *origin);
+            cors::allow_origin(&mut response, *origin);
         }
         let status = response.status();
         let outcome = response.extensions().get::<Outcome>().copied().unwrap_or(Outcome::Applied);

@@ -135,12 +135,7 @@ fn decision(operation: &str) -> Who {
 }
 
 /// Returns the status of a request, without waiting for the end of its response.
-async fn status(
-    api: &TestApi,
-    method: &str,
-    uri: &str,
-    (token, timeout): (Option<&str>, &str),
-) -> u16 {
+async fn status(api: &TestApi, method: &str, uri: &str, token: Option<&str>, timeout: &str) -> u16 {
     let mut request = Request::builder().method(method).uri(uri).header("request-timeout", timeout);
     if let Some(token) = token {
         request = request.header("authorization", format!("Bearer {token}"));
@@ -152,7 +147,7 @@ async fn status(
     status
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_operation_is_decided_for_every_kind_of_token() {
     let api = TestApi::new(8);
     secure(&api.world);
@@ -174,7 +169,7 @@ async fn every_operation_is_decided_for_every_kind_of_token() {
             secure(&api.world);
             // A request that is allowed may wait for the whole time; a refusal never does.
             let ask = |token, may: bool| {
-                status(&api, &method, &uri, (token, if may { "1s" } else { "30s" }))
+                status(&api, &method, &uri, token, if may { "1s" } else { "30s" })
             };
             for token in [None, Some("wrong"), Some("late"), Some("")] {
                 let found = ask(token, who == Who::Anybody).await;
@@ -197,7 +192,7 @@ async fn every_operation_is_decided_for_every_kind_of_token() {
             if method == "GET" {
                 for token in [None, Some("late"), Some("reader"), Some("other")] {
                     let (get, head) =
-                        (ask(token, true).await, status(&api, "HEAD", &uri, (token, "1s")).await);
+                        (ask(token, true).await, status(&api, "HEAD", &uri, token, "1s").await);
                     let refusal = |status: u16| [401, 403].contains(&status).then_some(status);
                     assert_eq!(refusal(head), refusal(get), "HEAD of {operation} with {token:?}");
                 }
@@ -217,7 +212,7 @@ pub(super) async fn ask(api: &TestApi, token: &str, request: (&str, &str), body:
     api.with(request.0, request.1, &headers, body.to_owned()).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refusal_does_not_show_whether_a_key_exists() {
     let api = TestApi::new(8);
     secure(&api.world);
@@ -233,8 +228,8 @@ async fn a_refusal_does_not_show_whether_a_key_exists() {
     }
 }
 
-#[tokio::test]
-async fn each_operation_of_a_body_needs_the_right_for_its_key() {
+#[tokio::test(start_paused = true)]
+async fn body_operations_need_rights_for_their_keys() {
     let api = TestApi::new(8);
     secure(&api.world);
     let txn = async |token, body: serde_json::Value| {
@@ -277,8 +272,8 @@ async fn each_operation_of_a_body_needs_the_right_for_its_key() {
     assert_eq!(listed["namespaces"].as_array().unwrap().len(), 1, "it knows one of two");
 }
 
-#[tokio::test]
-async fn ranges_must_lie_within_what_is_allowed_and_a_previous_value_needs_reading() {
+#[tokio::test(start_paused = true)]
+async fn ranges_and_previous_values_need_rights() {
     let api = TestApi::new(8);
     secure(&api.world);
     for (path, may) in [
@@ -294,7 +289,7 @@ async fn ranges_must_lie_within_what_is_allowed_and_a_previous_value_needs_readi
         ("watch", false),
     ] {
         let found =
-            status(&api, "GET", &format!("/v1/ns/default/{path}"), (Some("other"), "1s")).await;
+            status(&api, "GET", &format!("/v1/ns/default/{path}"), Some("other"), "1s").await;
         assert_eq!(found != 403, may, "{path}: {found}");
     }
     api.world.edit_catalog(|catalog| {
@@ -304,13 +299,13 @@ async fn ranges_must_lie_within_what_is_allowed_and_a_previous_value_needs_readi
     });
     let put = async |query| {
         let path = format!("/v1/ns/default/keys/other/a{query}");
-        status(&api, "PUT", &path, (Some("other"), "1s")).await
+        status(&api, "PUT", &path, Some("other"), "1s").await
     };
     assert_eq!((put("").await, put("?prev=1").await), (201, 403));
 }
 
-#[tokio::test]
-async fn what_a_write_shows_needs_the_right_to_read_in_an_eventual_namespace() {
+#[tokio::test(start_paused = true)]
+async fn eventual_write_result_needs_read_right() {
     let api = TestApi::of_both();
     let made = r#"{"name":"e","mode":"eventual","type":"counter"}"#;
     assert_eq!(api.request("POST", "/v1/namespaces", made).await.status, 201);

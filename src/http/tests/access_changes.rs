@@ -35,8 +35,8 @@ async fn end_of(response: Response) {
     tokio::time::timeout(HANGS, ended).await.expect("the response ends");
 }
 
-#[tokio::test]
-async fn a_node_that_must_require_tokens_serves_nobody_before_the_cluster_requires_them() {
+#[tokio::test(start_paused = true)]
+async fn node_with_admin_token_waits_for_auth() {
     let world = World::new();
     let catalog = world.catalog.send_replace(None);
     let options = HttpOptions { must_require_auth: true, ..HttpOptions::default() };
@@ -57,8 +57,8 @@ async fn a_node_that_must_require_tokens_serves_nobody_before_the_cluster_requir
     assert_eq!(read.status, 404, "no refused write took effect");
 }
 
-#[tokio::test]
-async fn a_node_can_join_by_its_certificate_and_do_nothing_else() {
+#[tokio::test(start_paused = true)]
+async fn node_certificate_allows_only_joining() {
     let api = TestApi::new(8);
     secure(&api.world);
     let node = CertificateOwner::Nodes([tetrarch_model::NodeId(4)].into());
@@ -81,8 +81,8 @@ async fn a_node_can_join_by_its_certificate_and_do_nothing_else() {
     }
 }
 
-#[tokio::test]
-async fn a_node_without_a_catalog_shows_its_state_and_no_namespaces() {
+#[tokio::test(start_paused = true)]
+async fn node_without_catalog_shows_only_its_state() {
     let world = World::new();
     world.catalog.send_replace(None);
     let api = TestApi::of(world.service(1, true), world, HttpOptions::default());
@@ -91,8 +91,8 @@ async fn a_node_without_a_catalog_shows_its_state_and_no_namespaces() {
     assert_eq!(api.with("GET", "/v1/namespaces", &headers, "").await.status, 503);
 }
 
-#[tokio::test]
-async fn a_watch_ends_when_tokens_are_required_or_its_own_is_revoked() {
+#[tokio::test(start_paused = true)]
+async fn watch_ends_when_its_access_ends() {
     let api = TestApi::new(8);
     let watch = "/v1/ns/default/watch?prefix=other/";
     let open = api.answer(get(watch, None)).await;
@@ -117,7 +117,7 @@ async fn a_watch_ends_when_tokens_are_required_or_its_own_is_revoked() {
     tokio::time::timeout(HANGS, rest).await.expect("the watch ends");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_long_poll_is_refused_when_its_token_is_revoked() {
     let api = TestApi::new(8);
     secure(&api.world);
@@ -131,7 +131,7 @@ async fn a_long_poll_is_refused_when_its_token_is_revoked() {
     assert_eq!(answer.status(), 503);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_ends_when_tokens_are_required() {
     let api = TestApi::new(8);
     let (lines, received) = tokio::sync::mpsc::channel::<Result<String, std::io::Error>>(1);
@@ -143,8 +143,8 @@ async fn a_batch_ends_when_tokens_are_required() {
     tokio::time::timeout(HANGS, lines.closed()).await.expect("nobody reads further lines");
 }
 
-#[tokio::test]
-async fn the_body_of_a_batch_breaks_off_when_its_token_is_revoked() {
+#[tokio::test(start_paused = true)]
+async fn batch_ends_when_its_token_is_revoked() {
     let api = TestApi::new(8);
     secure(&api.world);
     let (lines, received) = tokio::sync::mpsc::channel::<Result<String, std::io::Error>>(1);
@@ -170,8 +170,8 @@ async fn the_body_of_a_batch_breaks_off_when_its_token_is_revoked() {
     tokio::time::timeout(HANGS, lines.closed()).await.expect("nobody reads further lines");
 }
 
-#[tokio::test]
-async fn a_node_that_was_away_decides_by_the_newest_users_and_tokens() {
+#[tokio::test(start_paused = true)]
+async fn lagging_node_uses_the_newest_tokens() {
     let api = TestApi::new(8);
     secure(&api.world);
     assert_eq!(ask(&api, "admin", ("GET", "/v1/ns/default/keys/k"), "").await.status, 404);

@@ -12,8 +12,8 @@ fn body(answer: &super::Answer) -> Value {
     serde_json::from_slice(&answer.body).unwrap()
 }
 
-#[tokio::test]
-async fn a_plus_is_a_space_in_every_query_and_itself_in_a_path() {
+#[tokio::test(start_paused = true)]
+async fn plus_is_a_space_only_in_queries() {
     let api = TestApi::new(8);
     for key in ["my%20docs/a", "my+docs/b", "my%2Bdocs/c"] {
         let created = api.request("PUT", &format!("/v1/ns/default/keys/{key}"), "v").await;
@@ -51,8 +51,8 @@ async fn a_plus_is_a_space_in_every_query_and_itself_in_a_path() {
     assert_eq!(api.request("GET", "/v1/ns/default/keys/my+docs/b", "").await.status, 200);
 }
 
-#[tokio::test]
-async fn a_client_that_reads_changes_and_writes_back_stores_no_envelope() {
+#[tokio::test(start_paused = true)]
+async fn read_modify_write_stores_no_envelope() {
     let api = TestApi::new(8);
     let document = r#"{"count":1}"#;
     let stored = [("content-type", "application/json")];
@@ -84,8 +84,8 @@ async fn a_client_that_reads_changes_and_writes_back_stores_no_envelope() {
     }
 }
 
-#[tokio::test]
-async fn an_envelope_is_for_json_alone_and_for_its_own_media_type() {
+#[tokio::test(start_paused = true)]
+async fn envelope_needs_json_alone_or_its_own_type() {
     let api = TestApi::new(8);
     api.with("PUT", KEY, &[("content-type", "application/json")], "{}").await;
     let own = format!("{ENTRY_TYPE}, */*;q=0.1");
@@ -114,8 +114,8 @@ async fn an_envelope_is_for_json_alone_and_for_its_own_media_type() {
     }
 }
 
-#[tokio::test]
-async fn a_cache_tells_a_value_from_its_envelope_and_both_tags_name_the_write() {
+#[tokio::test(start_paused = true)]
+async fn value_and_envelope_have_distinct_etags() {
     let api = TestApi::new(8);
     let json = ("accept", "application/json");
     let written = api.request("PUT", KEY, "1").await.header("etag").to_owned();
@@ -151,8 +151,8 @@ async fn a_cache_tells_a_value_from_its_envelope_and_both_tags_name_the_write() 
     assert!(batch.body.starts_with(br#"{"n":1,"status":204"#), "{:?}", batch.body);
 }
 
-#[tokio::test]
-async fn a_cache_revalidates_reads_of_keys_and_stores_nothing_else() {
+#[tokio::test(start_paused = true)]
+async fn only_key_reads_are_cacheable() {
     let api = TestApi::new(8);
     api.request("PUT", KEY, "v").await;
     for (method, uri, status, keep) in [
@@ -182,8 +182,8 @@ async fn a_cache_revalidates_reads_of_keys_and_stores_nothing_else() {
     }
 }
 
-#[tokio::test]
-async fn no_route_lets_a_page_of_another_origin_change_anything() {
+#[tokio::test(start_paused = true)]
+async fn cross_origin_changes_are_refused() {
     let api = TestApi::new(8);
     let here = ("host", "localhost:7101");
     let form = ("content-type", "text/plain");
@@ -221,7 +221,7 @@ async fn no_route_lets_a_page_of_another_origin_change_anything() {
     assert_eq!(api.with("GET", KEY, &elsewhere, "").await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_namespace_named_keys_has_keys_by_key64() {
     let api = TestApi::new(8);
     assert_eq!(api.request("POST", "/v1/namespaces", r#"{"name":"keys"}"#).await.status, 201);
@@ -233,7 +233,7 @@ async fn a_namespace_named_keys_has_keys_by_key64() {
     assert_eq!(api.request("DELETE", uri, "").await.status, 204);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn conditions_by_time_count_only_without_tags() {
     let api = TestApi::new(8);
     let tag = api.request("PUT", KEY, "1").await.header("etag").to_owned();
@@ -254,8 +254,8 @@ async fn conditions_by_time_count_only_without_tags() {
     assert_eq!(api.with("DELETE", KEY, &both, "").await.status, 412);
 }
 
-#[tokio::test]
-async fn refusals_say_which_patches_are_taken_and_that_weak_tags_never_match() {
+#[tokio::test(start_paused = true)]
+async fn errors_explain_patch_types_and_weak_etags() {
     let api = TestApi::new(8);
     let tag = api.request("PUT", KEY, "1").await.header("etag").to_owned();
     let refused = api.with("PATCH", KEY, &[("content-type", "text/plain")], "2").await;
@@ -275,8 +275,8 @@ async fn refusals_say_which_patches_are_taken_and_that_weak_tags_never_match() {
     assert!(!strong.problem().detail.contains("weak"));
 }
 
-#[tokio::test]
-async fn an_eventual_namespace_answers_the_same_clients_in_the_same_way() {
+#[tokio::test(start_paused = true)]
+async fn eventual_namespace_negotiates_the_same_forms() {
     let api = TestApi::of_both();
     let made = api
         .request("POST", "/v1/namespaces", r#"{"name":"e","mode":"eventual","type":"mv"}"#)

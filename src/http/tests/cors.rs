@@ -25,7 +25,7 @@ async fn preflight(api: &TestApi, origin: &str) -> Answer {
     Answer { status: parts.status.as_u16(), headers: parts.headers, body }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_page_of_a_chosen_origin_can_read_and_write() {
     let api = api(&[PAGE]);
     access::secure(&api.world);
@@ -53,8 +53,8 @@ async fn a_page_of_a_chosen_origin_can_read_and_write() {
     assert_eq!((refused.status, refused.header("access-control-allow-origin")), (401, PAGE));
 }
 
-#[tokio::test]
-async fn a_page_of_another_origin_can_do_neither() {
+#[tokio::test(start_paused = true)]
+async fn other_origin_can_neither_read_nor_write() {
     for origins in [&[PAGE][..], &[]] {
         let api = api(origins);
         for origin in ["https://app.example.evil.example", "http://app.example", "null"] {

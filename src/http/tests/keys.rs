@@ -6,8 +6,8 @@ use super::TestApi;
 
 const KEY: &str = "/v1/ns/default/keys/k";
 
-#[tokio::test]
-async fn conditions_decide_about_writes_and_a_412_says_the_newest_tag() {
+#[tokio::test(start_paused = true)]
+async fn failed_condition_returns_the_newest_etag() {
     let api = TestApi::new(8);
     let missing = [("if-none-match", "*")];
     assert_eq!(api.with("PUT", KEY, &[("if-match", "*")], "v").await.status, 412);
@@ -39,8 +39,8 @@ async fn conditions_decide_about_writes_and_a_412_says_the_newest_tag() {
     assert_eq!(api.with("DELETE", KEY, &[("if-match", "*")], "").await.status, 204);
 }
 
-#[tokio::test]
-async fn reads_are_304_when_the_client_has_it_and_412_when_it_wants_another() {
+#[tokio::test(start_paused = true)]
+async fn conditional_reads_return_304_or_412() {
     let api = TestApi::new(8);
     assert_eq!(api.with("GET", KEY, &[("if-none-match", "*")], "").await.status, 404);
     let tag = api.request("PUT", KEY, "v").await.header("etag").to_owned();
@@ -67,8 +67,8 @@ async fn reads_are_304_when_the_client_has_it_and_412_when_it_wants_another() {
     }
 }
 
-#[tokio::test]
-async fn a_content_type_is_kept_or_refused_and_a_value_comes_raw_or_in_an_envelope() {
+#[tokio::test(start_paused = true)]
+async fn content_type_is_validated_and_returned() {
     let api = TestApi::new(8);
     let kind = [("content-type", "text/plain; charset=utf-8")];
     assert_eq!(api.with("PUT", KEY, &kind, "é").await.status, 201);
@@ -96,8 +96,8 @@ async fn a_content_type_is_kept_or_refused_and_a_value_comes_raw_or_in_an_envelo
     assert_eq!(api.with("PUT", KEY, &[("content-encoding", "gzip")], "v").await.status, 415);
 }
 
-#[tokio::test]
-async fn a_put_answers_with_the_new_or_the_old_value_when_asked() {
+#[tokio::test(start_paused = true)]
+async fn put_returns_new_or_previous_value() {
     let api = TestApi::new(8);
     let prefer = [("prefer", "return=representation")];
     let new = api.with("PUT", KEY, &prefer, "1").await;
@@ -112,8 +112,8 @@ async fn a_put_answers_with_the_new_or_the_old_value_when_asked() {
     assert_eq!((gone.status, &body["previous"]["value"]), (200, &json!("3")));
 }
 
-#[tokio::test]
-async fn a_key_that_clients_normalize_in_paths_works_with_key64() {
+#[tokio::test(start_paused = true)]
+async fn key64_reaches_keys_that_paths_normalize() {
     let api = TestApi::new(8);
     let uri = "/v1/ns/default/key?key64=Li4v_w";
     let created = api.request("PUT", uri, "v").await;
@@ -124,7 +124,7 @@ async fn a_key_that_clients_normalize_in_paths_works_with_key64() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn patches_of_all_kinds_apply_or_say_why_not() {
     let api = TestApi::new(8);
     let op = [("content-type", "application/kv-op+json")];
@@ -150,20 +150,20 @@ async fn patches_of_all_kinds_apply_or_say_why_not() {
     assert_eq!(api.request("GET", KEY, "").await.body.as_ref(), br#"{"a":2}"#);
 }
 
-#[tokio::test]
-async fn a_repeated_request_is_replayed_and_another_with_its_key_refused() {
+#[tokio::test(start_paused = true)]
+async fn idempotency_key_replays_only_the_same_request() {
     let api = TestApi::new(8);
-    let once = [("idempotency-key", "one"), ("content-type", "application/kv-op+json")];
-    let first = api.with("PATCH", KEY, &once, r#"{"add":5}"#).await;
-    let again = api.with("PATCH", KEY, &once, r#"{"add":5}"#).await;
+    let key_header = [("idempotency-key", "one"), ("content-type", "application/kv-op+json")];
+    let first = api.with("PATCH", KEY, &key_header, r#"{"add":5}"#).await;
+    let again = api.with("PATCH", KEY, &key_header, r#"{"add":5}"#).await;
     assert_eq!((again.status, again.header("kv-replayed")), (200, "?1"));
     assert_eq!((&first.body, first.header("kv-replayed")), (&again.body, ""));
-    let other = api.with("PATCH", KEY, &once, r#"{"add":6}"#).await;
+    let other = api.with("PATCH", KEY, &key_header, r#"{"add":6}"#).await;
     assert_eq!((other.status, other.problem().code.as_str()), (422, "idempotency_mismatch"));
 }
 
-#[tokio::test]
-async fn what_a_client_has_seen_comes_back_as_its_session() {
+#[tokio::test(start_paused = true)]
+async fn responses_extend_the_session() {
     let api = TestApi::new(8);
     let session = api.request("PUT", KEY, "v").await.header("kv-session").to_owned();
     assert!(!session.is_empty());
@@ -185,8 +185,8 @@ async fn what_a_client_has_seen_comes_back_as_its_session() {
     }
 }
 
-#[tokio::test]
-async fn a_transaction_does_one_of_two_things() {
+#[tokio::test(start_paused = true)]
+async fn transaction_executes_one_branch() {
     let api = TestApi::new(8);
     let uri = "/v1/ns/default/txn";
     let txn = json!({

@@ -8,7 +8,7 @@ fn body(answer: &super::Answer) -> Value {
     serde_json::from_slice(&answer.body).unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_namespace_is_made_changed_and_deleted() {
     let api = TestApi::new(8);
     let wanted = json!({"name": "orders", "layout": "ordered", "quota": 1000, "history": "90s"});
@@ -30,7 +30,7 @@ async fn a_namespace_is_made_changed_and_deleted() {
     assert_eq!(api.request("GET", uri, "").await.status, 404);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_namespaces_are_refused() {
     let api = TestApi::new(8);
     for (wanted, status) in [
@@ -57,16 +57,16 @@ async fn invalid_namespaces_are_refused() {
     assert_eq!(api.request("DELETE", "/v1/namespaces/never", "").await.status, 404);
 }
 
-#[tokio::test]
-async fn a_repeated_deletion_does_not_delete_a_newer_namespace() {
+#[tokio::test(start_paused = true)]
+async fn repeated_deletion_spares_a_newer_namespace() {
     let api = TestApi::new(8);
     let uri = "/v1/namespaces/orders";
     let make = || api.with("POST", "/v1/namespaces", &[], r#"{"name":"orders"}"#);
     assert_eq!(make().await.status, 201);
-    let once = [("idempotency-key", "gone-1")];
-    assert_eq!(api.with("DELETE", uri, &once, "").await.status, 202);
+    let key_header = [("idempotency-key", "gone-1")];
+    assert_eq!(api.with("DELETE", uri, &key_header, "").await.status, 202);
     assert_eq!(make().await.status, 201);
-    let late = api.with("DELETE", uri, &once, "").await;
+    let late = api.with("DELETE", uri, &key_header, "").await;
     assert_eq!((late.status, late.header("kv-replayed")), (202, "?1"));
     assert_eq!(api.request("GET", uri, "").await.status, 200);
     let patch = |quota: u64, key: &'static str| {
@@ -81,7 +81,7 @@ async fn a_repeated_deletion_does_not_delete_a_newer_namespace() {
     assert_eq!(patch(9, "p1").await.problem().code, "idempotency_mismatch");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lease_lives_until_it_is_ended() {
     let api = TestApi::new(8);
     let granted = api.request("POST", "/v1/leases", r#"{"ttl":"30s"}"#).await;
@@ -99,7 +99,7 @@ async fn a_lease_lives_until_it_is_ended() {
     assert_eq!(api.request("GET", "/v1/leases/xyz", "").await.status, 400);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lock_has_one_holder_and_is_released_by_its_token() {
     let api = TestApi::new(8);
     let uri = "/v1/ns/default/locks/jobs/nightly";
@@ -114,12 +114,12 @@ async fn a_lock_has_one_holder_and_is_released_by_its_token() {
         assert_eq!(api.request("DELETE", &format!("{uri}{query}"), "").await.status, status);
     }
     assert_eq!(api.request("DELETE", &format!("{uri}?token={token}"), "").await.status, 200);
-    for wanted in [r"{}", r#"{"ttl":"10s","lease":"00000000000000aa"}"#, r#"{"ttl":"1"}"#] {
+    for wanted in [r"{}", r#"{"ttl":"10s","lease":"00000000000000aa"}"#, r#"{"ttl":"1x"}"#] {
         assert_eq!(api.request("POST", uri, wanted).await.status, 400, "{wanted}");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_limits_and_the_description_can_be_read() {
     let api = TestApi::new(8);
     let limits = body(&api.request("GET", "/v1/limits", "").await);
@@ -128,7 +128,7 @@ async fn the_limits_and_the_description_can_be_read() {
     assert!(description["openapi"].as_str().unwrap().starts_with("3.1"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_returns_digests_of_its_own_replicas() {
     let api = TestApi::new(8);
     let made = body(&api.request("GET", "/v1/cluster/digest", "").await);
@@ -143,7 +143,7 @@ async fn a_node_returns_digests_of_its_own_replicas() {
     assert!(late.status == 200 || late.problem().code == "unavailable");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_switch_is_checked_begun_watched_and_cancelled() {
     let api = TestApi::new(8);
     let uri = "/v1/namespaces/default/switch";

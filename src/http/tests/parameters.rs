@@ -11,8 +11,8 @@ use crate::parameters::sets::BY_OPERATION;
 /// Creates an API with the linearizable namespace `default` and the eventual namespace `e`.
 async fn api_with_both_modes() -> TestApi {
     let api = TestApi::of_both();
-    let created = api.request("POST", "/v1/namespaces", r#"{"name":"e","mode":"eventual"}"#).await;
-    assert_eq!(created.status, 201);
+    let namespace = r#"{"name":"e","mode":"eventual","type":"lww"}"#;
+    assert_eq!(api.request("POST", "/v1/namespaces", namespace).await.status, 201);
     api
 }
 
@@ -26,7 +26,7 @@ async fn accepted_names(api: &TestApi, method: &str, path: &str) -> Vec<String> 
     known.split(", ").filter(|name| *name != "none").map(str::to_owned).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn routes_accept_the_described_query_parameters() {
     let (api, document) = (api_with_both_modes().await, document());
     let mut without_operation: BTreeSet<_> = BY_OPERATION.iter().map(|(id, _)| *id).collect();
@@ -58,7 +58,7 @@ async fn routes_accept_the_described_query_parameters() {
     assert!(without_operation.is_empty(), "{without_operation:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn linearizable_namespaces_refuse_eventual_parameters() {
     let api = api_with_both_modes().await;
     for (method, path, name) in [
@@ -76,7 +76,7 @@ async fn linearizable_namespaces_refuse_eventual_parameters() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn composed_durations_are_returned_with_one_unit() {
     let api = TestApi::new(8);
     assert_eq!(api.request("PUT", "/v1/ns/default/keys/k?ttl=1h30m", "v").await.status, 201);
@@ -85,7 +85,7 @@ async fn composed_durations_are_returned_with_one_unit() {
     assert_eq!(namespace["history"], "90s");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn extreme_durations_cause_no_overflow() {
     let api = TestApi::new(8);
     let key = "/v1/ns/default/keys/k";

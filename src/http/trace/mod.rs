@@ -156,9 +156,9 @@ pub(super) async fn trace(
     let (parts, _) = request.into_parts();
     let namespace = namespace_path(parts.uri.path())?;
     let query = Query::of(parts.uri.query(), sets::TRACE.names())?;
-    let lasts = query.get(&DURATION)?.unwrap_or(TRACE_TIME_DEFAULT);
+    let duration = query.get(&DURATION)?.unwrap_or(TRACE_TIME_DEFAULT);
     let max = query.get(&RECORDS)?.unwrap_or(TRACE_RECORDS_MAX);
-    if lasts > TRACE_TIME_MAX || !(1..=TRACE_RECORDS_MAX).contains(&max) {
+    if duration > TRACE_TIME_MAX || !(1..=TRACE_RECORDS_MAX).contains(&max) {
         let hours = TRACE_TIME_MAX.as_secs() / 3_600;
         let detail = format!("a trace has at most {hours}h and {TRACE_RECORDS_MAX} records");
         return Err(HttpError::invalid(detail));
@@ -166,7 +166,7 @@ pub(super) async fn trace(
     let salt = query.get(&SALT)?.map(|salt| xxh3_64(salt.as_bytes()));
     state.service.check_namespace_exists(&namespace, &request_ctx.context()).await?;
     let env = state.service.env();
-    let (queue, taken) = mpsc::channel(TRACE_QUEUE_RECORDS);
+    let (queue, receiver) = mpsc::channel(TRACE_QUEUE_RECORDS);
     let head = TraceHead {
         trace: TRACE_VERSION,
         namespace: namespace.clone(),
@@ -178,10 +178,10 @@ pub(super) async fn trace(
     let began = env.clock.now();
     let missed = AtomicU64::new(0);
     let recording = Recording { namespace, began, salt, queue, missed };
-    let running = state.traces.begin(recording);
-    let running = running
+    let guard = state.traces.begin(recording);
+    let guard = guard
         .ok_or_else(|| HttpError::overloaded("this node runs as many recordings as it can"))?;
-    let lines = lines(head, running, taken, (Instant::now() + lasts, max), env.clone());
+    let lines = lines(head, guard, receiver, Instant::now() + duration, max, env.clone());
     let mut response = Response::new(Body::from_stream(lines));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(NDJSON));
@@ -193,9 +193,10 @@ pub(super) async fn trace(
 
 fn lines(
     head: TraceHead,
-    running: RecordingGuard,
-    mut taken: mpsc::Receiver<TraceRecord>,
-    (until, max): (Instant, u64),
+    guard: RecordingGuard,
+    mut receiver: mpsc::Receiver<TraceRecord>,
+    until: Instant,
+    max: u64,
     env: Env,
 ) -> impl futures_util::Stream<Item = Result<Bytes, Infallible>> {
     async_stream::stream! {
@@ -211,7 +212,7 @@ fn lines(
             let record = tokio::select! {
                 biased;
                 () = env.tasks.waits_ended() => break "stopping",
-                record = taken.recv() => record,
+                record = receiver.recv() => record,
                 () = sleep_until(tick) => {
                     if Instant::now() >= until {
                         break "time";
@@ -223,7 +224,7 @@ fn lines(
                 }
             };
             let mut text = Vec::new();
-            let gap = running.recording.missed.swap(0, Ordering::Relaxed);
+            let gap = guard.recording.missed.swap(0, Ordering::Relaxed);
             if gap > 0 {
                 missed += gap;
                 line(&mut text, &TraceMissed { missed: gap });
@@ -235,17 +236,17 @@ fn lines(
                 line(&mut text, &record);
                 records += 1;
                 let room = records < max && text.len() < CHUNK_BYTES;
-                next = room.then(|| taken.try_recv().ok()).flatten();
+                next = room.then(|| receiver.try_recv().ok()).flatten();
             }
             yield Ok(Bytes::from(text));
             if Instant::now() >= until {
                 break "time";
             }
         };
-        missed += running.recording.missed.swap(0, Ordering::Relaxed);
+        missed += guard.recording.missed.swap(0, Ordering::Relaxed);
         let mut text = Vec::new();
         line(&mut text, &TraceEnd { end: end.to_owned(), records, missed });
-        drop(running);
+        drop(guard);
         yield Ok(Bytes::from(text));
     }
 }

@@ -36,7 +36,7 @@ pub(in super::super) struct RequestOrigin(pub(in super::super) SocketAddr);
 pub(super) struct PendingRecord {
     record: TraceRecord,
     key: Option<Bytes>,
-    seen: Arc<ObservedBody>,
+    observed_body: Arc<ObservedBody>,
 }
 
 /// What is recorded of a request's body.
@@ -69,7 +69,7 @@ pub(super) fn op(route: &str, method: &Method) -> Option<&'static str> {
 impl PendingRecord {
     /// Begins a record from the head of a request, and observes its body from now on.
     pub(super) fn of(op: &'static str, request: &mut Request) -> Self {
-        let seen = Arc::new(ObservedBody::default());
+        let observed_body = Arc::new(ObservedBody::default());
         let headers = request.headers();
         let tag = |name: &str| headers.get(name).map(|value| short(value.as_bytes()));
         let kind =
@@ -97,7 +97,7 @@ impl PendingRecord {
             ..TraceRecord::default()
         };
         if !request.body().is_end_stream() {
-            let observed = Arc::clone(&seen);
+            let observed = Arc::clone(&observed_body);
             let body = std::mem::take(request.body_mut());
             *request.body_mut() = Body::new(body.map_frame(move |frame| {
                 if let Some(data) = frame.data_ref() {
@@ -106,16 +106,16 @@ impl PendingRecord {
                 frame
             }));
         }
-        Self { record, key, seen }
+        Self { record, key, observed_body }
     }
 
     /// Completes the record. It is the same for all recordings, except for their own start times
     /// and hashes.
     pub(super) fn answered(mut self, response: &Response, outcome: Outcome) -> FinishedRecord {
         let record = &mut self.record;
-        record.bytes = self.seen.bytes.load(Ordering::Relaxed);
+        record.bytes = self.observed_body.bytes.load(Ordering::Relaxed);
         if record.kind.is_none() && record.op == "patch" {
-            record.kind = kind_of(&self.seen.head.lock()).map(str::to_owned);
+            record.kind = kind_of(&self.observed_body.head.lock()).map(str::to_owned);
         }
         record.answer_bytes = response.body().size_hint().exact();
         record.status = response.status().as_u16();

@@ -46,8 +46,8 @@ async fn some_requests(api: &TestApi) {
     api.request("PUT", "/v1/ns/nope/keys/a", "v").await;
 }
 
-#[tokio::test]
-async fn a_record_has_the_condition_and_the_outcome_but_no_value() {
+#[tokio::test(start_paused = true)]
+async fn record_has_condition_and_outcome_but_no_value() {
     let api = TestApi::new(8);
     let lines = recorded(&api, "records=5", some_requests).await;
     let TraceLine::Head(head) = &lines[0] else { panic!("{:?}", lines[0]) };
@@ -68,8 +68,8 @@ async fn a_record_has_the_condition_and_the_outcome_but_no_value() {
     assert!(!text.contains("hello"), "{text}");
 }
 
-#[tokio::test]
-async fn with_a_salt_keys_are_hashed_and_equal_keys_have_equal_hashes() {
+#[tokio::test(start_paused = true)]
+async fn salt_hashes_keys_consistently() {
     let api = TestApi::new(8);
     let lines = recorded(&api, "records=5&salt=x", some_requests).await;
     let records = records(&lines);
@@ -84,7 +84,7 @@ async fn with_a_salt_keys_are_hashed_and_equal_keys_have_equal_hashes() {
 
 // In virtual time, so that a busy machine still completes all requests within the second.
 #[tokio::test(start_paused = true)]
-async fn records_beyond_the_queue_are_counted_and_delay_no_request() {
+async fn full_queue_counts_records_and_delays_nothing() {
     let api = TestApi::new(8);
     let many = TRACE_QUEUE_RECORDS + 7;
     let lines = recorded(&api, "duration=1s", async |api| {
@@ -98,7 +98,7 @@ async fn records_beyond_the_queue_are_counted_and_delay_no_request() {
     assert_eq!(end.records, u64::try_from(TRACE_QUEUE_RECORDS).unwrap());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_recording_is_bounded_and_ends_with_its_stream() {
     let api = TestApi::new(8);
     for query in ["duration=2h", "records=0", "records=99999999999", "values=1"] {

@@ -7,7 +7,7 @@ use crate::tests::TestApi;
 
 const WATCH: &str = "/v1/ns/default/watch";
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn events_of_sse_have_a_type_an_id_and_the_change() {
     let api = TestApi::new(8);
     api.request("PUT", "/v1/ns/default/keys/k", "v").await;
@@ -27,8 +27,8 @@ async fn events_of_sse_have_a_type_an_id_and_the_change() {
     assert!(text.ends_with("\n\n"));
 }
 
-#[tokio::test]
-async fn a_long_poll_returns_events_or_a_cursor_to_resume_from() {
+#[tokio::test(start_paused = true)]
+async fn long_poll_returns_events_or_a_cursor() {
     let api = TestApi::new(8);
     let nothing = api.with("GET", WATCH, &[("prefer", "wait=0")], "").await;
     assert_eq!(nothing.status, 204);
@@ -55,7 +55,7 @@ async fn a_long_poll_returns_events_or_a_cursor_to_resume_from() {
     assert_eq!(body["events"][0]["type"], "delete");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_and_outdated_watches_are_refused() {
     let api = TestApi::new(8);
     api.request("PUT", "/v1/ns/default/keys/k", "v").await;
@@ -78,7 +78,7 @@ async fn invalid_and_outdated_watches_are_refused() {
     assert!(problem.restart.is_some());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_single_key_is_watched_and_no_other() {
     let api = TestApi::new(8);
     for key in ["k", "k2", "k", "k%00"] {

@@ -20,7 +20,7 @@ fn as_any(text: &str) -> Parsed {
 }
 
 #[test]
-fn plain_lines_have_their_usual_meaning() {
+fn fast_parser_agrees_with_full_parser() {
     for text in [
         r#"{"put":"a","value":"1"}"#,
         r#" { "id" : "x", "value" : "", "put" : "a\n\u00e9" } "#,
@@ -34,7 +34,7 @@ fn plain_lines_have_their_usual_meaning() {
 }
 
 #[test]
-fn lines_that_are_not_plain_are_left_to_the_other_parser() {
+fn fast_parser_declines_complex_lines() {
     for text in [
         r#"{"put":"a","value":"1","ttl":"1m"}"#,
         r#"{"put":"a","value":"1","if_match":"*"}"#,

@@ -13,7 +13,7 @@ pub(crate) struct ConnectionLimits {
     pub(super) idle: Duration,
     pub(super) stall: Duration,
     /// Whether a connection ends after one request. With HTTP/1.1 the response says so.
-    pub(super) once: bool,
+    pub(super) has_one_request: bool,
 }
 
 impl Default for ConnectionLimits {
@@ -23,7 +23,7 @@ impl Default for ConnectionLimits {
             head: HTTP_HEADER_TIMEOUT,
             idle: HTTP_IDLE_TIMEOUT,
             stall: HTTP_WRITE_STALL_MAX,
-            once: false,
+            has_one_request: false,
         }
     }
 }

@@ -142,7 +142,7 @@ impl<M: Future<Output = ()>, S: ClientStream> Driver<'_, M, S> {
         let ended = self.connection.as_mut().poll(&mut cx);
         if self.streams.add_spawned() {
             self.was_used = true;
-            if self.limits.once {
+            if self.limits.has_one_request {
                 self.close();
             }
         }

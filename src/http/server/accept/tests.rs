@@ -2,16 +2,17 @@
 
 use axum::Router;
 use axum::routing::get;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::*;
 use crate::limits::HTTP_FIRST_REQUEST_MIN;
+use crate::tests::sockets;
 use tetrarch_runtime::clock::ManualClock;
 
 mod http2;
 mod tls;
 
-async fn exchange(stream: &mut TcpStream, request: &str) -> String {
+async fn exchange(stream: &mut impl ClientStream, request: &str) -> String {
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
     while !answer.ends_with(b"done") {
@@ -50,7 +51,8 @@ async fn a_stop_completes_the_requests_in_progress() {
     tokio::time::timeout(HTTP_DRAIN_MAX, both).await.expect("the server ends by itself");
 }
 
-/// A server with low limits, and a client that sends raw bytes.
+/// A server on a socket, for tests of accepting and of TLS. It needs the real clock, so a limit of
+/// time must not be short unless the test waits for it.
 struct TestServer {
     address: SocketAddr,
     closing: CancellationToken,
@@ -67,26 +69,23 @@ impl TestServer {
         tls: Option<ServerTls>,
     ) -> Self {
         let env = Env::tokio();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = sockets::listen();
         let address = listener.local_addr().unwrap();
         let closing = CancellationToken::new();
         let (stops, tasks) = (closing.clone(), env.tasks.clone());
         let serving =
-            async move { serve_within(listener, router.into(), &env, stops, (limits, tls)).await };
+            async move { serve_within(listener, router.into(), &env, stops, limits, tls).await };
         tasks.spawn("a server under test", serving);
         Self { address, closing }
     }
 
     async fn connect(&self) -> TcpStream {
-        TcpStream::connect(self.address).await.unwrap()
+        sockets::connect(self.address).await
     }
 
     /// Sends bytes and reads until the server closes.
     async fn send_until_closed(&self, bytes: &[u8]) -> String {
-        let mut stream = self.connect().await;
-        // The server may close before it has read everything.
-        drop(stream.write_all(bytes).await);
-        until_closed(&mut stream).await
+        send_until_closed(self.connect().await, bytes).await
     }
 }
 
@@ -96,7 +95,52 @@ impl Drop for TestServer {
     }
 }
 
-async fn until_closed(stream: &mut TcpStream) -> String {
+/// A server whose connections are pipes in memory, for tests with paused time.
+struct MemoryServer {
+    env: Env,
+    service: HttpService,
+    limits: ConnectionLimits,
+    closing: CancellationToken,
+}
+
+impl ClientStream for DuplexStream {
+    const RECORDS_WRITES: bool = false;
+}
+
+impl MemoryServer {
+    fn new(router: Router, limits: ConnectionLimits) -> Self {
+        let closing = CancellationToken::new();
+        Self { env: Env::tokio(), service: router.into(), limits, closing }
+    }
+
+    fn connect(&self) -> DuplexStream {
+        let (client_end, server_end) = tokio::io::duplex(64 * 1024);
+        let client = Client {
+            service: self.service.clone(),
+            from: SocketAddr::from(([127, 0, 0, 1], 1)),
+            identity: None,
+            tasks: self.env.tasks.clone(),
+            closing: self.closing.clone(),
+            tracked: ConnectionTracker::default().track(Arc::clone(&self.env.clock)),
+            limits: self.limits,
+        };
+        self.env.tasks.spawn("a connection under test", serve_client(server_end, client));
+        client_end
+    }
+
+    /// Sends bytes and reads until the server closes.
+    async fn send_until_closed(&self, bytes: &[u8]) -> String {
+        send_until_closed(self.connect(), bytes).await
+    }
+}
+
+async fn send_until_closed(mut stream: impl ClientStream, bytes: &[u8]) -> String {
+    // The server may close before it has read everything.
+    drop(stream.write_all(bytes).await);
+    until_closed(&mut stream).await
+}
+
+async fn until_closed(stream: &mut impl ClientStream) -> String {
     let mut answer = Vec::new();
     let mut bytes = [0; 4096];
     while let Ok(count) = stream.read(&mut bytes).await {
@@ -111,21 +155,32 @@ async fn until_closed(stream: &mut TcpStream) -> String {
 fn low_limits() -> ConnectionLimits {
     let short = Duration::from_millis(50);
     let idle = Duration::from_secs(60);
-    ConnectionLimits { connections: 2, head: short, idle, stall: short, once: false }
+    ConnectionLimits { connections: 2, head: short, idle, stall: short, has_one_request: false }
+}
+
+fn high_limits() -> ConnectionLimits {
+    let long = Duration::from_secs(60);
+    ConnectionLimits {
+        connections: 64,
+        head: long,
+        idle: long,
+        stall: long,
+        has_one_request: false,
+    }
 }
 
 fn done() -> Router {
     Router::new().route("/", get(|| async { "done" }))
 }
 
-#[tokio::test]
-async fn a_slow_head_closes_its_connection_and_an_idle_one_stays_open() {
-    let server = TestServer::start(done(), low_limits()).await;
-    let mut idle = server.connect().await;
+#[tokio::test(start_paused = true)]
+async fn head_timeout_spares_idle_connections() {
+    let server = MemoryServer::new(done(), low_limits());
+    let mut idle = server.connect();
     assert!(
         exchange(&mut idle, "GET / HTTP/1.1\r\nhost: x\r\n\r\n").await.starts_with("HTTP/1.1 200")
     );
-    let mut slow = server.connect().await;
+    let mut slow = server.connect();
     slow.write_all(b"GET / HT").await.unwrap();
     // The server closes the connection; half a head gets no response.
     assert_eq!(until_closed(&mut slow).await, "");
@@ -135,7 +190,7 @@ async fn a_slow_head_closes_its_connection_and_an_idle_one_stays_open() {
 }
 
 #[tokio::test]
-async fn idle_connections_are_closed_when_a_new_one_needs_a_permit() {
+async fn idle_connections_are_evicted_for_new_ones() {
     let server = TestServer::start(
         done(),
         ConnectionLimits { head: Duration::from_secs(60), ..low_limits() },
@@ -155,7 +210,7 @@ async fn idle_connections_are_closed_when_a_new_one_needs_a_permit() {
 }
 
 #[test]
-fn a_connection_is_not_idle_before_its_client_had_time_for_a_request() {
+fn new_connection_is_not_evicted() {
     let (tracker, clock) = (ConnectionTracker::default(), Arc::new(ManualClock::default()));
     let new = tracker.track(clock.clone());
     clock.advance(2 * HTTP_FIRST_REQUEST_MIN);
@@ -169,7 +224,7 @@ fn a_connection_is_not_idle_before_its_client_had_time_for_a_request() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_its_response_is_disconnected() {
+async fn stalled_reader_is_disconnected() {
     let dropped = CancellationToken::new();
     let guard = dropped.clone();
     let endless = move || async move {
@@ -186,10 +241,9 @@ async fn a_client_that_does_not_read_its_response_is_disconnected() {
     drop(stream);
 }
 
-#[tokio::test]
-async fn what_is_not_http_is_refused_and_the_connection_closed() {
-    let server =
-        TestServer::start(done(), ConnectionLimits { connections: 64, ..low_limits() }).await;
+#[tokio::test(start_paused = true)]
+async fn malformed_http_closes_the_connection() {
+    let server = MemoryServer::new(done(), low_limits());
     let giant = format!("GET / HTTP/1.1\r\nhost: x\r\nx: {}\r\n\r\n", "y".repeat(128 * 1024));
     let many = format!("GET / HTTP/1.1\r\nhost: x\r\n{}\r\n", "x: y\r\n".repeat(200));
     for (bytes, status) in [
@@ -213,7 +267,7 @@ async fn what_is_not_http_is_refused_and_the_connection_closed() {
 }
 
 #[tokio::test]
-async fn a_client_that_closes_its_sending_side_gets_its_response() {
+async fn half_closed_client_gets_its_response() {
     let served = CancellationToken::new();
     let begun = served.clone();
     // Responds only after the client has closed its sending side.
@@ -222,7 +276,7 @@ async fn a_client_that_closes_its_sending_side_gets_its_response() {
         tokio::time::sleep(Duration::from_millis(20)).await;
         vec![body.first().copied().unwrap_or(b'x'); 1 << 20]
     };
-    let limits = ConnectionLimits { stall: Duration::from_secs(60), ..low_limits() };
+    let limits = high_limits();
     let server =
         TestServer::start(Router::new().route("/", axum::routing::any(late)), limits).await;
     for request in [
@@ -240,7 +294,7 @@ async fn a_client_that_closes_its_sending_side_gets_its_response() {
     assert!(served.is_cancelled());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_that_waits_ends_with_its_client() {
     let (begun, dropped) = (CancellationToken::new(), CancellationToken::new());
     let (begins, ends) = (begun.clone(), dropped.clone());
@@ -251,12 +305,11 @@ async fn a_request_that_waits_ends_with_its_client() {
         begins.cancel();
         std::future::pending::<()>().await;
     };
-    let server = TestServer::start(
+    let server = MemoryServer::new(
         Router::new().route("/v1/ns/a/locks/a", axum::routing::post(waits)),
         low_limits(),
-    )
-    .await;
-    let mut stream = server.connect().await;
+    );
+    let mut stream = server.connect();
     stream
         .write_all(b"POST /v1/ns/a/locks/a HTTP/1.1\r\nhost: x\r\ncontent-length: 1\r\n\r\n1")
         .await
@@ -266,10 +319,9 @@ async fn a_request_that_waits_ends_with_its_client() {
     dropped.cancelled().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_names_its_host_exactly_once() {
-    let server =
-        TestServer::start(done(), ConnectionLimits { connections: 64, ..low_limits() }).await;
+    let server = MemoryServer::new(done(), low_limits());
     for (hosts, status) in [("", "400"), ("host: x\r\nhost: x\r\n", "400"), ("host: x\r\n", "200")]
     {
         let request = format!("GET / HTTP/1.1\r\n{hosts}connection: close\r\n\r\n");
@@ -291,7 +343,7 @@ async fn connections_queue_up_until_they_are_accepted() {
     drop(listener);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_incomplete_body_ends_its_request_at_once() {
     let failed = CancellationToken::new();
     let fails = failed.clone();
@@ -301,8 +353,8 @@ async fn an_incomplete_body_ends_its_request_at_once() {
         fails.cancel();
     };
     let server =
-        TestServer::start(Router::new().route("/", axum::routing::put(reads)), low_limits()).await;
-    let mut stream = server.connect().await;
+        MemoryServer::new(Router::new().route("/", axum::routing::put(reads)), low_limits());
+    let mut stream = server.connect();
     stream.write_all(b"PUT / HTTP/1.1\r\nhost: x\r\ncontent-length: 9\r\n\r\n123").await.unwrap();
     stream.shutdown().await.unwrap();
     failed.cancelled().await;

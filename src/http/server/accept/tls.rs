@@ -42,15 +42,15 @@ pub struct ServerTls {
     pub accepts_plain: bool,
 }
 
-/// The way of connections to a node with a certificate.
+/// Serves the connections of a node with a certificate.
 #[derive(Clone, Debug)]
-pub(super) struct TlsEntrance {
+pub(super) struct TlsListener {
     certificates: NodeTls,
     /// The service that refuses clients without TLS; `None` if they are served.
     refuses_plain: Option<HttpService>,
 }
 
-impl TlsEntrance {
+impl TlsListener {
     pub(super) fn new(tls: ServerTls, env: &Env) -> Self {
         let refuses_plain = (!tls.accepts_plain).then(|| without_tls(env));
         Self { certificates: tls.certificates, refuses_plain }
@@ -65,7 +65,7 @@ impl TlsEntrance {
             Some(Ok(_)) => {
                 if let Some(refuses) = self.refuses_plain {
                     client.service = refuses;
-                    client.limits.once = true;
+                    client.limits.has_one_request = true;
                 }
                 return serve_client(stream, client).await;
             }

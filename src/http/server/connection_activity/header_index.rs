@@ -74,7 +74,7 @@ mod tests {
     use crate::server::header_text::formatted;
 
     #[test]
-    fn the_first_value_of_each_name_is_indexed_and_no_other_one() {
+    fn only_first_value_of_a_header_is_indexed() {
         let (index, clock) = (HeaderIndex::default(), ManualClock::default());
         let response = |names: &[&'static str]| {
             let value = formatted(format_args!("a")).unwrap();

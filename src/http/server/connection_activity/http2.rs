@@ -184,11 +184,12 @@ impl hyper::service::Service<Request<Incoming>> for Http2Service {
         let has_too_many_headers = request.headers().len() > HTTP_HEADERS_MAX;
         let is_head = *request.method() == Method::HEAD;
         let is_batch = *request.method() == Method::POST && resource(&request) == "batch";
-        let mut leave = if request.method().is_safe() { Leave::Ends } else { Leave::GoesOn };
+        let mut on_disconnect =
+            if request.method().is_safe() { OnDisconnect::Ends } else { OnDisconnect::GoesOn };
         if Waits::of(&request) == Waits::ForLock {
             let (may_wait, activity) = MayWait::of_stream(Arc::clone(&requests.activity.clock));
             request.extensions_mut().insert(may_wait);
-            leave = Leave::EndsIfItWaits(activity);
+            on_disconnect = OnDisconnect::EndsIfItWaits(activity);
         }
         if let Some(identity) = &requests.identity {
             identity.insert(request.extensions_mut());
@@ -221,13 +222,13 @@ impl hyper::service::Service<Request<Incoming>> for Http2Service {
             // hyper omits the body of a response to HEAD only with HTTP/1.1.
             if is_head { response.map(|_body| Body::empty()) } else { response }
         });
-        Http2Request { answer: Some(answer), leave, is_batch, requests }
+        Http2Request { answer: Some(answer), on_disconnect, is_batch, requests }
     }
 }
 
 /// What happens to a request when its client leaves before the response.
 #[derive(Debug)]
-enum Leave {
+enum OnDisconnect {
     /// It is dropped: it changes nothing.
     Ends,
     GoesOn,
@@ -239,7 +240,7 @@ enum Leave {
 pub(crate) struct Http2Request {
     /// `None` once there is a response.
     answer: Option<Pin<Box<dyn Future<Output = Response<Body>> + Send>>>,
-    leave: Leave,
+    on_disconnect: OnDisconnect,
     is_batch: bool,
     requests: Arc<Http2Requests>,
 }
@@ -264,10 +265,10 @@ impl Future for Http2Request {
 impl Drop for Http2Request {
     fn drop(&mut self) {
         let Some(answer) = self.answer.take() else { return };
-        let goes_on = match &self.leave {
-            Leave::Ends => false,
-            Leave::GoesOn => true,
-            Leave::EndsIfItWaits(activity) => activity.phase() != Phase::Bound,
+        let goes_on = match &self.on_disconnect {
+            OnDisconnect::Ends => false,
+            OnDisconnect::GoesOn => true,
+            OnDisconnect::EndsIfItWaits(activity) => activity.phase() != Phase::Bound,
         };
         // After a panic the node stops.
         if goes_on && !std::thread::panicking() {

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_protocol_is_found_however_the_first_bytes_are_split() {
+    fn protocol_is_detected_across_split_reads() {
         let sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n....";
         for first in 1..sent.len() {
             for second in 0..sent.len() - first {
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_of_http1_are_none_of_http2() {
+    fn http1_is_not_detected_as_http2() {
         for request in ["PUT / HTTP/1.1\r\n", "PRI / HTTP/1.1\r\n", "GET /PRI * HTTP/2.0\r\n"] {
             let mut bytes = FirstBytes::default();
             for part in request.as_bytes().chunks(3) {

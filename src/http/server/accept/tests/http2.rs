@@ -1,4 +1,4 @@
-//! Tests of HTTP/2 connections, with a real client over a socket.
+//! Tests of HTTP/2 connections, with a real client.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -18,8 +18,8 @@ type H2Sender = h2::client::SendRequest<Bytes>;
 
 /// Connects a client, whose connection is driven by a task. The token is cancelled when the
 /// connection has ended.
-async fn connected(server: &TestServer) -> (SendRequest<Body>, CancellationToken) {
-    let stream = TokioIo::new(server.connect().await);
+async fn connected(stream: impl ClientStream) -> (SendRequest<Body>, CancellationToken) {
+    let stream = TokioIo::new(stream);
     let (sender, connection) = handshake(TokioExecutor::new(), stream).await.unwrap();
     let ended = CancellationToken::new();
     let ends = ended.clone().drop_guard();
@@ -31,8 +31,7 @@ async fn connected(server: &TestServer) -> (SendRequest<Body>, CancellationToken
 }
 
 /// Connects a client that reads at most `window` bytes of each response.
-async fn connected_with_window(server: &TestServer, window: u32) -> H2Sender {
-    let stream = server.connect().await;
+async fn connected_with_window(stream: impl ClientStream, window: u32) -> H2Sender {
     let mut builder = h2::client::Builder::new();
     let (sender, connection) = builder.initial_window_size(window).handshake(stream).await.unwrap();
     Env::tokio().tasks.spawn("a client under test", async move { drop(connection.await) });
@@ -54,11 +53,6 @@ async fn text_of(response: Response<Incoming>) -> (StatusCode, String) {
     (status, String::from_utf8(body.to_vec()).unwrap())
 }
 
-fn roomy() -> ConnectionLimits {
-    let long = Duration::from_secs(60);
-    ConnectionLimits { connections: 64, head: long, idle: long, stall: long, once: false }
-}
-
 /// A body without end, and a token that is cancelled when it is dropped.
 fn endless() -> (Router, CancellationToken) {
     let dropped = CancellationToken::new();
@@ -76,7 +70,7 @@ fn endless() -> (Router, CancellationToken) {
     (done().route("/endless", get(answer.clone())).route("/v1/ns/a/batch", post(answer)), dropped)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_at_once_get_their_own_responses() {
     let (now, max) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let seen = Arc::clone(&max);
@@ -86,8 +80,8 @@ async fn requests_at_once_get_their_own_responses() {
         now.fetch_sub(1, Ordering::Relaxed);
         format!("{name} {}", String::from_utf8_lossy(&body)).repeat(name % 20 + 1)
     };
-    let server = TestServer::start(Router::new().route("/{name}", any(answer)), roomy()).await;
-    let (sender, _) = connected(&server).await;
+    let server = MemoryServer::new(Router::new().route("/{name}", any(answer)), high_limits());
+    let (sender, _) = connected(server.connect()).await;
     // The client delays those beyond the limit.
     let count = HTTP2_STREAMS_MAX as usize + 100;
     let responses = join_all((0..count).map(|name| {
@@ -105,13 +99,13 @@ async fn requests_at_once_get_their_own_responses() {
     assert!((20..=HTTP2_STREAMS_MAX as usize).contains(&most), "{most} at the same time");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn http2_begins_however_its_first_bytes_are_split() {
-    let server = TestServer::start(done(), roomy()).await;
+    let server = MemoryServer::new(done(), high_limits());
     // The preface and an empty SETTINGS frame.
     let begin = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     let connect = async |split: usize| {
-        let mut stream = server.connect().await;
+        let mut stream = server.connect();
         stream.write_all(&begin[..split]).await.unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
         stream.write_all(&begin[split..]).await.unwrap();
@@ -127,13 +121,13 @@ async fn http2_begins_however_its_first_bytes_are_split() {
     join_all((1..24).map(connect)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_looks_as_with_http1() {
     let answer = |request: Request<Body>| async move {
         format!("{} {:?}", request.uri(), request.headers().get("host").unwrap())
     };
-    let server = TestServer::start(Router::new().fallback(answer), roomy()).await;
-    let (sender, _) = connected(&server).await;
+    let server = MemoryServer::new(Router::new().fallback(answer), high_limits());
+    let (sender, _) = connected(server.connect()).await;
     for path in ["/a/b?c=d", "/%2F"] {
         let (status, text) = send(&sender, request("GET", path).body(Body::empty()).unwrap()).await;
         assert_eq!((status, text), (StatusCode::OK, format!("{path} \"node.example:7101\"")));
@@ -154,12 +148,12 @@ async fn a_request_looks_as_with_http1() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connect_is_answered_as_with_http1() {
-    let server = TestServer::start(done(), roomy()).await;
+    let server = MemoryServer::new(done(), high_limits());
     let http1 = b"CONNECT node.example:7101 HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
     assert!(server.send_until_closed(http1).await.starts_with("HTTP/1.1 404"));
-    let mut sender = connected_with_window(&server, 1 << 16).await;
+    let mut sender = connected_with_window(server.connect(), 1 << 16).await;
     let connect = Request::builder().method("CONNECT").uri("node.example:7101").body(()).unwrap();
     let (response, _) = sender.send_request(connect, true).unwrap();
     assert_eq!(response.await.unwrap().status(), 404);
@@ -168,8 +162,9 @@ async fn a_connect_is_answered_as_with_http1() {
 #[tokio::test]
 async fn a_refused_head_has_a_status_and_no_body() {
     for (connections, status) in [(64, 400), (0, 503)] {
-        let server = TestServer::start(done(), ConnectionLimits { connections, ..roomy() }).await;
-        let (sender, _) = connected(&server).await;
+        let server =
+            TestServer::start(done(), ConnectionLimits { connections, ..high_limits() }).await;
+        let (sender, _) = connected(server.connect().await).await;
         let host = if connections == 0 { "node.example:7101" } else { "evil.example" };
         let request = request("HEAD", "/").header("host", host).body(Body::empty()).unwrap();
         let (answered, body) = send(&sender, request).await;
@@ -177,11 +172,11 @@ async fn a_refused_head_has_a_status_and_no_body() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_response_that_is_not_read_ends_and_others_go_on() {
     let (router, dropped) = endless();
-    let server = TestServer::start(router, low_limits()).await;
-    let mut sender = connected_with_window(&server, 10).await;
+    let server = MemoryServer::new(router, low_limits());
+    let mut sender = connected_with_window(server.connect(), 10).await;
     let get = |path| request("GET", path).body(()).unwrap();
     let (response, _) = sender.send_request(get("/endless"), true).unwrap();
     // Its data stays unread.
@@ -191,45 +186,31 @@ async fn a_response_that_is_not_read_ends_and_others_go_on() {
     assert_eq!(response.await.unwrap().status(), 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_may_be_sent_before_its_results_are_read() {
-    let (stall, clock) = (Duration::from_millis(500), Env::tokio().clock);
-    loop {
-        let (router, dropped) = endless();
-        let server = TestServer::start(router, ConnectionLimits { stall, ..roomy() }).await;
-        let mut sender = connected_with_window(&server, 10).await;
-        let batch = request("POST", "/v1/ns/a/batch").body(()).unwrap();
-        let (response, mut lines) = sender.send_request(batch, false).unwrap();
-        let _unread = response.await.unwrap();
-        let (mut last, mut longest) = (clock.now(), Duration::ZERO);
-        for _ in 0..15 {
-            let sent = lines.send_data(Bytes::from_static(b"\n"), false);
-            longest = longest.max(clock.now().since(last));
-            last = clock.now();
-            if sent.is_err() {
-                break;
-            }
-            tokio::time::sleep(stall / 10).await;
-        }
-        longest = longest.max(clock.now().since(last));
-        // A client that stood still itself was rightly taken for stalled: try again.
-        if dropped.is_cancelled() && longest > stall / 2 {
-            continue;
-        }
-        assert!(!dropped.is_cancelled(), "the client is still sending");
-        dropped.cancelled().await;
-        return;
+    let stall = Duration::from_millis(500);
+    let (router, dropped) = endless();
+    let server = MemoryServer::new(router, ConnectionLimits { stall, ..high_limits() });
+    let mut sender = connected_with_window(server.connect(), 10).await;
+    let batch = request("POST", "/v1/ns/a/batch").body(()).unwrap();
+    let (response, mut lines) = sender.send_request(batch, false).unwrap();
+    let _unread = response.await.unwrap();
+    for _ in 0..30 {
+        lines.send_data(Bytes::from_static(b"\n"), false).unwrap();
+        tokio::time::sleep(stall / 10).await;
     }
+    assert!(!dropped.is_cancelled(), "the client is still sending");
+    dropped.cancelled().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_that_reads_nothing_is_disconnected() {
     let (router, dropped) = endless();
-    let server = TestServer::start(router, low_limits()).await;
+    let server = MemoryServer::new(router, low_limits());
     let mut builder = h2::client::Builder::new();
     builder.initial_window_size(1 << 30).initial_connection_window_size(1 << 30);
     let (mut sender, mut connection) =
-        builder.handshake::<_, Bytes>(server.connect().await).await.unwrap();
+        builder.handshake::<_, Bytes>(server.connect()).await.unwrap();
     let get = request("GET", "/endless").body(()).unwrap();
     let (response, _) = sender.send_request(get, true).unwrap();
     // The client stops reading as soon as it has the head of the response.
@@ -241,16 +222,16 @@ async fn a_client_that_reads_nothing_is_disconnected() {
     drop(connection);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idle_connection_closes_and_a_busy_one_does_not() {
     let idle = Duration::from_millis(50);
     let slow = move || async move {
         tokio::time::sleep(3 * idle).await;
         "done"
     };
-    let limits = ConnectionLimits { idle, ..roomy() };
-    let server = TestServer::start(Router::new().route("/", get(slow)), limits).await;
-    let (sender, ended) = connected(&server).await;
+    let limits = ConnectionLimits { idle, ..high_limits() };
+    let server = MemoryServer::new(Router::new().route("/", get(slow)), limits);
+    let (sender, ended) = connected(server.connect()).await;
     let answer = send(&sender, request("GET", "/").body(Body::empty()).unwrap()).await;
     assert_eq!(answer, (StatusCode::OK, "done".to_owned()));
     ended.cancelled().await;
@@ -258,21 +239,21 @@ async fn an_idle_connection_closes_and_a_busy_one_does_not() {
 
 #[tokio::test]
 async fn idle_connections_make_room_for_new_ones() {
-    let limits = ConnectionLimits { connections: 1, ..roomy() };
+    let limits = ConnectionLimits { connections: 1, ..high_limits() };
     let server = TestServer::start(done(), limits).await;
     let get = || request("GET", "/").body(Body::empty()).unwrap();
-    let (sender, ended) = connected(&server).await;
+    let (sender, ended) = connected(server.connect().await).await;
     assert_eq!(send(&sender, get()).await.0, 200);
-    let (other, _) = connected(&server).await;
+    let (other, _) = connected(server.connect().await).await;
     assert_eq!(send(&other, get()).await.0, 200);
     ended.cancelled().await;
 }
 
 #[tokio::test]
-async fn a_connection_without_a_permit_ends_after_one_request() {
-    let limits = ConnectionLimits { connections: 0, ..roomy() };
+async fn spare_connection_ends_after_one_request() {
+    let limits = ConnectionLimits { connections: 0, ..high_limits() };
     let server = TestServer::start(done(), limits).await;
-    let (sender, ended) = connected(&server).await;
+    let (sender, ended) = connected(server.connect().await).await;
     let (status, text) = send(&sender, request("GET", "/").body(Body::empty()).unwrap()).await;
     assert_eq!(status, 503);
     assert!(text.contains("overloaded"), "{text}");
@@ -292,7 +273,7 @@ async fn a_stop_answers_the_requests_in_progress() {
         "done"
     };
     let client = async {
-        let (sender, ended) = connected(&server).await;
+        let (sender, ended) = connected(server.connect().await).await;
         let get = |path| request("GET", path).body(Body::empty()).unwrap();
         assert_eq!(send(&sender, get("/")).await.1, "done");
         assert_eq!(send(&sender, get("/slow")).await.1, "done");
@@ -304,11 +285,11 @@ async fn a_stop_answers_the_requests_in_progress() {
     tokio::time::timeout(HTTP_DRAIN_MAX, both).await.expect("the server ends by itself");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stop_waits_until_the_last_response_is_read() {
     let long = Router::new().route("/", get(|| async { "x".repeat(100) }));
-    let server = TestServer::start(long, roomy()).await;
-    let mut sender = connected_with_window(&server, 10).await;
+    let server = MemoryServer::new(long, high_limits());
+    let mut sender = connected_with_window(server.connect(), 10).await;
     let get = request("GET", "/").body(()).unwrap();
     let (response, _) = sender.send_request(get, true).unwrap();
     let mut body = response.await.unwrap().into_body();
@@ -323,8 +304,8 @@ async fn a_stop_waits_until_the_last_response_is_read() {
     assert_eq!(length, 100);
 }
 
-#[tokio::test]
-async fn a_change_goes_on_when_its_client_cancels_and_a_read_or_wait_ends() {
+#[tokio::test(start_paused = true)]
+async fn cancellation_ends_reads_but_not_writes() {
     let (begun, ended) = (Arc::new(Semaphore::new(0)), CancellationToken::new());
     let (go, done) = (CancellationToken::new(), CancellationToken::new());
     let (begins, ends, goes, does) = (begun.clone(), ended.clone(), go.clone(), done.clone());
@@ -341,8 +322,8 @@ async fn a_change_goes_on_when_its_client_cancels_and_a_read_or_wait_ends() {
         begins.add_permits(1);
         pending::<()>().await;
     };
-    let server = TestServer::start(Router::new().route("/", put(change).get(read)), roomy()).await;
-    let mut sender = connected_with_window(&server, 1 << 16).await;
+    let server = MemoryServer::new(Router::new().route("/", put(change).get(read)), high_limits());
+    let mut sender = connected_with_window(server.connect(), 1 << 16).await;
     let (reads, mut reading) =
         sender.send_request(request("GET", "/").body(()).unwrap(), true).unwrap();
     let (changes, mut changing) =
@@ -356,7 +337,7 @@ async fn a_change_goes_on_when_its_client_cancels_and_a_read_or_wait_ends() {
     drop((reads, changes));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_wait_for_a_lock_ends_with_its_client() {
     let (begun, dropped) = (CancellationToken::new(), CancellationToken::new());
     let (begins, ends) = (begun.clone(), dropped.clone());
@@ -367,8 +348,8 @@ async fn a_wait_for_a_lock_ends_with_its_client() {
         pending::<()>().await;
     };
     let server =
-        TestServer::start(Router::new().route("/v1/ns/a/locks/a", post(waits)), roomy()).await;
-    let mut sender = connected_with_window(&server, 1 << 16).await;
+        MemoryServer::new(Router::new().route("/v1/ns/a/locks/a", post(waits)), high_limits());
+    let mut sender = connected_with_window(server.connect(), 1 << 16).await;
     let (waiting, _) =
         sender.send_request(request("POST", "/v1/ns/a/locks/a").body(()).unwrap(), true).unwrap();
     begun.cancelled().await;
@@ -377,15 +358,15 @@ async fn a_wait_for_a_lock_ends_with_its_client() {
     dropped.cancelled().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_body_that_is_cut_off_is_an_error() {
     let (sender, mut results) = tokio::sync::mpsc::channel(8);
     let reads = move |body: Body| async move {
         let whole = to_bytes(body, usize::MAX).await.is_ok();
         sender.send(whole).await.unwrap();
     };
-    let server = TestServer::start(Router::new().route("/", put(reads)), roomy()).await;
-    let mut client = connected_with_window(&server, 1 << 16).await;
+    let server = MemoryServer::new(Router::new().route("/", put(reads)), high_limits());
+    let mut client = connected_with_window(server.connect(), 1 << 16).await;
     for reason in [None, Some(h2::Reason::NO_ERROR), Some(h2::Reason::CANCEL)] {
         let (_response, mut body) =
             client.send_request(request("PUT", "/").body(()).unwrap(), false).unwrap();
@@ -409,7 +390,7 @@ async fn a_panic_in_a_request_stops_the_node() {
     };
     let router = Router::new().route("/", get(fails));
     let client = async {
-        let (sender, _) = connected(&server).await;
+        let (sender, _) = connected(server.connect().await).await;
         let response =
             sender.clone().send_request(request("GET", "/").body(Body::empty()).unwrap());
         assert!(response.await.is_err());
@@ -423,7 +404,7 @@ async fn a_panic_in_a_request_stops_the_node() {
     assert!(failure.contains("http connection panicked"), "{failure}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_upgraded_connection_is_never_taken_for_http2() {
     let echoes = |request: Request<Body>| async move {
         Env::tokio().tasks.spawn("an upgraded connection", async move {
@@ -440,8 +421,8 @@ async fn an_upgraded_connection_is_never_taken_for_http2() {
             .body(Body::empty())
             .unwrap()
     };
-    let server = TestServer::start(Router::new().route("/", get(echoes)), roomy()).await;
-    let mut stream = server.connect().await;
+    let server = MemoryServer::new(Router::new().route("/", get(echoes)), high_limits());
+    let mut stream = server.connect();
     let request = "GET / HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\nupgrade: x\r\n\r\n";
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = Vec::new();

@@ -62,11 +62,6 @@ async fn connect(server: &TestServer, tls: &ClientTls, protocol: &str) -> TlsStr
     stream
 }
 
-fn roomy() -> ConnectionLimits {
-    let long = Duration::from_secs(60);
-    ConnectionLimits { connections: 64, head: long, idle: long, stall: long, once: false }
-}
-
 /// Answers with the user of the certificate.
 fn user() -> Router {
     let name = |user: Option<Extension<ClientCertificate>>| async move {
@@ -85,7 +80,7 @@ async fn until_closed(mut stream: TlsStream<TcpStream>) -> Vec<u8> {
 #[tokio::test]
 async fn each_request_has_the_user_of_the_certificate() {
     let certificates = Certificates::new();
-    let server = certificates.server(user(), roomy(), false).await;
+    let server = certificates.server(user(), high_limits(), false).await;
     let tasks = Env::tokio().tasks;
     for (tls, name) in [(&certificates.ada, "ada"), (&certificates.nobody, "nobody")] {
         let stream = TokioIo::new(connect(&server, tls, "http/1.1").await);
@@ -108,14 +103,14 @@ async fn each_request_has_the_user_of_the_certificate() {
 }
 
 #[tokio::test]
-async fn a_node_is_no_user() {
+async fn node_certificate_names_no_user() {
     let certificates = Certificates::new();
     let owner = |owner: Option<Extension<CertificateOwner>>,
                  user: Option<Extension<ClientCertificate>>| async move {
         format!("{} {}", owner.is_some_and(|owner| owner.is_node(NodeId(1))), user.is_some())
     };
     let router = Router::new().route("/", any(owner));
-    let server = certificates.server(router, roomy(), false).await;
+    let server = certificates.server(router, high_limits(), false).await;
     let connector = TlsConnector::from(certificates.node.peer());
     let name = ServerName::try_from(node_name(NodeId(1))).unwrap();
     let mut stream = connector.connect(name, server.connect().await).await.unwrap();
@@ -125,10 +120,10 @@ async fn a_node_is_no_user() {
 }
 
 #[tokio::test]
-async fn a_plain_request_is_refused_or_served_as_the_settings_say() {
+async fn plain_requests_follow_the_tls_setting() {
     let certificates = Certificates::new();
     let request = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n";
-    let strict = certificates.server(user(), roomy(), false).await;
+    let strict = certificates.server(user(), high_limits(), false).await;
     // The refusal closes the connection, so this ends.
     let answer = strict.send_until_closed(request).await;
     assert!(answer.starts_with("HTTP/1.1 400"), "{answer}");
@@ -139,7 +134,7 @@ async fn a_plain_request_is_refused_or_served_as_the_settings_say() {
     let asked = Request::builder().uri("http://x/").body(Body::empty()).unwrap();
     assert_eq!(sender.send_request(asked).await.unwrap().status(), StatusCode::BAD_REQUEST);
 
-    let open = certificates.server(done(), roomy(), true).await;
+    let open = certificates.server(done(), high_limits(), true).await;
     let mut plain = open.connect().await;
     for _ in 0..2 {
         let answer = exchange(&mut plain, "GET / HTTP/1.1\r\nhost: x\r\n\r\n").await;
@@ -151,7 +146,7 @@ async fn a_plain_request_is_refused_or_served_as_the_settings_say() {
 }
 
 #[tokio::test]
-async fn a_slow_handshake_ends_its_connection_and_others_are_served() {
+async fn slow_handshake_ends_only_its_connection() {
     let certificates = Certificates::new();
     let limits = ConnectionLimits { connections: 64, ..low_limits() };
     let server = certificates.server(done(), limits, false).await;
@@ -160,26 +155,22 @@ async fn a_slow_handshake_ends_its_connection_and_others_are_served() {
         // Ends only if the server closes.
         server.send_until_closed(bytes).await;
     }
-    // On a busy machine, a good handshake may exceed the low limit too: try again.
-    let connector = TlsConnector::from(Arc::new(certificates.nobody.config(&["http/1.1"])));
+    // The server goes on. This request needs no handshake, which the low limit could end too.
     let request = b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
-    let served = async {
-        loop {
-            let name = ServerName::try_from("localhost").unwrap();
-            let connected = connector.connect(name, server.connect().await).await;
-            let Ok(mut stream) = connected else { continue };
-            if stream.write_all(request).await.is_ok()
-                && until_closed(stream).await.ends_with(b"done")
-            {
-                return;
-            }
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), served).await.expect("others are served");
+    assert!(server.send_until_closed(request).await.starts_with("HTTP/1.1 400"));
+
+    // Neither a failed handshake nor an incomplete one keeps others from theirs.
+    let server = certificates.server(done(), high_limits(), false).await;
+    server.send_until_closed(&garbage).await;
+    let mut slow = server.connect().await;
+    slow.write_all(b"\x16").await.unwrap();
+    let mut stream = connect(&server, &certificates.nobody, "http/1.1").await;
+    stream.write_all(request).await.unwrap();
+    assert!(until_closed(stream).await.ends_with(b"done"));
 }
 
 #[tokio::test]
-async fn silent_clients_are_closed_when_a_new_one_needs_a_permit() {
+async fn silent_clients_are_evicted_for_new_ones() {
     let certificates = Certificates::new();
     // Only the new client can be the reason for the end of a silent one.
     let long = Duration::from_secs(3_600);
@@ -196,13 +187,14 @@ async fn silent_clients_are_closed_when_a_new_one_needs_a_permit() {
 }
 
 #[tokio::test]
-async fn a_client_that_closes_its_sending_side_gets_its_whole_response() {
+async fn half_closed_client_gets_its_whole_response() {
     let certificates = Certificates::new();
     let late = |body: axum::body::Bytes| async move {
         tokio::time::sleep(Duration::from_millis(20)).await;
         vec![body.first().copied().unwrap_or(b'x'); 1 << 20]
     };
-    let server = certificates.server(Router::new().route("/", any(late)), roomy(), false).await;
+    let server =
+        certificates.server(Router::new().route("/", any(late)), high_limits(), false).await;
     for protocol in ["with its message", "without its message"] {
         let mut stream = connect(&server, &certificates.nobody, "http/1.1").await;
         let request = b"PUT / HTTP/1.1\r\nhost: x\r\ncontent-length: 3\r\n\r\nyyy";
@@ -234,7 +226,7 @@ async fn a_client_that_does_not_read_is_disconnected() {
         };
         let router = Router::new().route("/", post(endless));
         // The limit of a head is also that of the handshake, which is not to fail here.
-        let limits = ConnectionLimits { stall: low_limits().stall, ..roomy() };
+        let limits = ConnectionLimits { stall: low_limits().stall, ..high_limits() };
         let server = certificates.server(router, limits, false).await;
         let mut stream = connect(&server, &certificates.nobody, protocol).await;
         if protocol == "h2" {
@@ -271,7 +263,8 @@ async fn a_stop_completes_the_requests_in_progress_with_tls() {
         waits.cancelled().await;
         "done"
     };
-    let server = certificates.server(Router::new().route("/", any(slow)), roomy(), false).await;
+    let server =
+        certificates.server(Router::new().route("/", any(slow)), high_limits(), false).await;
     let mut stream = connect(&server, &certificates.nobody, "http/1.1").await;
     stream.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
     begun.cancelled().await;
@@ -281,9 +274,9 @@ async fn a_stop_completes_the_requests_in_progress_with_tls() {
 }
 
 #[tokio::test]
-async fn a_client_that_connects_while_the_node_stops_gets_its_response() {
+async fn handshake_during_a_stop_is_served() {
     let certificates = Certificates::new();
-    let server = certificates.server(user(), roomy(), false).await;
+    let server = certificates.server(user(), high_limits(), false).await;
     let request = b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
     let early = server.connect().await;
     // Connections are accepted in order, so that the first one is accepted once this one is served.
