@@ -18,11 +18,11 @@ pub enum Fault {
     /// The last site is isolated from the others.
     Partition,
     /// All sites are isolated from each other.
-    Shattered,
+    FullPartition,
     /// The last site's node is killed, and started again.
     NodeDown,
     /// The last site's clock is five seconds ahead.
-    ClockOff,
+    ClockSkew,
 }
 
 /// There is no fault with this name.
@@ -38,22 +38,22 @@ pub const CLOCK_AHEAD_MS: i64 = 5_000;
 impl Fault {
     /// All faults.
     pub const ALL: [Self; 5] =
-        [Self::None, Self::Partition, Self::Shattered, Self::NodeDown, Self::ClockOff];
+        [Self::None, Self::Partition, Self::FullPartition, Self::NodeDown, Self::ClockSkew];
 
     /// Returns its name in reports and on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::None => "none",
             Self::Partition => "partition",
-            Self::Shattered => "partition-1-1-1",
+            Self::FullPartition => "partition-1-1-1",
             Self::NodeDown => "node-down",
-            Self::ClockOff => "clock-off",
+            Self::ClockSkew => "clock-off",
         }
     }
 
     /// Returns from when to when it lasts, relative to the beginning of a measurement of this
     /// length.
-    pub fn lasts(self, measured: Duration) -> Option<(Duration, Duration)> {
+    pub fn interval(self, measured: Duration) -> Option<(Duration, Duration)> {
         let part = |share: f64| {
             let second = Duration::from_secs(1);
             // Whole seconds, so that each counted second is completely inside or outside.
@@ -109,11 +109,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_has_a_before_and_an_after() {
+    fn fault_is_in_the_middle_of_the_run() {
         let seconds = Duration::from_secs;
-        assert_eq!(Fault::Partition.lasts(seconds(60)), Some((seconds(15), seconds(45))));
-        assert_eq!(Fault::NodeDown.lasts(seconds(20)), Some((seconds(6), seconds(14))));
-        assert_eq!(Fault::None.lasts(seconds(60)), None);
+        assert_eq!(Fault::Partition.interval(seconds(60)), Some((seconds(15), seconds(45))));
+        assert_eq!(Fault::NodeDown.interval(seconds(20)), Some((seconds(6), seconds(14))));
+        assert_eq!(Fault::None.interval(seconds(60)), None);
         for fault in Fault::ALL {
             assert_eq!(fault.name().parse::<Fault>().unwrap(), fault);
         }

@@ -46,7 +46,7 @@ type SharedConnections = Vec<((runtime::Id, usize), Arc<tokio::sync::Mutex<Share
 pub(crate) struct Http2Node {
     env: Env,
     address: NodeAddress,
-    /// The connections by their runtime and their place in it.
+    /// The connections by their runtime and their index in it.
     connections: Mutex<SharedConnections>,
 }
 
@@ -73,27 +73,27 @@ impl Http2Node {
         Http2Caller { node: Arc::clone(self), turn, number: 0, handle: None }
     }
 
-    /// Returns the place of a connection that belongs to the current runtime.
+    /// Returns the shared state of a connection that belongs to the current runtime.
     fn shared(&self, turn: usize) -> Arc<tokio::sync::Mutex<SharedConnection>> {
-        let place = (runtime::Handle::current().id(), turn);
+        let id = (runtime::Handle::current().id(), turn);
         let mut all = self.connections.lock();
-        if let Some((_, shared)) = all.iter().find(|(of, _)| *of == place) {
+        if let Some((_, shared)) = all.iter().find(|(of, _)| *of == id) {
             return Arc::clone(shared);
         }
         let shared = Arc::default();
-        all.push((place, Arc::clone(&shared)));
+        all.push((id, Arc::clone(&shared)));
         shared
     }
 
     async fn open(&self) -> Result<SendRequest<Bytes>, OperationError> {
         let stream = self.address.connect().await.map_err(OperationError::not_applied)?;
-        let made = h2::client::Builder::new()
+        let handshake = h2::client::Builder::new()
             .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
             .enable_push(false)
             .handshake(stream)
             .await;
-        let (handle, connection) = made.map_err(OperationError::not_applied)?;
+        let (handle, connection) = handshake.map_err(OperationError::not_applied)?;
         drop(self.env.tasks.spawn_to_end("bench-http2", async move {
             // Requests in flight detect the end themselves.
             drop(connection.await);

@@ -7,6 +7,8 @@
 //! Promises: nothing here prints; results are values ([`results`]). Relies on: [`tetrarch_client`]
 //! for the store, `runtime` for time, randomness and tasks.
 
+pub mod arrivals;
+pub mod distributions;
 mod etcd_client;
 pub mod fast_load;
 pub mod fault;
@@ -24,6 +26,7 @@ pub mod results_file;
 pub mod run;
 pub mod run_spec;
 pub mod run_stats;
+pub mod stats;
 pub mod suites;
 pub mod targets;
 pub mod test_cluster;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// The maximum number of concurrent operations of one site in an open load; further ones wait, and
 /// count as late. A site that answers within a second serves this many per second.
-pub const BENCH_UNDER_WAY_MAX: usize = 2_048;
+pub const BENCH_IN_FLIGHT_MAX: usize = 2_048;
 
 /// The maximum number of operations of one run: each one is planned ahead and each write is
 /// recorded.
@@ -75,15 +75,15 @@ pub const BENCH_PEER_READY_MAX: Duration = Duration::from_secs(30);
 pub const BENCH_GAP_WRITERS: u64 = 48;
 
 /// The time after which such a writer abandons its write and tries again.
-pub const BENCH_GAP_PATIENCE: Duration = Duration::from_millis(250);
+pub const BENCH_GAP_WRITE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The number of callers for each thread: so few that a second core is used before the first is
 /// full, so many that a wake-up serves several.
-pub const BENCH_LANES_OF_THREAD: u64 = 128;
+pub const BENCH_CALLERS_PER_THREAD: u64 = 128;
 
 /// How long a caller pauses after a failure, so that a store that refuses at once does not get
 /// requests in a tight loop.
-pub const BENCH_LANE_PAUSE: Duration = Duration::from_millis(5);
+pub const BENCH_FAILURE_PAUSE: Duration = Duration::from_millis(5);
 
 /// The maximum number of keys that a caller draws until one suits it and is not being written; then
 /// it takes any key, or pauses.

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_read_back_and_others_are_refused() {
+    fn names_round_trip_and_others_are_refused() {
         for mode in Mode::ALL {
             assert_eq!(mode.name().parse::<Mode>().unwrap(), mode);
         }
@@ -127,11 +127,11 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_says_what_its_mode_needs() {
+    fn namespace_settings_follow_from_the_mode() {
         assert_eq!(Mode::LinearizableSession.namespace("x").mode, None);
-        let wanted = Mode::LwwAck2.namespace("x");
+        let namespace = Mode::LwwAck2.namespace("x");
         assert_eq!(
-            (wanted.mode.as_deref(), wanted.data_type.as_deref()),
+            (namespace.mode.as_deref(), namespace.data_type.as_deref()),
             (Some("eventual"), Some("lww"))
         );
         assert_eq!(Mode::Map.namespace("x").data_type.as_deref(), Some("map"));

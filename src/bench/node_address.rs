@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_gives_the_host_and_its_port() {
+    fn url_gives_host_and_port() {
         for (url, host, port) in [
             ("http://127.0.0.1:7101", "127.0.0.1", 7_101),
             ("http://[::1]:7101", "::1", 7_101),

@@ -22,7 +22,7 @@ pub enum ProgressEvent<'a> {
         name: &'a str,
     },
     /// A step before or after the load.
-    Doing(String),
+    Step(String),
     /// The state of a load, once a second.
     Second {
         /// The seconds so far.
@@ -43,7 +43,7 @@ pub enum ProgressEvent<'a> {
 /// Receives progress events.
 pub trait Progress: Send + Sync {
     /// Handles an event.
-    fn say(&self, step: ProgressEvent<'_>);
+    fn on_event(&self, event: ProgressEvent<'_>);
 }
 
 /// Ignores all events.
@@ -51,5 +51,5 @@ pub trait Progress: Send + Sync {
 pub struct NoProgress;
 
 impl Progress for NoProgress {
-    fn say(&self, _step: ProgressEvent<'_>) {}
+    fn on_event(&self, _event: ProgressEvent<'_>) {}
 }

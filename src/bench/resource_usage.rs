@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use super::results::{Build, Machine};
+use super::stats::ratio;
 use tetrarch_client::Client;
 use tetrarch_runtime::planted;
 
@@ -34,9 +35,22 @@ pub struct ResourceCounters {
     pub machine_us: Option<(u64, u64)>,
 }
 
+/// The resources that one operation used.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct CostPerOperation {
+    /// Fsyncs of all nodes.
+    pub fsyncs: Option<f64>,
+    /// Bytes between nodes.
+    pub sent: Option<f64>,
+    /// CPU time of the nodes, in microseconds.
+    pub cpu_us: Option<f64>,
+    /// CPU time of this process, in microseconds.
+    pub own_cpu_us: Option<f64>,
+}
+
 impl ResourceCounters {
     /// Reads the counters. Each client requests the metrics of its own endpoints.
-    pub async fn look(clients: &[Client], pids: &[u32]) -> Self {
+    pub async fn read(clients: &[Client], pids: &[u32]) -> Self {
         let known = (!clients.is_empty()).then_some(0);
         let (mut fsyncs, mut sent) = (known, known);
         for client in clients {
@@ -59,20 +73,19 @@ impl ResourceCounters {
         }
     }
 
-    /// Returns the resources used since `before` for one of so many operations: fsyncs, bytes, CPU,
-    /// and CPU of this process.
-    pub fn per_op(&self, before: &Self, ops: u64) -> [Option<f64>; 4] {
+    /// Returns the resources used since `before` for one of so many operations.
+    pub fn per_op(&self, before: &Self, ops: u64) -> CostPerOperation {
         let of = |after: Option<u64>, before: Option<u64>| {
             let (after, before) = after.zip(before)?;
             // The counters of a restarted node begin at zero.
             Some(ratio(after.checked_sub(before)?, ops))
         };
-        [
-            of(self.fsyncs, before.fsyncs),
-            of(self.sent, before.sent),
-            of(self.cpu_us, before.cpu_us),
-            of(self.own_cpu_us, before.own_cpu_us),
-        ]
+        CostPerOperation {
+            fsyncs: of(self.fsyncs, before.fsyncs),
+            sent: of(self.sent, before.sent),
+            cpu_us: of(self.cpu_us, before.cpu_us),
+            own_cpu_us: of(self.own_cpu_us, before.own_cpu_us),
+        }
     }
 
     /// Returns the share of the machine's processors that were used since `before` by other
@@ -84,11 +97,6 @@ impl ResourceCounters {
         let foreign = used.checked_sub(used_before)?.saturating_sub(own);
         Some(ratio(foreign, all.checked_sub(all_before)?))
     }
-}
-
-#[allow(clippy::cast_precision_loss, reason = "a figure for display needs no more digits")]
-fn ratio(count: u64, of: u64) -> f64 {
-    count as f64 / of.max(1) as f64
 }
 
 /// Returns the sum of all metrics whose name contains `part` and ends with `suffix`.
@@ -187,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_found_by_name_and_end() {
+    fn metrics_are_found_by_name_and_suffix() {
         let text = "# TYPE x counter\ntetrarch_log_fsyncs_total 7\nother 1\n";
         assert_eq!(count(text, FSYNCS, "_total"), Some(7));
         let text = "tetrarch_log_fsync_seconds_count 5\ntetrarch_log_fsync_seconds_sum 0.1\n";
@@ -197,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_spent_is_told_by_operation_and_nothing_is_guessed() {
+    fn cost_per_operation_omits_unknown_counters() {
         let before =
             ResourceCounters { fsyncs: Some(10), cpu_us: Some(90), ..ResourceCounters::default() };
         let after = ResourceCounters {
@@ -206,11 +214,14 @@ mod tests {
             cpu_us: Some(80),
             ..ResourceCounters::default()
         };
-        assert_eq!(after.per_op(&before, 10), [Some(2.0), None, None, None]);
+        assert_eq!(
+            after.per_op(&before, 10),
+            CostPerOperation { fsyncs: Some(2.0), ..CostPerOperation::default() }
+        );
     }
 
     #[test]
-    fn what_others_use_is_a_share_of_the_machine() {
+    fn foreign_cpu_is_a_share_of_the_machine() {
         let at = |stat: &str, cpu_us: Option<u64>| ResourceCounters {
             machine_us: machine_us(stat),
             cpu_us,
@@ -228,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_has_memory_and_time_and_a_machine_its_parts() {
+    fn process_and_machine_are_read_from_proc() {
         assert!(rss_kib(std::process::id()).unwrap() > 0);
         assert!(cpu_us("self").is_some() && cpu_us("4294967295").is_none());
         let machine = machine(Path::new("."));

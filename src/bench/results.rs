@@ -111,8 +111,11 @@ pub struct Run {
     pub topology: String,
     /// `none`, `partition`, `partition-1-1-1`, `node-down`, `clock-off`.
     pub fault: String,
-    /// The beginning and the end of the fault, in seconds of the run.
+    /// The planned beginning and end of the fault, in seconds of the run.
     pub fault_s: Option<(f64, f64)>,
+    /// The time in which the fault was certainly in force, in seconds of the run: from the end of
+    /// its injection until the beginning of its removal.
+    pub fault_active_s: Option<(f64, f64)>,
     /// The sites that the fault isolated or stopped.
     pub fault_sites: Vec<u64>,
     /// The load.
@@ -434,7 +437,7 @@ impl Loss {
 impl Visibility {
     /// Returns when this share of the samples was visible, in milliseconds.
     pub fn at(&self, share: f64) -> Option<f64> {
-        self.cdf.iter().find(|(_, seen)| *seen >= share).map(|(ms, _)| *ms)
+        self.cdf.iter().find(|(_, visible)| *visible >= share).map(|(ms, _)| *ms)
     }
 }
 

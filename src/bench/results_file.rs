@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_is_kept_and_something_else_is_not_overwritten() {
+    fn report_is_stored_and_other_formats_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         let read = || read_report::<Report>(dir.path());
         assert!(read().unwrap().is_none());

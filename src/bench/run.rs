@@ -14,9 +14,9 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tokio::time::sleep;
 
+use super::arrivals;
 use super::fault::{Fault, FaultInjector};
-use super::load::arrivals;
-use super::load::distributions::{ZIPF, Zipf};
+use super::load::dispatch;
 use super::load::operation_source::WorkloadLoad;
 use super::load::operations::WorkloadRunner;
 use super::load::visibility::VisibilityProbe;
@@ -29,9 +29,10 @@ use super::progress::{Progress, ProgressEvent};
 use super::resource_usage::ResourceCounters;
 use super::results::{Load, Run};
 use super::run_spec::{RunSpec, Topology};
-use super::run_stats::RunStats;
+use super::run_stats::{Completed, RunStats};
 use super::targets::tetrarch::TetrarchTarget;
 use super::targets::{Change, NodeAgreement, Replaces, Target};
+use crate::distributions::{ZIPF, Zipf};
 use crate::limits::{BENCH_CHECK_CONCURRENCY, BENCH_CONVERGE_MAX, BENCH_OP_MAX};
 use tetrarch_client::Client;
 use tetrarch_runtime::{Env, Moment};
@@ -49,7 +50,7 @@ pub struct RunContext<'a> {
     /// A client for each site of the Tetrarch cluster, for its metrics.
     pub clients: Arc<[Client]>,
     /// Injects faults; without it there are none.
-    pub faulty: Option<&'a dyn FaultInjector>,
+    pub injector: Option<&'a dyn FaultInjector>,
     /// Receives progress events.
     pub progress: &'a dyn Progress,
 }
@@ -61,136 +62,138 @@ impl std::fmt::Debug for RunContext<'_> {
 }
 
 /// Measures Tetrarch in a new namespace.
-pub async fn run(ground: &RunContext<'_>, wanted: &RunSpec) -> Run {
+pub async fn run(context: &RunContext<'_>, spec: &RunSpec) -> Run {
     let name =
-        format!("bench-{:08x}-{:04x}", wanted.seed & 0xffff_ffff, ground.env.rng.below(65_536));
-    let first = ground.clients.first().expect("there is at least one site");
-    let mut space = wanted.mode.namespace(&name);
-    space.topology = space.mode.is_some().then(|| wanted.topology.wire());
-    let made = first.create_namespace(&space).await;
-    if let Err(error) = made {
+        format!("bench-{:08x}-{:04x}", spec.seed & 0xffff_ffff, context.env.rng.below(65_536));
+    let first = context.clients.first().expect("there is at least one site");
+    let mut namespace = spec.mode.namespace(&name);
+    namespace.topology = namespace.mode.is_some().then(|| spec.topology.wire());
+    let created = first.create_namespace(&namespace).await;
+    if let Err(error) = created {
         let trouble = Some(format!("the namespace could not be made: {error}"));
-        let nodes = u64::try_from(ground.clients.len()).unwrap_or(u64::MAX);
-        return Run { trouble, ..described(wanted, ground, nodes) };
+        let nodes = u64::try_from(context.clients.len()).unwrap_or(u64::MAX);
+        return Run { trouble, ..empty_run(spec, context, nodes) };
     }
-    let store = TetrarchTarget::new(Arc::clone(&ground.clients), &name, wanted.mode);
-    let run = run_on(ground, wanted, Arc::new(store)).await;
+    let target = TetrarchTarget::new(Arc::clone(&context.clients), &name, spec.mode);
+    let run = run_on(context, spec, Arc::new(target)).await;
     if let Err(error) = first.delete_namespace(&name).await {
-        ground.progress.say(ProgressEvent::Remark(format!("{name} could not be deleted: {error}")));
+        context
+            .progress
+            .on_event(ProgressEvent::Remark(format!("{name} could not be deleted: {error}")));
     }
     run
 }
 
 /// Measures an existing target, since other stores have no namespaces.
-pub async fn run_on(ground: &RunContext<'_>, wanted: &RunSpec, target: Arc<dyn Target>) -> Run {
-    let mut run = described(wanted, ground, target.sites());
-    if let Err(trouble) = measure(ground, wanted, target, &mut run).await {
+pub async fn run_on(context: &RunContext<'_>, spec: &RunSpec, target: Arc<dyn Target>) -> Run {
+    let mut run = empty_run(spec, context, target.sites());
+    if let Err(trouble) = measure(context, spec, target, &mut run).await {
         run.trouble = Some(trouble);
     }
-    if let Some(failure) = ground.env.tasks.failure() {
+    if let Some(failure) = context.env.tasks.failure() {
         run.trouble = Some(format!("the load generator failed: {failure}"));
     }
     run
 }
 
-fn described(wanted: &RunSpec, ground: &RunContext<'_>, nodes: u64) -> Run {
-    let fault = wanted.fault_lasts();
+fn empty_run(spec: &RunSpec, context: &RunContext<'_>, nodes: u64) -> Run {
+    let fault = spec.fault_interval();
     Run {
-        name: wanted.name(),
+        name: spec.name(),
         system: "tetrarch".to_owned(),
-        mode: wanted.mode.name().to_owned(),
-        workload: wanted.does().to_owned(),
-        rtt_ms: u64::try_from(wanted.rtt.as_millis()).unwrap_or(u64::MAX),
-        topology: wanted.topology.name().to_owned(),
-        fault: wanted.fault.name().to_owned(),
+        mode: spec.mode.name().to_owned(),
+        workload: spec.workload_name().to_owned(),
+        rtt_ms: u64::try_from(spec.rtt.as_millis()).unwrap_or(u64::MAX),
+        topology: spec.topology.name().to_owned(),
+        fault: spec.fault.name().to_owned(),
         fault_s: fault.map(|(from, to)| (from.as_secs_f64(), to.as_secs_f64())),
-        fault_sites: ground.faulty.map(|f| f.sites_of(wanted.fault)).unwrap_or_default(),
-        load: wanted.load,
+        fault_sites: context.injector.map(|f| f.sites_of(spec.fault)).unwrap_or_default(),
+        load: spec.load,
         nodes,
-        trace: wanted.trace.as_ref().map(|trace| trace.mark()),
-        keys: wanted.keys,
-        value_bytes: u64::try_from(wanted.value_bytes).unwrap_or(u64::MAX),
-        seed: wanted.seed,
-        warmup_s: wanted.warmup.as_secs_f64(),
-        seconds: wanted.lasts.as_secs_f64(),
+        trace: spec.trace.as_ref().map(|trace| trace.fingerprint()),
+        keys: spec.keys,
+        value_bytes: u64::try_from(spec.value_bytes).unwrap_or(u64::MAX),
+        seed: spec.seed,
+        warmup_s: spec.warmup.as_secs_f64(),
+        seconds: spec.duration.as_secs_f64(),
         ..Run::default()
     }
 }
 
 async fn measure(
-    ground: &RunContext<'_>,
-    wanted: &RunSpec,
+    context: &RunContext<'_>,
+    spec: &RunSpec,
     target: Arc<dyn Target>,
     run: &mut Run,
 ) -> Result<(), String> {
-    let env = ground.env;
+    let env = context.env;
     wait_for_namespace(env, &*target).await?;
-    let shop = workload_runner(env, wanted, target);
-    let filled = fill(&shop, wanted).await?;
-    wait_for_convergence(env, &*shop.target).await?;
+    let runner = workload_runner(env, spec, target);
+    let filled = fill(&runner, spec).await?;
+    wait_for_convergence(env, &*runner.target).await?;
     // Gives the pacing thread and the tasks time to start.
     let begin = env.clock.now() + Duration::from_millis(20);
-    let (from, until) = (begin + wanted.warmup, begin + wanted.warmup + wanted.lasts);
-    let strict = wanted.mode == Mode::Linearizable;
-    let tally = RunStats::new(shop.target.sites(), (from, until), strict);
-    let max = shop.ledger.values.len().max(wanted.keys);
-    let choice =
-        || OperationPicker::new(wanted.workload, wanted.reads, Zipf::new(wanted.keys, ZIPF), max);
-    let round = Arc::new(match &wanted.trace {
-        Some(trace) => WorkloadLoad::of_trace(shop, tally, trace),
-        None => WorkloadLoad::new(shop, tally, choice(), wanted.seed),
+    let (from, until) = (begin + spec.warmup, begin + spec.warmup + spec.duration);
+    let strict = spec.mode == Mode::Linearizable;
+    let stats = RunStats::new(runner.target.sites(), from, until, strict);
+    let max = runner.oracle.values.len().max(spec.keys);
+    let picker =
+        || OperationPicker::new(spec.workload, spec.reads, Zipf::new(spec.keys, ZIPF), max);
+    let load = Arc::new(match &spec.trace {
+        Some(trace) => WorkloadLoad::of_trace(runner, stats, trace),
+        None => WorkloadLoad::new(runner, stats, picker(), spec.seed),
     });
-    let load = load(env, wanted, &round, (begin, until));
-    let ((spent, trouble), ()) =
-        tokio::join!(supervise(ground, wanted, &round, (from, until)), load);
+    let running = run_load(env, spec, &load, begin, until);
+    let (supervision, ()) = tokio::join!(supervise(context, spec, &load, from, until), running);
     let ended = env.clock.now();
-    let pids = pids(ground).await;
-    let after = ResourceCounters::look(&ground.clients, &pids).await;
-    round.tally.fill(run, wanted.fault_lasts());
-    costs(run, &spent, &after);
-    if let Some(trouble) = trouble {
+    let pids = pids(context).await;
+    let after = ResourceCounters::read(&context.clients, &pids).await;
+    load.stats.fill(run, spec.fault_interval());
+    costs(run, &supervision.counters, &after);
+    run.fault_active_s = supervision.fault_active_s;
+    if let Some(trouble) = supervision.trouble {
         return Err(trouble);
     }
-    ground
+    context
         .progress
-        .say(ProgressEvent::Doing(format!("{}: waiting until all nodes are equal", run.name)));
-    wait_for_convergence(env, &*round.shop.target).await?;
-    if !wanted.mode.is_strong() {
+        .on_event(ProgressEvent::Step(format!("{}: waiting until all nodes are equal", run.name)));
+    wait_for_convergence(env, &*load.runner.target).await?;
+    if !spec.mode.is_strong() {
         run.converge_ms = Some(env.clock.now().since(ended).as_secs_f64() * 1_000.0);
     }
     let mut lags = Vec::new();
-    if let Some(watch) = &round.shop.watch {
-        run.visibility = watch.figures().await;
-        lags = watch.lags();
+    if let Some(probe) = &load.runner.probe {
+        run.visibility = probe.figures().await;
+        lags = probe.lags();
     }
-    ground.progress.say(ProgressEvent::Doing(format!("{}: verifying all keys", run.name)));
-    verify(&round.shop, &round.tally, filled, run).await;
-    add_model_loss(wanted, lags, run);
+    context.progress.on_event(ProgressEvent::Step(format!("{}: verifying all keys", run.name)));
+    verify(&load.runner, &load.stats, filled, run).await;
+    add_model_loss(spec, lags, run);
     Ok(())
 }
 
-async fn pids(ground: &RunContext<'_>) -> Vec<u32> {
-    match ground.faulty {
-        Some(faulty) => faulty.pids().await,
+async fn pids(context: &RunContext<'_>) -> Vec<u32> {
+    match context.injector {
+        Some(injector) => injector.pids().await,
         None => Vec::new(),
     }
 }
 
-fn workload_runner(env: &Env, wanted: &RunSpec, target: Arc<dyn Target>) -> WorkloadRunner {
-    let inserts = if wanted.workload == Workload::YcsbD { INSERTS_MAX } else { 0 };
-    let share = match wanted.load {
-        Load::Open { rate } => WATCHED_PER_SECOND / (rate * (1.0 - wanted.reads)).max(1.0),
+fn workload_runner(env: &Env, spec: &RunSpec, target: Arc<dyn Target>) -> WorkloadRunner {
+    let inserts = if spec.workload == Workload::YcsbD { INSERTS_MAX } else { 0 };
+    let share = match spec.load {
+        Load::Open { rate } => WATCHED_PER_SECOND / (rate * (1.0 - spec.reads)).max(1.0),
         Load::Closed { .. } => 0.01,
     };
-    let watch = VisibilityProbe::new(env, Arc::clone(&target), share, wanted.seed);
+    let probe = VisibilityProbe::new(env, Arc::clone(&target), share, spec.seed);
     WorkloadRunner {
         env: env.clone(),
         target,
-        ledger: WriteOracle::new(wanted.keys + inserts, wanted.workload.fields()),
-        mode: wanted.mode,
-        workload: wanted.workload,
-        value_bytes: wanted.value_bytes,
-        watch: Some(watch),
+        oracle: WriteOracle::new(spec.keys + inserts, spec.workload.fields()),
+        mode: spec.mode,
+        workload: spec.workload,
+        value_bytes: spec.value_bytes,
+        probe: Some(probe),
     }
 }
 
@@ -201,8 +204,8 @@ async fn wait_for_namespace(env: &Env, target: &dyn Target) -> Result<(), String
         loop {
             match target.read_back(site, "nothing").await {
                 Ok(_) => break,
-                Err(failed) if env.clock.now() > deadline => {
-                    return Err(format!("site {site} does not know the namespace: {failed}"));
+                Err(error) if env.clock.now() > deadline => {
+                    return Err(format!("site {site} does not know the namespace: {error}"));
                 }
                 Err(_) => sleep(Duration::from_millis(20)).await,
             }
@@ -212,29 +215,29 @@ async fn wait_for_namespace(env: &Env, target: &dyn Target) -> Result<(), String
 }
 
 /// Writes the initial data; returns how many changes the oracle has recorded.
-async fn fill(shop: &WorkloadRunner, wanted: &RunSpec) -> Result<u64, String> {
-    let is_stock = wanted.workload == Workload::Inventory;
-    if !wanted.workload.is_ycsb() && !is_stock {
+async fn fill(runner: &WorkloadRunner, spec: &RunSpec) -> Result<u64, String> {
+    let is_stock = spec.workload == Workload::Inventory;
+    if !spec.workload.is_ycsb() && !is_stock {
         return Ok(0);
     }
     let fill = |key: u64| async move {
-        let name = shop.key(key);
-        let wrote = match wanted.mode {
-            Mode::Counter => shop.target.change(1, &name, &Change::Add(STOCK)).await,
+        let name = runner.key(key);
+        let written = match spec.mode {
+            Mode::Counter => runner.target.change(1, &name, &Change::Add(STOCK)).await,
             _ if is_stock => {
                 let stock = STOCK.to_string().into();
-                shop.target.write(1, &name, stock, Replaces::Anything).await
+                runner.target.write(1, &name, stock, Replaces::Anything).await
             }
-            _ => shop.write_blind(1, key, (true, wanted.value_bytes)).await,
+            _ => runner.write_blind(1, key, true, spec.value_bytes).await,
         };
-        wrote.map_err(|failed| format!("{name} could not be written first: {failed}"))
+        written.map_err(|error| format!("{name} could not be written first: {error}"))
     };
     let mut filling =
-        stream::iter((0..wanted.keys).map(fill)).buffer_unordered(BENCH_CHECK_CONCURRENCY);
-    while let Some(wrote) = filling.next().await {
-        wrote?;
+        stream::iter((0..spec.keys).map(fill)).buffer_unordered(BENCH_CHECK_CONCURRENCY);
+    while let Some(written) = filling.next().await {
+        written?;
     }
-    Ok(shop.ledger.acked())
+    Ok(runner.oracle.acked())
 }
 
 /// Waits until all nodes are equal.
@@ -252,110 +255,189 @@ async fn wait_for_convergence(env: &Env, target: &dyn Target) -> Result<(), Stri
     }
 }
 
-async fn load(
+async fn run_load(
     env: &Env,
-    wanted: &RunSpec,
-    round: &Arc<WorkloadLoad>,
-    (begin, until): (Moment, Moment),
+    spec: &RunSpec,
+    load: &Arc<WorkloadLoad>,
+    begin: Moment,
+    until: Moment,
 ) {
-    let sites = round.shop.target.sites();
-    match wanted.load {
+    let sites = load.runner.target.sites();
+    match spec.load {
         Load::Open { rate } => {
-            let drawn = || arrivals::plan(sites, rate, wanted.warmup + wanted.lasts, wanted.seed);
-            let plan = wanted.trace.as_ref().map_or_else(drawn, |trace| trace.plan());
-            arrivals::open(env, round, plan, (begin, until + BENCH_OP_MAX)).await;
+            let random = || arrivals::plan(sites, rate, spec.warmup + spec.duration, spec.seed);
+            let plan = spec.trace.as_ref().map_or_else(random, |trace| trace.plan());
+            dispatch::open(env, load, plan, begin, until + BENCH_OP_MAX).await;
         }
         Load::Closed { connections } => {
             sleep(begin.since(env.clock.now())).await;
-            arrivals::closed(env, round, (connections, sites), until).await;
+            dispatch::closed(env, load, connections, sites, until).await;
         }
     }
+}
+
+/// What [`supervise`] has recorded.
+struct Supervision {
+    /// The counters at the beginning of the measurement.
+    counters: ResourceCounters,
+    /// See [`Run::fault_active_s`].
+    fault_active_s: Option<(f64, f64)>,
+    /// Why the fault could not be injected or removed.
+    trouble: Option<String>,
 }
 
 /// Accompanies a load: reads the resource counters when the measurement begins, begins and ends the
 /// fault, and reports progress.
 async fn supervise(
-    ground: &RunContext<'_>,
-    wanted: &RunSpec,
-    round: &WorkloadLoad,
-    (from, until): (Moment, Moment),
-) -> (ResourceCounters, Option<String>) {
-    let clock = &ground.env.clock;
+    context: &RunContext<'_>,
+    spec: &RunSpec,
+    load: &WorkloadLoad,
+    from: Moment,
+    until: Moment,
+) -> Supervision {
+    let clock = &context.env.clock;
     sleep(from.since(clock.now())).await;
-    let spent = ResourceCounters::look(&ground.clients, &pids(ground).await).await;
-    let mut fault = wanted.fault_lasts().map(|(begin, end)| (from + begin, from + end));
-    let mut struck = false;
-    let mut trouble = None;
+    let counters = ResourceCounters::read(&context.clients, &pids(context).await).await;
+    let mut fault = spec.fault_interval().map(|(begin, end)| (from + begin, from + end));
+    let seconds = |at: Moment| at.since(from).as_secs_f64();
+    let (mut injected_at, mut fault_active_s) = (None, None);
+    let mut trouble: Option<String> = None;
     loop {
         let now = clock.now();
-        if let (Some((begin, end)), Some(faulty)) = (fault, ground.faulty) {
-            let told = if !struck && now >= begin {
-                struck = true;
-                ground.progress.say(ProgressEvent::Remark(format!("{} begins", wanted.fault)));
-                faulty.inject(wanted.fault).await
-            } else if struck && now >= end {
+        if let (Some((begin, end)), Some(injector)) = (fault, context.injector) {
+            let result = if injected_at.is_none() && now >= begin {
+                context.progress.on_event(ProgressEvent::Remark(format!("{} begins", spec.fault)));
+                let injected = injector.inject(spec.fault).await;
+                injected_at = Some(clock.now());
+                injected
+            } else if let Some(injected_at) = injected_at.filter(|_| now >= end) {
                 fault = None;
-                let healed = faulty.heal(wanted.fault).await;
-                ground.progress.say(ProgressEvent::Remark(format!("{} is over", wanted.fault)));
+                fault_active_s = trouble.is_none().then(|| (seconds(injected_at), seconds(now)));
+                let healed = injector.heal(spec.fault).await;
+                context.progress.on_event(ProgressEvent::Remark(format!("{} is over", spec.fault)));
                 healed
             } else {
                 Ok(())
             };
-            trouble = trouble.or(told.err());
+            trouble = trouble.or(result.err());
         }
-        if now >= until && (fault.is_none() || ground.faulty.is_none()) {
-            return (spent, trouble);
+        if now >= until && (fault.is_none() || context.injector.is_none()) {
+            return Supervision { counters, fault_active_s, trouble };
         }
-        let (ok, failed) = round.tally.so_far();
-        let second = now.since(from).as_secs_f64();
-        ground.progress.say(ProgressEvent::Second {
-            second,
-            of: wanted.lasts.as_secs_f64(),
+        let Completed { ok, failed } = load.stats.completed();
+        context.progress.on_event(ProgressEvent::Second {
+            second: seconds(now),
+            of: spec.duration.as_secs_f64(),
             ok,
             failed,
         });
-        let next = [fault.map(|(begin, end)| if struck { end } else { begin }), Some(until)];
+        let next = [
+            fault.map(|(begin, end)| if injected_at.is_some() { end } else { begin }),
+            Some(until),
+        ];
         let next = next.into_iter().flatten().filter(|at| *at > now).min().unwrap_or(now);
         sleep(next.since(now).min(Duration::from_millis(500)).max(Duration::from_millis(1))).await;
     }
 }
 
 fn costs(run: &mut Run, before: &ResourceCounters, after: &ResourceCounters) {
-    let (wanted, ok, _, _) = run.totals();
-    let [fsyncs, sent, cpu, _] = after.per_op(before, ok);
-    let [_, _, _, own] = after.per_op(before, wanted);
-    (run.fsyncs_per_op, run.wire_bytes_per_op, run.cpu_us_per_op) = (fsyncs, sent, cpu);
-    run.client_cpu_us_per_op = own;
+    let (intended, ok, _, _) = run.totals();
+    let cost = after.per_op(before, ok);
+    run.fsyncs_per_op = cost.fsyncs;
+    run.wire_bytes_per_op = cost.sent;
+    run.cpu_us_per_op = cost.cpu_us;
+    run.client_cpu_us_per_op = after.per_op(before, intended).own_cpu_us;
     run.foreign_cpu = after.foreign_cpu(before);
     run.rss_bytes = after.rss_kib.iter().max().map(|kib| kib * 1024);
 }
 
 /// Adds the model's prediction of the losses, from the measured lags of the writes.
 #[allow(clippy::cast_precision_loss, reason = "counts of writes are far below 2^53")]
-fn add_model_loss(wanted: &RunSpec, lags: Vec<Duration>, run: &mut Run) {
-    let looks = matches!(wanted.workload, Workload::YcsbF | Workload::Counter);
-    let fits = looks || matches!(wanted.workload, Workload::YcsbA | Workload::YcsbB);
-    let counts = fits && wanted.mode.is_lww() && wanted.fault == Fault::None;
-    let counts = counts && wanted.trace.is_none() && wanted.topology == Topology::Mesh;
+fn add_model_loss(spec: &RunSpec, lags: Vec<Duration>, run: &mut Run) {
+    let reads_first = matches!(spec.workload, Workload::YcsbF | Workload::Counter);
+    let has_model = reads_first || matches!(spec.workload, Workload::YcsbA | Workload::YcsbB);
+    let is_modelled = has_model && spec.mode.is_lww() && spec.fault == Fault::None;
+    let is_modelled = is_modelled && spec.trace.is_none() && spec.topology == Topology::Mesh;
     // A write that waits for other nodes is visible there before it is acknowledged, so that its
     // lag is not measured.
-    let counts = counts && wanted.mode.ack().is_none();
+    let is_modelled = is_modelled && spec.mode.ack().is_none();
     let latency = run.writes().map_or(0.0, |op| op.latency.p50);
     let writes: u64 = run.ops.iter().filter(|(kind, _)| *kind != "read").map(|(_, op)| op.ok).sum();
-    let (Some(loss), true) = (&mut run.loss, counts && !lags.is_empty()) else { return };
+    let (Some(loss), true) = (&mut run.loss, is_modelled && !lags.is_empty()) else { return };
     let sites = run.nodes.max(1);
-    let traffic = ModelInput {
+    let input = ModelInput {
         sites,
-        rate: writes as f64 / wanted.lasts.as_secs_f64() / sites as f64,
-        keys: Zipf::new(wanted.keys, ZIPF),
+        rate: writes as f64 / spec.duration.as_secs_f64() / sites as f64,
+        keys: Zipf::new(spec.keys, ZIPF),
         // A write without a preceding read replaces what its own node has.
-        own: if looks { Duration::from_secs_f64(latency / 1_000.0) } else { Duration::ZERO },
+        own: if reads_first { Duration::from_secs_f64(latency / 1_000.0) } else { Duration::ZERO },
         lags,
-        lasts: wanted.warmup + wanted.lasts,
+        duration: spec.warmup + spec.duration,
     };
-    let predicted = predict(&traffic, wanted.seed);
+    let predicted = predict(&input, spec.seed);
     loss.predicted_direct = Some(predicted.direct);
     loss.predicted_effective = Some(predicted.effective);
     loss.predicted_spread = Some((predicted.direct_spread, predicted.effective_spread));
-    loss.lag_ms = Some(traffic.mean_lag().as_secs_f64() * 1_000.0);
+    loss.lag_ms = Some(input.mean_lag().as_secs_f64() * 1_000.0);
+}
+
+#[cfg(test)]
+mod tests {
+    use async_trait::async_trait;
+
+    use super::*;
+    use crate::progress::NoProgress;
+    use crate::run_spec::open;
+    use crate::targets::NullTarget;
+
+    /// Takes two seconds to inject a fault, and one to remove it.
+    struct SlowInjector(Result<(), String>);
+
+    #[async_trait]
+    impl FaultInjector for SlowInjector {
+        fn sites_of(&self, _fault: Fault) -> Vec<u64> {
+            vec![3]
+        }
+
+        async fn inject(&self, _fault: Fault) -> Result<(), String> {
+            sleep(Duration::from_secs(2)).await;
+            self.0.clone()
+        }
+
+        async fn heal(&self, _fault: Fault) -> Result<(), String> {
+            sleep(Duration::from_secs(1)).await;
+            Ok(())
+        }
+
+        async fn pids(&self) -> Vec<u32> {
+            Vec::new()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn fault_times_are_recorded_as_they_happen() {
+        let (env, duration) = (Env::tokio(), Duration::from_secs(20));
+        let mut spec = RunSpec::with_defaults(Mode::Lww, Workload::YcsbA, open(1.0), duration);
+        spec.fault = Fault::Partition;
+        // The fault is planned from second 6 to 14.
+        for (injection, active) in [(Ok(()), Some((8.0, 14.0))), (Err("refused".to_owned()), None)]
+        {
+            let injector = SlowInjector(injection.clone());
+            let context = RunContext {
+                env: &env,
+                clients: Arc::new([]),
+                injector: Some(&injector),
+                progress: &NoProgress,
+            };
+            let (from, until) = (env.clock.now(), env.clock.now() + duration);
+            let runner = workload_runner(&env, &spec, Arc::new(NullTarget));
+            let picker = OperationPicker::new(spec.workload, 0.0, Zipf::new(1, ZIPF), 1);
+            let load = WorkloadLoad::new(runner, RunStats::new(3, from, until, false), picker, 1);
+            let supervision = supervise(&context, &spec, &load, from, until).await;
+            assert_eq!(
+                (supervision.fault_active_s, supervision.trouble),
+                (active, injection.err())
+            );
+        }
+    }
 }

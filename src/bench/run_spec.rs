@@ -86,14 +86,14 @@ pub struct RunSpec {
     /// The time before the measurement.
     pub warmup: Duration,
     /// The duration of the measurement.
-    pub lasts: Duration,
+    pub duration: Duration,
     /// The seed of all random choices.
     pub seed: u64,
 }
 
 impl RunSpec {
     /// Returns a specification with the defaults of the workload.
-    pub fn usual(mode: Mode, workload: Workload, load: Load, lasts: Duration) -> Self {
+    pub fn with_defaults(mode: Mode, workload: Workload, load: Load, duration: Duration) -> Self {
         Self {
             mode,
             workload,
@@ -108,26 +108,26 @@ impl RunSpec {
             value_bytes: 128,
             reads: workload.reads(),
             warmup: Duration::from_secs(1),
-            lasts,
+            duration,
             seed: 1,
         }
     }
 
     /// Returns the name of the workload in the report.
-    pub fn does(&self) -> &'static str {
+    pub fn workload_name(&self) -> &'static str {
         if self.trace.is_some() { TRACE } else { self.workload.name() }
     }
 
     /// Returns when the fault begins and ends, relative to the beginning of the measurement.
-    pub fn fault_lasts(&self) -> Option<(Duration, Duration)> {
-        let (from, to) = self.fault.lasts(self.lasts)?;
+    pub fn fault_interval(&self) -> Option<(Duration, Duration)> {
+        let (from, to) = self.fault.interval(self.duration)?;
         Some(self.cut.map_or((from, to), |cut| (CUT_FROM, CUT_FROM + cut)))
     }
 
     /// Returns the run's name.
     pub fn name(&self) -> String {
         let rtt = self.rtt.as_millis();
-        let mut name = format!("{}/{}/rtt{rtt}/{}", self.mode, self.does(), self.fault);
+        let mut name = format!("{}/{}/rtt{rtt}/{}", self.mode, self.workload_name(), self.fault);
         if let Some(cut) = self.cut {
             name.push_str(&format!("-{}s", cut.as_secs()));
         }
@@ -141,13 +141,13 @@ impl RunSpec {
     }
 
     /// Returns why the specification is invalid, if it is.
-    pub fn objection(&self) -> Option<String> {
+    pub fn validation_error(&self) -> Option<String> {
         let (mode, workload) = (self.mode, self.workload);
         let ops = match self.load {
             Load::Open { rate } if !(rate > 0.0 && rate.is_finite()) => {
                 return Some("the rate must be above 0".to_owned());
             }
-            Load::Open { rate } => rate * (self.warmup + self.lasts).as_secs_f64(),
+            Load::Open { rate } => rate * (self.warmup + self.duration).as_secs_f64(),
             Load::Closed { connections } if !(1..=BENCH_CONNECTIONS_MAX).contains(&connections) => {
                 return Some(format!("connections must be from 1 to {BENCH_CONNECTIONS_MAX}"));
             }
@@ -167,7 +167,7 @@ impl RunSpec {
         if !(16..=BENCH_VALUE_BYTES_MAX).contains(&self.value_bytes) {
             return Some(format!("a value must have from 16 to {BENCH_VALUE_BYTES_MAX} bytes"));
         }
-        if self.cut.is_some_and(|cut| CUT_FROM + cut >= self.lasts) {
+        if self.cut.is_some_and(|cut| CUT_FROM + cut >= self.duration) {
             return Some("a fault must end before the measurement".to_owned());
         }
         if self.mode.is_strong() && self.topology != Topology::Mesh {
@@ -193,34 +193,34 @@ pub const fn open(rate: f64) -> Load {
 mod tests {
     use super::*;
 
-    fn wanted() -> RunSpec {
-        RunSpec::usual(Mode::Lww, Workload::YcsbA, open(10.0), Duration::from_secs(20))
+    fn spec() -> RunSpec {
+        RunSpec::with_defaults(Mode::Lww, Workload::YcsbA, open(10.0), Duration::from_secs(20))
     }
 
     #[test]
-    fn what_differs_has_another_name() {
-        let (plain, second) = (wanted(), Duration::from_secs(1));
-        let cut = RunSpec { fault: Fault::Partition, cut: Some(second * 15), ..wanted() };
-        let ring = RunSpec { topology: Topology::Ring, nodes: Some(5), ..wanted() };
+    fn different_specs_have_different_names() {
+        let (plain, second) = (spec(), Duration::from_secs(1));
+        let cut = RunSpec { fault: Fault::Partition, cut: Some(second * 15), ..spec() };
+        let ring = RunSpec { topology: Topology::Ring, nodes: Some(5), ..spec() };
         assert_eq!(plain.name(), "lww/ycsb-a/rtt0/none");
         assert_eq!(cut.name(), "lww/ycsb-a/rtt0/partition-15s");
         assert_eq!(ring.name(), "lww/ycsb-a/rtt0/none/ring5");
-        assert_eq!(cut.fault_lasts(), Some((second * 3, second * 18)));
-        assert_eq!((plain.fault_lasts(), plain.objection()), (None, None));
+        assert_eq!(cut.fault_interval(), Some((second * 3, second * 18)));
+        assert_eq!((plain.fault_interval(), plain.validation_error()), (None, None));
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_specs_are_refused() {
         let second = Duration::from_secs(1);
         let strong = Mode::Linearizable;
         for wrong in [
-            RunSpec { load: open(0.0), ..wanted() },
-            RunSpec { fault: Fault::Partition, cut: Some(second * 17), ..wanted() },
-            RunSpec { topology: Topology::Hub, mode: strong, ..wanted() },
-            RunSpec { reads: 1.5, ..wanted() },
-            RunSpec { mode: Mode::Set, ..wanted() },
+            RunSpec { load: open(0.0), ..spec() },
+            RunSpec { fault: Fault::Partition, cut: Some(second * 17), ..spec() },
+            RunSpec { topology: Topology::Hub, mode: strong, ..spec() },
+            RunSpec { reads: 1.5, ..spec() },
+            RunSpec { mode: Mode::Set, ..spec() },
         ] {
-            assert!(wrong.objection().is_some(), "{wrong:?}");
+            assert!(wrong.validation_error().is_some(), "{wrong:?}");
         }
     }
 }

@@ -8,69 +8,36 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 
-use super::load::operations::OperationResult;
+use super::load::operations::{OperationResult, ReadCheck};
 use super::oracle::values::ReadAge;
 use super::results::{
-    Availability, Latency, OpFigures, Run, Second, SecondAtSite, Siblings, Staleness,
+    Availability, OpFigures, Run, Second, SecondAtSite, Siblings, Staleness, Verified,
 };
-use super::targets::OperationError;
+use super::stats::{LatencyHistogram, OperationStats, ratio};
 use crate::limits::{BENCH_EXAMPLES_MAX, BENCH_IN_TIME};
 use tetrarch_runtime::Moment;
 
-/// Times in microseconds, with three significant digits, up to ten minutes.
-#[derive(Debug)]
-pub struct LatencyHistogram(Histogram<u64>);
-
-impl Default for LatencyHistogram {
-    fn default() -> Self {
-        let times = Histogram::new_with_bounds(1, 600_000_000, 3);
-        Self(times.expect("the bounds are fixed and proper"))
-    }
-}
-
-impl LatencyHistogram {
-    /// Adds a time.
-    pub fn record(&mut self, time: Duration) {
-        self.0.saturating_record(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
-    }
-
-    /// Adds another histogram.
-    pub fn add(&mut self, other: &Self) {
-        self.0.add(&other.0).expect("all have the same bounds");
-    }
-
-    /// Returns its figures.
-    pub fn figures(&self) -> Latency {
-        let ms = |share: f64| ms_of(self.0.value_at_quantile(share));
-        Latency {
-            count: self.0.len(),
-            mean: if self.0.is_empty() { 0.0 } else { self.0.mean() / 1_000.0 },
-            p50: ms(0.5),
-            p90: ms(0.9),
-            p99: ms(0.99),
-            p999: ms(0.999),
-            max: ms_of(self.0.max()),
-        }
-    }
-}
-
-#[allow(clippy::cast_precision_loss, reason = "ten minutes of microseconds fit a float exactly")]
-fn ms_of(micros: u64) -> f64 {
-    micros as f64 / 1_000.0
-}
-
+/// The statistics of one kind of operation.
 #[derive(Debug, Default)]
-struct Kind {
-    counts: OpFigures,
-    times: LatencyHistogram,
+struct KindStats {
+    operations: OperationStats,
+    late: u64,
+    retries: u64,
+}
+
+impl KindStats {
+    fn add(&mut self, other: &Self) {
+        self.operations.add(&other.operations);
+        self.late += other.late;
+        self.retries += other.retries;
+    }
 }
 
 #[derive(Debug, Default)]
 struct SiteStats {
-    kinds: BTreeMap<&'static str, Kind>,
+    kinds: BTreeMap<&'static str, KindStats>,
     seconds: Vec<SecondAtSite>,
     last_ok: Option<Moment>,
     longest_gap: Duration,
@@ -93,6 +60,15 @@ pub struct OperationTimes {
     pub late: bool,
 }
 
+/// The numbers of operations that have ended.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Completed {
+    /// Successful operations.
+    pub ok: u64,
+    /// Failed operations, and those with an unknown outcome.
+    pub failed: u64,
+}
+
 /// The statistics of one run.
 #[derive(Debug)]
 pub struct RunStats {
@@ -105,49 +81,42 @@ pub struct RunStats {
 
 impl RunStats {
     /// Creates statistics of the operations whose intended start is in this time.
-    pub fn new(sites: u64, (from, until): (Moment, Moment), strict: bool) -> Self {
+    pub fn new(sites: u64, from: Moment, until: Moment, strict: bool) -> Self {
         Self { from, until, sites: (0..sites).map(|_| Mutex::default()).collect(), strict }
     }
 
     /// Counts an operation.
-    pub fn count(&self, site: u64, span: OperationTimes, done: &OperationResult) {
+    pub fn count(&self, site: u64, times: OperationTimes, result: &OperationResult) {
         let at = usize::try_from(site.saturating_sub(1)).unwrap_or(usize::MAX);
-        let mut here = self.sites.get(at).expect("a site has a number from 1 on").lock();
-        here.changed += u64::from(done.changed);
-        here.judge(done, self.strict);
-        if span.intended < self.from || span.intended >= self.until {
+        let mut site_stats = self.sites.get(at).expect("a site has a number from 1 on").lock();
+        site_stats.changed += u64::from(result.changed);
+        site_stats.record_read(result, self.strict);
+        if times.intended < self.from || times.intended >= self.until {
             return;
         }
-        let took = span.ended.since(span.intended);
-        let kind = here.kinds.entry(done.kind).or_default();
-        kind.counts.count += 1;
-        kind.counts.late += u64::from(span.late);
-        kind.counts.retries += done.retries;
-        match &done.result {
-            Ok(()) => {
-                kind.counts.ok += 1;
-                kind.times.record(took);
-            }
-            Err(OperationError::Unknown(_)) => kind.counts.unknown += 1,
-            Err(OperationError::Unmet | OperationError::NotApplied(_)) => {
-                kind.counts.not_applied += 1;
-            }
+        let latency = times.ended.since(times.intended);
+        let kind = site_stats.kinds.entry(result.kind).or_default();
+        kind.late += u64::from(times.late);
+        kind.retries += result.retries;
+        match &result.result {
+            Ok(()) => kind.operations.record_success(1, latency),
+            Err(error) => kind.operations.record_failure(1, error),
         }
-        let ok = done.result.is_ok();
-        let second = usize::try_from(span.intended.since(self.from).as_secs()).unwrap_or(0);
-        if here.seconds.len() <= second {
-            here.seconds.resize(second + 1, SecondAtSite::default());
+        let ok = result.result.is_ok();
+        let second = usize::try_from(times.intended.since(self.from).as_secs()).unwrap_or(0);
+        if site_stats.seconds.len() <= second {
+            site_stats.seconds.resize(second + 1, SecondAtSite::default());
         }
-        if let Some(second) = here.seconds.get_mut(second) {
+        if let Some(second) = site_stats.seconds.get_mut(second) {
             second.wanted += 1;
             second.ok += u64::from(ok);
-            second.in_time += u64::from(ok && took <= BENCH_IN_TIME);
+            second.in_time += u64::from(ok && latency <= BENCH_IN_TIME);
             second.failed += u64::from(!ok);
         }
         if ok {
-            let last = here.last_ok.unwrap_or(self.from);
-            here.longest_gap = here.longest_gap.max(span.ended.since(last));
-            here.last_ok = Some(last.max(span.ended));
+            let last = site_stats.last_ok.unwrap_or(self.from);
+            site_stats.longest_gap = site_stats.longest_gap.max(times.ended.since(last));
+            site_stats.last_ok = Some(last.max(times.ended));
         }
     }
 
@@ -156,74 +125,83 @@ impl RunStats {
         self.sites.iter().map(|site| site.lock().changed).sum()
     }
 
-    /// Returns the number of operations of the measurement so far: successful, failed.
-    pub fn so_far(&self) -> (u64, u64) {
-        let mut sums = (0, 0);
+    /// Returns the numbers of operations of the measurement so far.
+    pub fn completed(&self) -> Completed {
+        let mut completed = Completed::default();
         for site in &self.sites {
             for second in &site.lock().seconds {
-                sums.0 += second.ok;
-                sums.1 += second.failed;
+                completed.ok += second.ok;
+                completed.failed += second.failed;
             }
         }
-        sums
+        completed
     }
 
-    /// Returns the number of reads that violated the mode's guarantee, the number of checked reads,
-    /// and descriptions of the first few.
-    pub fn wrong_reads(&self) -> (u64, u64, Vec<String>) {
-        let mut found = (0, 0, Vec::new());
+    /// Returns the result of checking the reads against the mode's guarantee.
+    pub fn checked_reads(&self) -> Verified {
+        let mut reads = Verified::default();
         for site in &self.sites {
             let site = site.lock();
-            found.0 += site.wrong;
-            found.1 += site.behind.values().sum::<u64>();
-            found.2.extend(site.examples.iter().cloned());
+            reads.wrong += site.wrong;
+            reads.checked += site.behind.values().sum::<u64>();
+            reads.examples.extend(site.examples.iter().cloned());
         }
-        found.2.truncate(BENCH_EXAMPLES_MAX);
-        found
+        reads.examples.truncate(BENCH_EXAMPLES_MAX);
+        reads
     }
 
     /// Writes the figures to a run. `fault` is the time of the fault, relative to the beginning.
     pub fn fill(&self, run: &mut Run, fault: Option<(Duration, Duration)>) {
-        let mut merged: BTreeMap<&'static str, LatencyHistogram> = BTreeMap::new();
-        let mut stale = (Staleness::default(), LatencyHistogram::default());
+        let mut merged: BTreeMap<&'static str, KindStats> = BTreeMap::new();
+        let (mut stale, mut age) = (Staleness::default(), LatencyHistogram::default());
         let mut siblings: BTreeMap<u64, u64> = BTreeMap::new();
         run.availability.within_ms = BENCH_IN_TIME.as_secs_f64() * 1_000.0;
-        for (site, here) in (1..).zip(&self.sites) {
-            let here = here.lock();
-            for (name, kind) in &here.kinds {
+        for (site, site_stats) in (1..).zip(&self.sites) {
+            let site_stats = site_stats.lock();
+            for (name, kind) in &site_stats.kinds {
                 let op = run.ops.entry((*name).to_owned()).or_default();
-                add_counts(op, &kind.counts);
-                op.by_site.insert(site, kind.times.figures());
-                merged.entry(name).or_default().add(&kind.times);
+
+                op.by_site.insert(site, kind.operations.latency.figures());
+                merged.entry(name).or_default().add(kind);
             }
-            add_seconds(&mut run.per_second, site, &here.seconds);
-            for (k, reads) in &here.behind {
-                *stale.0.k.entry(*k).or_default() += reads;
+            add_seconds(&mut run.per_second, site, &site_stats.seconds);
+            for (k, reads) in &site_stats.behind {
+                *stale.k.entry(*k).or_default() += reads;
             }
-            stale.1.add(&here.age);
-            for (values, reads) in &here.siblings {
+            age.add(&site_stats.age);
+            for (values, reads) in &site_stats.siblings {
                 *siblings.entry(*values).or_default() += reads;
             }
-            let gap = here.longest_gap.max(self.until.since(here.last_ok.unwrap_or(self.from)));
+            let gap = site_stats
+                .longest_gap
+                .max(self.until.since(site_stats.last_ok.unwrap_or(self.from)));
             let gap_ms = gap.as_secs_f64() * 1_000.0;
             run.availability.longest_gap_ms.insert(site, gap_ms);
         }
-        for (name, times) in merged {
-            if let Some(op) = run.ops.get_mut(name) {
-                op.latency = times.figures();
-            }
+        for (name, KindStats { operations, late, retries }) in merged {
+            let op = run.ops.entry(name.to_owned()).or_default();
+            *op = OpFigures {
+                count: operations.total(),
+                ok: operations.ok,
+                not_applied: operations.not_applied,
+                unknown: operations.unknown,
+                late,
+                retries,
+                latency: operations.latency.figures(),
+                by_site: std::mem::take(&mut op.by_site),
+            };
         }
         availability(&mut run.availability, &run.per_second, fault);
-        run.staleness = staleness(stale.0, &stale.1);
+        run.staleness = staleness(stale, &age);
         run.siblings = of_siblings(&siblings);
     }
 }
 
 impl SiteStats {
-    fn judge(&mut self, done: &OperationResult, strict: bool) {
-        let Some((judged, values)) = done.read else { return };
+    fn record_read(&mut self, result: &OperationResult, strict: bool) {
+        let Some(ReadCheck { age, values }) = result.read else { return };
         *self.siblings.entry(values).or_default() += 1;
-        match judged {
+        match age {
             ReadAge::Behind(behind, age) => {
                 *self.behind.entry(behind).or_default() += 1;
                 if behind > 0 {
@@ -234,7 +212,7 @@ impl SiteStats {
                     self.record_wrong_read(text);
                 }
             }
-            ReadAge::Unsure => {}
+            ReadAge::Unknown => {}
             ReadAge::Wrong => {
                 self.record_wrong_read("a read returned a value that was never written".to_owned());
             }
@@ -249,15 +227,6 @@ impl SiteStats {
     }
 }
 
-fn add_counts(op: &mut OpFigures, counts: &OpFigures) {
-    op.count += counts.count;
-    op.ok += counts.ok;
-    op.not_applied += counts.not_applied;
-    op.unknown += counts.unknown;
-    op.late += counts.late;
-    op.retries += counts.retries;
-}
-
 fn add_seconds(all: &mut Vec<Second>, site: u64, seconds: &[SecondAtSite]) {
     for (t, second) in (0..).zip(seconds) {
         let at = usize::try_from(t).unwrap_or(usize::MAX);
@@ -265,25 +234,20 @@ fn add_seconds(all: &mut Vec<Second>, site: u64, seconds: &[SecondAtSite]) {
             let t = u64::try_from(all.len()).unwrap_or(u64::MAX);
             all.push(Second { t, ..Second::default() });
         }
-        if let Some(there) = all.get_mut(at) {
-            there.sites.insert(site, *second);
+        if let Some(entry) = all.get_mut(at) {
+            entry.sites.insert(site, *second);
         }
     }
 }
 
-#[allow(clippy::cast_precision_loss, reason = "counts of operations are far below 2^53")]
-fn share(part: u64, of: u64) -> f64 {
-    part as f64 / of.max(1) as f64
-}
-
 fn availability(to: &mut Availability, seconds: &[Second], fault: Option<(Duration, Duration)>) {
-    let (mut wanted, mut in_time) = (0, 0);
+    let (mut intended, mut in_time) = (0, 0);
     let mut during: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
     for second in seconds {
         let (begins, ends) = (Duration::from_secs(second.t), Duration::from_secs(second.t + 1));
         let inside = fault.is_some_and(|(from, to)| begins >= from && ends <= to);
         for (site, counts) in &second.sites {
-            wanted += counts.wanted;
+            intended += counts.wanted;
             in_time += counts.in_time;
             if inside {
                 let during = during.entry(*site).or_default();
@@ -292,38 +256,38 @@ fn availability(to: &mut Availability, seconds: &[Second], fault: Option<(Durati
             }
         }
     }
-    to.share = share(in_time, wanted);
+    to.share = ratio(in_time, intended);
     to.during_fault =
-        during.into_iter().map(|(site, (part, of))| (site, share(part, of))).collect();
+        during.into_iter().map(|(site, (part, of))| (site, ratio(part, of))).collect();
 }
 
-fn staleness(mut found: Staleness, age: &LatencyHistogram) -> Option<Staleness> {
-    found.reads = found.k.values().sum();
-    if found.reads == 0 {
+fn staleness(mut staleness: Staleness, age: &LatencyHistogram) -> Option<Staleness> {
+    staleness.reads = staleness.k.values().sum();
+    if staleness.reads == 0 {
         return None;
     }
-    found.fresh = share(found.k.get(&0).copied().unwrap_or(0), found.reads);
-    found.max = found.k.keys().max().copied().unwrap_or(0);
-    found.age = age.figures();
-    Some(found)
+    staleness.fresh = ratio(staleness.k.get(&0).copied().unwrap_or(0), staleness.reads);
+    staleness.max = staleness.k.keys().max().copied().unwrap_or(0);
+    staleness.age = age.figures();
+    Some(staleness)
 }
 
 fn of_siblings(counts: &BTreeMap<u64, u64>) -> Option<Siblings> {
     let reads: u64 = counts.values().sum();
     let max = *counts.keys().max()?;
     let values: u64 = counts.iter().map(|(values, reads)| values * reads).sum();
-    let mut seen = 0;
+    let mut counted = 0;
     let at_99 = counts.iter().find(|(_, reads)| {
-        seen += **reads;
-        seen * 100 >= reads_of_99(counts)
+        counted += **reads;
+        counted * 100 >= reads_of_99(counts)
     });
     let several: u64 = counts.iter().filter(|(values, _)| **values > 1).map(|(_, n)| n).sum();
     Some(Siblings {
         reads,
-        mean: share(values, reads),
+        mean: ratio(values, reads),
         p99: at_99.map_or(max, |(values, _)| *values),
         max,
-        share: share(several, reads),
+        share: ratio(several, reads),
     })
 }
 
@@ -335,34 +299,39 @@ fn reads_of_99(counts: &BTreeMap<u64, u64>) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::targets::OperationError;
 
     fn at(ms: u64) -> Moment {
         Moment(ms * 1_000_000)
     }
 
-    fn done(result: Result<(), OperationError>, read: Option<(ReadAge, u64)>) -> OperationResult {
+    fn operation(
+        result: Result<(), OperationError>,
+        read: Option<(ReadAge, u64)>,
+    ) -> OperationResult {
+        let read = read.map(|(age, values)| ReadCheck { age, values });
         OperationResult { kind: "read", changed: false, result, retries: 0, read }
     }
 
     #[test]
-    fn a_store_that_stands_still_is_charged_from_the_intended_start() {
-        let tally = RunStats::new(2, (at(1_000), at(5_000)), false);
-        let ok = done(Ok(()), None);
-        let span = |intended, ended| OperationTimes {
+    fn latency_counts_from_the_intended_start() {
+        let stats = RunStats::new(2, at(1_000), at(5_000), false);
+        let ok = operation(Ok(()), None);
+        let times = |intended, ended| OperationTimes {
             intended: at(intended),
             ended: at(ended),
             late: false,
         };
-        tally.count(1, span(500, 600), &ok);
-        tally.count(1, span(1_000, 1_001), &ok);
-        tally.count(1, span(2_100, 4_100), &ok);
-        tally.count(
+        stats.count(1, times(500, 600), &ok);
+        stats.count(1, times(1_000, 1_001), &ok);
+        stats.count(1, times(2_100, 4_100), &ok);
+        stats.count(
             2,
-            span(2_100, 2_102),
-            &done(Err(OperationError::Unknown(String::new())), None),
+            times(2_100, 2_102),
+            &operation(Err(OperationError::Unknown(String::new())), None),
         );
         let mut run = Run::default();
-        tally.fill(&mut run, Some((Duration::from_secs(1), Duration::from_secs(2))));
+        stats.fill(&mut run, Some((Duration::from_secs(1), Duration::from_secs(2))));
         let read = &run.ops["read"];
         assert_eq!((read.count, read.ok, read.unknown), (3, 2, 1));
         assert!((read.latency.max - 2_000.0).abs() < 3.0, "{:?}", read.latency);
@@ -377,23 +346,27 @@ mod tests {
 
     #[test]
     fn stale_reads_and_siblings_are_distributions() {
-        let tally = RunStats::new(1, (at(0), at(1_000)), true);
-        let span = OperationTimes { intended: at(1), ended: at(2), late: false };
+        let stats = RunStats::new(1, at(0), at(1_000), true);
+        let times = OperationTimes { intended: at(1), ended: at(2), late: false };
         for _ in 0..99 {
-            tally.count(1, span, &done(Ok(()), Some((ReadAge::Behind(0, Duration::ZERO), 1))));
+            stats.count(
+                1,
+                times,
+                &operation(Ok(()), Some((ReadAge::Behind(0, Duration::ZERO), 1))),
+            );
         }
         let ms = Duration::from_millis;
-        tally.count(1, span, &done(Ok(()), Some((ReadAge::Behind(3, ms(40)), 4))));
-        tally.count(1, span, &done(Ok(()), Some((ReadAge::Wrong, 1))));
+        stats.count(1, times, &operation(Ok(()), Some((ReadAge::Behind(3, ms(40)), 4))));
+        stats.count(1, times, &operation(Ok(()), Some((ReadAge::Wrong, 1))));
         let mut run = Run::default();
-        tally.fill(&mut run, None);
+        stats.fill(&mut run, None);
         let stale = run.staleness.unwrap();
         assert_eq!((stale.reads, stale.max), (100, 3));
         assert!((stale.fresh - 0.99).abs() < 1e-9 && (stale.age.max - 40.0).abs() < 0.1);
         let siblings = run.siblings.unwrap();
         assert_eq!((siblings.reads, siblings.max, siblings.p99), (101, 4, 1));
-        let (wrong, looked, examples) = tally.wrong_reads();
-        assert_eq!((wrong, looked), (2, 100));
+        let Verified { wrong, checked, examples, .. } = stats.checked_reads();
+        assert_eq!((wrong, checked), (2, 100));
         assert!(examples[0].contains("lacked 3"), "{examples:?}");
     }
 }

@@ -49,8 +49,8 @@ pub struct TestClusterOptions {
 /// A running cluster.
 #[derive(Debug)]
 pub struct TestCluster {
-    wanted: TestClusterOptions,
-    births: Vec<NodeCommand>,
+    options: TestClusterOptions,
+    commands: Vec<NodeCommand>,
     clients: Arc<[Client]>,
     credentials: Credentials,
     children: Mutex<Vec<NodeProcess>>,
@@ -63,46 +63,49 @@ impl TestCluster {
     /// # Errors
     ///
     /// When they do not become ready.
-    pub async fn start(wanted: TestClusterOptions, env: &Env) -> Result<Self, LocalClusterError> {
-        let root = wanted.root.clone();
-        let unwritten = |source| LocalClusterError::File { path: root.clone(), source };
-        std::fs::create_dir_all(&wanted.root).map_err(unwritten)?;
-        let addresses = free_addresses(wanted.nodes).map_err(LocalClusterError::Port)?;
-        let files = wanted.root.join("secure");
-        let files = SecureFiles::prepare(files, wanted.protection, wanted.nodes, &*env.clock)?;
-        let births: Vec<_> =
-            (1..=wanted.nodes).map(|node| birth(&wanted, node, &addresses, &files)).collect();
-        for birth in &births {
-            let unwritten = |source| LocalClusterError::File { path: birth.dir.clone(), source };
-            clear(&birth.dir).map_err(unwritten)?;
+    pub async fn start(options: TestClusterOptions, env: &Env) -> Result<Self, LocalClusterError> {
+        let root = options.root.clone();
+        let file_error = |source| LocalClusterError::File { path: root.clone(), source };
+        std::fs::create_dir_all(&options.root).map_err(file_error)?;
+        let addresses = free_addresses(options.nodes).map_err(LocalClusterError::Port)?;
+        let files = options.root.join("secure");
+        let files = SecureFiles::prepare(files, options.protection, options.nodes, &*env.clock)?;
+        let commands: Vec<_> = (1..=options.nodes)
+            .map(|node| node_command(&options, node, &addresses, &files))
+            .collect();
+        for command in &commands {
+            let file_error = |source| LocalClusterError::File { path: command.dir.clone(), source };
+            clear(&command.dir).map_err(file_error)?;
         }
         let mut children: Vec<NodeProcess> =
-            births.iter().map(NodeProcess::start).collect::<Result<_, _>>()?;
+            commands.iter().map(NodeProcess::start).collect::<Result<_, _>>()?;
         let urls: Vec<_> = addresses.iter().map(|address| files.url(address)).collect();
         let credentials = files.credentials()?;
         let clients = tetrarch::clients(&credentials, &urls, env)?;
         wait_ready(&clients, &mut children, env).await?;
-        let sites = Self {
-            wanted,
-            births,
+        let cluster = Self {
+            options,
+            commands,
             clients,
             credentials,
             children: Mutex::new(children),
             env: env.clone(),
         };
-        if sites.is_lab() {
+        if cluster.uses_fault_injection() {
             // The delay is set only now, because it would slow down the bootstrap without being
             // measured.
-            let delay_ms = sites.wanted.rtt.as_secs_f64() * 1_000.0 / 2.0;
+            let delay_ms = cluster.options.rtt.as_secs_f64() * 1_000.0 / 2.0;
             let order = LabOrder { delay_ms: Some(delay_ms), ..LabOrder::default() };
-            try_join_all((1..=sites.wanted.nodes).map(|node| sites.order(node, order.clone())))
-                .await?;
+            try_join_all(
+                (1..=cluster.options.nodes).map(|node| cluster.order(node, order.clone())),
+            )
+            .await?;
         }
-        Ok(sites)
+        Ok(cluster)
     }
 
-    fn is_lab(&self) -> bool {
-        is_lab(&self.wanted)
+    fn uses_fault_injection(&self) -> bool {
+        uses_fault_injection(&self.options)
     }
 
     /// Returns a client for each site.
@@ -118,34 +121,34 @@ impl TestCluster {
     async fn order(&self, node: u64, order: LabOrder) -> Result<(), LocalClusterError> {
         let at = usize::try_from(node - 1).unwrap_or(usize::MAX);
         let client = self.clients.get(at).expect("there is a client for each node");
-        let told = client.order_lab(&order).await;
-        told.map_err(|source| LocalClusterError::Disobeyed { node, source })
+        let result = client.order_lab(&order).await;
+        result.map_err(|source| LocalClusterError::Disobeyed { node, source })
     }
 
     /// Stops all nodes and removes their data; their logs stay.
     pub async fn stop(self) {
         let mut children = self.children.into_inner();
         join_all(children.iter_mut().map(NodeProcess::stop)).await;
-        for birth in &self.births {
+        for command in &self.commands {
             // Remaining files do no harm.
-            drop(std::fs::remove_dir_all(&birth.dir));
+            drop(std::fs::remove_dir_all(&command.dir));
         }
-        drop(std::fs::remove_dir_all(self.wanted.root.join("secure")));
+        drop(std::fs::remove_dir_all(self.options.root.join("secure")));
     }
 
     /// Returns the site that faults affect: the last one.
     fn victim(&self) -> u64 {
-        self.wanted.nodes
+        self.options.nodes
     }
 
     /// Cuts the links of a partition; for any other fault, opens all links.
     async fn cut(&self, fault: Fault) -> Result<(), LocalClusterError> {
-        let (nodes, victim) = (self.wanted.nodes, self.victim());
+        let (nodes, victim) = (self.options.nodes, self.victim());
         let orders = (1..=nodes).map(|node| {
             let others = (1..=nodes).filter(|other| *other != node);
             let cut = others.filter(|other| match fault {
                 Fault::Partition => node == victim || *other == victim,
-                fault => fault == Fault::Shattered,
+                fault => fault == Fault::FullPartition,
             });
             self.order(node, LabOrder { cut: Some(cut.collect()), ..LabOrder::default() })
         });
@@ -160,16 +163,16 @@ impl TestCluster {
     /// Kills the last site's node, or starts it again.
     async fn down(&self, down: bool) -> Result<(), LocalClusterError> {
         let mut children = self.children.lock().await;
-        let Some((child, birth)) = children.last_mut().zip(self.births.last()) else {
+        let Some((child, command)) = children.last_mut().zip(self.commands.last()) else {
             return Ok(());
         };
         if down {
             child.kill().await;
             return Ok(());
         }
-        *child = NodeProcess::start(birth)?;
+        *child = NodeProcess::start(command)?;
         wait_ready(&self.clients, &mut children, &self.env).await?;
-        let delay_ms = Some(self.wanted.rtt.as_secs_f64() * 1_000.0 / 2.0);
+        let delay_ms = Some(self.options.rtt.as_secs_f64() * 1_000.0 / 2.0);
         self.order(self.victim(), LabOrder { delay_ms, ..LabOrder::default() }).await
     }
 
@@ -179,17 +182,17 @@ impl TestCluster {
     }
 }
 
-fn is_lab(wanted: &TestClusterOptions) -> bool {
-    wanted.faults || !wanted.rtt.is_zero()
+fn uses_fault_injection(options: &TestClusterOptions) -> bool {
+    options.faults || !options.rtt.is_zero()
 }
 
-fn birth(
-    wanted: &TestClusterOptions,
+fn node_command(
+    options: &TestClusterOptions,
     node: u64,
     addresses: &[String],
     files: &SecureFiles,
 ) -> NodeCommand {
-    let dir = wanted.root.join(format!("node-{node}"));
+    let dir = options.root.join(format!("node-{node}"));
     let founders: Vec<_> =
         (1..).zip(addresses).map(|(node, address)| format!("{node}={address}")).collect();
     let own = usize::try_from(node - 1).ok().and_then(|at| addresses.get(at));
@@ -200,17 +203,17 @@ fn birth(
     add("listen", own.cloned().unwrap_or_default());
     add("founders", founders.join(","));
     add("log-level", "warn".to_owned());
-    if let Some(groups) = wanted.groups {
+    if let Some(groups) = options.groups {
         add("groups", groups.to_string());
     }
-    if is_lab(wanted) {
-        add("lab-seed", wanted.seed.wrapping_add(node).to_string());
+    if uses_fault_injection(options) {
+        add("lab-seed", options.seed.wrapping_add(node).to_string());
     }
     args.extend(files.serve_args(node));
     let unset =
         vec!["JOIN", "ADVERTISE", "CONFIG", "REPLICAS", "GROUPS", "HEARTBEAT_MS", "WORKER_THREADS"];
     let nodes = u64::try_from(addresses.len()).unwrap_or(1);
-    NodeCommand { node, nodes, args, unset, log: log_file(&wanted.root, node), dir }
+    NodeCommand { node, nodes, args, unset, log: log_file(&options.root, node), dir }
 }
 
 /// Removes the data of nodes that were killed together with their parent process: new nodes would
@@ -220,9 +223,9 @@ fn clear(dir: &Path) -> std::io::Result<()> {
         return Ok(());
     }
     // The lock prevents removing the data of a running node.
-    let held = DirectoryLock::take(dir)?;
+    let guard = DirectoryLock::take(dir)?;
     std::fs::remove_dir_all(dir)?;
-    drop(held);
+    drop(guard);
     Ok(())
 }
 
@@ -233,9 +236,9 @@ fn log_file(root: &Path, node: u64) -> PathBuf {
 /// Returns free addresses of this machine.
 fn free_addresses(nodes: u64) -> std::io::Result<Vec<String>> {
     // All are held until all are known: otherwise the system could return the same one again.
-    let held: Vec<TcpListener> =
+    let listeners: Vec<TcpListener> =
         (0..nodes).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
-    held.iter().map(|listener| listener.local_addr().map(|at| at.to_string())).collect()
+    listeners.iter().map(|listener| listener.local_addr().map(|at| at.to_string())).collect()
 }
 
 #[async_trait]
@@ -243,7 +246,7 @@ impl FaultInjector for TestCluster {
     fn sites_of(&self, fault: Fault) -> Vec<u64> {
         match fault {
             Fault::None => Vec::new(),
-            Fault::Shattered => (1..=self.wanted.nodes).collect(),
+            Fault::FullPartition => (1..=self.options.nodes).collect(),
             _ => vec![self.victim()],
         }
     }
@@ -251,9 +254,9 @@ impl FaultInjector for TestCluster {
     async fn inject(&self, fault: Fault) -> Result<(), String> {
         match fault {
             Fault::None => Ok(()),
-            Fault::Partition | Fault::Shattered => self.cut(fault).await,
+            Fault::Partition | Fault::FullPartition => self.cut(fault).await,
             Fault::NodeDown => self.down(true).await,
-            Fault::ClockOff => self.clock(CLOCK_AHEAD_MS).await,
+            Fault::ClockSkew => self.clock(CLOCK_AHEAD_MS).await,
         }
         .map_err(|error| error.to_string())
     }
@@ -261,9 +264,9 @@ impl FaultInjector for TestCluster {
     async fn heal(&self, fault: Fault) -> Result<(), String> {
         let healed = match fault {
             Fault::None => return Ok(()),
-            Fault::Partition | Fault::Shattered => self.cut(Fault::None).await,
+            Fault::Partition | Fault::FullPartition => self.cut(Fault::None).await,
             Fault::NodeDown => self.down(false).await,
-            Fault::ClockOff => self.clock(0).await,
+            Fault::ClockSkew => self.clock(0).await,
         };
         healed.map_err(|error| error.to_string())?;
         self.all_ready().await.map_err(|error| error.to_string())
@@ -279,7 +282,7 @@ impl FaultInjector for TestCluster {
 mod tests {
     use super::*;
 
-    fn wanted(rtt_ms: u64, faults: bool) -> TestClusterOptions {
+    fn options(rtt_ms: u64, faults: bool) -> TestClusterOptions {
         let rtt = Duration::from_millis(rtt_ms);
         let root = PathBuf::from("x");
         let protection = Protection::default();
@@ -287,21 +290,22 @@ mod tests {
     }
 
     #[test]
-    fn without_distance_and_faults_nodes_are_started_as_by_everybody() {
+    fn nodes_get_fault_injection_only_if_needed() {
         let addresses = ["a:1", "b:2", "c:3"].map(str::to_owned);
         let files =
             SecureFiles::prepare("x".into(), Protection::default(), 3, &*Env::tokio().clock);
-        let args = |wanted| birth(&wanted, 2, &addresses, files.as_ref().unwrap()).args.join(" ");
-        let plain = args(wanted(0, false));
+        let args =
+            |options| node_command(&options, 2, &addresses, files.as_ref().unwrap()).args.join(" ");
+        let plain = args(options(0, false));
         assert!(plain.contains("--listen b:2 --founders 1=a:1,2=b:2,3=c:3"), "{plain}");
         assert!(!plain.contains("lab") && !plain.contains("tls"), "{plain}");
         for (rtt, faults) in [(10, false), (0, true)] {
-            assert!(args(wanted(rtt, faults)).contains("lab-seed"));
+            assert!(args(options(rtt, faults)).contains("lab-seed"));
         }
     }
 
     #[test]
-    fn what_dead_nodes_have_left_is_removed_and_what_is_in_use_is_not() {
+    fn node_data_is_cleared_unless_in_use() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("node-1");
         clear(&dir).unwrap();

@@ -182,7 +182,7 @@ fn read_bytes(message: &[u8], field: u64) -> Result<Option<&[u8]>, Malformed> {
 }
 
 /// Returns the first field with this number.
-fn find(mut message: &[u8], wanted: u64) -> Result<Option<Field<'_>>, Malformed> {
+fn find(mut message: &[u8], expected: u64) -> Result<Option<Field<'_>>, Malformed> {
     while !message.is_empty() {
         let key = take_varint(&mut message)?;
         let field = match key & 7 {
@@ -196,7 +196,7 @@ fn find(mut message: &[u8], wanted: u64) -> Result<Option<Field<'_>>, Malformed>
             FIXED_32 => Field::Bytes(take(&mut message, 4)?),
             _ => return Err(Malformed),
         };
-        if key >> 3 == wanted {
+        if key >> 3 == expected {
             return Ok(Some(field));
         }
     }
@@ -243,12 +243,12 @@ mod tests {
             write_condition(out, b"k", 0);
             write_txn_put(out, b"k", b"v");
         });
-        let wanted = b"\x0a\x07\x10\x02\x1a\x01k\x30\x00\x12\x08\x12\x06\x0a\x01k\x12\x01v";
-        assert_eq!(txn, &wanted[..]);
+        let expected = b"\x0a\x07\x10\x02\x1a\x01k\x30\x00\x12\x08\x12\x06\x0a\x01k\x12\x01v";
+        assert_eq!(txn, &expected[..]);
     }
 
     #[test]
-    fn lengths_and_numbers_of_several_bytes_are_read_as_they_were_written() {
+    fn varints_and_long_fields_round_trip() {
         for number in [0, 1, 127, 128, 16_383, 16_384, 1 << 35, u64::MAX] {
             let bytes = written(|out| write_varint(out, number));
             assert_eq!(bytes.len(), varint_length(number), "{number}");
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_are_read_without_the_fields_that_are_not_needed() {
+    fn responses_skip_unneeded_fields() {
         // header{cluster 1, member 2, revision 5, term 9},
         // kvs[{key k, create 3, mod 4, version 1, value v}], count 1
         let found = b"\x0a\x08\x08\x01\x10\x02\x18\x05\x20\x09\
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_or_has_no_header_is_an_error() {
+    fn truncated_message_is_malformed() {
         let put = b"\x0a\x08\x08\x01\x10\x02\x18\x05\x20\x09";
         for length in 0..put.len() {
             assert_eq!(read_revision(&put[..length]), Err(Malformed), "{length}");

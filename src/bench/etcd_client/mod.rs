@@ -150,7 +150,7 @@ impl EtcdCaller {
         self.call(|member| &member.txn).await?;
         match messages::read_succeeded(&self.response).map_err(OperationError::unknown)? {
             true => messages::read_revision(&self.response).map_err(OperationError::unknown),
-            false => Err(OperationError::Unmet),
+            false => Err(OperationError::ConditionFailed),
         }
     }
 
@@ -172,8 +172,8 @@ impl EtcdCaller {
     async fn call(&mut self, to: fn(&Member) -> &Uri) -> Result<(), OperationError> {
         let length = u32::try_from(self.message.len().saturating_sub(PREFIX_BYTES));
         let length = length.expect("a request has a bound far below this");
-        let (_, mut place) = self.message.split_at_mut(1);
-        place.put_u32(length);
+        let (_, mut length_field) = self.message.split_at_mut(1);
+        length_field.put_u32(length);
         let message = self.message.split().freeze();
         let mut request = Request::new(());
         *request.method_mut() = Method::POST;
@@ -182,17 +182,17 @@ impl EtcdCaller {
         headers.insert(header::TE, header::HeaderValue::from_static("trailers"));
         let kind = header::HeaderValue::from_static("application/grpc");
         headers.insert(header::CONTENT_TYPE, kind);
-        let answer = self.timeout.wait(self.connection.send(request, Some(message))).await;
-        let (answer, trailers) =
-            answer.unwrap_or_else(|| Err(OperationError::unknown("no answer in time")))?;
+        let response = self.timeout.wait(self.connection.send(request, Some(message))).await;
+        let (response, trailers) =
+            response.unwrap_or_else(|| Err(OperationError::unknown("no answer in time")))?;
         // After an immediate refusal, the headers contain the status.
-        check_status(answer.headers())?;
+        check_status(response.headers())?;
         match trailers {
             Some(trailers) if trailers.contains_key(STATUS) => check_status(&trailers)?,
             _ => return Err(OperationError::unknown("the answer has no status")),
         }
-        let mut answer = answer.into_body();
-        self.response = answer.split_off(PREFIX_BYTES.min(answer.len()));
+        let mut response = response.into_body();
+        self.response = response.split_off(PREFIX_BYTES.min(response.len()));
         Ok(())
     }
 }

@@ -90,7 +90,7 @@ fn framed(message: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn calls_have_the_bytes_that_etcd_expects_and_their_responses_are_read() {
+async fn calls_send_etcd_messages_and_parse_responses() {
     let found = Reply::Message(b"\x0a\x02\x18\x05\x12\x05\x18\x04\x2a\x01v");
     let succeeded = Reply::Message(b"\x0a\x02\x18\x05\x10\x01");
     let replies = [WRITTEN, found, WRITTEN, succeeded, WRITTEN];
@@ -102,7 +102,7 @@ async fn calls_have_the_bytes_that_etcd_expects_and_their_responses_are_read() {
     messages::write_txn_put(&mut batch, b"a", b"1");
     messages::write_txn_put(&mut batch, b"b", b"2");
     assert_eq!(caller.put_all(&batch).await, Ok(5));
-    assert_eq!(caller.put_if_unchanged(b"k", b"v", 4).await, Err(OperationError::Unmet));
+    assert_eq!(caller.put_if_unchanged(b"k", b"v", 4).await, Err(OperationError::ConditionFailed));
     for (path, message) in [
         ("KV/Put", &b"\x0a\x01k\x12\x01v"[..]),
         ("KV/Range", b"\x0a\x01k"),
@@ -116,7 +116,7 @@ async fn calls_have_the_bytes_that_etcd_expects_and_their_responses_are_read() {
 }
 
 #[tokio::test]
-async fn only_a_refusal_is_certain_and_a_lost_connection_is_made_again() {
+async fn only_refusals_are_certain_and_caller_reconnects() {
     let replies = [Reply::Status("8"), Reply::Status("14"), Reply::Status("14"), Reply::Nothing];
     let (mut caller, _calls) = member(&[&replies[..], &[WRITTEN]].concat()).await;
     let refused = OperationError::NotApplied("gRPC status 8: too large".to_owned());

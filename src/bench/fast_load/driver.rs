@@ -4,25 +4,23 @@
 //! acknowledged writes. The latency of an open load counts from the intended start of an operation,
 //! and an operation that found no free caller in time counts as failed. In a closed load, each
 //! caller sends its next request after the response, so that a slow store reduces the load. Relies
-//! on: [`ExpectedValues`] for the allowed results of reads.
+//! on: [`ExpectedValues`] for the allowed results of reads, [`crate::arrivals`] for the times.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+
 use tokio::time::sleep;
 
 use super::expected_values::ExpectedValues;
-pub use super::phase_stats::PhaseResult;
-use super::phase_stats::PhaseStats;
+pub use super::phase_result::PhaseResult;
 use super::{LoadConnection, LoadConnections, on_threads, site_of};
-use crate::limits::{BENCH_DRAWS_MAX, BENCH_FILL_TRIES_MAX, BENCH_LANE_PAUSE, BENCH_OP_MAX};
-use crate::load::arrivals;
+use crate::arrivals::{self, ArrivalQueue, start_before, start_pacing};
+use crate::limits::{BENCH_DRAWS_MAX, BENCH_FAILURE_PAUSE, BENCH_FILL_TRIES_MAX, BENCH_OP_MAX};
 use crate::resource_usage::cpu_us;
-use crate::targets::{OperationError, Target};
+use crate::targets::{OperationError, ReadView, Target};
 use tetrarch_runtime::{Env, Moment};
 use tetrarch_wire::Outcome;
 
@@ -37,57 +35,59 @@ const STATS_SHARDS: u64 = 8;
 /// The kind and the size of a load.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Load {
-    /// Callers, PUTs per hundred operations (the rest are GETs), and duration.
-    Closed(u64, u64, Duration),
-    /// Callers, PUTs in one request, and duration.
-    Batches(u64, u64, Duration),
-    /// Callers, PUTs per second, and duration.
-    Open(u64, f64, Duration),
-    /// Writes all keys that were not written yet: callers, and PUTs in one request.
-    Fill(u64, u64),
+    /// Each caller sends its next request after the response.
+    Closed {
+        /// The number of callers.
+        callers: u64,
+        /// PUTs per hundred operations; the rest are GETs.
+        puts: u64,
+        /// The duration.
+        duration: Duration,
+    },
+    /// The same with batches of PUTs.
+    Batches {
+        /// The number of callers.
+        callers: u64,
+        /// PUTs in one request.
+        size: u64,
+        /// The duration.
+        duration: Duration,
+    },
+    /// PUTs begin at a rate.
+    Open {
+        /// The number of callers.
+        callers: u64,
+        /// PUTs per second.
+        rate: f64,
+        /// The duration.
+        duration: Duration,
+    },
+    /// Writes all keys that were not written yet.
+    Fill {
+        /// The number of callers.
+        callers: u64,
+        /// PUTs in one request.
+        size: u64,
+    },
 }
 
 impl Load {
     /// Returns the number of callers.
     pub const fn callers(self) -> u64 {
         match self {
-            Self::Closed(callers, ..)
-            | Self::Batches(callers, ..)
-            | Self::Open(callers, ..)
-            | Self::Fill(callers, _) => callers,
+            Self::Closed { callers, .. }
+            | Self::Batches { callers, .. }
+            | Self::Open { callers, .. }
+            | Self::Fill { callers, .. } => callers,
         }
-    }
-}
-
-/// The due operations of an open load.
-#[derive(Debug)]
-struct ArrivalQueue {
-    moments: Mutex<VecDeque<Moment>>,
-    /// The number of due operations; closed when no more follow.
-    count: Semaphore,
-}
-
-impl ArrivalQueue {
-    fn pop(&self) -> Option<Moment> {
-        self.moments.lock().pop_front()
-    }
-
-    /// Returns the next due operation; `None` when there are no more.
-    async fn next(&self) -> Option<Moment> {
-        match self.count.acquire().await {
-            Ok(one) => one.forget(),
-            // The remaining operations must still be executed.
-            Err(_) => return self.pop(),
-        }
-        self.pop()
     }
 }
 
 #[derive(Debug)]
 struct LoadDriver {
     env: Env,
-    lanes: Arc<dyn LoadConnections>,
-    book: Arc<ExpectedValues>,
+    connections: Arc<dyn LoadConnections>,
+    expected: Arc<ExpectedValues>,
     load: Load,
     /// The end of the warm-up: successful operations that began before are not counted.
     counted_from: Moment,
@@ -96,99 +96,91 @@ struct LoadDriver {
     /// The next key: one counter for all callers, or one for each site if requests go directly to
     /// the leaders.
     next: Vec<AtomicU64>,
-    due: ArrivalQueue,
+    /// The due operations of an open load, for all callers.
+    queue: Arc<ArrivalQueue>,
     missing: Vec<u64>,
-    tallies: Vec<Mutex<PhaseStats>>,
+    shards: Vec<Mutex<PhaseResult>>,
 }
 
 /// The state of one caller.
 struct CallerState {
-    lane: Box<dyn LoadConnection>,
+    connection: Box<dyn LoadConnection>,
     number: u64,
     sequence: usize,
     name: String,
     value: Vec<u8>,
-    begun: Vec<(u64, u64)>,
+    pending_writes: Vec<(u64, u64)>,
 }
 
 /// Returns the outcome of a write for [`ExpectedValues::end`].
-const fn applied(done: Result<(), &OperationError>) -> Option<bool> {
-    match done {
+const fn applied(result: Result<(), &OperationError>) -> Option<bool> {
+    match result {
         Ok(()) => Some(true),
         Err(OperationError::Unknown(_)) => None,
-        Err(OperationError::NotApplied(_) | OperationError::Unmet) => Some(false),
+        Err(OperationError::NotApplied(_) | OperationError::ConditionFailed) => Some(false),
     }
 }
 
 impl LoadDriver {
     async fn work(self: Arc<Self>, number: u64) {
-        let sites = self.lanes.sites();
-        let mut hand = CallerState {
-            lane: self.lanes.lane(number),
+        let sites = self.connections.sites();
+        let mut caller = CallerState {
+            connection: self.connections.connection(number),
             number,
             sequence: if self.next.len() > 1 { site_of(number, sites) } else { 0 },
             name: String::new(),
             value: Vec::new(),
-            begun: Vec::new(),
+            pending_writes: Vec::new(),
         };
         match self.load {
-            Load::Closed(callers, puts, _) => self.closed(&mut hand, callers, puts).await,
-            Load::Batches(_, size, _) => self.batches(&mut hand, size).await,
-            Load::Open(..) => self.open(&mut hand).await,
-            Load::Fill(_, size) => self.fill(&mut hand, size).await,
+            Load::Closed { callers, puts, .. } => self.closed(&mut caller, callers, puts).await,
+            Load::Batches { size, .. } => self.batches(&mut caller, size).await,
+            Load::Open { .. } => self.open(&mut caller).await,
+            Load::Fill { size, .. } => self.fill(&mut caller, size).await,
         }
     }
 
-    fn goes_on(&self, now: Moment) -> bool {
-        now < self.until && !self.env.tasks.is_stopping()
-    }
-
-    async fn closed(&self, hand: &mut CallerState, callers: u64, puts: u64) {
+    async fn closed(&self, caller: &mut CallerState, callers: u64, puts: u64) {
         // Distributed over the callers, so that a small share does not consist of simultaneous
         // operations.
-        let mut turn = hand.number.wrapping_mul(100) / callers.max(1);
-        loop {
-            let now = self.env.clock.now();
-            if !self.goes_on(now) {
-                return;
-            }
+        let mut turn = caller.number.wrapping_mul(100) / callers.max(1);
+        while let Some(now) = start_before(&self.env, self.until) {
             turn += 1;
             // 37 and 100 have no common divisor: a hundred turns reach each number once.
             if turn.wrapping_mul(37) % 100 < puts {
-                self.put(hand, now).await;
+                self.put(caller, now).await;
             } else {
-                self.get(hand, now).await;
+                self.get(caller, now).await;
             }
         }
     }
 
-    async fn open(&self, hand: &mut CallerState) {
-        while let Some(intended) = self.due.next().await {
-            let now = self.env.clock.now();
-            if self.goes_on(now) {
-                self.put(hand, intended).await;
+    async fn open(&self, caller: &mut CallerState) {
+        while let Some(intended) = self.queue.next().await {
+            if start_before(&self.env, self.until).is_some() {
+                self.put(caller, intended).await;
             } else {
                 let late = OperationError::NotApplied("no caller was free in time".to_owned());
-                self.tally(hand.number).lock().fail(1, &late);
+                self.shard(caller.number).lock().record_failure(1, &late);
             }
         }
     }
 
-    fn tally(&self, number: u64) -> &Mutex<PhaseStats> {
+    fn shard(&self, number: u64) -> &Mutex<PhaseResult> {
         let at = usize::try_from(number % STATS_SHARDS).unwrap_or(0);
-        self.tallies.get(at).expect("there are so many of them")
+        self.shards.get(at).expect("the index is below the number of shards")
     }
 
-    /// Returns the next key that suits the caller, and writes its name to `hand`; after many
+    /// Returns the next key that suits the caller, and writes its name to `caller`; after many
     /// unsuitable keys, it returns an unsuitable one.
-    fn draw(&self, hand: &mut CallerState) -> u64 {
-        let next = self.next.get(hand.sequence).expect("each site has a sequence");
+    fn next_key(&self, caller: &mut CallerState) -> u64 {
+        let next = self.next.get(caller.sequence).expect("each site has a sequence");
         let mut key = 0;
         for _ in 0..BENCH_DRAWS_MAX {
             let turn = next.fetch_add(1, Ordering::Relaxed);
-            key = turn.wrapping_mul(self.stride) % self.book.keys();
-            self.book.name_into(&mut hand.name, key);
-            if hand.lane.suits(&hand.name) {
+            key = turn.wrapping_mul(self.stride) % self.expected.keys();
+            self.expected.name_into(&mut caller.name, key);
+            if caller.connection.is_local_key(&caller.name) {
                 break;
             }
         }
@@ -196,110 +188,106 @@ impl LoadDriver {
     }
 
     /// Records the result of a request for one key.
-    async fn note(&self, number: u64, intended: Moment, done: Result<bool, OperationError>) {
-        let took = self.env.clock.now().since(intended).as_micros();
+    async fn record(&self, number: u64, intended: Moment, result: Result<bool, OperationError>) {
+        let latency = self.env.clock.now().since(intended);
         let failed = {
-            let mut tally = self.tally(number).lock();
-            match done {
+            let mut shard = self.shard(number).lock();
+            match result {
                 Ok(true) if intended < self.counted_from => false,
                 Ok(right) => {
-                    tally.ok += 1;
-                    tally.wrong += u64::from(!right);
-                    tally.times.saturating_record(u64::try_from(took).unwrap_or(u64::MAX));
+                    shard.operations.record_success(1, latency);
+                    shard.wrong += u64::from(!right);
                     false
                 }
-                Err(failed) => {
-                    tally.fail(1, &failed);
+                Err(error) => {
+                    shard.record_failure(1, &error);
                     true
                 }
             }
         };
         if failed {
-            sleep(BENCH_LANE_PAUSE).await;
+            sleep(BENCH_FAILURE_PAUSE).await;
         }
     }
 
-    async fn put(&self, hand: &mut CallerState, intended: Moment) {
+    async fn put(&self, caller: &mut CallerState, intended: Moment) {
         for _ in 0..BENCH_DRAWS_MAX {
-            let key = self.draw(hand);
-            let Some(version) = self.book.begin(key, &mut hand.value) else { continue };
-            let done = hand.lane.put(&hand.name, &hand.value).await;
-            self.book.end(key, version, applied(done.as_ref().copied()));
-            return self.note(hand.number, intended, done.map(|()| true)).await;
+            let key = self.next_key(caller);
+            let Some(version) = self.expected.begin(key, &mut caller.value) else { continue };
+            let result = caller.connection.put(&caller.name, &caller.value).await;
+            self.expected.end(key, version, applied(result.as_ref().copied()));
+            return self.record(caller.number, intended, result.map(|()| true)).await;
         }
         let busy = OperationError::NotApplied("there are fewer keys than callers".to_owned());
-        self.note(hand.number, intended, Err(busy)).await;
+        self.record(caller.number, intended, Err(busy)).await;
     }
 
-    async fn get(&self, hand: &mut CallerState, intended: Moment) {
-        let key = self.draw(hand);
-        let before = self.book.before(key);
-        let done = hand.lane.get(&hand.name).await;
-        let done = done.map(|read| self.book.is_right(key, before, read));
-        self.note(hand.number, intended, done).await;
+    async fn get(&self, caller: &mut CallerState, intended: Moment) {
+        let key = self.next_key(caller);
+        let baseline = self.expected.baseline(key);
+        let result = caller.connection.get(&caller.name).await;
+        let result = result.map(|read| self.expected.is_right(key, baseline, read));
+        self.record(caller.number, intended, result).await;
     }
 
-    async fn batches(&self, hand: &mut CallerState, size: u64) {
-        let size = size.min(self.book.keys());
-        let slices = (self.book.keys() / size.max(1)).max(1);
-        loop {
-            let now = self.env.clock.now();
-            if !self.goes_on(now) {
-                return;
-            }
+    async fn batches(&self, caller: &mut CallerState, size: u64) {
+        let size = size.min(self.expected.keys());
+        let slices = (self.expected.keys() / size.max(1)).max(1);
+        while let Some(now) = start_before(&self.env, self.until) {
             let next = self.next.first().expect("there is at least one sequence");
             let first = next.fetch_add(1, Ordering::Relaxed) % slices * size;
-            self.batch(hand, first..first + size, now).await;
+            self.batch(caller, first..first + size, now).await;
         }
     }
 
     /// Writes these keys in one request, except those that another caller is writing.
     async fn batch(
         &self,
-        hand: &mut CallerState,
+        caller: &mut CallerState,
         keys: impl Iterator<Item = u64> + Send,
         now: Moment,
     ) {
-        hand.begun.clear();
+        caller.pending_writes.clear();
         for key in keys {
-            if let Some(version) = self.book.begin(key, &mut hand.value) {
-                self.book.name_into(&mut hand.name, key);
-                hand.lane.add(&hand.name, &hand.value);
-                hand.begun.push((key, version));
+            if let Some(version) = self.expected.begin(key, &mut caller.value) {
+                self.expected.name_into(&mut caller.name, key);
+                caller.connection.add(&caller.name, &caller.value);
+                caller.pending_writes.push((key, version));
             }
         }
-        let done = hand.lane.send().await;
+        let result = caller.connection.send().await;
         let mut ok = 0;
-        for (at, (key, version)) in hand.begun.iter().enumerate() {
-            let applied = match &done {
+        for (at, (key, version)) in caller.pending_writes.iter().enumerate() {
+            let applied = match &result {
                 Ok(outcomes) => match outcomes.get(at) {
                     None | Some(Outcome::Applied) => Some(true),
                     Some(Outcome::NotApplied) => Some(false),
                     Some(Outcome::Unknown) => None,
                 },
-                Err(failed) => applied(Err(failed)),
+                Err(error) => applied(Err(error)),
             };
             ok += u64::from(applied == Some(true));
-            self.book.end(*key, *version, applied);
+            self.expected.end(*key, *version, applied);
         }
-        let all = u64::try_from(hand.begun.len()).unwrap_or(u64::MAX);
-        let took = self.env.clock.now().since(now).as_micros();
+        let all = u64::try_from(caller.pending_writes.len()).unwrap_or(u64::MAX);
+        let latency = self.env.clock.now().since(now);
         {
-            let mut tally = self.tally(hand.number).lock();
-            ok = if now < self.counted_from && ok == all { return } else { ok };
-            tally.ok += ok;
+            let mut shard = self.shard(caller.number).lock();
             if ok == all {
-                tally.times.saturating_record(u64::try_from(took).unwrap_or(u64::MAX));
+                if now >= self.counted_from {
+                    shard.operations.record_success(all, latency);
+                }
                 return;
             }
-            let partly =
+            shard.operations.ok += ok;
+            let partial_failure =
                 || OperationError::Unknown(format!("{} of {all} writes of a batch", all - ok));
-            tally.fail(all - ok, &done.err().unwrap_or_else(partly));
+            shard.record_failure(all - ok, &result.err().unwrap_or_else(partial_failure));
         }
-        sleep(BENCH_LANE_PAUSE).await;
+        sleep(BENCH_FAILURE_PAUSE).await;
     }
 
-    async fn fill(&self, hand: &mut CallerState, size: u64) {
+    async fn fill(&self, caller: &mut CallerState, size: u64) {
         let size = usize::try_from(size).unwrap_or(1).max(1);
         let next = self.next.first().expect("there is at least one sequence");
         loop {
@@ -307,13 +295,13 @@ impl LoadDriver {
             let turn = usize::try_from(turn).unwrap_or(usize::MAX);
             let Some(keys) = self.missing.chunks(size).nth(turn) else { return };
             if size > 1 {
-                self.batch(hand, keys.iter().copied(), self.env.clock.now()).await;
+                self.batch(caller, keys.iter().copied(), self.env.clock.now()).await;
             }
             for key in keys {
-                if self.book.before(*key).is_written() {
+                if self.expected.baseline(*key).is_written() {
                     continue;
                 }
-                self.fill_in(hand, *key).await;
+                self.fill_key(caller, *key).await;
             }
             if self.env.tasks.is_stopping() {
                 return;
@@ -323,19 +311,19 @@ impl LoadDriver {
 
     /// Writes one key until that succeeds: no other caller writes it, so that a repeated write is
     /// harmless.
-    async fn fill_in(&self, hand: &mut CallerState, key: u64) {
+    async fn fill_key(&self, caller: &mut CallerState, key: u64) {
         for tries in 1.. {
-            let Some(version) = self.book.begin(key, &mut hand.value) else { return };
-            self.book.name_into(&mut hand.name, key);
+            let Some(version) = self.expected.begin(key, &mut caller.value) else { return };
+            self.expected.name_into(&mut caller.name, key);
             let now = self.env.clock.now();
-            let done = hand.lane.put(&hand.name, &hand.value).await;
+            let result = caller.connection.put(&caller.name, &caller.value).await;
             let last = tries >= BENCH_FILL_TRIES_MAX || self.env.tasks.is_stopping();
-            let ended = applied(done.as_ref().copied());
-            self.book.end(key, version, if last { ended } else { ended.or(Some(false)) });
-            if done.is_ok() || last {
-                return self.note(hand.number, now, done.map(|()| true)).await;
+            let ended = applied(result.as_ref().copied());
+            self.expected.end(key, version, if last { ended } else { ended.or(Some(false)) });
+            if result.is_ok() || last {
+                return self.record(caller.number, now, result.map(|()| true)).await;
             }
-            sleep(BENCH_LANE_PAUSE).await;
+            sleep(BENCH_FAILURE_PAUSE).await;
         }
     }
 }
@@ -343,12 +331,12 @@ impl LoadDriver {
 /// Runs one phase of a load. `pids` are the processes of the nodes, whose CPU time is measured.
 pub async fn phase(
     env: &Env,
-    lanes: Arc<dyn LoadConnections>,
-    book: &Arc<ExpectedValues>,
+    connections: Arc<dyn LoadConnections>,
+    expected: &Arc<ExpectedValues>,
     pids: &[u32],
     load: Load,
 ) -> PhaseResult {
-    phase_after(Duration::ZERO, env, lanes, book, pids, load).await
+    phase_after(Duration::ZERO, env, connections, expected, pids, load).await
 }
 
 /// Runs one phase of a load, which counts only after a warm-up on the same connections: they are
@@ -356,89 +344,94 @@ pub async fn phase(
 pub async fn phase_after(
     warmup: Duration,
     env: &Env,
-    lanes: Arc<dyn LoadConnections>,
-    book: &Arc<ExpectedValues>,
+    connections: Arc<dyn LoadConnections>,
+    expected: &Arc<ExpectedValues>,
     pids: &[u32],
     load: Load,
 ) -> PhaseResult {
-    let sequences = if lanes.routed() { lanes.sites() } else { 1 };
+    let sequences = if connections.routed() { connections.sites() } else { 1 };
     let began = env.clock.now() + warmup;
     let until = match load {
-        Load::Closed(.., lasts) | Load::Batches(.., lasts) => began + lasts,
-        Load::Open(.., lasts) => began + lasts + BENCH_OP_MAX,
-        Load::Fill(..) => began,
+        Load::Closed { duration, .. } | Load::Batches { duration, .. } => began + duration,
+        Load::Open { duration, .. } => began + duration + BENCH_OP_MAX,
+        Load::Fill { .. } => began,
     };
-    let keys = book.keys();
-    let stride = KEY_STRIDES.into_iter().find(|stride| !keys.is_multiple_of(*stride)).unwrap_or(1);
-    let drive = Arc::new(LoadDriver {
+    let keys = expected.keys();
+    let stride = key_stride(keys);
+    let driver = Arc::new(LoadDriver {
         env: env.clone(),
-        lanes,
-        book: Arc::clone(book),
+        connections,
+        expected: Arc::clone(expected),
         load,
         counted_from: began,
         until,
         stride,
         next: (0..sequences).map(|_| AtomicU64::new(0)).collect(),
-        due: ArrivalQueue { moments: Mutex::default(), count: Semaphore::new(0) },
-        missing: if matches!(load, Load::Fill(..)) { book.missing() } else { Vec::new() },
-        tallies: (0..STATS_SHARDS).map(|_| Mutex::new(PhaseStats::new())).collect(),
+        queue: ArrivalQueue::new(),
+        missing: if matches!(load, Load::Fill { .. }) { expected.missing() } else { Vec::new() },
+        shards: (0..STATS_SHARDS).map(|_| Mutex::default()).collect(),
     });
-    if let Load::Open(_, rate, lasts) = load {
-        keep_pace(env, &drive, arrivals::plan(1, rate, lasts, 1), began);
+    if let Load::Open { rate, duration, .. } = load {
+        let plan = arrivals::plan(1, rate, duration, 1);
+        start_pacing(env, began, plan, vec![Arc::clone(&driver.queue)]);
     }
-    let of_all = Arc::clone(&drive);
+    let shared = Arc::clone(&driver);
     let before = async {
         if !warmup.is_zero() {
             sleep(warmup).await;
         }
-        (spent(pids), cpu_us("self"))
+        (total_cpu_us(pids), cpu_us("self"))
     };
-    let work = on_threads(env, load.callers(), move |number| Arc::clone(&of_all).work(number));
+    let work = on_threads(env, load.callers(), move |number| Arc::clone(&shared).work(number));
     let ((cpu, own), _) = tokio::join!(before, work);
     let seconds = env.clock.now().since(began).as_secs_f64();
     let since = |after: Option<u64>, before: Option<u64>| after?.checked_sub(before?);
-    let (cpu_us, own_cpu_us) = (since(spent(pids), cpu), since(cpu_us("self"), own));
-    let mut all = PhaseStats::new();
-    drive.tallies.iter().for_each(|tally| all.add(&tally.lock()));
-    PhaseResult { seconds, cpu_us, own_cpu_us, ..all.into_phase() }
+    let (cpu_us, own_cpu_us) = (since(total_cpu_us(pids), cpu), since(cpu_us("self"), own));
+    let mut result = PhaseResult { seconds, cpu_us, own_cpu_us, ..PhaseResult::default() };
+    driver.shards.iter().for_each(|shard| result.add(&shard.lock()));
+    result
 }
 
-/// Starts the thread that announces due operations.
-fn keep_pace(env: &Env, drive: &Arc<LoadDriver>, plan: Vec<(Duration, u64)>, begin: Moment) {
-    let (clock, drive) = (Arc::clone(&env.clock), Arc::clone(drive));
-    drop(env.tasks.thread("bench-pace", move || {
-        arrivals::announce(&*clock, begin, plan, |intended, _| {
-            drive.due.moments.lock().push_back(intended);
-            drive.due.count.add_permits(1);
-            !drive.env.tasks.is_stopping()
-        });
-        drive.due.count.close();
-    }));
+/// Returns the step from one key to the next.
+fn key_stride(keys: u64) -> u64 {
+    KEY_STRIDES.into_iter().find(|stride| !keys.is_multiple_of(*stride)).unwrap_or(1)
 }
 
 /// Returns the total CPU time of processes.
-pub fn spent(pids: &[u32]) -> Option<u64> {
+pub fn total_cpu_us(pids: &[u32]) -> Option<u64> {
     (!pids.is_empty()).then(|| pids.iter().map(|pid| cpu_us(&pid.to_string())).sum())?
 }
 
-/// Reads a sample of the keys at every site; returns how many were read, and how many had not the
-/// acknowledged value.
-pub async fn check(target: &dyn Target, book: &ExpectedValues) -> (u64, u64) {
+/// The result of reading a sample of the keys.
+#[derive(Clone, Copy, Debug)]
+pub struct SampleCheck {
+    /// The number of keys that were read.
+    pub checked: u64,
+    /// The number of keys without their acknowledged value.
+    pub wrong: u64,
+}
+
+/// Reads a sample of the keys at every site, and compares them with the acknowledged values.
+pub async fn check(target: &dyn Target, expected: &ExpectedValues) -> SampleCheck {
     const SAMPLE: u64 = 1_000;
     let (mut checked, mut wrong) = (0, 0);
-    let keys = book.keys();
-    let stride = KEY_STRIDES.into_iter().find(|stride| !keys.is_multiple_of(*stride)).unwrap_or(1);
+    let keys = expected.keys();
+    let stride = key_stride(keys);
     for number in 0..SAMPLE.min(keys) {
         let key = number.wrapping_mul(stride) % keys;
-        let before = book.before(key);
-        let seen = target.read_back(1 + number % target.sites(), &book.name(key)).await;
+        let baseline = expected.baseline(key);
+        let view = target.read_back(1 + number % target.sites(), &expected.name(key)).await;
         checked += 1;
-        let shown = |seen: &[crate::targets::Shown]| {
-            book.is_right(key, before, seen.first().map(|shown| shown.value.as_ref()))
+        let is_right = |view: ReadView| {
+            expected.is_right(
+                key,
+                baseline,
+                view.values.first().map(|sibling| sibling.value.as_ref()),
+            )
         };
-        wrong += u64::from(!seen.is_ok_and(|seen| shown(&seen.values)));
+        wrong += u64::from(!view.is_ok_and(is_right));
     }
-    (checked, wrong)
+    SampleCheck { checked, wrong }
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ impl LoadConnections for EtcdClient {
         u64::try_from(fitting.clamp(1, BENCH_PEER_TXN_OPS_MAX)).unwrap_or(1)
     }
 
-    fn lane(&self, number: u64) -> Box<dyn LoadConnection> {
+    fn connection(&self, number: u64) -> Box<dyn LoadConnection> {
         // Threads take the callers in turn, and the number of threads divides that of the
         // connections.
         let turn = usize::try_from(number).unwrap_or(0);

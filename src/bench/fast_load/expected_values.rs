@@ -28,7 +28,7 @@ pub struct ExpectedValues {
     /// Whether a caller is writing the key.
     busy: Vec<AtomicBool>,
     /// Whether the version is unknown.
-    blurred: Vec<AtomicBool>,
+    unknown_outcome: Vec<AtomicBool>,
 }
 
 /// The newest acknowledged version of a key when a read begins.
@@ -51,7 +51,7 @@ impl ExpectedValues {
             filler: vec![b'.'; value_bytes.saturating_sub(STAMP_BYTES)],
             versions: (0..keys).map(|_| AtomicU64::new(0)).collect(),
             busy: flags(),
-            blurred: flags(),
+            unknown_outcome: flags(),
         })
     }
 
@@ -107,32 +107,32 @@ impl ExpectedValues {
         match applied {
             Some(true) => Self::of(&self.versions, key).store(version, Ordering::Release),
             Some(false) => {}
-            None => Self::of(&self.blurred, key).store(true, Ordering::Release),
+            None => Self::of(&self.unknown_outcome, key).store(true, Ordering::Release),
         }
         Self::of(&self.busy, key).store(false, Ordering::Release);
     }
 
     /// Returns the state of a key before a read.
-    pub fn before(&self, key: u64) -> ReadBaseline {
+    pub fn baseline(&self, key: u64) -> ReadBaseline {
         ReadBaseline(Self::of(&self.versions, key).load(Ordering::Acquire))
     }
 
     /// Returns whether a completed read may have this result.
-    pub fn is_right(&self, key: u64, before: ReadBaseline, read: Option<&[u8]>) -> bool {
+    pub fn is_right(&self, key: u64, baseline: ReadBaseline, read: Option<&[u8]>) -> bool {
         // This comes first: the version includes any write that ends after it.
         let busy = u64::from(Self::of(&self.busy, key).load(Ordering::Acquire));
         let newest = Self::of(&self.versions, key).load(Ordering::Acquire) + busy;
-        if Self::of(&self.blurred, key).load(Ordering::Acquire) {
+        if Self::of(&self.unknown_outcome, key).load(Ordering::Acquire) {
             return true;
         }
-        let Some(value) = read else { return before.0 == 0 };
+        let Some(value) = read else { return baseline.0 == 0 };
         let Some((stamp, rest)) = value.split_at_checked(STAMP_BYTES) else { return false };
         let number =
             |digits: &[u8]| u64::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
         let (of, version) = stamp.split_at(STAMP_BYTES / 2);
         let version = number(version);
         number(of) == Some(key & 0xffff_ffff)
-            && version.is_some_and(|version| (before.0..=newest).contains(&version))
+            && version.is_some_and(|version| (baseline.0..=newest).contains(&version))
             && rest == self.filler
     }
 
@@ -147,55 +147,60 @@ impl ExpectedValues {
 mod tests {
     use super::*;
 
-    fn write(book: &ExpectedValues, key: u64, applied: Option<bool>) -> String {
+    fn write(expected: &ExpectedValues, key: u64, applied: Option<bool>) -> String {
         let mut value = Vec::new();
-        let version = book.begin(key, &mut value).unwrap();
-        book.end(key, version, applied);
+        let version = expected.begin(key, &mut value).unwrap();
+        expected.end(key, version, applied);
         String::from_utf8(value).unwrap()
     }
 
     #[test]
-    fn a_read_shows_what_was_acknowledged_and_nothing_else() {
-        let book = ExpectedValues::new("b/", 3, 20);
-        assert_eq!((book.name(2), book.missing()), ("b/00000002".to_owned(), vec![0, 1, 2]));
-        let old = write(&book, 1, Some(true));
-        let new = write(&book, 1, Some(true));
+    fn read_must_return_the_acknowledged_value() {
+        let expected = ExpectedValues::new("b/", 3, 20);
+        assert_eq!(
+            (expected.name(2), expected.missing()),
+            ("b/00000002".to_owned(), vec![0, 1, 2])
+        );
+        let old = write(&expected, 1, Some(true));
+        let new = write(&expected, 1, Some(true));
         assert_eq!(new, "0000000100000002....");
-        let right = |read: Option<&str>| book.is_right(1, book.before(1), read.map(str::as_bytes));
+        let right = |read: Option<&str>| {
+            expected.is_right(1, expected.baseline(1), read.map(str::as_bytes))
+        };
         assert!(right(Some(&new)) && !right(Some(&old)) && !right(None));
         assert!(!right(Some("0000000100000002...")) && !right(Some("0000000100000002...x")));
         assert!(!right(Some("0000000200000002....")) && !right(Some("")));
         // A key that was never written is not there.
-        assert!(book.is_right(0, book.before(0), None));
-        assert!(!book.is_right(0, book.before(0), Some(new.as_bytes())));
-        assert_eq!(book.missing(), [0, 2]);
+        assert!(expected.is_right(0, expected.baseline(0), None));
+        assert!(!expected.is_right(0, expected.baseline(0), Some(new.as_bytes())));
+        assert_eq!(expected.missing(), [0, 2]);
     }
 
     #[test]
-    fn a_read_beside_a_write_may_show_either() {
-        let book = ExpectedValues::new("b/", 1, 16);
-        let old = write(&book, 0, Some(true));
-        let before = book.before(0);
+    fn read_during_a_write_may_return_either_value() {
+        let expected = ExpectedValues::new("b/", 1, 16);
+        let old = write(&expected, 0, Some(true));
+        let baseline = expected.baseline(0);
         let mut new = Vec::new();
-        let version = book.begin(0, &mut new).unwrap();
-        assert_eq!(book.begin(0, &mut Vec::new()), None);
+        let version = expected.begin(0, &mut new).unwrap();
+        assert_eq!(expected.begin(0, &mut Vec::new()), None);
         let new = String::from_utf8(new).unwrap();
-        let right = |before, value: &str| book.is_right(0, before, Some(value.as_bytes()));
-        assert!(right(before, &old) && right(before, &new));
-        book.end(0, version, Some(true));
-        assert!(right(before, &old) && right(before, &new));
+        let right = |baseline, value: &str| expected.is_right(0, baseline, Some(value.as_bytes()));
+        assert!(right(baseline, &old) && right(baseline, &new));
+        expected.end(0, version, Some(true));
+        assert!(right(baseline, &old) && right(baseline, &new));
         // But not when the read began after the answer.
-        assert!(!right(book.before(0), &old));
+        assert!(!right(expected.baseline(0), &old));
     }
 
     #[test]
-    fn what_nobody_knows_is_not_judged_and_what_failed_is_not_there() {
-        let book = ExpectedValues::new("b/", 2, 16);
-        let refused = write(&book, 0, Some(false));
-        assert!(!book.is_right(0, book.before(0), Some(refused.as_bytes())));
-        assert!(book.is_right(0, book.before(0), None));
-        let unknown = write(&book, 1, None);
-        assert!(book.is_right(1, book.before(1), None));
-        assert!(book.is_right(1, book.before(1), Some(unknown.as_bytes())));
+    fn unknown_write_may_appear_and_refused_may_not() {
+        let expected = ExpectedValues::new("b/", 2, 16);
+        let refused = write(&expected, 0, Some(false));
+        assert!(!expected.is_right(0, expected.baseline(0), Some(refused.as_bytes())));
+        assert!(expected.is_right(0, expected.baseline(0), None));
+        let unknown = write(&expected, 1, None);
+        assert!(expected.is_right(1, expected.baseline(1), None));
+        assert!(expected.is_right(1, expected.baseline(1), Some(unknown.as_bytes())));
     }
 }

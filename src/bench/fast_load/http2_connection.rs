@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, ETAG, HeaderValue};
 use hyper::{Request, Uri};
 
-use super::node_connection::{Answer, NodeRequest, WRITTEN};
+use super::node_connection::{NodeRequest, ResponseHead, WRITTEN};
 use crate::http2_client::Http2Caller;
 use crate::targets::OperationError;
 use tetrarch_wire::{IDEMPOTENCY_KEY, KV_LEADER};
@@ -74,18 +74,18 @@ impl Http2Connection {
     }
 
     /// Sends the prepared request, and receives the whole response.
-    pub(super) async fn send(&mut self) -> Result<Answer, OperationError> {
+    pub(super) async fn send(&mut self) -> Result<ResponseHead, OperationError> {
         let (request, body) = (take(&mut self.request), self.request_body.take());
         let (response, _trailers) = self.caller.send(request, body).await?;
         let headers = response.headers();
         let is_other = |leader: &HeaderValue| self.caller.is_other(leader.as_bytes());
-        let answer = Answer {
+        let head = ResponseHead {
             status: response.status().as_u16(),
-            tagged: headers.contains_key(ETAG),
-            elsewhere: headers.get(KV_LEADER).is_some_and(is_other),
+            has_etag: headers.contains_key(ETAG),
+            other_leader: headers.get(KV_LEADER).is_some_and(is_other),
         };
         self.response_body = response.into_body();
-        Ok(answer)
+        Ok(head)
     }
 
     /// Returns the body of the last response.
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_has_what_the_node_needs_and_nothing_else() {
+    async fn request_has_only_the_needed_headers() {
         let (mut connection, mut received) = echo().await;
         let read = NodeRequest {
             method: &Method::GET,
@@ -154,8 +154,8 @@ mod tests {
             body: None,
         };
         connection.prepare(&read);
-        let answer = connection.send().await.unwrap();
-        assert_eq!(answer, Answer { status: 201, tagged: true, elsewhere: true });
+        let response = connection.send().await.unwrap();
+        assert_eq!(response, ResponseHead { status: 201, has_etag: true, other_leader: true });
         assert_eq!(connection.body(), b"");
         let path = "/v1/ns/n/keys/a%2Fb".to_owned();
         let request = received.recv().await.unwrap();

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use httparse::Status;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::node_connection::Answer;
+use super::node_connection::ResponseHead;
 use crate::node_address::{NodeAddress, NodeStream};
 
 /// The maximum number of headers of a response; the server's responses have a dozen.
@@ -42,14 +42,14 @@ pub(super) struct Connection {
     /// The whole length is available for reading.
     buffer: Vec<u8>,
     filled: usize,
-    /// The place of the last response's body.
+    /// The range of the last response's body.
     body: Range<usize>,
     /// Whether the node closes the connection after the last response.
     closes: bool,
     address: Arc<NodeAddress>,
 }
 
-fn broken(text: &'static str) -> io::Error {
+fn invalid_response(text: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
@@ -68,34 +68,36 @@ impl Connection {
 
     /// Sends a whole request and reads the whole response. After an error the connection is
     /// unusable.
-    pub(super) async fn ask(&mut self, request: &[u8]) -> io::Result<Answer> {
+    pub(super) async fn exchange(&mut self, request: &[u8]) -> io::Result<ResponseHead> {
         self.filled = 0;
         self.stream.write_all(request).await?;
         // TLS may still hold a part of the last record.
         self.stream.flush().await?;
-        let (answer, at, length) = loop {
-            self.more().await?;
+        let (response, at, length) = loop {
+            self.read_more().await?;
             if let Some(head) = self.head()? {
                 break head;
             }
             if self.filled > HEAD_BYTES_MAX {
-                return Err(broken("the head of the answer has no end"));
+                return Err(invalid_response("the head of the answer has no end"));
             }
         };
         self.body = match length {
             BodyLength::Bytes(count) => {
-                let end = at.checked_add(count).ok_or_else(|| broken("the answer is too long"))?;
+                let end = at
+                    .checked_add(count)
+                    .ok_or_else(|| invalid_response("the answer is too long"))?;
                 while self.filled < end {
-                    self.more().await?;
+                    self.read_more().await?;
                 }
                 if self.filled > end {
-                    return Err(broken("more was answered than asked"));
+                    return Err(invalid_response("more was answered than asked"));
                 }
                 at..end
             }
             BodyLength::Chunks => self.chunks(at).await?,
         };
-        Ok(answer)
+        Ok(response)
     }
 
     /// Returns the body of the last response.
@@ -104,11 +106,11 @@ impl Connection {
     }
 
     /// Returns whether another request may follow the last response.
-    pub(super) fn stays(&self) -> bool {
+    pub(super) fn is_reusable(&self) -> bool {
         !self.closes
     }
 
-    async fn more(&mut self) -> io::Result<()> {
+    async fn read_more(&mut self) -> io::Result<()> {
         if self.filled == self.buffer.len() {
             self.buffer.resize(self.filled * 2, 0);
         }
@@ -127,25 +129,28 @@ impl Connection {
 
     /// Parses the head: returns the response, the start of the body, and its length; `None` while
     /// the head is incomplete.
-    fn head(&mut self) -> io::Result<Option<(Answer, usize, BodyLength)>> {
+    fn head(&mut self) -> io::Result<Option<(ResponseHead, usize, BodyLength)>> {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut head = httparse::Response::new(&mut headers);
-        let parsed = head.parse(self.read()).map_err(|_why| broken("the answer is not HTTP"))?;
+        let parsed =
+            head.parse(self.read()).map_err(|_why| invalid_response("the answer is not HTTP"))?;
         let Status::Complete(at) = parsed else { return Ok(None) };
         let status = head.code.unwrap_or_default();
-        let mut answer = Answer { status, ..Answer::default() };
+        let mut response = ResponseHead { status, ..ResponseHead::default() };
         let (mut length, mut closes) = (BodyLength::Bytes(0), false);
         for header in &*head.headers {
             let is = |name: &str| header.name.eq_ignore_ascii_case(name);
             // By length first, so that few of a dozen headers are compared.
             match header.name.len() {
-                4 if is("etag") => answer.tagged = true,
-                9 if is("kv-leader") => answer.elsewhere = self.address.is_other(header.value),
+                4 if is("etag") => response.has_etag = true,
+                9 if is("kv-leader") => response.other_leader = self.address.is_other(header.value),
                 10 if is("connection") => closes = header.value.eq_ignore_ascii_case(b"close"),
                 14 if is("content-length") => {
                     let text = std::str::from_utf8(header.value).unwrap_or_default();
                     let count = text.trim().parse();
-                    length = BodyLength::Bytes(count.map_err(|_why| broken("its length is none"))?);
+                    length = BodyLength::Bytes(
+                        count.map_err(|_why| invalid_response("its length is none"))?,
+                    );
                 }
                 17 if is("transfer-encoding") => length = BodyLength::Chunks,
                 _ => {}
@@ -155,7 +160,7 @@ impl Connection {
         if matches!(status, 204 | 304) {
             length = BodyLength::Bytes(0);
         }
-        Ok(Some((answer, at, length)))
+        Ok(Some((response, at, length)))
     }
 
     /// Reads all chunks, and joins their bytes.
@@ -165,16 +170,16 @@ impl Connection {
         loop {
             let rest = self.buffer.get(next..self.filled).unwrap_or_default();
             let size = httparse::parse_chunk_size(rest);
-            match size.map_err(|_why| broken("the size of a chunk is none"))? {
-                Status::Partial => self.more().await?,
+            match size.map_err(|_why| invalid_response("the size of a chunk is none"))? {
+                Status::Partial => self.read_more().await?,
                 Status::Complete((line, size)) => {
                     let size = usize::try_from(size).unwrap_or(usize::MAX);
                     let from = next + line;
                     // An empty line follows each chunk, also the last one if there are no trailers.
                     let until = from.checked_add(size).and_then(|until| until.checked_add(2));
-                    let until = until.ok_or_else(|| broken("a chunk is too long"))?;
+                    let until = until.ok_or_else(|| invalid_response("a chunk is too long"))?;
                     while self.filled < until {
-                        self.more().await?;
+                        self.read_more().await?;
                     }
                     self.buffer.copy_within(from..from + size, end);
                     (end, next) = (end + size, until);
@@ -194,18 +199,18 @@ mod tests {
     use super::*;
 
     /// A node that answers each request with the next text, in pieces of so many bytes.
-    async fn node(answers: &'static [&'static str], piece: usize) -> Arc<NodeAddress> {
+    async fn node(responses: &'static [&'static str], piece: usize) -> Arc<NodeAddress> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         tetrarch_runtime::Env::tokio().tasks.spawn("node", async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             stream.set_nodelay(true).unwrap();
-            for answer in answers {
-                let mut asked = [0; 64];
-                if stream.read(&mut asked).await.unwrap_or(0) == 0 {
+            for response in responses {
+                let mut received = [0; 64];
+                if stream.read(&mut received).await.unwrap_or(0) == 0 {
                     return;
                 }
-                for part in answer.as_bytes().chunks(piece) {
+                for part in response.as_bytes().chunks(piece) {
                     stream.write_all(part).await.unwrap();
                     tokio::task::yield_now().await;
                 }
@@ -214,7 +219,7 @@ mod tests {
         Arc::new(NodeAddress::new(&url, None, "http/1.1").unwrap())
     }
 
-    const ANSWERS: &[&str] = &[
+    const RESPONSES: &[&str] = &[
         "HTTP/1.1 204 No Content\r\nETag: \"1\"\r\nkv-leader: http://other:1\r\n\r\n",
         "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello",
         "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n2;x=y\r\nde\r\n0\r\n\r\n",
@@ -222,23 +227,23 @@ mod tests {
     ];
 
     #[tokio::test]
-    async fn answers_are_read_however_they_come_in_pieces() {
+    async fn responses_are_read_in_pieces_of_any_size() {
         for piece in [1, 7, 4_096] {
-            let mut to = Connection::open(&node(ANSWERS, piece).await).await.unwrap();
-            let first = to.ask(b"x").await.unwrap();
-            assert!((first.status, first.tagged, first.elsewhere) == (204, true, true));
+            let mut to = Connection::open(&node(RESPONSES, piece).await).await.unwrap();
+            let first = to.exchange(b"x").await.unwrap();
+            assert!((first.status, first.has_etag, first.other_leader) == (204, true, true));
             for (body, status) in [("hello", 200), ("abcde", 200), ("{}", 503)] {
-                let answer = to.ask(b"x").await.unwrap();
-                assert_eq!((answer.status, to.body()), (status, body.as_bytes()));
-                assert_eq!(to.stays(), status == 200);
+                let response = to.exchange(b"x").await.unwrap();
+                assert_eq!((response.status, to.body()), (status, body.as_bytes()));
+                assert_eq!(to.is_reusable(), status == 200);
             }
             // And then the other end is gone.
-            assert!(to.ask(b"x").await.is_err());
+            assert!(to.exchange(b"x").await.is_err());
         }
     }
 
     #[tokio::test]
-    async fn what_is_no_answer_is_an_error() {
+    async fn malformed_response_is_an_error() {
         for text in [
             &["SSH-2.0-x\r\n\r\n"],
             &["HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\nab"],
@@ -246,7 +251,7 @@ mod tests {
             &["HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\nzz\r\n"],
         ] {
             let mut to = Connection::open(&node(text, 4_096).await).await.unwrap();
-            assert!(to.ask(b"x").await.is_err(), "{text:?}");
+            assert!(to.exchange(b"x").await.is_err(), "{text:?}");
         }
     }
 }

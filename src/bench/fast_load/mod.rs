@@ -20,7 +20,7 @@ pub mod expected_values;
 mod http2_connection;
 mod http_connection;
 mod node_connection;
-mod phase_stats;
+mod phase_result;
 pub mod target_adapter;
 pub mod tetrarch;
 
@@ -35,7 +35,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::targets::OperationError;
-use crate::limits::{BENCH_LANES_OF_THREAD, BENCH_OP_MAX};
+use crate::limits::{BENCH_CALLERS_PER_THREAD, BENCH_OP_MAX};
 use tetrarch_runtime::Env;
 use tetrarch_wire::Outcome;
 
@@ -44,7 +44,7 @@ use tetrarch_wire::Outcome;
 pub trait LoadConnection: Send {
     /// Returns whether a request for this key goes directly to its leader, on an existing
     /// connection.
-    fn suits(&self, _key: &str) -> bool {
+    fn is_local_key(&self, _key: &str) -> bool {
         true
     }
 
@@ -81,7 +81,7 @@ pub trait LoadConnections: Send + Sync + Debug {
     }
 
     /// Returns the connection with this number, from 0; the numbers are distributed over the sites.
-    fn lane(&self, number: u64) -> Box<dyn LoadConnection>;
+    fn connection(&self, number: u64) -> Box<dyn LoadConnection>;
 }
 
 /// Returns the site of the connection with this number, from 0.
@@ -100,13 +100,13 @@ where
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let cores = u64::try_from(cores).unwrap_or(1);
     // One thread if there are few callers: each wake-up then serves several of them.
-    let threads = cores.min(count.div_ceil(BENCH_LANES_OF_THREAD)).max(1);
+    let threads = cores.min(count.div_ceil(BENCH_CALLERS_PER_THREAD)).max(1);
     let work = Arc::new(work);
     // Bounded by the count.
     let (sender, mut results) = mpsc::unbounded_channel();
     for thread in 0..threads {
         let (tasks, work, sender) = (env.tasks.clone(), Arc::clone(&work), sender.clone());
-        drop(env.tasks.thread("bench-lanes", move || {
+        drop(env.tasks.thread("bench-callers", move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.expect("the system gives a thread its timers and its poller");
             runtime.block_on(async {
@@ -114,7 +114,7 @@ where
                 let step = usize::try_from(threads).unwrap_or(1);
                 for number in (thread..count).step_by(step) {
                     let (work, sender) = (work(number), sender.clone());
-                    ends.push(tasks.spawn_to_end("bench-lane", async move {
+                    ends.push(tasks.spawn_to_end("bench-caller", async move {
                         // The receiver waits for all results.
                         drop(sender.send(work.await));
                     }));
@@ -171,9 +171,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn work_is_spread_over_threads_and_all_of_it_is_done() {
+    async fn threads_complete_all_work() {
         let env = Env::tokio();
-        let many = BENCH_LANES_OF_THREAD * 2 + 1;
+        let many = BENCH_CALLERS_PER_THREAD * 2 + 1;
         let mut done = on_threads(&env, many, |number| async move {
             tokio::task::yield_now().await;
             number
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lane_that_panics_fails_the_run() {
+    async fn caller_panic_fails_the_run() {
         let env = Env::tokio();
         let done = on_threads(&env, 3, |number| async move {
             assert!(number != 1, "boom");
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn patience_ends_what_hangs_and_nothing_before() {
+    async fn timeout_ends_only_overdue_operations() {
         let mut timeout = OperationTimeout::default();
         let short = BENCH_OP_MAX - Duration::from_millis(10);
         for _ in 0..3 {

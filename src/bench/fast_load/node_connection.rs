@@ -1,4 +1,4 @@
-//! The way of one caller to one node of Tetrarch: a connection of HTTP/1.1, or the streams of a
+//! The connection of one caller to one node of Tetrarch: its own of HTTP/1.1, or the streams of a
 //! connection of HTTP/2 that other callers use too.
 //!
 //! Promises: both send the same requests, and give the same answers to them. A request without a
@@ -39,12 +39,12 @@ pub(super) struct NodeRequest<'a> {
 
 /// The head of a response, whose body is in the connection until the next request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Answer {
+pub(super) struct ResponseHead {
     pub(super) status: u16,
     /// Whether it has an entity tag.
-    pub(super) tagged: bool,
+    pub(super) has_etag: bool,
     /// Whether it names another node as the leader.
-    pub(super) elsewhere: bool,
+    pub(super) other_leader: bool,
 }
 
 /// What connections of a load have in common: the version of HTTP, TLS and the token.
@@ -121,7 +121,7 @@ impl Node {
         }))
     }
 
-    /// Returns the way of the caller with this number.
+    /// Returns the connection of the caller with this number.
     pub(super) fn connection(self: &Arc<Self>, number: u64) -> NodeConnection {
         match &self.http2 {
             Some(node) => {
@@ -139,7 +139,7 @@ impl Node {
     }
 }
 
-/// The way of one caller to one node, with one request at a time.
+/// The connection of one caller to one node, with one request at a time.
 pub(super) enum NodeConnection {
     Http1(Http1Connection),
     Http2(Box<Http2Connection>),
@@ -155,7 +155,7 @@ impl NodeConnection {
     }
 
     /// Sends the prepared request, and receives the whole response.
-    pub(super) async fn send(&mut self) -> Result<Answer, OperationError> {
+    pub(super) async fn send(&mut self) -> Result<ResponseHead, OperationError> {
         match self {
             Self::Http1(connection) => connection.send().await,
             Self::Http2(connection) => connection.send().await,
@@ -200,18 +200,18 @@ impl Http1Connection {
         }
     }
 
-    async fn send(&mut self) -> Result<Answer, OperationError> {
+    async fn send(&mut self) -> Result<ResponseHead, OperationError> {
         // It is kept only after a whole response.
-        let mut connection = match self.connection.take().filter(Connection::stays) {
+        let mut connection = match self.connection.take().filter(Connection::is_reusable) {
             Some(connection) => connection,
             None => {
                 Connection::open(&self.node.address).await.map_err(OperationError::not_applied)?
             }
         };
-        let answer = connection.ask(&self.request).await;
+        let response = connection.exchange(&self.request).await;
         // It is not known whether the node has read the request.
-        let answer = answer.map_err(OperationError::unknown)?;
+        let response = response.map_err(OperationError::unknown)?;
         self.connection = Some(connection);
-        Ok(answer)
+        Ok(response)
     }
 }

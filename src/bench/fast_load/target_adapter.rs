@@ -19,9 +19,9 @@ impl LoadConnections for TargetConnections {
         self.0.sites()
     }
 
-    fn lane(&self, number: u64) -> Box<dyn LoadConnection> {
+    fn connection(&self, number: u64) -> Box<dyn LoadConnection> {
         let site = 1 + number % self.0.sites().max(1);
-        Box::new(TargetConnection { target: Arc::clone(&self.0), site, shown: Bytes::new() })
+        Box::new(TargetConnection { target: Arc::clone(&self.0), site, last_read: Bytes::new() })
     }
 }
 
@@ -29,7 +29,7 @@ struct TargetConnection {
     target: Arc<dyn Target>,
     site: u64,
     /// The value that was read last.
-    shown: Bytes,
+    last_read: Bytes,
 }
 
 #[async_trait]
@@ -40,9 +40,9 @@ impl LoadConnection for TargetConnection {
     }
 
     async fn get(&mut self, key: &str) -> Result<Option<&[u8]>, OperationError> {
-        let seen = self.target.read(self.site, key).await?;
-        let Some(shown) = seen.values.into_iter().next() else { return Ok(None) };
-        self.shown = shown.value;
-        Ok(Some(&self.shown))
+        let view = self.target.read(self.site, key).await?;
+        let Some(first) = view.values.into_iter().next() else { return Ok(None) };
+        self.last_read = first.value;
+        Ok(Some(&self.last_read))
     }
 }

@@ -16,7 +16,7 @@ use hyper::Method;
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
-use super::node_connection::{Answer, ConnectionSettings, Node, NodeConnection, NodeRequest};
+use super::node_connection::{ConnectionSettings, Node, NodeConnection, NodeRequest, ResponseHead};
 use super::{LoadConnection, LoadConnections, OperationTimeout, site_of};
 use crate::targets::OperationError;
 use tetrarch_client::limits::ROUTES_REFRESH_MS;
@@ -36,7 +36,7 @@ pub struct ClientBehaviour {
     /// Each caller sends all requests to the node of its site, whichever node leads.
     pub pinned: bool,
     /// Writes have an idempotency key.
-    pub named: bool,
+    pub idempotency_keys: bool,
     /// Callers share connections of HTTP/2, instead of one of HTTP/1.1 for each.
     pub http2: bool,
 }
@@ -50,7 +50,7 @@ pub struct TetrarchConnections {
 #[derive(Debug)]
 struct Shared {
     env: Env,
-    manner: ClientBehaviour,
+    behaviour: ClientBehaviour,
     namespace: NamespaceView,
     /// The path of the namespace.
     path: String,
@@ -59,8 +59,8 @@ struct Shared {
     nodes: Vec<Arc<Node>>,
     leaders: Mutex<Arc<Leaders>>,
     /// The number of the newest table.
-    edition: AtomicU64,
-    looked: Mutex<Moment>,
+    table_version: AtomicU64,
+    refreshed_at: Mutex<Moment>,
 }
 
 impl TetrarchConnections {
@@ -74,34 +74,34 @@ impl TetrarchConnections {
         client: &Client,
         credentials: &Credentials,
         namespace: NamespaceView,
-        manner: ClientBehaviour,
+        behaviour: ClientBehaviour,
         env: &Env,
     ) -> Result<Self, String> {
         let uses_tls = client.endpoints().iter().any(|url| url.starts_with("https://"));
         let scheme = if uses_tls { "https" } else { "http" };
-        let (endpoints, view): (Vec<String>, _) = if manner.pinned {
+        let (endpoints, view): (Vec<String>, _) = if behaviour.pinned {
             (client.endpoints().to_vec(), ClusterView::default())
         } else {
             let view = client.cluster().await.map_err(|error| error.to_string())?;
             // All nodes that answer, whether or not the client has their URLs.
-            let there = view.nodes.iter().filter(|node| node.reachable);
-            (there.map(|node| format!("{scheme}://{}", node.address)).collect(), view)
+            let reachable = view.nodes.iter().filter(|node| node.reachable);
+            (reachable.map(|node| format!("{scheme}://{}", node.address)).collect(), view)
         };
         if endpoints.is_empty() {
             return Err("no node is reachable".to_owned());
         }
-        let settings = ConnectionSettings::new(manner.http2, uses_tls, credentials)?;
+        let settings = ConnectionSettings::new(behaviour.http2, uses_tls, credentials)?;
         let nodes = endpoints.iter().map(|url| Node::new(url, &settings, env));
         let shared = Shared {
             env: env.clone(),
-            manner,
+            behaviour,
             path: format!("/v1/ns/{}", percent_encode(namespace.name.as_bytes(), NON_ALPHANUMERIC)),
             nodes: nodes.collect::<Result<_, _>>()?,
             leaders: Mutex::new(Arc::new(Leaders::of_namespace(&namespace, &view, &endpoints))),
             namespace,
             endpoints,
-            edition: AtomicU64::new(0),
-            looked: Mutex::new(env.clock.now()),
+            table_version: AtomicU64::new(0),
+            refreshed_at: Mutex::new(env.clock.now()),
         };
         Ok(Self { shared: Arc::new(shared) })
     }
@@ -111,7 +111,7 @@ impl Shared {
     /// Returns a new idempotency key, if writes have one.
     fn idempotency_key(&self) -> Option<[u64; 2]> {
         let rng = &self.env.rng;
-        self.manner.named.then(|| [rng.next(), rng.next()])
+        self.behaviour.idempotency_keys.then(|| [rng.next(), rng.next()])
     }
 }
 
@@ -124,7 +124,7 @@ impl LoadConnections for TetrarchConnections {
     }
 
     fn routed(&self) -> bool {
-        !self.shared.manner.pinned && self.shared.endpoints.len() > 1
+        !self.shared.behaviour.pinned && self.shared.endpoints.len() > 1
     }
 
     fn batch_max(&self, _value_bytes: usize) -> u64 {
@@ -132,19 +132,19 @@ impl LoadConnections for TetrarchConnections {
         u64::MAX
     }
 
-    fn lane(&self, number: u64) -> Box<dyn LoadConnection> {
+    fn connection(&self, number: u64) -> Box<dyn LoadConnection> {
         let shared = Arc::clone(&self.shared);
         let leaders = Arc::clone(&shared.leaders.lock());
         Box::new(TetrarchConnection {
             site: site_of(number, self.sites()),
             connections: shared.nodes.iter().map(|node| node.connection(number)).collect(),
-            edition: shared.edition.load(Ordering::Acquire),
+            table_version: shared.table_version.load(Ordering::Acquire),
             leaders,
             outdated: false,
             shared,
             batch: Vec::new(),
             added: 0,
-            patience: OperationTimeout::default(),
+            timeout: OperationTimeout::default(),
         })
     }
 }
@@ -155,18 +155,18 @@ struct TetrarchConnection {
     site: usize,
     connections: Vec<NodeConnection>,
     leaders: Arc<Leaders>,
-    edition: u64,
+    table_version: u64,
     /// Whether the table is known to be outdated.
     outdated: bool,
     /// The lines of the next batch, and their number.
     batch: Vec<u8>,
     added: usize,
-    patience: OperationTimeout,
+    timeout: OperationTimeout,
 }
 
 impl TetrarchConnection {
     fn site_for(&self, key: &str) -> usize {
-        if self.shared.manner.pinned {
+        if self.shared.behaviour.pinned {
             return self.site;
         }
         self.leaders.of_key(key.as_bytes()).unwrap_or(self.site)
@@ -186,18 +186,18 @@ impl TetrarchConnection {
     }
 
     /// Sends the prepared request, and receives the response.
-    async fn ask(&mut self, site: usize) -> Result<Answer, OperationError> {
+    async fn exchange(&mut self, site: usize) -> Result<ResponseHead, OperationError> {
         let connection = self.connections.get_mut(site).expect(CONNECTED);
-        let answer = self.patience.wait(connection.send()).await;
-        let silent = || Err(OperationError::unknown("no answer in time"));
-        answer.unwrap_or_else(silent).map_err(|failed| {
+        let response = self.timeout.wait(connection.send()).await;
+        let timed_out = || Err(OperationError::unknown("no answer in time"));
+        response.unwrap_or_else(timed_out).map_err(|error| {
             let url = self.shared.endpoints.get(site).map_or("", String::as_str);
-            match failed {
+            match error {
                 OperationError::NotApplied(why) => {
                     OperationError::NotApplied(format!("{url}: {why}"))
                 }
                 OperationError::Unknown(why) => OperationError::Unknown(format!("{url}: {why}")),
-                OperationError::Unmet => OperationError::Unmet,
+                OperationError::ConditionFailed => OperationError::ConditionFailed,
             }
         })
     }
@@ -210,8 +210,11 @@ impl TetrarchConnection {
     /// Adopts a newer table, and requests one when a response or a failure has shown that the
     /// present one is outdated. Called before an operation, since a response stays in its connection
     /// until the next request.
-    async fn learn(&mut self) {
-        if std::mem::take(&mut self.outdated) && !self.shared.manner.pinned && self.may_look() {
+    async fn update_leaders(&mut self) {
+        if std::mem::take(&mut self.outdated)
+            && !self.shared.behaviour.pinned
+            && self.may_refresh_leaders()
+        {
             for site in 0..self.connections.len() {
                 self.connections.get_mut(site).expect(CONNECTED).prepare(&NodeRequest {
                     method: &Method::GET,
@@ -220,75 +223,79 @@ impl TetrarchConnection {
                     content_type: None,
                     body: None,
                 });
-                if self.ask(site).await.is_err() {
+                if self.exchange(site).await.is_err() {
                     continue;
                 }
                 if let Ok(view) = serde_json::from_slice::<ClusterView>(self.body(site)) {
                     let (namespace, endpoints) = (&self.shared.namespace, &self.shared.endpoints);
                     let leaders = Leaders::of_namespace(namespace, &view, endpoints);
                     *self.shared.leaders.lock() = Arc::new(leaders);
-                    self.shared.edition.fetch_add(1, Ordering::AcqRel);
+                    self.shared.table_version.fetch_add(1, Ordering::AcqRel);
                     break;
                 }
             }
         }
-        let edition = self.shared.edition.load(Ordering::Acquire);
-        if edition != self.edition {
-            self.edition = edition;
+        let table_version = self.shared.table_version.load(Ordering::Acquire);
+        if table_version != self.table_version {
+            self.table_version = table_version;
             self.leaders = Arc::clone(&self.shared.leaders.lock());
         }
     }
 
     /// Returns whether this caller may request the table: one at a time, and not too often.
-    fn may_look(&self) -> bool {
+    fn may_refresh_leaders(&self) -> bool {
         let now = self.shared.env.clock.now();
-        let mut looked = self.shared.looked.lock();
-        let free = now.since(*looked) >= Duration::from_millis(ROUTES_REFRESH_MS);
+        let mut refreshed_at = self.shared.refreshed_at.lock();
+        let free = now.since(*refreshed_at) >= Duration::from_millis(ROUTES_REFRESH_MS);
         if free {
-            *looked = now;
+            *refreshed_at = now;
         }
         free
     }
 
     /// Sends the prepared request; refusals become errors with their text.
-    async fn answered(&mut self, site: usize) -> Result<Answer, OperationError> {
-        let asked = self.ask(site).await;
-        self.outdated |= asked.as_ref().map_or(true, |answer| answer.elsewhere);
-        let answer = asked?;
-        if answer.status < 400 { Ok(answer) } else { Err(refusal(answer.status, self.body(site))) }
+    async fn request(&mut self, site: usize) -> Result<ResponseHead, OperationError> {
+        let received = self.exchange(site).await;
+        self.outdated |= received.as_ref().map_or(true, |response| response.other_leader);
+        let response = received?;
+        if response.status < 400 {
+            Ok(response)
+        } else {
+            Err(refusal(response.status, self.body(site)))
+        }
     }
 }
 
 #[async_trait]
 impl LoadConnection for TetrarchConnection {
-    fn suits(&self, key: &str) -> bool {
+    fn is_local_key(&self, key: &str) -> bool {
         self.site_for(key) == self.site
     }
 
     async fn put(&mut self, key: &str, value: &[u8]) -> Result<(), OperationError> {
-        self.learn().await;
+        self.update_leaders().await;
         let site = self.site_for(key);
         self.prepare(site, &Method::PUT, key, Some(value));
-        let answer = self.answered(site).await?;
-        match answer.tagged {
+        let response = self.request(site).await?;
+        match response.has_etag {
             true => Ok(()),
             false => {
-                Err(OperationError::Unknown(format!("HTTP {} without an ETag", answer.status)))
+                Err(OperationError::Unknown(format!("HTTP {} without an ETag", response.status)))
             }
         }
     }
 
     async fn get(&mut self, key: &str) -> Result<Option<&[u8]>, OperationError> {
-        self.learn().await;
+        self.update_leaders().await;
         let site = self.site_for(key);
         self.prepare(site, &Method::GET, key, None);
-        match self.answered(site).await {
-            Ok(answer) if answer.tagged => Ok(Some(self.body(site))),
-            Ok(answer) => {
-                Err(OperationError::NotApplied(format!("HTTP {} without an ETag", answer.status)))
+        match self.request(site).await {
+            Ok(response) if response.has_etag => Ok(Some(self.body(site))),
+            Ok(response) => {
+                Err(OperationError::NotApplied(format!("HTTP {} without an ETag", response.status)))
             }
-            Err(OperationError::Unmet) => Ok(None),
-            Err(failed) => Err(failed.of_read()),
+            Err(OperationError::ConditionFailed) => Ok(None),
+            Err(error) => Err(error.of_read()),
         }
     }
 
@@ -305,7 +312,7 @@ impl LoadConnection for TetrarchConnection {
 
     async fn send(&mut self) -> Result<Vec<Outcome>, OperationError> {
         let added = std::mem::take(&mut self.added);
-        self.learn().await;
+        self.update_leaders().await;
         let (site, shared) = (self.site, &self.shared);
         let connection = self.connections.get_mut(site).expect(CONNECTED);
         connection.prepare(&NodeRequest {
@@ -316,7 +323,7 @@ impl LoadConnection for TetrarchConnection {
             body: Some(&self.batch),
         });
         self.batch.clear();
-        self.answered(site).await?;
+        self.request(site).await?;
         Ok(outcomes(self.body(site), added))
     }
 }
@@ -339,15 +346,15 @@ fn outcomes(body: &[u8], added: usize) -> Vec<Outcome> {
     lines.by_ref().filter_map(|line| serde_json::from_slice::<BatchResult>(line).ok()).for_each(
         |result| {
             let at = result.n.checked_sub(1).and_then(|at| usize::try_from(at).ok());
-            if let Some(place) = at.and_then(|at| all.get_mut(at)) {
-                *place = if result.status < 400 { Outcome::Applied } else { result.outcome };
+            if let Some(outcome_slot) = at.and_then(|at| all.get_mut(at)) {
+                *outcome_slot = if result.status < 400 { Outcome::Applied } else { result.outcome };
             }
         },
     );
     all
 }
 
-/// Returns the error for a refusal; `Unmet` stands for a missing key.
+/// Returns the error for a refusal; `ConditionFailed` stands for a missing key.
 fn refusal(status: u16, body: &[u8]) -> OperationError {
     let Ok(problem) = serde_json::from_slice::<Problem>(body) else {
         // The response may come from an intermediary; only a refusal of the request itself is
@@ -362,7 +369,7 @@ fn refusal(status: u16, body: &[u8]) -> OperationError {
     };
     let text = format!("{} ({}, HTTP {status})", problem.detail, problem.code);
     match problem.outcome {
-        _ if problem.code == "key_not_found" => OperationError::Unmet,
+        _ if problem.code == "key_not_found" => OperationError::ConditionFailed,
         Outcome::NotApplied => OperationError::NotApplied(text),
         Outcome::Applied | Outcome::Unknown => OperationError::Unknown(text),
     }
@@ -373,12 +380,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_is_right_as_a_whole_or_line_by_line() {
+    fn batch_outcomes_are_read_line_by_line() {
         let line = |n: u64, status: u16, outcome: &str| {
             format!("{{\"n\":{n},\"status\":{status},\"outcome\":\"{outcome}\"}}\n")
         };
         let end =
-            |ops: u64, failed: u64| format!("{{\"end\":true,\"ops\":{ops},\"failed\":{failed}}}\n");
+            |ops: u64, error: u64| format!("{{\"end\":true,\"ops\":{ops},\"failed\":{error}}}\n");
         let two = line(1, 201, "applied") + &line(2, 200, "applied");
         assert_eq!(outcomes((two.clone() + &end(2, 0)).as_bytes(), 2), []);
         // Fewer results than the last line claims, and an answer that was cut off:
@@ -392,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_sure_only_when_the_node_says_so() {
+    fn refusal_is_certain_only_if_the_node_says_so() {
         assert!(matches!(refusal(404, b"<html>"), OperationError::NotApplied(_)));
         assert!(matches!(refusal(502, b"<html>"), OperationError::Unknown(_)));
         let problem = |code: &str, outcome: &str| {
@@ -403,6 +410,6 @@ mod tests {
         let of = |code, outcome| refusal(503, problem(code, outcome).as_bytes());
         assert!(matches!(of("unavailable", "not_applied"), OperationError::NotApplied(_)));
         assert!(matches!(of("undetermined", "unknown"), OperationError::Unknown(_)));
-        assert_eq!(of("key_not_found", "not_applied"), OperationError::Unmet);
+        assert_eq!(of("key_not_found", "not_applied"), OperationError::ConditionFailed);
     }
 }

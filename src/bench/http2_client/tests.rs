@@ -1,7 +1,7 @@
 //! Tests of the client with a node whose answers depend on the path.
 
 use h2::server::handshake;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::*;
@@ -67,7 +67,7 @@ async fn callers_share_the_connection_of_their_turn() {
 }
 
 #[tokio::test]
-async fn only_a_refusal_is_certain_and_costs_no_connection() {
+async fn refused_stream_is_certain_and_keeps_connection() {
     let (node, _paths) = node().await;
     let mut caller = node.caller(0);
     let refused = send(&mut caller, "/refused").await;
@@ -81,7 +81,7 @@ async fn only_a_refusal_is_certain_and_costs_no_connection() {
 }
 
 #[tokio::test]
-async fn a_node_that_goes_away_answers_first_and_loses_no_request() {
+async fn graceful_shutdown_loses_no_request() {
     let (node, _paths) = node().await;
     let (mut one, mut other) = (node.caller(0), node.caller(0));
     assert_eq!(send(&mut other, "/").await, from(1));
@@ -92,7 +92,7 @@ async fn a_node_that_goes_away_answers_first_and_loses_no_request() {
 }
 
 #[tokio::test]
-async fn a_caller_that_has_missed_several_connections_loses_no_request() {
+async fn caller_skips_closed_connections() {
     let (node, _paths) = node().await;
     let (mut one, mut other) = (node.caller(0), node.caller(0));
     assert_eq!(send(&mut other, "/").await, from(1));
@@ -104,7 +104,7 @@ async fn a_caller_that_has_missed_several_connections_loses_no_request() {
 }
 
 #[tokio::test]
-async fn a_request_without_a_response_costs_the_connection() {
+async fn unanswered_request_replaces_the_connection() {
     let (node, mut paths) = node().await;
     let mut caller = node.caller(0);
     tokio::select! {
@@ -115,10 +115,11 @@ async fn a_request_without_a_response_costs_the_connection() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_not_there_has_applied_nothing() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    drop(listener);
+async fn refused_connection_is_not_applied() {
+    // The socket does not listen, and keeps other programs from taking its port.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let url = format!("http://{}", socket.local_addr().unwrap());
     let mut caller =
         Http2Node::new(NodeAddress::new(&url, None, "h2").unwrap(), &Env::tokio()).caller(0);
     let failed = send(&mut caller, "/").await;

@@ -1,7 +1,6 @@
-//! The load of a run: which operations are started, and when.
+//! The load of a run: the operations of a workload, each recorded for the verification.
 
-pub mod arrivals;
-pub mod distributions;
+pub mod dispatch;
 pub(crate) mod operation_source;
 pub mod operations;
 pub mod visibility;

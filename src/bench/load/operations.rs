@@ -39,8 +39,17 @@ pub struct OperationResult {
     pub result: Result<(), OperationError>,
     /// The number of tries after the first.
     pub retries: u64,
-    /// For a read, its staleness and the number of values.
-    pub read: Option<(ReadAge, u64)>,
+    /// What was read, if the operation has read.
+    pub read: Option<ReadCheck>,
+}
+
+/// The result of comparing a read with the oracle.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadCheck {
+    /// Its staleness.
+    pub age: ReadAge,
+    /// The number of values that it returned.
+    pub values: u64,
 }
 
 /// Executes operations on a store and records them in the oracle.
@@ -51,7 +60,7 @@ pub struct WorkloadRunner {
     /// The store.
     pub target: Arc<dyn Target>,
     /// The record of all writes.
-    pub ledger: WriteOracle,
+    pub oracle: WriteOracle,
     /// The mode of the namespace.
     pub mode: Mode,
     /// The workload.
@@ -59,7 +68,7 @@ pub struct WorkloadRunner {
     /// The length of a value.
     pub value_bytes: usize,
     /// The probe that measures when other sites return a write.
-    pub watch: Option<Arc<VisibilityProbe>>,
+    pub probe: Option<Arc<VisibilityProbe>>,
 }
 
 /// A chosen operation.
@@ -95,9 +104,9 @@ enum OracleEntry {
 
 /// The result of all tries of a conditional write.
 struct ConditionalResult {
-    answer: Result<Option<WriteAck>, OperationError>,
+    result: Result<Option<WriteAck>, OperationError>,
     retries: u64,
-    read: Option<(ReadAge, u64)>,
+    read: Option<ReadCheck>,
 }
 
 impl WorkloadRunner {
@@ -107,10 +116,10 @@ impl WorkloadRunner {
     }
 
     /// Executes one operation at a site.
-    pub async fn perform(&self, site: u64, task: ChosenOperation) -> OperationResult {
-        let ChosenOperation { op, pick, bytes } = task;
+    pub async fn perform(&self, site: u64, operation: ChosenOperation) -> OperationResult {
+        let ChosenOperation { op, pick, bytes } = operation;
         let began = self.env.clock.now();
-        let tried = match op {
+        let attempts = match op {
             Op::Read(key) => self.read(site, key).await,
             Op::Write(key) if self.mode == Mode::Mv => self.rewrite(site, key, bytes).await,
             Op::Write(key) | Op::Insert(key) => self.write(site, key, bytes).await,
@@ -121,58 +130,58 @@ impl WorkloadRunner {
             Op::SetField(key, field) => self.set_field(site, key, field).await,
             Op::Sell(key) => self.sell(site, key).await,
         };
-        let (changed, result) = match tried.answer {
+        let (changed, result) = match attempts.result {
             Ok(None) => (false, Ok(())),
-            Ok(Some(acked)) => {
-                if let Some(watch) = &self.watch {
-                    let span = (began, self.env.clock.now());
-                    watch.sample_write(site, || self.key(op.key()), &acked, span);
+            Ok(Some(ack)) => {
+                if let Some(probe) = &self.probe {
+                    let now = self.env.clock.now();
+                    probe.sample_write(site, || self.key(op.key()), &ack, began, now);
                 }
                 (true, Ok(()))
             }
-            Err(failed) => (false, Err(failed)),
+            Err(error) => (false, Err(error)),
         };
         OperationResult {
             kind: op.kind(),
             changed,
             result,
-            retries: tried.retries,
-            read: tried.read,
+            retries: attempts.retries,
+            read: attempts.read,
         }
     }
 
     async fn read(&self, site: u64, key: u64) -> ConditionalResult {
         let began = self.env.clock.now();
         match self.target.read(site, &self.key(key)).await {
-            Ok(seen) => {
-                let read = self.judge(key, &seen, began);
-                ConditionalResult { answer: Ok(None), retries: 0, read }
+            Ok(view) => {
+                let read = self.check_read(key, &view, began);
+                ConditionalResult { result: Ok(None), retries: 0, read }
             }
-            Err(failed) => ConditionalResult { answer: Err(failed), retries: 0, read: None },
+            Err(error) => direct_result(Err(error)),
         }
     }
 
     /// Returns the staleness of a read; only for values that contain their numbers.
-    fn judge(&self, key: u64, seen: &ReadView, began: Moment) -> Option<(ReadAge, u64)> {
-        let values = u64::try_from(seen.values.len()).unwrap_or(u64::MAX);
+    fn check_read(&self, key: u64, view: &ReadView, began: Moment) -> Option<ReadCheck> {
+        let values = u64::try_from(view.values.len()).unwrap_or(u64::MAX);
         if !self.workload.is_ycsb() {
             let is_mv = self.mode == Mode::Mv;
-            return is_mv.then_some((ReadAge::Unsure, values));
+            return is_mv.then_some(ReadCheck { age: ReadAge::Unknown, values });
         }
-        let cell = self.ledger.values.cell(key).lock();
-        let judge = |shown| cell.judge(shown, began);
-        let best = seen.values.iter().map(|shown| match number_of(&shown.value) {
-            Some(number) => judge(Some(number)),
+        let cell = self.oracle.values.cell(key).lock();
+        let age_of = |read_value| cell.read_age(read_value, began);
+        let best = view.values.iter().map(|read_value| match number_of(&read_value.value) {
+            Some(number) => age_of(Some(number)),
             None => ReadAge::Wrong,
         });
         let worse = |one: ReadAge, other: ReadAge| match (one, other) {
             (ReadAge::Wrong, _) | (_, ReadAge::Wrong) => ReadAge::Wrong,
             (ReadAge::Behind(a, _), ReadAge::Behind(b, _)) if b < a => other,
-            (ReadAge::Unsure, other) => other,
+            (ReadAge::Unknown, other) => other,
             (one, _) => one,
         };
         // Of several values the newest counts, because a read returns them all.
-        Some((best.reduce(worse).unwrap_or_else(|| judge(None)), values))
+        Some(ReadCheck { age: best.reduce(worse).unwrap_or_else(|| age_of(None)), values })
     }
 
     /// Returns a value of this length that contains its number.
@@ -187,27 +196,27 @@ impl WorkloadRunner {
         &self,
         site: u64,
         key: u64,
-        (first, bytes): (bool, usize),
+        first: bool,
+        bytes: usize,
     ) -> Result<WriteAck, OperationError> {
-        let values = &self.ledger.values;
+        let values = &self.oracle.values;
         let began = self.env.clock.now();
-        let number = values.begin(&self.ledger, key, (site, began), first.then(Box::default));
+        let number = values.begin(&self.oracle, key, site, began, first.then(Box::default));
         let value = Self::value(number, bytes);
-        let answer = self.target.write(site, &self.key(key), value, Replaces::Anything).await;
-        values.end(key, number, self.env.clock.now(), answer.as_ref());
-        answer
+        let result = self.target.write(site, &self.key(key), value, Replaces::Anything).await;
+        values.end(key, number, self.env.clock.now(), result.as_ref());
+        result
     }
 
     async fn write(&self, site: u64, key: u64, bytes: usize) -> ConditionalResult {
-        let answer = self.write_blind(site, key, (false, bytes)).await.map(Some);
-        ConditionalResult { answer, retries: 0, read: None }
+        direct_result(self.write_blind(site, key, false, bytes).await)
     }
 
     async fn rewrite(&self, site: u64, key: u64, bytes: usize) -> ConditionalResult {
-        self.read_modify_write(site, key, &|seen| {
-            let over = write_ids_of(seen);
+        self.read_modify_write(site, key, &|view| {
+            let replaces = write_ids_of(view);
             let began = self.env.clock.now();
-            let number = self.ledger.values.begin(&self.ledger, key, (site, began), Some(over));
+            let number = self.oracle.values.begin(&self.oracle, key, site, began, Some(replaces));
             let entry = OracleEntry::Value { cell: key, number };
             Some(PendingWrite { value: Self::value(number, bytes), entry })
         })
@@ -215,87 +224,87 @@ impl WorkloadRunner {
     }
 
     async fn add(&self, site: u64, key: u64, amount: i64) -> ConditionalResult {
-        self.ledger.sums.begin();
-        let tried = if self.mode == Mode::Counter {
+        self.oracle.sums.begin();
+        let attempts = if self.mode == Mode::Counter {
             direct_result(self.target.change(site, &self.key(key), &Change::Add(amount)).await)
         } else {
-            let sum = |seen: &ReadView| {
-                let value = (integer_of(seen) + amount).to_string();
+            let sum = |view: &ReadView| {
+                let value = (integer_of(view) + amount).to_string();
                 Some(PendingWrite { value: value.into(), entry: OracleEntry::Outside })
             };
             self.read_modify_write(site, key, &sum).await
         };
-        self.finish_counter(key, amount, &tried);
-        tried
+        self.finish_counter(key, amount, &attempts);
+        attempts
     }
 
     async fn sell(&self, site: u64, key: u64) -> ConditionalResult {
-        self.ledger.sums.begin();
-        let tried = if self.mode == Mode::Counter {
+        self.oracle.sums.begin();
+        let attempts = if self.mode == Mode::Counter {
             match self.target.read(site, &self.key(key)).await {
-                Ok(seen) if integer_of(&seen) <= 0 => native_nothing(),
+                Ok(view) if integer_of(&view) <= 0 => no_change(),
                 Ok(_) => {
                     direct_result(self.target.change(site, &self.key(key), &Change::Add(-1)).await)
                 }
-                Err(failed) => ConditionalResult { answer: Err(failed), retries: 0, read: None },
+                Err(error) => direct_result(Err(error)),
             }
         } else {
-            let less = |seen: &ReadView| {
-                let remaining = integer_of(seen);
+            let modify = |view: &ReadView| {
+                let remaining = integer_of(view);
                 (remaining > 0).then(|| PendingWrite {
                     value: (remaining - 1).to_string().into(),
                     entry: OracleEntry::Outside,
                 })
             };
-            self.read_modify_write(site, key, &less).await
+            self.read_modify_write(site, key, &modify).await
         };
-        self.finish_counter(key, -1, &tried);
-        tried
+        self.finish_counter(key, -1, &attempts);
+        attempts
     }
 
-    fn finish_counter(&self, key: u64, amount: i64, tried: &ConditionalResult) {
+    fn finish_counter(&self, key: u64, amount: i64, attempts: &ConditionalResult) {
         let nothing = OperationError::NotApplied("there was nothing to sell".to_owned());
-        let answer = match &tried.answer {
-            Ok(Some(acked)) => Ok(acked),
+        let result = match &attempts.result {
+            Ok(Some(ack)) => Ok(ack),
             Ok(None) => Err(&nothing),
-            Err(failed) => Err(failed),
+            Err(error) => Err(error),
         };
-        self.ledger.sums.end(key, amount, answer);
+        self.oracle.sums.end(key, amount, result);
     }
 
     async fn put_in(&self, site: u64, cart: u64) -> ConditionalResult {
-        let item = self.ledger.number();
-        self.ledger.carts.begin(cart, item);
-        let tried = if self.mode == Mode::Set {
+        let item = self.oracle.number();
+        self.oracle.carts.begin(cart, item);
+        let attempts = if self.mode == Mode::Set {
             let edit = Change::Edit { add: vec![item.to_string()], remove: Vec::new() };
             direct_result(self.target.change(site, &self.key(cart), &edit).await)
         } else {
-            let with = |seen: &ReadView| {
-                let mut items = items_of(seen);
+            let modify = |view: &ReadView| {
+                let mut items = items_of(view);
                 items.push(item);
                 Some(PendingWrite { value: cart_of(items), entry: OracleEntry::Outside })
             };
-            self.read_modify_write(site, cart, &with).await
+            self.read_modify_write(site, cart, &modify).await
         };
         let none = OperationError::NotApplied("it was not sent".to_owned());
-        let answer = match &tried.answer {
-            Ok(Some(acked)) => Ok(acked),
+        let result = match &attempts.result {
+            Ok(Some(ack)) => Ok(ack),
             Ok(None) => Err(&none),
-            Err(failed) => Err(failed),
+            Err(error) => Err(error),
         };
-        self.ledger.carts.end(cart, item, false, answer);
-        tried
+        self.oracle.carts.end(cart, item, false, result);
+        attempts
     }
 
     async fn take_out(&self, site: u64, cart: u64, pick: u64) -> ConditionalResult {
-        let carts = &self.ledger.carts;
+        let carts = &self.oracle.carts;
         let choose = |items: &[u64]| {
             let count = u64::try_from(items.len()).unwrap_or(u64::MAX).max(1);
             items.get(usize::try_from(pick % count).unwrap_or(0)).copied()
         };
         if self.mode != Mode::Set {
-            let without = |seen: &ReadView| {
-                let mut items = items_of(seen);
+            let modify = |view: &ReadView| {
+                let mut items = items_of(view);
                 let item = choose(&items)?;
                 items.retain(|other| *other != item);
                 carts.begin(cart, item);
@@ -304,71 +313,71 @@ impl WorkloadRunner {
                     entry: OracleEntry::TakeOut { cart, item },
                 })
             };
-            return self.read_modify_write(site, cart, &without).await;
+            return self.read_modify_write(site, cart, &modify).await;
         }
-        let seen = match self.target.read(site, &self.key(cart)).await {
-            Ok(seen) => seen,
-            Err(failed) => {
-                return ConditionalResult { answer: Err(failed), retries: 0, read: None };
+        let view = match self.target.read(site, &self.key(cart)).await {
+            Ok(view) => view,
+            Err(error) => {
+                return direct_result(Err(error));
             }
         };
-        let Some(item) = choose(&items_of(&seen)) else { return native_nothing() };
+        let Some(item) = choose(&items_of(&view)) else { return no_change() };
         carts.begin(cart, item);
         let edit = Change::Edit { add: Vec::new(), remove: vec![item.to_string()] };
-        let answer = self.target.change(site, &self.key(cart), &edit).await;
-        carts.end(cart, item, true, answer.as_ref());
-        direct_result(answer)
+        let result = self.target.change(site, &self.key(cart), &edit).await;
+        carts.end(cart, item, true, result.as_ref());
+        direct_result(result)
     }
 
     async fn set_field(&self, site: u64, key: u64, field: u64) -> ConditionalResult {
-        let values = &self.ledger.values;
+        let values = &self.oracle.values;
         let cell = key * PROFILE_FIELDS + field;
-        let entered = || {
+        let begin_entry = || {
             let began = self.env.clock.now();
-            values.begin(&self.ledger, cell, (site, began), None)
+            values.begin(&self.oracle, cell, site, began, None)
         };
         let name = field_name(field);
         if self.mode == Mode::Map {
-            let number = entered();
+            let number = begin_entry();
             let change = Change::Field { name, value: json!(number) };
-            let answer = self.target.change(site, &self.key(key), &change).await;
-            values.end(cell, number, self.env.clock.now(), answer.as_ref());
-            return direct_result(answer);
+            let result = self.target.change(site, &self.key(key), &change).await;
+            values.end(cell, number, self.env.clock.now(), result.as_ref());
+            return direct_result(result);
         }
-        let with = |seen: &ReadView| {
-            let number = entered();
-            let mut fields = fields_of(seen);
+        let modify = |view: &ReadView| {
+            let number = begin_entry();
+            let mut fields = fields_of(view);
             fields.insert(name.clone(), json!(number));
             let value = Value::Object(fields).to_string().into();
             Some(PendingWrite { value, entry: OracleEntry::Value { cell, number } })
         };
-        self.read_modify_write(site, key, &with).await
+        self.read_modify_write(site, key, &modify).await
     }
 
-    /// Reads, writes the result of `draft`, and begins again if another client has written
+    /// Reads, writes the result of `modify`, and begins again if another client has written
     /// meanwhile.
     async fn read_modify_write(
         &self,
         site: u64,
         key: u64,
-        draft: &(dyn Fn(&ReadView) -> Option<PendingWrite> + Send + Sync),
+        modify: &(dyn Fn(&ReadView) -> Option<PendingWrite> + Send + Sync),
     ) -> ConditionalResult {
         let name = self.key(key);
         let clock = &self.env.clock;
         let deadline = clock.now() + BENCH_OP_MAX;
         let (mut retries, mut read) = (0, None);
-        let answer = loop {
+        let result = loop {
             let began = clock.now();
-            let seen = match self.target.read(site, &name).await {
-                Ok(seen) => seen,
-                Err(failed) => break Err(failed),
+            let view = match self.target.read(site, &name).await {
+                Ok(view) => view,
+                Err(error) => break Err(error),
             };
-            read = read.or_else(|| self.judge(key, &seen, began));
-            let Some(PendingWrite { value, entry }) = draft(&seen) else { break Ok(None) };
-            let answer = self.target.write(site, &name, value, Replaces::Seen(&seen)).await;
-            self.close(entry, answer.as_ref());
-            match answer {
-                Err(OperationError::Unmet)
+            read = read.or_else(|| self.check_read(key, &view, began));
+            let Some(PendingWrite { value, entry }) = modify(&view) else { break Ok(None) };
+            let result = self.target.write(site, &name, value, Replaces::Seen(&view)).await;
+            self.end_entry(entry, result.as_ref());
+            match result {
+                Err(OperationError::ConditionFailed)
                     if retries < BENCH_TRIES_MAX && clock.now() < deadline =>
                 {
                     retries += 1;
@@ -377,29 +386,29 @@ impl WorkloadRunner {
                     let pause = self.env.rng.below(longest);
                     tokio::time::sleep(std::time::Duration::from_millis(pause)).await;
                 }
-                answer => break answer.map(Some),
+                result => break result.map(Some),
             }
         };
-        ConditionalResult { answer, retries, read }
+        ConditionalResult { result, retries, read }
     }
 
-    fn close(&self, entry: OracleEntry, answer: Result<&WriteAck, &OperationError>) {
+    fn end_entry(&self, entry: OracleEntry, result: Result<&WriteAck, &OperationError>) {
         match entry {
             OracleEntry::Outside => {}
             OracleEntry::Value { cell, number } => {
-                self.ledger.values.end(cell, number, self.env.clock.now(), answer);
+                self.oracle.values.end(cell, number, self.env.clock.now(), result);
             }
-            OracleEntry::TakeOut { cart, item } => self.ledger.carts.end(cart, item, true, answer),
+            OracleEntry::TakeOut { cart, item } => self.oracle.carts.end(cart, item, true, result),
         }
     }
 }
 
-fn direct_result(answer: Result<WriteAck, OperationError>) -> ConditionalResult {
-    ConditionalResult { answer: answer.map(Some), retries: 0, read: None }
+fn direct_result(result: Result<WriteAck, OperationError>) -> ConditionalResult {
+    ConditionalResult { result: result.map(Some), retries: 0, read: None }
 }
 
-fn native_nothing() -> ConditionalResult {
-    ConditionalResult { answer: Ok(None), retries: 0, read: None }
+fn no_change() -> ConditionalResult {
+    ConditionalResult { result: Ok(None), retries: 0, read: None }
 }
 
 /// Returns the number of the write that a value is from.
@@ -408,22 +417,23 @@ pub fn number_of(value: &[u8]) -> Option<u64> {
     u64::from_str_radix(digits, 16).ok()
 }
 
-fn write_ids_of(seen: &ReadView) -> Box<[Box<str>]> {
-    seen.values.iter().filter_map(|shown| shown.name.as_deref().map(Box::from)).collect()
+fn write_ids_of(view: &ReadView) -> Box<[Box<str>]> {
+    view.values.iter().filter_map(|read_value| read_value.name.as_deref().map(Box::from)).collect()
 }
 
 /// Returns the number in a key; 0 when the key is missing.
-pub fn integer_of(seen: &ReadView) -> i64 {
-    let text = seen.values.first().and_then(|shown| std::str::from_utf8(&shown.value).ok());
+pub fn integer_of(view: &ReadView) -> i64 {
+    let text =
+        view.values.first().and_then(|read_value| std::str::from_utf8(&read_value.value).ok());
     text.and_then(|text| text.trim().parse().ok()).unwrap_or(0)
 }
 
 /// Returns the items of a cart; of several siblings, all items that one of them contains.
-pub fn items_of(seen: &ReadView) -> Vec<u64> {
-    let mut items: Vec<u64> = seen
+pub fn items_of(view: &ReadView) -> Vec<u64> {
+    let mut items: Vec<u64> = view
         .values
         .iter()
-        .filter_map(|shown| serde_json::from_slice::<Vec<String>>(&shown.value).ok())
+        .filter_map(|read_value| serde_json::from_slice::<Vec<String>>(&read_value.value).ok())
         .flatten()
         .filter_map(|item| item.parse().ok())
         .collect();
@@ -438,8 +448,9 @@ fn cart_of(items: Vec<u64>) -> Bytes {
 }
 
 /// Returns the fields of a document.
-pub fn fields_of(seen: &ReadView) -> Map<String, Value> {
-    let document = seen.values.first().map(|shown| shown.value.clone()).unwrap_or_default();
+pub fn fields_of(view: &ReadView) -> Map<String, Value> {
+    let document =
+        view.values.first().map(|read_value| read_value.value.clone()).unwrap_or_default();
     serde_json::from_slice(&document).unwrap_or_default()
 }
 
@@ -451,23 +462,25 @@ pub fn field_name(field: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::targets::Shown;
+    use crate::targets::ReadValue;
 
-    fn seen(values: &[&str]) -> ReadView {
-        let shown =
-            |value: &&str| Shown { value: Bytes::copy_from_slice(value.as_bytes()), name: None };
-        ReadView { values: values.iter().map(shown).collect(), token: None }
+    fn view_of(values: &[&str]) -> ReadView {
+        let read_value = |value: &&str| ReadValue {
+            value: Bytes::copy_from_slice(value.as_bytes()),
+            name: None,
+        };
+        ReadView { values: values.iter().map(read_value).collect(), token: None }
     }
 
     #[test]
-    fn what_is_read_is_understood_and_nonsense_is_nothing() {
+    fn values_are_parsed_and_invalid_ones_are_empty() {
         assert_eq!(number_of(b"00000000000000ff...."), Some(255));
         assert_eq!(number_of(b"short"), None);
-        assert_eq!((integer_of(&seen(&["-7"])), integer_of(&seen(&[]))), (-7, 0));
-        let carts = seen(&[r#"["3","1"]"#, r#"["1","2"]"#]);
+        assert_eq!((integer_of(&view_of(&["-7"])), integer_of(&view_of(&[]))), (-7, 0));
+        let carts = view_of(&[r#"["3","1"]"#, r#"["1","2"]"#]);
         assert_eq!(items_of(&carts), [1, 2, 3]);
         assert_eq!(cart_of(vec![1, 2]), Bytes::from_static(br#"["1","2"]"#));
-        assert_eq!(fields_of(&seen(&[r#"{"field1":5}"#])).get(&field_name(1)), Some(&json!(5)));
-        assert!(items_of(&seen(&["{}"])).is_empty() && fields_of(&seen(&["[]"])).is_empty());
+        assert_eq!(fields_of(&view_of(&[r#"{"field1":5}"#])).get(&field_name(1)), Some(&json!(5)));
+        assert!(items_of(&view_of(&["{}"])).is_empty() && fields_of(&view_of(&["[]"])).is_empty());
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::distributions::unit;
+use crate::distributions::unit;
 use crate::limits::{BENCH_VISIBLE_MAX, BENCH_WATCHED_MAX};
 use crate::results::Visibility;
 use crate::targets::{Target, WriteAck};
@@ -39,8 +39,8 @@ pub struct VisibilityProbe {
     /// The share of the writes that are sampled.
     share: f64,
     rng: Rng,
-    places: Arc<Semaphore>,
-    found: Mutex<VisibilitySamples>,
+    permits: Arc<Semaphore>,
+    samples: Mutex<VisibilitySamples>,
 }
 
 impl VisibilityProbe {
@@ -51,40 +51,41 @@ impl VisibilityProbe {
             target,
             share,
             rng: Rng::seeded(seed),
-            places: Arc::new(Semaphore::new(BENCH_WATCHED_MAX)),
-            found: Mutex::default(),
+            permits: Arc::new(Semaphore::new(BENCH_WATCHED_MAX)),
+            samples: Mutex::default(),
         })
     }
 
-    /// Samples a write that was acknowledged at a site. Its client began to read at the first time
-    /// and had the response at the second.
+    /// Samples a write that was acknowledged at a site. Its client began to read at `began` and had
+    /// the response at `acked_at`.
     pub fn sample_write(
         self: &Arc<Self>,
         site: u64,
         key: impl FnOnce() -> String,
-        acked: &WriteAck,
-        (began, at): (Moment, Moment),
+        ack: &WriteAck,
+        began: Moment,
+        acked_at: Moment,
     ) {
-        if acked.proof.is_none() || unit(&self.rng) >= self.share {
+        if ack.proof.is_none() || unit(&self.rng) >= self.share {
             return;
         }
         let key = key();
         for other in (1..=self.target.sites()).filter(|other| *other != site) {
-            let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else { return };
-            let (watch, key, acked) = (Arc::clone(self), key.clone(), acked.clone());
+            let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else { return };
+            let (probe, key, ack) = (Arc::clone(self), key.clone(), ack.clone());
             self.env.tasks.spawn("bench-watch", async move {
-                let shown =
-                    watch.target.wait_until_visible(other, &key, &acked, BENCH_VISIBLE_MAX).await;
-                let now = watch.env.clock.now();
-                let mut found = watch.found.lock();
-                match shown {
+                let visible =
+                    probe.target.wait_until_visible(other, &key, &ack, BENCH_VISIBLE_MAX).await;
+                let now = probe.env.clock.now();
+                let mut samples = probe.samples.lock();
+                match visible {
                     Ok(true) => {
-                        found.times.push(now.since(at));
-                        found.lags.push(now.since(began));
+                        samples.times.push(now.since(acked_at));
+                        samples.lags.push(now.since(began));
                     }
-                    Ok(false) | Err(_) => found.never += 1,
+                    Ok(false) | Err(_) => samples.never += 1,
                 }
-                drop(place);
+                drop(permit);
             });
         }
     }
@@ -92,25 +93,25 @@ impl VisibilityProbe {
     /// Waits for the watched writes, and returns the distribution.
     pub async fn figures(&self) -> Option<Visibility> {
         let all = u32::try_from(BENCH_WATCHED_MAX).unwrap_or(u32::MAX);
-        drop(self.places.acquire_many(all).await);
-        let mut found = self.found.lock();
-        found.times.sort_unstable();
-        let shortest = found.lags.iter().min().copied().unwrap_or_default();
-        let distribution = distribution(&found.times, found.never)?;
+        drop(self.permits.acquire_many(all).await);
+        let mut samples = self.samples.lock();
+        samples.times.sort_unstable();
+        let shortest = samples.lags.iter().min().copied().unwrap_or_default();
+        let distribution = distribution(&samples.times, samples.never)?;
         Some(Visibility { shortest_ms: shortest.as_secs_f64() * 1_000.0, ..distribution })
     }
 
     /// Returns for each sample the time from the beginning of the writer's read until another site
     /// returned its write: the time in which other writers do not know of it.
     pub fn lags(&self) -> Vec<Duration> {
-        self.found.lock().lags.clone()
+        self.samples.lock().lags.clone()
     }
 }
 
 #[allow(clippy::cast_precision_loss, reason = "there are far fewer samples than a float counts")]
 fn distribution(times: &[Duration], never: u64) -> Option<Visibility> {
-    let seen = u64::try_from(times.len()).unwrap_or(u64::MAX);
-    let samples = seen + never;
+    let visible = u64::try_from(times.len()).unwrap_or(u64::MAX);
+    let samples = visible + never;
     if samples == 0 {
         return None;
     }
@@ -132,14 +133,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_distribution_ends_at_the_share_that_was_ever_seen() {
+    fn distribution_ends_at_the_visible_share() {
         let times: Vec<_> = (1..=1_000).map(Duration::from_millis).collect();
-        let told = distribution(&times, 1_000).unwrap();
-        assert!(told.cdf.len() <= POINTS + 1);
-        assert_eq!(told.cdf.first(), Some(&(1.0, 0.0005)));
-        assert_eq!(told.cdf.last(), Some(&(1_000.0, 0.5)));
-        assert!(told.cdf.is_sorted());
+        let visibility = distribution(&times, 1_000).unwrap();
+        assert!(visibility.cdf.len() <= POINTS + 1);
+        assert_eq!(visibility.cdf.first(), Some(&(1.0, 0.0005)));
+        assert_eq!(visibility.cdf.last(), Some(&(1_000.0, 0.5)));
+        assert!(visibility.cdf.is_sorted());
         assert_eq!(distribution(&[], 0), None);
-        assert_eq!(distribution(&[], 2).map(|told| (told.never, told.cdf.len())), Some((2, 0)));
+        assert_eq!(
+            distribution(&[], 2).map(|visibility| (visibility.never, visibility.cdf.len())),
+            Some((2, 0))
+        );
     }
 }

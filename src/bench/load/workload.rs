@@ -12,7 +12,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::distributions::{Zipf, unit};
+use crate::distributions::{Zipf, unit};
 use crate::mode::Mode;
 use tetrarch_runtime::Rng;
 
@@ -202,17 +202,17 @@ pub struct OperationPicker {
     reads: f64,
     keys: Zipf,
     /// The present number of keys, of which the last are the newest.
-    there: Arc<AtomicU64>,
+    key_count: Arc<AtomicU64>,
     /// The maximum number of keys.
-    most: u64,
+    max_keys: u64,
 }
 
 impl OperationPicker {
     /// Creates a picker for a workload with this share of reads over these keys; insertions may add
     /// keys up to `max`.
     pub fn new(workload: Workload, reads: f64, keys: Zipf, max: u64) -> Self {
-        let there = Arc::new(AtomicU64::new(keys.keys()));
-        Self { workload, reads, keys, there, most: max }
+        let key_count = Arc::new(AtomicU64::new(keys.keys()));
+        Self { workload, reads, keys, key_count, max_keys: max }
     }
 
     /// Returns the next operation of a site.
@@ -236,28 +236,28 @@ impl OperationPicker {
 
     /// Returns the key that is as far from the newest as `rank` is from the first.
     fn newest(&self, rank: u64) -> u64 {
-        self.there.load(Ordering::Relaxed).saturating_sub(1).saturating_sub(rank)
+        self.key_count.load(Ordering::Relaxed).saturating_sub(1).saturating_sub(rank)
     }
 
     fn insert(&self) -> Option<Op> {
-        let next = |there: u64| (there < self.most).then_some(there + 1);
-        self.there.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).ok().map(Op::Insert)
+        let next = |key_count: u64| (key_count < self.max_keys).then_some(key_count + 1);
+        self.key_count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).ok().map(Op::Insert)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::distributions::ZIPF;
+    use crate::distributions::ZIPF;
 
-    fn mix(workload: Workload, many: usize) -> Vec<Op> {
-        let choice = OperationPicker::new(workload, workload.reads(), Zipf::new(100, ZIPF), 10_000);
+    fn mix(workload: Workload, count: usize) -> Vec<Op> {
+        let picker = OperationPicker::new(workload, workload.reads(), Zipf::new(100, ZIPF), 10_000);
         let rng = Rng::seeded(5);
-        (0..many).map(|at| choice.next(1 + at as u64 % 3, &rng)).collect()
+        (0..count).map(|at| picker.next(1 + at as u64 % 3, &rng)).collect()
     }
 
     #[test]
-    fn names_read_back_and_every_mode_has_something_to_do() {
+    fn names_round_trip_and_each_mode_has_a_workload() {
         for workload in Workload::ALL {
             assert_eq!(workload.name().parse::<Workload>().unwrap(), workload);
         }
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn insertions_add_keys_which_are_then_read_most() {
+    fn inserted_keys_are_read_most() {
         let ops = mix(Workload::YcsbD, 20_000);
         let inserted = ops.iter().filter(|op| matches!(op, Op::Insert(_))).count();
         assert!((900..1_100).contains(&inserted), "{inserted}");
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_writers_of_a_profile_set_different_fields() {
+    fn profile_writers_set_different_fields() {
         let fields: std::collections::BTreeSet<_> = mix(Workload::Profile, 100)
             .into_iter()
             .map(|op| match op {

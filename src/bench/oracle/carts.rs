@@ -26,7 +26,7 @@ struct Item {
 
 /// All carts.
 #[derive(Debug)]
-pub struct Carts {
+pub struct CartOracle {
     carts: Box<[Mutex<BTreeMap<u64, Item>>]>,
     acked: AtomicU64,
     open: AtomicU64,
@@ -45,7 +45,7 @@ pub struct CartCheck {
     pub invented: u64,
 }
 
-impl Carts {
+impl CartOracle {
     /// Creates empty carts.
     pub fn new(carts: u64) -> Self {
         Self {
@@ -72,14 +72,14 @@ impl Carts {
         cart: u64,
         item: u64,
         takes_out: bool,
-        answer: Result<&WriteAck, &OperationError>,
+        result: Result<&WriteAck, &OperationError>,
     ) {
-        let end = WriteOutcome::of(answer);
+        let outcome = WriteOutcome::of(result);
         let mut items = self.cart(cart).lock();
         let known = items.entry(item).or_default();
         known.busy = known.busy.saturating_sub(1);
         if takes_out {
-            known.taken = match (known.taken, end) {
+            known.taken = match (known.taken, outcome) {
                 (Some(WriteOutcome::Acked), _) | (_, WriteOutcome::Acked) => {
                     Some(WriteOutcome::Acked)
                 }
@@ -89,10 +89,10 @@ impl Carts {
                 _ => known.taken,
             };
         } else {
-            known.put = Some(end);
+            known.put = Some(outcome);
         }
         drop(items);
-        if end == WriteOutcome::Acked {
+        if outcome == WriteOutcome::Acked {
             self.acked.fetch_add(1, Ordering::Relaxed);
         }
         self.open.fetch_sub(1, Ordering::Relaxed);
@@ -104,29 +104,30 @@ impl Carts {
     }
 
     /// Compares a cart with its final content.
-    pub fn check(&self, cart: u64, holds: &[u64]) -> CartCheck {
+    pub fn check(&self, cart: u64, content: &[u64]) -> CartCheck {
         let items = self.cart(cart).lock();
         let mut check = CartCheck::default();
         for (item, known) in items.iter() {
-            let there = holds.contains(item);
+            let present = content.contains(item);
             match (known.put, known.taken) {
                 _ if known.busy > 0 => {}
                 (Some(WriteOutcome::Acked), None) => {
                     check.known += 1;
-                    check.lost += u64::from(!there);
+                    check.lost += u64::from(!present);
                 }
                 // The client that removed the item had read it, whatever the outcome of putting it
                 // in was.
                 (Some(_), Some(WriteOutcome::Acked)) => {
                     check.known += 1;
-                    check.resurrected += u64::from(there);
+                    check.resurrected += u64::from(present);
                 }
-                (Some(WriteOutcome::NotApplied), None) => check.invented += u64::from(there),
+                (Some(WriteOutcome::NotApplied), None) => check.invented += u64::from(present),
                 _ => {}
             }
         }
-        let stranger = |item: &&u64| !items.contains_key(item);
-        check.invented += u64::try_from(holds.iter().filter(stranger).count()).unwrap_or(u64::MAX);
+        let is_foreign = |item: &&u64| !items.contains_key(item);
+        check.invented +=
+            u64::try_from(content.iter().filter(is_foreign).count()).unwrap_or(u64::MAX);
         check
     }
 
@@ -145,24 +146,24 @@ impl Carts {
 mod tests {
     use super::*;
 
-    fn did(carts: &Carts, item: u64, takes_out: bool, answer: &Result<(), OperationError>) {
+    fn record(carts: &CartOracle, item: u64, takes_out: bool, result: &Result<(), OperationError>) {
         carts.begin(0, item);
         let acked = WriteAck::default();
-        carts.end(0, item, takes_out, answer.as_ref().map(|()| &acked));
+        carts.end(0, item, takes_out, result.as_ref().map(|()| &acked));
     }
 
     #[test]
-    fn what_should_be_there_is_what_was_put_in_without_what_was_taken_out() {
-        let carts = Carts::new(1);
+    fn cart_has_added_items_without_removed_ones() {
+        let carts = CartOracle::new(1);
         let unknown = || Err(OperationError::Unknown("silence".into()));
         for item in 1..=4 {
-            did(&carts, item, false, &Ok(()));
+            record(&carts, item, false, &Ok(()));
         }
-        did(&carts, 2, true, &Ok(()));
-        did(&carts, 3, true, &unknown());
-        did(&carts, 5, false, &unknown());
-        did(&carts, 4, true, &Err(OperationError::Unmet));
-        did(&carts, 6, false, &Err(OperationError::Unmet));
+        record(&carts, 2, true, &Ok(()));
+        record(&carts, 3, true, &unknown());
+        record(&carts, 5, false, &unknown());
+        record(&carts, 4, true, &Err(OperationError::ConditionFailed));
+        record(&carts, 6, false, &Err(OperationError::ConditionFailed));
         assert_eq!(carts.check(0, &[1, 4]), CartCheck { known: 3, ..CartCheck::default() });
         let bad = CartCheck { known: 3, lost: 2, resurrected: 1, invented: 2 };
         assert_eq!(carts.check(0, &[2, 6, 77]), bad);

@@ -18,13 +18,13 @@ struct Sum {
 
 /// The additions to all keys.
 #[derive(Debug)]
-pub struct Sums {
+pub struct CounterOracle {
     keys: Box<[Sum]>,
     acked: AtomicU64,
     open: AtomicU64,
 }
 
-impl Sums {
+impl CounterOracle {
     /// Creates the record for so many keys.
     pub fn new(keys: u64) -> Self {
         Self {
@@ -40,10 +40,10 @@ impl Sums {
     }
 
     /// Records the result of an addition.
-    pub fn end(&self, key: u64, amount: i64, answer: Result<&WriteAck, &OperationError>) {
+    pub fn end(&self, key: u64, amount: i64, result: Result<&WriteAck, &OperationError>) {
         let at = usize::try_from(key).unwrap_or(usize::MAX);
         let sum = self.keys.get(at).expect("a key's number is below the number of keys");
-        match WriteOutcome::of(answer) {
+        match WriteOutcome::of(result) {
             WriteOutcome::Acked => {
                 sum.acked.fetch_add(amount, Ordering::Relaxed);
                 self.acked.fetch_add(1, Ordering::Relaxed);
@@ -79,16 +79,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_acknowledged_is_in_the_sum() {
-        let sums = Sums::new(2);
-        for answer in [
+    fn sum_has_only_acknowledged_additions() {
+        let sums = CounterOracle::new(2);
+        for result in [
             Ok(&WriteAck::default()),
-            Err(&OperationError::Unmet),
+            Err(&OperationError::ConditionFailed),
             Err(&OperationError::Unknown("silence".into())),
             Ok(&WriteAck::default()),
         ] {
             sums.begin();
-            sums.end(1, -1, answer);
+            sums.end(1, -1, result);
         }
         sums.begin();
         assert_eq!((sums.of(1), sums.of(0)), ((-2, 1), (0, 0)));

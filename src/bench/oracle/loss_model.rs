@@ -16,12 +16,13 @@
 //!
 //! Promises: the same seed gives the same result. The spread is that of the model's own runs, each
 //! as long as the measurement, and hence the random deviation of one measurement. Relies on:
-//! [`crate::load::distributions`].
+//! [`crate::distributions`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::load::distributions::{Zipf, arrivals};
+use crate::distributions::{Zipf, arrivals};
+use crate::stats::ratio;
 use tetrarch_runtime::Rng;
 
 /// The number of runs of the model: the standard error of its mean is then a quarter of that of one
@@ -42,7 +43,7 @@ pub struct ModelInput {
     /// Samples of the time from a writer's read until its write is visible at another replica.
     pub lags: Vec<Duration>,
     /// The duration.
-    pub lasts: Duration,
+    pub duration: Duration,
 }
 
 impl ModelInput {
@@ -70,18 +71,25 @@ pub struct ModelLoss {
 
 /// Runs the model.
 #[allow(clippy::cast_precision_loss, reason = "there is a handful of runs")]
-pub fn predict(traffic: &ModelInput, seed: u64) -> ModelLoss {
+pub fn predict(input: &ModelInput, seed: u64) -> ModelLoss {
     let rng = Rng::seeded(seed);
-    let runs: Vec<_> = (0..RUNS).map(|_| once(traffic, &rng)).collect();
-    let middle = |of: fn(&(u64, f64, f64)) -> f64| {
+    let runs: Vec<_> = (0..RUNS).map(|_| simulate(input, &rng)).collect();
+    let mean_and_spread = |of: fn(&SimulatedRun) -> f64| {
         let mean = runs.iter().map(of).sum::<f64>() / RUNS as f64;
         let squares = runs.iter().map(|run| (of(run) - mean).powi(2)).sum::<f64>();
         (mean, (squares / (RUNS - 1) as f64).sqrt())
     };
     let ((direct, direct_spread), (effective, effective_spread)) =
-        (middle(|run| run.1), middle(|run| run.2));
-    let writes = runs.iter().map(|run| run.0).sum();
+        (mean_and_spread(|run| run.direct), mean_and_spread(|run| run.effective));
+    let writes = runs.iter().map(|run| run.writes).sum();
     ModelLoss { writes, direct, effective, direct_spread, effective_spread }
+}
+
+/// The writes of one run of the model, and the shares of them that are lost.
+struct SimulatedRun {
+    writes: u64,
+    direct: f64,
+    effective: f64,
 }
 
 /// A write of the model.
@@ -90,31 +98,29 @@ struct Event {
     at: Duration,
     site: u64,
     /// When it becomes visible elsewhere.
-    shows: Duration,
+    visible_at: Duration,
 }
 
-#[allow(clippy::cast_precision_loss, reason = "counts of writes are far below what a float holds")]
-fn once(traffic: &ModelInput, rng: &Rng) -> (u64, f64, f64) {
+fn simulate(input: &ModelInput, rng: &Rng) -> SimulatedRun {
     let mut by_key: BTreeMap<u64, Vec<Event>> = BTreeMap::new();
-    let many = u64::try_from(traffic.lags.len()).unwrap_or(u64::MAX);
-    for site in 0..traffic.sites {
-        for at in arrivals(rng, traffic.rate, traffic.lasts) {
-            let lag = usize::try_from(rng.below(many.max(1))).unwrap_or(0);
-            let shows = at + traffic.lags.get(lag).copied().unwrap_or_default();
-            let key = traffic.keys.draw(rng);
-            by_key.entry(key).or_default().push(Event { at, site, shows });
+    let samples = u64::try_from(input.lags.len()).unwrap_or(u64::MAX);
+    for site in 0..input.sites {
+        for at in arrivals(rng, input.rate, input.duration) {
+            let lag = usize::try_from(rng.below(samples.max(1))).unwrap_or(0);
+            let visible_at = at + input.lags.get(lag).copied().unwrap_or_default();
+            let key = input.keys.draw(rng);
+            by_key.entry(key).or_default().push(Event { at, site, visible_at });
         }
     }
     let (mut writes, mut direct, mut effective) = (0u64, 0u64, 0u64);
     for mut events in by_key.into_values() {
         events.sort_unstable();
-        let lost = lost_of_key(&events, traffic.own);
+        let lost = lost_of_key(&events, input.own);
         writes += u64::try_from(events.len()).unwrap_or(u64::MAX);
         direct += lost.0;
         effective += lost.1;
     }
-    let share = |count: u64| count as f64 / writes.max(1) as f64;
-    (writes, share(direct), share(effective))
+    SimulatedRun { writes, direct: ratio(direct, writes), effective: ratio(effective, writes) }
 }
 
 /// Returns how many of the ordered writes to one key are lost directly, and effectively.
@@ -126,7 +132,7 @@ fn lost_of_key(events: &[Event], own: Duration) -> (u64, u64) {
         let before = events.get(..number).unwrap_or_default();
         let parent = before.iter().rposition(|other| {
             let own = other.site == event.site && other.at + own <= event.at;
-            own || other.shows <= event.at
+            own || other.visible_at <= event.at
         });
         if let Some(child) = parent.and_then(|parent| has_child.get_mut(parent)) {
             *child = true;
@@ -148,36 +154,36 @@ fn lost_of_key(events: &[Event], own: Duration) -> (u64, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::distributions::ZIPF;
+    use crate::distributions::ZIPF;
 
-    fn traffic(rate: f64, keys: u64, lag_ms: u64) -> ModelInput {
+    fn input_of(rate: f64, keys: u64, lag_ms: u64) -> ModelInput {
         ModelInput {
             sites: 3,
             rate,
             keys: Zipf::new(keys, ZIPF),
             own: Duration::ZERO,
             lags: vec![Duration::from_millis(lag_ms)],
-            lasts: Duration::from_secs(30),
+            duration: Duration::from_secs(30),
         }
     }
 
     fn of(rate: f64, keys: u64, rtt_ms: u64) -> ModelLoss {
-        predict(&traffic(rate, keys, rtt_ms / 2), 7)
+        predict(&input_of(rate, keys, rtt_ms / 2), 7)
     }
 
-    fn near(got: f64, percent: f64, by: f64) -> bool {
-        (got * 100.0 - percent).abs() <= by
+    fn near(loss: f64, percent: f64, by: f64) -> bool {
+        (loss * 100.0 - percent).abs() <= by
     }
 
     #[test]
-    fn without_distance_nothing_is_lost() {
+    fn zero_lag_loses_no_writes() {
         let none = of(100.0, 1_000, 0);
         assert!(none.writes > 8_000);
         assert_eq!((none.direct, none.effective), (0.0, 0.0));
     }
 
     #[test]
-    fn it_agrees_with_the_published_table_of_the_model() {
+    fn model_agrees_with_reference_values() {
         // Keys, writes a second and replica, round trip, direct and effective loss in percent.
         for (keys, rate, rtt, direct, effective) in [
             (1_000, 100.0, 10, 2.5, 2.6),
@@ -186,29 +192,29 @@ mod tests {
             (1_000, 1_000.0, 80, 11.1, 32.1),
             (100_000, 100.0, 80, 4.7, 5.5),
         ] {
-            let got = of(rate, keys, rtt);
+            let loss = of(rate, keys, rtt);
             assert!(
-                near(got.direct, direct, 0.6) && near(got.effective, effective, 1.2),
-                "{keys} keys, {rate}/s, {rtt} ms: {got:?}"
+                near(loss.direct, direct, 0.6) && near(loss.effective, effective, 1.2),
+                "{keys} keys, {rate}/s, {rtt} ms: {loss:?}"
             );
         }
     }
 
     #[test]
-    fn a_hot_counter_loses_up_to_all_but_one_site() {
+    fn hot_counter_loses_up_to_all_but_one_site() {
         assert!(near(of(10.0, 1, 80).effective, 39.8, 4.0));
         assert!(near(of(100.0, 1, 200).effective, 66.7, 1.5));
     }
 
     #[test]
-    fn what_takes_longer_on_its_way_or_at_home_loses_more() {
-        let short = predict(&traffic(50.0, 100, 5), 3);
+    fn longer_lags_lose_more_writes() {
+        let short = predict(&input_of(50.0, 100, 5), 3);
         let late = ModelInput {
             lags: vec![Duration::ZERO, Duration::from_millis(40)],
-            ..traffic(50.0, 100, 5)
+            ..input_of(50.0, 100, 5)
         };
         assert_eq!(late.mean_lag(), Duration::from_millis(20));
-        let slow = ModelInput { own: Duration::from_millis(5), ..traffic(50.0, 100, 5) };
+        let slow = ModelInput { own: Duration::from_millis(5), ..input_of(50.0, 100, 5) };
         for worse in [predict(&late, 3), predict(&slow, 3)] {
             assert!(worse.direct > short.direct + 2.0 * short.direct_spread, "{worse:?} {short:?}");
         }
@@ -216,18 +222,18 @@ mod tests {
     }
 
     #[test]
-    fn two_writes_that_did_not_know_of_each_other_lose_one() {
+    fn concurrent_writes_lose_one() {
         let ms = Duration::from_millis;
         // One parent, two children at different sites within the delay, and one that saw the last.
         let events = |lag: u64| {
-            let event = |(at, site)| Event { at: ms(at), site, shows: ms(at + lag) };
+            let event = |(at, site)| Event { at: ms(at), site, visible_at: ms(at + lag) };
             [(0, 0), (100, 1), (110, 2), (200, 1)].map(event)
         };
         assert_eq!(lost_of_key(&events(20), Duration::ZERO), (1, 1));
         assert_eq!(lost_of_key(&events(5), Duration::ZERO), (0, 0));
         // Two of one site, the second of which looked before the first was there.
         let one = [(0, 0), (3, 0), (50, 0)];
-        let one = one.map(|(at, site)| Event { at: ms(at), site, shows: ms(at + 20) });
+        let one = one.map(|(at, site)| Event { at: ms(at), site, visible_at: ms(at + 20) });
         assert_eq!(lost_of_key(&one, ms(4)), (1, 1));
         assert_eq!(lost_of_key(&[], ms(5)), (0, 0));
     }

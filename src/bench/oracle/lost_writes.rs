@@ -27,27 +27,27 @@ pub struct LostWriteCount {
 pub fn trace(writes: &[Write], current: &[&str]) -> Option<LostWriteCount> {
     let mut parents: BTreeMap<&str, &[Box<str>]> = BTreeMap::new();
     for write in writes {
-        if write.is_unsure() {
+        if write.is_unknown() {
             return None;
         }
         if write.is_acked() {
-            parents.insert(write.name.as_deref()?, write.over.as_deref()?);
+            parents.insert(write.name.as_deref()?, write.replaces.as_deref()?);
         }
     }
-    let seen: BTreeSet<&str> =
-        parents.values().flat_map(|over| over.iter().map(|n| &**n)).collect();
+    let read_by_writers: BTreeSet<&str> =
+        parents.values().flat_map(|replaces| replaces.iter().map(|n| &**n)).collect();
     let mut reached: BTreeSet<&str> = BTreeSet::new();
     let mut open: Vec<&str> = current.to_vec();
     while let Some(name) = open.pop() {
         // A write that the oracle does not know.
-        let over = parents.get(name)?;
+        let replaces = parents.get(name)?;
         if reached.insert(name) {
-            open.extend(over.iter().map(|name| &**name));
+            open.extend(replaces.iter().map(|name| &**name));
         }
     }
     let lost = parents
         .keys()
-        .filter(|name| !seen.contains(**name) && !current.contains(*name))
+        .filter(|name| !read_by_writers.contains(**name) && !current.contains(*name))
         .map(|name| (*name).to_owned())
         .collect();
     let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
@@ -64,20 +64,20 @@ mod tests {
     use crate::oracle::WriteOutcome;
     use tetrarch_runtime::Moment;
 
-    fn write(name: &str, over: &[&str], end: WriteOutcome) -> Write {
+    fn write(name: &str, replaces: &[&str], outcome: WriteOutcome) -> Write {
         Write {
             number: 1,
             site: 1,
             began: Moment(1),
-            end: Some((Moment(2), end)),
+            end: Some((Moment(2), outcome)),
             name: Some(name.into()),
             order: None,
-            over: Some(over.iter().map(|name| Box::from(*name)).collect()),
+            replaces: Some(replaces.iter().map(|name| Box::from(*name)).collect()),
         }
     }
 
     #[test]
-    fn a_branch_that_nobody_went_on_from_is_lost_with_all_that_was_built_on_it() {
+    fn abandoned_branch_has_no_effect() {
         let writes = [
             write("root", &[], WriteOutcome::Acked),
             write("a", &["root"], WriteOutcome::Acked),
@@ -93,11 +93,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_exactly_is_not_counted() {
+    fn inexact_history_is_not_counted() {
         let root = || write("root", &[], WriteOutcome::Acked);
         assert_eq!(trace(&[root(), write("x", &["root"], WriteOutcome::Unknown)], &["root"]), None);
         assert_eq!(trace(&[root()], &["stranger"]), None);
-        let blind = Write { over: None, ..root() };
+        let blind = Write { replaces: None, ..root() };
         assert_eq!(trace(&[blind], &["root"]), None);
         assert_eq!(trace(&[root()], &["root"]).unwrap().without_effect, 0);
     }

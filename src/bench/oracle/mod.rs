@@ -23,8 +23,8 @@ pub mod verify;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::targets::{OperationError, WriteAck};
-use carts::Carts;
-use counters::Sums;
+use carts::CartOracle;
+use counters::CounterOracle;
 use values::ValueHistory;
 
 /// The outcome of a write.
@@ -40,10 +40,12 @@ pub enum WriteOutcome {
 
 impl WriteOutcome {
     /// Returns the outcome for a response.
-    pub const fn of(answer: Result<&WriteAck, &OperationError>) -> Self {
-        match answer {
+    pub const fn of(result: Result<&WriteAck, &OperationError>) -> Self {
+        match result {
             Ok(_) => Self::Acked,
-            Err(OperationError::Unmet | OperationError::NotApplied(_)) => Self::NotApplied,
+            Err(OperationError::ConditionFailed | OperationError::NotApplied(_)) => {
+                Self::NotApplied
+            }
             Err(OperationError::Unknown(_)) => Self::Unknown,
         }
     }
@@ -55,9 +57,9 @@ pub struct WriteOracle {
     /// Values.
     pub values: ValueHistory,
     /// Sums.
-    pub sums: Sums,
+    pub sums: CounterOracle,
     /// Carts.
-    pub carts: Carts,
+    pub carts: CartOracle,
     next: AtomicU64,
 }
 
@@ -66,8 +68,8 @@ impl WriteOracle {
     pub fn new(keys: u64, fields: u64) -> Self {
         Self {
             values: ValueHistory::new(keys.saturating_mul(fields)),
-            sums: Sums::new(keys),
-            carts: Carts::new(keys),
+            sums: CounterOracle::new(keys),
+            carts: CartOracle::new(keys),
             next: AtomicU64::new(1),
         }
     }

@@ -30,10 +30,10 @@ pub struct Write {
     pub end: Option<(Moment, WriteOutcome)>,
     /// The id that the store gave it.
     pub name: Option<Box<str>>,
-    /// Its place in the order of the key's writes.
+    /// Its position in the order of the key's writes.
     pub order: Option<u64>,
     /// What its client had read; `None` when it had not read before.
-    pub over: Option<Box<[Box<str>]>>,
+    pub replaces: Option<Box<[Box<str>]>>,
 }
 
 impl Write {
@@ -43,7 +43,7 @@ impl Write {
     }
 
     /// Returns whether it may have taken effect without an acknowledgement.
-    pub fn is_unsure(&self) -> bool {
+    pub fn is_unknown(&self) -> bool {
         !matches!(self.end, Some((_, WriteOutcome::Acked | WriteOutcome::NotApplied)))
     }
 
@@ -59,7 +59,7 @@ pub enum ReadAge {
     /// oldest of them was.
     Behind(u64, Duration),
     /// It returned a write that was not acknowledged (yet), and hence has no position in the order.
-    Unsure,
+    Unknown,
     /// It returned a value that was never written.
     Wrong,
 }
@@ -89,14 +89,14 @@ impl CellHistory {
 
     /// Returns the staleness of a read that began at this time and returned the write with this
     /// number, or nothing.
-    pub fn judge(&self, shown: Option<u64>, read_began: Moment) -> ReadAge {
+    pub fn read_age(&self, returned: Option<u64>, read_began: Moment) -> ReadAge {
         // Every write is newer than a missing value.
-        let after = match shown.map(|number| self.find(number)) {
+        let after = match returned.map(|number| self.find(number)) {
             None => Moment(0),
             Some(None) => return ReadAge::Wrong,
             Some(Some(write)) => match write.acked_at() {
                 Some(at) => at,
-                None => return ReadAge::Unsure,
+                None => return ReadAge::Unknown,
             },
         };
         let mut behind = 0;
@@ -121,7 +121,7 @@ pub struct ValueHistory {
     acked: AtomicU64,
     open: AtomicU64,
     #[cfg(test)]
-    pub(crate) planted: Option<super::OracleBug>,
+    pub(crate) oracle_bug: Option<super::OracleBug>,
 }
 
 impl ValueHistory {
@@ -132,7 +132,7 @@ impl ValueHistory {
             acked: AtomicU64::new(0),
             open: AtomicU64::new(0),
             #[cfg(test)]
-            planted: None,
+            oracle_bug: None,
         }
     }
 
@@ -155,15 +155,24 @@ impl ValueHistory {
     /// Records a write before it is sent; returns its number.
     pub fn begin(
         &self,
-        numbers: &super::WriteOracle,
+        oracle: &super::WriteOracle,
         cell: u64,
-        (site, began): (u64, Moment),
-        over: Option<Box<[Box<str>]>>,
+        site: u64,
+        began: Moment,
+        replaces: Option<Box<[Box<str>]>>,
     ) -> u64 {
         let mut cell = self.cell(cell).lock();
         // Under the lock, so that the numbers within a cell increase.
-        let number = numbers.number();
-        cell.writes.push(Write { number, site, began, end: None, name: None, order: None, over });
+        let number = oracle.number();
+        cell.writes.push(Write {
+            number,
+            site,
+            began,
+            end: None,
+            name: None,
+            order: None,
+            replaces,
+        });
         self.open.fetch_add(1, Ordering::Relaxed);
         number
     }
@@ -174,22 +183,22 @@ impl ValueHistory {
         cell: u64,
         number: u64,
         at: Moment,
-        answer: Result<&WriteAck, &OperationError>,
+        result: Result<&WriteAck, &OperationError>,
     ) {
         #[cfg(test)]
-        let answer = match (self.planted, answer) {
+        let result = match (self.oracle_bug, result) {
             (Some(super::OracleBug::Forgets(every)), Ok(_)) if number.is_multiple_of(every) => {
                 return;
             }
             (Some(super::OracleBug::Denies(every)), Ok(_)) if number.is_multiple_of(every) => {
-                Err(&OperationError::Unmet)
+                Err(&OperationError::ConditionFailed)
             }
-            (_, answer) => answer,
+            (_, result) => result,
         };
         let mut cell = self.cell(cell).lock();
         let write = cell.find_mut(number).expect("a write is entered before it is closed");
-        write.end = Some((at, WriteOutcome::of(answer)));
-        if let Ok(acked) = answer {
+        write.end = Some((at, WriteOutcome::of(result)));
+        if let Ok(acked) = result {
             write.name = acked.name.as_deref().map(Into::into);
             write.order = acked.order;
             self.acked.fetch_add(1, Ordering::Relaxed);
@@ -218,47 +227,47 @@ mod tests {
         Moment(ms * 1_000_000)
     }
 
-    fn write(ledger: &WriteOracle, began: u64, ended: Option<u64>) -> u64 {
-        let number = ledger.values.begin(ledger, 0, (1, at(began)), None);
+    fn write(oracle: &WriteOracle, began: u64, ended: Option<u64>) -> u64 {
+        let number = oracle.values.begin(oracle, 0, 1, at(began), None);
         if let Some(ended) = ended {
-            ledger.values.end(0, number, at(ended), Ok(&WriteAck::default()));
+            oracle.values.end(0, number, at(ended), Ok(&WriteAck::default()));
         }
         number
     }
 
     #[test]
-    fn a_read_is_as_old_as_the_acknowledged_writes_it_lacks() {
-        let ledger = WriteOracle::new(1, 1);
-        let first = write(&ledger, 1, Some(2));
-        let overlaps = write(&ledger, 2, Some(20));
-        let second = write(&ledger, 10, Some(12));
-        let third = write(&ledger, 15, Some(18));
-        let under_way = write(&ledger, 16, None);
-        let cell = ledger.values.cell(0).lock();
-        let judge = |shown, began| cell.judge(shown, at(began));
-        assert_eq!(judge(Some(third), 30), ReadAge::Behind(0, Duration::ZERO));
-        assert_eq!(judge(Some(second), 30), ReadAge::Behind(1, Duration::from_millis(12)));
+    fn read_age_counts_missed_acknowledged_writes() {
+        let oracle = WriteOracle::new(1, 1);
+        let first = write(&oracle, 1, Some(2));
+        let overlaps = write(&oracle, 2, Some(20));
+        let second = write(&oracle, 10, Some(12));
+        let third = write(&oracle, 15, Some(18));
+        let in_progress = write(&oracle, 16, None);
+        let cell = oracle.values.cell(0).lock();
+        let read_age = |returned, began| cell.read_age(returned, at(began));
+        assert_eq!(read_age(Some(third), 30), ReadAge::Behind(0, Duration::ZERO));
+        assert_eq!(read_age(Some(second), 30), ReadAge::Behind(1, Duration::from_millis(12)));
         // The first was overwritten by two; the one that began when it ended is in no order with it.
-        assert_eq!(judge(Some(first), 19), ReadAge::Behind(2, Duration::from_millis(7)));
-        assert_eq!(judge(Some(first), 11), ReadAge::Behind(0, Duration::ZERO));
-        assert_eq!(judge(Some(overlaps), 30), ReadAge::Behind(0, Duration::ZERO));
-        assert_eq!(judge(Some(under_way), 30), ReadAge::Unsure);
-        assert_eq!(judge(Some(99), 30), ReadAge::Wrong);
-        assert_eq!(judge(None, 19), ReadAge::Behind(3, Duration::from_millis(17)));
-        assert_eq!(judge(None, 1), ReadAge::Behind(0, Duration::ZERO));
+        assert_eq!(read_age(Some(first), 19), ReadAge::Behind(2, Duration::from_millis(7)));
+        assert_eq!(read_age(Some(first), 11), ReadAge::Behind(0, Duration::ZERO));
+        assert_eq!(read_age(Some(overlaps), 30), ReadAge::Behind(0, Duration::ZERO));
+        assert_eq!(read_age(Some(in_progress), 30), ReadAge::Unknown);
+        assert_eq!(read_age(Some(99), 30), ReadAge::Wrong);
+        assert_eq!(read_age(None, 19), ReadAge::Behind(3, Duration::from_millis(17)));
+        assert_eq!(read_age(None, 1), ReadAge::Behind(0, Duration::ZERO));
     }
 
     #[test]
-    fn a_refused_write_counts_for_nothing() {
-        let ledger = WriteOracle::new(1, 1);
-        let first = write(&ledger, 1, Some(2));
-        let refused = write(&ledger, 3, None);
-        assert_eq!((ledger.acked(), ledger.open()), (1, 1));
-        ledger.values.end(0, refused, at(4), Err(&OperationError::Unmet));
-        assert_eq!((ledger.acked(), ledger.open()), (1, 0));
-        let cell = ledger.values.cell(0).lock();
-        assert_eq!(cell.judge(Some(first), at(9)), ReadAge::Behind(0, Duration::ZERO));
-        assert_eq!(cell.judge(Some(refused), at(9)), ReadAge::Unsure);
-        assert!(!cell.writes()[1].is_unsure() && !cell.writes()[1].is_acked());
+    fn refused_write_makes_no_read_stale() {
+        let oracle = WriteOracle::new(1, 1);
+        let first = write(&oracle, 1, Some(2));
+        let refused = write(&oracle, 3, None);
+        assert_eq!((oracle.acked(), oracle.open()), (1, 1));
+        oracle.values.end(0, refused, at(4), Err(&OperationError::ConditionFailed));
+        assert_eq!((oracle.acked(), oracle.open()), (1, 0));
+        let cell = oracle.values.cell(0).lock();
+        assert_eq!(cell.read_age(Some(first), at(9)), ReadAge::Behind(0, Duration::ZERO));
+        assert_eq!(cell.read_age(Some(refused), at(9)), ReadAge::Unknown);
+        assert!(!cell.writes()[1].is_unknown() && !cell.writes()[1].is_acked());
     }
 }

@@ -27,16 +27,23 @@ use crate::load::workload::{PROFILE_FIELDS, STOCK, Workload};
 use crate::mode::Mode;
 use crate::results::{CartFigures, Loss, Run, SumFigures, Verified};
 use crate::run_stats::RunStats;
+use crate::stats::ratio;
 use crate::targets::{Fate, OperationError, ReadView};
+
+/// The acknowledged writes of cells with exact losses.
+#[derive(Debug, Default)]
+struct TracedWrites {
+    writes: u64,
+    lost: u64,
+    without_effect: u64,
+}
 
 /// The results so far.
 #[derive(Debug, Default)]
 struct Findings {
     verified: Verified,
     loss: Loss,
-    /// Acknowledged writes of cells with exact losses, how many of them are lost, and how many have
-    /// no effect.
-    traced: (u64, u64, u64),
+    traced: TracedWrites,
     sum: SumFigures,
     added: u64,
     cart: CartFigures,
@@ -49,9 +56,9 @@ struct Findings {
 
 impl Findings {
     /// Returns how many of these writes were acknowledged and belong to the load.
-    fn of_the_load(&self, writes: &[Write]) -> u64 {
-        let ours = |write: &&Write| write.is_acked() && write.number > self.filled;
-        count(writes.iter().filter(ours).count())
+    fn acked_by_load(&self, writes: &[Write]) -> u64 {
+        let is_of_load = |write: &&Write| write.is_acked() && write.number > self.filled;
+        count(writes.iter().filter(is_of_load).count())
     }
 
     fn check(&mut self, right: bool, text: impl FnOnce() -> String) {
@@ -68,252 +75,253 @@ impl Findings {
 
 /// Verifies a run. The first `filled` writes in the oracle were made before the load: they are
 /// verified too, but belong to no share.
-pub async fn verify(shop: &WorkloadRunner, tally: &RunStats, filled: u64, run: &mut Run) {
-    let found = Mutex::new(Findings { filled, ..Findings::default() });
-    books(shop, tally, &mut found.lock());
-    let keys = shop.ledger.values.len() / shop.workload.fields();
-    let keys = if shop.workload.is_ycsb() { shop.ledger.values.len() } else { keys };
-    let order = (0..keys).map(|n| spread(n, keys));
+pub async fn verify(runner: &WorkloadRunner, stats: &RunStats, filled: u64, run: &mut Run) {
+    let findings = Mutex::new(Findings { filled, ..Findings::default() });
+    compare_counts(runner, stats, &mut findings.lock());
+    let keys = runner.oracle.values.len() / runner.workload.fields();
+    let keys = if runner.workload.is_ycsb() { runner.oracle.values.len() } else { keys };
+    let order = (0..keys).map(|n| shuffled(n, keys));
     stream::iter(order)
         .for_each_concurrent(BENCH_CHECK_CONCURRENCY, |key| {
-            let found = &found;
+            let findings = &findings;
             async move {
-                if let Err(failed) = check_key(shop, key, found).await {
-                    found.lock().check(false, || format!("{}: {failed}", shop.key(key)));
+                if let Err(error) = check_key(runner, key, findings).await {
+                    findings.lock().check(false, || format!("{}: {error}", runner.key(key)));
                 }
             }
         })
         .await;
-    let mut found = found.into_inner();
-    finish(shop, &mut found, run).await;
-    run.verified = found.verified;
+    let mut findings = findings.into_inner();
+    finish(runner, &mut findings, run).await;
+    run.verified = findings.verified;
 }
 
 /// Returns all numbers below `of` once, in an order that is independent of their own: the first
 /// keys are the most frequently written.
-fn spread(n: u64, of: u64) -> u64 {
+fn shuffled(n: u64, of: u64) -> u64 {
     // A prime that no realistic number of keys is a multiple of.
     n.wrapping_mul(2_654_435_761) % of.max(1)
 }
 
 /// Compares the oracle with the load's own count.
-fn books(shop: &WorkloadRunner, tally: &RunStats, found: &mut Findings) {
-    let changed = found.filled + tally.changed();
-    let (entered, open) = (shop.ledger.acked(), shop.ledger.open());
-    found.check(entered == changed, || {
-        format!("{changed} changes were acknowledged, but {entered} are in the books")
+fn compare_counts(runner: &WorkloadRunner, stats: &RunStats, findings: &mut Findings) {
+    let changed = findings.filled + stats.changed();
+    let (recorded, open) = (runner.oracle.acked(), runner.oracle.open());
+    findings.check(recorded == changed, || {
+        format!("{changed} changes were acknowledged, but {recorded} are in the oracle")
     });
-    found.check(open == 0, || format!("{open} changes were begun and never closed in the books"));
-    let (wrong, looked, examples) = tally.wrong_reads();
-    found.verified.checked += looked;
-    found.verified.wrong += wrong;
-    found.verified.examples.extend(examples);
+    findings
+        .check(open == 0, || format!("{open} changes were begun and never ended in the oracle"));
+    let Verified { checked, wrong, examples, .. } = stats.checked_reads();
+    findings.verified.checked += checked;
+    findings.verified.wrong += wrong;
+    findings.verified.examples.extend(examples);
 }
 
 async fn check_key(
-    shop: &WorkloadRunner,
+    runner: &WorkloadRunner,
     key: u64,
-    found: &Mutex<Findings>,
+    findings: &Mutex<Findings>,
 ) -> Result<(), OperationError> {
-    let is_used = match shop.workload {
-        Workload::Cart => shop.ledger.carts.is_used(key),
-        Workload::Counter | Workload::Inventory => shop.ledger.sums.of(key) != (0, 0),
+    let is_used = match runner.workload {
+        Workload::Cart => runner.oracle.carts.is_used(key),
+        Workload::Counter | Workload::Inventory => runner.oracle.sums.of(key) != (0, 0),
         Workload::Profile => {
             let mut cells = (0..PROFILE_FIELDS).map(|field| key * PROFILE_FIELDS + field);
-            cells.any(|cell| !shop.ledger.values.cell(cell).lock().writes().is_empty())
+            cells.any(|cell| !runner.oracle.values.cell(cell).lock().writes().is_empty())
         }
-        _ => !shop.ledger.values.cell(key).lock().writes().is_empty(),
+        _ => !runner.oracle.values.cell(key).lock().writes().is_empty(),
     };
     if !is_used {
         return Ok(());
     }
-    let name = shop.key(key);
-    let seen = shop.target.read_back(1, &name).await?;
-    if !shop.mode.is_strong() {
-        for site in 2..=shop.target.sites() {
-            let other = shop.target.read_back(site, &name).await?;
-            found.lock().check(other.values == seen.values, || {
+    let name = runner.key(key);
+    let view = runner.target.read_back(1, &name).await?;
+    if !runner.mode.is_strong() {
+        for site in 2..=runner.target.sites() {
+            let other = runner.target.read_back(site, &name).await?;
+            findings.lock().check(other.values == view.values, || {
                 format!("{name}: site {site} returns another value than site 1")
             });
         }
     }
-    match shop.workload {
-        Workload::Counter | Workload::Inventory => sum(shop, key, &seen, &mut found.lock()),
-        Workload::Cart => cart(shop, key, &seen, &mut found.lock()),
-        Workload::Profile => profile(shop, key, &seen, &mut found.lock()),
-        _ if shop.mode.is_strong() => newest(shop, key, &seen, &mut found.lock()),
-        _ => fates(shop, key, &seen, found).await?,
+    match runner.workload {
+        Workload::Counter | Workload::Inventory => sum(runner, key, &view, &mut findings.lock()),
+        Workload::Cart => cart(runner, key, &view, &mut findings.lock()),
+        Workload::Profile => profile(runner, key, &view, &mut findings.lock()),
+        _ if runner.mode.is_strong() => newest(runner, key, &view, &mut findings.lock()),
+        _ => fates(runner, key, &view, findings).await?,
     }
     Ok(())
 }
 
 /// Checks for a linearizable namespace that the last acknowledged write is there.
-fn newest(shop: &WorkloadRunner, key: u64, seen: &ReadView, found: &mut Findings) {
-    let cell = shop.ledger.values.cell(key).lock();
-    let name = || shop.key(key);
-    let shown = seen.values.first().and_then(|shown| number_of(&shown.value));
-    let shown = shown.and_then(|number| cell.find(number));
-    found.loss.writes += found.of_the_load(cell.writes());
-    let Some(shown) = shown else {
-        let wrote = cell.writes().iter().any(Write::is_acked);
-        found.check(!wrote, || format!("{}: what was acknowledged is not there", name()));
+fn newest(runner: &WorkloadRunner, key: u64, view: &ReadView, findings: &mut Findings) {
+    let cell = runner.oracle.values.cell(key).lock();
+    let name = || runner.key(key);
+    let returned = view.values.first().and_then(|returned| number_of(&returned.value));
+    let returned = returned.and_then(|number| cell.find(number));
+    findings.loss.writes += findings.acked_by_load(cell.writes());
+    let Some(returned) = returned else {
+        let was_written = cell.writes().iter().any(Write::is_acked);
+        findings.check(!was_written, || format!("{}: what was acknowledged is not there", name()));
         return;
     };
-    if shown.is_unsure() {
-        found.verified.blurred += 1;
+    if returned.is_unknown() {
+        findings.verified.blurred += 1;
         return;
     }
     let last = cell.writes().iter().filter(|write| write.is_acked()).max_by_key(|w| w.order);
-    let right = last.is_some_and(|last| last.number == shown.number && shown.is_acked());
-    found.check(right, || {
+    let right = last.is_some_and(|last| last.number == returned.number && returned.is_acked());
+    findings.check(right, || {
         let last = last.map(|last| (last.number, last.order));
-        let shown = (shown.number, shown.order, shown.end.map(|(_, end)| end));
-        format!("{}: the last acknowledged write is {last:?}, but {shown:?} is there", name())
+        let returned = (returned.number, returned.order, returned.end.map(|(_, end)| end));
+        format!("{}: the last acknowledged write is {last:?}, but {returned:?} is there", name())
     });
 }
 
 /// Checks for an eventual namespace that each acknowledged write has a fate, and that reads return
 /// the current ones.
 async fn fates(
-    shop: &WorkloadRunner,
+    runner: &WorkloadRunner,
     key: u64,
-    seen: &ReadView,
-    found: &Mutex<Findings>,
+    view: &ReadView,
+    findings: &Mutex<Findings>,
 ) -> Result<(), OperationError> {
-    let name = shop.key(key);
-    let writes = shop.ledger.values.cell(key).lock().writes().to_vec();
-    let shown: Vec<&str> = seen.values.iter().filter_map(|s| s.name.as_deref()).collect();
+    let name = runner.key(key);
+    let writes = runner.oracle.values.cell(key).lock().writes().to_vec();
+    let returned: Vec<&str> = view.values.iter().filter_map(|s| s.name.as_deref()).collect();
     {
-        let mut found = found.lock();
-        let one = !shop.mode.is_lww() || seen.values.len() <= 1;
-        found.check(one, || format!("{name}: {} values in place of one", seen.values.len()));
-        for shown in &seen.values {
-            let number = number_of(&shown.value);
+        let mut findings = findings.lock();
+        let is_single = !runner.mode.is_lww() || view.values.len() <= 1;
+        findings
+            .check(is_single, || format!("{name}: {} values in place of one", view.values.len()));
+        for returned in &view.values {
+            let number = number_of(&returned.value);
             let write = writes.iter().find(|write| Some(write.number) == number);
-            let right = write.is_some_and(|write| write.is_unsure() || write.is_acked());
-            found.check(right, || {
+            let right = write.is_some_and(|write| write.is_unknown() || write.is_acked());
+            findings.check(right, || {
                 format!("{name}: returns a value that was never written or was refused")
             });
         }
-        if found.followed >= BENCH_FATES_MAX {
+        if findings.followed >= BENCH_FATES_MAX {
             return Ok(());
         }
-        found.followed += writes.len();
-        found.verified.blurred += u64::from(writes.iter().any(Write::is_unsure));
+        findings.followed += writes.len();
+        findings.verified.blurred += u64::from(writes.iter().any(Write::is_unknown));
     }
     let mut lost = Vec::new();
     let mut current = Vec::new();
     let acked = writes.iter().filter(|write| write.is_acked());
     for receipt in acked.filter_map(|write| write.name.as_deref()) {
-        let fate = shop.target.fate(&name, receipt).await?.unwrap_or(Fate::Unknown);
+        let fate = runner.target.fate(&name, receipt).await?.unwrap_or(Fate::Unknown);
         match fate {
             Fate::Lost => lost.push(receipt.to_owned()),
             Fate::Current => current.push(receipt),
             Fate::Superseded | Fate::Merged | Fate::Unknown => {}
         }
-        let mut found = found.lock();
-        *found.loss.fates.entry(fate.name().to_owned()).or_default() += 1;
+        let mut findings = findings.lock();
+        *findings.loss.fates.entry(fate.name().to_owned()).or_default() += 1;
         let right = match fate {
             Fate::Unknown | Fate::Merged => false,
-            Fate::Lost => shop.mode.is_lww(),
+            Fate::Lost => runner.mode.is_lww(),
             Fate::Current | Fate::Superseded => true,
         };
-        found.check(right, || format!("{name}: the fate of {receipt} is {}", fate.name()));
+        findings.check(right, || format!("{name}: the fate of {receipt} is {}", fate.name()));
     }
-    let mut found = found.lock();
-    let load = found.of_the_load(&writes);
-    found.loss.writes += load;
-    let right = current.iter().all(|receipt| shown.contains(receipt));
-    found.check(right, || format!("{name}: {current:?} are current, but reads return {shown:?}"));
-    if let Some(traced) = trace(&writes, &shown) {
+    let mut findings = findings.lock();
+    let load = findings.acked_by_load(&writes);
+    findings.loss.writes += load;
+    let right = current.iter().all(|receipt| returned.contains(receipt));
+    findings
+        .check(right, || format!("{name}: {current:?} are current, but reads return {returned:?}"));
+    if let Some(traced) = trace(&writes, &returned) {
         let hidden = traced.lost.iter().filter(|receipt| !lost.contains(receipt));
         let hidden: Vec<_> = hidden.collect();
-        found.check(hidden.is_empty(), || {
+        findings.check(hidden.is_empty(), || {
             format!("{name}: lost by lineage, and no receipt says so: {hidden:?}")
         });
-        let seen = lost.iter().filter(|receipt| !traced.lost.contains(*receipt)).count();
-        found.loss.lost_though_seen += count(seen);
-        found.traced.0 += load;
-        found.traced.1 += count(traced.lost.len());
-        found.traced.2 += traced.without_effect;
+        let lost_though_seen =
+            lost.iter().filter(|receipt| !traced.lost.contains(*receipt)).count();
+        findings.loss.lost_though_seen += count(lost_though_seen);
+        findings.traced.writes += load;
+        findings.traced.lost += count(traced.lost.len());
+        findings.traced.without_effect += traced.without_effect;
     }
     Ok(())
 }
 
-fn sum(shop: &WorkloadRunner, key: u64, seen: &ReadView, found: &mut Findings) {
-    let (added, unknown) = shop.ledger.sums.of(key);
-    let is_stock = shop.workload == Workload::Inventory;
+fn sum(runner: &WorkloadRunner, key: u64, view: &ReadView, findings: &mut Findings) {
+    let (added, unknown) = runner.oracle.sums.of(key);
+    let is_stock = runner.workload == Workload::Inventory;
     let began = if is_stock { STOCK } else { 0 };
-    let actual = integer_of(seen) - began;
-    found.sum.expected += added;
-    found.sum.actual += actual;
-    found.sum.unknown += unknown;
-    found.added += added.unsigned_abs();
-    found.verified.blurred += u64::from(unknown > 0);
-    if shop.mode.is_strong() || shop.mode == Mode::Counter {
+    let actual = integer_of(view) - began;
+    findings.sum.expected += added;
+    findings.sum.actual += actual;
+    findings.sum.unknown += unknown;
+    findings.added += added.unsigned_abs();
+    findings.verified.blurred += u64::from(unknown > 0);
+    if runner.mode.is_strong() || runner.mode == Mode::Counter {
         let right = actual.abs_diff(added) <= unknown;
-        found.check(right, || {
+        findings.check(right, || {
             format!(
                 "{}: {added} were added, {unknown} are unknown, {actual} is there",
-                shop.key(key)
+                runner.key(key)
             )
         });
     }
     if is_stock {
         let oversold = (-added).saturating_sub(STOCK).max(0).unsigned_abs();
-        found.oversold += oversold;
-        let right = !shop.mode.is_strong() || oversold == 0;
-        found.check(right, || format!("{}: {oversold} sold that were not there", shop.key(key)));
+        findings.oversold += oversold;
+        let right = !runner.mode.is_strong() || oversold == 0;
+        findings
+            .check(right, || format!("{}: {oversold} sold that were not there", runner.key(key)));
     }
 }
 
-fn cart(shop: &WorkloadRunner, cart: u64, seen: &ReadView, found: &mut Findings) {
-    let check = shop.ledger.carts.check(cart, &items_of(seen));
-    found.cart.carts += 1;
-    found.cart.expected += check.known;
-    found.cart.lost += check.lost;
-    found.cart.resurrected += check.resurrected;
-    found.check(check.invented == 0, || {
-        format!("{}: {} items that were never put in", shop.key(cart), check.invented)
+fn cart(runner: &WorkloadRunner, cart: u64, view: &ReadView, findings: &mut Findings) {
+    let check = runner.oracle.carts.check(cart, &items_of(view));
+    findings.cart.carts += 1;
+    findings.cart.expected += check.known;
+    findings.cart.lost += check.lost;
+    findings.cart.resurrected += check.resurrected;
+    findings.check(check.invented == 0, || {
+        format!("{}: {} items that were never put in", runner.key(cart), check.invented)
     });
-    let keeps = shop.mode.is_strong() || matches!(shop.mode, Mode::Set | Mode::Mv);
-    found.check(!keeps || check.lost == 0, || {
-        format!("{}: {} items are gone", shop.key(cart), check.lost)
+    let keeps_additions = runner.mode.is_strong() || matches!(runner.mode, Mode::Set | Mode::Mv);
+    findings.check(!keeps_additions || check.lost == 0, || {
+        format!("{}: {} items are gone", runner.key(cart), check.lost)
     });
-    let forgets = shop.mode.is_strong() || shop.mode == Mode::Set;
-    found.check(!forgets || check.resurrected == 0, || {
-        format!("{}: {} items are back", shop.key(cart), check.resurrected)
+    let keeps_removals = runner.mode.is_strong() || runner.mode == Mode::Set;
+    findings.check(!keeps_removals || check.resurrected == 0, || {
+        format!("{}: {} items are back", runner.key(cart), check.resurrected)
     });
 }
 
-fn profile(shop: &WorkloadRunner, key: u64, seen: &ReadView, found: &mut Findings) {
-    let fields = fields_of(seen);
+fn profile(runner: &WorkloadRunner, key: u64, view: &ReadView, findings: &mut Findings) {
+    let fields = fields_of(view);
     for field in 0..PROFILE_FIELDS {
-        let cell = shop.ledger.values.cell(key * PROFILE_FIELDS + field).lock();
+        let cell = runner.oracle.values.cell(key * PROFILE_FIELDS + field).lock();
         if !cell.writes().iter().any(Write::is_acked) {
             continue;
         }
-        let shown = fields.get(&field_name(field)).and_then(serde_json::Value::as_u64);
-        let judged = cell.judge(shown, shop.env.clock.now());
-        let name = || format!("{}, {}", shop.key(key), field_name(field));
-        match judged {
-            ReadAge::Behind(0, _) => found.verified.checked += 1,
+        let returned = fields.get(&field_name(field)).and_then(serde_json::Value::as_u64);
+        let age = cell.read_age(returned, runner.env.clock.now());
+        let name = || format!("{}, {}", runner.key(key), field_name(field));
+        match age {
+            ReadAge::Behind(0, _) => findings.verified.checked += 1,
             ReadAge::Behind(behind, _) => {
-                found.fields_lost += 1;
-                let may = shop.mode.is_lww();
-                found.check(may, || format!("{}: the last {behind} writes are gone", name()));
+                findings.fields_lost += 1;
+                let is_allowed = runner.mode.is_lww();
+                findings
+                    .check(is_allowed, || format!("{}: the last {behind} writes are gone", name()));
             }
-            ReadAge::Unsure => found.verified.blurred += 1,
+            ReadAge::Unknown => findings.verified.blurred += 1,
             ReadAge::Wrong => {
-                found.check(false, || format!("{}: the value was never written", name()));
+                findings.check(false, || format!("{}: the value was never written", name()));
             }
         }
     }
-}
-
-#[allow(clippy::cast_precision_loss, reason = "counts of writes are far below 2^53")]
-fn share(part: u64, of: u64) -> f64 {
-    part as f64 / of.max(1) as f64
 }
 
 fn count(of: usize) -> u64 {
@@ -321,57 +329,61 @@ fn count(of: usize) -> u64 {
 }
 
 /// Writes the results to the run.
-async fn finish(shop: &WorkloadRunner, found: &mut Findings, run: &mut Run) {
-    let metered = match shop.target.store_loss_count().await {
-        Ok(metered) => metered,
-        Err(failed) => {
-            found.check(false, || format!("the store's count of losses cannot be read: {failed}"));
+async fn finish(runner: &WorkloadRunner, findings: &mut Findings, run: &mut Run) {
+    let store_count = match runner.target.store_loss_count().await {
+        Ok(store_count) => store_count,
+        Err(error) => {
+            findings
+                .check(false, || format!("the store's count of losses cannot be read: {error}"));
             None
         }
     };
-    match shop.workload {
+    match runner.workload {
         Workload::Counter | Workload::Inventory => {
-            let differs = found.sum.actual.abs_diff(found.sum.expected);
-            found.sum.error = share(differs.saturating_sub(found.sum.unknown), found.added);
+            let differs = findings.sum.actual.abs_diff(findings.sum.expected);
+            findings.sum.error =
+                ratio(differs.saturating_sub(findings.sum.unknown), findings.added);
             // Each addition without effect is a write without effect.
-            found.loss.writes = shop.ledger.sums.acked();
-            found.loss.effective = found.sum.error;
-            run.counter = Some(found.sum.clone());
-            if shop.workload == Workload::Inventory {
-                run.invariant_breaks = Some(found.oversold);
+            findings.loss.writes = runner.oracle.sums.acked();
+            findings.loss.effective = findings.sum.error;
+            run.counter = Some(findings.sum.clone());
+            if runner.workload == Workload::Inventory {
+                run.invariant_breaks = Some(findings.oversold);
             }
         }
-        Workload::Cart => run.cart = Some(found.cart.clone()),
-        Workload::Profile => run.profile_fields_lost = Some(found.fields_lost),
+        Workload::Cart => run.cart = Some(findings.cart.clone()),
+        Workload::Profile => run.profile_fields_lost = Some(findings.fields_lost),
         _ => {
-            let lost = found.loss.fates.get(Fate::Lost.name()).copied().unwrap_or(0);
-            let exact = found.traced.0 == found.loss.writes;
-            let lost = if exact { found.traced.1 } else { lost };
-            found.loss.direct = share(lost, found.loss.writes);
-            found.loss.effective = share(found.traced.2, found.traced.0);
+            let lost = findings.loss.fates.get(Fate::Lost.name()).copied().unwrap_or(0);
+            let exact = findings.traced.writes == findings.loss.writes;
+            let lost = if exact { findings.traced.lost } else { lost };
+            findings.loss.direct = ratio(lost, findings.loss.writes);
+            findings.loss.effective = ratio(findings.traced.without_effect, findings.traced.writes);
         }
     }
-    if let Some(metered) = metered.filter(|_| shop.mode.is_lww()) {
-        let writes = match shop.workload {
-            Workload::Counter | Workload::Inventory => shop.ledger.sums.acked(),
-            Workload::Cart => shop.ledger.carts.acked(),
-            _ => shop.ledger.values.acked().saturating_sub(found.filled),
+    if let Some(store_count) = store_count.filter(|_| runner.mode.is_lww()) {
+        let writes = match runner.workload {
+            Workload::Counter | Workload::Inventory => runner.oracle.sums.acked(),
+            Workload::Cart => runner.oracle.carts.acked(),
+            _ => runner.oracle.values.acked().saturating_sub(findings.filled),
         };
-        let (direct, effective) = (share(metered.direct, writes), share(metered.effective, writes));
-        (found.loss.metered_direct, found.loss.metered_effective) = (Some(direct), Some(effective));
-        let blind = shop.workload.is_ycsb() && shop.workload != Workload::YcsbF;
-        let blind = blind || found.traced.0.saturating_mul(2) < found.loss.writes;
-        if shop.workload.is_ycsb() && blind && found.traced.0 < found.loss.writes {
+        let (direct, effective) =
+            (ratio(store_count.direct, writes), ratio(store_count.effective, writes));
+        (findings.loss.metered_direct, findings.loss.metered_effective) =
+            (Some(direct), Some(effective));
+        let blind = runner.workload.is_ycsb() && runner.workload != Workload::YcsbF;
+        let blind = blind || findings.traced.writes.saturating_mul(2) < findings.loss.writes;
+        if runner.workload.is_ycsb() && blind && findings.traced.writes < findings.loss.writes {
             // For writes without a preceding read the losses cannot be computed from outside: here
             // the store's own count is exact, since each write replaces what its node had. For
             // writes after a read it is not exact: there the writes that can be followed stand for
             // all.
-            found.loss.effective = effective;
-        } else if !shop.workload.is_ycsb() {
-            found.loss.direct = direct;
-            found.loss.writes = writes;
+            findings.loss.effective = effective;
+        } else if !runner.workload.is_ycsb() {
+            findings.loss.direct = direct;
+            findings.loss.writes = writes;
         }
     }
-    let counted = shop.workload.is_ycsb() || run.counter.is_some() || shop.mode.is_lww();
-    run.loss = counted.then(|| found.loss.clone()).filter(|loss| loss.writes > 0);
+    let counted = runner.workload.is_ycsb() || run.counter.is_some() || runner.mode.is_lww();
+    run.loss = counted.then(|| findings.loss.clone()).filter(|loss| loss.writes > 0);
 }

@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use super::faults::bar;
 use super::format::{count, part, share};
 use super::not_measured;
-use super::selection::{ink, sound, who};
+use super::selection::{colour, label, valid_runs};
 use crate::results::{Report, Run};
 
 /// Returns the section.
@@ -30,12 +30,12 @@ fn head(what: &str, of: &[&str]) -> Markup {
     }
 }
 
-fn lead(run: &Run) -> Markup {
-    html! { td { (who(run)) } td.n { (run.rtt_ms) " ms" } td { (run.fault) } }
+fn leading_cells(run: &Run) -> Markup {
+    html! { td { (label(run)) } td.n { (run.rtt_ms) " ms" } td { (run.fault) } }
 }
 
 fn counters(report: &Report) -> Markup {
-    let runs: Vec<_> = sound(report)
+    let runs: Vec<_> = valid_runs(report)
         .filter_map(|run| Some((run, run.counter.as_ref()?)))
         .filter(|(run, _)| run.workload != "inventory")
         .collect();
@@ -50,9 +50,9 @@ fn counters(report: &Report) -> Markup {
                 (head("", &["added", "shown", "unknown", "missing"]))
                 @for (run, sum) in &runs {
                     tr {
-                        (lead(run))
+                        (leading_cells(run))
                         td.n { (sum.expected) } td.n { (sum.actual) } td.n { (sum.unknown) } td.n { (share(sum.error)) }
-                        (bar(sum.error, longest, &ink(&who(run))))
+                        (bar(sum.error, longest, &colour(&label(run))))
                     }
                 }
             } }
@@ -61,7 +61,8 @@ fn counters(report: &Report) -> Markup {
 }
 
 fn carts(report: &Report) -> Markup {
-    let runs: Vec<_> = sound(report).filter_map(|run| Some((run, run.cart.as_ref()?))).collect();
+    let runs: Vec<_> =
+        valid_runs(report).filter_map(|run| Some((run, run.cart.as_ref()?))).collect();
     if runs.is_empty() {
         return not_measured("Carts");
     }
@@ -75,10 +76,10 @@ fn carts(report: &Report) -> Markup {
                 (head("", &["carts", "items expected", "gone", "share", "back"]))
                 @for (run, cart) in &runs {
                     tr {
-                        (lead(run))
+                        (leading_cells(run))
                         td.n { (cart.carts) } td.n { (cart.expected) } td.n { (cart.lost) }
                         td.n { (share(part(cart.lost, cart.expected))) } td.n { (cart.resurrected) }
-                        (bar(wrong(cart.lost, cart.resurrected), longest, &ink(&who(run))))
+                        (bar(wrong(cart.lost, cart.resurrected), longest, &colour(&label(run))))
                     }
                 }
             } }
@@ -87,8 +88,9 @@ fn carts(report: &Report) -> Markup {
 }
 
 fn others(report: &Report) -> Markup {
-    let told = |run: &Run| run.profile_fields_lost.is_some() || run.invariant_breaks.is_some();
-    let runs: Vec<_> = sound(report).filter(|run| told(run)).collect();
+    let has_figures =
+        |run: &Run| run.profile_fields_lost.is_some() || run.invariant_breaks.is_some();
+    let runs: Vec<_> = valid_runs(report).filter(|run| has_figures(run)).collect();
     if runs.is_empty() {
         return not_measured("Profiles and stocks");
     }
@@ -108,10 +110,10 @@ fn others(report: &Report) -> Markup {
                 (head("", &["workload", "keys", "fields lost", "oversold"]))
                 @for run in &runs {
                     tr {
-                        (lead(run))
+                        (leading_cells(run))
                         td.n { (run.workload) } td.n { (run.keys) }
                         td.n { (dash(run.profile_fields_lost)) } td.n { (dash(run.invariant_breaks)) }
-                        (bar(wrong(run), longest, &ink(&who(run))))
+                        (bar(wrong(run), longest, &colour(&label(run))))
                     }
                 }
             } }

@@ -31,7 +31,7 @@ pub(super) struct Line {
     /// The text in the legend.
     pub(super) name: String,
     /// The CSS class that determines the colour.
-    pub(super) ink: String,
+    pub(super) colour: String,
     /// Whether it is predicted, not measured.
     pub(super) dashed: bool,
     /// Its points, in the order of x.
@@ -44,7 +44,7 @@ pub(super) struct Axis {
     /// Whether the scale is logarithmic.
     pub(super) log: bool,
     /// Formats the numbers of the axis.
-    pub(super) words: fn(f64) -> String,
+    pub(super) format: fn(f64) -> String,
     /// The minimum end of the axis; ignored for a logarithmic one.
     pub(super) least: f64,
 }
@@ -76,13 +76,13 @@ impl Chart<'_> {
             (true, false) => self.paint(&mut svg, (x.0..x.1).log_scale(), y.0..y.1),
             (true, true) => self.paint(&mut svg, (x.0..x.1).log_scale(), (y.0..y.1).log_scale()),
         };
-        let over = drawn.map_err(|error| PageError::Plot(error.to_string()))?;
+        let overlay = drawn.map_err(|error| PageError::Plot(error.to_string()))?;
         let inner = svg.split_once('>').map_or("", |(_, rest)| rest);
         let inner = inner.rsplit_once("</svg>").map_or(inner, |(body, _)| body);
         let (width, height) = self.size;
         Ok(html! {
             svg.plot viewBox={ "0 0 " (width) " " (height) } role="img" {
-                (PreEscaped(inner)) (over)
+                (PreEscaped(inner)) (overlay)
             }
         })
     }
@@ -132,8 +132,8 @@ impl Chart<'_> {
             .label_style(text)
             .x_labels(if self.size.0 > 700 { 10 } else { 6 })
             .y_labels(6)
-            .x_label_formatter(&|at| (self.x.words)(*at))
-            .y_label_formatter(&|at| (self.y.words)(*at))
+            .x_label_formatter(&|at| (self.x.format)(*at))
+            .y_label_formatter(&|at| (self.y.format)(*at))
             .draw()?;
         let area = chart.plotting_area().get_pixel_range();
         // A zero has no place on a logarithmic scale and is drawn at its edge.
@@ -144,7 +144,7 @@ impl Chart<'_> {
             (x.clamp(area.0.start, area.0.end), y.clamp(area.1.start, area.1.end))
         };
         let shade = self.shade.map(|(from, to)| (at((from, 0.0)).0, at((to, 0.0)).0));
-        let over = html! {
+        let overlay = html! {
             @if let Some((from, to)) = shade {
                 rect.shade x=(from) y=(area.1.start) width=(to - from) height=(area.1.end - area.1.start) {}
             }
@@ -153,20 +153,20 @@ impl Chart<'_> {
         drop(chart);
         root.present()?;
         drop(root);
-        Ok(over)
+        Ok(overlay)
     }
 
     fn line(&self, line: &Line, at: &dyn Fn((f64, f64)) -> (i32, i32)) -> Markup {
-        let places: Vec<_> = line.points.iter().map(|point| (at(*point), point)).collect();
-        let path: Vec<_> = places.iter().map(|((x, y), _)| format!("{x},{y}")).collect();
+        let points: Vec<_> = line.points.iter().map(|point| (at(*point), point)).collect();
+        let path: Vec<_> = points.iter().map(|((x, y), _)| format!("{x},{y}")).collect();
         let dashed = if line.dashed { " dashed" } else { "" };
         html! {
-            g class={ (line.ink) (dashed) } {
+            g class={ (line.colour) (dashed) } {
                 polyline points=(path.join(" ")) {}
-                @if places.len() <= MARKED_MAX {
-                    @for ((x, y), (of, value)) in &places {
+                @if points.len() <= MARKED_MAX {
+                    @for ((x, y), (of, value)) in &points {
                         circle cx=(x) cy=(y) r="3.5" {
-                            title { (line.name) ": " ((self.y.words)(*value)) " at " ((self.x.words)(*of)) }
+                            title { (line.name) ": " ((self.y.format)(*value)) " at " ((self.x.format)(*of)) }
                         }
                     }
                 }
@@ -177,17 +177,17 @@ impl Chart<'_> {
 
 /// Returns the legend, with each name once.
 pub(super) fn legend<'a>(lines: impl IntoIterator<Item = &'a Line>) -> Markup {
-    let mut seen: Vec<(&str, &str, bool)> = Vec::new();
+    let mut entries: Vec<(&str, &str, bool)> = Vec::new();
     for line in lines {
-        let entry = (line.name.as_str(), line.ink.as_str(), line.dashed);
-        if !seen.contains(&entry) {
-            seen.push(entry);
+        let entry = (line.name.as_str(), line.colour.as_str(), line.dashed);
+        if !entries.contains(&entry) {
+            entries.push(entry);
         }
     }
     html! {
         p.legend {
-            @for (name, ink, dashed) in seen {
-                span.key { i class={ (ink) @if dashed { " dashed" } } {} (name) }
+            @for (name, colour, dashed) in entries {
+                span.key { i class={ (colour) @if dashed { " dashed" } } {} (name) }
             }
         }
     }

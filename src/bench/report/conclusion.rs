@@ -3,7 +3,7 @@
 //! Promises: it contains only measured figures; a sentence whose figures are missing is left out.
 
 use super::format::{ms, share};
-use super::selection::{calm, cells, usual_load, workloads};
+use super::selection::{baseline_runs, cells, usual_load, workloads};
 use crate::results::{Report, Run};
 
 /// The strong and the weak mode that the conclusion compares.
@@ -15,13 +15,13 @@ const REWRITES: &str = "ycsb-f";
 
 /// Returns the conclusion of a report, one sentence each.
 pub fn conclusion(report: &Report) -> Vec<String> {
-    [price(report), disturbed(report)].into_iter().flatten().collect()
+    [latency_sentence(report), disturbed(report)].into_iter().flatten().collect()
 }
 
 /// Compares the latency of writes at the greatest distance, and names the loss.
-fn price(report: &Report) -> Option<String> {
-    let found = workloads(calm(report)).into_iter().find_map(|workload| {
-        let runs = || calm(report).filter(move |run| run.workload == workload);
+fn latency_sentence(report: &Report) -> Option<String> {
+    let found = workloads(baseline_runs(report)).into_iter().find_map(|workload| {
+        let runs = || baseline_runs(report).filter(move |run| run.workload == workload);
         let load = usual_load(runs());
         let latency = |run: &Run| Some(run.writes()?.latency).filter(|of| of.count > 0);
         let runs = runs().filter(|run| Some(run.load) == load);
@@ -33,7 +33,7 @@ fn price(report: &Report) -> Option<String> {
             .max_by_key(|at| at.0)
     });
     let (rtt, strong, weak) = found?;
-    let rewrites = calm(report).filter(|run| run.workload == REWRITES);
+    let rewrites = baseline_runs(report).filter(|run| run.workload == REWRITES);
     let losses = cells(rewrites, |run| run.loss.as_ref().map(|loss| loss.effective));
     let loss = losses.get(&(WEAK.to_owned(), rtt)).map_or_else(String::new, |lost| {
         let lost = share(*lost);

@@ -9,14 +9,15 @@ use super::faults::bar;
 use super::format::{self, count, digits, ms, or_dash, part, share};
 use super::not_measured;
 use super::selection::{
-    all_who, calm, cells, ink, is_mesh, median, usual_load, who, whole, workloads,
+    baseline_runs, cells, colour, fault_free_runs, is_mesh, label, labels, usual_load, workloads,
 };
 use crate::results::{Report, Run};
 use crate::run_spec::TRACE;
+use crate::stats::{median, per_second};
 
 /// Returns the bytes between nodes for one operation.
 pub(super) fn bytes(report: &Report) -> Markup {
-    let known = || calm(report).filter(|run| run.wire_bytes_per_op.is_some());
+    let known = || baseline_runs(report).filter(|run| run.wire_bytes_per_op.is_some());
     let workloads = workloads(known());
     html! {
         h2 { "Bytes between nodes" }
@@ -31,9 +32,9 @@ pub(super) fn bytes(report: &Report) -> Markup {
                 p { b { (workload) } span.soft { " · for one acknowledged operation, " (nodes) " nodes, each with links to all others" } }
                 div.wide { table {
                     tr { th { "mode" } th.n { "round trip" } th.n { "bytes" } th {} }
-                    @for mode in all_who(here()) {
+                    @for mode in labels(here()) {
                         @for ((_, rtt), value) in found.iter().filter(|((of, _), _)| *of == mode) {
-                            tr { td { (mode) } td.n { (rtt) " ms" } td.n { (format::bytes(*value)) } (bar(*value, longest, &ink(&mode))) }
+                            tr { td { (mode) } td.n { (rtt) " ms" } td.n { (format::bytes(*value)) } (bar(*value, longest, &colour(&mode))) }
                         }
                     }
                 } }
@@ -46,8 +47,8 @@ pub(super) fn bytes(report: &Report) -> Markup {
 /// Returns the same by topology, for runs with enough nodes for a difference.
 fn by_topology(report: &Report) -> Markup {
     let linked = || {
-        let nodes = whole(report).filter(|run| !is_mesh(run)).map(|run| run.nodes).max();
-        whole(report)
+        let nodes = fault_free_runs(report).filter(|run| !is_mesh(run)).map(|run| run.nodes).max();
+        fault_free_runs(report)
             .filter(move |run| Some(run.nodes) == nodes && !run.topology.is_empty())
             .filter(|run| run.wire_bytes_per_op.is_some() && run.mode != "linearizable")
     };
@@ -64,8 +65,8 @@ fn by_topology(report: &Report) -> Markup {
                     @for run in linked() {
                         @let value = run.wire_bytes_per_op.unwrap_or(0.0);
                         tr {
-                            td { (run.topology) } td.n { (run.nodes) } td { (who(run)) } td { (run.workload) }
-                            td.n { (format::bytes(value)) } (bar(value, longest, &ink(&who(run))))
+                            td { (run.topology) } td.n { (run.nodes) } td { (label(run)) } td { (run.workload) }
+                            td.n { (format::bytes(value)) } (bar(value, longest, &colour(&label(run))))
                             td.n { (or_dash(visible(run), ms)) } td.n { (or_dash(run.converge_ms, ms)) }
                         }
                     }
@@ -84,15 +85,15 @@ fn visible(run: &Run) -> Option<f64> {
 /// measured in most modes, at the greatest distance.
 pub(super) fn trace(report: &Report) -> Markup {
     let modes_of =
-        |workload: &str| all_who(calm(report).filter(|run| run.workload == workload)).len();
-    let best = workloads(calm(report))
+        |workload: &str| labels(baseline_runs(report).filter(|run| run.workload == workload)).len();
+    let best = workloads(baseline_runs(report))
         .into_iter()
         .rev()
         .max_by_key(|workload| (*workload == TRACE, modes_of(workload)));
     let Some(workload) = best else {
         return html! { h2 { "One trace, every mode" } (not_measured("One trace through every mode")) };
     };
-    let here = || calm(report).filter(move |run| run.workload == workload);
+    let here = || baseline_runs(report).filter(move |run| run.workload == workload);
     let rtt = here().map(|run| run.rtt_ms).max().unwrap_or(0);
     let load = usual_load(here());
     let runs = || here().filter(move |run| run.rtt_ms == rtt && Some(run.load) == load);
@@ -109,8 +110,8 @@ pub(super) fn trace(report: &Report) -> Markup {
                     th.n { "direct loss" } th.n { "effective" } th.n { "stale reads" } th.n { "siblings" }
                     th.n { "bytes/op" } th.n { "fsyncs/op" } th.n { "CPU/op" }
                 }
-                @for mode in all_who(runs()) {
-                    (trace_row(&mode, &runs().filter(|run| who(run) == mode).collect::<Vec<_>>()))
+                @for mode in labels(runs()) {
+                    (trace_row(&mode, &runs().filter(|run| label(run) == mode).collect::<Vec<_>>()))
                 }
             } }
         }
@@ -123,7 +124,7 @@ fn trace_row(mode: &str, runs: &[&Run]) -> Markup {
     let write = |of: fn(&Run) -> Option<f64>| middle(&of);
     html! {
         tr {
-            td { i class={ "dot " (ink(mode)) } {} (mode) }
+            td { i class={ "dot " (colour(mode)) } {} (mode) }
             td.n { (or_dash(write(|run| run.writes().map(|op| op.latency.p50)), ms)) }
             td.n { (or_dash(write(|run| run.writes().map(|op| op.latency.p99)), ms)) }
             td.n { (or_dash(write(|run| run.ops.get("read").map(|op| op.latency.p50)), ms)) }
@@ -139,10 +140,10 @@ fn trace_row(mode: &str, runs: &[&Run]) -> Markup {
     }
 }
 
-#[allow(clippy::unnecessary_wraps, reason = "the form that figures are asked for in")]
+#[allow(clippy::unnecessary_wraps, reason = "`trace_row` takes optional figures")]
 fn refused(run: &Run) -> Option<f64> {
-    let (wanted, _, not_applied, unknown) = run.totals();
-    Some(part(not_applied.saturating_add(unknown), wanted))
+    let (intended, _, not_applied, unknown) = run.totals();
+    Some(part(not_applied.saturating_add(unknown), intended))
 }
 
 /// Returns the table of all runs.
@@ -172,7 +173,7 @@ fn row(run: &Run) -> Markup {
         tr.bad[run.trouble.is_some() || run.verified.wrong > 0] {
             td { (run.name) @if let Some(trouble) = &run.trouble { br; span.invalid { (trouble) } } }
             td { (super::method::load(run.load)) }
-            td.n { (digits(count(ok) / run.seconds.max(1e-9))) }
+            td.n { (digits(per_second(ok, run.seconds))) }
             td.n { (or_dash(write.map(|t| t.p50), ms)) } td.n { (or_dash(write.map(|t| t.p99), ms)) }
             td.n { (or_dash(write.map(|t| t.p999), ms)) }
             td.n { (share(run.availability.share)) }

@@ -8,14 +8,14 @@ use maud::{Markup, html};
 
 use super::chart::{Axis, Chart, Line, legend};
 use super::format::{axis_ms, axis_s, axis_share, count, ms, or_dash, part, share};
-use super::selection::{lines, sound, who};
+use super::selection::{label, lines, valid_runs};
 use super::{PageError, not_measured};
 use crate::results::{Report, Run};
 
 const HALF: (u32, u32) = (540, 220);
 
-fn faulty(report: &Report) -> impl Iterator<Item = &Run> + Clone {
-    sound(report).filter(|run| run.fault_s.is_some() && run.fault != "none")
+fn with_fault(report: &Report) -> impl Iterator<Item = &Run> + Clone {
+    valid_runs(report).filter(|run| run.fault_s.is_some() && run.fault != "none")
 }
 
 /// Returns the share of operations that were answered in time for each second, one chart for each
@@ -25,7 +25,7 @@ fn faulty(report: &Report) -> impl Iterator<Item = &Run> + Clone {
 ///
 /// When plotters could not draw.
 pub(super) fn availability(report: &Report) -> Result<Markup, PageError> {
-    let mut runs: Vec<&Run> = faulty(report).filter(|run| !run.per_second.is_empty()).collect();
+    let mut runs: Vec<&Run> = with_fault(report).filter(|run| !run.per_second.is_empty()).collect();
     // Runs with the same fault are adjacent.
     runs.sort_by_key(|run| (run.fault != "partition", run.fault.clone(), run.workload.clone()));
     let mut pictures = Vec::new();
@@ -39,7 +39,7 @@ pub(super) fn availability(report: &Report) -> Result<Markup, PageError> {
         } @else {
             div.card {
                 p.soft {
-                    "Share of the operations wanted in each second that were answered with success within a \
+                    "Share of the operations planned in each second that were answered with success within a \
                      second, by site. Shaded: the fault."
                 }
                 div.pair { @for picture in &pictures { (picture) } }
@@ -62,15 +62,15 @@ fn picture(run: &Run) -> Result<Markup, PageError> {
         });
         let hit = if run.fault_sites.contains(&site) { " (hit)" } else { "" };
         let name = format!("site {site}{hit}");
-        Line { name, ink: format!("s-{}", site.min(6)), dashed: false, points: points.collect() }
+        Line { name, colour: format!("s-{}", site.min(6)), dashed: false, points: points.collect() }
     };
     let lines: Vec<Line> = sites.into_iter().map(line).collect();
-    let x = Axis { log: false, words: axis_s, least: 1.0 };
-    let y = Axis { log: false, words: axis_share, least: 1.0 };
+    let x = Axis { log: false, format: axis_s, least: 1.0 };
+    let y = Axis { log: false, format: axis_share, least: 1.0 };
     let chart = Chart { lines: &lines, x, y, shade: run.fault_s, size: HALF }.draw()?;
     Ok(html! {
         div {
-            p.small { b { (who(run)) } ", " (run.workload) ", " (run.fault) ", round trip " (run.rtt_ms) " ms" }
+            p.small { b { (label(run)) } ", " (run.workload) ", " (run.fault) ", round trip " (run.rtt_ms) " ms" }
             (legend(&lines))
             (chart)
         }
@@ -88,7 +88,7 @@ fn during(runs: &[&Run]) -> Markup {
                 @for (site, answered) in &run.availability.during_fault {
                     @let gap = run.availability.longest_gap_ms.get(site).copied();
                     tr {
-                        td { (run.fault) } td { (run.workload) } td { (who(run)) }
+                        td { (run.fault) } td { (run.workload) } td { (label(run)) }
                         td { (site) @if run.fault_sites.contains(site) { " (hit)" } }
                         td.n { (share(*answered)) } td.n { (or_dash(gap, ms)) }
                     }
@@ -105,16 +105,16 @@ fn during(runs: &[&Run]) -> Markup {
 /// When plotters could not draw.
 pub(super) fn converge(report: &Report) -> Result<Markup, PageError> {
     let length = |run: &Run| run.fault_s.map(|(from, to)| to - from);
-    let partitions = || faulty(report).filter(|run| run.fault == "partition");
+    let partitions = || with_fault(report).filter(|run| run.fault == "partition");
     let by_length = lines(partitions(), length, |run| run.converge_ms);
     let chart = if by_length.iter().any(|line| line.points.len() > 1) {
-        let x = Axis { log: false, words: axis_s, least: 1.0 };
-        let y = Axis { log: true, words: axis_ms, least: 0.0 };
+        let x = Axis { log: false, format: axis_s, least: 1.0 };
+        let y = Axis { log: true, format: axis_ms, least: 0.0 };
         Some(Chart { lines: &by_length, x, y, shade: None, size: HALF }.draw()?)
     } else {
         None
     };
-    let known: Vec<&Run> = sound(report).filter(|run| run.converge_ms.is_some()).collect();
+    let known: Vec<&Run> = valid_runs(report).filter(|run| run.converge_ms.is_some()).collect();
     let longest = known.iter().filter_map(|run| run.converge_ms).fold(0.0, f64::max);
     Ok(html! {
         h2 { "Until all agree" }
@@ -134,9 +134,9 @@ pub(super) fn converge(report: &Report) -> Result<Markup, PageError> {
                         @let lasted = length(run).map(|s| s * 1_000.0);
                         @let took = run.converge_ms.unwrap_or(0.0);
                         tr {
-                            td { (run.workload) } td { (who(run)) } td { (run.fault) }
+                            td { (run.workload) } td { (label(run)) } td { (run.fault) }
                             td.n { (or_dash(lasted, ms)) } td.n { (run.rtt_ms) " ms" } td.n { (ms(took)) }
-                            (bar(took, longest, &super::selection::ink(&who(run))))
+                            (bar(took, longest, &super::selection::colour(&label(run))))
                         }
                     }
                 } }
@@ -146,9 +146,9 @@ pub(super) fn converge(report: &Report) -> Result<Markup, PageError> {
 }
 
 /// Returns a table cell with a bar in proportion to the value.
-pub(super) fn bar(value: f64, longest: f64, ink: &str) -> Markup {
+pub(super) fn bar(value: f64, longest: f64, colour: &str) -> Markup {
     let width = if longest > 0.0 { (value / longest * 100.0).clamp(0.0, 100.0) } else { 0.0 };
     html! {
-        td.bar { span class=(ink) style={ "width:" (format!("{width:.1}")) "%" } {} }
+        td.bar { span class=(colour) style={ "width:" (format!("{width:.1}")) "%" } {} }
     }
 }

@@ -84,8 +84,8 @@ pub(super) fn bytes(value: f64) -> String {
 }
 
 /// Formats a figure, or returns a dash.
-pub(super) fn or_dash(value: Option<f64>, words: fn(f64) -> String) -> String {
-    value.map_or_else(|| NONE.to_owned(), words)
+pub(super) fn or_dash(value: Option<f64>, format: fn(f64) -> String) -> String {
+    value.map_or_else(|| NONE.to_owned(), format)
 }
 
 /// Converts a count.
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_have_the_digits_that_mean_something() {
+    fn figures_have_significant_digits_only() {
         assert_eq!(
             (ms(0.0421), ms(3.2359), ms(12_345.0)),
             ("42.1 µs".into(), "3.24 ms".into(), "12.3 s".into())

@@ -8,15 +8,15 @@ use maud::{Markup, html};
 
 use super::chart::{Axis, Chart, Line, legend};
 use super::format::{axis_ms, axis_rate, axis_share, count};
-use super::selection::{calm, different, lines, usual_load, workloads};
+use super::selection::{baseline_runs, distinct, lines, usual_load, workloads};
 use super::{PageError, not_measured};
 use crate::results::{Load, Loss, Report, Run};
 
 const HALF: (u32, u32) = (540, 300);
 
-const BY_MS: Axis = Axis { log: false, words: axis_ms, least: 10.0 };
-const LONG_MS: Axis = Axis { log: true, words: axis_ms, least: 0.0 };
-const SHARE: Axis = Axis { log: false, words: axis_share, least: 0.01 };
+const BY_MS: Axis = Axis { log: false, format: axis_ms, least: 10.0 };
+const LONG_MS: Axis = Axis { log: true, format: axis_ms, least: 0.0 };
+const SHARE: Axis = Axis { log: false, format: axis_share, least: 0.01 };
 
 /// The kind of losses that a chart shows.
 #[derive(Clone, Copy, PartialEq)]
@@ -73,7 +73,7 @@ impl LossKind {
     }
 }
 
-#[allow(clippy::unnecessary_wraps, reason = "the form that lines are asked for in")]
+#[allow(clippy::unnecessary_wraps, reason = "`lines` takes optional figures")]
 fn rtt(run: &Run) -> Option<f64> {
     Some(count(run.rtt_ms))
 }
@@ -90,9 +90,12 @@ fn p99(run: &Run) -> Option<f64> {
 pub(super) fn section(report: &Report) -> Result<Markup, PageError> {
     let mut rows = Vec::new();
     let distances = |workload: &&str| {
-        different(calm(report).filter(|run| run.workload == **workload).map(|run| run.rtt_ms)).len()
+        distinct(
+            baseline_runs(report).filter(|run| run.workload == **workload).map(|run| run.rtt_ms),
+        )
+        .len()
     };
-    let all = workloads(calm(report));
+    let all = workloads(baseline_runs(report));
     let max = all.iter().map(distances).max().unwrap_or(0);
     // A workload with a single distance has no line; the tables below contain it.
     for workload in all.into_iter().filter(|workload| max == 1 || distances(workload) > 1) {
@@ -114,7 +117,7 @@ pub(super) fn section(report: &Report) -> Result<Markup, PageError> {
 }
 
 fn row(report: &Report, workload: &str) -> Result<Option<Markup>, PageError> {
-    let here = || calm(report).filter(move |run| run.workload == workload);
+    let here = || baseline_runs(report).filter(move |run| run.workload == workload);
     let load = usual_load(here());
     let runs = || here().filter(move |run| Some(run.load) == load);
     let latency = lines(runs(), rtt, p99);
@@ -148,18 +151,19 @@ fn row(report: &Report, workload: &str) -> Result<Option<Markup>, PageError> {
 ///
 /// When plotters could not draw.
 pub(super) fn visibility(report: &Report) -> Result<Markup, PageError> {
-    let seen =
-        || calm(report).filter(|run| run.visibility.as_ref().is_some_and(|v| v.cdf.len() > 1));
-    let workload = workloads(seen()).first().copied().map(str::to_owned);
-    let runs = || seen().filter(|run| Some(&run.workload) == workload.as_ref());
+    let with_visibility = || {
+        baseline_runs(report).filter(|run| run.visibility.as_ref().is_some_and(|v| v.cdf.len() > 1))
+    };
+    let workload = workloads(with_visibility()).first().copied().map(str::to_owned);
+    let runs = || with_visibility().filter(|run| Some(&run.workload) == workload.as_ref());
     let load = usual_load(runs());
     let runs = || runs().filter(|run| Some(run.load) == load);
     let mut pictures = Vec::new();
-    for distance in different(runs().map(|run| run.rtt_ms)) {
-        let there = runs().filter(|run| run.rtt_ms == distance);
-        let lines: Vec<Line> = distributions(there);
-        let x = Axis { log: true, words: axis_ms, least: 0.0 };
-        let y = Axis { log: false, words: axis_share, least: 1.0 };
+    for distance in distinct(runs().map(|run| run.rtt_ms)) {
+        let at_distance = runs().filter(|run| run.rtt_ms == distance);
+        let lines: Vec<Line> = distributions(at_distance);
+        let x = Axis { log: true, format: axis_ms, least: 0.0 };
+        let y = Axis { log: false, format: axis_share, least: 1.0 };
         let chart = Chart { lines: &lines, x, y, shade: None, size: HALF }.draw()?;
         pictures.push((distance, lines, chart));
     }
@@ -190,11 +194,17 @@ pub(super) fn visibility(report: &Report) -> Result<Markup, PageError> {
 fn distributions<'a>(runs: impl Iterator<Item = &'a Run>) -> Vec<Line> {
     let mut lines: Vec<Line> = Vec::new();
     for run in runs {
-        let name = super::selection::who(run);
-        let points = run.visibility.as_ref().map(|seen| thinned(&seen.cdf)).unwrap_or_default();
+        let name = super::selection::label(run);
+        let points =
+            run.visibility.as_ref().map(|visibility| thinned(&visibility.cdf)).unwrap_or_default();
         // The first of repeated runs: distributions have no median.
         if lines.iter().all(|line| line.name != name) {
-            lines.push(Line { ink: super::selection::ink(&name), name, dashed: false, points });
+            lines.push(Line {
+                colour: super::selection::colour(&name),
+                name,
+                dashed: false,
+                points,
+            });
         }
     }
     lines
@@ -221,8 +231,8 @@ pub(super) fn by_rate(report: &Report) -> Result<Markup, PageError> {
         Load::Closed { .. } => None,
     };
     let mut pictures = Vec::new();
-    let lossy = || calm(report).filter(|run| run.loss.is_some());
-    for (workload, distance) in different(lossy().map(|run| (run.workload.as_str(), run.rtt_ms))) {
+    let lossy = || baseline_runs(report).filter(|run| run.loss.is_some());
+    for (workload, distance) in distinct(lossy().map(|run| (run.workload.as_str(), run.rtt_ms))) {
         let runs = || lossy().filter(move |run| run.workload == workload && run.rtt_ms == distance);
         let several = |line: &Line| line.points.len() > 1;
         let lines: Vec<Line> =
@@ -230,7 +240,7 @@ pub(super) fn by_rate(report: &Report) -> Result<Markup, PageError> {
         if lines.is_empty() {
             continue;
         }
-        let x = Axis { log: true, words: axis_rate, least: 0.0 };
+        let x = Axis { log: true, format: axis_rate, least: 0.0 };
         let chart = Chart { lines: &lines, x, y: SHARE, shade: None, size: HALF }.draw()?;
         let title = LossKind::of(runs()).title();
         pictures.push(html! {

@@ -15,20 +15,20 @@ use super::format::{bytes, count, digits};
 use crate::results::{FILE, Load, Report, Run};
 
 /// Larger reports are not included in the page.
-const KEPT_BYTES_MAX: usize = 8 * 1024 * 1024;
+const EMBEDDED_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The last second that can be formatted as a date.
 const LAST_SECOND: u64 = 253_402_300_799;
 
 /// Rules that hold for every report.
-const ALWAYS: &[&str] = &[
-    "Latency counts from the moment at which an operation was meant to begin, not from when there was a \
-     place for it.",
+const FIXED_REMARKS: &[&str] = &[
+    "Latency counts from the moment at which an operation was meant to begin, not from when the \
+     concurrency limit let it begin.",
     "All written keys are verified at the end; a run whose figures do not match them is marked.",
 ];
 
 /// Rules that a report's own remarks replace, if it has any.
-const UNSAID: &[&str] = &[
+const DEFAULT_REMARKS: &[&str] = &[
     "All modes run on the same binary, with the same storage, durability and batching: every acknowledged \
      write is synced to disk first.",
     "The load generator runs on the same machine as all nodes, and competes with them for its processors.",
@@ -49,48 +49,48 @@ fn is_bad(run: &Run) -> bool {
 
 /// Returns the title, and whether the results are valid.
 pub(super) fn banner(report: &Report) -> Markup {
-    let done = report.runs.len();
+    let measured = report.runs.len();
     let bad: Vec<&Run> = report.runs.iter().filter(|run| is_bad(run)).collect();
     let checked =
         report.runs.iter().fold(0_u64, |sum, run| sum.saturating_add(run.verified.checked));
-    let tone = match (bad.is_empty(), done) {
+    let status = match (bad.is_empty(), measured) {
         (_, 0) => "unknown",
         (true, _) => "valid",
         (false, _) => "invalid",
     };
     html! {
-        header class={ "banner " (tone) } {
+        header class={ "banner " (status) } {
             h1 { "What linearizability costs, and what is lost without it" }
             p.reason {
-                @if done == 0 {
+                @if measured == 0 {
                     "Nothing has been measured yet."
                 } @else if bad.is_empty() {
                     "Every run was verified: " (checked) " statements checked, none wrong."
                 } @else {
-                    (bad.len()) " of " (done) " runs cannot be relied on:"
+                    (bad.len()) " of " (measured) " runs cannot be relied on:"
                 }
             }
             @if !bad.is_empty() {
-                ul { @for run in bad { li { (run.name) ": " (why(run)) } } }
+                ul { @for run in bad { li { (run.name) ": " (problem(run)) } } }
             }
             @for sentence in conclusion(report) { p { (sentence) } }
             p.facts {
                 (report.build)
-                " · " (date(report.started_ms)) " · " (done) " of " (report.planned) " runs"
+                " · " (date(report.started_ms)) " · " (measured) " of " (report.planned) " runs"
                 " · " (report.machine.cores) " cores, " (report.machine.cpu)
             }
         }
     }
 }
 
-fn why(run: &Run) -> String {
+fn problem(run: &Run) -> String {
     run.trouble.clone().unwrap_or_else(|| {
-        let found = &run.verified;
+        let verified = &run.verified;
         format!(
             "{} of {} statements wrong: {}",
-            found.wrong,
-            found.checked,
-            found.examples.join("; ")
+            verified.wrong,
+            verified.checked,
+            verified.examples.join("; ")
         )
     })
 }
@@ -104,9 +104,9 @@ pub(super) fn section(report: &Report) -> Markup {
     let machine = &report.machine;
     let mut rules: Vec<&str> = report.remarks.iter().map(String::as_str).collect();
     if rules.is_empty() {
-        rules.extend(UNSAID);
+        rules.extend(DEFAULT_REMARKS);
     }
-    rules.extend(ALWAYS);
+    rules.extend(FIXED_REMARKS);
     html! {
         h2 { "How it was measured" }
         div.card {
@@ -126,17 +126,17 @@ pub(super) fn section(report: &Report) -> Markup {
                         }
                     }
                 }
-                tr { td.soft { "all figures" } td { (kept(report)) } }
+                tr { td.soft { "all figures" } td { (embedded_json(report)) } }
             }
         }
     }
 }
 
 /// Returns the report as JSON, for downloading it from the page.
-fn kept(report: &Report) -> Markup {
+fn embedded_json(report: &Report) -> Markup {
     let text = serde_json::to_vec(report).unwrap_or_default();
     html! {
-        @if text.is_empty() || text.len() > KEPT_BYTES_MAX {
+        @if text.is_empty() || text.len() > EMBEDDED_BYTES_MAX {
             "in " code { (FILE) } " beside this page"
         } @else {
             a download=(FILE) href={ "data:application/json;base64," (STANDARD.encode(&text)) } { (FILE) }

@@ -9,21 +9,22 @@ use std::collections::BTreeMap;
 use super::chart::Line;
 use crate::mode::Mode;
 use crate::results::{Load, Report, Run};
+use crate::stats::median;
 
 /// Returns the runs with figures.
-pub(super) fn sound(report: &Report) -> impl Iterator<Item = &Run> + Clone {
+pub(super) fn valid_runs(report: &Report) -> impl Iterator<Item = &Run> + Clone {
     report.runs.iter().filter(|run| run.trouble.is_none())
 }
 
 /// Returns the runs with figures and without faults, with the usual number of nodes and all links.
-pub(super) fn calm(report: &Report) -> impl Iterator<Item = &Run> + Clone {
+pub(super) fn baseline_runs(report: &Report) -> impl Iterator<Item = &Run> + Clone {
     let nodes = usual_nodes(report);
-    whole(report).filter(move |run| run.nodes == nodes && is_mesh(run))
+    fault_free_runs(report).filter(move |run| run.nodes == nodes && is_mesh(run))
 }
 
 /// Returns the runs with figures and without faults, for any number of nodes and any topology.
-pub(super) fn whole(report: &Report) -> impl Iterator<Item = &Run> + Clone {
-    sound(report).filter(|run| run.fault == "none" || run.fault.is_empty())
+pub(super) fn fault_free_runs(report: &Report) -> impl Iterator<Item = &Run> + Clone {
+    valid_runs(report).filter(|run| run.fault == "none" || run.fault.is_empty())
 }
 
 /// Returns whether each node had links to all others.
@@ -41,7 +42,7 @@ fn usual_nodes(report: &Report) -> u64 {
 }
 
 /// Returns the distinct values, in the order of their first occurrence.
-pub(super) fn different<T: PartialEq>(values: impl Iterator<Item = T>) -> Vec<T> {
+pub(super) fn distinct<T: PartialEq>(values: impl Iterator<Item = T>) -> Vec<T> {
     let mut found = Vec::new();
     for value in values {
         if !found.contains(&value) {
@@ -53,11 +54,11 @@ pub(super) fn different<T: PartialEq>(values: impl Iterator<Item = T>) -> Vec<T>
 
 /// Returns the distinct workloads of runs.
 pub(super) fn workloads<'a>(runs: impl Iterator<Item = &'a Run>) -> Vec<&'a str> {
-    different(runs.map(|run| run.workload.as_str()))
+    distinct(runs.map(|run| run.workload.as_str()))
 }
 
 /// Returns the name of what was measured: the mode, preceded by the system if it is not Tetrarch.
-pub(super) fn who(run: &Run) -> String {
+pub(super) fn label(run: &Run) -> String {
     if run.system.is_empty() || run.system == "tetrarch" {
         run.mode.clone()
     } else {
@@ -66,17 +67,17 @@ pub(super) fn who(run: &Run) -> String {
 }
 
 /// Returns all of these names, the strongest mode first.
-pub(super) fn all_who<'a>(runs: impl Iterator<Item = &'a Run>) -> Vec<String> {
-    let mut all = different(runs.map(who));
+pub(super) fn labels<'a>(runs: impl Iterator<Item = &'a Run>) -> Vec<String> {
+    let mut all = distinct(runs.map(label));
     let rank = |name: &String| Mode::ALL.iter().position(|mode| mode.name() == name);
     all.sort_by_key(|name| rank(name).unwrap_or(usize::MAX));
     all
 }
 
 /// Returns the CSS class for the colour of a name.
-pub(super) fn ink(who: &str) -> String {
-    let known = Mode::ALL.iter().any(|mode| mode.name() == who);
-    if known { format!("m-{who}") } else { "m-other".to_owned() }
+pub(super) fn colour(label: &str) -> String {
+    let known = Mode::ALL.iter().any(|mode| mode.name() == label);
+    if known { format!("m-{label}") } else { "m-other".to_owned() }
 }
 
 /// Returns the load of most runs: lines by distance must not mix loads.
@@ -99,9 +100,9 @@ pub(super) fn lines<'a>(
     x: impl Fn(&Run) -> Option<f64>,
     y: impl Fn(&Run) -> Option<f64>,
 ) -> Vec<Line> {
-    let line = |who_it_is: String| {
+    let line = |name: String| {
         let mut found: Vec<(f64, Vec<f64>)> = Vec::new();
-        for run in runs.clone().filter(|run| who(run) == who_it_is) {
+        for run in runs.clone().filter(|run| label(run) == name) {
             let Some((x, y)) = x(run).zip(y(run)) else { continue };
             match found.iter_mut().find(|(known, _)| known.total_cmp(&x).is_eq()) {
                 Some((_, values)) => values.push(y),
@@ -111,22 +112,10 @@ pub(super) fn lines<'a>(
         found.sort_by(|a, b| a.0.total_cmp(&b.0));
         let points: Vec<_> =
             found.into_iter().filter_map(|(x, values)| Some((x, median(values)?))).collect();
-        let ink = ink(&who_it_is);
-        (!points.is_empty()).then_some(Line { name: who_it_is, ink, dashed: false, points })
+        let colour = colour(&name);
+        (!points.is_empty()).then_some(Line { name, colour, dashed: false, points })
     };
-    all_who(runs.clone()).into_iter().filter_map(line).collect()
-}
-
-/// Returns the median.
-pub(super) fn median(mut values: Vec<f64>) -> Option<f64> {
-    values.sort_by(f64::total_cmp);
-    let middle = values.len() / 2;
-    let upper = *values.get(middle)?;
-    if values.len() % 2 == 1 {
-        return Some(upper);
-    }
-    let lower = *values.get(middle.checked_sub(1)?)?;
-    Some(f64::midpoint(lower, upper))
+    labels(runs.clone()).into_iter().filter_map(line).collect()
 }
 
 /// Returns the median of a figure by workload, distance and name, for tables.
@@ -137,7 +126,7 @@ pub(super) fn cells<'a>(
     let mut found: BTreeMap<(String, u64), Vec<f64>> = BTreeMap::new();
     for run in runs {
         if let Some(value) = y(run) {
-            found.entry((who(run), run.rtt_ms)).or_default().push(value);
+            found.entry((label(run), run.rtt_ms)).or_default().push(value);
         }
     }
     found.into_iter().filter_map(|(key, values)| Some((key, median(values)?))).collect()
@@ -152,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_runs_are_one_point_and_modes_come_by_strength() {
+    fn lines_merge_repeated_runs_and_sort_modes() {
         let runs = [
             run("lww", 80, 3.0),
             run("lww", 80, 9.0),
@@ -168,11 +157,9 @@ mod tests {
     }
 
     #[test]
-    fn the_usual_load_is_that_of_most_runs() {
+    fn usual_load_is_the_most_frequent() {
         let of = |rate| Run { load: Load::Open { rate }, ..Run::default() };
         let runs = [of(30.0), of(300.0), of(300.0), of(30.0), of(300.0)];
         assert_eq!(usual_load(runs.iter()), Some(Load::Open { rate: 300.0 }));
-        assert_eq!(median(vec![4.0, 1.0]), Some(2.5));
-        assert_eq!(median(Vec::new()), None);
     }
 }

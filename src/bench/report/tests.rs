@@ -21,7 +21,7 @@ fn latency(p50: f64) -> Latency {
 }
 
 /// Returns the latency of a write in a mode at a distance.
-fn takes(mode: &str, rtt: f64) -> f64 {
+fn write_latency(mode: &str, rtt: f64) -> f64 {
     match mode {
         "linearizable" => 1.4 + rtt * 1.55,
         "linearizable-session" => 1.3 + rtt * 1.5,
@@ -32,7 +32,7 @@ fn takes(mode: &str, rtt: f64) -> f64 {
 
 fn run(mode: &str, workload: &str, rtt_ms: u64, rate: f64) -> Run {
     let rtt = format::count(rtt_ms);
-    let p50 = takes(mode, rtt);
+    let p50 = write_latency(mode, rtt);
     let op = |p50| OpFigures {
         count: 1_010,
         ok: 1_000,
@@ -87,28 +87,29 @@ fn run(mode: &str, workload: &str, rtt_ms: u64, rate: f64) -> Run {
     }
 }
 
-fn through_a_partition(mode: &str, lasts: u64) -> Run {
-    let begin = lasts / 2;
+fn through_a_partition(mode: &str, duration: u64) -> Run {
+    let begin = duration / 2;
     let at = |t: u64, site: u64| {
-        let cut = site == 3 && mode == "linearizable" && (begin..begin + lasts).contains(&t);
+        let cut = site == 3 && mode == "linearizable" && (begin..begin + duration).contains(&t);
         let in_time = if cut { 0 } else { 20 };
         SecondAtSite { wanted: 20, ok: in_time, in_time, failed: 20 - in_time }
     };
     let second = |t| Second { t, sites: (1..=3).map(|site| (site, at(t, site))).collect() };
-    let hit = if mode == "linearizable" { 0.02 } else { 1.0 };
+    let share_at_cut_site = if mode == "linearizable" { 0.02 } else { 1.0 };
     Run {
         name: format!("{mode}/ycsb-a/rtt10/partition"),
         fault: "partition".into(),
-        fault_s: Some((format::count(begin), format::count(begin + lasts))),
+        fault_s: Some((format::count(begin), format::count(begin + duration))),
         fault_sites: vec![3],
-        per_second: (0..lasts * 2).map(second).collect(),
+        per_second: (0..duration * 2).map(second).collect(),
         availability: Availability {
             within_ms: 1_000.0,
             share: 0.9,
-            during_fault: [(1, 1.0), (2, 1.0), (3, hit)].into(),
-            longest_gap_ms: [(1, 80.0), (2, 90.0), (3, (1.0 - hit) * 31_000.0)].into(),
+            during_fault: [(1, 1.0), (2, 1.0), (3, share_at_cut_site)].into(),
+            longest_gap_ms: [(1, 80.0), (2, 90.0), (3, (1.0 - share_at_cut_site) * 31_000.0)]
+                .into(),
         },
-        converge_ms: (mode != "linearizable").then_some(format::count(lasts) * 22.0),
+        converge_ms: (mode != "linearizable").then_some(format::count(duration) * 22.0),
         ..run(mode, "ycsb-a", 10, 300.0)
     }
 }
@@ -138,8 +139,8 @@ fn full() -> Report {
         runs.push(Run { profile_fields_lost: Some(lost), ..run(mode, "profile", 80, 300.0) });
     }
     runs.push(Run { invariant_breaks: Some(9), ..run("counter", "inventory", 80, 150.0) });
-    for lasts in [10, 30] {
-        runs.extend(["linearizable", "lww"].map(|mode| through_a_partition(mode, lasts)));
+    for duration in [10, 30] {
+        runs.extend(["linearizable", "lww"].map(|mode| through_a_partition(mode, duration)));
     }
     Report {
         version: VERSION,
@@ -180,7 +181,7 @@ fn structure(page: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_section_of_a_full_report_has_its_pictures_and_tables() {
+fn full_report_has_all_charts_and_tables() {
     let page = page(&full()).unwrap();
     let expected = [
         "The price and the loss: 6 pictures, 0 rows, 0 missing",
@@ -200,7 +201,7 @@ fn every_section_of_a_full_report_has_its_pictures_and_tables() {
 }
 
 #[test]
-fn the_conclusion_has_what_was_measured_and_names_disturbed_runs() {
+fn conclusion_names_figures_and_disturbed_runs() {
     let mut report = full();
     let sentences = conclusion(&report);
     let [price] = sentences.as_slice() else { panic!("{sentences:?}") };
@@ -217,7 +218,7 @@ fn the_conclusion_has_what_was_measured_and_names_disturbed_runs() {
 }
 
 #[test]
-fn the_page_needs_nothing_from_elsewhere_and_repeats() {
+fn page_is_self_contained_and_deterministic() {
     let first = page(&full()).unwrap();
     for outside in ["http://", "https://", "<script", "<link", "<img", "@import", "url("] {
         assert!(!first.contains(outside), "{outside}");
@@ -226,7 +227,7 @@ fn the_page_needs_nothing_from_elsewhere_and_repeats() {
 }
 
 #[test]
-fn what_was_not_measured_is_said_section_by_section() {
+fn sections_report_missing_figures() {
     let bare = Run {
         mode: "lww".into(),
         workload: "ycsb-a".into(),
@@ -239,27 +240,27 @@ fn what_was_not_measured_is_said_section_by_section() {
     }
     // Half of the figures: a loss without a latency, a distribution with one point, a fault without
     // seconds.
-    let mut odd = through_a_partition("lww", 10);
-    odd.per_second.clear();
-    odd.ops = BTreeMap::new();
-    odd.visibility = Some(Visibility { cdf: vec![(0.0, 1.0)], ..Visibility::default() });
-    page(&Report { runs: vec![odd], ..Report::default() }).unwrap();
+    let mut partial = through_a_partition("lww", 10);
+    partial.per_second.clear();
+    partial.ops = BTreeMap::new();
+    partial.visibility = Some(Visibility { cdf: vec![(0.0, 1.0)], ..Visibility::default() });
+    page(&Report { runs: vec![partial], ..Report::default() }).unwrap();
 }
 
 #[test]
-fn a_report_with_anything_wrong_says_so_first() {
+fn banner_lists_invalid_runs() {
     let mut report = full();
     report.runs[0].verified =
         Verified { checked: 9, wrong: 2, blurred: 0, examples: vec!["k7 is <gone>".into()] };
     report.runs[1].trouble = Some("the nodes did not agree".into());
     let page = page(&report).unwrap();
     let banner = page.split("<h2>").next().unwrap();
-    for said in [
+    for text in [
         "class=\"banner invalid\"",
         "2 of",
         "2 of 9 statements wrong: k7 is &lt;gone&gt;",
         "the nodes did not agree",
     ] {
-        assert!(banner.contains(said), "{said}: {banner}");
+        assert!(banner.contains(text), "{text}: {banner}");
     }
 }

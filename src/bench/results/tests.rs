@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_report_reads_back_as_written_and_takes_what_lacks_members() {
+fn report_round_trips_and_defaults_missing_fields() {
     let run =
         Run { name: "lww/ycsb-a/rtt80/none".into(), fault_s: Some((1.0, 2.5)), ..Run::default() };
     let report = Report { version: VERSION, runs: vec![run], ..Report::default() };
@@ -15,7 +15,7 @@ fn a_report_reads_back_as_written_and_takes_what_lacks_members() {
 }
 
 #[test]
-fn a_loss_agrees_with_the_model_within_chance_and_not_beyond() {
+fn loss_agrees_with_the_model_within_its_spread() {
     let of = |direct, effective, spread| Loss {
         direct,
         effective,
@@ -45,7 +45,7 @@ fn a_loss_agrees_with_the_model_within_chance_and_not_beyond() {
 }
 
 #[test]
-fn the_operation_that_changes_something_is_found() {
+fn writes_are_found_among_the_operations() {
     let of = |count| OpFigures { count, ok: count, ..OpFigures::default() };
     let ops = [("read".to_owned(), of(9)), ("write".to_owned(), of(5))].into();
     let run = Run { ops, ..Run::default() };

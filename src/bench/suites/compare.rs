@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::run_lists::estimate;
+use crate::distributions::{ZIPF, Zipf};
 use crate::fault::{Fault, FaultInjector};
-use crate::load::arrivals;
-use crate::load::distributions::{ZIPF, Zipf};
+use crate::load::dispatch;
 use crate::load::operation_source::WorkloadLoad;
 use crate::load::operations::WorkloadRunner;
 use crate::load::workload::{OperationPicker, Workload};
@@ -29,20 +29,21 @@ use crate::results_file::{ResultsFileError, near, read_report, write_report};
 use crate::run::{RunContext, run};
 use crate::run_spec::{RunSpec, TRACE};
 use crate::run_stats::RunStats;
+use crate::stats::ratio;
 use crate::targets::NullTarget;
 use crate::test_cluster::{self, TestCluster};
 use tetrarch_local_cluster::{LocalClusterError, Protection};
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, Moment};
 
 /// Why a comparison ended.
 #[derive(Debug, thiserror::Error)]
 pub enum CompareError {
     /// The nodes did not start.
     #[error(transparent)]
-    Fleet(#[from] LocalClusterError),
+    Cluster(#[from] LocalClusterError),
     /// The results cannot be stored, or the directory has other ones.
     #[error(transparent)]
-    Kept(#[from] ResultsFileError),
+    ResultsFile(#[from] ResultsFileError),
 }
 
 /// The settings of a comparison.
@@ -120,23 +121,25 @@ pub async fn compare(
         .into_iter()
         .filter(|(name, _)| report.runs.iter().all(|run| run.name != *name))
         .collect();
-    let seconds = estimate(remaining.iter().map(|(_, wanted)| *wanted));
+    let seconds = estimate(remaining.iter().map(|(_, spec)| *spec));
     let runs = u64::try_from(remaining.len()).unwrap_or(u64::MAX);
-    progress.say(ProgressEvent::Planned { runs, seconds });
-    let mut sites: Option<(TestCluster, ClusterShape)> = None;
-    for (number, (name, wanted)) in (1..).zip(&remaining) {
-        let kind = kind(wanted, settings.nodes);
-        if sites.as_ref().is_none_or(|(_, there)| *there != kind) {
-            if let Some((old, _)) = sites.take() {
+    progress.on_event(ProgressEvent::Planned { runs, seconds });
+    let mut cluster: Option<(TestCluster, ClusterShape)> = None;
+    for (number, (name, spec)) in (1..).zip(&remaining) {
+        let shape = ClusterShape::of(spec, settings.nodes);
+        if cluster.as_ref().is_none_or(|(_, running)| *running != shape) {
+            if let Some((old, _)) = cluster.take() {
                 old.stop().await;
             }
-            let (rtt, nodes, faults) = kind;
-            progress
-                .say(ProgressEvent::Doing(format!("starting nodes, {} ms apart", rtt.as_millis())));
+            let ClusterShape { rtt, nodes, faults } = shape;
+            progress.on_event(ProgressEvent::Step(format!(
+                "starting nodes, {} ms apart",
+                rtt.as_millis()
+            )));
             let root = settings.out.join("nodes").join(format!("{number}"));
             let (groups, seed) = (settings.groups, settings.seed);
             let protection = Protection::default();
-            let made = test_cluster::TestClusterOptions {
+            let options = test_cluster::TestClusterOptions {
                 nodes,
                 groups,
                 rtt,
@@ -145,27 +148,27 @@ pub async fn compare(
                 root,
                 seed,
             };
-            sites = Some((TestCluster::start(made, env).await?, kind));
+            cluster = Some((TestCluster::start(options, env).await?, shape));
         }
-        let Some((there, _)) = &sites else { continue };
-        progress.say(ProgressEvent::Began { number, name });
-        let faulty: Option<&dyn FaultInjector> = Some(there);
-        let ground = RunContext { env, clients: there.clients(), faulty, progress };
-        let mut done = run(&ground, wanted).await;
-        done.name.clone_from(name);
-        done.groups = settings.groups;
-        let failed = done.trouble.is_some();
-        report.runs.push(done);
+        let Some((running, _)) = &cluster else { continue };
+        progress.on_event(ProgressEvent::Began { number, name });
+        let injector: Option<&dyn FaultInjector> = Some(running);
+        let context = RunContext { env, clients: running.clients(), injector, progress };
+        let mut result = run(&context, spec).await;
+        result.name.clone_from(name);
+        result.groups = settings.groups;
+        let failed = result.trouble.is_some();
+        report.runs.push(result);
         write_report(&settings.out, &report)?;
-        if let Some(done) = report.runs.last() {
-            progress.say(ProgressEvent::Ended(done));
+        if let Some(result) = report.runs.last() {
+            progress.on_event(ProgressEvent::Ended(result));
         }
         // The next run must not be measured on nodes that may be broken.
-        if let (true, Some((old, _))) = (failed, sites.take_if(|_| failed)) {
+        if let (true, Some((old, _))) = (failed, cluster.take_if(|_| failed)) {
             old.stop().await;
         }
     }
-    if let Some((old, _)) = sites {
+    if let Some((old, _)) = cluster {
         old.stop().await;
     }
     Ok(report)
@@ -178,18 +181,19 @@ fn comparable(
     named: &[(String, &RunSpec)],
     settings: &Settings,
 ) -> Result<(), ResultsFileError> {
-    let traces = || settings.runs.iter().filter_map(|wanted| wanted.trace.as_ref());
-    let mark = traces().next().map(|trace| trace.mark());
+    let traces = || settings.runs.iter().filter_map(|spec| spec.trace.as_ref());
+    let fingerprint = traces().next().map(|trace| trace.fingerprint());
     for run in &report.runs {
-        let again = named.iter().find(|(name, _)| *name == run.name).map(|(_, wanted)| *wanted);
+        let spec = named.iter().find(|(name, _)| *name == run.name).map(|(_, spec)| *spec);
         // All runs of one table must use the same trace, whatever their names.
-        let other_trace = mark.is_some() && run.workload == TRACE && run.trace != mark;
+        let other_trace =
+            fingerprint.is_some() && run.workload == TRACE && run.trace != fingerprint;
         let differs = if other_trace {
             Some("trace")
-        } else if again.is_some() && report.seed != settings.seed {
+        } else if spec.is_some() && report.seed != settings.seed {
             Some("seed")
         } else {
-            again.and_then(|wanted| differs(run, wanted, settings))
+            spec.and_then(|spec| differs(run, spec, settings))
         };
         if let Some(what) = differs {
             let (path, name) = (settings.out.join(FILE), run.name.clone());
@@ -200,42 +204,52 @@ fn comparable(
 }
 
 /// Returns what differs between a stored run and its specification, besides the name.
-fn differs(run: &Run, wanted: &RunSpec, settings: &Settings) -> Option<&'static str> {
-    let loads = match (run.load, wanted.load) {
+fn differs(run: &Run, spec: &RunSpec, settings: &Settings) -> Option<&'static str> {
+    let same_load = match (run.load, spec.load) {
         (Load::Open { rate }, Load::Open { rate: other }) => near(rate, other),
         (load, other) => load == other,
     };
-    let lasts = near(run.seconds, wanted.lasts.as_secs_f64())
-        && near(run.warmup_s, wanted.warmup.as_secs_f64());
-    let bytes = u64::try_from(wanted.value_bytes).unwrap_or(u64::MAX);
+    let same_duration = near(run.seconds, spec.duration.as_secs_f64())
+        && near(run.warmup_s, spec.warmup.as_secs_f64());
+    let bytes = u64::try_from(spec.value_bytes).unwrap_or(u64::MAX);
     let same = [
-        (loads, "rate"),
-        (lasts, "duration"),
-        (run.nodes == wanted.nodes.unwrap_or(settings.nodes), "number of nodes"),
+        (same_load, "rate"),
+        (same_duration, "duration"),
+        (run.nodes == spec.nodes.unwrap_or(settings.nodes), "number of nodes"),
         (run.groups == settings.groups, "number of groups"),
-        (run.keys == wanted.keys, "number of keys"),
+        (run.keys == spec.keys, "number of keys"),
         (run.value_bytes == bytes, "size of values"),
     ];
     same.into_iter().find(|(same, _)| !same).map(|(_, what)| what)
 }
 
-/// Runs that agree in this share their nodes: the distance, the number of nodes, and whether there
-/// is a fault.
-type ClusterShape = (Duration, u64, bool);
+/// Runs that agree in this share their nodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct ClusterShape {
+    rtt: Duration,
+    nodes: u64,
+    faults: bool,
+}
 
-fn kind(wanted: &RunSpec, nodes: u64) -> ClusterShape {
-    (wanted.rtt, wanted.nodes.unwrap_or(nodes), wanted.fault != Fault::None)
+impl ClusterShape {
+    fn of(spec: &RunSpec, default_nodes: u64) -> Self {
+        Self {
+            rtt: spec.rtt,
+            nodes: spec.nodes.unwrap_or(default_nodes),
+            faults: spec.fault != Fault::None,
+        }
+    }
 }
 
 /// Returns the runs with unique names.
 fn numbered(runs: &[RunSpec]) -> Vec<(String, &RunSpec)> {
     let mut named: Vec<(String, &RunSpec)> = Vec::new();
-    for wanted in runs {
-        let name = wanted.name();
+    for spec in runs {
+        let name = spec.name();
         let same = |known: &str| known == name || known.strip_prefix(&name).is_some_and(is_number);
         let before = named.iter().filter(|(known, _)| same(known)).count();
         let name = if before == 0 { name } else { format!("{name}#{}", before + 1) };
-        named.push((name, wanted));
+        named.push((name, spec));
     }
     named
 }
@@ -247,42 +261,58 @@ fn is_number(rest: &str) -> bool {
 /// Measures the cost of an operation for the load generator: the same load on a target that does
 /// nothing.
 pub async fn generator(env: &Env) -> Option<Generator> {
+    let (load, until) = null_load(env);
+    let before = resource_usage::cpu_us("self")?;
+    let operations = run_null_load(env, &load, until).await;
+    Some(generator_cost(resource_usage::cpu_us("self")?.saturating_sub(before), operations))
+}
+
+/// Returns a load of one second on a target that does nothing, and its end.
+fn null_load(env: &Env) -> (Arc<WorkloadLoad>, Moment) {
     const KEYS: u64 = 1_000;
-    const LOOPS: u64 = 8;
-    let shop = WorkloadRunner {
+
+    let runner = WorkloadRunner {
         env: env.clone(),
         target: Arc::new(NullTarget),
-        ledger: WriteOracle::new(KEYS, 1),
+        oracle: WriteOracle::new(KEYS, 1),
         mode: Mode::Lww,
         workload: Workload::YcsbA,
         value_bytes: 128,
-        watch: None,
+        probe: None,
     };
-    let choice = OperationPicker::new(Workload::YcsbA, 0.0, Zipf::new(KEYS, ZIPF), KEYS);
+    let picker = OperationPicker::new(Workload::YcsbA, 0.0, Zipf::new(KEYS, ZIPF), KEYS);
     let from = env.clock.now();
     let until = from + Duration::from_secs(1);
-    let tally = RunStats::new(3, (from, until), false);
-    let round = Arc::new(WorkloadLoad::new(shop, tally, choice, 1));
-    let before = resource_usage::cpu_us("self")?;
-    arrivals::closed(env, &round, (LOOPS, 3), until).await;
-    let spent = resource_usage::cpu_us("self")?.saturating_sub(before);
-    let (ok, failed) = round.tally.so_far();
-    #[allow(clippy::cast_precision_loss, reason = "a figure for display needs no more digits")]
-    let cpu_us_per_op = spent as f64 / (ok + failed).max(1) as f64;
+    let stats = RunStats::new(3, from, until, false);
+    (Arc::new(WorkloadLoad::new(runner, stats, picker, 1)), until)
+}
+
+/// Returns the number of operations.
+async fn run_null_load(env: &Env, load: &Arc<WorkloadLoad>, until: Moment) -> u64 {
+    const LOOPS: u64 = 8;
+    dispatch::closed(env, load, LOOPS, 3, until).await;
+    let completed = load.stats.completed();
+    completed.ok + completed.failed
+}
+
+fn generator_cost(cpu_us: u64, operations: u64) -> Generator {
+    let cpu_us_per_op = ratio(cpu_us, operations);
     let ops_per_s = if cpu_us_per_op > 0.0 { 1e6 / cpu_us_per_op } else { 0.0 };
-    Some(Generator { cpu_us_per_op, ops_per_s })
+    Generator { cpu_us_per_op, ops_per_s }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::arrivals::tests::stepping_env;
     use crate::run_spec::open;
 
     #[test]
-    fn the_same_run_several_times_has_several_names() {
-        let wanted = RunSpec::usual(Mode::Lww, Workload::YcsbA, open(1.0), Duration::from_secs(1));
-        let other = RunSpec { rtt: Duration::from_millis(10), ..wanted.clone() };
-        let runs = [wanted.clone(), other, wanted.clone(), wanted];
+    fn repeated_runs_get_numbered_names() {
+        let spec =
+            RunSpec::with_defaults(Mode::Lww, Workload::YcsbA, open(1.0), Duration::from_secs(1));
+        let other = RunSpec { rtt: Duration::from_millis(10), ..spec.clone() };
+        let runs = [spec.clone(), other, spec.clone(), spec];
         let names: Vec<_> = numbered(&runs).into_iter().map(|(name, _)| name).collect();
         let first = "lww/ycsb-a/rtt0/none";
         let expected =
@@ -291,11 +321,11 @@ mod tests {
     }
 
     #[test]
-    fn a_report_goes_on_under_the_same_conditions_only() {
-        let lasts = Duration::from_secs(1);
-        let wanted = RunSpec::usual(Mode::Lww, Workload::YcsbA, open(100.0 / 3.0), lasts);
-        let settings = |wanted: &RunSpec| Settings {
-            runs: vec![wanted.clone()],
+    fn report_continues_only_with_equal_settings() {
+        let duration = Duration::from_secs(1);
+        let spec = RunSpec::with_defaults(Mode::Lww, Workload::YcsbA, open(100.0 / 3.0), duration);
+        let settings = |spec: &RunSpec| Settings {
+            runs: vec![spec.clone()],
             nodes: 3,
             groups: None,
             out: PathBuf::from("x"),
@@ -304,10 +334,10 @@ mod tests {
             remarks: Vec::new(),
         };
         let run = Run {
-            name: wanted.name(),
-            load: wanted.load,
+            name: spec.name(),
+            load: spec.load,
             nodes: 3,
-            keys: wanted.keys,
+            keys: spec.keys,
             value_bytes: 128,
             warmup_s: 1.0,
             seconds: 1.0,
@@ -315,34 +345,37 @@ mod tests {
         };
         let report = Report { seed: 1, runs: vec![run], ..Report::default() };
         let check = |settings: &Settings| {
-            let said = comparable(&report, &numbered(&settings.runs), settings);
-            said.err().map(|error| error.to_string()).unwrap_or_default()
+            let message = comparable(&report, &numbered(&settings.runs), settings);
+            message.err().map(|error| error.to_string()).unwrap_or_default()
         };
-        assert_eq!(check(&settings(&wanted)), "");
+        assert_eq!(check(&settings(&spec)), "");
         // More than was there is measured beside it.
-        let far = RunSpec { rtt: lasts, load: open(9.0), ..wanted.clone() };
+        let far = RunSpec { rtt: duration, load: open(9.0), ..spec.clone() };
         assert_eq!(check(&settings(&far)), "");
         for (other, what) in [
-            (settings(&RunSpec { load: open(33.0), ..wanted.clone() }), "rate"),
-            (
-                settings(&RunSpec { load: Load::Closed { connections: 4 }, ..wanted.clone() }),
-                "rate",
-            ),
-            (settings(&RunSpec { lasts: lasts * 2, ..wanted.clone() }), "duration"),
-            (settings(&RunSpec { keys: 7, ..wanted.clone() }), "keys"),
-            (settings(&RunSpec { value_bytes: 64, ..wanted.clone() }), "values"),
-            (Settings { nodes: 5, ..settings(&wanted) }, "nodes"),
-            (Settings { groups: Some(2), ..settings(&wanted) }, "groups"),
-            (Settings { seed: 2, ..settings(&wanted) }, "seed"),
+            (settings(&RunSpec { load: open(33.0), ..spec.clone() }), "rate"),
+            (settings(&RunSpec { load: Load::Closed { connections: 4 }, ..spec.clone() }), "rate"),
+            (settings(&RunSpec { duration: duration * 2, ..spec.clone() }), "duration"),
+            (settings(&RunSpec { keys: 7, ..spec.clone() }), "keys"),
+            (settings(&RunSpec { value_bytes: 64, ..spec.clone() }), "values"),
+            (Settings { nodes: 5, ..settings(&spec) }, "nodes"),
+            (Settings { groups: Some(2), ..settings(&spec) }, "groups"),
+            (Settings { seed: 2, ..settings(&spec) }, "seed"),
         ] {
-            let said = check(&other);
-            assert!(said.contains(what) && said.contains("--out"), "{what}: {said}");
+            let message = check(&other);
+            assert!(message.contains(what) && message.contains("--out"), "{what}: {message}");
         }
     }
 
-    #[tokio::test(flavor = "multi_thread")]
-    async fn the_load_itself_costs_little() {
-        let cost = generator(&Env::tokio()).await.unwrap();
-        assert!(cost.cpu_us_per_op > 0.0 && cost.ops_per_s > 0.0, "{cost:?}");
+    #[tokio::test(start_paused = true)]
+    async fn generator_cost_is_cpu_time_per_operation() {
+        let env = stepping_env();
+        let (load, until) = null_load(&env);
+        let operations = run_null_load(&env, &load, until).await;
+        assert!(operations > 100, "{operations}");
+        let cost = generator_cost(operations * 4, operations);
+        assert_eq!(cost, Generator { cpu_us_per_op: 4.0, ops_per_s: 250_000.0 });
+        assert_eq!(generator_cost(0, operations), Generator::default());
+        assert!(generator(&env).await.is_some());
     }
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::etcd::clusters::{Competitor, TetrarchCluster};
-use crate::fast_load::driver::{Load, PhaseResult, check, phase_after};
+use super::etcd::clusters::{StoreCluster, TetrarchCluster};
+use crate::fast_load::driver::{Load, PhaseResult, SampleCheck, check, phase_after};
 use crate::fast_load::expected_values::ExpectedValues;
 use crate::fast_load::tetrarch::ClientBehaviour;
 use tetrarch_local_cluster::Protection;
@@ -58,15 +58,15 @@ pub struct LoadResult {
 
 impl LoadResult {
     /// Returns the figures of a phase.
-    pub(super) fn of(done: &PhaseResult) -> Self {
+    pub(super) fn of(result: &PhaseResult) -> Self {
         Self {
-            per_second: done.per_second(),
-            p50: done.quantile_ms(0.5),
-            p99: done.quantile_ms(0.99),
-            cpu_us: done.cpu_us_per_op(),
-            own_us: done.own_us_per_op(),
-            failed: done.failed(),
-            why: done.why.clone(),
+            per_second: result.per_second(),
+            p50: result.quantile_ms(0.5),
+            p99: result.quantile_ms(0.99),
+            cpu_us: result.cpu_us_per_op(),
+            own_us: result.own_us_per_op(),
+            failed: result.failed(),
+            why: result.first_error.clone(),
         }
     }
 }
@@ -74,7 +74,7 @@ impl LoadResult {
 /// A running cluster with keys.
 #[derive(Debug)]
 pub(super) struct FilledCluster {
-    nodes: Box<TetrarchCluster>,
+    cluster: Box<TetrarchCluster>,
     expected: Arc<ExpectedValues>,
     pids: Vec<u32>,
     filled: PhaseResult,
@@ -85,30 +85,33 @@ impl FilledCluster {
     /// Starts new nodes and writes all keys.
     pub(super) async fn start(
         root: PathBuf,
-        size: RowSettings,
-        (behaviour, protection): (ClientBehaviour, Protection),
+        settings: RowSettings,
+        behaviour: ClientBehaviour,
+        protection: Protection,
         env: &Env,
     ) -> Result<Self, String> {
-        let nodes = TetrarchCluster::start(root, size.groups, (behaviour, protection), env).await?;
-        let nodes = Box::new(nodes);
-        let expected = ExpectedValues::new("growth/", size.keys, size.value_bytes);
-        let pids = nodes.pids().await;
-        let bytes = u64::try_from(size.value_bytes).unwrap_or(u64::MAX);
-        let load = Load::Fill(FILLERS, (FILL_BYTES / bytes).clamp(1, FILL_WRITES));
-        let lanes = nodes.lanes(load.callers()).await?;
-        let filled = phase_after(Duration::ZERO, env, lanes, &expected, &pids, load).await;
+        let cluster =
+            TetrarchCluster::start(root, settings.groups, behaviour, protection, env).await?;
+        let cluster = Box::new(cluster);
+        let expected = ExpectedValues::new("growth/", settings.keys, settings.value_bytes);
+        let pids = cluster.pids().await;
+        let bytes = u64::try_from(settings.value_bytes).unwrap_or(u64::MAX);
+        let load =
+            Load::Fill { callers: FILLERS, size: (FILL_BYTES / bytes).clamp(1, FILL_WRITES) };
+        let connections = cluster.connections(load.callers()).await?;
+        let filled = phase_after(Duration::ZERO, env, connections, &expected, &pids, load).await;
         let missing = expected.missing().len();
         if missing > 0 {
-            let why = filled.why.unwrap_or_else(|| "no reason given".to_owned());
+            let why = filled.first_error.unwrap_or_else(|| "no reason given".to_owned());
             return Err(format!("{missing} keys could not be filled in: {why}"));
         }
-        Ok(Self { nodes, expected, pids, filled, env: env.clone() })
+        Ok(Self { cluster, expected, pids, filled, env: env.clone() })
     }
 
     /// Runs a load, which counts only after a warm-up.
     pub(super) async fn run(&self, warmup: Duration, load: Load) -> Result<PhaseResult, String> {
-        let lanes = self.nodes.lanes(load.callers()).await?;
-        Ok(phase_after(warmup, &self.env, lanes, &self.expected, &self.pids, load).await)
+        let connections = self.cluster.connections(load.callers()).await?;
+        Ok(phase_after(warmup, &self.env, connections, &self.expected, &self.pids, load).await)
     }
 
     /// Returns the processes of the nodes.
@@ -121,11 +124,10 @@ impl FilledCluster {
         self.filled.per_second()
     }
 
-    /// Reads a sample of the keys, and stops the nodes. Returns how many keys were read, and how many
-    /// had not the acknowledged value.
-    pub(super) async fn verify_and_stop(self) -> (u64, u64) {
-        let (checked, wrong) = check(&*self.nodes.target(), &self.expected).await;
-        self.nodes.stop().await;
-        (checked, wrong)
+    /// Verifies a sample of the keys, and stops the nodes.
+    pub(super) async fn verify_and_stop(self) -> SampleCheck {
+        let sample = check(&*self.cluster.target(), &self.expected).await;
+        self.cluster.stop().await;
+        sample
     }
 }

@@ -35,7 +35,7 @@ pub const VERSION: u32 = 1;
 const DATA_BYTES: u64 = 256 * 1024 * 1024;
 
 /// The time until nodes have finished the work that follows filling.
-const SETTLES: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// The size that grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,29 +138,30 @@ pub struct GrowthReport {
 }
 
 /// Returns the default sizes, with one of them changed.
-fn size(axis: Axis, to: u64, settings: &Settings) -> RowSettings {
-    let usual = if settings.quick { 20_000 } else { 100_000 };
-    let mut size = RowSettings { groups: GROUPS, value_bytes: 128, connections: 256, keys: usual };
+fn row_settings(axis: Axis, to: u64, settings: &Settings) -> RowSettings {
+    let default_keys = if settings.quick { 20_000 } else { 100_000 };
+    let mut row_settings =
+        RowSettings { groups: GROUPS, value_bytes: 128, connections: 256, keys: default_keys };
     match axis {
-        Axis::Groups => size.groups = to,
+        Axis::Groups => row_settings.groups = to,
         Axis::Values => {
-            size.value_bytes = usize::try_from(to).unwrap_or(usize::MAX);
-            size.keys = size.keys.min(DATA_BYTES / to.max(1));
+            row_settings.value_bytes = usize::try_from(to).unwrap_or(usize::MAX);
+            row_settings.keys = row_settings.keys.min(DATA_BYTES / to.max(1));
         }
-        Axis::Connections => size.connections = to,
-        Axis::Keys => size.keys = to,
+        Axis::Connections => row_settings.connections = to,
+        Axis::Keys => row_settings.keys = to,
     }
-    size.keys = size.keys.min(settings.keys_max);
+    row_settings.keys = row_settings.keys.min(settings.keys_max);
     // With fewer than four keys for each caller, the callers would block each other.
-    size.connections = size.connections.min(size.keys / 4).max(1);
-    size
+    row_settings.connections = row_settings.connections.min(row_settings.keys / 4).max(1);
+    row_settings
 }
 
 fn sizes(settings: &Settings) -> Vec<(Axis, RowSettings)> {
     let mut all: Vec<(Axis, RowSettings)> = Vec::new();
     for axis in &settings.axes {
         for to in axis.sizes(settings.quick) {
-            let row = (*axis, size(*axis, *to, settings));
+            let row = (*axis, row_settings(*axis, *to, settings));
             // Rows that a limit has made equal are measured once.
             if !all.contains(&row) {
                 all.push(row);
@@ -199,18 +200,21 @@ pub async fn measure(
     };
     let sizes = sizes(settings);
     let all = sizes.len();
-    for (number, (axis, size)) in (1..).zip(sizes) {
-        progress.say(ProgressEvent::Doing(format!("{number}/{all} {}: {size:?}", axis.name())));
+    for (number, (axis, row_settings)) in (1..).zip(sizes) {
+        progress.on_event(ProgressEvent::Step(format!(
+            "{number}/{all} {}: {row_settings:?}",
+            axis.name()
+        )));
         let root = settings.root.join(format!("growth-{number}"));
-        let row = row(settings, env, (axis, size), root).await?;
-        let of = |what: &str, done: &LoadResult| {
-            (done.failed > 0).then(|| {
-                let why = done.why.as_deref().unwrap_or("no reason given");
-                format!("{} {size:?}: {} {what}s failed: {why}", axis.name(), done.failed)
+        let row = row(settings, env, axis, row_settings, root).await?;
+        let of = |what: &str, result: &LoadResult| {
+            (result.failed > 0).then(|| {
+                let why = result.why.as_deref().unwrap_or("no reason given");
+                format!("{} {row_settings:?}: {} {what}s failed: {why}", axis.name(), result.failed)
             })
         };
         for remark in [of("PUT", &row.put), of("GET", &row.get)].into_iter().flatten() {
-            progress.say(ProgressEvent::Remark(remark.clone()));
+            progress.on_event(ProgressEvent::Remark(remark.clone()));
             report.remarks.push(remark);
         }
         report.rows.push(row);
@@ -224,38 +228,47 @@ pub async fn measure(
 async fn row(
     settings: &Settings,
     env: &Env,
-    (axis, size): (Axis, RowSettings),
+    axis: Axis,
+    row_settings: RowSettings,
     root: PathBuf,
 ) -> Result<Row, String> {
-    let http2 = HTTP2_BY_DEFAULT && size.value_bytes <= BENCH_HTTP2_VALUE_BYTES_MAX;
-    let behaviour = ClientBehaviour { pinned: false, named: false, http2 };
-    let cluster = FilledCluster::start(root, size, (behaviour, Protection::default()), env).await?;
-    sleep(SETTLES).await;
-    let (lasts, warm) = (settings.seconds, settings.seconds.min(Duration::from_secs(2)));
+    let http2 = HTTP2_BY_DEFAULT && row_settings.value_bytes <= BENCH_HTTP2_VALUE_BYTES_MAX;
+    let behaviour = ClientBehaviour { pinned: false, idempotency_keys: false, http2 };
+    let cluster =
+        FilledCluster::start(root, row_settings, behaviour, Protection::default(), env).await?;
+    sleep(SETTLE_TIME).await;
+    let (duration, warmup) = (settings.seconds, settings.seconds.min(Duration::from_secs(2)));
     let mut wrong = 0;
     let mut figures = Vec::new();
     for puts in [100, 0] {
-        wrong +=
-            cluster.run(Duration::ZERO, Load::Closed(size.connections, puts, warm)).await?.wrong;
-        let done = cluster.run(Duration::ZERO, Load::Closed(size.connections, puts, lasts)).await?;
-        wrong += done.wrong;
-        figures.push(LoadResult::of(&done));
+        wrong += cluster
+            .run(
+                Duration::ZERO,
+                Load::Closed { callers: row_settings.connections, puts, duration: warmup },
+            )
+            .await?
+            .wrong;
+        let result = cluster
+            .run(Duration::ZERO, Load::Closed { callers: row_settings.connections, puts, duration })
+            .await?;
+        wrong += result.wrong;
+        figures.push(LoadResult::of(&result));
     }
-    let rss = ResourceCounters::look(&[], cluster.pids()).await.rss_kib.into_iter().max();
+    let rss = ResourceCounters::read(&[], cluster.pids()).await.rss_kib.into_iter().max();
     #[allow(clippy::cast_precision_loss, reason = "a figure for display needs no more digits")]
     let rss_mib = rss.map(|kib| kib as f64 / 1_024.0);
     let fill_per_second = cluster.fill_per_second();
-    let (checked, wrong_back) = cluster.verify_and_stop().await;
+    let sample = cluster.verify_and_stop().await;
     let mut figures = figures.into_iter();
     Ok(Row {
         axis: axis.name().to_owned(),
-        size,
+        size: row_settings,
         fill_per_second,
         put: figures.next().unwrap_or_default(),
         get: figures.next().unwrap_or_default(),
         rss_mib,
-        checked,
-        wrong: wrong + wrong_back,
+        checked: sample.checked,
+        wrong: wrong + sample.wrong,
     })
 }
 
@@ -270,19 +283,22 @@ mod tests {
     }
 
     #[test]
-    fn each_row_changes_one_thing_and_stays_within_its_bounds() {
+    fn rows_vary_one_size_within_bounds() {
         let all = sizes(&settings(&Axis::ALL, 10_000_000));
         assert_eq!(all.len(), 5 + 6 + 7 + 4);
-        for (axis, size) in &all {
-            assert!(size.groups == GROUPS || *axis == Axis::Groups);
-            assert!(size.keys >= size.connections * 4 || size.connections == 1, "{size:?}");
-            let bytes = size.keys * u64::try_from(size.value_bytes).unwrap();
+        for (axis, row_settings) in &all {
+            assert!(row_settings.groups == GROUPS || *axis == Axis::Groups);
+            assert!(
+                row_settings.keys >= row_settings.connections * 4 || row_settings.connections == 1,
+                "{row_settings:?}"
+            );
+            let bytes = row_settings.keys * u64::try_from(row_settings.value_bytes).unwrap();
             assert!(*axis != Axis::Values || bytes <= DATA_BYTES);
         }
         // A bound on the keys makes the last ones the same.
         let keys = sizes(&settings(&[Axis::Keys], 500_000));
         assert_eq!(
-            keys.iter().map(|(_, size)| size.keys).collect::<Vec<_>>(),
+            keys.iter().map(|(_, row_settings)| row_settings.keys).collect::<Vec<_>>(),
             [10_000, 100_000, 500_000]
         );
     }

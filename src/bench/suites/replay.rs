@@ -23,7 +23,8 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::trace_file::{AWAY, TraceError, read};
+use super::trace_file::{NODE_DISCONNECTED, TraceError, TraceSummary, read};
+use crate::arrivals::Arrival;
 use crate::limits::{BENCH_KEYS_MAX, BENCH_TRACE_STEPS_MAX, BENCH_VALUE_BYTES_MAX};
 use crate::load::operations::ChosenOperation;
 use crate::load::workload::{Op, PROFILE_FIELDS, Workload};
@@ -63,7 +64,7 @@ pub struct Step {
     /// Its site, from 1.
     pub site: u64,
     /// The operation.
-    pub task: ChosenOperation,
+    pub operation: ChosenOperation,
 }
 
 /// A trace that is ready for replaying.
@@ -78,13 +79,13 @@ pub struct Replay {
     /// The number of keys.
     pub keys: u64,
     /// Requests that cannot be replayed, by name.
-    pub left_out: BTreeMap<String, u64>,
+    pub skipped_requests: BTreeMap<String, u64>,
     /// The number of requests that the recording missed.
     pub missed: u64,
     /// Whether the recording is complete.
-    pub is_whole: bool,
+    pub is_complete: bool,
     /// Whether a node disconnected during the recording.
-    pub went_away: bool,
+    pub node_disconnected: bool,
     /// Whether clients instead of nodes determine the sites, because each key was used at only one
     /// node.
     pub by_leaders: bool,
@@ -116,7 +117,7 @@ enum Kind {
 impl Kind {
     /// Returns `None` for a request that cannot be replayed.
     fn of(record: &TraceRecord) -> Option<Self> {
-        let looked =
+        let was_read =
             record.if_match.is_some() || record.if_none_match.is_some() || record.context.is_some();
         Some(match (record.op.as_str(), record.kind.as_deref()) {
             ("get" | "head", _) => Self::Read,
@@ -125,14 +126,14 @@ impl Kind {
             ("patch", Some("set-remove")) => Self::TakeOut,
             ("patch", Some("merge" | "fields")) => Self::Field,
             ("patch", _) => Self::Rewrite,
-            ("put" | "delete", _) if looked => Self::Rewrite,
+            ("put" | "delete", _) if was_read => Self::Rewrite,
             ("put" | "delete", _) => Self::Write,
             _ => return None,
         })
     }
 
     /// Returns the workload whose changes are all of this kind.
-    const fn alone(self) -> Option<Workload> {
+    const fn workload(self) -> Option<Workload> {
         match self {
             Self::Read => None,
             Self::Write | Self::Rewrite => Some(Workload::YcsbF),
@@ -163,61 +164,73 @@ impl Replay {
     /// When the file is no trace, has no operation that can be replayed, or has too many.
     pub fn load(
         from: &mut impl BufRead,
-        (by, sites): (Sites, u64),
+        by: Sites,
+        sites: u64,
         speed: f64,
     ) -> Result<Self, TraceError> {
-        let mut rough = TraceReader::default();
-        let (head, missed, end) = read(from, |record| rough.take(&record))?;
+        let mut reader = TraceReader::default();
+        let TraceSummary { head, missed, end } = read(from, |record| reader.take(&record))?;
         // Clients that know the leaders send each request to the leader of its key, which does not
         // show their site.
-        let by_leaders = by == Sites::Auto && rough.nodes.len() > 1 && !rough.roams;
+        let by_leaders =
+            by == Sites::Auto && reader.nodes.len() > 1 && !reader.key_at_several_nodes;
         let by_node = match by {
-            Sites::Auto => rough.roams,
+            Sites::Auto => reader.key_at_several_nodes,
             Sites::Node => true,
             Sites::Client => false,
         };
-        let TraceReader { mut all, nodes, keys, left_out, .. } = rough;
-        let changes: Vec<_> = all.iter().filter_map(|one| one.kind.alone()).collect();
+        let TraceReader { mut all, nodes, keys, skipped_requests, .. } = reader;
+        let changes: Vec<_> = all.iter().filter_map(|step| step.kind.workload()).collect();
         let first = changes.first().copied().unwrap_or(Workload::YcsbF);
-        let is_one = changes.iter().all(|one| *one == first);
+        let is_one = changes.iter().all(|step| *step == first);
         let workload = if is_one { first } else { Workload::YcsbF };
-        all.sort_by_key(|one| one.at_us);
-        let begin = all.first().map_or(0, |one| one.at_us);
-        let step = |one: &RawStep| {
-            let who = if by_node { place(&nodes, one.node) } else { one.client };
-            let site = 1 + who % sites.max(1);
-            let micros = Duration::from_micros(one.at_us - begin);
+        all.sort_by_key(|step| step.at_us);
+        let begin = all.first().map_or(0, |step| step.at_us);
+        let to_step = |step: &RawStep| {
+            let origin = if by_node { node_index(&nodes, step.node) } else { step.client };
+            let site = 1 + origin % sites.max(1);
+            let micros = Duration::from_micros(step.at_us - begin);
             let at = Duration::try_from_secs_f64(micros.as_secs_f64() / speed);
-            let op = one.kind.op(workload, one.key, site - 1);
-            let task =
-                ChosenOperation { op, pick: xxh3_64(&one.at_us.to_le_bytes()), bytes: one.bytes };
-            Step { at: at.unwrap_or(Duration::MAX), site, task }
+            let op = step.kind.op(workload, step.key, site - 1);
+            let operation =
+                ChosenOperation { op, pick: xxh3_64(&step.at_us.to_le_bytes()), bytes: step.bytes };
+            Step { at: at.unwrap_or(Duration::MAX), site, operation }
         };
-        let steps: Vec<Step> = all.iter().map(step).collect();
+        let steps: Vec<Step> = all.iter().map(to_step).collect();
         if steps.is_empty() {
-            let skipped: Vec<_> = left_out.keys().map(String::as_str).collect();
+            let skipped: Vec<_> = skipped_requests.keys().map(String::as_str).collect();
             let skipped =
                 if skipped.is_empty() { "nothing".to_owned() } else { skipped.join(", ") };
             let text = format!("the trace has no reads and writes of keys: {skipped}");
             return Err(TraceError::Empty(text));
         }
         let keys = u64::try_from(keys.len()).unwrap_or(u64::MAX);
-        let is_whole = end.is_some();
-        let went_away = end.is_some_and(|end| end.end == AWAY);
-        Ok(Self { head, workload, steps, keys, left_out, missed, is_whole, went_away, by_leaders })
+        let is_complete = end.is_some();
+        let node_disconnected = end.is_some_and(|end| end.end == NODE_DISCONNECTED);
+        Ok(Self {
+            head,
+            workload,
+            steps,
+            keys,
+            skipped_requests,
+            missed,
+            is_complete,
+            node_disconnected,
+            by_leaders,
+        })
     }
 
     /// Returns its duration.
-    pub fn lasts(&self) -> Duration {
+    pub fn duration(&self) -> Duration {
         let last = self.steps.last().map_or(Duration::ZERO, |step| step.at);
         last.saturating_add(Duration::from_millis(1))
     }
 
     /// Returns a fingerprint of the operations: two traces that differ in any operation have
     /// different ones.
-    pub fn mark(&self) -> String {
+    pub fn fingerprint(&self) -> String {
         let mut hash = Xxh3::new();
-        for Step { at, site, task: ChosenOperation { op, pick, bytes } } in &self.steps {
+        for Step { at, site, operation: ChosenOperation { op, pick, bytes } } in &self.steps {
             hash.update(&at.as_nanos().to_le_bytes());
             hash.update(op.kind().as_bytes());
             for number in [*site, op.key(), *pick, u64::try_from(*bytes).unwrap_or(u64::MAX)] {
@@ -230,24 +243,25 @@ impl Replay {
     /// Returns the operations per second.
     #[allow(clippy::cast_precision_loss, reason = "there are far fewer than a float counts")]
     pub fn rate(&self) -> f64 {
-        self.steps.len() as f64 / self.lasts().as_secs_f64()
+        self.steps.len() as f64 / self.duration().as_secs_f64()
     }
 
     /// Returns the share of reads.
     #[allow(clippy::cast_precision_loss, reason = "there are far fewer than a float counts")]
     pub fn reads(&self) -> f64 {
-        let reads = self.steps.iter().filter(|step| matches!(step.task.op, Op::Read(_))).count();
+        let reads =
+            self.steps.iter().filter(|step| matches!(step.operation.op, Op::Read(_))).count();
         reads as f64 / self.steps.len().max(1) as f64
     }
 
     /// Returns the intended starts of its operations, each with its site.
-    pub fn plan(&self) -> Vec<(Duration, u64)> {
-        self.steps.iter().map(|step| (step.at, step.site)).collect()
+    pub fn plan(&self) -> Vec<Arrival> {
+        self.steps.iter().map(|step| Arrival { at: step.at, site: step.site }).collect()
     }
 }
 
 /// Returns the index of a node among those of the trace.
-fn place(nodes: &BTreeSet<u64>, node: u64) -> u64 {
+fn node_index(nodes: &BTreeSet<u64>, node: u64) -> u64 {
     u64::try_from(nodes.range(..node).count()).unwrap_or(0)
 }
 
@@ -259,22 +273,22 @@ struct TraceReader {
     /// The number of each key, and the first node that received a request for it.
     keys: BTreeMap<String, (u64, u64)>,
     /// Whether more than one node received requests for the same key.
-    roams: bool,
-    left_out: BTreeMap<String, u64>,
+    key_at_several_nodes: bool,
+    skipped_requests: BTreeMap<String, u64>,
 }
 
 impl TraceReader {
     fn take(&mut self, record: &TraceRecord) -> Result<(), TraceError> {
         let name = record.key.clone().or(record.key64.clone()).or(record.key_hash.clone());
         let (Some(kind), Some(name)) = (Kind::of(record), name) else {
-            *self.left_out.entry(record.op.clone()).or_default() += 1;
+            *self.skipped_requests.entry(record.op.clone()).or_default() += 1;
             return Ok(());
         };
         let next = |known: usize| u64::try_from(known).unwrap_or(u64::MAX);
         let node = record.node.unwrap_or(0);
         let key = next(self.keys.len());
         let (key, first) = *self.keys.entry(name).or_insert((key, node));
-        self.roams |= first != node;
+        self.key_at_several_nodes |= first != node;
         if key >= BENCH_KEYS_MAX || self.all.len() >= BENCH_TRACE_STEPS_MAX {
             return Err(TraceError::Empty(format!(
                 "the trace has more than {BENCH_TRACE_STEPS_MAX} requests or {BENCH_KEYS_MAX} keys: \
@@ -295,7 +309,7 @@ impl TraceReader {
 /// Describes which requests of a trace are replayed and which are not.
 impl fmt::Display for Replay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let seconds = self.lasts().as_secs_f64();
+        let seconds = self.duration().as_secs_f64();
         write!(
             f,
             "The trace is of the namespace \"{}\" ({}): {} requests to {} keys in {seconds:.1} s, {:.0} % \
@@ -307,7 +321,7 @@ impl fmt::Display for Replay {
             self.reads() * 100.0,
             self.workload,
         )?;
-        for (op, many) in &self.left_out {
+        for (op, many) in &self.skipped_requests {
             write!(f, " Not driven: {many} {op}.")?;
         }
         if self.by_leaders {
@@ -319,12 +333,12 @@ impl fmt::Display for Replay {
         if self.missed > 0 {
             write!(f, " {} requests are missing in the recording.", self.missed)?;
         }
-        if self.went_away {
+        if self.node_disconnected {
             f.write_str(
                 " A node went away while it was recorded: what it was asked then is missing.",
             )?;
         }
-        if !self.is_whole {
+        if !self.is_complete {
             f.write_str(" The recording was cut off.")?;
         }
         Ok(())
@@ -346,16 +360,16 @@ mod tests {
 
     fn load(lines: &[String], by: Sites) -> Result<Replay, TraceError> {
         let text = format!("{HEAD}\n{}\n", lines.join("\n"));
-        Replay::load(&mut text.as_bytes(), (by, 3), 2.0)
+        Replay::load(&mut text.as_bytes(), by, 3, 2.0)
     }
 
     fn ops(replay: &Replay) -> Vec<(u64, u64, Op)> {
         let micros = |at: Duration| u64::try_from(at.as_micros()).unwrap();
-        replay.steps.iter().map(|step| (micros(step.at), step.site, step.task.op)).collect()
+        replay.steps.iter().map(|step| (micros(step.at), step.site, step.operation.op)).collect()
     }
 
     #[test]
-    fn requests_are_driven_in_order_at_the_site_of_their_node_with_keys_by_number() {
+    fn requests_keep_their_order_site_and_key() {
         let lines = [
             line("put", 3_000, "a", r#","node":2"#),
             line("get", 1_000, "b", r#","node":1"#),
@@ -374,14 +388,14 @@ mod tests {
         ];
         assert_eq!(ops(&replay), expected);
         assert_eq!((replay.keys, replay.workload), (2, Workload::YcsbF));
-        assert_eq!(replay.steps[0].task.bytes, 50);
-        assert_eq!(replay.left_out, BTreeMap::from([("batch".to_owned(), 1)]));
-        let said = replay.to_string();
-        assert!(said.contains("1 batch") && said.contains("cut off"), "{said}");
+        assert_eq!(replay.steps[0].operation.bytes, 50);
+        assert_eq!(replay.skipped_requests, BTreeMap::from([("batch".to_owned(), 1)]));
+        let message = replay.to_string();
+        assert!(message.contains("1 batch") && message.contains("cut off"), "{message}");
     }
 
     #[test]
-    fn a_trace_of_one_node_is_spread_by_its_clients() {
+    fn single_node_trace_is_spread_by_client() {
         let from = |client| format!(r#","node":1,"client":"{client}""#);
         let lines: Vec<_> = (0..5).map(|n| line("get", n, "a", &from(n % 4))).collect();
         let sites = |by| {
@@ -393,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn where_the_leaders_are_says_nothing_of_sites() {
+    fn requests_to_leaders_are_spread_by_client() {
         let lines = [
             line("put", 0, "a", r#","node":1,"client":"x""#),
             line("put", 1, "b", r#","node":2,"client":"x""#),
@@ -401,28 +415,29 @@ mod tests {
         ];
         let sites = |lines: &[String], by| {
             let replay = load(lines, by).unwrap();
-            let said = replay.to_string().contains("--sites node");
-            (replay.steps.iter().map(|step| step.site).collect::<Vec<_>>(), said)
+            let message = replay.to_string().contains("--sites node");
+            (replay.steps.iter().map(|step| step.site).collect::<Vec<_>>(), message)
         };
         assert_eq!(sites(&lines, Sites::Auto), (vec![1, 1, 2], true));
         assert_eq!(sites(&lines, Sites::Node), (vec![1, 2, 2], false));
         // A key at two nodes: clients ask the node of their site.
-        let roams = [&lines[..], &[line("get", 3, "a", r#","node":2,"client":"x""#)]].concat();
-        assert_eq!(sites(&roams, Sites::Auto), (vec![1, 2, 2, 2], false));
+        let key_at_several_nodes =
+            [&lines[..], &[line("get", 3, "a", r#","node":2,"client":"x""#)]].concat();
+        assert_eq!(sites(&key_at_several_nodes, Sites::Auto), (vec![1, 2, 2, 2], false));
     }
 
     #[test]
-    fn a_trace_that_lacks_what_a_lost_node_was_asked_says_so() {
+    fn description_names_a_disconnected_node() {
         let end = |how: &str| format!(r#"{{"end":"{how}","records":1,"missed":0}}"#);
-        for (how, told) in [("time", false), (AWAY, true)] {
+        for (how, is_reported) in [("time", false), (NODE_DISCONNECTED, true)] {
             let replay = load(&[line("put", 1, "a", ""), end(how)], Sites::Auto).unwrap();
-            assert_eq!(replay.to_string().contains("went away"), told, "{how}");
-            assert!(replay.is_whole);
+            assert_eq!(replay.to_string().contains("went away"), is_reported, "{how}");
+            assert!(replay.is_complete);
         }
     }
 
     #[test]
-    fn changes_of_one_kind_are_driven_as_what_they_are() {
+    fn uniform_changes_select_their_workload() {
         for (kind, workload, op) in [
             ("add", Workload::Counter, Op::Add(0)),
             ("set-add", Workload::Cart, Op::PutIn(0)),
@@ -432,25 +447,25 @@ mod tests {
             let kind = format!(r#","kind":"{kind}""#);
             let lines = [line("get", 0, "a", ""), line("patch", 1, "a", &kind)];
             let replay = load(&lines, Sites::Auto).unwrap();
-            assert_eq!((replay.workload, replay.steps[1].task.op), (workload, op), "{kind}");
+            assert_eq!((replay.workload, replay.steps[1].operation.op), (workload, op), "{kind}");
         }
     }
 
     #[test]
-    fn what_is_driven_otherwise_has_another_mark_and_the_slowest_has_an_end() {
+    fn fingerprint_differs_and_duration_saturates() {
         let lines =
             |at| [line("put", 1, "a", r#","node":1"#), line("put", at, "a", r#","node":2"#)];
-        let mark = |at, by| load(&lines(at), by).unwrap().mark();
-        assert_eq!(mark(9, Sites::Node), mark(9, Sites::Auto));
-        assert_ne!(mark(9, Sites::Node), mark(9, Sites::Client));
-        assert_ne!(mark(9, Sites::Node), mark(7, Sites::Node));
+        let fingerprint = |at, by| load(&lines(at), by).unwrap().fingerprint();
+        assert_eq!(fingerprint(9, Sites::Node), fingerprint(9, Sites::Auto));
+        assert_ne!(fingerprint(9, Sites::Node), fingerprint(9, Sites::Client));
+        assert_ne!(fingerprint(9, Sites::Node), fingerprint(7, Sites::Node));
         let text = format!("{HEAD}\n{}\n", lines(9).join("\n"));
-        let slow = Replay::load(&mut text.as_bytes(), (Sites::Auto, 3), f64::MIN_POSITIVE).unwrap();
-        assert_eq!(slow.lasts(), Duration::MAX);
+        let slow = Replay::load(&mut text.as_bytes(), Sites::Auto, 3, f64::MIN_POSITIVE).unwrap();
+        assert_eq!(slow.duration(), Duration::MAX);
     }
 
     #[test]
-    fn a_trace_without_anything_to_drive_is_refused() {
+    fn trace_without_reads_or_writes_is_refused() {
         let error = load(&[line("txn", 1, "", "")], Sites::Auto).unwrap_err().to_string();
         assert!(error.contains("txn"), "{error}");
     }

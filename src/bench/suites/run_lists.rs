@@ -60,13 +60,13 @@ const RATE_OF_SUMS: f64 = 150.0;
 const RTTS: [u64; 4] = [0, 10, 80, 200];
 
 /// Returns the runs that answer the main questions in a few minutes.
-pub fn quick(choices: &RunListOptions) -> Vec<RunSpec> {
+pub fn quick(options: &RunListOptions) -> Vec<RunSpec> {
     use Mode::{Counter, Linearizable, LinearizableSession, Lww, LwwAck2, Map, Mv, Set};
-    let lasts = choices.seconds.unwrap_or(Duration::from_millis(3_500));
+    let duration = options.seconds.unwrap_or(Duration::from_millis(3_500));
     let mut runs = Vec::new();
     for rtt in [0, 80] {
         let mut add = |workload, modes: &[Mode]| {
-            runs.extend(modes.iter().map(|mode| one(*mode, workload, rtt, Fault::None, lasts)));
+            runs.extend(modes.iter().map(|mode| spec(*mode, workload, rtt, Fault::None, duration)));
         };
         add(Workload::YcsbA, &[Linearizable, LinearizableSession, Lww, LwwAck2, Mv]);
         add(Workload::YcsbF, &[Lww]);
@@ -75,16 +75,16 @@ pub fn quick(choices: &RunListOptions) -> Vec<RunSpec> {
         add(Workload::Profile, &[Lww, Map]);
         add(Workload::Inventory, &[Linearizable, Counter]);
     }
-    let partition = choices.seconds.map_or(Duration::from_secs(12), |lasts| lasts * 3);
+    let partition = options.seconds.map_or(Duration::from_secs(12), |duration| duration * 3);
     for mode in [Linearizable, Lww] {
-        runs.push(one(mode, Workload::YcsbA, 10, Fault::Partition, partition));
+        runs.push(spec(mode, Workload::YcsbA, 10, Fault::Partition, partition));
     }
-    settle(runs, choices)
+    apply_options(runs, options)
 }
 
 /// Returns all runs, with each mode where it is possible.
-pub fn full(choices: &RunListOptions) -> Vec<RunSpec> {
-    let lasts = choices.seconds.unwrap_or(Duration::from_secs(20));
+pub fn full(options: &RunListOptions) -> Vec<RunSpec> {
+    let duration = options.seconds.unwrap_or(Duration::from_secs(20));
     let mut runs = Vec::new();
     for rtt in RTTS {
         for workload in Workload::ALL {
@@ -95,21 +95,21 @@ pub fn full(choices: &RunListOptions) -> Vec<RunSpec> {
                 continue;
             }
             for mode in Mode::ALL.into_iter().filter(|mode| workload.fits(*mode)) {
-                runs.push(one(mode, workload, rtt, Fault::None, lasts));
+                runs.push(spec(mode, workload, rtt, Fault::None, duration));
             }
         }
         if rtt == 80 {
             // Losses by write rate.
             for rate in [30.0, 100.0, 1_000.0, 2_000.0] {
-                let rewrites = one(Mode::Lww, Workload::YcsbF, rtt, Fault::None, lasts);
+                let rewrites = spec(Mode::Lww, Workload::YcsbF, rtt, Fault::None, duration);
                 runs.push(RunSpec { load: open(rate), ..rewrites });
             }
         }
     }
-    let minute = choices.seconds.map_or(Duration::from_secs(60), |lasts| lasts * 3);
-    for fault in [Fault::Partition, Fault::NodeDown, Fault::ClockOff] {
+    let minute = options.seconds.map_or(Duration::from_secs(60), |duration| duration * 3);
+    for fault in [Fault::Partition, Fault::NodeDown, Fault::ClockSkew] {
         for mode in [Mode::Linearizable, Mode::Lww, Mode::LwwAck2, Mode::Mv] {
-            runs.push(one(mode, Workload::YcsbA, 10, fault, minute));
+            runs.push(spec(mode, Workload::YcsbA, 10, fault, minute));
         }
         for (mode, workload) in [
             (Mode::Lww, Workload::YcsbF),
@@ -118,18 +118,18 @@ pub fn full(choices: &RunListOptions) -> Vec<RunSpec> {
             (Mode::Set, Workload::Cart),
             (Mode::Counter, Workload::Inventory),
         ] {
-            runs.push(one(mode, workload, 10, fault, minute));
+            runs.push(spec(mode, workload, 10, fault, minute));
         }
     }
     for mode in [Mode::Linearizable, Mode::Lww, Mode::LwwAck2] {
-        runs.push(one(mode, Workload::YcsbA, 10, Fault::Shattered, minute));
+        runs.push(spec(mode, Workload::YcsbA, 10, Fault::FullPartition, minute));
     }
     for mode in [Mode::Lww, Mode::Mv] {
         // The time until all nodes are equal, by the duration of a partition.
         runs.extend(LENGTHS.map(|seconds| cut(mode, seconds)));
     }
-    runs.extend(topologies(lasts));
-    settle(runs, choices)
+    runs.extend(topologies(duration));
+    apply_options(runs, options)
 }
 
 /// The durations of these partitions, in seconds.
@@ -138,26 +138,26 @@ const LENGTHS: [u64; 3] = [5, 15, 30];
 /// Returns a run with a partition of this duration, and a few seconds before and after it.
 fn cut(mode: Mode, seconds: u64) -> RunSpec {
     let cut = Duration::from_secs(seconds);
-    let lasts = cut + Duration::from_secs(6);
-    RunSpec { cut: Some(cut), ..one(mode, Workload::YcsbA, 10, Fault::Partition, lasts) }
+    let duration = cut + Duration::from_secs(6);
+    RunSpec { cut: Some(cut), ..spec(mode, Workload::YcsbA, 10, Fault::Partition, duration) }
 }
 
 /// Returns runs that measure the traffic between five nodes, by topology. With three nodes, a ring
 /// is a mesh.
-fn topologies(lasts: Duration) -> impl Iterator<Item = RunSpec> {
+fn topologies(duration: Duration) -> impl Iterator<Item = RunSpec> {
     Topology::ALL.into_iter().map(move |topology| {
-        let writes = one(Mode::Lww, Workload::YcsbA, 10, Fault::None, lasts);
+        let writes = spec(Mode::Lww, Workload::YcsbA, 10, Fault::None, duration);
         RunSpec { topology, nodes: Some(5), ..writes }
     })
 }
 
-fn one(mode: Mode, workload: Workload, rtt_ms: u64, fault: Fault, lasts: Duration) -> RunSpec {
+fn spec(mode: Mode, workload: Workload, rtt_ms: u64, fault: Fault, duration: Duration) -> RunSpec {
     let sums = matches!(workload, Workload::Counter | Workload::Inventory);
     let rate = if sums { RATE_OF_SUMS } else { RATE };
     RunSpec {
         rtt: Duration::from_millis(rtt_ms),
         fault,
-        ..RunSpec::usual(mode, workload, open(rate), lasts)
+        ..RunSpec::with_defaults(mode, workload, open(rate), duration)
     }
 }
 
@@ -176,7 +176,7 @@ pub fn replay(trace: &Arc<Replay>, modes: &[Mode], rtts: &[Duration], seed: u64)
                 warmup: Duration::ZERO,
                 // The same seed for all, so that they differ only in their mode.
                 seed,
-                ..RunSpec::usual(mode, workload, open(trace.rate()), trace.lasts())
+                ..RunSpec::with_defaults(mode, workload, open(trace.rate()), trace.duration())
             });
         }
     }
@@ -184,23 +184,27 @@ pub fn replay(trace: &Arc<Replay>, modes: &[Mode], rtts: &[Duration], seed: u64)
 }
 
 /// Applies the options to the list, and gives each run its own seed.
-fn settle(runs: Vec<RunSpec>, choices: &RunListOptions) -> Vec<RunSpec> {
-    fn among<T: PartialEq>(some: &[T], one: &T) -> bool {
-        some.is_empty() || some.contains(one)
+fn apply_options(runs: Vec<RunSpec>, options: &RunListOptions) -> Vec<RunSpec> {
+    fn is_selected<T: PartialEq>(some: &[T], value: &T) -> bool {
+        some.is_empty() || some.contains(value)
     }
-    let mut kept: Vec<RunSpec> = runs
+    let mut selected: Vec<RunSpec> = runs
         .into_iter()
-        .filter(|run| among(&choices.modes, &run.mode) && among(&choices.workloads, &run.workload))
-        .filter(|run| among(&choices.rtts, &run.rtt) && among(&choices.faults, &run.fault))
+        .filter(|run| {
+            is_selected(&options.modes, &run.mode) && is_selected(&options.workloads, &run.workload)
+        })
+        .filter(|run| {
+            is_selected(&options.rtts, &run.rtt) && is_selected(&options.faults, &run.fault)
+        })
         .collect();
-    for run in &mut kept {
-        run.load = choices.rate.map_or(run.load, open);
+    for run in &mut selected {
+        run.load = options.rate.map_or(run.load, open);
     }
-    let times = usize::try_from(choices.times).unwrap_or(1).max(1);
-    let repeated = kept.into_iter().flat_map(|run| std::iter::repeat_n(run, times));
+    let times = usize::try_from(options.times).unwrap_or(1).max(1);
+    let repeated = selected.into_iter().flat_map(|run| std::iter::repeat_n(run, times));
     (1..)
         .zip(repeated)
-        .map(|(number, run)| RunSpec { seed: choices.seed.wrapping_mul(1_000_003) + number, ..run })
+        .map(|(number, run)| RunSpec { seed: options.seed.wrapping_mul(1_000_003) + number, ..run })
         .collect()
 }
 
@@ -219,8 +223,8 @@ pub fn estimate<'a>(runs: impl Iterator<Item = &'a RunSpec>) -> f64 {
         }
         // The verification requests each write's fate, and distant sites need some time to become
         // equal.
-        let after = 1.5 + run.lasts.as_secs_f64() / 10.0 + run.rtt.as_secs_f64() * 4.0;
-        seconds += (run.warmup + run.lasts).as_secs_f64() + after;
+        let after = 1.5 + run.duration.as_secs_f64() / 10.0 + run.rtt.as_secs_f64() * 4.0;
+        seconds += (run.warmup + run.duration).as_secs_f64() + after;
     }
     seconds
 }
@@ -230,10 +234,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_run_of_both_lists_makes_sense_and_quick_is_quick() {
+    fn lists_are_valid_and_the_quick_one_is_short() {
         let (quick, full) = (quick(&RunListOptions::default()), full(&RunListOptions::default()));
         for run in quick.iter().chain(&full) {
-            assert_eq!(run.objection(), None, "{}", run.name());
+            assert_eq!(run.validation_error(), None, "{}", run.name());
         }
         assert!(estimate(quick.iter()) < 270.0, "{}", estimate(quick.iter()));
         assert!(full.len() > 100, "{}", full.len());
@@ -245,8 +249,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_chosen_is_kept_and_each_run_has_its_seed() {
-        let choices = RunListOptions {
+    fn options_select_runs_with_distinct_seeds() {
+        let options = RunListOptions {
             modes: vec![Mode::Lww],
             workloads: vec![Workload::YcsbF],
             rtts: vec![Duration::from_millis(80)],
@@ -255,7 +259,7 @@ mod tests {
             seed: 9,
             ..RunListOptions::default()
         };
-        let runs = quick(&choices);
+        let runs = quick(&options);
         assert_eq!(runs.len(), 3);
         assert!(runs.iter().all(|run| run.load == open(50.0)));
         let seeds: std::collections::BTreeSet<_> = runs.iter().map(|run| run.seed).collect();

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use super::etcd::clusters::GROUPS;
 use super::etcd::table::Spread;
 use super::filled_cluster::{FilledCluster, LoadResult, RowSettings};
-use crate::fast_load::driver::{Load, spent};
+use crate::fast_load::driver::{Load, total_cpu_us};
 use crate::fast_load::tetrarch::ClientBehaviour;
 use crate::progress::{Progress, ProgressEvent};
 use crate::resource_usage;
@@ -34,7 +34,7 @@ use tetrarch_runtime::Env;
 pub const VERSION: u32 = 1;
 
 /// The time until nodes have finished the work that follows filling.
-const SETTLES: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// The time before each load counts: connections are established, and caches filled.
 const WARMUP: Duration = Duration::from_millis(500);
@@ -150,24 +150,25 @@ pub async fn measure(
         ..SecurityReport::default()
     };
     let mut all = start(settings, env, progress).await?;
-    sleep(SETTLES).await;
+    sleep(SETTLE_TIME).await;
     for round in 1..=settings.rounds {
         for at in 0..all.len() {
             let name = all.get(at).map_or("", |measured| measured.name);
-            let doing = format!("round {round} of {}: {name}", settings.rounds);
-            progress.say(ProgressEvent::Doing(doing));
+            let step = format!("round {round} of {}: {name}", settings.rounds);
+            progress.on_event(ProgressEvent::Step(step));
             let idle: Vec<u32> = (0..)
                 .zip(&all)
                 .filter(|(other, _)| *other != at)
                 .flat_map(|(_, measured)| measured.cluster.pids().to_vec())
                 .collect();
-            let (began, before) = (env.clock.now(), spent(&idle));
+            let (began, before) = (env.clock.now(), total_cpu_us(&idle));
             if let Some(measured) = all.get_mut(at) {
                 measured.round(settings).await?;
             }
             let took = env.clock.now().since(began).as_secs_f64();
-            let used =
-                spent(&idle).zip(before).and_then(|(after, before)| after.checked_sub(before));
+            let used = total_cpu_us(&idle)
+                .zip(before)
+                .and_then(|(after, before)| after.checked_sub(before));
             let used = used.map(|us| Duration::from_micros(us).as_secs_f64() / took * 100.0);
             report.idle_cpu_percent =
                 report.idle_cpu_percent.into_iter().chain(used).reduce(f64::max);
@@ -181,7 +182,7 @@ pub async fn measure(
             .remarks
             .extend(reasons.take(1).map(|why| format!("{name}: some requests failed: {why}")));
         let (put, get) = (summary(&measured.put, &plain.0), summary(&measured.get, &plain.1));
-        let wrong = measured.wrong + measured.cluster.verify_and_stop().await.1;
+        let wrong = measured.wrong + measured.cluster.verify_and_stop().await.wrong;
         report.rows.push(Row { protection: name.to_owned(), put, get, wrong });
     }
     match env.tasks.failure() {
@@ -196,13 +197,13 @@ async fn start(
     progress: &dyn Progress,
 ) -> Result<Vec<Measured>, String> {
     let Settings { connections, keys, value_bytes, http2, .. } = *settings;
-    let size = RowSettings { groups: GROUPS, value_bytes, connections, keys };
-    let behaviour = ClientBehaviour { pinned: false, named: false, http2 };
+    let row_settings = RowSettings { groups: GROUPS, value_bytes, connections, keys };
+    let behaviour = ClientBehaviour { pinned: false, idempotency_keys: false, http2 };
     let mut all = Vec::new();
     for (number, (name, protection)) in (1..).zip(CLUSTERS) {
-        progress.say(ProgressEvent::Doing(format!("starting and filling: {name}")));
+        progress.on_event(ProgressEvent::Step(format!("starting and filling: {name}")));
         let root = settings.root.join(format!("security-{number}"));
-        let cluster = FilledCluster::start(root, size, (behaviour, protection), env).await?;
+        let cluster = FilledCluster::start(root, row_settings, behaviour, protection, env).await?;
         all.push(Measured { name, cluster, put: Vec::new(), get: Vec::new(), wrong: 0 });
     }
     Ok(all)
@@ -211,10 +212,11 @@ async fn start(
 impl Measured {
     async fn round(&mut self, settings: &Settings) -> Result<(), String> {
         for (puts, results) in [(100, &mut self.put), (0, &mut self.get)] {
-            let load = Load::Closed(settings.connections, puts, settings.seconds);
-            let done = self.cluster.run(WARMUP, load).await?;
-            self.wrong += done.wrong;
-            results.push(LoadResult::of(&done));
+            let load =
+                Load::Closed { callers: settings.connections, puts, duration: settings.seconds };
+            let result = self.cluster.run(WARMUP, load).await?;
+            self.wrong += result.wrong;
+            results.push(LoadResult::of(&result));
         }
         Ok(())
     }
@@ -239,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_round_is_compared_with_the_plain_load_of_the_same_round() {
+    fn ratios_compare_loads_of_the_same_round() {
         let loads = |speeds: [f64; 3]| {
             speeds.map(|per_second| LoadResult { per_second, ..LoadResult::default() })
         };

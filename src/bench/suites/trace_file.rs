@@ -57,13 +57,24 @@ pub enum TraceError {
 #[derive(Clone, Debug)]
 pub struct Bounds {
     /// The duration.
-    pub lasts: Duration,
+    pub duration: Duration,
     /// The number of requests at each node.
     pub records: u64,
     /// The size of the file.
     pub bytes: u64,
     /// The salt of the hashes that replace keys; `None` leaves the keys as they are.
     pub salt: Option<String>,
+}
+
+impl Bounds {
+    /// Returns the request for each node.
+    fn request(&self) -> TraceRequest {
+        TraceRequest {
+            lasts: Some(self.duration),
+            records: Some(self.records),
+            salt: self.salt.clone(),
+        }
+    }
 }
 
 /// The result of a recording.
@@ -78,13 +89,13 @@ pub struct Recorded {
 }
 
 /// The reason for the end of a recording that lacks requests of a disconnected node.
-pub(crate) const AWAY: &str = "a node went away";
+pub(crate) const NODE_DISCONNECTED: &str = "a node went away";
 
 impl Recorded {
     /// Records the end of a part. An incomplete part makes the whole recording incomplete.
-    fn ended(&mut self, how: &str) {
-        if self.end != AWAY {
-            how.clone_into(&mut self.end);
+    fn ended(&mut self, reason: &str) {
+        if self.end != NODE_DISCONNECTED {
+            reason.clone_into(&mut self.end);
         }
     }
 }
@@ -97,7 +108,8 @@ impl Recorded {
 /// part.
 pub async fn record(
     nodes: &[Client],
-    (namespace, mode): (&str, &str),
+    namespace: &str,
+    mode: &str,
     bounds: &Bounds,
     out: &mut (impl Write + Send),
     stop: impl Future<Output = ()>,
@@ -107,9 +119,8 @@ pub async fn record(
     for node in nodes {
         let endpoint = node.endpoints().first().cloned().unwrap_or_default();
         let failed = |source| TraceError::Node { endpoint: endpoint.clone(), source };
-        let (lasts, records) = (Some(bounds.lasts), Some(bounds.records));
-        let request = TraceRequest { lasts, records, salt: bounds.salt.clone() };
-        let (head, lines) = node.trace(namespace, &request).await.map_err(failed)?;
+
+        let (head, lines) = node.trace(namespace, &bounds.request()).await.map_err(failed)?;
         streams.push(Box::pin(lines.map({
             let head = head.clone();
             move |line| (head.clone(), line)
@@ -128,7 +139,7 @@ pub async fn record(
     };
     let mut file = File { out, bytes: 0 };
     file.line(&head)?;
-    let mut told = Recorded { end: "time".to_owned(), ..Recorded::default() };
+    let mut recorded = Recorded { end: "time".to_owned(), ..Recorded::default() };
     let mut all = stream::select_all(streams);
     let mut stop = std::pin::pin!(stop);
     // If the recorder is killed, only the last moment is missing.
@@ -141,7 +152,7 @@ pub async fn record(
                 continue;
             }
             () = &mut stop => {
-                told.ended("stopped");
+                recorded.ended("stopped");
                 break;
             }
         };
@@ -151,25 +162,26 @@ pub async fn record(
                 let later = head.began_ms.saturating_sub(began_ms).saturating_mul(1_000);
                 let at_us = record.at_us.saturating_add(later);
                 file.line(&TraceRecord { node: head.node, at_us, ..record })?;
-                told.records += 1;
+                recorded.records += 1;
             }
             Ok(TraceLine::Missed(TraceMissed { missed })) => {
-                told.missed += missed;
+                recorded.missed += missed;
                 file.line(&TraceMissed { missed })?;
             }
-            Ok(TraceLine::End(end)) => told.ended(&end.end),
+            Ok(TraceLine::End(end)) => recorded.ended(&end.end),
             Ok(TraceLine::Head(_)) => {}
-            Err(_) => told.ended(AWAY),
+            Err(_) => recorded.ended(NODE_DISCONNECTED),
         }
         if file.bytes >= bounds.bytes {
-            told.ended("bytes");
+            recorded.ended("bytes");
             break;
         }
     }
-    let end = TraceEnd { end: told.end.clone(), records: told.records, missed: told.missed };
+    let end =
+        TraceEnd { end: recorded.end.clone(), records: recorded.records, missed: recorded.missed };
     file.line(&end)?;
     file.out.flush()?;
-    Ok(told)
+    Ok(recorded)
 }
 
 struct File<'a, W> {
@@ -187,8 +199,18 @@ impl<W: Write> File<'_, W> {
     }
 }
 
-/// Reads a trace and passes on each request; returns how many requests are missing, and whether the
-/// trace is complete.
+/// What a trace contains besides its requests.
+#[derive(Clone, Debug)]
+pub struct TraceSummary {
+    /// The first line.
+    pub head: TraceHead,
+    /// The number of missing requests.
+    pub missed: u64,
+    /// The last line; `None` if the trace is incomplete.
+    pub end: Option<TraceEnd>,
+}
+
+/// Reads a trace and passes on each request.
 ///
 /// # Errors
 ///
@@ -196,7 +218,7 @@ impl<W: Write> File<'_, W> {
 pub fn read(
     from: &mut impl BufRead,
     mut take: impl FnMut(TraceRecord) -> Result<(), TraceError>,
-) -> Result<(TraceHead, u64, Option<TraceEnd>), TraceError> {
+) -> Result<TraceSummary, TraceError> {
     let mut head: Option<TraceHead> = None;
     // Counted here, because an incomplete file has no total.
     let mut missing: u64 = 0;
@@ -209,7 +231,7 @@ pub fn read(
         if text.is_empty() {
             break;
         }
-        let is_whole = text.last() == Some(&b'\n');
+        let is_complete = text.last() == Some(&b'\n');
         match serde_json::from_slice::<TraceLine>(&text) {
             Ok(TraceLine::Head(first)) if head.is_none() => {
                 if first.trace != TRACE_VERSION {
@@ -223,12 +245,12 @@ pub fn read(
             Ok(TraceLine::Missed(gap)) => missing = missing.saturating_add(gap.missed),
             Ok(TraceLine::End(last)) => end = Some(last),
             // The program that wrote it was killed during this line.
-            Err(_) if !is_whole && text.len() < BENCH_TRACE_LINE_BYTES_MAX => break,
+            Err(_) if !is_complete && text.len() < BENCH_TRACE_LINE_BYTES_MAX => break,
             Err(error) => return Err(wrong(&error.to_string())),
         }
     }
     let head = head.ok_or_else(|| TraceError::Empty("the trace is empty".to_owned()))?;
-    Ok((head, missing, end))
+    Ok(TraceSummary { head, missed: missing, end })
 }
 
 #[cfg(test)]
@@ -239,38 +261,42 @@ mod tests {
     const PUT: &str = r#"{"op":"put","at_us":1,"took_us":2,"key":"k","bytes":3,"status":201,"outcome":"applied"}"#;
 
     fn read_all(text: &str) -> Result<(usize, u64, Option<TraceEnd>), TraceError> {
-        let mut many = 0;
-        let (head, missing, end) = read(&mut text.as_bytes(), |record| {
+        let mut count = 0;
+        let TraceSummary { head, missed: missing, end } = read(&mut text.as_bytes(), |record| {
             assert_eq!((record.op.as_str(), record.bytes), ("put", 3));
-            many += 1;
+            count += 1;
             Ok(())
         })?;
         assert_eq!(head.namespace, "n");
-        Ok((many, missing, end))
+        Ok((count, missing, end))
     }
 
     #[test]
-    fn a_trace_reads_back_and_one_that_was_cut_off_as_far_as_it_goes() {
+    fn complete_and_truncated_traces_are_read() {
         let end = r#"{"end":"time","records":2,"missed":4}"#;
         let whole = format!("{HEAD}\n{PUT}\n{{\"missed\":4}}\n{PUT}\n{end}\n");
-        let (many, missing, told) = read_all(&whole).unwrap();
-        assert_eq!((many, missing, told.map(|end| end.missed)), (2, 4, Some(4)));
+        let (count, missing, recorded) = read_all(&whole).unwrap();
+        assert_eq!((count, missing, recorded.map(|end| end.missed)), (2, 4, Some(4)));
         let cut = format!("{HEAD}\n{PUT}\n{{\"missed\":7}}\n{}", &PUT[..20]);
         assert_eq!(read_all(&cut).unwrap(), (1, 7, None));
     }
 
     #[test]
-    fn that_a_node_went_away_is_told_however_the_others_ended() {
-        for how in [["time", AWAY], [AWAY, "time"], [AWAY, "stopped"]] {
-            let mut told = Recorded::default();
-            how.iter().for_each(|how| told.ended(how));
-            assert_eq!(told.end, AWAY, "{how:?}");
+    fn disconnection_overrides_other_end_reasons() {
+        for reasons in [
+            ["time", NODE_DISCONNECTED],
+            [NODE_DISCONNECTED, "time"],
+            [NODE_DISCONNECTED, "stopped"],
+        ] {
+            let mut recorded = Recorded::default();
+            reasons.iter().for_each(|reason| recorded.ended(reason));
+            assert_eq!(recorded.end, NODE_DISCONNECTED, "{reasons:?}");
         }
     }
 
     #[test]
-    fn what_is_no_trace_is_refused_with_the_line() {
-        for (text, said) in [
+    fn invalid_trace_is_refused_with_its_line() {
+        for (text, message) in [
             (String::new(), "empty"),
             (format!("{PUT}\n"), "line 1"),
             (format!("{HEAD}\nnonsense\n{PUT}\n"), "line 2"),
@@ -279,7 +305,7 @@ mod tests {
             (format!("{HEAD}\n{}\n", "x".repeat(BENCH_TRACE_LINE_BYTES_MAX)), "line 2"),
         ] {
             let error = read_all(&text).unwrap_err().to_string();
-            assert!(error.contains(said), "{error}");
+            assert!(error.contains(message), "{error}");
         }
     }
 }

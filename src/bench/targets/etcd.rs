@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::etcd_client::messages::MemberStatus;
 use crate::etcd_client::{EtcdCaller, EtcdClient};
-use crate::targets::{Change, OperationError, ReadView, Replaces, Shown, Target, WriteAck};
+use crate::targets::{Change, OperationError, ReadValue, ReadView, Replaces, Target, WriteAck};
 use tetrarch_runtime::Env;
 
 /// The members of an etcd cluster, each a site.
@@ -47,8 +47,8 @@ impl Target for Etcd {
     async fn read(&self, site: u64, key: &str) -> Result<ReadView, OperationError> {
         let mut caller = self.caller(site);
         let Some(found) = caller.get(key.as_bytes()).await? else { return Ok(ReadView::default()) };
-        let shown = Shown { value: Bytes::copy_from_slice(found.value), name: None };
-        Ok(ReadView { values: vec![shown], token: Some(found.mod_revision.to_string()) })
+        let read_value = ReadValue { value: Bytes::copy_from_slice(found.value), name: None };
+        Ok(ReadView { values: vec![read_value], token: Some(found.mod_revision.to_string()) })
     }
 
     async fn write(
@@ -56,15 +56,16 @@ impl Target for Etcd {
         site: u64,
         key: &str,
         value: Bytes,
-        over: Replaces<'_>,
+        replaces: Replaces<'_>,
     ) -> Result<WriteAck, OperationError> {
         let (mut caller, key) = (self.caller(site), key.as_bytes());
-        let revision = match over {
+        let revision = match replaces {
             Replaces::Anything => caller.put(key, &value).await?,
-            Replaces::Seen(seen) => {
+            Replaces::Seen(view) => {
                 // A missing key has revision 0.
-                let seen = seen.token.as_deref().and_then(|token| token.parse().ok()).unwrap_or(0);
-                caller.put_if_unchanged(key, &value, seen).await?
+                let revision =
+                    view.token.as_deref().and_then(|token| token.parse().ok()).unwrap_or(0);
+                caller.put_if_unchanged(key, &value, revision).await?
             }
         };
         Ok(WriteAck { order: Some(revision), ..WriteAck::default() })
@@ -85,7 +86,7 @@ impl Target for Etcd {
 /// # Errors
 ///
 /// When a URL is not valid, or a member does not answer.
-pub(crate) async fn reach(urls: &[String], env: &Env) -> Result<(Arc<Etcd>, String), String> {
+pub(crate) async fn connect(urls: &[String], env: &Env) -> Result<(Arc<Etcd>, String), String> {
     let client = EtcdClient::new(urls, env)?;
     let etcd = Arc::new(Etcd { client, calls: AtomicUsize::new(0) });
     let mut version = String::new();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use crate::limits::BENCH_OP_MAX;
-use crate::targets::{Change, OperationError, ReadView, Replaces, Shown, Target, WriteAck};
+use crate::targets::{Change, OperationError, ReadValue, ReadView, Replaces, Target, WriteAck};
 
 /// The members of an etcd cluster, each a site.
 #[derive(Debug)]
@@ -38,12 +38,12 @@ impl Gateway {
             true => OperationError::not_applied(error),
             false => OperationError::unknown(error),
         };
-        let answer = sent.map_err(unknown)?;
-        let status = answer.status();
+        let response = sent.map_err(unknown)?;
+        let status = response.status();
         if status.is_success() {
-            return answer.json().await.map_err(unknown);
+            return response.json().await.map_err(unknown);
         }
-        let text = format!("{status}: {}", answer.text().await.unwrap_or_default());
+        let text = format!("{status}: {}", response.text().await.unwrap_or_default());
         // 400 and 429 are refusals; 503 and 504 may come after the proposal.
         Err(if status.is_client_error() {
             OperationError::NotApplied(text)
@@ -53,9 +53,9 @@ impl Gateway {
     }
 }
 
-fn acked(answer: &Value) -> WriteAck {
+fn write_ack(response: &Value) -> WriteAck {
     // The gateway's JSON has 64-bit numbers as strings.
-    let revision = answer.pointer("/header/revision").and_then(Value::as_str);
+    let revision = response.pointer("/header/revision").and_then(Value::as_str);
     WriteAck { order: revision.and_then(|text| text.parse().ok()), ..WriteAck::default() }
 }
 
@@ -63,13 +63,16 @@ fn put(key: &str, value: &Bytes) -> Value {
     json!({ "key": STANDARD.encode(key), "value": STANDARD.encode(value) })
 }
 
-fn seen(answer: &Value) -> ReadView {
-    let found = answer.pointer("/kvs/0");
+fn view_of(response: &Value) -> ReadView {
+    let found = response.pointer("/kvs/0");
     let text = |name: &str| found.and_then(|kv| kv.get(name)).and_then(Value::as_str);
     // Empty fields, such as an empty value, are omitted.
     let value = text("value").and_then(|value| STANDARD.decode(value).ok()).unwrap_or_default();
-    let shown = found.map(|_| Shown { value: value.into(), name: None });
-    ReadView { values: shown.into_iter().collect(), token: text("mod_revision").map(str::to_owned) }
+    let read_value = found.map(|_| ReadValue { value: value.into(), name: None });
+    ReadView {
+        values: read_value.into_iter().collect(),
+        token: text("mod_revision").map(str::to_owned),
+    }
 }
 
 #[async_trait]
@@ -79,8 +82,8 @@ impl Target for Gateway {
     }
 
     async fn read(&self, site: u64, key: &str) -> Result<ReadView, OperationError> {
-        let answer = self.post(site, "range", &json!({ "key": STANDARD.encode(key) })).await;
-        answer.map(|answer| seen(&answer)).map_err(OperationError::of_read)
+        let response = self.post(site, "range", &json!({ "key": STANDARD.encode(key) })).await;
+        response.map(|response| view_of(&response)).map_err(OperationError::of_read)
     }
 
     async fn write(
@@ -88,20 +91,20 @@ impl Target for Gateway {
         site: u64,
         key: &str,
         value: Bytes,
-        over: Replaces<'_>,
+        replaces: Replaces<'_>,
     ) -> Result<WriteAck, OperationError> {
         let put = put(key, &value);
-        let Replaces::Seen(seen) = over else {
-            return self.post(site, "put", &put).await.map(|answer| acked(&answer));
+        let Replaces::Seen(view) = replaces else {
+            return self.post(site, "put", &put).await.map(|response| write_ack(&response));
         };
-        let revision = seen.token.as_deref().unwrap_or("0");
-        let still =
+        let revision = view.token.as_deref().unwrap_or("0");
+        let unchanged =
             json!({ "key": STANDARD.encode(key), "target": "MOD", "mod_revision": revision });
-        let ask = json!({ "compare": [still], "success": [{ "request_put": put }] });
-        let answer = self.post(site, "txn", &ask).await?;
-        match answer.get("succeeded") {
-            Some(Value::Bool(true)) => Ok(acked(&answer)),
-            _ => Err(OperationError::Unmet),
+        let request = json!({ "compare": [unchanged], "success": [{ "request_put": put }] });
+        let response = self.post(site, "txn", &request).await?;
+        match response.get("succeeded") {
+            Some(Value::Bool(true)) => Ok(write_ack(&response)),
+            _ => Err(OperationError::ConditionFailed),
         }
     }
 
@@ -120,16 +123,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_of_the_gateway_are_read_with_what_they_leave_out() {
+    fn gateway_responses_may_omit_fields() {
         let full = json!({ "header": { "revision": "7" }, "kvs": [{ "key": "aw==", "mod_revision": "4", "value": "dg==" }], "count": "1" });
-        let found = seen(&full);
+        let found = view_of(&full);
         assert_eq!(
             (found.values[0].value.as_ref(), found.token.as_deref()),
             (&b"v"[..], Some("4"))
         );
-        assert_eq!(acked(&full).order, Some(7));
+        assert_eq!(write_ack(&full).order, Some(7));
         let empty = json!({ "kvs": [{ "key": "aw==", "mod_revision": "4" }] });
-        assert_eq!(seen(&empty).values, [Shown::default()]);
-        assert_eq!(seen(&json!({ "header": { "revision": "7" } })), ReadView::default());
+        assert_eq!(view_of(&empty).values, [ReadValue::default()]);
+        assert_eq!(view_of(&json!({ "header": { "revision": "7" } })), ReadView::default());
     }
 }

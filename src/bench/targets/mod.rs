@@ -22,14 +22,14 @@ use serde_json::Value;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadView {
     /// The values: none if the key is missing, several if there are siblings.
-    pub values: Vec<Shown>,
+    pub values: Vec<ReadValue>,
     /// What a write that replaces this result must contain: an entity tag or a context.
     pub token: Option<String>,
 }
 
 /// One value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Shown {
+pub struct ReadValue {
     /// The value.
     pub value: Bytes,
     /// The id of the write that it is from, if the store has such ids.
@@ -52,7 +52,7 @@ pub struct WriteAck {
 pub enum OperationError {
     /// Another client has written meanwhile: nothing was changed.
     #[error("the condition did not hold")]
-    Unmet,
+    ConditionFailed,
     /// It certainly had no effect.
     #[error("not applied: {0}")]
     NotApplied(String),
@@ -175,7 +175,7 @@ pub trait Target: Send + Sync + Debug {
         site: u64,
         key: &str,
         value: Bytes,
-        over: Replaces<'_>,
+        replaces: Replaces<'_>,
     ) -> Result<WriteAck, OperationError>;
 
     /// Requests a change that the store computes.
@@ -193,7 +193,7 @@ pub trait Target: Send + Sync + Debug {
         _site: u64,
         _key: &str,
         _write: &WriteAck,
-        _patience: Duration,
+        _timeout: Duration,
     ) -> Result<bool, OperationError> {
         Ok(false)
     }
@@ -239,7 +239,7 @@ impl Target for NullTarget {
         _site: u64,
         _key: &str,
         _value: Bytes,
-        _over: Replaces<'_>,
+        _replaces: Replaces<'_>,
     ) -> Result<WriteAck, OperationError> {
         tokio::task::yield_now().await;
         Ok(WriteAck::default())

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::{
-    Change, Fate, NodeAgreement, OperationError, ReadView, Replaces, Shown, StoreLossCount, Target,
-    WriteAck,
+    Change, Fate, NodeAgreement, OperationError, ReadValue, ReadView, Replaces, StoreLossCount,
+    Target, WriteAck,
 };
 use crate::limits::BENCH_OP_MAX;
 use crate::mode::Mode;
@@ -71,49 +71,49 @@ impl TetrarchTarget {
     }
 
     async fn get(&self, site: u64, key: &str, mode: ReadMode) -> Result<ReadView, OperationError> {
-        let got = self.client(site).get(&self.namespace, key.as_bytes(), mode).await;
-        let got = got.map_err(OperationError::not_applied)?;
-        Ok(got.map(|got| self.seen(got)).unwrap_or_default())
+        let response = self.client(site).get(&self.namespace, key.as_bytes(), mode).await;
+        let response = response.map_err(OperationError::not_applied)?;
+        Ok(response.map(|response| self.view_of(response)).unwrap_or_default())
     }
 
-    fn seen(&self, got: GetResponse) -> ReadView {
-        let token = if self.mode.is_strong() { got.etag } else { got.context };
-        let values = match got.siblings {
+    fn view_of(&self, response: GetResponse) -> ReadView {
+        let token = if self.mode.is_strong() { response.etag } else { response.context };
+        let values = match response.siblings {
             Some(siblings) => siblings
                 .into_iter()
                 .map(|one| {
                     let value = from_text(one.value.as_deref(), one.value64.as_deref());
-                    Shown { value: value.unwrap_or_default(), name: Some(one.receipt) }
+                    ReadValue { value: value.unwrap_or_default(), name: Some(one.receipt) }
                 })
                 .collect(),
-            None => vec![Shown { value: got.value, name: got.receipt }],
+            None => vec![ReadValue { value: response.value, name: response.receipt }],
         };
         ReadView { values, token }
     }
 
-    fn options(&self, over: Replaces<'_>) -> WriteOptions {
+    fn options(&self, replaces: Replaces<'_>) -> WriteOptions {
         let mut options = WriteOptions { ack: self.mode.ack(), ..WriteOptions::default() };
-        match over {
+        match replaces {
             Replaces::Anything => {}
-            Replaces::Seen(seen) if !self.mode.is_strong() => {
-                options.context.clone_from(&seen.token);
+            Replaces::Seen(view) if !self.mode.is_strong() => {
+                options.context.clone_from(&view.token);
             }
-            Replaces::Seen(seen) if seen.values.is_empty() => {
+            Replaces::Seen(view) if view.values.is_empty() => {
                 options.if_none_match = Some("*".to_owned());
             }
-            Replaces::Seen(seen) => options.if_match.clone_from(&seen.token),
+            Replaces::Seen(view) => options.if_match.clone_from(&view.token),
         }
         options
     }
 }
 
-fn acked(wrote: WriteResponse) -> WriteAck {
-    WriteAck { name: wrote.receipt, order: wrote.revision, proof: wrote.session }
+fn write_ack(response: WriteResponse) -> WriteAck {
+    WriteAck { name: response.receipt, order: response.revision, proof: response.session }
 }
 
 fn failed(error: &ClientError) -> OperationError {
     match error.outcome() {
-        _ if error.is_precondition_failed() => OperationError::Unmet,
+        _ if error.is_precondition_failed() => OperationError::ConditionFailed,
         Outcome::NotApplied => OperationError::not_applied(error),
         // The write is here, but not on the requested number of disks: it was not acknowledged.
         Outcome::Applied | Outcome::Unknown => OperationError::unknown(error),
@@ -135,11 +135,11 @@ impl Target for TetrarchTarget {
         site: u64,
         key: &str,
         value: Bytes,
-        over: Replaces<'_>,
+        replaces: Replaces<'_>,
     ) -> Result<WriteAck, OperationError> {
-        let options = self.options(over);
+        let options = self.options(replaces);
         let put = self.client(site).put_with(&self.namespace, key.as_bytes(), value, &options);
-        put.await.map(acked).map_err(|error| failed(&error))
+        put.await.map(write_ack).map_err(|error| failed(&error))
     }
 
     async fn change(
@@ -157,7 +157,7 @@ impl Target for TetrarchTarget {
         };
         let options = self.options(Replaces::Anything);
         let call = self.client(site).patch_with(&self.namespace, key.as_bytes(), &patch, &options);
-        call.await.map(acked).map_err(|error| failed(&error))
+        call.await.map(write_ack).map_err(|error| failed(&error))
     }
 
     async fn wait_until_visible(
@@ -169,9 +169,9 @@ impl Target for TetrarchTarget {
     ) -> Result<bool, OperationError> {
         let Some(proof) = &write.proof else { return Ok(false) };
         let key = key.as_bytes();
-        let got = self.client(site).get_after(&self.namespace, key, proof, timeout).await;
+        let response = self.client(site).get_after(&self.namespace, key, proof, timeout).await;
         // The node did not receive the write in time, or there was no response: it is not visible.
-        Ok(got.is_ok_and(|got| got.is_some()))
+        Ok(response.is_ok_and(|response| response.is_some()))
     }
 
     async fn read_back(&self, site: u64, key: &str) -> Result<ReadView, OperationError> {
@@ -209,10 +209,10 @@ impl Target for TetrarchTarget {
             return NodeAgreement::Reached;
         }
         match self.client(1).convergence(&self.namespace).await {
-            Ok(told) if told.state == "diverged" => NodeAgreement::Broken,
-            Ok(told) => {
-                let all = told.members.iter().all(|member| member.reachable);
-                if told.state == "converged" && all {
+            Ok(convergence) if convergence.state == "diverged" => NodeAgreement::Broken,
+            Ok(convergence) => {
+                let all = convergence.members.iter().all(|member| member.reachable);
+                if convergence.state == "converged" && all {
                     NodeAgreement::Reached
                 } else {
                     NodeAgreement::NotYet

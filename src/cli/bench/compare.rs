@@ -9,9 +9,9 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::super::{CommandError, duration, print};
+use super::super::{CommandError, print};
 use super::progress::RunProgressBar;
-use super::{command_line, judge, note_debug_build, stopped, table};
+use super::{command_line, duration, fail_on_invalid_runs, note_debug_build, stopped, table};
 use crate::limits;
 use tetrarch_bench::fault::Fault;
 use tetrarch_bench::load::workload::Workload;
@@ -55,7 +55,7 @@ pub(crate) struct CompareArgs {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     times: u64,
     #[command(flatten)]
-    making: RunListArgs,
+    list_args: RunListArgs,
 }
 
 /// Arguments shared by all lists of runs.
@@ -79,7 +79,7 @@ pub(super) struct RunListArgs {
 }
 
 pub(crate) async fn run(args: CompareArgs, env: &Env) -> Result<(), CommandError> {
-    let choices = RunListOptions {
+    let options = RunListOptions {
         modes: args.modes,
         workloads: args.workloads,
         rtts: args.rtt_ms.iter().map(|ms| Duration::from_millis(*ms)).collect(),
@@ -87,14 +87,14 @@ pub(crate) async fn run(args: CompareArgs, env: &Env) -> Result<(), CommandError
         rate: args.rate,
         seconds: args.duration,
         times: args.times,
-        seed: args.making.seed,
+        seed: args.list_args.seed,
     };
-    let runs = if args.quick { quick(&choices) } else { full(&choices) };
-    make(runs, args.making, args.out, Vec::new(), env).await
+    let runs = if args.quick { quick(&options) } else { full(&options) };
+    run_or_list(runs, args.list_args, args.out, Vec::new(), env).await
 }
 
 /// Executes the runs, or lists them.
-pub(super) async fn make(
+pub(super) async fn run_or_list(
     runs: Vec<RunSpec>,
     args: RunListArgs,
     out: PathBuf,
@@ -109,7 +109,7 @@ pub(super) async fn make(
     }
     let RunListArgs { nodes, groups, seed, json, .. } = args;
     let settings = Settings { runs, nodes, groups, out, seed, command: command_line(), remarks };
-    drive(settings, json, env).await
+    execute(settings, json, env).await
 }
 
 /// Rejects an empty or invalid list of runs.
@@ -118,8 +118,8 @@ fn check(runs: &[RunSpec], nodes: u64) -> Result<(), CommandError> {
         return Err(CommandError::usage("no run matches the filters; remove one"));
     }
     for run in runs {
-        if let Some(objection) = run.objection() {
-            return Err(CommandError::usage(format!("{}: {objection}", run.name())));
+        if let Some(validation_error) = run.validation_error() {
+            return Err(CommandError::usage(format!("{}: {validation_error}", run.name())));
         }
     }
     let max = limits::DEV_NODES_MAX;
@@ -137,19 +137,19 @@ fn list(runs: &[RunSpec]) {
 }
 
 /// Executes the runs and prints the results.
-async fn drive(settings: Settings, as_json: bool, env: &Env) -> Result<(), CommandError> {
+async fn execute(settings: Settings, as_json: bool, env: &Env) -> Result<(), CommandError> {
     note_debug_build();
-    let drawn = RunProgressBar::new();
+    let progress_bar = RunProgressBar::new();
     let compared = tokio::select! {
-        compared = compare(&settings, env, &drawn) => compared,
+        compared = compare(&settings, env, &progress_bar) => compared,
         // Dropped children are killed; the results so far are kept.
         () = stopped() => {
-            drawn.end();
+            progress_bar.end();
             let out = settings.out.display();
             return Err(CommandError::failed(format!("stopped; the results so far are in {out}")));
         }
     };
-    drawn.end();
+    progress_bar.end();
     let report = compared.map_err(|error| CommandError::failed(error.to_string()))?;
     let page = settings.out.join(PAGE);
     write_page(&page, &report).map_err(|error| CommandError::failed(error.to_string()))?;
@@ -172,20 +172,21 @@ async fn drive(settings: Settings, as_json: bool, env: &Env) -> Result<(), Comma
         print::note(format!("All results: {}", settings.out.join(FILE).display()));
         print::note(format!("Report with charts: {}", page.display()));
     }
-    judge(&report.runs)
+    fail_on_invalid_runs(&report.runs)
 }
 
 /// Compares the measured loss with the prediction of the model.
 fn model(report: &Report) -> Option<String> {
-    let judged = report.runs.iter().filter_map(|run| Some((run, run.loss.as_ref()?.agrees()?)));
-    let (right, wrong): (Vec<_>, Vec<_>) = judged.partition(|(_, agrees)| *agrees);
+    let checked = report.runs.iter().filter_map(|run| Some((run, run.loss.as_ref()?.agrees()?)));
+    let (right, wrong): (Vec<_>, Vec<_>) = checked.partition(|(_, agrees)| *agrees);
     let all = right.len() + wrong.len();
     let names: Vec<_> = wrong.iter().map(|(run, _)| run.name.as_str()).collect();
-    let but = if names.is_empty() { String::new() } else { format!("; not {}", names.join(", ")) };
+    let exceptions =
+        if names.is_empty() { String::new() } else { format!("; not {}", names.join(", ")) };
     (all > 0).then(|| {
         format!(
             "Measured loss agrees with the model in {} of {all} runs (within {AGREES_SPREADS} standard \
-             deviations and {:.1} points){but}.",
+             deviations and {:.1} points){exceptions}.",
             right.len(),
             AGREES_SHARE * 100.0
         )

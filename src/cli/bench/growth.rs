@@ -10,9 +10,9 @@ use clap::Args;
 use comfy_table::{CellAlignment, Table, presets};
 use serde_json::json;
 
-use super::super::{CommandError, duration, print};
+use super::super::{CommandError, print};
 use super::progress::RunProgressBar;
-use super::{command_line, finish, note_debug_build, refuse_wrong};
+use super::{command_line, duration, fail_on_wrong_reads, finish, note_debug_build};
 use tetrarch_bench::limits;
 use tetrarch_bench::suites::filled_cluster::LoadResult;
 use tetrarch_bench::suites::growth::{Axis, GrowthReport, Row, Settings, measure};
@@ -61,14 +61,14 @@ pub(crate) async fn run(args: GrowthArgs, env: &Env) -> Result<(), CommandError>
         root: args.data,
         command: command_line(),
     };
-    let drawn = RunProgressBar::new();
-    let report = finish(measure(&settings, env, &drawn), &drawn).await?;
+    let progress_bar = RunProgressBar::new();
+    let report = finish(measure(&settings, env, &progress_bar), &progress_bar).await?;
     if args.json {
         print::json(&json!(report));
     } else {
         show(&report);
     }
-    refuse_wrong(report.rows.iter().map(|row| row.wrong).sum())
+    fail_on_wrong_reads(report.rows.iter().map(|row| row.wrong).sum())
 }
 
 const HEADERS: [&str; 17] = [
@@ -98,12 +98,12 @@ fn cells(row: &Row) -> Vec<String> {
     let or_dash = |value: Option<f64>, digits: usize| {
         value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"))
     };
-    let load = |done: &LoadResult| {
+    let load = |result: &LoadResult| {
         [
-            format!("{:.0}", done.per_second),
-            format!("{:.2}", done.p50),
-            format!("{:.2}", done.p99),
-            or_dash(done.cpu_us, 0),
+            format!("{:.0}", result.per_second),
+            format!("{:.2}", result.p50),
+            format!("{:.2}", result.p99),
+            or_dash(result.cpu_us, 0),
         ]
     };
     let mut cells = vec![
@@ -128,7 +128,7 @@ mod tests {
     use tetrarch_bench::suites::filled_cluster::RowSettings;
 
     #[test]
-    fn a_row_has_a_cell_for_each_column_and_what_is_missing_is_a_dash() {
+    fn row_fills_each_column_with_a_figure_or_dash() {
         let row = Row {
             axis: "groups".into(),
             size: RowSettings { groups: 16, value_bytes: 128, connections: 4, keys: 10 },

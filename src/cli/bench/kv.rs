@@ -15,8 +15,8 @@ use std::time::Duration;
 use clap::{ArgAction, Args};
 use serde_json::{Value, json};
 
-use super::super::{CommandError, ConnectionArgs, duration, print};
-use super::note_debug_build;
+use super::super::{CommandError, ConnectionArgs, print};
+use super::{duration, note_debug_build, value_size};
 use tetrarch_bench::fast_load::driver::{Load, PhaseResult, check, phase};
 use tetrarch_bench::fast_load::expected_values::{ExpectedValues, STAMP_BYTES};
 use tetrarch_bench::fast_load::tetrarch::{ClientBehaviour, TetrarchConnections};
@@ -39,7 +39,7 @@ const FALLBACK: &str = "default";
 #[derive(Debug, Args)]
 pub(crate) struct KvArgs {
     #[command(flatten)]
-    reach: ConnectionArgs,
+    connection: ConnectionArgs,
     /// The number of concurrent requests; each value is a round.
     #[arg(long, value_delimiter = ',', default_value = "1,16,64,256")]
     connections: Vec<u64>,
@@ -49,8 +49,8 @@ pub(crate) struct KvArgs {
     /// The duration of a round.
     #[arg(long, default_value = "10s", value_parser = duration)]
     duration: Duration,
-    /// The size of a value in bytes.
-    #[arg(long, default_value_t = 128)]
+    /// The size of a value: bytes, or with a unit such as 4KiB.
+    #[arg(long, default_value_t = 128, value_parser = value_size)]
     value_size: usize,
     /// The number of keys.
     #[arg(long, default_value_t = 10_000)]
@@ -81,20 +81,20 @@ pub(crate) struct KvArgs {
 pub(crate) async fn run(args: KvArgs, env: &Env) -> Result<(), CommandError> {
     check_args(&args)?;
     note_debug_build();
-    let client = args.reach.client(env)?;
-    let (pinned, named, http2) = (args.pinned, !args.no_idempotency, args.http2);
-    let behaviour = ClientBehaviour { pinned, named, http2 };
+    let client = args.connection.client(env)?;
+    let (pinned, idempotency_keys, http2) = (args.pinned, !args.no_idempotency, args.http2);
+    let behaviour = ClientBehaviour { pinned, idempotency_keys, http2 };
     // Keys contain a random number of the run, so that runs do not share keys.
     let prefix = format!("bench/{:016x}/", env.rng.next());
     let expected = ExpectedValues::new(&prefix, args.keys, args.value_size);
     let namespace = namespace(&client).await?;
-    let credentials = args.reach.credentials()?;
+    let credentials = args.connection.credentials()?;
     let (client, credentials) = (&client, &credentials);
     let bench = Bench { env, client, credentials, namespace, behaviour, expected: &expected };
     print::note(format!("writing {} keys first", args.keys));
-    let filled = bench.phase(Load::Fill(FILLERS, args.batch)).await?;
+    let filled = bench.phase(Load::Fill { callers: FILLERS, size: args.batch }).await?;
     if !expected.missing().is_empty() {
-        let why = filled.why.unwrap_or_else(|| "no reason given".to_owned());
+        let why = filled.first_error.unwrap_or_else(|| "no reason given".to_owned());
         let (missing, keys) = (expected.missing().len(), args.keys);
         let question = match http2 {
             true => "is the cluster up, and does it speak HTTP/2?",
@@ -107,17 +107,17 @@ pub(crate) async fn run(args: KvArgs, env: &Env) -> Result<(), CommandError> {
     for puts in &args.puts {
         for connections in &args.connections {
             let load = if args.batch > 1 && *puts > 0 {
-                Load::Batches(*connections, args.batch, args.duration)
+                Load::Batches { callers: *connections, size: args.batch, duration: args.duration }
             } else {
-                Load::Closed(*connections, *puts, args.duration)
+                Load::Closed { callers: *connections, puts: *puts, duration: args.duration }
             };
             let clients = std::slice::from_ref(client);
-            let before = ResourceCounters::look(clients, &args.pids).await;
-            let done = bench.phase(load).await?;
-            let after = ResourceCounters::look(clients, &args.pids).await;
-            wrong += done.wrong;
-            let mut report = describe(&done, *connections, *puts);
-            spent(&after, &before, done.ok, &mut report);
+            let before = ResourceCounters::read(clients, &args.pids).await;
+            let result = bench.phase(load).await?;
+            let after = ResourceCounters::read(clients, &args.pids).await;
+            wrong += result.wrong;
+            let mut report = describe(&result, *connections, *puts);
+            add_costs(&after, &before, result.operations.ok, &mut report);
             show(&report, args.json);
         }
     }
@@ -127,7 +127,7 @@ pub(crate) async fn run(args: KvArgs, env: &Env) -> Result<(), CommandError> {
         &bench.namespace.name,
         Mode::Linearizable,
     );
-    wrong += check(&store, &expected).await.1;
+    wrong += check(&store, &expected).await.wrong;
     if let Some(failure) = env.tasks.failure() {
         return Err(CommandError::failed(format!("the load generator failed: {failure}")));
     }
@@ -208,31 +208,36 @@ fn check_args(args: &KvArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn describe(done: &PhaseResult, connections: u64, puts: u64) -> Value {
-    let times = &done.times;
+fn describe(result: &PhaseResult, connections: u64, puts: u64) -> Value {
+    let latency = &result.operations.latency;
     json!({
         "puts_percent": puts,
         "connections": connections,
-        "requests": times.len(),
-        "keys": done.ok,
-        "per_second": done.per_second(),
-        "p50_us": times.value_at_quantile(0.5),
-        "p99_us": times.value_at_quantile(0.99),
-        "p999_us": times.value_at_quantile(0.999),
-        "max_us": times.max(),
-        "not_applied": done.not_applied,
-        "unknown": done.unknown,
-        "wrong": done.wrong,
-        "generator_cpu_us_per_op": done.own_us_per_op(),
+        "requests": latency.count(),
+        "keys": result.operations.ok,
+        "per_second": result.per_second(),
+        "p50_us": latency.quantile_us(0.5),
+        "p99_us": latency.quantile_us(0.99),
+        "p999_us": latency.quantile_us(0.999),
+        "max_us": latency.max_us(),
+        "not_applied": result.operations.not_applied,
+        "unknown": result.operations.unknown,
+        "wrong": result.wrong,
+        "generator_cpu_us_per_op": result.own_us_per_op(),
     })
 }
 
 /// Adds the resources that the nodes used to a report.
-fn spent(after: &ResourceCounters, before: &ResourceCounters, requests: u64, report: &mut Value) {
+fn add_costs(
+    after: &ResourceCounters,
+    before: &ResourceCounters,
+    requests: u64,
+    report: &mut Value,
+) {
     let Some(report) = report.as_object_mut() else { return };
-    let [fsyncs, _, cpu, _] = after.per_op(before, requests);
-    report.insert("fsyncs_per_op".into(), json!(fsyncs));
-    report.insert("cpu_us_per_op".into(), json!(cpu));
+    let cost = after.per_op(before, requests);
+    report.insert("fsyncs_per_op".into(), json!(cost.fsyncs));
+    report.insert("cpu_us_per_op".into(), json!(cost.cpu_us));
     #[allow(clippy::cast_precision_loss, reason = "a figure for display needs no more digits")]
     let max = after.rss_kib.iter().max().map(|kib| *kib as f64 / 1024.0);
     report.insert("rss_mib_max".into(), json!(max));
@@ -272,10 +277,16 @@ mod tests {
 
     use super::*;
     use tetrarch_client::ClientOptions;
+    use tetrarch_runtime::clock::ManualClock;
+
+    /// The timeout of a call, which only the node lets pass.
+    const TIMEOUT: Duration = Duration::from_secs(3_600);
 
     /// Starts a node that rejects a new namespace with this problem and has the namespaces `default`
     /// and, of another mode, `bench-kv`; returns a client of it.
-    async fn client_of_node(status: &'static str, code: &'static str, env: &Env) -> Client {
+    async fn client_of_node(status: &'static str, code: &'static str) -> Client {
+        let clock = Arc::new(ManualClock::default());
+        let env = Env { clock: Arc::<ManualClock>::clone(&clock), ..Env::tokio() };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoints = vec![listener.local_addr().unwrap().to_string()];
         env.tasks.spawn("node", async move {
@@ -296,6 +307,10 @@ mod tests {
                     head if head.starts_with("GET ") => ("200 OK", view(NAMESPACE, "eventual")),
                     _ => {
                         let number: u16 = status[..3].parse().unwrap();
+                        if number == 503 {
+                            // The client tries again until its timeout: this is the last try.
+                            clock.advance(TIMEOUT);
+                        }
                         let problem = json!({ "type": "x", "title": "x", "status": number,
                             "detail": "x", "code": code, "outcome": "not_applied",
                             "request_id": "x" });
@@ -310,28 +325,19 @@ mod tests {
                 open.push(stream);
             }
         });
-        let timeout = Duration::from_millis(500);
-        Client::new(ClientOptions { endpoints, timeout, pinned: true }, env).unwrap()
+
+        Client::new(ClientOptions { endpoints, timeout: TIMEOUT, pinned: true }, &env).unwrap()
     }
 
     #[tokio::test]
-    async fn where_its_namespace_cannot_be_used_the_load_uses_the_one_of_every_cluster() {
-        let env = Env::tokio();
+    async fn unusable_namespace_falls_back_to_default() {
         for (status, code) in [
             ("409 Conflict", "refused"),
             ("409 Conflict", "namespace_exists"),
             ("503 Service Unavailable", "unavailable"),
         ] {
-            let client = client_of_node(status, code, &env).await;
-            // The time may end within a try, which is no refusal: ask again.
-            let mut found = namespace(&client).await;
-            for _ in 0..9 {
-                if found.is_ok() {
-                    break;
-                }
-                found = namespace(&client).await;
-            }
-            assert_eq!(found.unwrap().name, FALLBACK, "{status} {code}");
+            let client = client_of_node(status, code).await;
+            assert_eq!(namespace(&client).await.unwrap().name, FALLBACK, "{status} {code}");
         }
     }
 }

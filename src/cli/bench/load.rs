@@ -9,9 +9,9 @@ use clap::Args;
 use serde_json::json;
 
 use super::super::reach::CredentialArgs;
-use super::super::{CommandError, duration, print};
+use super::super::{CommandError, print};
 use super::progress::RunProgressBar;
-use super::{command_line, judge, note_debug_build, table};
+use super::{command_line, duration, fail_on_invalid_runs, note_debug_build, table, value_size};
 use tetrarch_bench::load::workload::Workload;
 use tetrarch_bench::mode::Mode;
 use tetrarch_bench::results::Load;
@@ -47,8 +47,8 @@ pub(crate) struct LoadArgs {
     /// The number of keys [default: by workload].
     #[arg(long)]
     keys: Option<u64>,
-    /// The size of a value in bytes.
-    #[arg(long, default_value_t = 128)]
+    /// The size of a value: bytes, or with a unit such as 4KiB.
+    #[arg(long, default_value_t = 128, value_parser = value_size)]
     value_size: usize,
     /// The share of reads, from 0 to 1 [default: by workload].
     #[arg(long)]
@@ -76,24 +76,24 @@ pub(crate) async fn run(args: LoadArgs, env: &Env) -> Result<(), CommandError> {
         Some(connections) => Load::Closed { connections },
         None => open(args.rate),
     };
-    let usual = RunSpec::usual(args.mode, args.workload, load, args.duration);
-    let wanted = RunSpec {
+    let defaults = RunSpec::with_defaults(args.mode, args.workload, load, args.duration);
+    let spec = RunSpec {
         rtt: Duration::from_millis(args.rtt_ms),
-        keys: args.keys.unwrap_or(usual.keys),
+        keys: args.keys.unwrap_or(defaults.keys),
         value_bytes: args.value_size,
-        reads: args.reads.unwrap_or(usual.reads),
+        reads: args.reads.unwrap_or(defaults.reads),
         warmup: args.warmup,
         seed: args.seed.unwrap_or_else(|| env.rng.next()),
-        ..usual
+        ..defaults
     };
-    if let Some(objection) = wanted.objection() {
-        return Err(CommandError::usage(objection));
+    if let Some(validation_error) = spec.validation_error() {
+        return Err(CommandError::usage(validation_error));
     }
     let clients = tetrarch::clients(&args.credentials.read()?, &args.endpoints, env)
         .map_err(|error| CommandError::usage(error.to_string()))?;
     let settings = Settings {
-        seed: wanted.seed,
-        runs: vec![wanted.clone()],
+        seed: spec.seed,
+        runs: vec![spec.clone()],
         nodes: u64::try_from(clients.len()).unwrap_or(u64::MAX),
         groups: None,
         out: std::path::PathBuf::from("."),
@@ -104,14 +104,14 @@ pub(crate) async fn run(args: LoadArgs, env: &Env) -> Result<(), CommandError> {
     let mut report = compare::begin(&settings, env).await;
     // The disk of those nodes is unknown here.
     report.machine.disk = String::new();
-    let drawn = RunProgressBar::new();
-    let context = RunContext { env, clients, faulty: None, progress: &drawn };
-    report.runs.push(measure(&context, &wanted).await);
-    drawn.end();
+    let progress_bar = RunProgressBar::new();
+    let context = RunContext { env, clients, injector: None, progress: &progress_bar };
+    report.runs.push(measure(&context, &spec).await);
+    progress_bar.end();
     if args.json {
         print::json(&json!(report));
     } else {
         print::line(table::draw(&report));
     }
-    judge(&report.runs)
+    fail_on_invalid_runs(&report.runs)
 }

@@ -20,9 +20,10 @@ use clap::Subcommand;
 use progress::RunProgressBar;
 
 use super::stopped;
-use super::{CommandError, print};
+use super::{CommandError, duration, print};
 use tetrarch_bench::results::Run;
 use tetrarch_runtime::Env;
+use tetrarch_units::{UnitError, parse_size};
 
 /// The kinds of measurement.
 #[derive(Debug, Subcommand)]
@@ -66,6 +67,11 @@ pub(super) async fn run(command: BenchCommand, env: &Env) -> Result<(), CommandE
     }
 }
 
+/// Parses the size of a value; each command checks its range.
+fn value_size(text: &str) -> Result<usize, UnitError> {
+    usize::try_from(parse_size(text)?).map_err(|_too_large| UnitError::Size)
+}
+
 /// Tells the user when this program was built without optimization. Called before a measurement.
 fn note_debug_build() {
     if cfg!(debug_assertions) {
@@ -79,19 +85,19 @@ fn note_debug_build() {
 /// Waits for a measurement, and ends it on Ctrl-C or SIGTERM.
 async fn finish<T>(
     measured: impl Future<Output = Result<T, String>>,
-    drawn: &RunProgressBar,
+    progress_bar: &RunProgressBar,
 ) -> Result<T, CommandError> {
     let measured = tokio::select! {
         measured = measured => measured,
         // Dropped children are killed.
         () = stopped() => Err("stopped".to_owned()),
     };
-    drawn.end();
+    progress_bar.end();
     measured.map_err(CommandError::failed)
 }
 
 /// Fails when reads returned a wrong value.
-fn refuse_wrong(reads: u64) -> Result<(), CommandError> {
+fn fail_on_wrong_reads(reads: u64) -> Result<(), CommandError> {
     match reads {
         0 => Ok(()),
         _ => Err(CommandError::failed(format!("{reads} reads returned a wrong value"))),
@@ -99,7 +105,7 @@ fn refuse_wrong(reads: u64) -> Result<(), CommandError> {
 }
 
 /// Fails when a run has no results or failed its verification.
-fn judge(runs: &[Run]) -> Result<(), CommandError> {
+fn fail_on_invalid_runs(runs: &[Run]) -> Result<(), CommandError> {
     let bad: Vec<String> = runs
         .iter()
         .filter_map(|run| match &run.trouble {
@@ -120,4 +126,40 @@ fn judge(runs: &[Run]) -> Result<(), CommandError> {
 /// The command line that repeats this measurement.
 fn command_line() -> String {
     std::env::args().skip(1).fold("tetrarch".to_owned(), |line, word| format!("{line} {word}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Debug, Parser)]
+    struct Line {
+        #[command(subcommand)]
+        command: BenchCommand,
+    }
+
+    /// Returns the parsed arguments as text.
+    fn parse(line: &str) -> Option<String> {
+        let line = Line::try_parse_from(["bench"].into_iter().chain(line.split(' '))).ok()?;
+        Some(format!("{:?}", line.command))
+    }
+
+    #[test]
+    fn sizes_are_bytes_or_have_a_unit() {
+        for flag in [
+            "kv --value-size",
+            "load --value-size",
+            "peer etcd --value-size",
+            "security --value-size",
+            "record --bytes",
+        ] {
+            let with = |size: &str| parse(&format!("{flag} {size}"));
+            assert!(with("4096").unwrap().contains(": 4096,"), "{flag}");
+            assert_eq!(with("4KiB"), with("4096"), "{flag}");
+            assert_eq!(with("+4096"), with("4096"), "{flag}");
+            assert_eq!(with("4x"), None, "{flag}");
+        }
+    }
 }

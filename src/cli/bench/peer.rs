@@ -1,9 +1,8 @@
 //! `tetrarch bench peer`: compares Tetrarch with another store, on this machine.
 //!
-//! Promises: the table, with ratios and goals, goes to standard output. After an interruption or
-//! the failure of a store it contains the complete pairs, which are also kept in the output
-//! directory. The exit code is 1 when pairs are missing or a read returned a wrong value, not when
-//! a goal is missed.
+//! Promises: the table goes to standard output. After an interruption or the failure of a store it
+//! contains the complete pairs, which are also kept in the output directory. The exit code is 1 when
+//! pairs are missing or a read returned a wrong value; it does not depend on the figures.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,9 +11,9 @@ use clap::{ArgAction, Args, Subcommand};
 use comfy_table::{CellAlignment, Table, presets};
 use serde_json::json;
 
-use super::super::{CommandError, duration, print};
+use super::super::{CommandError, print};
 use super::progress::RunProgressBar;
-use super::{command_line, note_debug_build, stopped};
+use super::{command_line, duration, note_debug_build, stopped, value_size};
 use tetrarch_bench::fast_load::tetrarch::HTTP2_BY_DEFAULT;
 use tetrarch_bench::limits;
 use tetrarch_bench::results::FILE;
@@ -55,8 +54,8 @@ pub(crate) struct EtcdArgs {
     /// The keys in each store at the end [default: 1000000; 20000 with --quick].
     #[arg(long)]
     keys: Option<u64>,
-    /// The size of a value in bytes.
-    #[arg(long, default_value_t = 128)]
+    /// The size of a value: bytes, or with a unit such as 4KiB.
+    #[arg(long, default_value_t = 128, value_parser = value_size)]
     value_size: usize,
     /// The groups of the Tetrarch cluster.
     #[arg(long, default_value_t = GROUPS)]
@@ -74,7 +73,7 @@ pub(crate) struct EtcdArgs {
     #[arg(default_value_t = HTTP2_BY_DEFAULT, default_missing_value = "true", action = ArgAction::Set)]
     http2: bool,
     /// Only these phases: idle, single, put, open, get, batch, fill, kill [default: all].
-    #[arg(long, value_delimiter = ',', value_parser = part)]
+    #[arg(long, value_delimiter = ',', value_parser = phase)]
     phases: Vec<ComparisonPhase>,
     /// The output directory; pairs that it already contains are kept and not measured again.
     #[arg(long, default_value = "./bench-peer", value_name = "DIR")]
@@ -98,25 +97,25 @@ async fn etcd(args: EtcdArgs, env: &Env) -> Result<(), CommandError> {
     note_debug_build();
     let mut report =
         begin(&settings, env).map_err(|error| CommandError::failed(error.to_string()))?;
-    let drawn = RunProgressBar::new();
+    let progress_bar = RunProgressBar::new();
     let ended = tokio::select! {
-        ended = compare(&mut report, &settings, env, &drawn) => ended,
+        ended = compare(&mut report, &settings, env, &progress_bar) => ended,
         // Dropped children are killed.
         () = stopped() => Err("stopped".to_owned()),
     };
-    drawn.end();
-    let there = report.pairs.len();
-    if there > 0 && as_json {
+    progress_bar.end();
+    let complete = report.pairs.len();
+    if complete > 0 && as_json {
         print::json(&json!(report));
-    } else if there > 0 {
+    } else if complete > 0 {
         show(&report);
         print::note(format!("All results: {}", settings.out.join(FILE).display()));
     }
     ended.map_err(|why| {
-        let (out, wanted) = (settings.out.display(), settings.pairs);
-        let on = "the same command continues after them";
+        let (out, requested) = (settings.out.display(), settings.pairs);
+        let advice = "the same command continues after them";
         CommandError::failed(format!(
-            "{why}; {there} of {wanted} pairs are complete in {out}, {on}"
+            "{why}; {complete} of {requested} pairs are complete in {out}, {advice}"
         ))
     })?;
     if report.wrong > 0 {
@@ -127,10 +126,10 @@ async fn etcd(args: EtcdArgs, env: &Env) -> Result<(), CommandError> {
 }
 
 /// Parses the name of a phase.
-fn part(name: &str) -> Result<ComparisonPhase, String> {
-    let part = ComparisonPhase::ALL.into_iter().find(|part| part.name() == name);
+fn phase(name: &str) -> Result<ComparisonPhase, String> {
+    let phase = ComparisonPhase::ALL.into_iter().find(|phase| phase.name() == name);
     let names = || ComparisonPhase::ALL.map(ComparisonPhase::name).join(", ");
-    part.ok_or_else(|| format!("choose among {}", names()))
+    phase.ok_or_else(|| format!("choose among {}", names()))
 }
 
 /// The settings of the comparison, and whether to print JSON.
@@ -153,10 +152,10 @@ fn settings(args: EtcdArgs) -> Result<(Settings, bool), CommandError> {
         return Err(CommandError::usage(format!("--value-size must be from {least} to {max}")));
     }
     let seconds = if args.quick { 3 } else { 15 };
-    let chosen = |part: &ComparisonPhase| args.phases.is_empty() || args.phases.contains(part);
+    let chosen = |phase: &ComparisonPhase| args.phases.is_empty() || args.phases.contains(phase);
     let conditions = ComparisonSettings {
-        interface: if args.gateway { EtcdApi::Json } else { EtcdApi::Grpc },
-        lasts: args.duration.unwrap_or(Duration::from_secs(seconds)),
+        api: if args.gateway { EtcdApi::Json } else { EtcdApi::Grpc },
+        duration: args.duration.unwrap_or(Duration::from_secs(seconds)),
         rate: args.rate,
         keys,
         value_bytes: args.value_size,
@@ -164,7 +163,7 @@ fn settings(args: EtcdArgs) -> Result<(Settings, bool), CommandError> {
         many_groups,
         pinned: args.pinned,
         http2: args.http2,
-        parts: ComparisonPhase::ALL.into_iter().filter(chosen).collect(),
+        phases: ComparisonPhase::ALL.into_iter().filter(chosen).collect(),
     };
     let settings = Settings {
         program: args.etcd,
@@ -178,18 +177,15 @@ fn settings(args: EtcdArgs) -> Result<(Settings, bool), CommandError> {
 }
 
 fn show(report: &PeerReport) {
-    print::line(report.conclusion());
     let mut table = Table::new();
     let peer = report.peer.clone();
-    table
-        .load_preset(presets::NOTHING)
-        .set_header(["", "tetrarch", &peer, "ratio", "at least", "aim", "reached"]);
-    // Phases that were not requested have no line.
+    table.load_preset(presets::NOTHING).set_header(["", "tetrarch", &peer, "ratio"]);
+    // Phases that were not selected have no line.
     let known = |row: &&Row| row.ours.median.is_some() || row.peer.median.is_some();
     for row in report.rows.iter().filter(known) {
         table.add_row(cells(row));
     }
-    for column in table.column_iter_mut().skip(1).take(3) {
+    for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
     print::line(table);
@@ -203,18 +199,10 @@ fn show(report: &PeerReport) {
     print::note(format!("Read back: {} keys, {} wrong.", report.checked, report.wrong));
 }
 
-fn cells(row: &Row) -> [String; 7] {
+fn cells(row: &Row) -> [String; 4] {
     let ratio = row.ratio.as_ref().map_or_else(|| "-".to_owned(), |ratio| spread(ratio, "x"));
-    let reached = row.reached.clone().unwrap_or_else(|| "-".to_owned());
-    [
-        row.what.clone(),
-        spread(&row.ours, &row.unit),
-        spread(&row.peer, &row.unit),
-        ratio,
-        row.least.clone(),
-        row.aim.clone(),
-        reached,
-    ]
+
+    [row.what.clone(), spread(&row.ours, &row.unit), spread(&row.peer, &row.unit), ratio]
 }
 
 /// Formats the median with its range, if there is one.
@@ -238,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_figure_stands_with_its_range_and_what_is_missing_is_a_dash() {
+    fn row_shows_measurements_with_their_ranges() {
         let row = Row {
             what: "PUT/s".into(),
             unit: "/s".into(),
@@ -250,8 +238,6 @@ mod tests {
             },
             ..Row::default()
         };
-        let cells = cells(&row);
-        assert_eq!(cells[1], "20000 /s (1.50..30000)");
-        assert_eq!((cells[2].as_str(), cells[3].as_str(), cells[6].as_str()), ("-", "-", "-"));
+        assert_eq!(cells(&row), ["PUT/s", "20000 /s (1.50..30000)", "-", "-"]);
     }
 }

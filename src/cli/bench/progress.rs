@@ -14,7 +14,15 @@ use tetrarch_bench::results::Run;
 #[derive(Debug)]
 pub(super) struct RunProgressBar {
     bar: ProgressBar,
-    runs: parking_lot::Mutex<(u64, u64, String)>,
+    position: parking_lot::Mutex<Position>,
+}
+
+/// The current run in the list.
+#[derive(Debug, Default)]
+struct Position {
+    number: u64,
+    total: u64,
+    name: String,
 }
 
 impl RunProgressBar {
@@ -23,7 +31,7 @@ impl RunProgressBar {
         let style = ProgressStyle::with_template("{spinner} {elapsed_precise} {msg}");
         bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()));
         bar.enable_steady_tick(Duration::from_millis(200));
-        Self { bar, runs: parking_lot::Mutex::default() }
+        Self { bar, position: parking_lot::Mutex::default() }
     }
 
     fn remark(&self, text: &str) {
@@ -36,22 +44,22 @@ impl RunProgressBar {
 }
 
 impl Progress for RunProgressBar {
-    fn say(&self, step: ProgressEvent<'_>) {
-        match step {
+    fn on_event(&self, event: ProgressEvent<'_>) {
+        match event {
             ProgressEvent::Planned { runs, seconds } => {
-                self.runs.lock().1 = runs;
+                self.position.lock().total = runs;
                 let minutes = seconds / 60.0;
                 self.remark(&format!("{runs} runs, about {minutes:.1} minutes"));
             }
             ProgressEvent::Began { number, name } => {
-                let mut runs = self.runs.lock();
-                (runs.0, runs.2) = (number, name.to_owned());
-                self.bar.set_message(format!("{number}/{} {name}", runs.1));
+                let mut position = self.position.lock();
+                (position.number, position.name) = (number, name.to_owned());
+                self.bar.set_message(format!("{number}/{} {name}", position.total));
             }
-            ProgressEvent::Doing(what) => self.bar.set_message(what),
+            ProgressEvent::Step(what) => self.bar.set_message(what),
             ProgressEvent::Second { second, of, ok, failed } => {
-                let (number, all, name) = &*self.runs.lock();
-                let at = if *all > 0 { format!("{number}/{all} ") } else { String::new() };
+                let Position { number, total, name } = &*self.position.lock();
+                let at = if *total > 0 { format!("{number}/{total} ") } else { String::new() };
                 let line = format!("{at}{name} {second:.0}/{of:.0} s, {ok} ok, {failed} failed");
                 self.bar.set_message(line);
             }
@@ -63,7 +71,7 @@ impl Progress for RunProgressBar {
 
 /// Formats the result of a run as one line.
 fn line(run: &Run) -> String {
-    let (wanted, ok, not_applied, unknown) = run.totals();
+    let (intended, ok, not_applied, unknown) = run.totals();
     let writes = run.writes().map(|op| op.latency).unwrap_or_default();
     let verdict = match (&run.trouble, run.verified.wrong) {
         (Some(trouble), _) => format!("FAILED: {trouble}"),
@@ -72,7 +80,7 @@ fn line(run: &Run) -> String {
     };
     let disturbed = if run.is_disturbed() { ", disturbed by other programs" } else { "" };
     format!(
-        "{}: {wanted} requested, {ok} ok, {not_applied} not applied, {unknown} unknown, change p50 {:.2} \
+        "{}: {intended} requested, {ok} ok, {not_applied} not applied, {unknown} unknown, change p50 {:.2} \
          p99 {:.2} ms, {verdict}{disturbed}",
         run.name, writes.p50, writes.p99
     )

@@ -13,13 +13,14 @@ use clap::Args;
 use serde_json::json;
 
 use super::super::reach::CredentialArgs;
-use super::super::{CommandError, duration, print};
-use super::stopped;
+use super::super::{CommandError, print};
+use super::{duration, stopped};
 use crate::limits;
 use tetrarch_bench::suites::trace_file::{Bounds, record};
 use tetrarch_bench::targets::tetrarch;
 use tetrarch_runtime::Env;
 use tetrarch_runtime::limits::TRACE_RECORDS_MAX;
+use tetrarch_units::parse_size;
 
 /// The arguments of a recording.
 #[derive(Debug, Args)]
@@ -43,8 +44,8 @@ pub(crate) struct RecordArgs {
     /// The maximum number of requests of each node.
     #[arg(long, default_value_t = TRACE_RECORDS_MAX)]
     records: u64,
-    /// The maximum size of the file in bytes.
-    #[arg(long, default_value_t = limits::BENCH_TRACE_BYTES_DEFAULT)]
+    /// The maximum size of the file: bytes, or with a unit such as 100MiB.
+    #[arg(long, default_value_t = limits::BENCH_TRACE_BYTES_DEFAULT, value_parser = parse_size)]
     bytes: u64,
     /// Records keys, clients and tags as hashes: equal ones stay equal, and none is readable. The
     /// nodes compute the hashes with a random salt that is not stored.
@@ -60,8 +61,8 @@ pub(crate) async fn run(args: RecordArgs, env: &Env) -> Result<(), CommandError>
     let clients = tetrarch::clients(&args.credentials.read()?, &args.endpoints, env)
         .map_err(|error| CommandError::usage(error.to_string()))?;
     let first = clients.first().ok_or_else(|| CommandError::usage("--endpoint names no node"))?;
-    let space = first.namespace(&args.ns).await.map_err(|error| failed(&error))?;
-    let mode = space.data_type.unwrap_or(space.mode);
+    let namespace = first.namespace(&args.ns).await.map_err(|error| failed(&error))?;
+    let mode = namespace.data_type.unwrap_or(namespace.mode);
     let file = OpenOptions::new().write(true).create_new(true).open(&args.out);
     let file = file.map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => CommandError::usage(format!(
@@ -72,15 +73,15 @@ pub(crate) async fn run(args: RecordArgs, env: &Env) -> Result<(), CommandError>
     })?;
     let mut file = BufWriter::new(file);
     let salt = args.hash_keys.then(|| format!("{:016x}{:016x}", env.rng.next(), env.rng.next()));
-    let (lasts, records, bytes) = (args.duration, args.records, args.bytes);
-    let bounds = Bounds { lasts, records, bytes, salt };
+    let (duration, records, bytes) = (args.duration, args.records, args.bytes);
+    let bounds = Bounds { duration, records, bytes, salt };
     print::note(format!(
         "Recording {} ({mode}) at {} nodes for {} s; Ctrl-C ends it",
         args.ns,
         clients.len(),
-        lasts.as_secs()
+        duration.as_secs()
     ));
-    let recorded = record(&clients, (&args.ns, &mode), &bounds, &mut file, stopped()).await;
+    let recorded = record(&clients, &args.ns, &mode, &bounds, &mut file, stopped()).await;
     let recorded = recorded.map_err(|error| {
         remove_if_empty(&mut file, &args.out);
         failed(&error)

@@ -11,7 +11,7 @@ use clap::Args;
 
 use super::super::CommandError;
 use super::super::input::open;
-use super::compare::{RunListArgs, make};
+use super::compare::{RunListArgs, run_or_list};
 use tetrarch_bench::mode::Mode;
 use tetrarch_bench::suites::replay::{Replay, Sites};
 use tetrarch_bench::suites::run_lists;
@@ -40,7 +40,7 @@ pub(crate) struct ReplayArgs {
     #[arg(long, default_value = "auto", value_name = "auto|node|client")]
     sites: Sites,
     #[command(flatten)]
-    making: RunListArgs,
+    list_args: RunListArgs,
 }
 
 pub(crate) async fn run(args: ReplayArgs, env: &Env) -> Result<(), CommandError> {
@@ -48,11 +48,11 @@ pub(crate) async fn run(args: ReplayArgs, env: &Env) -> Result<(), CommandError>
         return Err(CommandError::usage("--speed must be above 0"));
     }
     let mut file = open(&args.trace)?;
-    let by = (args.sites, args.making.nodes);
-    let trace = Replay::load(&mut file, by, args.speed)
+
+    let trace = Replay::load(&mut file, args.sites, args.list_args.nodes, args.speed)
         .map_err(|error| CommandError::usage(format!("{}: {error}", args.trace.display())))?;
     let trace = Arc::new(trace);
     let rtts: Vec<_> = args.rtt_ms.iter().map(|ms| Duration::from_millis(*ms)).collect();
-    let runs = run_lists::replay(&trace, &args.modes, &rtts, args.making.seed);
-    make(runs, args.making, args.out, vec![trace.to_string()], env).await
+    let runs = run_lists::replay(&trace, &args.modes, &rtts, args.list_args.seed);
+    run_or_list(runs, args.list_args, args.out, vec![trace.to_string()], env).await
 }

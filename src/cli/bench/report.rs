@@ -34,9 +34,9 @@ pub(crate) fn run(args: &ReportArgs) -> Result<(), CommandError> {
 /// Reads the results, and returns them with their directory.
 fn read(from: &Path) -> Result<(Report, PathBuf), CommandError> {
     if from.is_dir() {
-        let there = read_report(from).map_err(|error| CommandError::failed(error.to_string()))?;
+        let report = read_report(from).map_err(|error| CommandError::failed(error.to_string()))?;
         let missing = || CommandError::failed(format!("there is no {FILE} in {}", from.display()));
-        return Ok((there.ok_or_else(missing)?, from.to_owned()));
+        return Ok((report.ok_or_else(missing)?, from.to_owned()));
     }
     let unread = |reason: String| CommandError::failed(format!("{}: {reason}", from.display()));
     let text = std::fs::read_to_string(from).map_err(|error| unread(error.to_string()))?;

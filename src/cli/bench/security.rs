@@ -10,9 +10,9 @@ use clap::{ArgAction, Args};
 use comfy_table::{CellAlignment, Table, presets};
 use serde_json::json;
 
-use super::super::{CommandError, duration, print};
+use super::super::{CommandError, print};
 use super::progress::RunProgressBar;
-use super::{command_line, finish, note_debug_build, refuse_wrong};
+use super::{command_line, duration, fail_on_wrong_reads, finish, note_debug_build, value_size};
 use tetrarch_bench::fast_load::expected_values::STAMP_BYTES;
 use tetrarch_bench::fast_load::tetrarch::HTTP2_BY_DEFAULT;
 use tetrarch_bench::limits;
@@ -37,8 +37,8 @@ pub(crate) struct SecurityArgs {
     /// The number of keys.
     #[arg(long, default_value_t = 100_000)]
     keys: u64,
-    /// The size of a value in bytes.
-    #[arg(long, default_value_t = 128)]
+    /// The size of a value: bytes, or with a unit such as 4KiB.
+    #[arg(long, default_value_t = 128, value_parser = value_size)]
     value_size: usize,
     /// Uses HTTP/2, with few connections that the callers share, or HTTP/1.1 with one for each.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
@@ -78,14 +78,14 @@ pub(crate) async fn run(args: SecurityArgs, env: &Env) -> Result<(), CommandErro
         root: args.data,
         command: command_line(),
     };
-    let drawn = RunProgressBar::new();
-    let report = finish(measure(&settings, env, &drawn), &drawn).await?;
+    let progress_bar = RunProgressBar::new();
+    let report = finish(measure(&settings, env, &progress_bar), &progress_bar).await?;
     if args.json {
         print::json(&json!(report));
     } else {
         show(&report);
     }
-    refuse_wrong(report.rows.iter().map(|row| row.wrong).sum())
+    fail_on_wrong_reads(report.rows.iter().map(|row| row.wrong).sum())
 }
 
 const HEADERS: [&str; 10] = [
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_has_a_cell_for_each_column() {
+    fn row_has_a_cell_for_each_column() {
         let cells = cells(&Row { protection: "TLS".into(), ..Row::default() });
         assert_eq!(cells.len(), HEADERS.len());
         assert_eq!(cells[2], "- (---)");

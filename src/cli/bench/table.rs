@@ -5,6 +5,7 @@
 use comfy_table::{CellAlignment, Table, presets};
 
 use tetrarch_bench::results::{Report, Run};
+use tetrarch_bench::stats::per_second;
 
 const HEADERS: &[&str] = &[
     "workload",
@@ -67,7 +68,7 @@ fn row(run: &Run) -> Vec<String> {
         None => format!("{} of {}", run.verified.wrong, run.verified.checked),
     };
     vec![
-        laid_out(run),
+        workload_label(run),
         format!("{} ms", run.rtt_ms),
         run.fault.clone(),
         run.mode.clone(),
@@ -90,16 +91,11 @@ fn row(run: &Run) -> Vec<String> {
 }
 
 /// The workload, with the topology unless it is three nodes in a mesh.
-fn laid_out(run: &Run) -> String {
+fn workload_label(run: &Run) -> String {
     match (run.topology.as_str(), run.nodes) {
         ("mesh" | "", 3) => run.workload.clone(),
         (topology, nodes) => format!("{} {topology}{nodes}", run.workload),
     }
-}
-
-#[allow(clippy::cast_precision_loss, reason = "a figure for display needs no more digits")]
-fn per_second(count: u64, seconds: f64) -> f64 {
-    count as f64 / seconds.max(1e-9)
 }
 
 #[cfg(test)]
@@ -107,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_measured_is_a_dash() {
+    fn missing_figure_is_a_dash() {
         let run = Run { workload: "cart".into(), mode: "set".into(), ..Run::default() };
         let row = row(&run);
         assert_eq!(row.len(), HEADERS.len());

@@ -1,27 +1,42 @@
 //! Tests that the load reports the truth about a store in memory, and detects a store with errors.
+//!
+//! Each request to the store takes a millisecond of a manual clock, so a duration is a number of
+//! requests.
 
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 
 use super::*;
+use crate::arrivals::tests::stepping_env;
+use tetrarch_runtime::clock::ManualClock;
 
 /// The errors of a store.
 #[derive(Clone, Debug, Default)]
-struct Faults {
+struct StoreBugs {
     /// It acknowledges writes of this key and loses them.
-    forgets: Option<String>,
+    lost_key: Option<String>,
     /// It refuses each write at first.
-    refuses: bool,
+    refuses_first_put: bool,
     /// One write in so many of a batch has no result.
-    loses: bool,
+    omits_results: bool,
 }
 
 #[derive(Debug, Default)]
 struct Memory {
     values: Mutex<BTreeMap<String, Vec<u8>>>,
-    refused: Mutex<BTreeMap<String, u32>>,
-    faults: Faults,
+    /// The number of PUTs of each key.
+    puts: Mutex<BTreeMap<String, u64>>,
+    bugs: StoreBugs,
+    clock: Arc<ManualClock>,
+}
+
+impl Memory {
+    /// Lets the time of a request pass, and other callers run.
+    async fn serve(&self) {
+        self.clock.advance(REQUEST);
+        tokio::task::yield_now().await;
+    }
 }
 
 #[derive(Debug)]
@@ -40,42 +55,43 @@ impl LoadConnections for InMemory {
         u64::MAX
     }
 
-    fn lane(&self, number: u64) -> Box<dyn LoadConnection> {
-        let (site, of) = (number % 3, Arc::clone(&self.0));
-        Box::new(MemoryLane { of, site, shown: Vec::new(), batch: Vec::new() })
+    fn connection(&self, number: u64) -> Box<dyn LoadConnection> {
+        let (site, memory) = (number % 3, Arc::clone(&self.0));
+        Box::new(MemoryConnection { memory, site, last_read: Vec::new(), batch: Vec::new() })
     }
 }
 
-struct MemoryLane {
-    of: Arc<Memory>,
+struct MemoryConnection {
+    memory: Arc<Memory>,
     site: u64,
-    shown: Vec<u8>,
+    last_read: Vec<u8>,
     batch: Vec<(String, Vec<u8>)>,
 }
 
-impl MemoryLane {
+impl MemoryConnection {
     fn set(&self, key: &str, value: &[u8]) {
-        if self.of.faults.forgets.as_deref() != Some(key) {
-            self.of.values.lock().insert(key.to_owned(), value.to_vec());
+        if self.memory.bugs.lost_key.as_deref() != Some(key) {
+            self.memory.values.lock().insert(key.to_owned(), value.to_vec());
         }
     }
 }
 
 #[async_trait]
-impl LoadConnection for MemoryLane {
-    fn suits(&self, key: &str) -> bool {
+impl LoadConnection for MemoryConnection {
+    fn is_local_key(&self, key: &str) -> bool {
         u64::from(*key.as_bytes().last().unwrap()) % 3 == self.site
     }
 
     async fn put(&mut self, key: &str, value: &[u8]) -> Result<(), OperationError> {
-        tokio::task::yield_now().await;
-        let seen = {
-            let mut refused = self.of.refused.lock();
-            let seen = refused.entry(key.to_owned()).or_default();
-            *seen += 1;
-            *seen
-        };
-        if self.of.faults.refuses && seen == 1 {
+        self.memory.serve().await;
+        let attempt = *self
+            .memory
+            .puts
+            .lock()
+            .entry(key.to_owned())
+            .and_modify(|count| *count += 1)
+            .or_insert(1);
+        if self.memory.bugs.refuses_first_put && attempt == 1 {
             return Err(OperationError::NotApplied("not yet".to_owned()));
         }
         self.set(key, value);
@@ -83,10 +99,10 @@ impl LoadConnection for MemoryLane {
     }
 
     async fn get(&mut self, key: &str) -> Result<Option<&[u8]>, OperationError> {
-        tokio::task::yield_now().await;
-        let Some(value) = self.of.values.lock().get(key).cloned() else { return Ok(None) };
-        self.shown = value;
-        Ok(Some(&self.shown))
+        self.memory.serve().await;
+        let Some(value) = self.memory.values.lock().get(key).cloned() else { return Ok(None) };
+        self.last_read = value;
+        Ok(Some(&self.last_read))
     }
 
     fn add(&mut self, key: &str, value: &[u8]) {
@@ -94,111 +110,110 @@ impl LoadConnection for MemoryLane {
     }
 
     async fn send(&mut self) -> Result<Vec<Outcome>, OperationError> {
-        tokio::task::yield_now().await;
+        self.memory.serve().await;
         let batch = std::mem::take(&mut self.batch);
         batch.iter().for_each(|(key, value)| self.set(key, value));
-        let loses = self.of.faults.loses;
+        let omits_results = self.memory.bugs.omits_results;
         let lost =
             |at: usize| if at.is_multiple_of(10) { Outcome::Unknown } else { Outcome::Applied };
-        Ok(if loses { (0..batch.len()).map(lost).collect() } else { Vec::new() })
+        Ok(if omits_results { (0..batch.len()).map(lost).collect() } else { Vec::new() })
     }
 }
 
-/// Long enough that each caller makes requests even on a busy machine.
-const SHORT: Duration = Duration::from_millis(300);
+/// The time of one request.
+const REQUEST: Duration = Duration::from_millis(1);
+/// The duration of a load: 300 requests.
+const DURATION: Duration = Duration::from_millis(300);
 
 struct Bench {
     env: Env,
     memory: Arc<Memory>,
-    book: Arc<ExpectedValues>,
+    expected: Arc<ExpectedValues>,
 }
 
 impl Bench {
-    fn new(faults: Faults) -> Self {
-        let memory = Arc::new(Memory { faults, ..Memory::default() });
-        Self { env: Env::tokio(), memory, book: ExpectedValues::new("m/", 60, 64) }
+    fn new(bugs: StoreBugs) -> Self {
+        let memory = Arc::new(Memory { bugs, ..Memory::default() });
+        let env = Env { clock: Arc::<ManualClock>::clone(&memory.clock), ..Env::tokio() };
+        Self { env, memory, expected: ExpectedValues::new("m/", 60, 64) }
     }
 
     async fn run(&self, load: Load) -> PhaseResult {
-        let lanes = Arc::new(InMemory(Arc::clone(&self.memory)));
-        let done = phase(&self.env, lanes, &self.book, &[], load).await;
+        let connections = Arc::new(InMemory(Arc::clone(&self.memory)));
+        let result = phase(&self.env, connections, &self.expected, &[], load).await;
         assert_eq!(self.env.tasks.failure(), None);
-        done
+        result
     }
 }
 
+const fn closed(puts: u64) -> Load {
+    Load::Closed { callers: 6, puts, duration: DURATION }
+}
+
 #[tokio::test]
-async fn what_was_written_is_read_back_right() {
-    let bench = Bench::new(Faults::default());
-    for load in [
-        Load::Closed(6, 100, SHORT),
-        Load::Closed(6, 50, SHORT),
-        Load::Batches(3, 20, SHORT),
-        Load::Fill(4, 1),
-        Load::Closed(6, 0, SHORT),
+async fn written_values_are_read_back() {
+    let bench = Bench::new(StoreBugs::default());
+    for (load, requests) in [
+        (Load::Fill { callers: 4, size: 1 }, 60),
+        (closed(100), 300),
+        (closed(50), 300),
+        (Load::Batches { callers: 3, size: 20, duration: DURATION }, 300),
+        (Load::Fill { callers: 4, size: 1 }, 0),
+        (closed(0), 300),
     ] {
-        let mut done = bench.run(load).await;
-        // While the machine stands still, nothing is done.
-        let mut tries = 0..10;
-        while done.ok == 0 && !matches!(load, Load::Fill(..)) {
-            assert_eq!((done.failed(), done.wrong), (0, 0), "{load:?}: {:?}", done.why);
-            tries.next().expect("the load does something");
-            done = bench.run(load).await;
-        }
-        assert_eq!((done.failed(), done.wrong), (0, 0), "{load:?}: {:?}", done.why);
+        let result = bench.run(load).await;
+        // A batch omits the keys that another caller is writing, so its size varies.
+        assert!(result.operations.ok >= requests, "{load:?}");
+        let counts = (result.operations.latency.count(), result.failed(), result.wrong);
+        assert_eq!(counts, (requests, 0, 0), "{load:?}: {:?}", result.first_error);
     }
-    assert!(bench.book.missing().is_empty());
+    assert!(bench.expected.missing().is_empty());
 }
 
 #[tokio::test]
-async fn the_warm_up_is_not_counted() {
-    let bench = Bench::new(Faults::default());
-    let load = Load::Closed(6, 100, SHORT);
-    // A try in which the machine stands still during one of the two parts shows nothing.
-    for _ in 0..10 {
-        bench.memory.refused.lock().clear();
-        let lanes = Arc::new(InMemory(Arc::clone(&bench.memory)));
-        let done = phase_after(SHORT, &bench.env, lanes, &bench.book, &[], load).await;
-        let all: u32 = bench.memory.refused.lock().values().sum();
-        assert_eq!(done.ok, done.times.len());
-        if done.ok > 0 && done.ok < u64::from(all) {
-            return;
-        }
-    }
-    panic!("the warm-up was counted, or nothing was");
+async fn warm_up_is_not_counted() {
+    let bench = Bench::new(StoreBugs::default());
+    let connections = Arc::new(InMemory(Arc::clone(&bench.memory)));
+    let warmup = REQUEST * 20;
+    let result =
+        phase_after(warmup, &bench.env, connections, &bench.expected, &[], closed(100)).await;
+    assert_eq!(bench.memory.puts.lock().values().sum::<u64>(), 320);
+    assert_eq!((result.operations.ok, result.operations.latency.count()), (300, 300));
 }
 
 #[tokio::test]
-async fn a_store_that_forgets_a_key_is_found_out() {
-    let bench = Bench::new(Faults { forgets: Some("m/00000007".to_owned()), ..Faults::default() });
-    let filled = bench.run(Load::Fill(4, 7)).await;
-    assert_eq!((filled.ok, filled.failed()), (60, 0));
-    // The key may not be read before the time is up.
-    let mut tries = 0..10;
-    while bench.run(Load::Closed(6, 0, SHORT)).await.wrong == 0 {
-        tries.next().expect("the lost key is found");
-    }
+async fn lost_key_is_detected() {
+    let bench =
+        Bench::new(StoreBugs { lost_key: Some("m/00000007".to_owned()), ..StoreBugs::default() });
+    let filled = bench.run(Load::Fill { callers: 4, size: 7 }).await;
+    assert_eq!((filled.operations.ok, filled.failed()), (60, 0));
+    assert!(bench.run(closed(0)).await.wrong > 0);
 }
 
 #[tokio::test]
-async fn filling_goes_on_until_all_is_there_and_failures_are_told_by_kind() {
-    let bench = Bench::new(Faults { refuses: true, ..Faults::default() });
-    let filled = bench.run(Load::Fill(4, 1)).await;
-    assert_eq!((filled.ok, filled.failed(), bench.book.missing().len()), (60, 0, 0));
-    let bench = Bench::new(Faults { loses: true, ..Faults::default() });
-    let batches = bench.run(Load::Batches(1, 20, SHORT)).await;
+async fn fill_repeats_refused_writes() {
+    let bench = Bench::new(StoreBugs { refuses_first_put: true, ..StoreBugs::default() });
+    let filled = bench.run(Load::Fill { callers: 4, size: 1 }).await;
+    assert_eq!((filled.operations.ok, filled.failed(), bench.expected.missing().len()), (60, 0, 0));
+}
+
+#[tokio::test]
+async fn unknown_writes_are_counted_and_not_verified() {
+    let bench = Bench::new(StoreBugs { omits_results: true, ..StoreBugs::default() });
+    let load = Load::Batches { callers: 1, size: 20, duration: REQUEST * 6 };
+    let operations = bench.run(load).await.operations;
     // Two of each twenty are unknown, and do not count as acknowledged.
-    assert_eq!((batches.unknown * 9, batches.not_applied), (batches.ok, 0));
-    let read = bench.run(Load::Closed(6, 0, SHORT)).await;
-    assert_eq!(read.wrong, 0, "what is unknown is not judged");
+    assert_eq!((operations.ok, operations.unknown, operations.not_applied), (6 * 18, 6 * 2, 0));
+    let reads = bench.run(closed(0)).await;
+    assert_eq!((reads.operations.ok, reads.wrong), (300, 0));
 }
 
 #[tokio::test]
-async fn an_open_load_does_all_that_was_planned() {
-    let bench = Bench::new(Faults::default());
-    let lasts = Duration::from_millis(200);
-    let planned = arrivals::plan(1, 1_000.0, lasts, 1).len();
-    let done = bench.run(Load::Open(5, 1_000.0, lasts)).await;
-    assert_eq!((usize::try_from(done.ok).unwrap(), done.failed()), (planned, 0));
-    assert!(done.seconds >= 0.1);
+async fn open_load_runs_the_whole_plan() {
+    let bench = Bench { env: stepping_env(), ..Bench::new(StoreBugs::default()) };
+    let (rate, duration) = (1_000.0, Duration::from_millis(200));
+    let plan = arrivals::plan(1, rate, duration, 1);
+    let result = bench.run(Load::Open { callers: 5, rate, duration }).await;
+    assert_eq!((result.operations.ok, result.failed()), (plan.len() as u64, 0));
+    assert!(result.seconds >= plan.last().unwrap().at.as_secs_f64());
 }

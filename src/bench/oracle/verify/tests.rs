@@ -11,17 +11,18 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use super::*;
-use crate::load::arrivals::OperationRunner;
-use crate::load::distributions::{ZIPF, Zipf};
+use crate::arrivals::tests::stepping_env;
+use crate::distributions::{ZIPF, Zipf};
+use crate::load::dispatch::OperationRunner;
 use crate::load::operation_source::WorkloadLoad;
 use crate::load::workload::OperationPicker;
 use crate::oracle::{OracleBug, WriteOracle};
-use crate::targets::{Change, Replaces, Shown, Target, WriteAck};
-use tetrarch_runtime::{Env, Moment};
+use crate::targets::{Change, ReadValue, Replaces, Target, WriteAck};
+use tetrarch_runtime::Moment;
 
 /// An error of the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Lie {
+enum StoreBug {
     #[default]
     None,
     /// One write in so many is acknowledged and not executed.
@@ -37,7 +38,7 @@ enum Lie {
 }
 
 #[derive(Clone, Debug)]
-struct Held {
+struct StoredValue {
     value: Bytes,
     revision: u64,
     before: Option<Bytes>,
@@ -48,42 +49,47 @@ struct Held {
 #[derive(Debug, Default)]
 struct Memory {
     lww: bool,
-    lie: Lie,
-    held: Mutex<BTreeMap<String, Held>>,
+    bug: StoreBug,
+    values: Mutex<BTreeMap<String, StoredValue>>,
     fates: Mutex<BTreeMap<String, Fate>>,
     revision: AtomicU64,
 }
 
 impl Memory {
-    fn put(&self, key: &str, value: Bytes, over: Replaces<'_>) -> Result<WriteAck, OperationError> {
-        let mut held = self.held.lock();
+    fn put(
+        &self,
+        key: &str,
+        value: Bytes,
+        replaces: Replaces<'_>,
+    ) -> Result<WriteAck, OperationError> {
+        let mut values = self.values.lock();
         let revision = 1 + self.revision.fetch_add(1, Ordering::Relaxed);
-        let old = held.get(key).cloned();
-        let matches = match over {
+        let old = values.get(key).cloned();
+        let matches = match replaces {
             Replaces::Anything => true,
-            Replaces::Seen(seen) => seen.token == old.as_ref().map(|old| old.revision.to_string()),
+            Replaces::Seen(view) => view.token == old.as_ref().map(|old| old.revision.to_string()),
         };
         let due = |every: u64| revision.is_multiple_of(every);
-        let ignores = matches!(self.lie, Lie::IgnoresCondition(every) if due(every));
+        let ignores = matches!(self.bug, StoreBug::IgnoresCondition(every) if due(every));
         if !matches && !self.lww && !ignores {
-            return Err(OperationError::Unmet);
+            return Err(OperationError::ConditionFailed);
         }
         let name = format!("w{revision}");
         if let (Some(old), true) = (&old, self.lww) {
-            let lost = !matches && self.lie != Lie::HidesLosses;
+            let lost = !matches && self.bug != StoreBug::HidesLosses;
             let fate = if lost { Fate::Lost } else { Fate::Superseded };
             self.fates.lock().insert(format!("w{}", old.revision), fate);
         }
-        let acked = WriteAck { name: self.lww.then_some(name), order: Some(revision), proof: None };
-        if matches!(self.lie, Lie::Drops(every) if due(every)) {
-            return Ok(acked);
+        let ack = WriteAck { name: self.lww.then_some(name), order: Some(revision), proof: None };
+        if matches!(self.bug, StoreBug::Drops(every) if due(every)) {
+            return Ok(ack);
         }
         let before = old.map(|old| old.value);
-        held.insert(key.to_owned(), Held { value, revision, before });
-        if matches!(self.lie, Lie::RefusesAndDoes(every) if due(every)) {
+        values.insert(key.to_owned(), StoredValue { value, revision, before });
+        if matches!(self.bug, StoreBug::RefusesAndDoes(every) if due(every)) {
             return Err(OperationError::NotApplied("so it says".to_owned()));
         }
-        Ok(acked)
+        Ok(ack)
     }
 }
 
@@ -96,12 +102,12 @@ impl Target for Memory {
     async fn read(&self, site: u64, key: &str) -> Result<ReadView, OperationError> {
         // Lets other operations come between a read and the following write.
         tokio::task::yield_now().await;
-        let held = self.held.lock().get(key).cloned();
-        Ok(held.map_or_else(ReadView::default, |held| {
-            let old = (self.lie == Lie::Lags && site > 1).then_some(held.before).flatten();
-            let name = self.lww.then(|| format!("w{}", held.revision));
-            let shown = Shown { value: old.unwrap_or(held.value), name };
-            ReadView { values: vec![shown], token: Some(held.revision.to_string()) }
+        let stored = self.values.lock().get(key).cloned();
+        Ok(stored.map_or_else(ReadView::default, |stored| {
+            let old = (self.bug == StoreBug::Lags && site > 1).then_some(stored.before).flatten();
+            let name = self.lww.then(|| format!("w{}", stored.revision));
+            let read_value = ReadValue { value: old.unwrap_or(stored.value), name };
+            ReadView { values: vec![read_value], token: Some(stored.revision.to_string()) }
         }))
     }
 
@@ -110,10 +116,10 @@ impl Target for Memory {
         _site: u64,
         key: &str,
         value: Bytes,
-        over: Replaces<'_>,
+        replaces: Replaces<'_>,
     ) -> Result<WriteAck, OperationError> {
         tokio::task::yield_now().await;
-        self.put(key, value, over)
+        self.put(key, value, replaces)
     }
 
     async fn change(
@@ -131,42 +137,43 @@ impl Target for Memory {
 }
 
 /// Runs a load on a store, and verifies it.
-async fn judged(memory: Memory, workload: Workload, planted: Option<OracleBug>) -> Run {
-    let env = Env::tokio();
+async fn verified_run(memory: Memory, workload: Workload, oracle_bug: Option<OracleBug>) -> Run {
+    // The oracle orders writes and reads by their times, which must differ.
+    let env = stepping_env();
     let keys = workload.keys().min(50);
-    let mut ledger = WriteOracle::new(keys, workload.fields());
-    ledger.values.planted = planted;
+    let mut oracle = WriteOracle::new(keys, workload.fields());
+    oracle.values.oracle_bug = oracle_bug;
     let mode = if memory.lww { Mode::Lww } else { Mode::Linearizable };
-    let (target, value_bytes, watch) = (Arc::new(memory), 32, None);
-    let shop =
-        WorkloadRunner { env: env.clone(), target, ledger, mode, workload, value_bytes, watch };
+    let (target, value_bytes, probe) = (Arc::new(memory), 32, None);
+    let runner =
+        WorkloadRunner { env: env.clone(), target, oracle, mode, workload, value_bytes, probe };
     for key in 0..keys {
         if workload.is_ycsb() {
             // The store may have errors from the first write on.
-            drop(shop.write_blind(1, key, (true, value_bytes)).await);
+            drop(runner.write_blind(1, key, true, value_bytes).await);
         } else if workload == Workload::Inventory {
             let stock = STOCK.to_string().into();
-            drop(shop.target.write(1, &shop.key(key), stock, Replaces::Anything).await);
+            drop(runner.target.write(1, &runner.key(key), stock, Replaces::Anything).await);
         }
     }
-    let filled = shop.ledger.acked();
-    let span = (env.clock.now(), Moment(u64::MAX));
-    let tally = RunStats::new(3, span, mode == Mode::Linearizable);
-    let choice = OperationPicker::new(workload, workload.reads(), Zipf::new(keys, ZIPF), keys);
-    let round = WorkloadLoad::new(shop, tally, choice, 11);
+    let filled = runner.oracle.acked();
+
+    let stats = RunStats::new(3, env.clock.now(), Moment(u64::MAX), mode == Mode::Linearizable);
+    let picker = OperationPicker::new(workload, workload.reads(), Zipf::new(keys, ZIPF), keys);
+    let load = WorkloadLoad::new(runner, stats, picker, 11);
     let site = |site: u64| {
-        let round = &round;
+        let load = &load;
         async move {
             for _ in 0..400 {
-                let job = round.draw(site);
-                round.run(site, job, round.shop.env.clock.now(), false).await;
+                let operation = load.choose(site);
+                load.run(site, operation, load.runner.env.clock.now(), false).await;
             }
         }
     };
     // Two at each site.
     tokio::join!(site(1), site(2), site(3), site(1), site(2), site(3));
     let mut run = Run::default();
-    verify(&round.shop, &round.tally, filled, &mut run).await;
+    verify(&load.runner, &load.stats, filled, &mut run).await;
     run
 }
 
@@ -179,84 +186,85 @@ const ALL: [Workload; 6] = [
     Workload::Inventory,
 ];
 
-#[tokio::test]
-async fn a_store_that_keeps_its_word_passes_with_every_workload() {
+#[tokio::test(start_paused = true)]
+async fn correct_store_passes_every_workload() {
     for workload in ALL {
-        let run = judged(Memory::default(), workload, None).await;
+        let run = verified_run(Memory::default(), workload, None).await;
         assert!(run.verified.checked > 20, "{workload}: {:?}", run.verified);
         assert_eq!(run.verified.wrong, 0, "{workload}: {:?}", run.verified);
         assert_eq!(run.verified.blurred, 0, "{workload}");
     }
 }
 
-#[tokio::test]
-async fn an_acknowledged_write_that_is_gone_is_found() {
+#[tokio::test(start_paused = true)]
+async fn dropped_write_is_detected() {
     for workload in ALL {
-        let memory = Memory { lie: Lie::Drops(23), ..Memory::default() };
-        let run = judged(memory, workload, None).await;
+        let memory = Memory { bug: StoreBug::Drops(23), ..Memory::default() };
+        let run = verified_run(memory, workload, None).await;
         assert!(run.verified.wrong > 0, "{workload}: {:?}", run.verified);
         assert!(!run.verified.examples.is_empty(), "and said in words");
     }
 }
 
-#[tokio::test]
-async fn a_condition_that_is_ignored_is_found() {
+#[tokio::test(start_paused = true)]
+async fn ignored_condition_is_detected() {
     for workload in [Workload::Counter, Workload::Cart] {
-        let memory = Memory { lie: Lie::IgnoresCondition(3), ..Memory::default() };
-        let run = judged(memory, workload, None).await;
+        let memory = Memory { bug: StoreBug::IgnoresCondition(3), ..Memory::default() };
+        let run = verified_run(memory, workload, None).await;
         assert!(run.verified.wrong > 0, "{workload}: {:?}", run.verified);
     }
 }
 
-#[tokio::test]
-async fn a_refusal_that_had_an_effect_is_found() {
+#[tokio::test(start_paused = true)]
+async fn applied_refusal_is_detected() {
     for workload in [Workload::YcsbA, Workload::Counter] {
-        let memory = Memory { lie: Lie::RefusesAndDoes(7), ..Memory::default() };
-        let run = judged(memory, workload, None).await;
+        let memory = Memory { bug: StoreBug::RefusesAndDoes(7), ..Memory::default() };
+        let run = verified_run(memory, workload, None).await;
         assert!(run.verified.wrong > 0, "{workload}: {:?}", run.verified);
     }
 }
 
-#[tokio::test]
-async fn a_linearizable_read_that_is_old_is_found() {
-    let memory = Memory { lie: Lie::Lags, ..Memory::default() };
-    let run = judged(memory, Workload::YcsbA, None).await;
+#[tokio::test(start_paused = true)]
+async fn stale_linearizable_read_is_detected() {
+    let memory = Memory { bug: StoreBug::Lags, ..Memory::default() };
+    let run = verified_run(memory, Workload::YcsbA, None).await;
     assert!(run.verified.wrong > 0, "{:?}", run.verified);
-    let said = run.verified.examples.iter().any(|text| text.contains("lacked"));
-    assert!(said, "{:?}", run.verified.examples);
+    let reported = run.verified.examples.iter().any(|text| text.contains("lacked"));
+    assert!(reported, "{:?}", run.verified.examples);
 }
 
-#[tokio::test]
-async fn what_is_lost_by_rank_is_counted_and_is_no_fault() {
+#[tokio::test(start_paused = true)]
+async fn lww_losses_are_counted_and_allowed() {
     for workload in ALL {
-        let run = judged(Memory { lww: true, ..Memory::default() }, workload, None).await;
+        let run = verified_run(Memory { lww: true, ..Memory::default() }, workload, None).await;
         assert_eq!(run.verified.wrong, 0, "{workload}: {:?}", run.verified);
         if workload == Workload::YcsbF {
             let loss = run.loss.unwrap();
             assert!(loss.direct > 0.0 && loss.effective >= loss.direct, "{loss:?}");
         }
     }
-    let sums = judged(Memory { lww: true, ..Memory::default() }, Workload::Counter, None).await;
+    let sums =
+        verified_run(Memory { lww: true, ..Memory::default() }, Workload::Counter, None).await;
     assert!(sums.counter.unwrap().error > 0.0);
 }
 
-#[tokio::test]
-async fn losses_that_the_store_hides_are_found_by_lineage() {
-    let memory = Memory { lww: true, lie: Lie::HidesLosses, ..Memory::default() };
-    let run = judged(memory, Workload::YcsbF, None).await;
+#[tokio::test(start_paused = true)]
+async fn unreported_losses_are_detected() {
+    let memory = Memory { lww: true, bug: StoreBug::HidesLosses, ..Memory::default() };
+    let run = verified_run(memory, Workload::YcsbF, None).await;
     assert!(run.verified.wrong > 0, "{:?}", run.verified);
-    let said = run.verified.examples.iter().any(|text| text.contains("by lineage"));
-    assert!(said, "{:?}", run.verified.examples);
+    let reported = run.verified.examples.iter().any(|text| text.contains("by lineage"));
+    assert!(reported, "{:?}", run.verified.examples);
 }
 
-#[tokio::test]
-async fn a_fault_planted_into_the_books_is_found() {
+#[tokio::test(start_paused = true)]
+async fn planted_oracle_bug_is_detected() {
     for workload in [Workload::YcsbA, Workload::YcsbF, Workload::Profile] {
-        for planted in [OracleBug::Forgets(50), OracleBug::Denies(50)] {
-            let run = judged(Memory::default(), workload, Some(planted)).await;
-            assert!(run.verified.wrong > 0, "{workload}, {planted:?}: {:?}", run.verified);
-            let said = run.verified.examples.iter().any(|text| text.contains("in the books"));
-            assert!(said, "{:?}", run.verified.examples);
+        for oracle_bug in [OracleBug::Forgets(50), OracleBug::Denies(50)] {
+            let run = verified_run(Memory::default(), workload, Some(oracle_bug)).await;
+            assert!(run.verified.wrong > 0, "{workload}, {oracle_bug:?}: {:?}", run.verified);
+            let reported = run.verified.examples.iter().any(|text| text.contains("in the oracle"));
+            assert!(reported, "{:?}", run.verified.examples);
         }
     }
 }

@@ -23,7 +23,7 @@ use crate::fault::{Fault, FaultInjector};
 use crate::limits::{BENCH_HTTP2_CALLERS_MIN, BENCH_OP_MAX, BENCH_PEER_READY_MAX};
 use crate::mode::Mode;
 use crate::targets::Target;
-use crate::targets::etcd::{Etcd, reach};
+use crate::targets::etcd::{Etcd, connect};
 use crate::targets::etcd_json::Gateway;
 use crate::targets::tetrarch::TetrarchTarget;
 use crate::test_cluster::{self, TestCluster};
@@ -34,8 +34,7 @@ use tetrarch_runtime::Env;
 /// The number of nodes of each cluster.
 pub(crate) const NODES: u64 = 3;
 
-/// The number of groups with which `tetrarch serve` founds a cluster of so many nodes, unless it is
-/// told otherwise.
+/// The default number of groups of the measured clusters.
 pub const GROUPS: u64 = 6;
 
 /// The namespace of a Tetrarch cluster that gets the load: the one that every cluster has.
@@ -43,7 +42,7 @@ const NAMESPACE: &str = "default";
 
 /// A cluster of one store.
 #[async_trait]
-pub(crate) trait Competitor: Send + Sync {
+pub(crate) trait StoreCluster: Send + Sync {
     /// Returns the target for the load.
     fn target(&self) -> Arc<dyn Target>;
 
@@ -51,7 +50,7 @@ pub(crate) trait Competitor: Send + Sync {
     async fn pids(&self) -> Vec<u32>;
 
     /// Creates the connections for one phase of a load with this many callers.
-    async fn lanes(&self, callers: u64) -> Result<Arc<dyn LoadConnections>, String>;
+    async fn connections(&self, callers: u64) -> Result<Arc<dyn LoadConnections>, String>;
 
     /// Returns the site that is killed: one that leads.
     async fn victim(&self) -> Result<u64, String>;
@@ -69,7 +68,7 @@ pub(crate) trait Competitor: Send + Sync {
 /// The cluster of Tetrarch nodes.
 #[derive(Debug)]
 pub(crate) struct TetrarchCluster {
-    sites: TestCluster,
+    cluster: TestCluster,
     clients: Arc<[Client]>,
     /// A client that knows all nodes.
     all: Client,
@@ -83,12 +82,13 @@ impl TetrarchCluster {
     pub(crate) async fn start(
         root: PathBuf,
         groups: u64,
-        (behaviour, protection): (ClientBehaviour, Protection),
+        behaviour: ClientBehaviour,
+        protection: Protection,
         env: &Env,
     ) -> Result<Self, String> {
         let pinned = behaviour.pinned;
         let rtt = std::time::Duration::ZERO;
-        let wanted = test_cluster::TestClusterOptions {
+        let cluster_options = test_cluster::TestClusterOptions {
             nodes: NODES,
             groups: Some(groups),
             rtt,
@@ -97,9 +97,10 @@ impl TetrarchCluster {
             root,
             seed: 1,
         };
-        let sites = TestCluster::start(wanted, env).await.map_err(|error| error.to_string())?;
+        let cluster =
+            TestCluster::start(cluster_options, env).await.map_err(|error| error.to_string())?;
         let urls: Vec<String> =
-            sites.clients().iter().flat_map(|client| client.endpoints().to_vec()).collect();
+            cluster.clients().iter().flat_map(|client| client.endpoints().to_vec()).collect();
         let client = |at: usize| {
             let mut endpoints = urls.clone();
             endpoints.rotate_left(at);
@@ -107,13 +108,13 @@ impl TetrarchCluster {
                 endpoints.truncate(1);
             }
             let options = ClientOptions { endpoints, timeout: BENCH_OP_MAX, pinned };
-            sites.credentials().client(options, env)
+            cluster.credentials().client(options, env)
         };
         let clients = (0..urls.len()).map(client).collect::<Result<_, _>>();
         let clients = clients.map_err(|error| error.to_string())?;
         let options = ClientOptions { endpoints: urls, timeout: BENCH_OP_MAX, pinned };
-        let all = sites.credentials().client(options, env).map_err(|error| error.to_string())?;
-        Ok(Self { sites, clients, all, behaviour, env: env.clone() })
+        let all = cluster.credentials().client(options, env).map_err(|error| error.to_string())?;
+        Ok(Self { cluster, clients, all, behaviour, env: env.clone() })
     }
 
     fn first(&self) -> &Client {
@@ -122,28 +123,28 @@ impl TetrarchCluster {
 }
 
 #[async_trait]
-impl Competitor for TetrarchCluster {
+impl StoreCluster for TetrarchCluster {
     fn target(&self) -> Arc<dyn Target> {
         Arc::new(TetrarchTarget::new(Arc::clone(&self.clients), NAMESPACE, Mode::Linearizable))
     }
 
     async fn pids(&self) -> Vec<u32> {
-        self.sites.pids().await
+        self.cluster.pids().await
     }
 
-    async fn lanes(&self, callers: u64) -> Result<Arc<dyn LoadConnections>, String> {
+    async fn connections(&self, callers: u64) -> Result<Arc<dyn LoadConnections>, String> {
         let namespace = self.all.namespace(NAMESPACE).await.map_err(|error| error.to_string())?;
         // Few callers gain nothing from shared connections, and pay for the frames.
         let http2 = self.behaviour.http2 && callers >= BENCH_HTTP2_CALLERS_MIN;
         let behaviour = ClientBehaviour { http2, ..self.behaviour };
-        let lanes = TetrarchConnections::new(
+        let connections = TetrarchConnections::new(
             &self.all,
-            self.sites.credentials(),
+            self.cluster.credentials(),
             namespace,
             behaviour,
             &self.env,
         );
-        Ok(Arc::new(lanes.await?))
+        Ok(Arc::new(connections.await?))
     }
 
     async fn victim(&self) -> Result<u64, String> {
@@ -161,11 +162,11 @@ impl Competitor for TetrarchCluster {
     }
 
     async fn kill(&mut self, _site: u64) -> Result<(), String> {
-        self.sites.inject(Fault::NodeDown).await
+        self.cluster.inject(Fault::NodeDown).await
     }
 
     async fn stop(self: Box<Self>) {
-        self.sites.stop().await;
+        self.cluster.stop().await;
     }
 }
 
@@ -186,7 +187,7 @@ pub(super) struct EtcdCluster {
     children: Vec<Child>,
     urls: Vec<String>,
     etcd: Arc<Etcd>,
-    interface: EtcdApi,
+    api: EtcdApi,
     root: PathBuf,
     env: Env,
     /// The version of etcd.
@@ -198,7 +199,7 @@ impl EtcdCluster {
     pub(super) async fn start(
         program: &Path,
         root: PathBuf,
-        interface: EtcdApi,
+        api: EtcdApi,
         env: &Env,
     ) -> Result<Self, String> {
         std::fs::create_dir_all(&root).map_err(|error| format!("{}: {error}", root.display()))?;
@@ -211,11 +212,11 @@ impl EtcdCluster {
         let urls: Vec<String> = clients.iter().map(url).collect();
         let mut children = Vec::new();
         for (number, (client, peer)) in (1_u64..).zip(urls.iter().zip(peers)) {
-            children.push(member(program, &root, number, (client, &url(peer)), &cluster)?);
+            children.push(member(program, &root, number, client, &url(peer), &cluster)?);
         }
         let deadline = env.clock.now() + BENCH_PEER_READY_MAX;
         let (etcd, version) = loop {
-            match reach(&urls, env).await {
+            match connect(&urls, env).await {
                 Ok(reached) => break reached,
                 Err(error) if env.clock.now() > deadline => {
                     return Err(format!(
@@ -226,22 +227,22 @@ impl EtcdCluster {
                 Err(_) => sleep(std::time::Duration::from_millis(100)).await,
             }
         };
-        Ok(Self { children, urls, etcd, interface, root, env: env.clone(), version })
+        Ok(Self { children, urls, etcd, api, root, env: env.clone(), version })
     }
 }
 
 /// Returns free ports, one for clients and one for peers of each member.
 fn free_ports() -> std::io::Result<Vec<u16>> {
     // All are held until all are known: otherwise the system could return the same one again.
-    let held: Vec<TcpListener> =
+    let listeners: Vec<TcpListener> =
         (0..NODES * 2).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
-    held.iter().map(|listener| listener.local_addr().map(|at| at.port())).collect()
+    listeners.iter().map(|listener| listener.local_addr().map(|at| at.port())).collect()
 }
 
 /// Checks that the program exists, before Tetrarch is measured.
-pub(super) async fn is_there(program: &Path) -> Result<(), String> {
-    let asked = Command::new(program).arg("--version").stdin(Stdio::null()).output().await;
-    asked.map(drop).map_err(|error| not_started(program, &error))
+pub(super) async fn check_program(program: &Path) -> Result<(), String> {
+    let output = Command::new(program).arg("--version").stdin(Stdio::null()).output().await;
+    output.map(drop).map_err(|error| not_started(program, &error))
 }
 
 fn not_started(program: &Path, error: &std::io::Error) -> String {
@@ -253,7 +254,8 @@ fn member(
     program: &Path,
     root: &Path,
     number: u64,
-    (client, peer): (&str, &str),
+    client: &str,
+    peer: &str,
     cluster: &str,
 ) -> Result<Child, String> {
     let log = root.join(format!("m{number}.log"));
@@ -299,9 +301,9 @@ fn member(
 }
 
 #[async_trait]
-impl Competitor for EtcdCluster {
+impl StoreCluster for EtcdCluster {
     fn target(&self) -> Arc<dyn Target> {
-        match self.interface {
+        match self.api {
             EtcdApi::Grpc => Arc::clone(&self.etcd) as Arc<dyn Target>,
             EtcdApi::Json => match Gateway::new(&self.urls) {
                 Ok(gateway) => Arc::new(gateway),
@@ -311,8 +313,8 @@ impl Competitor for EtcdCluster {
         }
     }
 
-    async fn lanes(&self, _callers: u64) -> Result<Arc<dyn LoadConnections>, String> {
-        Ok(match self.interface {
+    async fn connections(&self, _callers: u64) -> Result<Arc<dyn LoadConnections>, String> {
+        Ok(match self.api {
             EtcdApi::Grpc => Arc::new(EtcdClient::new(&self.urls, &self.env)?),
             EtcdApi::Json => Arc::new(TargetConnections(self.target())),
         })

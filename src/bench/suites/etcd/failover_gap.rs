@@ -10,8 +10,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
-use super::clusters::Competitor;
-use crate::limits::{BENCH_GAP_PATIENCE, BENCH_GAP_WRITERS};
+use super::clusters::StoreCluster;
+use crate::limits::{BENCH_GAP_WRITE_TIMEOUT, BENCH_GAP_WRITERS};
 use crate::targets::{Replaces, Target};
 use tetrarch_runtime::{Env, Moment};
 
@@ -24,49 +24,50 @@ pub(super) struct FailoverGaps {
     pub(super) others: Option<f64>,
 }
 
-/// A writer: its last success, and the longest time until the next one after the kill.
+/// A writer of one key.
 #[derive(Debug)]
 struct GapWriter {
-    last: Moment,
-    longest: Duration,
+    site: u64,
+    key: String,
+    /// The longest time between two successes, of which the second was after the kill.
+    longest: Mutex<Duration>,
 }
 
 /// Kills a site that leads, and measures the gaps.
 pub(super) async fn gaps(
     env: &Env,
-    side: &mut Box<dyn Competitor>,
-    watched: Duration,
+    cluster: &mut Box<dyn StoreCluster>,
+    duration: Duration,
 ) -> Result<FailoverGaps, String> {
     let keys: Vec<String> = (0..BENCH_GAP_WRITERS).map(|key| format!("gap/{key}")).collect();
-    let target = side.target();
-    let victim = side.victim().await?;
-    let led = side.leads(victim, &keys).await?;
-    let stay: Vec<u64> = (1..=target.sites()).filter(|site| *site != victim).collect();
+    let target = cluster.target();
+    let victim = cluster.victim().await?;
+    let led = cluster.leads(victim, &keys).await?;
+    let survivors: Vec<u64> = (1..=target.sites()).filter(|site| *site != victim).collect();
     let start = env.clock.now();
-    let death = Arc::new(Mutex::new(None::<Moment>));
-    let until = start + Duration::from_secs(2) + watched;
+    let killed_at = Arc::new(Mutex::new(None::<Moment>));
+    let until = start + Duration::from_secs(2) + duration;
     let mut writers = Vec::new();
     let mut ends = Vec::new();
     for (number, key) in keys.into_iter().enumerate() {
-        let writer = Arc::new(Mutex::new(GapWriter { last: start, longest: Duration::ZERO }));
-        let site = stay.get(number % stay.len().max(1)).copied().unwrap_or(1);
+        let site = survivors.get(number % survivors.len().max(1)).copied().unwrap_or(1);
+        let writer = Arc::new(GapWriter { site, key, longest: Mutex::default() });
         writers.push(Arc::clone(&writer));
-        let (env, target, death) = (env.clone(), Arc::clone(&target), Arc::clone(&death));
+        let (env, target, killed_at) = (env.clone(), Arc::clone(&target), Arc::clone(&killed_at));
         let tasks = env.tasks.clone();
-        let work =
-            async move { write(&env, &*target, (site, &key), (&writer, &death), until).await };
+        let work = async move { write(&env, &*target, &writer, &killed_at, start, until).await };
         ends.push(tasks.spawn_to_end("bench-gap", work));
     }
     sleep(Duration::from_secs(2)).await;
-    *death.lock() = Some(env.clock.now());
-    side.kill(victim).await?;
+    *killed_at.lock() = Some(env.clock.now());
+    cluster.kill(victim).await?;
     for end in ends {
         // A panic has already failed the run.
         drop(end.await);
     }
     let longest = |of: bool| {
-        let these = writers.iter().zip(&led).filter(|(_, led)| **led == of);
-        let times = these.map(|(writer, _)| writer.lock().longest.as_secs_f64() * 1_000.0);
+        let selected = writers.iter().zip(&led).filter(|(_, led)| **led == of);
+        let times = selected.map(|(writer, _)| writer.longest.lock().as_secs_f64() * 1_000.0);
         times.fold(None, |max: Option<f64>, ms| Some(max.map_or(ms, |max| max.max(ms))))
     };
     Ok(FailoverGaps { led: longest(true), others: longest(false) })
@@ -76,25 +77,28 @@ pub(super) async fn gaps(
 async fn write(
     env: &Env,
     target: &dyn Target,
-    (site, key): (u64, &str),
-    (writer, death): (&Mutex<GapWriter>, &Mutex<Option<Moment>>),
+    writer: &GapWriter,
+    killed_at: &Mutex<Option<Moment>>,
+    start: Moment,
     until: Moment,
 ) {
     let mut number = 0_u64;
+    let mut last = start;
     loop {
         number += 1;
-        let put = target.write(site, key, number.to_string().into(), Replaces::Anything);
-        let wrote = matches!(timeout(BENCH_GAP_PATIENCE, put).await, Ok(Ok(_)));
+        let put =
+            target.write(writer.site, &writer.key, number.to_string().into(), Replaces::Anything);
+        let succeeded = matches!(timeout(BENCH_GAP_WRITE_TIMEOUT, put).await, Ok(Ok(_)));
         let now = env.clock.now();
-        let over = now >= until || env.tasks.is_stopping();
-        if wrote || over {
-            let mut writer = writer.lock();
-            if death.lock().is_some_and(|death| now >= death) {
-                writer.longest = writer.longest.max(now.since(writer.last));
+        let is_last = now >= until || env.tasks.is_stopping();
+        if succeeded || is_last {
+            if killed_at.lock().is_some_and(|killed_at| now >= killed_at) {
+                let mut longest = writer.longest.lock();
+                *longest = now.since(last).max(*longest);
             }
-            writer.last = now;
+            last = now;
         }
-        if over {
+        if is_last {
             return;
         }
         // A pause, so that the writers cause no relevant load.

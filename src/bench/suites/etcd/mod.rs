@@ -25,10 +25,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use self::clusters::{Competitor, EtcdApi, EtcdCluster, NODES, TetrarchCluster};
+use self::clusters::{EtcdApi, EtcdCluster, NODES, StoreCluster, TetrarchCluster};
 use self::settings::{ComparisonPhase, ComparisonSettings};
 use self::table::{Measured, Pair, PeerReport, VERSION, table};
-use crate::fast_load::driver::{Load, PhaseResult, check, phase, spent};
+use crate::fast_load::driver::{Load, PhaseResult, check, phase, total_cpu_us};
 use crate::fast_load::expected_values::ExpectedValues;
 use crate::fast_load::tetrarch::ClientBehaviour;
 use crate::limits::{BENCH_HTTP2_CONNECTIONS, BENCH_PEER_TXN_OPS_MAX};
@@ -49,7 +49,7 @@ const BATCH: u64 = 128;
 const BATCHES: u64 = 32;
 
 /// The time until nodes have finished the work that follows their start.
-const SETTLES: Duration = Duration::from_secs(3);
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// The settings of the comparison.
 #[derive(Clone, Debug)]
@@ -80,17 +80,17 @@ pub fn begin(settings: &Settings, env: &Env) -> Result<PeerReport, ResultsFileEr
             std::fs::create_dir_all(dir)
                 .map_err(|source| ResultsFileError::Output { path: dir.clone(), source })?;
         }
-        return Ok(fresh(settings, env));
+        return Ok(empty_report(settings, env));
     };
     let other_build = (report.build != resource_usage::build()).then_some("build");
     match other_build.or_else(|| report.conditions.differs(&settings.conditions)) {
-        Some(what) => Err(other(settings, what)),
+        Some(what) => Err(mismatch(settings, what)),
         None => Ok(report),
     }
 }
 
 /// The stored pairs cannot be combined with new ones.
-fn other(settings: &Settings, what: &'static str) -> ResultsFileError {
+fn mismatch(settings: &Settings, what: &'static str) -> ResultsFileError {
     ResultsFileError::Other { path: settings.out.join(FILE), name: "pairs".to_owned(), what }
 }
 
@@ -107,28 +107,29 @@ pub async fn compare(
     progress: &dyn Progress,
 ) -> Result<(), String> {
     if report.pairs.len() < settings.pairs {
-        clusters::is_there(&settings.program).await?;
+        clusters::check_program(&settings.program).await?;
     }
     let bench = Bench { settings, env, progress };
     while report.pairs.len() < settings.pairs {
         let number = report.pairs.len() + 1;
         let mut next = report.clone();
-        let ours = bench.ours(number, &mut next).await?;
+        let ours = bench.tetrarch(number, &mut next).await?;
         let peer = bench.etcd(number, &mut next).await?;
-        keep(report, next, Pair { ours, peer }, settings).map_err(|error| error.to_string())?;
+        append_pair(report, next, Pair { ours, peer }, settings)
+            .map_err(|error| error.to_string())?;
     }
     Ok(())
 }
 
 /// Adds a pair to the report.
-fn keep(
+fn append_pair(
     report: &mut PeerReport,
     mut next: PeerReport,
     pair: Pair,
     settings: &Settings,
 ) -> Result<(), ResultsFileError> {
     if !report.pairs.is_empty() && next.peer != report.peer {
-        return Err(other(settings, "release of the peer"));
+        return Err(mismatch(settings, "release of the peer"));
     }
     next.pairs.push(pair);
     next.rows = table(&next.pairs, next.conditions.rate);
@@ -138,9 +139,9 @@ fn keep(
 }
 
 /// Creates a report without pairs.
-fn fresh(settings: &Settings, env: &Env) -> PeerReport {
+fn empty_report(settings: &Settings, env: &Env) -> PeerReport {
     let load = &settings.conditions;
-    let asks = if load.pinned { "only the node of their site" } else { "leaders directly" };
+    let destination = if load.pinned { "only the node of their site" } else { "leaders directly" };
     let connections = match load.http2 {
         true => {
             format!("{BENCH_HTTP2_CONNECTIONS} HTTP/2 connections from each thread to each node")
@@ -166,7 +167,7 @@ fn fresh(settings: &Settings, env: &Env) -> PeerReport {
              processors."
                 .to_owned(),
             format!(
-                "Tetrarch's callers ask {asks}, with {connections}; etcd's are spread over its members, with \
+                "Tetrarch's callers ask {destination}, with {connections}; etcd's are spread over its members, with \
                  {BENCH_HTTP2_CONNECTIONS} such connections from each thread to each. Both ask as cheaply as the interface \
                  permits."
             ),
@@ -180,7 +181,7 @@ fn fresh(settings: &Settings, env: &Env) -> PeerReport {
                 load.keys,
                 load.value_bytes,
                 load.groups,
-                load.lasts.as_secs_f64()
+                load.duration.as_secs_f64()
             ),
         ],
         ..PeerReport::default()
@@ -194,85 +195,86 @@ struct Bench<'a> {
 }
 
 impl Bench<'_> {
-    fn say(&self, what: String) {
-        self.progress.say(ProgressEvent::Doing(what));
+    fn report_step(&self, what: String) {
+        self.progress.on_event(ProgressEvent::Step(what));
     }
 
-    async fn ours(&self, pair: usize, report: &mut PeerReport) -> Result<Measured, String> {
+    async fn tetrarch(&self, pair: usize, report: &mut PeerReport) -> Result<Measured, String> {
         let name = format!("pair {pair}, tetrarch");
-        self.say(format!("{name}: starting"));
+        self.report_step(format!("{name}: starting"));
         let load = &self.settings.conditions;
         let start = |groups: u64| {
             let root = self.settings.root.join(format!("tetrarch-{pair}-{groups}"));
             // Without idempotency keys, since etcd's calls have none either.
             let behaviour =
-                ClientBehaviour { pinned: load.pinned, named: false, http2: load.http2 };
-            TetrarchCluster::start(root, groups, (behaviour, Protection::default()), self.env)
+                ClientBehaviour { pinned: load.pinned, idempotency_keys: false, http2: load.http2 };
+            TetrarchCluster::start(root, groups, behaviour, Protection::default(), self.env)
         };
-        let side = Box::new(start(load.groups).await?);
-        let mut measured = self.side(&name, side, report).await?;
-        if load.many_groups > 0 && load.wants(ComparisonPhase::Idle) {
-            self.say(format!("{name}: idle with {} groups", load.many_groups));
-            let side: Box<dyn Competitor> = Box::new(start(load.many_groups).await?);
-            measured.idle_many = self.idle(&*side).await;
-            side.stop().await;
+        let cluster = Box::new(start(load.groups).await?);
+        let mut measured = self.measure(&name, cluster, report).await?;
+        if load.many_groups > 0 && load.includes(ComparisonPhase::Idle) {
+            self.report_step(format!("{name}: idle with {} groups", load.many_groups));
+            let cluster: Box<dyn StoreCluster> = Box::new(start(load.many_groups).await?);
+            measured.idle_many = self.idle(&*cluster).await;
+            cluster.stop().await;
         }
         Ok(measured)
     }
 
     async fn etcd(&self, pair: usize, report: &mut PeerReport) -> Result<Measured, String> {
         let name = format!("pair {pair}, etcd");
-        self.say(format!("{name}: starting"));
+        self.report_step(format!("{name}: starting"));
         let root = self.settings.root.join(format!("etcd-{pair}"));
-        let interface = self.settings.conditions.interface;
-        let side = EtcdCluster::start(&self.settings.program, root, interface, self.env).await?;
-        let by = match interface {
+        let api = self.settings.conditions.api;
+        let cluster = EtcdCluster::start(&self.settings.program, root, api, self.env).await?;
+        let api_name = match api {
             EtcdApi::Grpc => "gRPC",
             EtcdApi::Json => "JSON gateway",
         };
-        report.peer = format!("etcd {} ({by})", side.version);
-        self.side(&name, Box::new(side), report).await
+        report.peer = format!("etcd {} ({api_name})", cluster.version);
+        self.measure(&name, Box::new(cluster), report).await
     }
 
     /// Returns the CPU load of idle nodes, in percent of a core.
-    async fn idle(&self, side: &dyn Competitor) -> Option<f64> {
-        let pids = side.pids().await;
-        sleep(SETTLES).await;
-        let (began, before) = (self.env.clock.now(), spent(&pids)?);
-        sleep(self.settings.conditions.lasts.max(Duration::from_secs(4))).await;
+    async fn idle(&self, cluster: &dyn StoreCluster) -> Option<f64> {
+        let pids = cluster.pids().await;
+        sleep(SETTLE_TIME).await;
+        let (began, before) = (self.env.clock.now(), total_cpu_us(&pids)?);
+        sleep(self.settings.conditions.duration.max(Duration::from_secs(4))).await;
         let took = self.env.clock.now().since(began).as_secs_f64();
-        let used = Duration::from_micros(spent(&pids)?.checked_sub(before)?);
+        let used = Duration::from_micros(total_cpu_us(&pids)?.checked_sub(before)?);
         Some(used.as_secs_f64() / took * 100.0)
     }
 
     /// Measures all selected phases of one cluster.
-    async fn side(
+    async fn measure(
         &self,
         name: &str,
-        mut side: Box<dyn Competitor>,
+        mut cluster: Box<dyn StoreCluster>,
         report: &mut PeerReport,
     ) -> Result<Measured, String> {
         let conditions = &self.settings.conditions;
-        let pids = side.pids().await;
-        let book = ExpectedValues::new("peer/", conditions.keys, conditions.value_bytes);
+        let pids = cluster.pids().await;
+        let expected = ExpectedValues::new("peer/", conditions.keys, conditions.value_bytes);
         let mut measured = Measured::default();
-        if conditions.wants(ComparisonPhase::Idle) {
-            self.say(format!("{name}: idle"));
-            measured.idle = self.idle(&*side).await;
+        if conditions.includes(ComparisonPhase::Idle) {
+            self.report_step(format!("{name}: idle"));
+            measured.idle = self.idle(&*cluster).await;
         }
-        let load = Side { bench: self, name, side: &*side, book: &book, pids: &pids };
+        let load =
+            LoadPhases { bench: self, name, cluster: &*cluster, expected: &expected, pids: &pids };
         load.run(&mut measured, report).await?;
-        self.say(format!("{name}: reading back"));
-        let (checked, wrong) = check(&*side.target(), &book).await;
-        report.checked += checked;
-        report.wrong += wrong;
-        if conditions.wants(ComparisonPhase::Kill) {
-            self.say(format!("{name}: kill -9"));
-            let watched = conditions.lasts.max(Duration::from_secs(6));
-            let gaps = failover_gap::gaps(self.env, &mut side, watched).await?;
+        self.report_step(format!("{name}: reading back"));
+        let sample = check(&*cluster.target(), &expected).await;
+        report.checked += sample.checked;
+        report.wrong += sample.wrong;
+        if conditions.includes(ComparisonPhase::Kill) {
+            self.report_step(format!("{name}: kill -9"));
+            let watched = conditions.duration.max(Duration::from_secs(6));
+            let gaps = failover_gap::gaps(self.env, &mut cluster, watched).await?;
             (measured.gap_led, measured.gap_others) = (gaps.led, gaps.others);
         }
-        side.stop().await;
+        cluster.stop().await;
         if let Some(failure) = self.env.tasks.failure() {
             return Err(format!("the load generator failed: {failure}"));
         }
@@ -281,75 +283,89 @@ impl Bench<'_> {
 }
 
 /// Measures the phases of one cluster that are loads.
-struct Side<'a> {
+struct LoadPhases<'a> {
     bench: &'a Bench<'a>,
     name: &'a str,
-    side: &'a dyn Competitor,
-    book: &'a Arc<ExpectedValues>,
+    cluster: &'a dyn StoreCluster,
+    expected: &'a Arc<ExpectedValues>,
     pids: &'a [u32],
 }
 
-impl Side<'_> {
+impl LoadPhases<'_> {
     async fn phase(&self, load: Load, report: &mut PeerReport) -> Result<PhaseResult, String> {
-        let lanes = self.side.lanes(load.callers()).await?;
-        let done = phase(self.bench.env, lanes, self.book, self.pids, load).await;
-        report.wrong += done.wrong;
-        if done.failed() > 0 {
-            let why = done.why.as_deref().unwrap_or("no reason given");
-            let all = done.failed() + done.ok;
-            let text = format!("{}: {} of {all} failed: {why}", self.name, done.failed());
-            self.bench.progress.say(ProgressEvent::Remark(text.clone()));
+        let connections = self.cluster.connections(load.callers()).await?;
+        let result = phase(self.bench.env, connections, self.expected, self.pids, load).await;
+        report.wrong += result.wrong;
+        if result.failed() > 0 {
+            let why = result.first_error.as_deref().unwrap_or("no reason given");
+            let all = result.operations.total();
+            let text = format!("{}: {} of {all} failed: {why}", self.name, result.failed());
+            self.bench.progress.on_event(ProgressEvent::Remark(text.clone()));
             report.remarks.push(text);
         }
-        Ok(done)
+        Ok(result)
     }
 
     async fn run(&self, measured: &mut Measured, report: &mut PeerReport) -> Result<(), String> {
         let (conditions, name) = (&self.bench.settings.conditions, self.name);
-        let lasts = conditions.lasts;
-        let warm = lasts.min(Duration::from_secs(2));
-        let wants = |part| conditions.wants(part);
-        let say = |text: String| self.bench.say(format!("{name}: {text}"));
-        if wants(ComparisonPhase::Single) {
-            say("1 writer".to_owned());
-            self.phase(Load::Closed(1, 100, warm / 2), report).await?;
-            let alone = self.phase(Load::Closed(1, 100, lasts), report).await?;
-            measured.put_alone = Some(alone.quantile_ms(0.5));
+        let duration = conditions.duration;
+        let warmup = duration.min(Duration::from_secs(2));
+        let includes = |phase| conditions.includes(phase);
+        let report_step = |text: String| self.bench.report_step(format!("{name}: {text}"));
+        if includes(ComparisonPhase::Single) {
+            report_step("1 writer".to_owned());
+            self.phase(Load::Closed { callers: 1, puts: 100, duration: warmup / 2 }, report)
+                .await?;
+            let single =
+                self.phase(Load::Closed { callers: 1, puts: 100, duration }, report).await?;
+            measured.put_alone = Some(single.quantile_ms(0.5));
         }
-        if wants(ComparisonPhase::Put) {
-            say(format!("{CONNECTIONS} writers"));
-            self.phase(Load::Closed(CONNECTIONS, 100, warm), report).await?;
-            let put = self.phase(Load::Closed(CONNECTIONS, 100, lasts), report).await?;
+        if includes(ComparisonPhase::Put) {
+            report_step(format!("{CONNECTIONS} writers"));
+            self.phase(Load::Closed { callers: CONNECTIONS, puts: 100, duration: warmup }, report)
+                .await?;
+            let put = self
+                .phase(Load::Closed { callers: CONNECTIONS, puts: 100, duration }, report)
+                .await?;
             measured.put_per_s = Some(put.per_second());
             measured.put_cpu_us = put.cpu_us_per_op();
             measured.put_own_us = put.own_us_per_op();
         }
-        if wants(ComparisonPhase::Open) {
-            say(format!("{} writes a second", conditions.rate));
-            let open = Load::Open(CONNECTIONS, conditions.rate, lasts);
+        if includes(ComparisonPhase::Open) {
+            report_step(format!("{} writes a second", conditions.rate));
+            let open = Load::Open { callers: CONNECTIONS, rate: conditions.rate, duration };
             let open = self.phase(open, report).await?;
             measured.put_p99_at_rate = Some(open.quantile_ms(0.99));
         }
-        if wants(ComparisonPhase::Get) {
-            say(format!("{CONNECTIONS} readers"));
-            self.phase(Load::Closed(CONNECTIONS, 0, warm), report).await?;
-            let get = self.phase(Load::Closed(CONNECTIONS, 0, lasts), report).await?;
+        if includes(ComparisonPhase::Get) {
+            report_step(format!("{CONNECTIONS} readers"));
+            self.phase(Load::Closed { callers: CONNECTIONS, puts: 0, duration: warmup }, report)
+                .await?;
+            let get = self
+                .phase(Load::Closed { callers: CONNECTIONS, puts: 0, duration }, report)
+                .await?;
             measured.get_per_s = Some(get.per_second());
             measured.get_own_us = get.own_us_per_op();
         }
-        if wants(ComparisonPhase::Batch) {
-            let size = self.side.lanes(BATCHES).await?.batch_max(conditions.value_bytes).min(BATCH);
+        if includes(ComparisonPhase::Batch) {
+            let size = self
+                .cluster
+                .connections(BATCHES)
+                .await?
+                .batch_max(conditions.value_bytes)
+                .min(BATCH);
             // The JSON gateway of etcd is used without batches.
             if size > 0 {
-                say(format!("batches of {size}"));
-                let batches = self.phase(Load::Batches(BATCHES, size, lasts), report).await?;
+                report_step(format!("batches of {size}"));
+                let batches =
+                    self.phase(Load::Batches { callers: BATCHES, size, duration }, report).await?;
                 measured.batch_per_s = Some(batches.per_second());
             }
         }
-        if wants(ComparisonPhase::Fill) {
-            say("filling".to_owned());
-            self.phase(Load::Fill(CONNECTIONS, 1), report).await?;
-            let rss = ResourceCounters::look(&[], self.pids).await.rss_kib.into_iter().max();
+        if includes(ComparisonPhase::Fill) {
+            report_step("filling".to_owned());
+            self.phase(Load::Fill { callers: CONNECTIONS, size: 1 }, report).await?;
+            let rss = ResourceCounters::read(&[], self.pids).await.rss_kib.into_iter().max();
             #[allow(clippy::cast_precision_loss, reason = "a figure for display needs no more")]
             let mib = rss.map(|kib| kib as f64 / 1_024.0);
             measured.rss_mib = mib;
@@ -364,16 +380,17 @@ mod tests {
 
     fn settings(out: &std::path::Path) -> Settings {
         let conditions = ComparisonSettings {
-            lasts: Duration::from_millis(2_500),
+            duration: Duration::from_millis(2_500),
             rate: 10_000.0 / 3.0,
             keys: 1_000,
             value_bytes: 128,
             groups: 24,
-            parts: vec![ComparisonPhase::Put, ComparisonPhase::Kill],
+            phases: vec![ComparisonPhase::Put, ComparisonPhase::Kill],
             ..ComparisonSettings::default()
         };
         Settings {
-            program: "etcd".into(),
+            // A program that starts, whether or not etcd is installed.
+            program: "true".into(),
             pairs: 3,
             conditions,
             out: out.to_owned(),
@@ -383,58 +400,58 @@ mod tests {
     }
 
     fn pair(put_per_s: f64) -> Pair {
-        let side = |put_per_s| Measured { put_per_s: Some(put_per_s), ..Measured::default() };
-        Pair { ours: side(put_per_s), peer: side(100.0) }
+        let measured = |put_per_s| Measured { put_per_s: Some(put_per_s), ..Measured::default() };
+        Pair { ours: measured(put_per_s), peer: measured(100.0) }
     }
 
     /// A report that has one pair, as it was kept.
-    fn kept(settings: &Settings) -> PeerReport {
+    fn stored_report(settings: &Settings) -> PeerReport {
         let mut report = begin(settings, &Env::tokio()).unwrap();
         let next = PeerReport { peer: "etcd 1".into(), checked: 7, ..report.clone() };
-        keep(&mut report, next, pair(200.0), settings).unwrap();
+        append_pair(&mut report, next, pair(200.0), settings).unwrap();
         report
     }
 
     #[test]
-    fn a_comparison_goes_on_behind_the_pairs_that_are_complete() {
+    fn comparison_continues_after_complete_pairs() {
         let dir = tempfile::tempdir().unwrap();
         let (settings, env) = (settings(dir.path()), Env::tokio());
-        let first = kept(&settings);
+        let first = stored_report(&settings);
         // Another command begins with what the first one has left, all of it.
         let mut report = begin(&settings, &env).unwrap();
         assert_eq!((report.pairs.clone(), report.checked), (first.pairs, 7));
         let next = PeerReport { checked: 9, ..report.clone() };
-        keep(&mut report, next, pair(400.0), &settings).unwrap();
+        append_pair(&mut report, next, pair(400.0), &settings).unwrap();
         let again = begin(&settings, &env).unwrap();
         assert_eq!((again.pairs.len(), again.checked), (2, 9));
         assert_eq!(again.rows[0].ratio.as_ref().unwrap().median, Some(3.0));
     }
 
     #[tokio::test]
-    async fn what_is_complete_is_not_measured_again_and_what_fails_leaves_it_alone() {
+    async fn complete_pairs_are_kept_and_not_repeated() {
         let dir = tempfile::tempdir().unwrap();
         let mut settings = settings(dir.path());
-        let (mut report, env) = (kept(&settings), Env::tokio());
-        let silence = crate::progress::NoProgress;
+        let (mut report, env) = (stored_report(&settings), Env::tokio());
+        let progress = crate::progress::NoProgress;
         settings.pairs = 1;
-        compare(&mut report, &settings, &env, &silence).await.unwrap();
+        compare(&mut report, &settings, &env, &progress).await.unwrap();
         // A pair more, which has nowhere to run.
         settings.pairs = 2;
         settings.root = dir.path().join(FILE);
-        compare(&mut report, &settings, &env, &silence).await.unwrap_err();
+        compare(&mut report, &settings, &env, &progress).await.unwrap_err();
         assert_eq!(report.pairs.len(), 1);
         assert_eq!(begin(&settings, &env).unwrap().pairs, report.pairs);
     }
 
     #[test]
-    fn pairs_of_other_conditions_are_refused_and_left_as_they_are() {
+    fn pairs_with_other_settings_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         let (settings, env) = (settings(dir.path()), Env::tokio());
-        let mut report = kept(&settings);
+        let mut report = stored_report(&settings);
         let same = &settings.conditions;
         for (conditions, what) in [
-            (ComparisonSettings { interface: EtcdApi::Json, ..same.clone() }, "interface"),
-            (ComparisonSettings { lasts: same.lasts * 2, ..same.clone() }, "duration"),
+            (ComparisonSettings { api: EtcdApi::Json, ..same.clone() }, "interface"),
+            (ComparisonSettings { duration: same.duration * 2, ..same.clone() }, "duration"),
             (ComparisonSettings { rate: 3_333.0, ..same.clone() }, "rate"),
             (ComparisonSettings { keys: 9, ..same.clone() }, "keys"),
             (ComparisonSettings { value_bytes: 9, ..same.clone() }, "values"),
@@ -442,16 +459,16 @@ mod tests {
             (ComparisonSettings { many_groups: 9, ..same.clone() }, "many groups"),
             (ComparisonSettings { pinned: true, ..same.clone() }, "leaders"),
             (ComparisonSettings { http2: true, ..same.clone() }, "HTTP"),
-            (ComparisonSettings { parts: vec![ComparisonPhase::Put], ..same.clone() }, "phases"),
+            (ComparisonSettings { phases: vec![ComparisonPhase::Put], ..same.clone() }, "phases"),
         ] {
             let other = Settings { conditions, ..settings.clone() };
-            let said = begin(&other, &env).unwrap_err().to_string();
-            assert!(said.contains(what) && said.contains("--out"), "{what}: {said}");
+            let message = begin(&other, &env).unwrap_err().to_string();
+            assert!(message.contains(what) && message.contains("--out"), "{what}: {message}");
         }
         // Known only when it runs.
         let next = PeerReport { peer: "etcd 2".into(), ..report.clone() };
-        let said = keep(&mut report, next, pair(1.0), &settings).unwrap_err().to_string();
-        assert!(said.contains("release of the peer"), "{said}");
+        let message = append_pair(&mut report, next, pair(1.0), &settings).unwrap_err().to_string();
+        assert!(message.contains("release of the peer"), "{message}");
         let before = report.pairs.clone();
         report.build.version = "0".into();
         write_report(&settings.out, &report).unwrap();

@@ -65,9 +65,11 @@ impl ComparisonPhase {
 #[serde(default)]
 pub struct ComparisonSettings {
     /// The API of etcd.
-    pub interface: EtcdApi,
+    #[serde(rename = "interface")]
+    pub api: EtcdApi,
     /// The duration of each phase.
-    pub lasts: Duration,
+    #[serde(rename = "lasts")]
+    pub duration: Duration,
     /// Writes per second of the open load.
     pub rate: f64,
     /// The number of keys of each cluster at the end.
@@ -83,20 +85,21 @@ pub struct ComparisonSettings {
     /// Whether Tetrarch's clients use HTTP/2.
     pub http2: bool,
     /// The selected phases, in the order of [`ComparisonPhase::ALL`].
-    pub parts: Vec<ComparisonPhase>,
+    #[serde(rename = "parts")]
+    pub phases: Vec<ComparisonPhase>,
 }
 
 impl ComparisonSettings {
     /// Returns whether a phase is selected.
-    pub(super) fn wants(&self, part: ComparisonPhase) -> bool {
-        self.parts.contains(&part)
+    pub(super) fn includes(&self, phase: ComparisonPhase) -> bool {
+        self.phases.contains(&phase)
     }
 
     /// Returns what differs from other settings.
     pub(super) fn differs(&self, other: &Self) -> Option<&'static str> {
         let same = [
-            (self.interface == other.interface, "interface"),
-            (self.lasts == other.lasts, "duration"),
+            (self.api == other.api, "interface"),
+            (self.duration == other.duration, "duration"),
             (near(self.rate, other.rate), "rate"),
             (self.keys == other.keys, "number of keys"),
             (self.value_bytes == other.value_bytes, "size of values"),
@@ -104,8 +107,21 @@ impl ComparisonSettings {
             (self.many_groups == other.many_groups, "number of many groups"),
             (self.pinned == other.pinned, "way to the leaders"),
             (self.http2 == other.http2, "version of HTTP"),
-            (self.parts == other.parts, "list of phases"),
+            (self.phases == other.phases, "list of phases"),
         ];
         same.into_iter().find(|(same, _)| !same).map(|(_, what)| what)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_are_read_by_their_json_names() {
+        let json = r#"{"interface":"json","lasts":{"secs":3,"nanos":0},"parts":["put"]}"#;
+        let settings: ComparisonSettings = serde_json::from_str(json).unwrap();
+        assert_eq!((settings.api, settings.duration), (EtcdApi::Json, Duration::from_secs(3)));
+        assert_eq!(settings.phases, [ComparisonPhase::Put]);
     }
 }

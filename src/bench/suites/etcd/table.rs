@@ -1,13 +1,15 @@
-//! The table of the comparison with etcd, with the thresholds for each figure.
+//! The table of the comparison with etcd, with one row for each figure.
 //!
 //! Promises: a figure that was not measured is absent; a ratio is the median of the ratios of all
-//! pairs, with the minimum and the maximum.
+//! pairs, with the minimum and the maximum. Thresholds are fields of the JSON report only; no table
+//! shows them.
 
 use serde::{Deserialize, Serialize};
 
 use super::settings::ComparisonSettings;
 use crate::results::{Build, Machine};
 use crate::results_file::ResultsFile;
+use crate::stats::median;
 
 /// The version of the format.
 pub const VERSION: u32 = 2;
@@ -50,30 +52,6 @@ impl ResultsFile for PeerReport {
     }
 }
 
-impl PeerReport {
-    /// Returns the conclusion of the table: which rows meet their requirements.
-    pub fn conclusion(&self) -> String {
-        let which = |reached: &str| {
-            let rows = self.rows.iter().filter(|row| row.reached.as_deref() == Some(reached));
-            rows.map(|row| row.what.as_str()).collect::<Vec<_>>()
-        };
-        let (aim, least, missed) = (which("aim"), which("least"), which("no"));
-        let all = aim.len() + least.len() + missed.len();
-        if all == 0 {
-            return "Nothing was measured for which there is a requirement.".to_owned();
-        }
-        let mut text = format!("Tetrarch reaches the aim in {} of {all} rows", aim.len());
-        if !least.is_empty() {
-            text += &format!(", and only the minimum in {}", least.join("; "));
-        }
-        text += ".";
-        if !missed.is_empty() {
-            text += &format!(" It misses the minimum in {}.", missed.join("; "));
-        }
-        text
-    }
-}
-
 /// The values of one figure, one for each pair.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -90,13 +68,9 @@ pub struct Spread {
 
 impl Spread {
     pub(crate) fn of(values: Vec<Option<f64>>) -> Self {
-        let mut known: Vec<f64> = values.iter().copied().flatten().collect();
-        known.sort_by(f64::total_cmp);
-        let at = |index: usize| known.get(index).copied();
-        let upper = at(known.len() / 2);
-        let lower = at(known.len().saturating_sub(1) / 2);
-        let median = lower.zip(upper).map(|(lower, upper)| f64::midpoint(lower, upper));
-        Self { median, least: at(0), most: known.last().copied(), values }
+        let known = || values.iter().copied().flatten();
+        let (least, most) = (known().min_by(f64::total_cmp), known().max_by(f64::total_cmp));
+        Self { median: median(known().collect()), least, most, values }
     }
 }
 
@@ -170,32 +144,32 @@ pub struct Measured {
 #[derive(Clone, Copy, Debug)]
 enum Threshold {
     /// The ratio must be at least this great.
-    Times(f64, f64),
+    MinRatio(f64, f64),
     /// The ratio must be at most this great.
-    NoMore(f64, f64),
+    MaxRatio(f64, f64),
     /// Tetrarch's own value must be at most this great.
-    Within(f64, f64),
+    MaxValue(f64, f64),
     /// There is no requirement.
-    Told,
+    Unjudged,
 }
 
 impl Threshold {
-    fn words(self) -> [String; 2] {
+    fn format(self) -> [String; 2] {
         match self {
-            Self::Times(least, aim) => [least, aim].map(|times| format!(">= {times} x")),
-            Self::NoMore(least, aim) => [least, aim].map(|times| format!("<= {times} x")),
-            Self::Within(least, aim) => [least, aim].map(|ms| format!("<= {ms} ms")),
-            Self::Told => ["-", "-"].map(str::to_owned),
+            Self::MinRatio(least, aim) => [least, aim].map(|times| format!(">= {times} x")),
+            Self::MaxRatio(least, aim) => [least, aim].map(|times| format!("<= {times} x")),
+            Self::MaxValue(least, aim) => [least, aim].map(|ms| format!("<= {ms} ms")),
+            Self::Unjudged => ["-", "-"].map(str::to_owned),
         }
     }
 
     /// Returns which requirement is met by this ratio, or by Tetrarch's own value.
     fn reached(self, ratio: Option<f64>, ours: Option<f64>) -> Option<&'static str> {
         let (least, aim) = match self {
-            Self::Times(least, aim) => ratio.map(|ratio| (ratio >= least, ratio >= aim))?,
-            Self::NoMore(least, aim) => ratio.map(|ratio| (ratio <= least, ratio <= aim))?,
-            Self::Within(least, aim) => ours.map(|ours| (ours <= least, ours <= aim))?,
-            Self::Told => return None,
+            Self::MinRatio(least, aim) => ratio.map(|ratio| (ratio >= least, ratio >= aim))?,
+            Self::MaxRatio(least, aim) => ratio.map(|ratio| (ratio <= least, ratio <= aim))?,
+            Self::MaxValue(least, aim) => ours.map(|ours| (ours <= least, ours <= aim))?,
+            Self::Unjudged => return None,
         };
         Some(match (aim, least) {
             (true, _) => "aim",
@@ -212,53 +186,74 @@ type MetricReader = fn(&Measured) -> Option<f64>;
 
 /// Creates the table from the results.
 pub(super) fn table(pairs: &[Pair], rate: f64) -> Vec<Row> {
-    use Threshold::{NoMore, Times, Told, Within};
+    use Threshold::{MaxRatio, MaxValue, MinRatio, Unjudged};
     let gap = "gap after kill -9";
-    let row = |what: &str, unit, ours: MetricReader, peer: MetricReader, goal| {
-        row(pairs, (what, unit), (ours, peer), goal)
+    let row = |what: &str, unit, ours: MetricReader, peer: MetricReader, threshold| {
+        row(pairs, what, unit, ours, peer, threshold)
     };
-    let like = |what: &str, unit, of: MetricReader, goal| row(what, unit, of, of, goal);
+    let same_metric = |what: &str, unit, metric: MetricReader, threshold| {
+        row(what, unit, metric, metric, threshold)
+    };
     vec![
-        like("PUT/s, 256 connections", "/s", |m| m.put_per_s, Times(3.0, 5.0)),
-        like(&format!("p99 PUT at {rate:.0}/s"), "ms", |m| m.put_p99_at_rate, NoMore(0.4, 0.25)),
-        like("PUT p50, 1 client", "ms", |m| m.put_alone, NoMore(0.6, 0.5)),
-        like("linearizable GET/s, 256", "/s", |m| m.get_per_s, Times(2.0, 4.0)),
-        like("batched writes/s", "/s", |m| m.batch_per_s, Times(2.0, 5.0)),
-        like("CPU of three nodes per PUT", "us", |m| m.put_cpu_us, NoMore(0.3, 0.2)),
-        like("idle CPU, few groups", "% of a core", |m| m.idle, NoMore(1.0, 1.0)),
-        row("idle CPU, 1,000 groups", "% of a core", |m| m.idle_many, |m| m.idle, NoMore(5.0, 1.0)),
-        like("RSS per node, filled", "MiB", |m| m.rss_mib, NoMore(1.5, 1.0)),
-        like(&format!("{gap}: its keys"), "ms", |m| m.gap_led, Within(3_000.0, 1_000.0)),
-        like(&format!("{gap}: others"), "ms", |m| m.gap_others, Within(NO_GAP_MS, NO_GAP_MS)),
-        like("generator CPU per PUT", "us", |m| m.put_own_us, Told),
-        like("generator CPU per GET", "us", |m| m.get_own_us, Told),
+        same_metric("PUT/s, 256 connections", "/s", |m| m.put_per_s, MinRatio(3.0, 5.0)),
+        same_metric(
+            &format!("p99 PUT at {rate:.0}/s"),
+            "ms",
+            |m| m.put_p99_at_rate,
+            MaxRatio(0.4, 0.25),
+        ),
+        same_metric("PUT p50, 1 client", "ms", |m| m.put_alone, MaxRatio(0.6, 0.5)),
+        same_metric("linearizable GET/s, 256", "/s", |m| m.get_per_s, MinRatio(2.0, 4.0)),
+        same_metric("batched writes/s", "/s", |m| m.batch_per_s, MinRatio(2.0, 5.0)),
+        same_metric("CPU of three nodes per PUT", "us", |m| m.put_cpu_us, MaxRatio(0.3, 0.2)),
+        same_metric("idle CPU, few groups", "% of a core", |m| m.idle, MaxRatio(1.0, 1.0)),
+        row(
+            "idle CPU, 1,000 groups",
+            "% of a core",
+            |m| m.idle_many,
+            |m| m.idle,
+            MaxRatio(5.0, 1.0),
+        ),
+        same_metric("RSS per node, filled", "MiB", |m| m.rss_mib, MaxRatio(1.5, 1.0)),
+        same_metric(&format!("{gap}: its keys"), "ms", |m| m.gap_led, MaxValue(3_000.0, 1_000.0)),
+        same_metric(
+            &format!("{gap}: others"),
+            "ms",
+            |m| m.gap_others,
+            MaxValue(NO_GAP_MS, NO_GAP_MS),
+        ),
+        same_metric("generator CPU per PUT", "us", |m| m.put_own_us, Unjudged),
+        same_metric("generator CPU per GET", "us", |m| m.get_own_us, Unjudged),
     ]
 }
 
 fn row(
     pairs: &[Pair],
-    (what, unit): (&str, &str),
-    (ours, peer): (MetricReader, MetricReader),
-    goal: Threshold,
+    what: &str,
+    unit: &str,
+    ours: MetricReader,
+    peer: MetricReader,
+    threshold: Threshold,
 ) -> Row {
-    let mine: Vec<_> = pairs.iter().map(|pair| ours(&pair.ours)).collect();
-    let other: Vec<_> = pairs.iter().map(|pair| peer(&pair.peer)).collect();
-    let ratios = mine.iter().zip(&other).map(|(one, two)| {
+    let our_values: Vec<_> = pairs.iter().map(|pair| ours(&pair.ours)).collect();
+    let peer_values: Vec<_> = pairs.iter().map(|pair| peer(&pair.peer)).collect();
+    let ratios = our_values.iter().zip(&peer_values).map(|(one, two)| {
         let (one, two) = one.zip(*two)?;
         (two > 0.0).then(|| one / two)
     });
-    let ratio = match goal {
-        Threshold::Times(..) | Threshold::NoMore(..) => Some(Spread::of(ratios.collect())),
-        Threshold::Within(..) | Threshold::Told => None,
+    let ratio = match threshold {
+        Threshold::MinRatio(..) | Threshold::MaxRatio(..) => Some(Spread::of(ratios.collect())),
+        Threshold::MaxValue(..) | Threshold::Unjudged => None,
     };
-    let mine = Spread::of(mine);
-    let reached = goal.reached(ratio.as_ref().and_then(|ratio| ratio.median), mine.median);
-    let [least, aim] = goal.words();
+    let our_values = Spread::of(our_values);
+    let reached =
+        threshold.reached(ratio.as_ref().and_then(|ratio| ratio.median), our_values.median);
+    let [least, aim] = threshold.format();
     Row {
         what: what.to_owned(),
         unit: unit.to_owned(),
-        ours: mine,
-        peer: Spread::of(other),
+        ours: our_values,
+        peer: Spread::of(peer_values),
         ratio,
         least,
         aim,
@@ -270,7 +265,7 @@ fn row(
 mod tests {
     use super::*;
 
-    fn side(put_per_s: f64) -> Measured {
+    fn measured(put_per_s: f64) -> Measured {
         Measured { put_per_s: Some(put_per_s), ..Measured::default() }
     }
 
@@ -279,8 +274,8 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_of_pairs_and_the_median_is_judged() {
-        let pairs = [400.0, 100.0, 500.0].map(|ours| pair(side(ours), side(100.0)));
+    fn ratio_is_the_median_of_all_pairs() {
+        let pairs = [400.0, 100.0, 500.0].map(|ours| pair(measured(ours), measured(100.0)));
         let table = table(&pairs, 10_000.0);
         let put = &table[0];
         let ratio = put.ratio.clone().unwrap();
@@ -291,30 +286,22 @@ mod tests {
     }
 
     #[test]
-    fn batches_are_compared_with_the_batches_of_the_peer() {
-        let batches = |batch_per_s| Measured { batch_per_s: Some(batch_per_s), ..side(100.0) };
+    fn batch_row_compares_batches_of_both_stores() {
+        let batches = |batch_per_s| Measured { batch_per_s: Some(batch_per_s), ..measured(100.0) };
         let table = table(&[pair(batches(3_000.0), batches(1_500.0))], 10.0);
         assert_eq!(table[4].ratio.as_ref().unwrap().median, Some(2.0));
         assert_eq!(table[4].reached.as_deref(), Some("least"));
     }
 
     #[test]
-    fn the_conclusion_names_what_is_not_reached() {
-        let conclusion = |ours: Measured| {
-            let rows = table(&[pair(ours, side(100.0))], 10.0);
-            PeerReport { rows, ..PeerReport::default() }.conclusion()
-        };
-        let none = "Nothing was measured for which there is a requirement.";
-        assert_eq!(conclusion(Measured::default()), none);
-        assert_eq!(conclusion(side(500.0)), "Tetrarch reaches the aim in 1 of 1 rows.");
-        let gaps = Measured { gap_led: Some(2_000.0), gap_others: Some(120.0), ..side(500.0) };
-        let text = "Tetrarch reaches the aim in 1 of 3 rows, and only the minimum in gap after kill -9: its \
-                    keys. It misses the minimum in gap after kill -9: others.";
-        assert_eq!(conclusion(gaps), text);
+    fn json_rows_keep_their_thresholds() {
+        let rows = serde_json::json!(table(&[pair(measured(500.0), measured(100.0))], 10.0));
+        let fields = ["least", "aim", "reached"].map(|field| rows[0][field].as_str());
+        assert_eq!(fields, [">= 3 x", ">= 5 x", "aim"].map(Some));
     }
 
     #[test]
-    fn gaps_are_judged_by_themselves() {
+    fn gaps_have_no_ratio() {
         let ours =
             Measured { gap_led: Some(2_000.0), gap_others: Some(120.0), ..Measured::default() };
         let table = table(&[pair(ours, Measured::default())], 10.0);

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_drawn_by_zipf_and_the_same_for_the_same_seed() {
+    fn zipf_keys_are_skewed_and_repeat_by_seed() {
         let zipf = Zipf::new(1_000, ZIPF);
         let draw = |seed| {
             let rng = Rng::seeded(seed);
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn without_skew_all_are_alike() {
+    fn zero_skew_is_uniform() {
         let (zipf, rng) = (Zipf::new(4, 0.0), Rng::seeded(1));
         let mut counts = [0u32; 4];
         for _ in 0..40_000 {
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn arrivals_come_at_the_rate_and_in_order() {
+    fn arrivals_have_the_rate_and_are_sorted() {
         let all = arrivals(&Rng::seeded(3), 1_000.0, Duration::from_secs(20));
         assert!((19_400..20_600).contains(&all.len()), "{}", all.len());
         assert!(all.is_sorted());
