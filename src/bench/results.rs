@@ -444,17 +444,34 @@ impl Visibility {
 /// A run is disturbed if other programs use more than this share of the processors.
 const FOREIGN_CPU_MAX: f64 = 0.2;
 
+/// The operations of a run, by outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Totals {
+    /// All that were due.
+    pub intended: u64,
+    /// Those that succeeded.
+    pub ok: u64,
+    /// Those that failed without effect.
+    pub not_applied: u64,
+    /// Those whose outcome is unknown.
+    pub unknown: u64,
+}
+
 impl Run {
     /// Returns whether other programs have disturbed the run, so that its figures are too bad.
     pub fn is_disturbed(&self) -> bool {
         self.foreign_cpu.is_some_and(|share| share > FOREIGN_CPU_MAX)
     }
 
-    /// Returns the number of all operations by outcome: intended, successful, failed, unknown.
-    pub fn totals(&self) -> (u64, u64, u64, u64) {
-        self.ops.values().fold((0, 0, 0, 0), |(count, ok, not_applied, unknown), op| {
-            (count + op.count, ok + op.ok, not_applied + op.not_applied, unknown + op.unknown)
-        })
+    /// Returns the number of all operations by outcome.
+    pub fn totals(&self) -> Totals {
+        let sum = |count: fn(&OpFigures) -> u64| self.ops.values().map(count).sum();
+        Totals {
+            intended: sum(|op| op.count),
+            ok: sum(|op| op.ok),
+            not_applied: sum(|op| op.not_applied),
+            unknown: sum(|op| op.unknown),
+        }
     }
 
     /// Returns the figures of the operation that changes keys, by which modes are compared.

@@ -27,7 +27,7 @@ use super::oracle::loss_model::{ModelInput, predict};
 use super::oracle::verify::verify;
 use super::progress::{Progress, ProgressEvent};
 use super::resource_usage::ResourceCounters;
-use super::results::{Load, Run};
+use super::results::{Load, Run, Totals};
 use super::run_spec::{RunSpec, Topology};
 use super::run_stats::{Completed, RunStats};
 use super::targets::tetrarch::TetrarchTarget;
@@ -341,7 +341,7 @@ async fn supervise(
 }
 
 fn costs(run: &mut Run, before: &ResourceCounters, after: &ResourceCounters) {
-    let (intended, ok, _, _) = run.totals();
+    let Totals { intended, ok, .. } = run.totals();
     let cost = after.per_op(before, ok);
     run.fsyncs_per_op = cost.fsyncs;
     run.wire_bytes_per_op = cost.sent;

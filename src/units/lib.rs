@@ -25,8 +25,19 @@ pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     }
     let simple = UNITS.iter().find_map(|(name, unit)| one_unit(text.strip_suffix(name)?, *unit));
     // humantime reads `M` as months, which is more likely a mistyped `m`.
-    let composed = || humantime::parse_duration(text).ok().filter(|_| !text.contains('M'));
+    let is_safe = !text.contains('M') && !sum_may_overflow(text);
+    let composed = || is_safe.then(|| humantime::parse_duration(text).ok()).flatten();
     simple.or_else(composed).ok_or(UnitError::Duration)
+}
+
+/// Returns whether a text has several numbers whose sum may come near [`Duration::MAX`]. humantime
+/// panics if they add up to exactly 2^64 seconds.
+fn sum_may_overflow(text: &str) -> bool {
+    let digits = |number: &str| number.bytes().filter(u8::is_ascii_digit).count();
+    let mut numbers = text.split(char::is_alphabetic).map(digits).filter(|digits| *digits > 0);
+    // 16 numbers of years with 10 digits each are less than 2^63 seconds.
+    let count = numbers.clone().count();
+    count > 16 || (count > 1 && numbers.any(|digits| digits > 10))
 }
 
 /// Parses a size in bytes, such as `4096`, `512KiB`, `100MB` or `1.5GiB`.
@@ -92,6 +103,13 @@ mod tests {
     }
 
     #[test]
+    fn sum_beyond_the_largest_duration_is_refused() {
+        for text in ["18446744073709551615s1000ms", "18446744073709551615s 0.5s 0.5s"] {
+            assert_eq!(parse_duration(text), Err(UnitError::Duration), "{text}");
+        }
+    }
+
+    #[test]
     fn sizes_have_units_or_are_bytes() {
         let cases = [("0", 0), ("4096", 4_096), ("100MB", 100_000_000), ("1.5GiB", 3 << 29)];
         for (text, bytes) in cases {
@@ -111,8 +129,10 @@ mod tests {
         }
 
         #[test]
-        fn no_text_is_both_a_size_with_a_unit_and_a_duration(text in "([0-9.]{0,22} ?[a-zµ]{0,3}){1,3}B") {
-            prop_assert!(parse_size(&text).is_err() || parse_duration(&text).is_err());
+        fn arbitrary_text_is_parsed_alike_with_spaces_in_front(
+            text in "([0-9]{1,22}(\\.[0-9]{1,22})? ?(ns|µs|ms|s|m|h|d|w|y|x)){2,4}"
+        ) {
+            prop_assert_eq!(parse_duration(&text), parse_duration(&format!(" {text}")));
         }
 
         #[test]

@@ -45,19 +45,26 @@ fn partitioned_site_serves_only_eventual_requests() {
     let dir = tempfile::tempdir().unwrap();
     let choice = ["--faults", "partition", "--duration", "4s", "--rate", "60"];
     let report = compare(dir.path(), &choice);
-    let during = |mode: &str, seconds: std::ops::Range<u64>| {
+    // Counts the operations of site 3 in the seconds that were wholly within the partition, and
+    // `margin` seconds before its end.
+    let during = |mode: &str, margin: u32| {
         let run = report.runs.iter().find(|run| run.mode == mode).unwrap();
         assert_eq!(run.fault_sites, [3]);
         println!("{mode}: {:?}", run.availability);
-        run.per_second
+        let (from, to) = run.fault_active_s.expect("the partition was in force");
+        let is_inside = |t: f64| t >= from && t + 1.0 + f64::from(margin) <= to;
+        let seconds: Vec<_> = run
+            .per_second
             .iter()
-            .filter(|second| seconds.contains(&second.t))
+            .filter(|second| is_inside(f64::from(u32::try_from(second.t).unwrap())))
             .filter_map(|second| second.sites.get(&3))
-            .fold((0, 0), |(ok, failed), at| (ok + at.in_time, failed + at.failed))
+            .collect();
+        assert!(!seconds.is_empty(), "{mode}: no second between {from} and {to}");
+        seconds.iter().fold((0, 0), |(ok, failed), at| (ok + at.in_time, failed + at.failed))
     };
-    // The partition lasts from second 3 to 8, but a busy machine may begin it later.
-    let (ok, _) = during("linearizable", 6..7);
+    // An operation is in time if it ends within a second, which may be after the partition.
+    let (ok, _) = during("linearizable", 1);
     assert_eq!(ok, 0, "a minority has no quorum");
-    let (ok, failed) = during("lww", 4..7);
+    let (ok, failed) = during("lww", 0);
     assert!(ok > 0 && failed == 0, "{ok} {failed}");
 }

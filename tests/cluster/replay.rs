@@ -150,7 +150,7 @@ fn replayed(trace: &Path, all: u64) {
     assert_eq!(modes, ["linearizable", "lww", "mv"]);
     for run in &report.runs {
         assert_eq!((run.trouble.as_deref(), run.verified.wrong), (None, 0), "{errors}");
-        assert_eq!((run.workload.as_str(), run.totals().0, run.keys), ("trace", all, 5));
+        assert_eq!((run.workload.as_str(), run.totals().intended, run.keys), ("trace", all, 5));
     }
     assert!(report.remarks[0].contains("namespace \"default\""), "{:?}", report.remarks);
     let page = std::fs::read_to_string(dir.path().join("report.html")).unwrap();

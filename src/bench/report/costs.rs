@@ -11,7 +11,7 @@ use super::not_measured;
 use super::selection::{
     baseline_runs, cells, colour, fault_free_runs, is_mesh, label, labels, usual_load, workloads,
 };
-use crate::results::{Report, Run};
+use crate::results::{Report, Run, Totals};
 use crate::run_spec::TRACE;
 use crate::stats::{median, per_second};
 
@@ -142,7 +142,7 @@ fn trace_row(mode: &str, runs: &[&Run]) -> Markup {
 
 #[allow(clippy::unnecessary_wraps, reason = "`trace_row` takes optional figures")]
 fn refused(run: &Run) -> Option<f64> {
-    let (intended, _, not_applied, unknown) = run.totals();
+    let Totals { intended, not_applied, unknown, .. } = run.totals();
     Some(part(not_applied.saturating_add(unknown), intended))
 }
 
@@ -166,7 +166,7 @@ pub(super) fn all(report: &Report) -> Markup {
 }
 
 fn row(run: &Run) -> Markup {
-    let (_, ok, _, _) = run.totals();
+    let ok = run.totals().ok;
     let write = run.writes().map(|op| op.latency).filter(|latency| latency.count > 0);
     let visible = visible(run);
     html! {

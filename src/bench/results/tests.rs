@@ -50,5 +50,5 @@ fn writes_are_found_among_the_operations() {
     let ops = [("read".to_owned(), of(9)), ("write".to_owned(), of(5))].into();
     let run = Run { ops, ..Run::default() };
     assert_eq!(run.writes().map(|op| op.count), Some(5));
-    assert_eq!(run.totals(), (14, 14, 0, 0));
+    assert_eq!(run.totals(), Totals { intended: 14, ok: 14, not_applied: 0, unknown: 0 });
 }

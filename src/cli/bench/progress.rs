@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::super::print;
 use tetrarch_bench::progress::{Progress, ProgressEvent};
-use tetrarch_bench::results::Run;
+use tetrarch_bench::results::{Run, Totals};
 
 /// The progress bar of a list of runs.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ impl Progress for RunProgressBar {
 
 /// Formats the result of a run as one line.
 fn line(run: &Run) -> String {
-    let (intended, ok, not_applied, unknown) = run.totals();
+    let Totals { intended, ok, not_applied, unknown } = run.totals();
     let writes = run.writes().map(|op| op.latency).unwrap_or_default();
     let verdict = match (&run.trouble, run.verified.wrong) {
         (Some(trouble), _) => format!("FAILED: {trouble}"),

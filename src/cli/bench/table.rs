@@ -50,7 +50,7 @@ fn row(run: &Run) -> Vec<String> {
     let ms = |value: Option<f64>| value.map_or_else(dash, |ms| format!("{ms:.2}"));
     let share =
         |value: Option<f64>| value.map_or_else(dash, |share| format!("{:.1} %", share * 100.0));
-    let (_, ok, _, _) = run.totals();
+    let ok = run.totals().ok;
     let change = run.writes().map(|op| op.latency).filter(|times| times.count > 0);
     let read = run.ops.get("read").map(|op| op.latency).filter(|times| times.count > 0);
     let loss = run.loss.as_ref();

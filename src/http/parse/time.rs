@@ -18,17 +18,7 @@ const LAST_SECOND: u64 = 253_402_300_799;
 
 /// Parses a duration; `None` if the text is not one.
 pub(in super::super) fn duration(text: &str) -> Option<Duration> {
-    if sum_may_overflow(text) { None } else { parse_duration(text).ok() }
-}
-
-/// Returns whether a text has several numbers whose sum may come near [`Duration::MAX`]. humantime
-/// panics if they add up to exactly 2^64 seconds.
-fn sum_may_overflow(text: &str) -> bool {
-    let digits = |number: &str| number.bytes().filter(u8::is_ascii_digit).count();
-    let mut numbers = text.split(char::is_alphabetic).map(digits).filter(|digits| *digits > 0);
-    // 16 numbers of years with 10 digits each are less than 2^63 seconds.
-    let count = numbers.clone().count();
-    count > 16 || (count > 1 && numbers.any(|digits| digits > 10))
+    parse_duration(text).ok()
 }
 
 /// Parses a duration; the error names the parameter.
