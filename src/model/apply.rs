@@ -40,8 +40,8 @@ use super::op::{Patch, TxnOp, WriteOp};
 use super::rejection::WriteRejection;
 use super::reply::{KeyReply, Reply};
 use super::rows::OWNED_KEY;
+use tetrarch_runtime::Effect;
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_storage::Effect;
 
 pub use maintenance::{leases, namespace_has_rows};
 pub use metadata_cache::MetadataCache;

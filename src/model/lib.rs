@@ -52,4 +52,4 @@ pub use rows::{
 };
 pub use usage::{GroupTotals, NamespaceUsage};
 
-pub use tetrarch_storage::Effect;
+pub use tetrarch_runtime::Effect;

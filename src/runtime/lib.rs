@@ -5,13 +5,17 @@
 //! other packages use this one for them; `clippy.toml` bans the functions of the standard library
 //! and of tokio elsewhere.
 //!
-//! Promises: nothing here depends on keys, shards or peers.
+//! It also has the few items that packages without a dependency on each other share, such as
+//! [`Effect`].
+//!
+//! Promises: nothing here interprets keys, or knows shards or peers.
 //! Relies on: tokio, getrandom, fastrand.
 
 mod backoff;
 pub mod clock;
 pub mod descriptors;
 mod directory_lock;
+mod effect;
 mod error_chain;
 pub mod limits;
 pub mod machine;
@@ -28,6 +32,7 @@ use std::sync::Arc;
 pub use backoff::Backoff;
 pub use clock::{Clock, Moment};
 pub use directory_lock::DirectoryLock;
+pub use effect::{Effect, Recorded};
 pub use error_chain::causes;
 pub use progress::Progress;
 pub use rng::Rng;

@@ -30,34 +30,7 @@ pub use checkpoint::{Applied, Checkpoint};
 pub use disk::{Disk, DiskFile, OpenMode};
 pub use error::StorageError;
 pub use state::{Read, State};
+pub use tetrarch_runtime::{Effect, Recorded};
 
 /// The id of a group: a number that prefixes its records and rows.
 pub type GroupId = u64;
-
-/// One change to a group's rows.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Effect {
-    /// The row's key.
-    pub key: bytes::Bytes,
-    /// The new value; `None` removes the row.
-    pub value: Option<bytes::Bytes>,
-    /// Set on changes that the group's history records.
-    pub history: Option<Recorded>,
-}
-
-/// The part of a recorded change that is not in [`Effect`]: the previous value and the kind of
-/// change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recorded {
-    /// The previous value; `None` when there was no row.
-    pub before: Option<bytes::Bytes>,
-    /// The kind of change, defined by the caller; opaque here.
-    pub change_kind: u8,
-}
-
-impl Effect {
-    /// Creates a change that the history does not record.
-    pub const fn plain(key: bytes::Bytes, value: Option<bytes::Bytes>) -> Self {
-        Self { key, value, history: None }
-    }
-}

@@ -15,7 +15,7 @@ use crate::command::Ownership;
 use crate::id::NamespaceId;
 use crate::rows::{OWNED_KEY, TOTALS_KEY, figures_key};
 use crate::usage::{GroupTotals, NamespaceUsage};
-use tetrarch_storage::Effect;
+use tetrarch_runtime::Effect;
 
 /// Decoded rows of a group for a batch of entries.
 #[derive(Debug, Default)]

@@ -22,7 +22,7 @@ use crate::reply::Reply;
 use crate::row::Row;
 use crate::rows::{attached_key, lease_key};
 use crate::usage::{GroupTotals, NamespaceUsage};
-use tetrarch_storage::{Effect, Recorded};
+use tetrarch_runtime::{Effect, Recorded};
 
 /// The changes of one log entry.
 pub(super) struct EntryWriteBatch<'a> {
