@@ -4,6 +4,7 @@
 //! in the response that creates it, and in no other.
 
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
 /// Who may do what.
@@ -38,15 +39,14 @@ pub struct AuthRole {
 }
 
 /// What a role allows in some namespaces.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuthRule {
     /// The name of a namespace. Each `*` in it stands for any characters.
     pub namespace: String,
     /// The beginning of the keys; without it, the rule is for all keys.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
     /// The same in base64url, for a prefix that is not text.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix64: Option<String>,
     /// Some of `read`, `write`, `delete`, `watch`, `lock` and `admin`.
     pub rights: Vec<String>,
@@ -68,20 +68,21 @@ pub struct AuthToken {
 }
 
 /// A request for a token.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokenRequest {
     /// The user whom it proves.
     pub user: String,
     /// What it is for.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub label: Option<String>,
     /// How long it is valid, such as `720h`; without it, for ever.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub ttl: Option<String>,
     /// The token itself: 32 to 255 printable characters without spaces. Without it, the node creates
     /// one. A client that repeats the request with its own token gets the same result.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub token: Option<String>,
 }
 

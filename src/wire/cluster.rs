@@ -3,6 +3,7 @@
 //! Why it exists: operators and routing clients read `/v1/cluster` and related paths.
 
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
 /// The cluster as one node sees it.
@@ -213,19 +214,20 @@ pub struct KnownNode {
 
 /// Network and clock settings for a test node. Settings that are left out stay as they are. This is
 /// not a part of the API: only nodes started for such tests have this path.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LabOrder {
     /// The delay of everything that the node sends to other nodes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub delay_ms: Option<f64>,
     /// The maximum random delay in addition.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub jitter_ms: Option<f64>,
     /// The nodes to which connections are cut; connections to all others work.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub cut: Option<Vec<u64>>,
     /// How far the node's wall clock is ahead.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub clock_ms: Option<i64>,
 }

@@ -4,6 +4,7 @@
 //! and vectors are opaque texts.
 
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
 /// The receipt of a write: its permanent id.
@@ -18,34 +19,27 @@ pub const KV_SIBLINGS: &str = "kv-siblings";
 pub const KV_PARTIAL: &str = "kv-partial";
 
 /// A key of an eventual namespace and its content: either `value` (or `value64`) or `siblings`.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct EventualRow {
     /// The key, if it is UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// The key in base64url, if it is not UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key64: Option<String>,
     /// The value, if it is UTF-8. Counters are decimal text, sets and maps are JSON.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
     /// The value in base64url, if it is not UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value64: Option<String>,
     /// The values of concurrent writes, if there are several.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub siblings: Option<Vec<Sibling>>,
     /// Identifies the content, with its quotes; equal on all nodes that show the same content.
     pub etag: String,
     /// The media type of the value.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
     /// The write whose value is shown, if there is only one value.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receipt: Option<String>,
     /// The time of the newest write, by the hybrid clock of its node (RFC 3339).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub modified: Option<String>,
     /// The `KV-Context` of a write that replaces what is shown.
     pub context: String,
@@ -55,16 +49,14 @@ pub struct EventualRow {
 }
 
 /// One of several concurrent values.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Sibling {
     /// The value, if it is UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
     /// The value in base64url, if it is not UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value64: Option<String>,
     /// The media type of the value.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
     /// The write that set it.
     pub receipt: String,
@@ -73,6 +65,7 @@ pub struct Sibling {
 }
 
 /// The fate of a write.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReceiptView {
     /// The write.
@@ -86,35 +79,29 @@ pub struct ReceiptView {
     #[serde(rename = "final")]
     pub is_final: bool,
     /// The write that replaced it, if known.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
     /// The time of the write (RFC 3339), if known.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub written: Option<String>,
 }
 
 /// A write that was lost for good, and the write that it was lost to.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Conflict {
     /// The write that was lost.
     pub receipt: String,
     /// The key, if it is UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// The key in base64url, if it is not UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key64: Option<String>,
     /// The field of a map, as a path from the outermost name to the innermost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub field: Vec<String>,
     /// The value that was lost, if it is UTF-8 and still stored.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
     /// The value in base64url, if it is not UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value64: Option<String>,
     /// The media type of the value.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
     /// The time of the write (RFC 3339).
     pub written: String,
@@ -180,6 +167,7 @@ pub struct Convergence {
 }
 
 /// The state of a node, if it answered.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ConvergenceMember {
     /// The node.
@@ -187,10 +175,8 @@ pub struct ConvergenceMember {
     /// Whether it answered.
     pub reachable: bool,
     /// What it has received.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vector: Option<String>,
     /// A hash of everything that it holds; missing while it receives the state of another node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
 }
 

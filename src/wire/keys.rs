@@ -5,23 +5,21 @@
 //! `64`. Only one of the two is present.
 
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
 /// A key with its value and all its metadata. `value` and `value64` are missing if only the
 /// metadata was requested.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Envelope {
     /// The key, if it is UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// The key in base64url without padding, if it is not UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key64: Option<String>,
     /// The value, if it is UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
     /// The value in base64url without padding, if it is not UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value64: Option<String>,
     /// Identifies the key's newest write, with its quotes, as `If-Match` expects it.
     pub etag: String,
@@ -36,26 +34,24 @@ pub struct Envelope {
     /// The media type that was stored with the value.
     pub content_type: String,
     /// The lease that the key is attached to, 16 hex digits.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<String>,
 }
 
 /// The response to a PUT or DELETE with `?prev=1`.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Changed {
     /// The key, if it is UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// The key in base64url without padding, if it is not UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key64: Option<String>,
     /// The ETag of the write; missing after a DELETE.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etag: Option<String>,
     /// The revision of the write.
     pub revision: u64,
     /// Whether a PUT created the key.
     pub created: bool,
     /// The previous value; `null` if there was none.
+    #[serialize_always]
     pub previous: Option<Envelope>,
 }

@@ -1,6 +1,7 @@
 //! Bodies about leases and locks. They are in one module because a lease holds each lock.
 
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
 /// The body of `POST /v1/leases`.
@@ -48,23 +49,24 @@ pub struct LeaseEnded {
 }
 
 /// The body of `POST /v1/ns/{ns}/locks/{name}`: `ttl` for a new lease, or `lease`.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LockAcquire {
     /// How long the lock is held without a renewal of its lease, such as `10s`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false, pattern = "^[0-9]{1,15}(ms|s|m|h)$")]
     pub ttl: Option<String>,
     /// The existing lease that will hold the lock.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false, pattern = "^[0-9a-fA-F]{16}$")]
     pub lease: Option<String>,
     /// The name of the client, for people who read it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false, max_length = 255)]
     pub owner: Option<String>,
     /// How long to wait in the queue; no wait if left out.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false, pattern = "^[0-9]{1,15}(ms|s|m|h)$")]
     pub wait: Option<String>,
 }

@@ -4,7 +4,9 @@
 //! both equal.
 //!
 //! Promises, for all modules of this crate: bodies are stable. Fields are added, never renamed or
-//! reused, and a reader ignores fields that it does not know.
+//! reused, and a reader ignores fields that it does not know. Optional fields of requests have
+//! `#[serde(default)]`, without which serde refuses a short array in place of the object.
+//!
 //! Relies on: serde, and utoipa for the schemas of `/openapi.json`. The types of other crates do
 //! not appear here, so that a change to them cannot change the protocol unnoticed.
 
@@ -25,6 +27,7 @@ mod scans;
 mod trace;
 
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
 pub use auth::{
@@ -171,6 +174,7 @@ pub enum Outcome {
 }
 
 /// The body of an error (RFC 9457).
+#[skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Problem {
     /// `urn:tetrarch:problem:` followed by the code.
@@ -189,19 +193,14 @@ pub struct Problem {
     /// The id of the request in the logs.
     pub request_id: String,
     /// Base URL of the leader's node, if it is known.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
     /// Seconds to wait before a retry.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after: Option<u64>,
     /// The groups of the keys, if there are several (`cross_group`).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub groups: Option<Vec<u64>>,
     /// The cursor to start again from, if the requested one is gone (`history_trimmed`).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<String>,
     /// The holder of the lock (`lock_held`).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holder: Option<LockHolder>,
 }
 

@@ -1,35 +1,37 @@
 //! Bodies about switching a namespace to the other mode.
 
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
 use super::namespaces::Topology;
 
 /// The target of a switch: the body of `POST /v1/namespaces/{ns}/switch`.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SwitchRequest {
     /// The new mode: `linearizable` or `eventual`.
     pub to: String,
     /// To eventual: the type, `lww`, `mv`, `counter`, `set` or `map`.
-    #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
+    #[serde(default, rename = "type")]
     #[schema(nullable = false)]
     pub data_type: Option<String>,
     /// To eventual: how its nodes are linked.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false)]
     pub topology: Option<Topology>,
     /// To linearizable: `spread` (the default) or `ordered`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false)]
     pub layout: Option<String>,
     /// To linearizable: how long changes are kept for watches.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false)]
     pub history: Option<String>,
     /// What to do with keys that have siblings: `refuse` (the default: they block the switch) or
     /// `latest`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false)]
     pub siblings: Option<String>,
 }
@@ -79,13 +81,12 @@ pub struct SwitchSurvey {
 }
 
 /// A key that blocks a switch.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SwitchObstacle {
     /// The key, if it is UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// The key in base64url, if it is not UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key64: Option<String>,
     /// Why it blocks the switch.
     pub why: String,

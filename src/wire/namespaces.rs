@@ -4,11 +4,13 @@
 //! change may leave out any of them.
 
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
 use super::ops::present;
 
 /// The body of `POST /v1/namespaces`.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceCreate {
@@ -16,66 +18,68 @@ pub struct NamespaceCreate {
     #[schema(pattern = "^[a-z0-9][a-z0-9._-]{0,63}$")]
     pub name: String,
     /// `linearizable` (the default) or `eventual`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false, pattern = "^(linearizable|eventual)$")]
     pub mode: Option<String>,
     /// The type of an eventual namespace: required for it, and not allowed for others.
-    #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
+    #[serde(default, rename = "type")]
     #[schema(nullable = false, pattern = "^(lww|mv|counter|set|map)$")]
     pub data_type: Option<String>,
     /// Eventual namespaces: how the nodes are linked; `"mesh"` by default.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false)]
     pub topology: Option<Topology>,
     /// `spread` over all groups (the default), or `ordered` in one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false, pattern = "^(spread|ordered)$")]
     pub layout: Option<String>,
     /// The limits; the default for each one is the maximum.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false)]
     pub limits: Option<NamespaceLimits>,
     /// Bytes of keys and values above which writes are refused with 507; `null` for no quota.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub quota: Option<u64>,
     /// How long changes are kept for watches, such as `5m` (the default); `0s` for none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false, pattern = "^[0-9]{1,15}(ms|s|m|h)$")]
     pub history: Option<String>,
 }
 
 /// The limits of a namespace.
+#[skip_serializing_none]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceLimits {
     /// Longest key, in bytes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false, minimum = 1)]
     pub key_bytes: Option<u64>,
     /// Longest value, in bytes; 0 allows only empty values.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false, minimum = 0)]
     pub value_bytes: Option<u64>,
 }
 
 /// The body of `PATCH /v1/namespaces/{ns}`: members that are left out stay as they are.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceChange {
     /// The new limits.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false)]
     pub limits: Option<NamespaceLimits>,
     /// The quota in bytes; `null` removes it.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+    #[serde(default, deserialize_with = "present")]
     #[schema(value_type = Option<u64>)]
     pub quota: Option<Option<u64>>,
     /// How long changes are kept for watches from now on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false, pattern = "^[0-9]{1,15}(ms|s|m|h)$")]
     pub history: Option<String>,
     /// Eventual namespaces: how the nodes are linked from now on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false)]
     pub topology: Option<Topology>,
 }
@@ -95,6 +99,7 @@ pub enum Topology {
 }
 
 /// One direction of a link.
+#[skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SiteLink {
@@ -106,12 +111,12 @@ pub struct SiteLink {
     #[serde(default)]
     pub mode: LinkMode,
     /// The maximum number of bytes per second.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false, minimum = 1)]
     pub bytes_per_s: Option<u64>,
     /// The hours of the day (UTC) in which it transfers: from the first, until before the second,
     /// `[22, 6]`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false, value_type = Option<Vec<u8>>, min_items = 2, max_items = 2)]
     pub hours: Option<(u8, u8)>,
 }

@@ -3,6 +3,7 @@
 //! Why it exists: operators and their tools read and write these under `/v1/cluster`.
 
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
 use super::cluster::ClusterView;
@@ -125,24 +126,25 @@ pub struct SettingsView {
 }
 
 /// Changes of these settings. Members that are left out stay as they are.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SettingsChange {
     /// The number of copies of each key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     #[schema(nullable = false, minimum = 1, maximum = 7)]
     pub replicas: Option<u64>,
     /// Seconds after which a silent node is replaced; `null` for never.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+    #[serde(default, deserialize_with = "present")]
     #[schema(value_type = Option<u64>)]
     pub replace_after_s: Option<Option<u64>>,
     /// The zone in which groups should be led; `writers` for the one from which most writes of a
     /// group come, `null` for any.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+    #[serde(default, deserialize_with = "present")]
     #[schema(value_type = Option<String>)]
     pub leader_zone: Option<Option<String>>,
     /// The bytes of replicas that each node sends in a second; `null` for no limit.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+    #[serde(default, deserialize_with = "present")]
     #[schema(value_type = Option<u64>)]
     pub copy_bytes_per_s: Option<Option<u64>>,
 }

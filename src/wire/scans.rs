@@ -4,6 +4,7 @@
 //! last.
 
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
 use super::{Envelope, EventualRow, Problem};
@@ -21,33 +22,28 @@ pub enum ScanItem {
 }
 
 /// The name of a key, or the prefix of grouped keys: exactly one member.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ScanName {
     /// A key, if it is UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// A key in base64url, if it is not UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key64: Option<String>,
     /// The common prefix of grouped keys, including the delimiter.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
     /// The common prefix in base64url, if it is not UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix64: Option<String>,
 }
 
 /// One page of a scan.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ScanPage {
     /// The items, in order of keys; missing with `fields=count`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub items: Option<Vec<ScanItem>>,
     /// With `fields=count`: the number of keys.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub count: Option<u64>,
     /// The cursor of the next page; missing on the last one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
     /// What the page reflects of each group, as a session.
     pub view: String,
@@ -78,50 +74,43 @@ pub struct PrefixDeleted {
 
 /// One event of a watch. `type` is `put`, `delete` or `expire` (a change), `synced` (the initial
 /// state is complete), `bookmark` (all changes up to here were sent) or `end`.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WatchEvent {
     /// The kind of event.
     #[serde(rename = "type")]
     pub kind: String,
     /// Changes: the key, if it is UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// The key in base64url, if it is not UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key64: Option<String>,
     /// The key's group.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<u64>,
     /// The index of the log entry that made the change.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index: Option<u64>,
     /// The number of the change within the entry.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seq: Option<u32>,
     /// Puts: the row.
-    #[serde(default, skip_serializing_if = "Option::is_none", flatten)]
+    #[serde(flatten)]
     pub row: Option<WatchRow>,
     /// With `prev=1`: the previous row.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<Envelope>,
     /// True for a key of the initial state.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub initial: bool,
     /// Ends: the reason.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// The cursor to resume from after this event.
     pub cursor: String,
 }
 
 /// The row of an event, without its key.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WatchRow {
     /// The value, if it is UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
     /// The value in base64url, if it is not UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value64: Option<String>,
     /// Identifies the write, with its quotes, as `If-Match` expects it.
     pub etag: String,
@@ -136,7 +125,6 @@ pub struct WatchRow {
     /// The media type of the value.
     pub content_type: String,
     /// The lease that the key is attached to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<String>,
 }
 

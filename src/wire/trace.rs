@@ -9,12 +9,14 @@
 //! `end`), and refuses a `trace` other than [`TRACE_VERSION`].
 
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
 /// The version of the format.
 pub const TRACE_VERSION: u32 = 1;
 
 /// The first line: what was recorded.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TraceHead {
     /// The version of the format.
@@ -22,13 +24,11 @@ pub struct TraceHead {
     /// The namespace.
     pub namespace: String,
     /// The node whose requests are recorded; missing in a file with several nodes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<u64>,
     /// The nodes, in a file with several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<u64>,
     /// The mode of the namespace, in a file.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<String>,
     /// The start time by the node's wall clock, in milliseconds since the Unix epoch.
     pub began_ms: u64,
@@ -37,6 +37,7 @@ pub struct TraceHead {
 }
 
 /// One request and its result.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TraceRecord {
     /// The operation: `get`, `head`, `put`, `delete`, `patch`, `list`, `batch`, `txn`, `watch`,
@@ -44,50 +45,38 @@ pub struct TraceRecord {
     pub op: String,
     /// The kind of a patch: `add`, `max`, `min`, `append`, `set-add`, `set-remove`, `fields`,
     /// `merge`, `json-patch`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
     /// When the head of the request had arrived, in microseconds since the trace began.
     pub at_us: u64,
     /// The time until the head of the response was ready, in microseconds.
     pub took_us: u64,
     /// The node that received the request, in a file with several nodes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<u64>,
     /// The address of the client's connection, or its hash.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
     /// The key, if it is text and not hashed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// The key in base64url, if it is not text and not hashed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key64: Option<String>,
     /// The hash of the key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_hash: Option<String>,
     /// The read mode, if the request has one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read: Option<String>,
     /// `If-Match` of the request; a long value is replaced by its hash.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_match: Option<String>,
     /// `If-None-Match` of the request.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_none_match: Option<String>,
     /// `KV-Context` of the request.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<String>,
     /// Bytes of the request's body.
     pub bytes: u64,
     /// Bytes of the response's body, if known before it is sent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answer_bytes: Option<u64>,
     /// The status of the response.
     pub status: u16,
     /// What the client may conclude: `applied`, `not_applied`, `unknown`.
     pub outcome: String,
     /// The id of what was written or read: the response's `ETag`, or `KV-Receipt`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub made: Option<String>,
 }
 
