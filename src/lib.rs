@@ -1,8 +1,11 @@
 //! Tetrarch: a replicated key-value store over HTTP in which every node leads part of the writes.
 //!
-//! Programs use [`client`]; [`app`] runs a node. The layers of the server are packages of their own below
-//! `src/`, named here so that tests and tools find all of them in one place; a package can only import from
-//! those that its manifest names. Apart from [`client`] and [`runtime::Env`] they may change in any release.
+//! Programs use [`client`], which the package `tetrarch-client` offers without the server; [`app`] runs a
+//! node.
+//!
+//! The layers of the server are packages of their own below `src/`, named here so that tests and tools
+//! find all of them in one place; a package can only import from those that its manifest names. Apart from
+//! [`client`] and [`runtime::Env`] they may change in any release.
 
 pub mod app;
 

@@ -1,7 +1,9 @@
 //! Sends HTTP requests, with TLS to endpoints that begin with `https://`.
 //!
-//! Why it exists: the TLS of reqwest needs a library for cryptography that programs choose for the
-//! whole process, and panics without. So requests over TLS take another path, below reqwest's types.
+//! Why it exists: the default TLS of reqwest needs cmake to build, and its feature
+//! `rustls-no-provider` applies to the whole program: the program's own reqwest clients would then
+//! panic unless it installs a provider of cryptography. So requests over TLS go through hyper, with
+//! reqwest's types.
 //!
 //! Promises: the same limits of time hold on both paths.
 

@@ -121,8 +121,15 @@ pub use trace::TraceRequest;
 pub use txn::{Txn, ops};
 pub use watch::{Change, ChangeKind, Event, Since, WatchRequest};
 
-use tetrarch_runtime::{Env, Moment};
+pub use tetrarch_runtime::Env;
+use tetrarch_runtime::Moment;
 pub use tetrarch_tls::{ClientFiles, ClientTls, TlsError};
+pub use tetrarch_wire as wire;
+
+/// Compiles the examples of the guide.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/client.md")]
+struct Guide;
 
 /// The old name of [`ClientOptions`].
 #[deprecated(note = "renamed to `ClientOptions`")]

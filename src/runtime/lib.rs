@@ -19,6 +19,7 @@ mod effect;
 mod error_chain;
 pub mod limits;
 pub mod machine;
+#[cfg(feature = "metrics")]
 pub mod metrics;
 pub mod planted;
 mod progress;

@@ -3,8 +3,6 @@
 use std::io;
 use std::path::PathBuf;
 
-use rustls::CertificateError;
-
 /// Why certificates and keys cannot be used. No text contains a part of a key.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
@@ -71,27 +69,4 @@ pub enum TlsError {
         /// The flag that is missing.
         missing: &'static str,
     },
-}
-
-/// Returns why a certificate is refused, as the end of a sentence.
-pub(super) fn reason(error: &rustls::Error, node: &str) -> String {
-    let rustls::Error::InvalidCertificate(cause) = error else { return error.to_string() };
-    match cause {
-        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "it has expired".to_owned()
-        }
-        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "it is not valid yet, or the clock of this machine is wrong".to_owned()
-        }
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "no authority in the CA file has signed it".to_owned()
-        }
-        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            format!("it is not for the name {node}")
-        }
-        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "it is not both for servers and for clients".to_owned()
-        }
-        other => other.to_string(),
-    }
 }

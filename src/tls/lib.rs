@@ -14,17 +14,24 @@
 //! Promises: a node never uses files that other nodes would refuse, and keeps what it has when new
 //! files are unfit. No key appears in an error, a log line or a `Debug` text.
 //!
+//! Features: `node` has what a node needs, `create` the creation of certificates. A client needs
+//! neither.
+//!
 //! Relies on: rustls with ring. It knows neither HTTP nor the peer protocol.
 
 mod client;
+#[cfg(feature = "create")]
 mod create;
 mod error;
 mod files;
 pub mod limits;
+#[cfg(feature = "node")]
 mod node;
+#[cfg(feature = "node")]
 mod owner;
 
 #[cfg(test)]
+#[cfg(feature = "create")]
 mod tests;
 
 use std::sync::Arc;
@@ -32,9 +39,12 @@ use std::sync::Arc;
 use rustls::crypto::{CryptoProvider, ring};
 
 pub use client::{ClientFiles, ClientTls};
+#[cfg(feature = "create")]
 pub use create::{CertificateDirectory, CreateError, CreatedFiles};
 pub use error::TlsError;
+#[cfg(feature = "node")]
 pub use node::{NodeFiles, NodeTls};
+#[cfg(feature = "node")]
 pub use owner::{CertificateOwner, node_name};
 
 #[allow(deprecated, reason = "the other provider does not build with cargo and gcc alone")]

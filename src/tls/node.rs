@@ -19,9 +19,9 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
-use super::error::{TlsError, reason};
+use super::error::TlsError;
 use super::files::Contents;
 use super::limits::{CERTIFICATE_WARN_BEFORE, CERTIFICATE_WARN_EVERY, TLS_FILES_CHECK};
 use super::owner::node_name;
@@ -283,4 +283,27 @@ fn check(
 fn end_of(certificate: &CertificateDer<'static>) -> Option<u64> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     parsed.validity().not_after.timestamp().try_into().ok()
+}
+
+/// Returns why a certificate is refused, as the end of a sentence.
+fn reason(error: &rustls::Error, node: &str) -> String {
+    let rustls::Error::InvalidCertificate(cause) = error else { return error.to_string() };
+    match cause {
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+            "it has expired".to_owned()
+        }
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            "it is not valid yet, or the clock of this machine is wrong".to_owned()
+        }
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "no authority in the CA file has signed it".to_owned()
+        }
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+            format!("it is not for the name {node}")
+        }
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            "it is not both for servers and for clients".to_owned()
+        }
+        other => other.to_string(),
+    }
 }

@@ -5,10 +5,10 @@
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-use utoipa::ToSchema;
 
 /// Who may do what.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuthView {
     /// Whether requests need a token or a certificate.
     pub required: bool,
@@ -21,7 +21,8 @@ pub struct AuthView {
 }
 
 /// A user.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuthUser {
     /// The name: 1 to 64 letters, digits, `.`, `_`, `-` and `@`.
     pub user: String,
@@ -30,7 +31,8 @@ pub struct AuthUser {
 }
 
 /// A role.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuthRole {
     /// The name: 1 to 64 letters, digits, `.`, `_`, `-` and `@`.
     pub role: String,
@@ -40,7 +42,8 @@ pub struct AuthRole {
 
 /// What a role allows in some namespaces.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuthRule {
     /// The name of a namespace. Each `*` in it stands for any characters.
     pub namespace: String,
@@ -53,7 +56,8 @@ pub struct AuthRule {
 }
 
 /// A token, without its secret.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuthToken {
     /// Its id, with which it is revoked.
     pub id: String,
@@ -69,7 +73,8 @@ pub struct AuthToken {
 
 /// A request for a token.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TokenRequest {
     /// The user whom it proves.
@@ -87,7 +92,8 @@ pub struct TokenRequest {
 }
 
 /// A token that was created. It is shown this once.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TokenCreated {
     /// Its id.
     pub id: String,
@@ -98,7 +104,8 @@ pub struct TokenCreated {
 }
 
 /// The roles that a user gets.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct UserChange {
     /// The names of the roles.
@@ -106,7 +113,8 @@ pub struct UserChange {
 }
 
 /// The rules that a role gets.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RoleChange {
     /// The rules.
@@ -114,7 +122,8 @@ pub struct RoleChange {
 }
 
 /// The user of a request, and what this user may do.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuthSelf {
     /// The name; `null` if the cluster requires no authentication.
     pub user: Option<String>,

@@ -5,26 +5,26 @@
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-use utoipa::ToSchema;
 
 use super::{Op, Outcome, Sibling};
 
 /// One line of a request: an operation, and members that only a batch has.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct BatchLine {
     /// An id for the line; its result contains it.
-    #[schema(nullable = false, max_length = 255)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 255))]
     pub id: Option<String>,
     /// Like the header `If-Match`.
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub if_match: Option<String>,
     /// Like the header `If-None-Match`.
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub if_none_match: Option<String>,
     /// Eventual namespaces: like the header `KV-Context`.
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub context: Option<String>,
     /// The operation; all but `get` are allowed.
     #[serde(flatten)]
@@ -33,7 +33,8 @@ pub struct BatchLine {
 
 /// One line of the response. Results come in the order of the request's lines.
 #[skip_serializing_none]
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BatchResult {
     /// The id of the line, if it has one.
     pub id: Option<String>,
@@ -56,7 +57,7 @@ pub struct BatchResult {
     /// Patches: the new value in base64url, if it is not UTF-8.
     pub value64: Option<String>,
     /// Eventual namespaces: the concurrent values, if there are several.
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub siblings: Option<Vec<Sibling>>,
     /// Eventual namespaces: the id of the write.
     pub receipt: Option<String>,
@@ -70,7 +71,8 @@ pub struct BatchResult {
 /// The last line of a response. Without it the response was cut off, and operations without a
 /// result have an unknown outcome.
 #[skip_serializing_none]
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BatchEnd {
     /// Always true.
     pub end: bool,

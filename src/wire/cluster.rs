@@ -4,10 +4,10 @@
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-use utoipa::ToSchema;
 
 /// The cluster as one node sees it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterView {
     /// The cluster's id, 16 hex digits; `null` while the answering node does not know it.
     pub cluster: Option<String>,
@@ -24,7 +24,8 @@ pub struct ClusterView {
 }
 
 /// A node of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeView {
     /// The node's id.
     pub id: u64,
@@ -52,7 +53,8 @@ pub struct NodeView {
 }
 
 /// A group of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct GroupView {
     /// The group's id; 0 is the system group.
     pub id: u64,
@@ -79,7 +81,8 @@ pub struct GroupView {
 }
 
 /// The replica of a group on one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReplicaView {
     /// The node.
     pub node: u64,
@@ -97,7 +100,8 @@ pub struct ReplicaView {
 }
 
 /// Digests of the replicas of one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DigestView {
     /// The node that answered, and whose replicas these are.
     pub node: u64,
@@ -106,7 +110,8 @@ pub struct DigestView {
 }
 
 /// The digest of one replica.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct GroupDigest {
     /// The group.
     pub group: u64,
@@ -115,12 +120,13 @@ pub struct GroupDigest {
     /// The number of rows in the replica: keys, and the group's own metadata.
     pub rows: u64,
     /// The hash of all rows, 16 hex digits.
-    #[schema(pattern = "^[0-9a-f]{16}$")]
+    #[cfg_attr(feature = "openapi", schema(pattern = "^[0-9a-f]{16}$"))]
     pub digest: String,
 }
 
 /// One index of each group, all of one moment.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CutView {
     /// The moment by the wall clock of the node that answered, in milliseconds since 1970.
     pub wall_ms: u64,
@@ -129,7 +135,8 @@ pub struct CutView {
 }
 
 /// An index of a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct GroupIndex {
     /// The group.
     pub group: u64,
@@ -138,7 +145,8 @@ pub struct GroupIndex {
 }
 
 /// The location of a key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RouteView {
     /// The key's slot.
     pub slot: u16,
@@ -157,7 +165,8 @@ pub struct RouteView {
 }
 
 /// A node with a replica of a key's group.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RouteReplica {
     /// The node.
     pub node: u64,
@@ -166,20 +175,22 @@ pub struct RouteReplica {
 }
 
 /// A request to add a node to the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct JoinRequest {
     /// The node's id; it must never have been used before.
     pub id: u64,
     /// The address at which other nodes reach it, `host:port`.
-    #[schema(max_length = 260)]
+    #[cfg_attr(feature = "openapi", schema(max_length = 260))]
     pub address: String,
     /// The id of its data directory, 16 hex digits.
-    #[schema(pattern = "^[0-9a-fA-F]{16}$")]
+    #[cfg_attr(feature = "openapi", schema(pattern = "^[0-9a-fA-F]{16}$"))]
     pub incarnation: String,
 }
 
 /// A request to replace a node: another node takes over its replicas.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReplaceRequest {
     /// The node to replace.
     pub old: u64,
@@ -188,7 +199,8 @@ pub struct ReplaceRequest {
 }
 
 /// The response to a change of the catalog.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ChangeReply {
     /// The cluster's id, 16 hex digits.
     pub cluster: Option<String>,
@@ -202,7 +214,8 @@ pub struct ChangeReply {
 }
 
 /// A node and its address.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct KnownNode {
     /// The node's id.
     pub id: u64,

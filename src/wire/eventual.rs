@@ -5,7 +5,6 @@
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-use utoipa::ToSchema;
 
 /// The receipt of a write: its permanent id.
 pub const KV_RECEIPT: &str = "kv-receipt";
@@ -20,7 +19,8 @@ pub const KV_PARTIAL: &str = "kv-partial";
 
 /// A key of an eventual namespace and its content: either `value` (or `value64`) or `siblings`.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct EventualRow {
     /// The key, if it is UTF-8.
     pub key: Option<String>,
@@ -31,7 +31,7 @@ pub struct EventualRow {
     /// The value in base64url, if it is not UTF-8.
     pub value64: Option<String>,
     /// The values of concurrent writes, if there are several.
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub siblings: Option<Vec<Sibling>>,
     /// Identifies the content, with its quotes; equal on all nodes that show the same content.
     pub etag: String,
@@ -50,7 +50,8 @@ pub struct EventualRow {
 
 /// One of several concurrent values.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Sibling {
     /// The value, if it is UTF-8.
     pub value: Option<String>,
@@ -66,7 +67,8 @@ pub struct Sibling {
 
 /// The fate of a write.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReceiptView {
     /// The write.
     pub receipt: String,
@@ -86,7 +88,8 @@ pub struct ReceiptView {
 
 /// A write that was lost for good, and the write that it was lost to.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Conflict {
     /// The write that was lost.
     pub receipt: String,
@@ -110,7 +113,8 @@ pub struct Conflict {
 }
 
 /// A page of lost writes, oldest first.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ConflictPage {
     /// The writes.
     pub conflicts: Vec<Conflict>,
@@ -121,14 +125,16 @@ pub struct ConflictPage {
 
 /// A line in a followed stream of lost writes: the stream has returned everything before this
 /// point.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ConflictBookmark {
     /// The `cursor` with which the same node resumes from here.
     pub bookmark: String,
 }
 
 /// The number of lost writes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LossTotals {
     /// Writes that were lost for good.
     pub lost: u64,
@@ -141,7 +147,8 @@ pub struct LossTotals {
 }
 
 /// A lost value that was written again.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Restored {
     /// The new write.
     pub receipt: String,
@@ -150,7 +157,8 @@ pub struct Restored {
 }
 
 /// Whether the nodes hold the same data.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Convergence {
     /// `converged`: all nodes that answered have received the same writes and hold the same data;
     /// `lagging`: some have not received all writes; `diverged`: two have received the same writes
@@ -168,7 +176,8 @@ pub struct Convergence {
 
 /// The state of a node, if it answered.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ConvergenceMember {
     /// The node.
     pub node: u64,
@@ -181,7 +190,8 @@ pub struct ConvergenceMember {
 }
 
 /// Writes that one node has and another one lacks.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ConvergenceLag {
     /// The node that has them.
     pub from: u64,
@@ -195,7 +205,8 @@ pub struct ConvergenceLag {
 }
 
 /// A requested pass over a link.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PassView {
     /// The node that the link leads from.
     pub from: u64,
@@ -204,7 +215,8 @@ pub struct PassView {
 }
 
 /// The vector of what a node has received.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct VectorView {
     /// The type of the namespace's values: `lww`, `mv`, `counter`, `set` or `map`.
     #[serde(rename = "type")]
@@ -216,7 +228,8 @@ pub struct VectorView {
 }
 
 /// The result of an import.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ImportView {
     /// Writes that were new to the node.
     pub applied: u64,

@@ -2,36 +2,38 @@
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-use utoipa::ToSchema;
 
 /// The body of `POST /v1/leases`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct LeaseGrant {
     /// How long the lease lives without a renewal, such as `30s`.
-    #[schema(pattern = "^[0-9]{1,15}(ms|s|m|h)$")]
+    #[cfg_attr(feature = "openapi", schema(pattern = "^[0-9]{1,15}(ms|s|m|h)$"))]
     pub ttl: String,
     /// A key that will be attached to it. Keys of the same group are then deleted in the moment the
     /// lease ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub near: Option<LeaseNear>,
 }
 
 /// The key near which a lease is stored.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct LeaseNear {
     /// The key's namespace.
-    #[schema(max_length = 64)]
+    #[cfg_attr(feature = "openapi", schema(max_length = 64))]
     pub ns: String,
     /// The key.
-    #[schema(min_length = 1, max_length = 4096)]
+    #[cfg_attr(feature = "openapi", schema(min_length = 1, max_length = 4096))]
     pub key: String,
 }
 
 /// A lease.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LeaseView {
     /// Its id, 16 hex digits.
     pub id: String,
@@ -42,7 +44,8 @@ pub struct LeaseView {
 }
 
 /// The response to `DELETE /v1/leases/{id}`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LeaseEnded {
     /// The number of keys in the lease's owner group that were deleted with it.
     pub keys: u64,
@@ -50,29 +53,31 @@ pub struct LeaseEnded {
 
 /// The body of `POST /v1/ns/{ns}/locks/{name}`: `ttl` for a new lease, or `lease`.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct LockAcquire {
     /// How long the lock is held without a renewal of its lease, such as `10s`.
     #[serde(default)]
-    #[schema(nullable = false, pattern = "^[0-9]{1,15}(ms|s|m|h)$")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, pattern = "^[0-9]{1,15}(ms|s|m|h)$"))]
     pub ttl: Option<String>,
     /// The existing lease that will hold the lock.
     #[serde(default)]
-    #[schema(nullable = false, pattern = "^[0-9a-fA-F]{16}$")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, pattern = "^[0-9a-fA-F]{16}$"))]
     pub lease: Option<String>,
     /// The name of the client, for people who read it.
     #[serde(default)]
-    #[schema(nullable = false, max_length = 255)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 255))]
     pub owner: Option<String>,
     /// How long to wait in the queue; no wait if left out.
     #[serde(default)]
-    #[schema(nullable = false, pattern = "^[0-9]{1,15}(ms|s|m|h)$")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, pattern = "^[0-9]{1,15}(ms|s|m|h)$"))]
     pub wait: Option<String>,
 }
 
 /// The response to a lock that was acquired.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LockHeld {
     /// The lock's name.
     pub name: String,
@@ -89,7 +94,8 @@ pub struct LockHeld {
 }
 
 /// The holder of a lock.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LockHolder {
     /// Its lease.
     pub lease: String,
@@ -100,7 +106,8 @@ pub struct LockHolder {
 }
 
 /// The response to `GET /v1/ns/{ns}/locks/{name}`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LockView {
     /// The lock's name.
     pub name: String,
@@ -111,7 +118,8 @@ pub struct LockView {
 }
 
 /// The response to `DELETE /v1/ns/{ns}/locks/{name}`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LockReleased {
     /// The lock's name.
     pub name: String,

@@ -7,8 +7,9 @@
 //! reused, and a reader ignores fields that it does not know. Optional fields of requests have
 //! `#[serde(default)]`, without which serde refuses a short array in place of the object.
 //!
-//! Relies on: serde, and utoipa for the schemas of `/openapi.json`. The types of other crates do
-//! not appear here, so that a change to them cannot change the protocol unnoticed.
+//! Relies on: serde, and with the feature `openapi` utoipa, for the schemas of `/openapi.json`. The
+//! types of other crates do not appear here, so that a change to them cannot change the protocol
+//! unnoticed.
 
 mod auth;
 mod batch;
@@ -28,7 +29,6 @@ mod trace;
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-use utoipa::ToSchema;
 
 pub use auth::{
     AuthRole, AuthRule, AuthSelf, AuthToken, AuthUser, AuthView, RoleChange, TokenCreated,
@@ -162,7 +162,8 @@ pub const LAB_PATH: &str = "/internal/lab";
 pub const OPENAPI_PATH: &str = "/openapi.json";
 
 /// What a client can conclude about the effect of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
     /// It took effect.
@@ -175,7 +176,8 @@ pub enum Outcome {
 
 /// The body of an error (RFC 9457).
 #[skip_serializing_none]
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Problem {
     /// `urn:tetrarch:problem:` followed by the code.
     #[serde(rename = "type")]

@@ -2,42 +2,43 @@
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-use utoipa::ToSchema;
 
 use super::namespaces::Topology;
 
 /// The target of a switch: the body of `POST /v1/namespaces/{ns}/switch`.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SwitchRequest {
     /// The new mode: `linearizable` or `eventual`.
     pub to: String,
     /// To eventual: the type, `lww`, `mv`, `counter`, `set` or `map`.
     #[serde(default, rename = "type")]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub data_type: Option<String>,
     /// To eventual: how its nodes are linked.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub topology: Option<Topology>,
     /// To linearizable: `spread` (the default) or `ordered`.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub layout: Option<String>,
     /// To linearizable: how long changes are kept for watches.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub history: Option<String>,
     /// What to do with keys that have siblings: `refuse` (the default: they block the switch) or
     /// `latest`.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub siblings: Option<String>,
 }
 
 /// The state of a switch.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SwitchView {
     /// The namespace.
     pub namespace: String,
@@ -49,7 +50,7 @@ pub struct SwitchView {
     pub to: String,
     /// The type, if the new mode is eventual.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub data_type: Option<String>,
     /// The number of copied keys; `null` while the node that executes the switch does not answer.
     pub copied: Option<u64>,
@@ -57,18 +58,19 @@ pub struct SwitchView {
     pub keys: Option<u64>,
     /// What it waits for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub waits_for: Option<String>,
     /// Why it was stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub reason: Option<String>,
     /// How long ago it began, in milliseconds.
     pub age_ms: u64,
 }
 
 /// The keys that block a switch.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SwitchSurvey {
     /// The number of keys that were checked.
     pub keys: u64,
@@ -82,7 +84,8 @@ pub struct SwitchSurvey {
 
 /// A key that blocks a switch.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SwitchObstacle {
     /// The key, if it is UTF-8.
     pub key: Option<String>,

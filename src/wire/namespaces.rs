@@ -5,87 +5,96 @@
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-use utoipa::ToSchema;
 
 use super::ops::present;
 
 /// The body of `POST /v1/namespaces`.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceCreate {
     /// The name: lower-case letters, digits, `.`, `_`, `-`; it begins with a letter or digit.
-    #[schema(pattern = "^[a-z0-9][a-z0-9._-]{0,63}$")]
+    #[cfg_attr(feature = "openapi", schema(pattern = "^[a-z0-9][a-z0-9._-]{0,63}$"))]
     pub name: String,
     /// `linearizable` (the default) or `eventual`.
     #[serde(default)]
-    #[schema(nullable = false, pattern = "^(linearizable|eventual)$")]
+    #[cfg_attr(
+        feature = "openapi",
+        schema(nullable = false, pattern = "^(linearizable|eventual)$")
+    )]
     pub mode: Option<String>,
     /// The type of an eventual namespace: required for it, and not allowed for others.
     #[serde(default, rename = "type")]
-    #[schema(nullable = false, pattern = "^(lww|mv|counter|set|map)$")]
+    #[cfg_attr(
+        feature = "openapi",
+        schema(nullable = false, pattern = "^(lww|mv|counter|set|map)$")
+    )]
     pub data_type: Option<String>,
     /// Eventual namespaces: how the nodes are linked; `"mesh"` by default.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub topology: Option<Topology>,
     /// `spread` over all groups (the default), or `ordered` in one.
     #[serde(default)]
-    #[schema(nullable = false, pattern = "^(spread|ordered)$")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, pattern = "^(spread|ordered)$"))]
     pub layout: Option<String>,
     /// The limits; the default for each one is the maximum.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub limits: Option<NamespaceLimits>,
     /// Bytes of keys and values above which writes are refused with 507; `null` for no quota.
     #[serde(default)]
     pub quota: Option<u64>,
     /// How long changes are kept for watches, such as `5m` (the default); `0s` for none.
     #[serde(default)]
-    #[schema(nullable = false, pattern = "^[0-9]{1,15}(ms|s|m|h)$")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, pattern = "^[0-9]{1,15}(ms|s|m|h)$"))]
     pub history: Option<String>,
 }
 
 /// The limits of a namespace.
 #[skip_serializing_none]
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceLimits {
     /// Longest key, in bytes.
     #[serde(default)]
-    #[schema(nullable = false, minimum = 1)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, minimum = 1))]
     pub key_bytes: Option<u64>,
     /// Longest value, in bytes; 0 allows only empty values.
     #[serde(default)]
-    #[schema(nullable = false, minimum = 0)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, minimum = 0))]
     pub value_bytes: Option<u64>,
 }
 
 /// The body of `PATCH /v1/namespaces/{ns}`: members that are left out stay as they are.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceChange {
     /// The new limits.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub limits: Option<NamespaceLimits>,
     /// The quota in bytes; `null` removes it.
     #[serde(default, deserialize_with = "present")]
-    #[schema(value_type = Option<u64>)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
     pub quota: Option<Option<u64>>,
     /// How long changes are kept for watches from now on.
     #[serde(default)]
-    #[schema(nullable = false, pattern = "^[0-9]{1,15}(ms|s|m|h)$")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, pattern = "^[0-9]{1,15}(ms|s|m|h)$"))]
     pub history: Option<String>,
     /// Eventual namespaces: how the nodes are linked from now on.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub topology: Option<Topology>,
 }
 
 /// How the nodes of an eventual namespace are linked.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Topology {
     /// Each node with every other one.
@@ -100,7 +109,8 @@ pub enum Topology {
 
 /// One direction of a link.
 #[skip_serializing_none]
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SiteLink {
     /// The node that sends.
@@ -112,17 +122,18 @@ pub struct SiteLink {
     pub mode: LinkMode,
     /// The maximum number of bytes per second.
     #[serde(default)]
-    #[schema(nullable = false, minimum = 1)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, minimum = 1))]
     pub bytes_per_s: Option<u64>,
     /// The hours of the day (UTC) in which it transfers: from the first, until before the second,
     /// `[22, 6]`.
     #[serde(default)]
-    #[schema(nullable = false, value_type = Option<Vec<u8>>, min_items = 2, max_items = 2)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, value_type = Option<Vec<u8>>, min_items = 2, max_items = 2))]
     pub hours: Option<(u8, u8)>,
 }
 
 /// When a link transfers.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum LinkMode {
     /// At once.
@@ -135,7 +146,8 @@ pub enum LinkMode {
 }
 
 /// A namespace.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NamespaceView {
     /// Its name.
     pub name: String,
@@ -145,11 +157,11 @@ pub struct NamespaceView {
     pub mode: String,
     /// The type of an eventual namespace: `lww`, `mv`, `counter`, `set` or `map`.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub data_type: Option<String>,
     /// Eventual namespaces: how the nodes are linked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub topology: Option<Topology>,
     /// `spread` or `ordered`.
     pub layout: String,
@@ -169,14 +181,16 @@ pub struct NamespaceView {
 }
 
 /// The response to `GET /v1/namespaces`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NamespacesView {
     /// All namespaces, by name.
     pub namespaces: Vec<NamespaceView>,
 }
 
 /// The response to `DELETE /v1/namespaces/{ns}`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NamespaceDeleted {
     /// Always `deleting`: the name is free at once, and the data is removed in the background.
     pub state: String,

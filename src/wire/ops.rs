@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-use utoipa::ToSchema;
 
 /// A number in an operation: a JSON number, or text if JSON parsers would round it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
 pub enum Amount {
     /// A JSON number.
-    #[schema(value_type = f64)]
+    #[cfg_attr(feature = "openapi", schema(value_type = f64))]
     Number(serde_json::Number),
     /// Decimal text such as `"12.50"`.
     Text(String),
@@ -26,28 +26,29 @@ pub enum Amount {
 /// An operation on one field of a map: exactly one member, but `set_add` and `set_remove` may occur
 /// together.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct FieldOp {
     /// Sets the field to this JSON.
     #[serde(default, deserialize_with = "present")]
-    #[schema(value_type = Object)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
     pub put: Option<serde_json::Value>,
     /// `true`: deletes the field and everything below it.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub delete: Option<bool>,
     /// Adds to the field, which must be a counter.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub add: Option<Amount>,
     /// Elements to add to the field, which must be a set.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub set_add: Option<Vec<String>>,
     /// Elements to remove from the field, which must be a set.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub set_remove: Option<Vec<String>>,
 }
 
@@ -59,205 +60,210 @@ pub type FieldOps = BTreeMap<String, FieldOp>;
 /// `set_remove` may occur together. Only eventual namespaces support those two and `fields`; of the
 /// others they support `add` only.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct KvOp {
     /// Adds to the stored number; a missing key counts as 0.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub add: Option<Amount>,
     /// Keeps the larger of the two numbers.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub max: Option<Amount>,
     /// Keeps the smaller of the two numbers.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub min: Option<Amount>,
     /// Appends text to the value; a missing key counts as empty.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub append: Option<String>,
     /// Elements to add to the set.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub set_add: Option<Vec<String>>,
     /// Elements to remove from the set.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub set_remove: Option<Vec<String>>,
     /// Operations on fields of the map, by path: `a.b`, or `["a.b"]` for a name with a dot.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub fields: Option<FieldOps>,
 }
 
 /// One operation: exactly one of `put`, `put64`, `delete`, `delete64`, `get`, `get64`, `patch` and
 /// `patch64`, and the members that belong to it.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Op {
     /// Sets this key to `value` or `value64`.
     #[serde(default)]
-    #[schema(nullable = false, min_length = 1, max_length = 4096)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, min_length = 1, max_length = 4096))]
     pub put: Option<String>,
     /// Like `put`, with the key in base64url.
     #[serde(default)]
-    #[schema(nullable = false, min_length = 2, max_length = 5464)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, min_length = 2, max_length = 5464))]
     pub put64: Option<String>,
     /// Deletes this key.
     #[serde(default)]
-    #[schema(nullable = false, min_length = 1, max_length = 4096)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, min_length = 1, max_length = 4096))]
     pub delete: Option<String>,
     /// Like `delete`, with the key in base64url.
     #[serde(default)]
-    #[schema(nullable = false, min_length = 2, max_length = 5464)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, min_length = 2, max_length = 5464))]
     pub delete64: Option<String>,
     /// Reads this key; in transactions only.
     #[serde(default)]
-    #[schema(nullable = false, min_length = 1, max_length = 4096)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, min_length = 1, max_length = 4096))]
     pub get: Option<String>,
     /// Like `get`, with the key in base64url.
     #[serde(default)]
-    #[schema(nullable = false, min_length = 2, max_length = 5464)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, min_length = 2, max_length = 5464))]
     pub get64: Option<String>,
     /// Changes the value of this key by `merge`, `json`, `add`, `max`, `min` or `append`.
     #[serde(default)]
-    #[schema(nullable = false, min_length = 1, max_length = 4096)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, min_length = 1, max_length = 4096))]
     pub patch: Option<String>,
     /// Like `patch`, with the key in base64url.
     #[serde(default)]
-    #[schema(nullable = false, min_length = 2, max_length = 5464)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, min_length = 2, max_length = 5464))]
     pub patch64: Option<String>,
     /// For a put: the value, as text.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub value: Option<String>,
     /// For a put: the value, in base64 or base64url.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub value64: Option<String>,
     /// For a put: the media type that is stored with the value.
     #[serde(default)]
-    #[schema(nullable = false, max_length = 255)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 255))]
     pub content_type: Option<String>,
     /// For a put: the lease to attach the key to.
     #[serde(default)]
-    #[schema(nullable = false, pattern = "^[0-9a-fA-F]{16}$")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, pattern = "^[0-9a-fA-F]{16}$"))]
     pub lease: Option<String>,
     /// For a put: how long the key lives unless it is written again, such as `30s`.
     #[serde(default)]
-    #[schema(nullable = false, pattern = "^[0-9]{1,15}(ms|s|m|h)$")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, pattern = "^[0-9]{1,15}(ms|s|m|h)$"))]
     pub ttl: Option<String>,
     /// For a patch: a JSON Merge Patch.
     #[serde(default, deserialize_with = "present")]
-    #[schema(value_type = Object)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
     pub merge: Option<serde_json::Value>,
     /// For a patch: the operations of a JSON Patch.
     #[serde(default)]
-    #[schema(nullable = false, value_type = Option<Vec<Object>>)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, value_type = Option<Vec<Object>>))]
     pub json: Option<Vec<serde_json::Value>>,
     /// For a patch: adds to the stored number.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub add: Option<Amount>,
     /// For a patch: keeps the larger of the two numbers.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub max: Option<Amount>,
     /// For a patch: keeps the smaller of the two numbers.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub min: Option<Amount>,
     /// For a patch: text to append.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub append: Option<String>,
     /// For a patch: elements to add to the set.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub set_add: Option<Vec<String>>,
     /// For a patch: elements to remove from the set.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub set_remove: Option<Vec<String>>,
     /// For a patch: operations on fields of the map, by path: `a.b`, or `["a.b"]` for a name with a
     /// dot.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub fields: Option<FieldOps>,
 }
 
 /// One condition of a transaction: a key (`key` or `key64`) and exactly one of `exists`, `etag`,
 /// `value`, `value64`, `revision`, `version` and `created`.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Condition {
     /// The key.
     #[serde(default)]
-    #[schema(nullable = false, min_length = 1, max_length = 4096)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, min_length = 1, max_length = 4096))]
     pub key: Option<String>,
     /// The key in base64url.
     #[serde(default)]
-    #[schema(nullable = false, min_length = 2, max_length = 5464)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, min_length = 2, max_length = 5464))]
     pub key64: Option<String>,
     /// Whether the key exists.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub exists: Option<bool>,
     /// The ETag that the key must have, with its quotes.
     #[serde(default)]
-    #[schema(nullable = false, max_length = 64)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 64))]
     pub etag: Option<String>,
     /// The text to compare the key's value with.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub value: Option<String>,
     /// The value to compare with, in base64 or base64url.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub value64: Option<String>,
     /// The number to compare the key's revision with; a missing key has revision 0.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub revision: Option<u64>,
     /// The number to compare the key's version with; a missing key has version 0.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub version: Option<u64>,
     /// The number to compare the revision of the key's creation with; a missing key has 0.
     #[serde(default)]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub created: Option<u64>,
     /// How to compare value, revision, version or created; `eq` if left out.
     #[serde(default)]
-    #[schema(nullable = false, pattern = "^(eq|ne|lt|gt|le|ge)$")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, pattern = "^(eq|ne|lt|gt|le|ge)$"))]
     pub op: Option<String>,
 }
 
 /// The body of `POST /v1/ns/{ns}/txn`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TxnRequest {
     /// The conditions: `then` is executed if all hold, `else` otherwise.
     #[serde(default, rename = "if", skip_serializing_if = "Vec::is_empty")]
-    #[schema(max_items = 128)]
+    #[cfg_attr(feature = "openapi", schema(max_items = 128))]
     pub conditions: Vec<Condition>,
     /// The operations to execute if all conditions hold.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schema(max_items = 128)]
+    #[cfg_attr(feature = "openapi", schema(max_items = 128))]
     pub then: Vec<Op>,
     /// The operations to execute if a condition does not hold.
     #[serde(default, rename = "else", skip_serializing_if = "Vec::is_empty")]
-    #[schema(max_items = 128)]
+    #[cfg_attr(feature = "openapi", schema(max_items = 128))]
     pub otherwise: Vec<Op>,
 }
 
 /// The result of one operation of a transaction.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct OpResult {
     /// `put`, `delete`, `get` or `patch`.
     pub op: String,
@@ -276,7 +282,8 @@ pub struct OpResult {
 }
 
 /// The response to a transaction.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TxnReply {
     /// Whether all conditions held, so that `then` was executed and not `else`.
     pub succeeded: bool,

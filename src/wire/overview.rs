@@ -3,12 +3,12 @@
 //! Why it exists: the page `/ui` and `tetrarch cluster status` show it.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::placement::ClusterStatus;
 
 /// The state of the cluster with its problems and its load.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterOverview {
     /// What `GET /v1/cluster` returns.
     #[serde(flatten)]
@@ -16,7 +16,7 @@ pub struct ClusterOverview {
     /// The time at the node that answered, in milliseconds since 1970.
     pub wall_ms: u64,
     /// `critical` or `warning` if there is such a problem, otherwise `ok`.
-    #[schema(pattern = "^(ok|warning|critical)$")]
+    #[cfg_attr(feature = "openapi", schema(pattern = "^(ok|warning|critical)$"))]
     pub health: String,
     /// What is wrong, the worst first.
     pub problems: Vec<ProblemView>,
@@ -31,12 +31,13 @@ pub struct ClusterOverview {
 }
 
 /// Something that is wrong with the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ProblemView {
     /// Its kind, in stable words such as `node_unreachable`.
     pub code: String,
     /// `critical`, `warning` or `notice`.
-    #[schema(pattern = "^(critical|warning|notice)$")]
+    #[cfg_attr(feature = "openapi", schema(pattern = "^(critical|warning|notice)$"))]
     pub severity: String,
     /// The node that it is about.
     pub node: Option<u64>,
@@ -57,7 +58,8 @@ pub struct ProblemView {
 }
 
 /// The load of a node. Counts are those of the requests that clients sent to it since it started.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeLoad {
     /// The node.
     pub node: u64,
@@ -80,7 +82,8 @@ pub struct NodeLoad {
 }
 
 /// The requests to a namespace at one node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NamespaceLoad {
     /// The namespace.
     pub name: String,
@@ -97,7 +100,8 @@ pub struct NamespaceLoad {
 }
 
 /// How long requests took, from their head to the head of the response.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LatencyView {
     /// The number of requests in each bucket, not cumulative. The last one counts those that took
     /// longer than the last of `bucket_ends`.
@@ -107,7 +111,8 @@ pub struct LatencyView {
 }
 
 /// The size and the state of a namespace.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NamespaceSummary {
     /// Its name.
     pub name: String,
@@ -126,7 +131,8 @@ pub struct NamespaceSummary {
 }
 
 /// The state of an eventual namespace: of each number the largest that a node reports.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct EventualSummary {
     /// Writes that a node lacks and another one has.
     pub lag_ops: u64,
@@ -139,18 +145,19 @@ pub struct EventualSummary {
 }
 
 /// The backups that the cluster makes by itself.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BackupView {
     /// Whether the nodes make backups at intervals.
     pub scheduled: bool,
     /// The seconds from one backup to the next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub every_s: Option<u64>,
     /// When the newest complete backup was made, in milliseconds since 1970; `null` if there is none.
     pub last_success_ms: Option<u64>,
     /// Where the backups are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub to: Option<String>,
 }

@@ -4,13 +4,13 @@
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-use utoipa::ToSchema;
 
 use super::cluster::ClusterView;
 use super::ops::present;
 
 /// The cluster as one node sees it, with what moves.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterStatus {
     /// Nodes and groups.
     #[serde(flatten)]
@@ -24,7 +24,8 @@ pub struct ClusterStatus {
 }
 
 /// An upgrade that is not finalized: every node can still go back to the older release.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct UpgradeView {
     /// The present format of the catalog.
     pub format: u64,
@@ -39,17 +40,19 @@ pub struct UpgradeView {
 }
 
 /// A request to finalize an upgrade.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct FinalizeRequest {
     /// A node that is gone for good, and need not answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub without: Option<u64>,
 }
 
 /// The zone and role of a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodePlacement {
     /// The node.
     pub id: u64,
@@ -61,7 +64,8 @@ pub struct NodePlacement {
 }
 
 /// What moves, and how much is left until the cluster is at rest.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PlacementView {
     /// The groups whose replicas are changing.
     pub changes: Vec<ChangeView>,
@@ -80,7 +84,8 @@ pub struct PlacementView {
 }
 
 /// A change of a group's replicas.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ChangeView {
     /// The group.
     pub group: u64,
@@ -93,14 +98,16 @@ pub struct ChangeView {
 }
 
 /// A request to remove a node from the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RemoveRequest {
     /// The node.
     pub node: u64,
 }
 
 /// A request to move one replica of a group.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MoveRequest {
     /// The group.
     pub group: u64,
@@ -111,7 +118,8 @@ pub struct MoveRequest {
 }
 
 /// The settings that decide about replicas and leaders.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SettingsView {
     /// The number of copies of each key, if there are enough nodes.
     pub replicas: u64,
@@ -127,30 +135,32 @@ pub struct SettingsView {
 
 /// Changes of these settings. Members that are left out stay as they are.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SettingsChange {
     /// The number of copies of each key.
     #[serde(default)]
-    #[schema(nullable = false, minimum = 1, maximum = 7)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, minimum = 1, maximum = 7))]
     pub replicas: Option<u64>,
     /// Seconds after which a silent node is replaced; `null` for never.
     #[serde(default, deserialize_with = "present")]
-    #[schema(value_type = Option<u64>)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
     pub replace_after_s: Option<Option<u64>>,
     /// The zone in which groups should be led; `writers` for the one from which most writes of a
     /// group come, `null` for any.
     #[serde(default, deserialize_with = "present")]
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub leader_zone: Option<Option<String>>,
     /// The bytes of replicas that each node sends in a second; `null` for no limit.
     #[serde(default, deserialize_with = "present")]
-    #[schema(value_type = Option<u64>)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
     pub copy_bytes_per_s: Option<Option<u64>>,
 }
 
 /// Why a group lies and is led where it is.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct GroupExplanation {
     /// The group.
     pub group: u64,
@@ -165,7 +175,8 @@ pub struct GroupExplanation {
 }
 
 /// What there is to say about a replica.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReplicaReason {
     /// The node.
     pub node: u64,

@@ -1,10 +1,10 @@
 //! The body of `/readyz`.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// What a node can serve at this moment.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Serves {
     /// Linearizable reads and writes of all keys, by this node or through it.
     pub linearizable: bool,
@@ -15,7 +15,8 @@ pub struct Serves {
 }
 
 /// The response of `/readyz` in JSON; the body of a 503 also has the last two members.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Readiness {
     /// Whether the node can serve what the query names.
     pub ready: bool,

@@ -5,12 +5,12 @@
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-use utoipa::ToSchema;
 
 use super::{Envelope, EventualRow, Problem};
 
 /// One item of a scan: a key with the requested data, or the prefix of a group of keys.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
 pub enum ScanItem {
     /// A key and its row.
@@ -23,7 +23,8 @@ pub enum ScanItem {
 
 /// The name of a key, or the prefix of grouped keys: exactly one member.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScanName {
     /// A key, if it is UTF-8.
     pub key: Option<String>,
@@ -37,7 +38,8 @@ pub struct ScanName {
 
 /// One page of a scan.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScanPage {
     /// The items, in order of keys; missing with `fields=count`.
     pub items: Option<Vec<ScanItem>>,
@@ -50,7 +52,8 @@ pub struct ScanPage {
 }
 
 /// The last line of a complete stream.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScanEnd {
     /// Always true.
     pub end: bool,
@@ -59,14 +62,16 @@ pub struct ScanEnd {
 }
 
 /// The last line of a stream that ended with an error.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StreamError {
     /// The error.
     pub error: Problem,
 }
 
 /// The response to deleting a prefix.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PrefixDeleted {
     /// The number of keys that this request deleted.
     pub deleted: u64,
@@ -75,7 +80,8 @@ pub struct PrefixDeleted {
 /// One event of a watch. `type` is `put`, `delete` or `expire` (a change), `synced` (the initial
 /// state is complete), `bookmark` (all changes up to here were sent) or `end`.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WatchEvent {
     /// The kind of event.
     #[serde(rename = "type")]
@@ -106,7 +112,8 @@ pub struct WatchEvent {
 
 /// The row of an event, without its key.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WatchRow {
     /// The value, if it is UTF-8.
     pub value: Option<String>,
@@ -129,7 +136,8 @@ pub struct WatchRow {
 }
 
 /// The response to a long poll.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WatchPoll {
     /// The events, in order; at least one.
     pub events: Vec<WatchEvent>,

@@ -10,14 +10,14 @@
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-use utoipa::ToSchema;
 
 /// The version of the format.
 pub const TRACE_VERSION: u32 = 1;
 
 /// The first line: what was recorded.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TraceHead {
     /// The version of the format.
     pub trace: u32,
@@ -38,7 +38,8 @@ pub struct TraceHead {
 
 /// One request and its result.
 #[skip_serializing_none]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TraceRecord {
     /// The operation: `get`, `head`, `put`, `delete`, `patch`, `list`, `batch`, `txn`, `watch`,
     /// `lock`.
@@ -81,14 +82,16 @@ pub struct TraceRecord {
 }
 
 /// Requests that are missing here, because records arrived faster than the client read them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TraceMissed {
     /// The number of missing requests.
     pub missed: u64,
 }
 
 /// The last line; without it the trace was cut off.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TraceEnd {
     /// Why the trace ended: `time`, `records`, `stopping`.
     pub end: String,
