@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_encoded_so_that_no_url_parser_changes_them() {
+    fn encoded_keys_survive_url_parsers() {
         assert_eq!(key_path("default", b"a/.."), "/v1/ns/default/keys/a%2F%2E%2E");
         assert_eq!(key_path("a b", b"x/\xff"), "/v1/ns/a%20b/keys/x%2F%FF");
         assert_eq!(key_path("default", b".."), "/v1/ns/default/key?key64=Li4");

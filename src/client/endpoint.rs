@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_endpoint_is_refused_with_its_cause() {
+    fn invalid_endpoint_is_refused_with_its_cause() {
         for text in [
             "",
             " ",

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_slot_of_a_key_depends_on_its_namespace_and_the_layout() {
+    fn slot_depends_on_namespace_and_layout() {
         let leaders = |id: u64, layout: &str| {
             let namespace = json!({ "name": "n", "id": id, "mode": "linearizable", "layout": layout,
                 "limits": {}, "quota": null, "history": "1m", "keys": 0, "bytes": 0, "groups": 2 });

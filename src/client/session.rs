@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_that_is_too_long_loses_its_oldest_vectors() {
+    fn long_session_drops_its_oldest_vectors() {
         let of = |space| {
             let actor =
                 |run| Actor { node: 1 << 40, short_incarnation: u32::MAX, run: u32::MAX - run };

@@ -178,7 +178,7 @@ fn losses() -> Vec<Step> {
 }
 
 #[tokio::test]
-async fn a_write_whose_response_is_lost_is_retried_with_the_same_idempotency_key() {
+async fn retried_write_keeps_its_idempotency_key() {
     let mut steps = losses();
     steps.push(Step::Answer(201, ""));
     let (url, script) = serve(steps).await;
@@ -191,7 +191,7 @@ async fn a_write_whose_response_is_lost_is_retried_with_the_same_idempotency_key
 }
 
 #[tokio::test]
-async fn a_write_whose_response_is_lost_is_not_settled_by_the_refusal_of_its_repetition() {
+async fn refused_retry_leaves_outcome_unknown() {
     let refusals = || vec![Step::Lose, Step::Problem(401, "unauthenticated", "not_applied")];
     let (url, _script) = serve(refusals()).await;
     let error = client(&[&url], 20_000).put("default", b"k", Bytes::new()).await.unwrap_err();
@@ -203,7 +203,7 @@ async fn a_write_whose_response_is_lost_is_not_settled_by_the_refusal_of_its_rep
 }
 
 #[tokio::test]
-async fn a_write_without_a_response_is_retried_at_another_endpoint() {
+async fn unanswered_write_tries_another_endpoint() {
     let (one, at_one) = serve(vec![Step::Lose, Step::Lose]).await;
     let (other, at_other) = serve(vec![Step::Answer(201, "")]).await;
     // The second endpoint serves the routes; then it is the first one's turn.
@@ -214,7 +214,7 @@ async fn a_write_without_a_response_is_retried_at_another_endpoint() {
 }
 
 #[tokio::test]
-async fn a_write_with_an_unknown_outcome_and_no_idempotency_key_is_never_retried() {
+async fn unknown_write_without_key_is_not_retried() {
     for step in losses() {
         let (url, script) = serve(vec![step, Step::Answer(201, "")]).await;
         let off = WriteOptions { idempotency: Idempotency::Off, ..WriteOptions::default() };
@@ -226,14 +226,14 @@ async fn a_write_with_an_unknown_outcome_and_no_idempotency_key_is_never_retried
 }
 
 #[tokio::test]
-async fn a_write_without_an_answer_is_unknown_and_ends_in_time() {
+async fn hanging_write_times_out_as_unknown() {
     let (url, _script) = serve(vec![Step::Hang]).await;
     let error = client(&[&url], 300).delete("default", b"k").await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
 }
 
 #[tokio::test]
-async fn a_write_without_a_response_stays_unknown_until_the_group_decides() {
+async fn unanswered_write_is_unknown_until_group_decides() {
     // Each of these errors proves only that the second try had no effect.
     for last in [
         Step::Problem(404, "namespace_not_found", "not_applied"),
@@ -251,14 +251,14 @@ async fn a_write_without_a_response_stays_unknown_until_the_group_decides() {
 }
 
 #[tokio::test]
-async fn a_body_that_arrives_too_slowly_is_sent_again_with_more_time() {
+async fn slow_body_is_sent_again() {
     let slow = Step::Problem(408, "request_timeout", "not_applied");
     let (url, _) = serve(vec![slow, Step::Answer(201, "")]).await;
     client(&[&url], 60_000).put("default", b"k", Bytes::new()).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_mismatch_is_final() {
+async fn idempotency_mismatch_is_not_retried() {
     let (url, script) =
         serve(vec![Step::Problem(422, "idempotency_mismatch", "not_applied")]).await;
     let given = Idempotency::Key("order-7".to_owned());
@@ -313,7 +313,7 @@ async fn an_unreachable_endpoint_is_skipped() {
 }
 
 #[tokio::test]
-async fn a_write_is_not_applied_when_all_endpoints_are_unreachable() {
+async fn write_to_unreachable_endpoints_is_not_applied() {
     let url = free_address().await;
     let ask = async || client(&[&url], 200).put("default", b"k", Bytes::new()).await.unwrap_err();
     let error = repeated(ask, |error| error.to_string().contains("timed out")).await;
@@ -370,7 +370,7 @@ fn values(count: usize) -> Vec<Step> {
 }
 
 #[tokio::test]
-async fn requests_go_straight_to_the_leader_once_it_was_found() {
+async fn requests_go_straight_to_a_known_leader() {
     for has_token in [false, true] {
         let (leader, at_leader) = serve(values(100_000)).await;
         let (other, at_other) = serve(values(100_000)).await;
@@ -395,7 +395,7 @@ fn with_token_if(has_token: bool, client: Client) -> Client {
 }
 
 #[tokio::test]
-async fn an_address_that_leads_to_another_cluster_gets_no_request_and_no_token() {
+async fn other_cluster_gets_no_request_and_no_token() {
     for has_token in [false, true] {
         // As through a tunnel to one node, whose cluster uses addresses that mean another host here.
         let (foreign, at_foreign) = serve(values(1000)).await;
@@ -421,7 +421,7 @@ async fn a_single_call_needs_a_single_request() {
 }
 
 #[tokio::test]
-async fn a_call_can_end_before_its_timeout_when_all_endpoints_refuse() {
+async fn call_ends_early_when_all_endpoints_refuse() {
     let (one, other) = (free_address().await, free_address().await);
     let policy = RetryPolicy { refused_for: Some(Duration::ZERO), notify: None };
     let client = client(&[&one, &other], 3_600_000).with_retry_policy(policy);
@@ -432,7 +432,7 @@ async fn a_call_can_end_before_its_timeout_when_all_endpoints_refuse() {
 }
 
 #[tokio::test]
-async fn an_error_response_takes_precedence_over_a_missing_response() {
+async fn error_response_outranks_missing_response() {
     let refusals = (0..1000).map(|_| Step::Problem(503, "no_quorum", "not_applied")).collect();
     let (url, _) = serve(refusals).await;
     for endpoints in [[url.clone(), free_address().await], [free_address().await, url.clone()]] {
@@ -448,7 +448,7 @@ async fn an_error_response_takes_precedence_over_a_missing_response() {
 }
 
 #[tokio::test]
-async fn a_linearizable_read_names_its_mode_so_that_an_eventual_namespace_refuses_it() {
+async fn linearizable_read_names_its_mode() {
     let refused = Step::Problem(422, "mode_unsupported", "not_applied");
     let (url, script) = serve(vec![Step::Answer(200, "v"), refused]).await;
     let client = client(&[&url], 60_000);
@@ -458,7 +458,7 @@ async fn a_linearizable_read_names_its_mode_so_that_an_eventual_namespace_refuse
 }
 
 #[tokio::test]
-async fn a_missing_key_is_not_an_error_but_a_missing_namespace_is() {
+async fn missing_namespace_is_an_error_missing_key_is_not() {
     let (url, _) = serve(vec![
         Step::Problem(404, "key_not_found", "not_applied"),
         Step::Problem(404, "namespace_not_found", "not_applied"),
@@ -474,7 +474,7 @@ async fn a_missing_key_is_not_an_error_but_a_missing_namespace_is() {
 }
 
 #[tokio::test]
-async fn an_empty_key_is_refused_and_dots_are_sent_in_the_query() {
+async fn empty_key_is_refused_and_dots_go_in_the_query() {
     let (url, script) = serve(vec![Step::Answer(201, "")]).await;
     let client = client(&[&url], 60_000);
     let error = client.put("default", b"", Bytes::new()).await.unwrap_err();

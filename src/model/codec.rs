@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tail_is_a_slice_of_what_came_in() {
+    fn tail_is_a_slice_of_the_input() {
         let sealed = seal(&7u64, &[b"ab", b"cd"]);
         let (header, tail) = open::<u64>("number", &sealed).unwrap();
         assert_eq!((header, tail.as_ref()), (7, b"abcd".as_slice()));
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_and_half_a_header_are_errors() {
+    fn empty_input_and_partial_header_are_errors() {
         assert_eq!(
             open::<u64>("number", &Bytes::new()).unwrap_err(),
             CodecError::Empty { what: "number" }
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_after_a_full_header_are_refused_where_none_belong() {
+    fn trailing_bytes_are_refused() {
         assert!(no_tail("number", &Bytes::new()).is_ok());
         assert_eq!(
             no_tail("number", &Bytes::from_static(b"x")).unwrap_err(),

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_no_ids() {
+    fn invalid_lease_ids_are_refused() {
         for text in ["", "1", "+000000000000001", "00000000000000AB", "00000000000000000"] {
             assert_eq!(text.parse::<LeaseId>(), Err(LeaseIdError), "{text}");
         }

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_plain_number_is_refused() {
+    fn invalid_numbers_are_refused() {
         for text in ["", "-", ".5", "5.", "1e3", "+1", " 1", "1 ", "0x1", "--1", "1.2.3", "-.5"] {
             assert_eq!(text.parse::<Decimal>(), Err(NumberError::Malformed), "{text}");
         }
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_compare_by_value_even_where_they_cannot_be_widened() {
+    fn numbers_compare_by_value_at_any_scale() {
         let max = number("170141183460469231731687303715884105727");
         let least = number("-170141183460469231731687303715884105727");
         let fine = number("0.000000000000000001");

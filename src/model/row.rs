@@ -248,7 +248,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_row_are_what_earlier_releases_wrote() {
+    fn row_bytes_match_earlier_releases() {
         let mut row = plain(Bytes::from_static(b"v"));
         let bytes = [1, 0, 0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 0, 0, 0, 0, 3, b'v'];
         assert_eq!(row.encode().as_ref(), bytes);

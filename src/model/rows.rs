@@ -176,7 +176,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_data_key_splits_into_what_it_was_made_of(namespace: u64, key: Vec<u8>) {
+        fn data_key_splits_into_its_parts(namespace: u64, key: Vec<u8>) {
             let row_key = data_key(NamespaceId(namespace), &key);
             prop_assert_eq!(
                 split_data_key(&row_key),

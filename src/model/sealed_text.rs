@@ -51,7 +51,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_text_opens_whole_or_not_at_all(
+        fn sealed_text_decodes_only_if_intact(
             bytes in proptest::collection::vec(any::<u8>(), 1..100),
             cut in 1usize..20,
         ) {

@@ -56,13 +56,13 @@ mod tests {
     }
 
     #[test]
-    fn a_rack_is_in_its_region_and_not_in_one_with_a_longer_name() {
+    fn zones_contain_each_other_by_whole_parts() {
         assert!(is_in_zone("north/1", "north") && is_in_zone("north", "north"));
         assert!(!is_in_zone("northwest", "north") && !is_in_zone("north", "north/1"));
     }
 
     #[test]
-    fn no_node_is_in_a_zone_whose_name_means_something_else() {
+    fn reserved_zone_names_are_refused() {
         assert!(check_node_zone("writers").is_err() && check_node_zone("any").is_err());
         assert_eq!(check_node_zone("any/rack-1"), Ok(()));
     }

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_high_limit_restricts_nothing_and_a_low_one_leaves_descriptors_for_clients() {
+    fn any_limit_leaves_descriptors_for_clients() {
         let of = |limit| Descriptors { limit };
         assert_eq!(of(usize::MAX).clients(), HTTP_CONNECTIONS_MAX);
         assert_eq!(of(1 << 16).clients(), HTTP_CONNECTIONS_MAX);

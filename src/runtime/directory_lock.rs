@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_locked_once_and_unlocked_when_dropped() {
+    fn directory_lock_is_exclusive_until_dropped() {
         let dir = tempfile::tempdir().unwrap();
         let new = dir.path().join("parent/data");
         drop(DirectoryLock::take(&new).unwrap());
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_that_changes_nothing_creates_no_file() {
+    fn read_only_lock_creates_no_file() {
         let dir = tempfile::tempdir().unwrap();
         assert!(DirectoryLock::take_unchanged(dir.path()).unwrap().is_none());
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);

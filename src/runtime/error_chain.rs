@@ -33,7 +33,7 @@ mod tests {
     }
 
     #[test]
-    fn each_cause_is_there_once() {
+    fn each_cause_is_listed_once() {
         let chain = |texts: &[&'static str]| {
             let wrap = |source, text: &&'static str| Some(Box::new(Failure { text, source }));
             causes(&*texts.iter().rev().fold(None, wrap).unwrap())

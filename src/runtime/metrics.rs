@@ -101,7 +101,7 @@ mod tests {
     use prometheus_client::metrics::counter::Counter;
 
     #[test]
-    fn figures_carry_the_prefix() {
+    fn metric_names_have_the_prefix() {
         let metrics = Metrics::default();
         let counter = metrics.register(|r| r.add("tries", "how often", Counter::<u64>::default()));
         counter.inc();

@@ -267,7 +267,7 @@ mod switches {
         use super::*;
 
         #[test]
-        fn names_are_read_and_an_unknown_one_is_refused_with_the_known_ones() {
+        fn bug_names_parse_and_unknown_ones_are_refused() {
             let two = parse("stale-read, lease-early").unwrap();
             assert_eq!(
                 two.iter().map(|(_, bug)| *bug).collect::<Vec<_>>(),

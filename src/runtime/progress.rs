@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clones_return_the_current_step_until_the_start_is_finished() {
+    fn clones_share_the_step_until_the_start_ends() {
         let progress = Progress::default();
         let seen = progress.clone();
         assert_eq!(seen.text(), None);

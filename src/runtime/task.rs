@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_step_of_a_stop_includes_those_before_it_and_none_after() {
+    async fn stop_phases_include_only_earlier_ones() {
         let tasks = Tasks::default();
         tasks.end_waits();
         tasks.waits_ended().await;
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn inline_tasks_do_blocking_work_on_the_thread_that_asks() {
+    async fn inline_tasks_block_on_the_calling_thread() {
         let here = std::thread::current().id();
         let there = Tasks::inline().blocking(move || std::thread::current().id()).await;
         assert_eq!(there, here);

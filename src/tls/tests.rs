@@ -59,7 +59,7 @@ async fn connect(
 }
 
 #[tokio::test]
-async fn nodes_and_users_are_told_by_their_certificates() {
+async fn certificates_identify_nodes_and_users() {
     let root = tempfile::tempdir().unwrap();
     let (directory, one) = node(root.path(), 1);
     let (_, two) = node(root.path(), 2);
@@ -87,7 +87,7 @@ async fn nodes_and_users_are_told_by_their_certificates() {
 }
 
 #[tokio::test]
-async fn exchanged_files_are_used_once_they_are_complete_and_fit() {
+async fn new_files_are_used_once_complete_and_valid() {
     let (root, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (directory, files) = node(root.path(), 1);
     let tls = load(&files, 1).unwrap();
@@ -127,7 +127,7 @@ async fn exchanged_files_are_used_once_they_are_complete_and_fit() {
 }
 
 #[test]
-fn what_other_nodes_would_refuse_is_not_loaded() {
+fn certificates_that_peers_refuse_are_not_loaded() {
     let (root, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (directory, files) = node(root.path(), 1);
     let (_, foreign) = node(elsewhere.path(), 1);

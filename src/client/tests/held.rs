@@ -40,7 +40,7 @@ async fn a_guard_reports_the_loss_of_its_lease() {
 }
 
 #[tokio::test]
-async fn a_lease_that_cannot_be_renewed_is_lost_by_the_clients_clock() {
+async fn unrenewed_lease_is_lost_by_the_local_clock() {
     let (url, _script) = serve(vec![granted(40), Step::Hang, Step::Hang, Step::Hang]).await;
     let keeper = client(&[&url], 60_000).keep_lease(Duration::from_millis(40), None).await.unwrap();
     let lost = keeper.lost().await;
@@ -52,7 +52,7 @@ async fn a_lease_that_cannot_be_renewed_is_lost_by_the_clients_clock() {
 const HUNG_AFTER: Duration = Duration::from_secs(60);
 
 #[tokio::test]
-async fn a_lease_that_ran_out_while_the_machine_was_suspended_is_lost_at_once() {
+async fn lease_expired_during_suspension_is_lost_at_once() {
     let (url, _script) = serve(vec![granted(3_600_000)]).await;
     let clock = Arc::new(ManualClock::default());
     let env = Env { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..Env::tokio() };
@@ -86,7 +86,7 @@ async fn a_keeper_reports_before_its_lease_expires() {
 }
 
 #[tokio::test]
-async fn a_client_that_gives_up_its_wait_leaves_the_queue_at_once() {
+async fn cancelled_lock_wait_leaves_the_queue() {
     let (url, script) =
         serve(vec![granted(60_000), Step::Hang, Step::Answer(200, r#"{"keys":0}"#)]).await;
     let client = client(&[&url], 60_000);
@@ -118,7 +118,7 @@ async fn a_keeper_renews_until_the_lease_does_not_exist() {
 }
 
 #[tokio::test]
-async fn a_lock_is_requested_with_a_lease_and_released_with_its_token() {
+async fn lock_is_acquired_by_lease_and_released_by_token() {
     let (url, script) = serve(vec![
         granted(60_000),
         Step::Lose,
@@ -153,7 +153,7 @@ async fn a_refused_lock_request_ends_its_lease() {
 }
 
 #[tokio::test]
-async fn a_client_that_waits_goes_on_after_it_has_lost_its_place() {
+async fn lock_wait_continues_after_removal_from_queue() {
     let steps = vec![
         granted(3_600_000),
         Step::Problem(409, "lock_not_held", "not_applied"),
@@ -169,7 +169,7 @@ async fn a_client_that_waits_goes_on_after_it_has_lost_its_place() {
 }
 
 #[tokio::test]
-async fn a_replayed_acquisition_counts_only_while_the_lock_is_held() {
+async fn replayed_acquisition_counts_only_while_held() {
     let free = r#"{"name":"l","holder":null,"waiting":0}"#;
     let steps = vec![
         granted(3_600_000),

@@ -160,7 +160,7 @@ async fn put_once(client: &Client) -> Result<WriteResponse, ClientError> {
 }
 
 #[tokio::test]
-async fn requests_share_one_connection_even_if_some_must_wait_for_it() {
+async fn concurrent_requests_share_one_connection() {
     let (url, server) = Http2Server::start(Vec::new()).await;
     let client = http2_client(&url);
     let writes = futures_util::future::join_all((0..300).map(|_| put_once(&client))).await;
@@ -199,7 +199,7 @@ async fn http1_server(refusal: Option<&'static [u8]>) -> (String, Arc<AtomicUsiz
 }
 
 #[tokio::test]
-async fn an_endpoint_without_http2_gets_every_request_once_over_http1() {
+async fn http1_endpoint_gets_each_request_once() {
     let refused = b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
     for refusal in [Some(&b""[..]), Some(refused), None] {
         let (url, requests) = http1_server(refusal).await;
@@ -230,7 +230,7 @@ async fn only_one_request_waits_for_a_repeated_check() {
 }
 
 #[tokio::test]
-async fn a_refused_request_is_sent_again_even_without_an_idempotency_key() {
+async fn refused_stream_is_retried_without_idempotency_key() {
     let mut script = vec![Reaction::Answer];
     script.extend([Reaction::Refuse; 7]);
     let (url, server) = Http2Server::start(script).await;
@@ -249,7 +249,7 @@ async fn a_request_that_stays_refused_is_not_applied() {
 }
 
 #[tokio::test]
-async fn only_requests_after_the_last_one_of_a_connection_are_sent_again() {
+async fn goaway_retries_only_unprocessed_requests() {
     let script = vec![Reaction::Answer, Reaction::Wait, Reaction::Wait, Reaction::GoAway];
     let (url, server) = Http2Server::start(script).await;
     let client = http2_client(&url);
@@ -276,7 +276,7 @@ async fn writes_on_a_connection_that_breaks_are_unknown() {
 }
 
 #[tokio::test]
-async fn a_request_that_is_given_up_leaves_the_connection_to_the_others() {
+async fn cancelled_request_keeps_the_connection() {
     let (url, server) = Http2Server::start(vec![Reaction::Answer, Reaction::Wait]).await;
     let client = http2_client(&url);
     tokio::select! {

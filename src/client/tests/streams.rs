@@ -27,7 +27,7 @@ fn keys(events: &[Event]) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_watch_resumes_at_another_endpoint_without_loss_or_repetition() {
+async fn watch_resumes_without_loss_or_repetition() {
     // The stream ends within an entry of two changes: the cursor precedes a change that the other
     // node repeats.
     let first = vec![put("a", 5, 0), put("b", 6, 0)];
@@ -41,7 +41,7 @@ async fn a_watch_resumes_at_another_endpoint_without_loss_or_repetition() {
 }
 
 #[tokio::test]
-async fn a_watch_that_breaks_before_all_existing_rows_reports_a_restart() {
+async fn watch_broken_in_initial_rows_reports_a_restart() {
     let initial = put("a", 5, 0).replace(r#""seq""#, r#""initial":true,"seq""#);
     let synced = r#"{"type":"synced","cursor":"c7"}"#.to_owned();
     let (url, script) = serve(vec![
@@ -57,7 +57,7 @@ async fn a_watch_that_breaks_before_all_existing_rows_reports_a_restart() {
 }
 
 #[tokio::test]
-async fn a_watch_whose_history_is_gone_returns_the_cursor_for_a_new_watch() {
+async fn trimmed_watch_returns_a_restart_cursor() {
     let (url, _) = serve(vec![
         Step::Lines(vec![put("a", 5, 0)], true),
         Step::Problem(503, "unavailable", "not_applied"),
@@ -100,7 +100,7 @@ async fn a_scan_requests_a_failed_page_again() {
 }
 
 #[tokio::test]
-async fn a_stream_without_its_last_line_is_no_result() {
+async fn stream_without_its_last_line_is_an_error() {
     let row = r#"{"key":"a","value":"1"}"#.to_owned();
     let end = r#"{"end":true,"count":1}"#.to_owned();
     let short = r#"{"end":true,"count":2}"#.to_owned();
@@ -124,7 +124,7 @@ fn result(n: u64, status: u16) -> String {
 }
 
 #[tokio::test]
-async fn a_batch_retries_only_operations_without_a_result_and_keeps_line_numbers() {
+async fn batch_retries_only_unsettled_operations() {
     let end = r#"{"end":true,"ops":3,"failed":1}"#.to_owned();
     let (url, script) = serve(vec![
         Step::Lose,
@@ -157,7 +157,7 @@ async fn operations_of_one_key_are_never_in_one_request() {
 }
 
 #[tokio::test]
-async fn a_transaction_is_sent_as_documented_and_retried_with_one_idempotency_key() {
+async fn transaction_is_encoded_and_retried_with_one_key() {
     let done =
         r#"{"succeeded":true,"results":[{"op":"put","key":"k"}],"revision":4,"group":1,"index":9}"#;
     let (url, script) = serve(vec![Step::Lose, Step::Answer(200, done)]).await;
@@ -188,7 +188,7 @@ fn batch_lines(statuses: &[(u64, u16, &str)]) -> Step {
 }
 
 #[tokio::test]
-async fn an_operation_that_was_sent_again_without_an_answer_is_unknown() {
+async fn unanswered_retry_of_an_operation_is_unknown() {
     let first = batch_lines(&[(1, 201, "applied"), (2, 503, "not_applied")]);
     let hangs = (0..9).map(|_| Step::Hang);
     let (url, _) = serve([first].into_iter().chain(hangs).collect()).await;
@@ -200,7 +200,7 @@ async fn an_operation_that_was_sent_again_without_an_answer_is_unknown() {
 }
 
 #[tokio::test]
-async fn without_idempotency_no_operation_is_sent_again_that_may_have_taken_effect() {
+async fn unknown_operation_without_key_is_not_retried() {
     let (url, script) = serve(vec![batch_lines(&[(1, 504, "unknown")])]).await;
     let op = BatchOp { op: ops::put(b"a", b"1"), ..BatchOp::default() };
     let client = client(&[&url], 60_000);

@@ -133,7 +133,7 @@ async fn requests_go_over_tls_with_the_wanted_version() {
 }
 
 #[tokio::test]
-async fn a_leader_is_followed_with_the_scheme_of_the_endpoints() {
+async fn leader_hint_uses_the_scheme_of_the_endpoints() {
     let certificates = Certificates::new();
     let (leader, seen) = start(&certificates, &["http/1.1"], None).await;
     let named = leader.replace("https://", "http://");

@@ -168,7 +168,7 @@ proptest! {
     }
 
     #[test]
-    fn a_command_with_a_changed_byte_is_a_command_or_an_error(
+    fn corrupted_command_decodes_or_fails(
         command in any_command(), place: prop::sample::Index, byte: u8,
     ) {
         let mut bytes = command.encode().to_vec();
@@ -178,7 +178,7 @@ proptest! {
     }
 
     #[test]
-    fn a_command_cut_short_or_with_more_behind_is_refused(
+    fn truncated_or_extended_command_is_refused(
         command in any_command(), cut in 1usize..64,
     ) {
         let bytes = command.encode();
@@ -224,7 +224,7 @@ fn a_slot_that_does_not_exist_is_refused() {
 }
 
 #[test]
-fn the_bytes_of_commands_are_what_earlier_releases_wrote() {
+fn command_bytes_match_earlier_releases() {
     // A failure here means that the format has changed: it needs a new version byte.
     let slot = |number| Slot::new(number).unwrap();
     let own = Command::SetOwnership {

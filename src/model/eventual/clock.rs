@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_go_up_even_when_the_wall_clock_goes_back() {
+    fn timestamps_rise_when_the_wall_clock_goes_back() {
         let mut clock = HybridClock::new(Hlc::default(), 500);
         let first = clock.tick(1000);
         let second = clock.tick(900);
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timestamp_from_the_far_future_does_not_advance_the_clock() {
+    fn far_future_timestamp_does_not_advance_the_clock() {
         let mut clock = HybridClock::new(Hlc::at_ms(1000), 500);
         assert!(clock.observe(Hlc::at_ms(1501), 1000));
         assert_eq!(clock.last, Hlc::at_ms(1000));

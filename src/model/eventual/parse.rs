@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_change_is_refused_with_a_reason() {
+    fn invalid_change_is_refused_with_a_reason() {
         for text in [
             "",
             "[]",

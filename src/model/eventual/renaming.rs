@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_pair_of_namespaces_has_its_own_names_which_stay() {
+    fn renaming_is_stable_and_distinct_per_pair() {
         let actor = Actor { node: 3, short_incarnation: 9, run: 1 };
         let to = |target| Renaming::new(NamespaceId(1), NamespaceId(target)).actor(actor);
         assert_eq!(to(2), to(2));

@@ -286,7 +286,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn row_keys_read_back_as_what_they_were_made_of(
+        fn row_keys_split_into_their_parts(
             key in names(), field in fields(), dot in dots(),
         ) {
             let key = Bytes::from(key);
@@ -308,7 +308,7 @@ mod tests {
         }
 
         #[test]
-        fn ranges_hold_exactly_what_they_are_of(
+        fn ranges_contain_exactly_their_rows(
             a in names(), b in names(), field in fields(), dot in dots(),
         ) {
             let cell = cell_key(&b, &field);

@@ -112,7 +112,7 @@ fn patch(text: &'static str) -> KeyChange {
 }
 
 #[test]
-fn of_concurrent_writes_the_later_is_shown_and_the_other_is_named_once_swept() {
+fn later_concurrent_write_wins_and_loser_is_recorded() {
     let (mut a, mut b) = (Desk::new(1), Desk::new(2));
     let first = a.ask(DataType::Lww, put("a")).unwrap();
     let second = b.ask(DataType::Lww, put("b")).unwrap();
@@ -134,7 +134,7 @@ fn of_concurrent_writes_the_later_is_shown_and_the_other_is_named_once_swept() {
 }
 
 #[test]
-fn a_write_with_an_old_context_has_not_seen_what_is_shown_now() {
+fn write_with_old_context_is_concurrent() {
     let mut a = Desk::new(1);
     let first = a.ask(DataType::Lww, put("1")).unwrap();
     let second = a.ask(DataType::Lww, put("2")).unwrap();
@@ -159,7 +159,7 @@ fn siblings_stay_until_a_write_brings_their_context() {
 }
 
 #[test]
-fn siblings_without_end_are_refused() {
+fn too_many_siblings_are_refused() {
     let mut a = Desk::new(1);
     for _ in 0..limits::SIBLINGS_MAX {
         a.ask(DataType::Mv, put("x")).unwrap();
@@ -186,7 +186,7 @@ fn counters_add_up_and_refuse_what_does_not_fit() {
 }
 
 #[test]
-fn adding_an_element_wins_over_removing_it_at_once() {
+fn set_add_wins_over_concurrent_remove() {
     let (mut a, mut b) = (Desk::new(1), Desk::new(2));
     a.ask(DataType::Set, put("[\"x\",\"y\"]")).unwrap();
     b.merge(&a);
@@ -222,7 +222,7 @@ fn two_writers_of_different_fields_do_not_conflict() {
 }
 
 #[test]
-fn a_field_written_beside_a_deletion_survives_and_is_called_partial() {
+fn field_concurrent_with_delete_survives_as_partial() {
     let (mut a, mut b) = (Desk::new(1), Desk::new(2));
     a.ask(DataType::Map, put("{\"x\":1,\"y\":2}")).unwrap();
     b.merge(&a);
@@ -264,7 +264,7 @@ fn fields_may_be_counters_and_sets_and_keep_their_kind() {
 }
 
 #[test]
-fn what_is_too_large_or_too_much_is_refused() {
+fn writes_above_the_limits_are_refused() {
     let mut a = Desk::new(1);
     let long = Bytes::from(vec![b'x'; 1001]);
     let value = KeyChange::Put { value: long.clone(), content_type: None };

@@ -19,7 +19,7 @@ fn members_keep_their_order_and_numbers_their_digits() {
 }
 
 #[test]
-fn what_is_no_json_is_refused() {
+fn invalid_json_is_refused() {
     for text in [
         "",
         " ",
@@ -57,7 +57,7 @@ fn nesting_is_bounded_on_both_sides() {
 }
 
 #[test]
-fn numbers_mean_the_same_however_they_are_written() {
+fn numbers_are_equal_in_any_notation() {
     let number = |text: &str| Json::Number(text.to_owned());
     for (a, b) in [("1", "1.0"), ("100", "1e2"), ("0", "-0.00"), ("0.5", "5E-1"), ("12", "1.2e1")] {
         assert!(number(a).means(&number(b)), "{a} {b}");
@@ -68,7 +68,7 @@ fn numbers_mean_the_same_however_they_are_written() {
 }
 
 #[test]
-fn escapes_are_read_and_only_what_must_be_is_escaped() {
+fn escapes_are_read_and_written_minimally() {
     for (text, expected) in [
         (r#""\u0041\/\b\f\n\r\t\"\\""#, r#""A/\u0008\u000c\n\r\t\"\\""#),
         (r#""\ud83d\ude00é""#, "\"\u{1f600}é\""),
@@ -83,7 +83,7 @@ fn escapes_are_read_and_only_what_must_be_is_escaped() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_json_or_not(bytes: Vec<u8>) {
+    fn parser_never_panics(bytes: Vec<u8>) {
         drop(Json::parse(&bytes));
     }
 }

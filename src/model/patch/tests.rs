@@ -32,7 +32,7 @@ fn fault(result: Result<String, WriteRejection>) -> PatchError {
 }
 
 #[test]
-fn merging_does_what_the_rfc_lists() {
+fn merge_patch_passes_the_rfc_examples() {
     for (old, patch, new) in [
         (r#"{"a":"b"}"#, r#"{"a":"c"}"#, r#"{"a":"c"}"#),
         (r#"{"a":"b"}"#, r#"{"b":"c"}"#, r#"{"a":"b","b":"c"}"#),
@@ -53,7 +53,7 @@ fn merging_does_what_the_rfc_lists() {
 }
 
 #[test]
-fn what_a_patch_does_not_touch_stays_digit_for_digit() {
+fn patch_keeps_the_digits_of_other_values() {
     let old = r#"{"z":12345678901234567890123,"a":1.10,"m":[1e400,-0]}"#;
     assert_eq!(merged(old, r#"{"n":2.50}"#), old.replace("-0]}", "-0],\"n\":2.50}"));
     assert_eq!(
@@ -63,7 +63,7 @@ fn what_a_patch_does_not_touch_stays_digit_for_digit() {
 }
 
 #[test]
-fn paths_are_escaped_and_places_are_plain_digits() {
+fn paths_are_escaped_and_indexes_are_plain_digits() {
     let old = r#"{"a/b":1,"m~n":2,"":3,"l":[0,1]}"#;
     for (path, value) in [("/a~1b", "1"), ("/m~0n", "2"), ("/", "3"), ("/l/1", "1")] {
         let test = format!(r#"[{{"op":"test","path":"{path}","value":{value}}}]"#);
@@ -80,7 +80,7 @@ fn paths_are_escaped_and_places_are_plain_digits() {
 }
 
 #[test]
-fn what_is_no_patch_and_what_does_not_fit_are_told_apart() {
+fn invalid_and_conflicting_patches_differ() {
     for steps in ["{", "{}", "[1]", r#"[{"op":"add","path":""}]"#, r#"[{"op":"no","path":""}]"#] {
         assert_eq!(fault(stepped("{}", steps)), PatchError::Invalid, "{steps}");
     }
@@ -109,7 +109,7 @@ fn refusal(old: &str, step: &str) -> String {
 }
 
 #[test]
-fn steps_that_work_too_much_are_refused() {
+fn steps_above_the_budget_are_refused() {
     let items = format!("[{}1]", "1,".repeat(300_000));
     let members: Vec<_> = (0..80_000).map(|number| format!("\"{number}\":[]")).collect();
     let members = format!("{{{}}}", members.join(","));
@@ -133,7 +133,7 @@ fn steps_that_work_too_much_are_refused() {
 }
 
 #[test]
-fn honest_patches_are_far_from_the_bound() {
+fn ordinary_patches_are_far_below_the_budget() {
     let steps = vec![r#"{"op":"add","path":"/0","value":"abc"}"#; PATCH_STEPS_MAX].join(",");
     assert!(stepped("[]", &format!("[{steps}]")).is_ok());
     let members: Vec<_> = (0..40_000).map(|number| format!("\"m{number}\":1")).collect();
@@ -161,7 +161,7 @@ fn moves_do_not_nest_deeper_than_the_stack() {
 }
 
 #[test]
-fn numbers_start_from_a_missing_value_and_other_values_are_refused() {
+fn number_patch_needs_a_number_or_no_value() {
     let number = |text: &str| text.parse::<Decimal>().unwrap();
     let add = |by| Patch::Number(NumberOp::Add(number(by)));
     assert_eq!(run(&add("5"), None), Ok("5".to_owned()));
@@ -176,7 +176,7 @@ fn numbers_start_from_a_missing_value_and_other_values_are_refused() {
 
 proptest! {
     #[test]
-    fn any_bytes_patch_anything_or_are_refused(old: Vec<u8>, patch: Vec<u8>) {
+    fn arbitrary_patch_applies_or_is_refused(old: Vec<u8>, patch: Vec<u8>) {
         let old = Bytes::from(old);
         let budget = &mut Budget::default();
         drop(apply(&Patch::Merge(patch.clone().into()), Some(&old), LIMIT, budget));

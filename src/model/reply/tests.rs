@@ -108,7 +108,7 @@ proptest! {
     }
 
     #[test]
-    fn a_reply_with_changed_bytes_is_a_reply_or_an_error(
+    fn corrupted_reply_decodes_or_fails(
         reply in any_reply(), place: prop::sample::Index, byte: u8,
     ) {
         let mut bytes = reply.encode().to_vec();
@@ -126,14 +126,14 @@ fn bytes_behind_a_short_reply_are_refused() {
 }
 
 #[test]
-fn a_replayed_reply_holds_no_other_one() {
+fn nested_replayed_reply_is_refused() {
     let inner = Reply::Replayed { index: 1, reply: Box::new(Reply::None) };
     let bytes = Reply::Replayed { index: 2, reply: Box::new(inner) }.encode();
     assert!(matches!(Reply::decode(&bytes), Err(CodecError::Malformed { .. })));
 }
 
 #[test]
-fn the_bytes_of_replies_are_what_earlier_releases_wrote() {
+fn reply_bytes_match_earlier_releases() {
     // A failure here means that the format has changed: it needs a new version byte.
     let put = KeyReply::Put { created: true, at: 7, revision: 300, row: None };
     assert_eq!(Reply::Owned.encode().as_ref(), [1, 0]);

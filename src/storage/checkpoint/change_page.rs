@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_survives_its_bytes_and_a_damaged_one_is_refused() {
+    fn page_reads_back_and_damage_is_refused() {
         for seed in 0..50 {
             let mut rng = fastrand::Rng::with_seed(seed);
             let mut bytes = |max| {

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn many_groups_are_read_with_few_files_open_also_after_newer_checkpoints() {
+    fn many_groups_are_read_with_few_open_files() {
         let checkpoints = CheckpointStore::with_files_open(Arc::new(SimDisk::new()), 3).unwrap();
         let open = || {
             let open = checkpoints.open_files().open.lock();

@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_arrive_whole_in_any_portions_and_damage_is_found() {
+    fn rows_decode_in_any_chunks_and_damage_is_found() {
         for (seed, count) in [0, 1, 3, 40, 400].into_iter().enumerate() {
             println!("seed {seed}");
             let mut chance = fastrand::Rng::with_seed(seed as u64);

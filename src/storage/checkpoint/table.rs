@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_is_found_and_no_other_whatever_keys_have_in_common() {
+    fn lookup_is_exact_with_any_common_prefix() {
         let seed = 11;
         let mut chance = fastrand::Rng::with_seed(seed);
         for prefix in [&b""[..], b"\x10\0\0\0\0\0\0\0\x01user:", b"\x7f\xff"] {
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn history_is_no_row_and_stands_in_blocks_of_its_own() {
+    fn history_is_stored_in_separate_blocks() {
         for rows in [vec![], vec![(b"k".to_vec(), b"v".to_vec())]] {
             let table = table(&rows);
             assert_eq!(table.blocks(), rows.len());
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_without_rows_and_a_row_larger_than_the_buffer_are_read() {
+    fn empty_table_and_oversized_row_are_read() {
         assert_eq!(table(&[]).get(b"k").unwrap(), None);
         let value = vec![3; CHECKPOINT_READ_BUFFER_BYTES_MAX * 2];
         let table = table(&[(b"k".to_vec(), value.clone())]);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_tally_is_the_same_in_any_order_and_counts_out_what_it_counted_in() {
+fn row_totals_are_commutative_and_reversible() {
     let (mut a, mut b) = (RowTotals::default(), RowTotals::default());
     a.add(b"k1", b"v1");
     a.add(b"k2", b"v2");

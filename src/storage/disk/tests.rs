@@ -9,7 +9,7 @@ fn disks() -> Vec<(Arc<dyn Disk>, Option<tempfile::TempDir>)> {
 }
 
 #[test]
-fn what_is_written_is_read_and_only_so_much() {
+fn reads_return_exactly_the_written_bytes() {
     for (disk, _keep) in disks() {
         disk.create_dir(Path::new("a/b")).unwrap();
         let file = disk.open(Path::new("a/b/f"), OpenMode::Create).unwrap();
@@ -50,7 +50,7 @@ fn names_are_listed_renamed_and_removed() {
 }
 
 #[test]
-fn a_power_cut_keeps_what_was_synced_and_any_sectors_of_the_rest() {
+fn power_cut_keeps_synced_bytes_and_some_sectors() {
     let mut patterns = std::collections::BTreeSet::new();
     for seed in 0..200 {
         let disk = SimDisk::new();
@@ -73,7 +73,7 @@ fn a_power_cut_keeps_what_was_synced_and_any_sectors_of_the_rest() {
 }
 
 #[test]
-fn a_failed_sync_loses_the_bytes_although_they_can_still_be_read() {
+fn failed_sync_loses_bytes_that_stay_readable() {
     let disk = SimDisk::new();
     let file = disk.open(Path::new("f"), OpenMode::Create).unwrap();
     disk.sync_dir(Path::new("")).unwrap();
@@ -121,7 +121,7 @@ fn names_that_were_not_synced_may_be_lost() {
 }
 
 #[test]
-fn faults_come_when_asked_for() {
+fn injected_faults_occur_as_requested() {
     let disk = SimDisk::new();
     let file = disk.open(Path::new("f"), OpenMode::Create).unwrap();
     disk.fail_sync(2);

@@ -61,7 +61,7 @@ fn sled_keeps_the_contract_and_its_rows_after_a_close() {
 }
 
 #[test]
-fn a_closed_sled_opens_again_at_once_while_other_processes_start() {
+fn closed_sled_reopens_while_processes_spawn() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("index");
     let started = std::sync::atomic::AtomicU64::new(0);
@@ -186,7 +186,7 @@ fn a_guarded_engine_keeps_the_contract() {
 }
 
 #[test]
-fn an_engine_is_not_called_after_its_first_error_or_panic_and_the_node_stops() {
+fn first_engine_failure_stops_calls_and_the_node() {
     for (fault, reason) in [(Fault::Fails, "page is bad"), (Fault::Panics, "page is very bad")] {
         let (engine, failure) = (Arc::new(Breakable::default()), Failure::default());
         let tasks = Tasks::default();
@@ -207,7 +207,7 @@ fn an_engine_is_not_called_after_its_first_error_or_panic_and_the_node_stops() {
 }
 
 #[test]
-fn calls_after_a_close_fail_but_are_no_reason_to_stop_the_node() {
+fn calls_after_close_fail_without_stopping_the_node() {
     let (engine, tasks) = (Arc::new(Breakable::default()), Tasks::default());
     let guarded = GuardedEngine::new(engine.clone(), Failure::default(), tasks.clone());
     guarded.close().unwrap();

@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_needs_a_checkpoint_once_a_third_changed_and_the_most_changed_comes_first() {
+    fn groups_are_due_at_a_third_most_changed_first() {
         let sizes = vec![size(1, 30, 0), size(2, 40, 0), size(3, 50, 0)];
         assert_eq!(due(sizes, 300 * MIB), [3, 2]);
         let small = GroupSize { group: 1, changed: MIB, base: 0, indexed: 0 };
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_index_makes_as_many_groups_due_as_reduce_it_below_its_limit() {
+    fn large_index_makes_enough_groups_due() {
         // 60 % of 300 MiB are allowed, 5 * 45 MiB are taken: one group is enough.
         let sizes = vec![size(1, 20, 15), size(2, 25, 15), size(3, 12, 15)];
         assert_eq!(due(sizes.clone(), 300 * MIB), [2]);

@@ -42,7 +42,7 @@ fn fill(group: &mut Group, id: LeaseId, prefix: &str) {
 }
 
 #[test]
-fn a_lease_carries_so_many_keys_and_they_all_vanish_with_it() {
+fn lease_keys_are_limited_and_expire_with_it() {
     let mut group = Group::new();
     let id = granted(&mut group, 1);
     fill(&mut group, id, "a");
@@ -60,7 +60,7 @@ fn a_lease_carries_so_many_keys_and_they_all_vanish_with_it() {
 }
 
 #[test]
-fn one_entry_ends_only_so_many_keys_leases() {
+fn key_leases_ended_per_entry_are_limited() {
     let mut group = Group::new();
     let count = MAINTENANCE_KEYS_MAX / LEASE_KEYS_MAX + 2;
     for number in 1..=count {
@@ -79,7 +79,7 @@ fn one_entry_ends_only_so_many_keys_leases() {
 }
 
 #[test]
-fn a_group_has_so_many_leases_of_whatever_kind() {
+fn leases_per_group_are_limited() {
     let mut group = Group::new();
     group.key(&spread(), put_on("a", "1", KeyExpiry::Ttl(9)));
     let nearly = GroupTotals { leases: LEASES_MAX - 1, ..totals(&group) };
@@ -98,7 +98,7 @@ fn a_group_has_so_many_leases_of_whatever_kind() {
 }
 
 #[test]
-fn so_many_wait_for_a_lock() {
+fn lock_queue_is_limited() {
     let mut group = Group::new();
     for number in 0..LOCK_QUEUE_MAX {
         let id = granted(&mut group, u64::try_from(number).unwrap());
@@ -112,7 +112,7 @@ fn so_many_wait_for_a_lock() {
 }
 
 #[test]
-fn the_oldest_results_are_forgotten_when_there_are_too_many() {
+fn oldest_results_are_evicted_at_the_limit() {
     let over_records =
         GroupTotals { once_records: IDEMPOTENCY_RECORDS_MAX, ..GroupTotals::default() };
     let over_bytes = GroupTotals { once_bytes: IDEMPOTENCY_BYTES_MAX, ..GroupTotals::default() };
@@ -132,7 +132,7 @@ fn the_oldest_results_are_forgotten_when_there_are_too_many() {
 }
 
 #[test]
-fn a_result_that_came_and_went_leaves_the_same_rows_in_one_batch_and_in_two() {
+fn evicted_result_leaves_same_rows_in_any_batching() {
     let once = request_once("k", 1, Action::Key(spread(), put("a", "1")));
     let purge = Command::Maintenance(Maintenance {
         purge: Some((NamespaceId(1), 9)),
@@ -149,7 +149,7 @@ fn a_result_that_came_and_went_leaves_the_same_rows_in_one_batch_and_in_two() {
 }
 
 #[test]
-fn forgetting_begins_behind_what_was_forgotten_and_hides_nothing_to_come() {
+fn eviction_resumes_and_skips_no_later_result() {
     let mut group = Group::new();
     let write = || Action::Key(spread(), put("a", "1"));
     group.run(&request_once("k", 1, write()));
@@ -167,7 +167,7 @@ fn forgetting_begins_behind_what_was_forgotten_and_hides_nothing_to_come() {
 }
 
 #[test]
-fn a_purge_never_looks_behind_what_it_removed() {
+fn purge_does_not_rescan_removed_rows() {
     let mut group = Group::new();
     let id = granted(&mut group, 1);
     for number in 0..8 {
@@ -196,7 +196,7 @@ fn a_purge_never_looks_behind_what_it_removed() {
 }
 
 #[test]
-fn a_lock_that_passes_on_and_is_purged_in_one_entry_leaves_no_history() {
+fn lock_passed_on_and_purged_leaves_no_history() {
     let mut group = Group::new();
     for number in 1..=2 {
         let id = granted(&mut group, number);
@@ -216,7 +216,7 @@ fn a_lock_that_passes_on_and_is_purged_in_one_entry_leaves_no_history() {
 }
 
 #[test]
-fn one_entry_purges_only_so_many_rows() {
+fn rows_purged_per_entry_are_limited() {
     let mut group = Group::new();
     let rows = u64::from(PURGE_ROWS_MAX) + 1;
     let op = |number| put(&format!("{number}"), "");

@@ -188,7 +188,7 @@ fn check_outcome(before: &Rows, outcome: &Outcome, command: &Command) {
 
 proptest! {
     #[test]
-    fn whatever_is_asked_rows_agree_with_each_other_and_requests_are_done_once(
+    fn rows_stay_consistent_and_requests_apply_once(
         commands in prop::collection::vec(any_command(), 0..40),
     ) {
         let mut group = Group::new();
@@ -233,7 +233,7 @@ proptest! {
     }
 
     #[test]
-    fn replicas_with_other_batches_come_to_the_same_rows_and_replies(
+    fn batching_changes_neither_rows_nor_replies(
         commands in prop::collection::vec((any_command(), any::<bool>()), 0..40),
     ) {
         let mut one_by_one = Group::new();

@@ -56,7 +56,7 @@ fn a_put_creates_once_and_counts_its_writes() {
 }
 
 #[test]
-fn preconditions_are_asked_of_the_row_as_it_is() {
+fn preconditions_check_the_current_row() {
     let mut group = Group::new();
     group.key(&spread(), put("a", "one"));
     let unmet = KeyReply::PreconditionFailed { row_at: Some(2), revision: Some(2) };
@@ -107,7 +107,7 @@ fn a_quota_stops_growth_and_never_shrinking() {
 }
 
 #[test]
-fn a_denied_step_takes_the_transaction_back() {
+fn rejected_step_rolls_back_the_transaction() {
     let mut group = Group::new();
     group.key(&ordered(), put("a", "1"));
     let before = group.rows.clone();
@@ -147,7 +147,7 @@ fn a_transaction_sees_its_steps_and_is_one_revision() {
 }
 
 #[test]
-fn a_key_named_twice_is_refused_and_the_shard_continues() {
+fn duplicate_key_is_rejected_and_the_group_continues() {
     let mut group = Group::new();
     let action = Action::Many(ordered(), vec![put("a", "1"), put("a", "2"), delete("b")]);
     let Reply::Many(replies) = group.run(&request(action)) else { panic!("many") };
@@ -157,7 +157,7 @@ fn a_key_named_twice_is_refused_and_the_shard_continues() {
 }
 
 #[test]
-fn a_request_with_a_key_is_done_once() {
+fn request_with_idempotency_key_applies_once() {
     let mut group = Group::new();
     let action = |value| Action::Key(spread(), put("a", value));
     let first = group.run(&request_once("k", 1, action("one")));
@@ -177,7 +177,7 @@ fn a_request_with_a_key_is_done_once() {
 }
 
 #[test]
-fn a_refusal_for_want_of_room_is_not_remembered() {
+fn rejection_for_capacity_is_not_remembered() {
     let mut group = Group::new();
     let once = |quota| {
         let space = NamespaceSpec { quota: Some(quota), ..spread() };
@@ -200,7 +200,7 @@ fn a_refusal_by_epoch_is_not_remembered() {
 }
 
 #[test]
-fn keys_vanish_with_their_lease_in_one_entry() {
+fn keys_expire_with_their_lease_in_one_entry() {
     let mut group = Group::new();
     let id = granted(&mut group, 1);
     for key in ["a", "b"] {
@@ -227,7 +227,7 @@ fn keys_vanish_with_their_lease_in_one_entry() {
 }
 
 #[test]
-fn a_time_to_live_ends_with_its_key_and_the_key_with_it() {
+fn key_and_its_ttl_lease_end_together() {
     let mut group = Group::new();
     let many = vec![put_on("a", "1", KeyExpiry::Ttl(9)), put_on("b", "1", KeyExpiry::Ttl(9))];
     group.run(&request(Action::Many(spread(), many)));
@@ -249,7 +249,7 @@ fn a_time_to_live_ends_with_its_key_and_the_key_with_it() {
 }
 
 #[test]
-fn a_remote_lease_exists_as_long_as_something_depends_on_it() {
+fn remote_lease_ends_with_its_last_dependent() {
     let mut group = Group::new();
     let id = LeaseId::new(slot(5000), 1);
     group.key(&spread(), put_on("a", "1", KeyExpiry::Lease(id)));
@@ -269,7 +269,7 @@ fn a_remote_lease_exists_as_long_as_something_depends_on_it() {
 }
 
 #[test]
-fn a_released_lock_goes_to_the_next_in_the_queue_with_a_larger_token() {
+fn released_lock_passes_on_with_a_larger_token() {
     let mut group = Group::new();
     let [a, b, c] = [1, 2, 3].map(|number| granted(&mut group, number));
     let LockReply::Held { token: first } = lock(&mut group, acquire(a, true)) else { panic!() };
@@ -297,7 +297,7 @@ fn a_released_lock_goes_to_the_next_in_the_queue_with_a_larger_token() {
 }
 
 #[test]
-fn a_deleted_namespace_goes_in_portions_and_wholly() {
+fn deleted_namespace_is_purged_in_steps() {
     let mut group = Group::new();
     let id = granted(&mut group, 1);
     for key in ["a", "b", "c"] {
@@ -331,7 +331,7 @@ fn a_deleted_namespace_goes_in_portions_and_wholly() {
 }
 
 #[test]
-fn rows_that_cannot_be_read_or_are_damaged_stop_the_shard() {
+fn unreadable_or_damaged_rows_stop_the_group() {
     let group = Group::new();
     let asked = request(Action::Key(spread(), put("a", "1")));
     let run = |rows: &Rows| apply(&mut MetadataCache::default(), rows, 9, &asked);
@@ -358,7 +358,7 @@ fn an_entry_applied_twice_is_noticed_and_not_answered() {
 }
 
 #[test]
-fn a_put_without_a_lease_changes_only_its_row_and_the_usage() {
+fn plain_put_changes_only_row_and_usage() {
     let mut group = Group::new();
     let asked = request(Action::Key(spread(), put("a", "one")));
     let outcome = group.outcome(&asked);

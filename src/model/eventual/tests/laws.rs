@@ -148,7 +148,7 @@ fn member(node: u64) -> Member {
 }
 
 #[test]
-fn nothing_is_stable_before_every_member_has_confirmed_it() {
+fn stability_needs_the_ack_of_every_member() {
     let actor = |node| Actor { node, short_incarnation: 1, run: 1 };
     let dot = |node, counter| Dot { actor: actor(node), counter };
     let mut own = Vector(BTreeMap::from([(actor(1), 5), (actor(2), 4)]));

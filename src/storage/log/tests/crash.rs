@@ -296,12 +296,12 @@ fn cut_everywhere(seed: u64, tears: u64) {
 }
 
 #[test]
-fn a_power_cut_at_any_operation_loses_nothing_acknowledged() {
+fn power_cut_loses_nothing_acknowledged() {
     cut_everywhere(5, 3);
 }
 
 #[test]
-fn entries_found_after_a_kill_or_a_failed_sync_survive_a_power_cut() {
+fn recovered_entries_survive_a_power_cut() {
     let whole = SimDisk::new();
     Workload::new(6).run(&open(&whole), ROUNDS);
     for kill in 1..=whole.operations() {
@@ -315,7 +315,7 @@ fn entries_found_after_a_kill_or_a_failed_sync_survive_a_power_cut() {
 
 /// `TETRARCH_LOG_SEEDS=20` runs that many workloads with more torn writes, for about a minute each.
 #[test]
-fn a_power_cut_at_any_operation_of_more_workloads_loses_nothing_acknowledged() {
+fn random_workloads_survive_every_power_cut() {
     let requested = std::env::var("TETRARCH_LOG_SEEDS").ok().and_then(|text| text.parse().ok());
     let (seeds, tears) = requested.map_or((1, 1), |seeds: u64| (seeds, 12));
     for seed in 100..100 + seeds {

@@ -37,7 +37,7 @@ fn four_segments(disk: &SimDisk) -> Log {
 }
 
 #[test]
-fn a_missing_oldest_segment_is_detected_although_no_entry_is_missing() {
+fn missing_oldest_segment_is_detected() {
     let disk = SimDisk::new();
     drop(four_segments(&disk));
     disk.remove(&segment(1)).unwrap();
@@ -79,7 +79,7 @@ fn segments_below_the_floor_may_be_missing_or_present() {
 }
 
 #[test]
-fn a_value_that_imitates_the_next_batch_is_not_taken_for_one() {
+fn value_that_imitates_a_batch_is_ignored() {
     let disk = SimDisk::new();
     let log = open(&disk);
     let fake = BatchHeader {
@@ -129,7 +129,7 @@ fn rewriting_ends() {
 }
 
 #[test]
-fn a_poisoned_log_changes_nothing_and_returns_errors_at_once() {
+fn poisoned_log_refuses_changes_at_once() {
     let disk = SimDisk::new();
     let log = open(&disk);
     log.append(1, entries(0, 2, 600), no_callback());
@@ -155,7 +155,7 @@ fn a_poisoned_log_changes_nothing_and_returns_errors_at_once() {
 }
 
 #[tokio::test]
-async fn a_poisoned_log_with_a_thread_runs_its_callbacks_and_closes() {
+async fn poisoned_threaded_log_runs_callbacks_and_closes() {
     let disk = SimDisk::new();
     let metrics = super::LogMetrics::new(&tetrarch_runtime::metrics::Metrics::default());
     let options = super::LogOptions { inline: false, ..super::options() };

@@ -79,7 +79,7 @@ fn all(log: &Log, group: u64) -> Vec<Entry> {
 }
 
 #[test]
-fn what_was_written_is_there_after_a_restart() {
+fn writes_survive_a_restart() {
     let disk = SimDisk::new();
     let log = open(&disk);
     let outcomes = Outcomes::default();
@@ -102,7 +102,7 @@ fn what_was_written_is_there_after_a_restart() {
 }
 
 #[test]
-fn a_bit_flip_before_the_last_batch_is_an_error_with_its_offset() {
+fn bit_flip_before_last_batch_reports_its_offset() {
     let disk = SimDisk::new();
     let log = open(&disk);
     for index in 0..3 {
@@ -142,7 +142,7 @@ fn a_missing_segment_refuses_to_open() {
 }
 
 #[test]
-fn a_group_whose_entries_were_all_truncated_starts_after_its_purged_log_id() {
+fn truncated_group_starts_after_its_purged_log_id() {
     let disk = SimDisk::new();
     let log = open(&disk);
     log.append(1, entries(5, 2, 10), no_callback());
@@ -156,7 +156,7 @@ fn a_group_whose_entries_were_all_truncated_starts_after_its_purged_log_id() {
 }
 
 #[test]
-fn segments_are_recycled_and_a_rarely_written_group_does_not_keep_them() {
+fn idle_group_does_not_block_segment_recycling() {
     let disk = SimDisk::new();
     let log = open(&disk);
     log.append(9, entries(3, 2, 100), no_callback());
@@ -180,7 +180,7 @@ fn segments_are_recycled_and_a_rarely_written_group_does_not_keep_them() {
 }
 
 #[test]
-fn a_failed_sync_poisons_the_log_and_a_full_disk_is_reported() {
+fn failed_sync_poisons_and_full_disk_is_reported() {
     let disk = SimDisk::new();
     let log = open(&disk);
     let fired = Arc::new(Mutex::new(0));
@@ -212,7 +212,7 @@ fn a_failed_sync_poisons_the_log_and_a_full_disk_is_reported() {
 }
 
 #[test]
-fn a_log_without_space_accepts_writes_again_soon_after_space_is_freed() {
+fn full_log_accepts_writes_after_space_is_freed() {
     let (disk, clock) = (SimDisk::new(), Arc::new(ManualClock::default()));
     let env = Env { clock: Arc::clone(&clock) as Arc<_>, ..Env::tokio() };
     let metrics = LogMetrics::new(&Metrics::default());
@@ -277,7 +277,7 @@ fn an_idle_writer_writes_deferred_log_ids_in_time() {
 }
 
 #[test]
-fn dropping_the_last_handle_writes_everything_and_ends_the_thread() {
+fn dropped_log_flushes_and_ends_its_thread() {
     let metrics = LogMetrics::new(&Metrics::default());
     let options = LogOptions { inline: false, ..options() };
     let (disk, dir) = (SimDisk::new(), PathBuf::from("log"));
@@ -298,7 +298,7 @@ fn dropping_the_last_handle_writes_everything_and_ends_the_thread() {
 }
 
 #[test]
-fn a_log_with_a_thread_refuses_new_work_until_the_thread_has_found_space() {
+fn threaded_log_refuses_work_until_it_has_space() {
     let (disk, clock) = (SimDisk::new(), Arc::new(ManualClock::default()));
     let env = Env { clock: Arc::clone(&clock) as Arc<_>, ..Env::system() };
     let metrics = LogMetrics::new(&Metrics::default());
@@ -326,7 +326,7 @@ fn a_log_with_a_thread_refuses_new_work_until_the_thread_has_found_space() {
 }
 
 #[test]
-fn a_deleted_group_takes_the_committed_log_ids_of_the_others_along() {
+fn group_drop_writes_committed_ids_of_other_groups() {
     let mut queue = WriteQueue::default();
     queue.save_committed(0, Bytes::from_static(b"7"), Moment(0));
     queue.save_committed(5, Bytes::from_static(b"9"), Moment(0));

@@ -210,7 +210,7 @@ proptest! {
 }
 
 #[test]
-fn a_long_history_recycles_and_rewrites_segments_all_the_time() {
+fn long_history_recycles_and_rewrites_segments() {
     let mut run = Run::new();
     let mut rng = fastrand::Rng::with_seed(11);
     for round in 0..600 {

@@ -132,12 +132,12 @@ fn at_every_sync(old: &Whole, new: &Whole, act: impl Fn(&State) -> Outcome) {
 }
 
 #[test]
-fn a_checkpoint_is_old_or_new_at_every_power_cut_and_failed_sync() {
+fn checkpoint_is_atomic_at_every_sync() {
     at_every_sync(&at_round(1), &at_round(2), |state| state.checkpoint(1).map(drop));
 }
 
 #[test]
-fn an_install_is_old_or_new_at_every_power_cut_and_failed_sync() {
+fn install_is_atomic_at_every_sync() {
     let elsewhere = SimDisk::new();
     let sender = open(&elsewhere);
     (1..=3).for_each(|number| round(&sender, 1, number));
@@ -148,7 +148,7 @@ fn an_install_is_old_or_new_at_every_power_cut_and_failed_sync() {
 }
 
 #[test]
-fn a_dropped_group_is_whole_or_gone_at_every_power_cut_and_failed_sync() {
+fn group_drop_is_atomic_at_every_sync() {
     at_every_sync(&at_round(1), &(0, BTreeMap::new()), |state| state.drop_group(1));
 }
 
@@ -165,7 +165,7 @@ fn a_state_that_failed_to_sync_accepts_no_more_changes() {
 }
 
 #[test]
-fn a_full_disk_leaves_the_old_checkpoint_and_a_restart_frees_the_space() {
+fn full_disk_keeps_the_old_checkpoint() {
     let disk = SimDisk::new();
     let state = prepare(&disk);
     disk.set_budget(Some(1000));
@@ -181,7 +181,7 @@ fn a_full_disk_leaves_the_old_checkpoint_and_a_restart_frees_the_space() {
 }
 
 #[test]
-fn a_copy_that_a_client_wants_is_refused_without_room_and_the_state_goes_on() {
+fn optional_checkpoint_is_refused_without_room() {
     let disk = SimDisk::new();
     let state = prepare(&disk);
     disk.set_budget(Some(1000));
@@ -196,7 +196,7 @@ fn a_copy_that_a_client_wants_is_refused_without_room_and_the_state_goes_on() {
 /// Sled keeps all rows of the index; the checkpoints and the marker are on a disk whose power is
 /// cut at each sync of the stop.
 #[test]
-fn a_close_that_is_cut_short_is_a_clean_stop_or_none() {
+fn interrupted_close_is_clean_or_rebuilds_the_index() {
     let files = tempfile::tempdir().unwrap();
     for nth in 1.. {
         let root = files.path().join(nth.to_string());
@@ -231,7 +231,7 @@ fn a_close_that_is_cut_short_is_a_clean_stop_or_none() {
 }
 
 #[test]
-fn a_clean_marker_is_whole_or_missing_and_counts_once_at_every_power_cut() {
+fn clean_marker_is_atomic_and_counts_once() {
     for seed in 0..20 {
         for nth in 1..=3 {
             let disk = SimDisk::new();
@@ -252,7 +252,7 @@ fn a_clean_marker_is_whole_or_missing_and_counts_once_at_every_power_cut() {
 }
 
 #[test]
-fn a_file_that_is_received_during_a_power_cut_is_removed() {
+fn partly_received_file_is_removed_after_power_cut() {
     for seed in 0..SEEDS {
         let disk = SimDisk::new();
         let state = prepare(&disk);
@@ -270,7 +270,7 @@ fn a_file_that_is_received_during_a_power_cut_is_removed() {
 }
 
 #[test]
-fn a_checkpoint_torn_by_a_disk_that_ignores_syncs_is_an_error() {
+fn torn_checkpoint_is_an_error() {
     let disk = SimDisk::new();
     let state = prepare(&disk);
     let path = state.current_checkpoint(1).unwrap().path();

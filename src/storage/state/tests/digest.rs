@@ -28,7 +28,7 @@ fn state_of(place: &Place, chores: [usize; 5]) -> State {
 }
 
 #[test]
-fn replicas_of_equal_rows_agree_in_whichever_layers_they_hold_them() {
+fn digest_is_independent_of_layers() {
     let seed = 7;
     let mut chance = fastrand::Rng::with_seed(seed);
     let expected = digest(&state_of(&Place::in_memory(), [0; 5]));
@@ -56,7 +56,7 @@ fn a_replica_that_differs_in_one_row_has_another_digest() {
 }
 
 #[test]
-fn a_digest_ends_at_its_deadline_and_leaves_few_frozen_tables() {
+fn digest_ends_at_deadline_with_few_frozen_tables() {
     let place = Place::in_memory();
     let state = place.open();
     for index in 1..=2000 {

@@ -308,7 +308,7 @@ fn overwrite(state: &State, group: u64, index: u64) {
 }
 
 #[test]
-fn the_node_s_limit_is_enforced_on_the_longest_history() {
+fn node_limit_trims_the_longest_history() {
     let place = Place::in_memory();
     let options = StateOptions { history_bytes: 2 << 20, ..StateOptions::default() };
     let metrics = StateMetrics::new(&Metrics::default());
@@ -377,7 +377,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_version_that_is_kept_reads_as_it_was_with_an_index_in_memory(
+    fn kept_versions_read_back_in_memory(
         steps in proptest::collection::vec(step(), 1..16)
     ) {
         run(&Place::in_memory(), false, steps);
@@ -388,7 +388,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 16, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_version_that_is_kept_reads_as_it_was_with_sled(
+    fn kept_versions_read_back_with_sled(
         steps in proptest::collection::vec(step(), 1..16)
     ) {
         run(&Place::on_sled(), true, steps);

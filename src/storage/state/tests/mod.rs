@@ -23,7 +23,7 @@ use crate::engine::tests::{Breakable, Fault};
 use crate::{Effect, StorageError};
 
 #[test]
-fn a_value_is_found_in_every_layer_and_a_removed_one_in_none() {
+fn values_and_removals_apply_in_every_layer() {
     for place in [Place::in_memory(), Place::on_sled()] {
         let state = place.open();
         put(&state, 1, 1, "in base", Some("1"));
@@ -69,7 +69,7 @@ fn a_scan_keeps_its_bounds_and_its_limit() {
 }
 
 #[test]
-fn a_clean_stop_keeps_everything_and_a_kill_goes_back_to_the_checkpoint() {
+fn clean_stop_keeps_all_kill_returns_to_checkpoint() {
     let place = Place::on_sled();
     let state = place.open();
     put(&state, 1, 1, "k", Some("old"));
@@ -152,7 +152,7 @@ fn no_flipped_byte_of_the_index_changes_what_is_read() {
 }
 
 #[test]
-fn an_index_that_fails_while_running_stops_the_node_and_is_rebuilt() {
+fn failed_index_stops_the_node_and_is_rebuilt() {
     for fault in [Fault::Fails, Fault::Panics] {
         let place = Place::in_memory();
         let mut state = place.open();
@@ -177,7 +177,7 @@ fn an_index_that_fails_while_running_stops_the_node_and_is_rebuilt() {
 }
 
 #[test]
-fn a_damaged_checkpoint_refuses_with_its_path_and_offset() {
+fn damaged_checkpoint_reports_path_and_offset() {
     let place = Place::on_sled();
     let state = place.open();
     put(&state, 1, 7, "key", Some("value"));
@@ -201,7 +201,7 @@ fn a_damaged_checkpoint_refuses_with_its_path_and_offset() {
 }
 
 #[test]
-fn a_checkpoint_written_while_writes_go_on_holds_the_frozen_state() {
+fn checkpoint_during_writes_holds_the_frozen_state() {
     let place = Place::on_sled();
     let state = place.open();
     for index in 1..=20_000u64 {
@@ -259,7 +259,7 @@ fn an_install_replaces_everything_and_survives_a_kill() {
 }
 
 #[test]
-fn a_received_file_that_is_never_installed_leaves_nothing() {
+fn uninstalled_received_file_is_removed() {
     let place = Place::on_sled();
     let state = place.open();
     put(&state, 1, 1, "k", Some("ours"));
@@ -333,7 +333,7 @@ fn a_group_with_many_changes_needs_a_checkpoint() {
 }
 
 #[test]
-fn overwrites_leave_memory_and_many_rows_do_not_until_a_checkpoint() {
+fn only_overwrites_free_memory_before_a_checkpoint() {
     let place = Place::in_memory();
     let state = place.open();
     let value = "v".repeat(1 << 20);
@@ -364,7 +364,7 @@ fn nothing_is_applied_after_a_close() {
 }
 
 #[test]
-fn no_stop_keeps_a_part_of_a_batch_that_failed() {
+fn failed_batch_is_never_kept_in_part() {
     let place = Place::on_sled();
     let state = place.open();
     put(&state, 1, 1, "whole", Some("1"));

@@ -117,7 +117,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_history_reads_like_a_map_with_an_index_in_memory(
+    fn any_history_reads_like_a_map_in_memory(
         steps in proptest::collection::vec(step(), 1..60)
     ) {
         run(&Place::in_memory(), false, steps);

@@ -9,7 +9,7 @@ use tetrarch_runtime::Env;
 use tetrarch_runtime::metrics::Metrics;
 
 #[test]
-fn a_read_returns_exactly_the_index_that_its_value_reflects() {
+fn read_returns_the_index_of_its_value() {
     let place = Place::on_sled();
     let state = place.open();
     put(&state, 1, 1, "counter", Some("1"));
@@ -41,7 +41,7 @@ fn a_read_returns_exactly_the_index_that_its_value_reflects() {
 }
 
 #[test]
-fn a_checkpoint_holds_every_row_that_the_flusher_moved_meanwhile() {
+fn checkpoint_holds_rows_flushed_meanwhile() {
     let place = Place::on_sled();
     let options = StateOptions { memtable_bytes: 256 * 1024, ..StateOptions::default() };
     let metrics = StateMetrics::new(&Metrics::default());

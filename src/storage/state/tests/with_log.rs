@@ -225,7 +225,7 @@ fn history(seed: u64, fault: Fault, nth: u64) -> bool {
 }
 
 #[test]
-fn log_and_checkpoints_leave_no_gap_at_any_power_cut() {
+fn log_and_checkpoint_meet_after_power_cut() {
     for seed in 0..5 {
         let syncs = (1..).take_while(|nth| history(seed, Fault::Cut, *nth)).count();
         assert!(syncs > 50, "history {seed} made only {syncs} syncs");
@@ -233,7 +233,7 @@ fn log_and_checkpoints_leave_no_gap_at_any_power_cut() {
 }
 
 #[test]
-fn log_and_checkpoints_leave_no_gap_after_a_failed_sync_a_start_and_a_power_cut() {
+fn log_and_checkpoint_meet_after_failed_sync() {
     for seed in 0..5 {
         let syncs = (1..).take_while(|nth| history(seed, Fault::Error, *nth)).count();
         assert!(syncs > 50, "history {seed} made only {syncs} syncs");
