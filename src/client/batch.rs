@@ -102,15 +102,15 @@ impl Client {
         let (client, ns) = (self.clone(), ns.to_owned());
         try_stream! {
             let mut ops = Box::pin(ops);
-            let mut portion = BatchRequest::default();
+            let mut request = BatchRequest::default();
             let mut done = 0;
             let mut requests = 0_u64;
             loop {
                 let next = ops.next().await;
                 let ended = next.is_none();
-                let again = next.and_then(|op| portion.add(op));
-                if again.is_some() || portion.is_full() || (ended && !portion.ops.is_empty()) {
-                    let full = std::mem::take(&mut portion);
+                let again = next.and_then(|op| request.add(op));
+                if again.is_some() || request.is_full() || (ended && !request.ops.is_empty()) {
+                    let full = std::mem::take(&mut request);
                     requests += 1;
                     // A repeated run divides the same operations into the same requests.
                     let repeat = match &idempotency {
@@ -124,7 +124,7 @@ impl Client {
                     done += count;
                 }
                 if let Some(op) = again {
-                    portion.add(op);
+                    request.add(op);
                 }
                 if ended {
                     break;
@@ -208,10 +208,11 @@ fn lines(
 
 /// Whether a result is final: a retry would not change it, or might make the operation twice.
 fn is_settled(result: &Option<BatchResult>, repeat: &Repeat) -> bool {
-    let passing = |status: u16| status == 429 || (status >= 500 && !matches!(status, 501 | 507));
+    let is_transient =
+        |status: u16| status == 429 || (status >= 500 && !matches!(status, 501 | 507));
     result.as_ref().is_some_and(|result| {
         let is_risky = *repeat == Repeat::IfSure && result.outcome != Outcome::NotApplied;
-        !passing(result.status) || is_risky
+        !is_transient(result.status) || is_risky
     })
 }
 
@@ -223,16 +224,16 @@ fn take(answer: &Answer, results: &mut [Option<BatchResult>]) -> Option<String> 
         match serde_json::from_slice::<Line>(line) {
             Ok(Line::Result(result)) => {
                 let at = result.n.checked_sub(1).and_then(|at| usize::try_from(at).ok());
-                if let Some(place) = at.and_then(|at| results.get_mut(at)) {
-                    *place = Some(result);
+                if let Some(slot) = at.and_then(|at| results.get_mut(at)) {
+                    *slot = Some(result);
                 }
             }
             Ok(Line::End(end)) => {
-                let passing = matches!(
+                let is_transient = matches!(
                     end.code.as_deref(),
                     None | Some("unavailable" | "overloaded" | "undetermined" | "internal")
                 );
-                refused = end.detail.or(end.code).filter(|_| !passing);
+                refused = end.detail.or(end.code).filter(|_| !is_transient);
             }
             // The last line, or a line type of a later release.
             Err(_) => {}

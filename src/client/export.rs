@@ -164,7 +164,7 @@ impl Client {
         E: Into<Box<dyn std::error::Error + Send + Sync>> + 'static,
     {
         let inner = &self.inner;
-        let endpoint = inner.routes.next_endpoint(inner.env.clock.now(), None);
+        let endpoint = inner.selector.next_endpoint(inner.env.clock.now(), None);
         let moved = Arc::new(AtomicU64::new(0));
         let moving = Arc::clone(&moved);
         let counted = copy.inspect(move |_| {
@@ -192,7 +192,7 @@ impl Client {
             () = still => return Err(timeout_error(&endpoint)),
         };
         let response = response.map_err(|error| {
-            inner.routes.back_off(&endpoint, inner.env.clock.now());
+            inner.selector.back_off(&endpoint, inner.env.clock.now());
             if error.is_connect() {
                 ClientError::refused(&endpoint, &error)
             } else {

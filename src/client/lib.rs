@@ -81,13 +81,13 @@ mod mode_switch;
 mod namespaces;
 mod patch;
 mod retry;
+mod retry_state;
 mod row;
 mod scan;
 mod session;
 #[cfg(test)]
 mod tests;
 mod trace;
-mod tries;
 pub(crate) mod txn;
 mod watch;
 
@@ -196,7 +196,7 @@ struct Inner {
     http: HttpClient,
     http2: Http2,
     options: ClientOptions,
-    routes: EndpointSelector,
+    selector: EndpointSelector,
     session: Session,
     env: Env,
     /// Whether an endpoint has ever answered.
@@ -280,12 +280,12 @@ impl Client {
         let http = builder().http1_only().build().map_err(failed)?;
         let http = HttpClient::new(http, tls.as_ref().map(|tls| (tls, "http/1.1")), source, |_| {});
         let http2 = Http2::new(builder(), tls.as_ref(), source).map_err(failed)?;
-        let routes = EndpointSelector::new(options.endpoints.clone());
+        let selector = EndpointSelector::new(options.endpoints.clone());
         let inner = Inner {
             http,
             http2,
             options,
-            routes,
+            selector,
             session: Session::default(),
             env: env.clone(),
             has_answered: AtomicBool::new(false),

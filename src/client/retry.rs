@@ -20,7 +20,7 @@ use super::endpoints::Advertised;
 use super::error::reason;
 use super::http_client::{HttpClient, SendError};
 use super::http2::{HttpVersion, is_not_begun};
-use super::tries::RetryState;
+use super::retry_state::RetryState;
 use super::{Client, ClientError, LogPosition, endpoint};
 use crate::limits;
 use tetrarch_runtime::Moment;
@@ -103,54 +103,54 @@ impl Client {
         let clock = &inner.env.clock;
         let deadline = clock.now() + call.timeout.unwrap_or(inner.options.timeout);
         self.refresh_routes(&call, deadline).await;
-        let mut tries = RetryState::new(clock.now(), deadline);
+        let mut state = RetryState::new(clock.now(), deadline);
         loop {
             let now = clock.now();
-            let remaining = tries.deadline.since(now);
+            let remaining = state.deadline.since(now);
             if remaining.is_zero() {
-                return Err(tries.give_up());
+                return Err(state.give_up());
             }
-            let endpoint = match tries.hint.take_if(|hint| self.may_go_to(hint, now)) {
+            let endpoint = match state.hint.take_if(|hint| self.may_go_to(hint, now)) {
                 Some(hint) => hint,
-                None => self.choose(&call, now, tries.avoid.as_deref()),
+                None => self.choose(&call, now, state.avoid.as_deref()),
             };
             let error = match self.attempt(&endpoint, &call, remaining).await {
                 Ok(answer) if answer.status < 400 => return Ok(answer),
-                Ok(answer) => self.handle_error_response(&mut tries, &endpoint, &call, &answer),
+                Ok(answer) => self.handle_error_response(&mut state, &endpoint, &call, &answer),
                 Err(error) => {
-                    inner.routes.back_off(&endpoint, clock.now());
-                    tries.avoid = Some(endpoint.clone());
+                    inner.selector.back_off(&endpoint, clock.now());
+                    state.avoid = Some(endpoint.clone());
                     error
                 }
             };
             if !may_repeat(&call, &error) {
-                return Err(tries.end(error));
+                return Err(state.end(error));
             }
             if error.is_slow_body() {
                 // A part of the remaining time would not suffice either.
                 call.try_timeout = Some(remaining);
             }
-            tries.unsure |= call.changes() && error.outcome() != Outcome::NotApplied;
-            tries.record(&endpoint, error, &inner.options.endpoints, clock.now());
+            state.unsure |= call.changes() && error.outcome() != Outcome::NotApplied;
+            state.record(&endpoint, error, &inner.options.endpoints, clock.now());
             // A cluster that has answered before is probably only briefly unavailable.
             let is_new = !inner.has_answered.load(Ordering::Relaxed);
-            if is_new && tries.is_refused_for(self.policy.refused_for, clock.now()) {
-                return Err(tries.give_up());
+            if is_new && state.is_refused_for(self.policy.refused_for, clock.now()) {
+                return Err(state.give_up());
             }
-            self.notify_slow_call(&tries);
-            let hint = tries.hint.as_deref();
+            self.notify_slow_call(&state);
+            let hint = state.hint.as_deref();
             let goes_on = hint.is_some_and(|hint| self.may_go_to(hint, clock.now()));
-            if !goes_on && !self.pause(&mut tries).await {
-                return Err(tries.give_up());
+            if !goes_on && !self.pause(&mut state).await {
+                return Err(state.give_up());
             }
         }
     }
 
     /// Reports to the policy's callback that a call takes long, and why.
-    fn notify_slow_call(&self, tries: &RetryState) {
-        let (Some(notify), Some(error)) = (self.policy.notify, tries.cause()) else { return };
+    fn notify_slow_call(&self, state: &RetryState) {
+        let (Some(notify), Some(error)) = (self.policy.notify, state.cause()) else { return };
         let now = self.inner.env.clock.now();
-        if now.since(tries.began) < limits::CLIENT_NOTE_AFTER {
+        if now.since(state.began) < limits::CLIENT_NOTE_AFTER {
             return;
         }
         let mut last = self.inner.notified_at.lock();
@@ -163,7 +163,7 @@ impl Client {
     /// Whether a request may go to an address that a node has named. An unknown address is checked
     /// in the background; meanwhile calls go to the endpoints.
     fn may_go_to(&self, address: &str, now: Moment) -> bool {
-        match self.inner.routes.advertised(address, now) {
+        match self.inner.selector.advertised(address, now) {
             Advertised::Usable => true,
             Advertised::Unusable => false,
             Advertised::Unchecked => {
@@ -176,18 +176,18 @@ impl Client {
     }
 
     async fn check_address(&self, address: &str) {
-        let (routes, clock) = (&self.inner.routes, &self.inner.env.clock);
-        if !routes.knows_cluster()
-            && let Some(view) = self.view_of(&routes.next_endpoint(clock.now(), None)).await
+        let (selector, clock) = (&self.inner.selector, &self.inner.env.clock);
+        if !selector.knows_cluster()
+            && let Some(view) = self.view_of(&selector.next_endpoint(clock.now(), None)).await
         {
-            routes.take(&view);
+            selector.take(&view);
         }
         let found = if self.authorization.is_some() && !address.starts_with("https:") {
             self.cluster_without_token(address).await
         } else {
             self.view_of(address).await.and_then(|view| view.cluster)
         };
-        routes.checked(address, found.as_deref(), clock.now());
+        selector.checked(address, found.as_deref(), clock.now());
     }
 
     /// Returns the cluster of the node at an address. Without TLS nothing proves that one is there,
@@ -210,38 +210,38 @@ impl Client {
     /// Records when and where to try again, according to an error response.
     fn handle_error_response(
         &self,
-        tries: &mut RetryState,
+        state: &mut RetryState,
         endpoint: &str,
         call: &Call<'_>,
         answer: &Answer,
     ) -> ClientError {
         let (inner, now) = (&self.inner, self.inner.env.clock.now());
         if let Some(seconds) = answer.number("retry-after") {
-            inner.routes.set_retry_after(endpoint, now + Duration::from_secs(seconds));
+            inner.selector.set_retry_after(endpoint, now + Duration::from_secs(seconds));
         }
         // An error that names another leader is worth one immediate try there.
-        let first = tries.pause_ms == limits::CLIENT_BACKOFF_MS.0;
+        let first = state.pause_ms == limits::CLIENT_BACKOFF_MS.0;
         let leader = self.leader_of(answer).filter(|leader| *leader != endpoint);
-        let leader = leader.filter(|leader| inner.routes.is_available(leader, now));
+        let leader = leader.filter(|leader| inner.selector.is_available(leader, now));
         let leader = leader.filter(|_| first && !inner.options.pinned);
-        tries.hint = leader.or_else(|| tries.hint.take());
-        tries.pause_ms = tries.pause_ms.max(limits::CLIENT_BACKOFF_MS.0 + 1);
-        tries.avoid = Some(endpoint.to_owned());
+        state.hint = leader.or_else(|| state.hint.take());
+        state.pause_ms = state.pause_ms.max(limits::CLIENT_BACKOFF_MS.0 + 1);
+        state.avoid = Some(endpoint.to_owned());
         ClientError::of(answer, call.method == Method::HEAD)
     }
 
     /// Waits before the next try. Returns `false` when the remaining time is too short for another
     /// one.
-    async fn pause(&self, tries: &mut RetryState) -> bool {
+    async fn pause(&self, state: &mut RetryState) -> bool {
         let inner = &self.inner;
-        let pause_ms = tries.pause_ms;
+        let pause_ms = state.pause_ms;
         let pause = Duration::from_millis(pause_ms / 2 + inner.env.rng.below(pause_ms));
         let now = inner.env.clock.now();
-        let pause = pause.max(inner.routes.shortest_wait(now));
-        if tries.deadline.since(now) <= pause {
+        let pause = pause.max(inner.selector.shortest_wait(now));
+        if state.deadline.since(now) <= pause {
             return false;
         }
-        tries.pause_ms = (pause_ms * 2).min(limits::CLIENT_BACKOFF_MS.1);
+        state.pause_ms = (pause_ms * 2).min(limits::CLIENT_BACKOFF_MS.1);
         tokio::time::sleep(pause).await;
         true
     }
@@ -258,14 +258,14 @@ impl Client {
     }
 
     fn choose(&self, call: &Call<'_>, now: Moment, avoid: Option<&str>) -> String {
-        let routes = &self.inner.routes;
+        let selector = &self.inner.selector;
         let leader = match call.target {
-            Target::Key(ns, key) if !self.inner.options.pinned => routes.leader_for(ns, key, now),
+            Target::Key(ns, key) if !self.inner.options.pinned => selector.leader_for(ns, key, now),
             Target::Key(..) | Target::AnyNode => None,
         };
         leader
             .filter(|leader| avoid != Some(leader.as_str()) && self.may_go_to(leader, now))
-            .unwrap_or_else(|| routes.next_endpoint(now, avoid))
+            .unwrap_or_else(|| selector.next_endpoint(now, avoid))
     }
 
     /// Reads the routes when they are missing or known to be wrong. If that fails, the call goes to
@@ -274,19 +274,19 @@ impl Client {
         let inner = &self.inner;
         let now = inner.env.clock.now();
         let for_key = matches!(call.target, Target::Key("default", _));
-        if !for_key || inner.options.pinned || !inner.routes.needs_refresh(now) {
+        if !for_key || inner.options.pinned || !inner.selector.needs_refresh(now) {
             return;
         }
-        let endpoint = inner.routes.next_endpoint(now, None);
+        let endpoint = inner.selector.next_endpoint(now, None);
         let ask = Call::read(CLUSTER_PATH.to_owned());
         let timeout = deadline.since(now) / 4;
         match self.attempt(&endpoint, &ask, timeout).await {
             Ok(answer) => {
                 if let Ok(view) = answer.json() {
-                    inner.routes.take(&view);
+                    inner.selector.take(&view);
                 }
             }
-            Err(_) => inner.routes.back_off(&endpoint, inner.env.clock.now()),
+            Err(_) => inner.selector.back_off(&endpoint, inner.env.clock.now()),
         }
     }
 
@@ -395,14 +395,14 @@ impl Client {
                 Target::Key(ns, key) => Some((ns, key)),
                 Target::AnyNode => None,
             };
-            self.inner.routes.update_leader(target, group, self.leader_of(answer));
+            self.inner.selector.update_leader(target, group, self.leader_of(answer));
         }
     }
 
     /// Returns the leader that an answer names, as a URL with the scheme of the endpoints.
     fn leader_of(&self, answer: &Answer) -> Option<String> {
         let leader = answer.header(KV_LEADER)?;
-        Some(self.inner.routes.url(endpoint::address(&leader)))
+        Some(self.inner.selector.url(endpoint::address(&leader)))
     }
 }
 

@@ -15,8 +15,8 @@ use tetrarch_wire::{
     KV_REPLAYED, NodeView, Outcome, TokenRequest,
 };
 
-mod held;
 mod http2;
+mod leases;
 mod released_names;
 mod streams;
 mod tls;

@@ -181,19 +181,19 @@ pub mod ops {
     }
 
     /// Compares the key's value with these bytes; false for a missing key.
-    pub fn value(key: &[u8], than: CompareOp, value: &[u8]) -> Condition {
+    pub fn value(key: &[u8], compare: CompareOp, value: &[u8]) -> Condition {
         let (value, value64) = to_text(value);
-        Condition { value, value64, op: than.name(), ..of(key) }
+        Condition { value, value64, op: compare.name(), ..of(key) }
     }
 
     /// Compares the key's revision; that of a missing key is 0.
-    pub fn revision(key: &[u8], than: CompareOp, revision: u64) -> Condition {
-        Condition { revision: Some(revision), op: than.name(), ..of(key) }
+    pub fn revision(key: &[u8], compare: CompareOp, revision: u64) -> Condition {
+        Condition { revision: Some(revision), op: compare.name(), ..of(key) }
     }
 
     /// Compares the key's write count; that of a missing key is 0.
-    pub fn version(key: &[u8], than: CompareOp, version: u64) -> Condition {
-        Condition { version: Some(version), op: than.name(), ..of(key) }
+    pub fn version(key: &[u8], compare: CompareOp, version: u64) -> Condition {
+        Condition { version: Some(version), op: compare.name(), ..of(key) }
     }
 
     fn of(key: &[u8]) -> Condition {

@@ -194,12 +194,12 @@ impl Position {
     }
 
     fn change(&mut self, kind: ChangeKind, line: Line) -> Option<Event> {
-        let place = (line.index, line.seq);
+        let position = (line.index, line.seq);
         if !line.initial {
-            if self.returned.get(&line.group).is_some_and(|newest| *newest >= place) {
+            if self.returned.get(&line.group).is_some_and(|newest| *newest >= position) {
                 return None;
             }
-            self.returned.insert(line.group, place);
+            self.returned.insert(line.group, position);
         }
         Some(Event::Change(Change {
             kind,
@@ -302,7 +302,7 @@ impl Client {
                     }
                 }
                 // Another endpoint may work better.
-                client.inner.routes.back_off(lines.endpoint(), client.inner.env.clock.now());
+                client.inner.selector.back_off(lines.endpoint(), client.inner.env.clock.now());
                 tokio::time::sleep(Duration::from_millis(limits::CLIENT_BACKOFF_MS.0)).await;
             }
         }

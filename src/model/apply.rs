@@ -117,11 +117,11 @@ pub fn apply(
         Command::SetOwnership { ranges, epoch } => {
             own(metadata, view, Ownership { ranges: ranges.clone(), epoch: *epoch })
         }
-        Command::Request(asked) => request(metadata, view, index, asked),
-        Command::Maintenance(asked) => {
-            let mut draft = EntryWriteBatch::new(metadata, view, index, 0);
-            let reply = maintenance::run(&mut draft, asked)?;
-            Ok(draft.finish(Reply::Maintenance(reply)))
+        Command::Request(request) => apply_request(metadata, view, index, request),
+        Command::Maintenance(maintenance) => {
+            let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
+            let reply = maintenance::run(&mut batch, maintenance)?;
+            Ok(batch.finish(Reply::Maintenance(reply)))
         }
         Command::Catalog(_) => Err(ApplyError::NotHere),
     }
@@ -143,47 +143,47 @@ fn own(
     Ok(Outcome { reply: Reply::Owned, effects: vec![effect], leases: Vec::new() })
 }
 
-fn request(
+fn apply_request(
     metadata: &mut MetadataCache,
     view: &dyn View,
     index: u64,
-    asked: &Request,
+    request: &Request,
 ) -> Result<Outcome, ApplyError> {
-    if matches!(asked.action, Action::Catalog(_)) {
+    if matches!(request.action, Action::Catalog(_)) {
         return Err(ApplyError::NotHere);
     }
     let owned = metadata.owned(view)?;
-    if (asked.epoch < owned.epoch || !owns_all(owned, &asked.action))
+    if (request.epoch < owned.epoch || !owns_all(owned, &request.action))
         && !planted::active(Bug::OldEpochRoute)
     {
         return Ok(Outcome::unchanged(Reply::NotOwner { epoch: owned.epoch }));
     }
-    if let Some(once) = &asked.once
-        && !(planted::active(Bug::CounterDoubled) && adds(&asked.action))
-        && let Some(reply) = idempotency::lookup(view, once)?
+    if let Some(idempotency_key) = &request.once
+        && !(planted::active(Bug::CounterDoubled) && adds(&request.action))
+        && let Some(reply) = idempotency::lookup(view, idempotency_key)?
     {
         return Ok(Outcome::unchanged(reply));
     }
-    let mut draft = EntryWriteBatch::new(metadata, view, index, asked.at_ms);
-    let reply = match &asked.action {
-        Action::Key(space, op) => Reply::Key(key::write_one(&mut draft, space, op)?),
+    let mut batch = EntryWriteBatch::new(metadata, view, index, request.at_ms);
+    let reply = match &request.action {
+        Action::Key(space, op) => Reply::Key(key::write_one(&mut batch, space, op)?),
         Action::Many(space, ops) => {
-            draft.reserve(ops.len());
+            batch.reserve(ops.len());
             let mut replies = Vec::with_capacity(ops.len());
             for op in ops {
-                replies.push(key::write_one(&mut draft, space, op)?);
+                replies.push(key::write_one(&mut batch, space, op)?);
             }
             Reply::Many(replies)
         }
-        Action::Txn(space, txn) => Reply::Txn(txn::run(&mut draft, space, txn)?),
-        Action::Lease(op) => Reply::Lease(lease::run(&mut draft, op)?),
-        Action::Lock(space, op) => Reply::Lock(lock::run(&mut draft, space, op)?),
+        Action::Txn(space, txn) => Reply::Txn(txn::run(&mut batch, space, txn)?),
+        Action::Lease(op) => Reply::Lease(lease::run(&mut batch, op)?),
+        Action::Lock(space, op) => Reply::Lock(lock::run(&mut batch, space, op)?),
         Action::Catalog(_) => return Err(ApplyError::NotHere),
     };
-    if let Some(once) = asked.once.as_ref().filter(|_| !is_full(&reply)) {
-        idempotency::retain(&mut draft, once, &reply)?;
+    if let Some(idempotency_key) = request.once.as_ref().filter(|_| !is_full(&reply)) {
+        idempotency::retain(&mut batch, idempotency_key, &reply)?;
     }
-    Ok(draft.finish(reply))
+    Ok(batch.finish(reply))
 }
 
 /// Returns whether an action adds to a number. Used by a planted bug.

@@ -134,7 +134,7 @@ const OP_BYTES_GUESS: usize = 64;
 
 impl Request {
     fn bytes(&self) -> usize {
-        let once = self.once.as_ref().map_or(0, |once| once.key.len() + 32);
+        let key_bytes = self.once.as_ref().map_or(0, |scoped| scoped.key.len() + 32);
         let action = match &self.action {
             Action::Key(_, op) => op_bytes(op),
             Action::Many(_, ops) => ops.iter().map(op_bytes).sum(),
@@ -149,7 +149,7 @@ impl Request {
             Action::Catalog(bytes) => bytes.len(),
             Action::Lease(_) | Action::Lock(..) => OP_BYTES_GUESS,
         };
-        once + action + OP_BYTES_GUESS
+        key_bytes + action + OP_BYTES_GUESS
     }
 }
 

@@ -51,8 +51,8 @@ impl Json {
             Self::Text(text) => write_text(text, out),
             Self::Array(items) => {
                 out.push(b'[');
-                for (place, item) in items.iter().enumerate() {
-                    if place > 0 {
+                for (position, item) in items.iter().enumerate() {
+                    if position > 0 {
                         out.push(b',');
                     }
                     item.write(out);
@@ -61,8 +61,8 @@ impl Json {
             }
             Self::Object(members) => {
                 out.push(b'{');
-                for (place, (name, value)) in members.iter().enumerate() {
-                    if place > 0 {
+                for (position, (name, value)) in members.iter().enumerate() {
+                    if position > 0 {
                         out.push(b',');
                     }
                     write_text(name, out);
@@ -136,9 +136,9 @@ impl Json {
                 a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.means(b))
             }
             (Self::Object(a), Self::Object(b)) => {
-                let same = |places: &BTreeMap<&String, &Self>| {
+                let same = |positions: &BTreeMap<&String, &Self>| {
                     a.iter().all(|(name, value)| {
-                        places.get(name).is_some_and(|known| known.means(value))
+                        positions.get(name).is_some_and(|known| known.means(value))
                     })
                 };
                 a.len() == b.len() && same(&b.iter().map(|(name, value)| (name, value)).collect())
@@ -218,17 +218,17 @@ impl Reader<'_> {
             Some(b'[') => self.array(depth),
             Some(b'"') => Ok(Json::Text(self.string()?)),
             Some(b'-' | b'0'..=b'9') => self.number(),
-            Some(b't') => self.word("true", Json::Bool(true)),
-            Some(b'f') => self.word("false", Json::Bool(false)),
-            Some(b'n') => self.word("null", Json::Null),
+            Some(b't') => self.literal("true", Json::Bool(true)),
+            Some(b'f') => self.literal("false", Json::Bool(false)),
+            Some(b'n') => self.literal("null", Json::Null),
             _ => Err(self.wrong("no value")),
         }
     }
 
-    fn word(&mut self, word: &str, value: Json) -> Result<Json, JsonError> {
+    fn literal(&mut self, literal: &str, value: Json) -> Result<Json, JsonError> {
         let rest = self.text.get(self.at..).unwrap_or_default();
-        if rest.starts_with(word.as_bytes()) {
-            self.at += word.len();
+        if rest.starts_with(literal.as_bytes()) {
+            self.at += literal.len();
             Ok(value)
         } else {
             Err(self.wrong("no value"))
@@ -257,7 +257,7 @@ impl Reader<'_> {
     fn object(&mut self, depth: usize) -> Result<Json, JsonError> {
         self.at += 1;
         // A map by name keeps the time from growing with the square of the number of members.
-        let mut places = BTreeMap::new();
+        let mut positions = BTreeMap::new();
         let mut members: Vec<(String, Json)> = Vec::new();
         self.space();
         if self.pass(b'}') {
@@ -271,10 +271,10 @@ impl Reader<'_> {
                 return Err(self.wrong("no : after a name"));
             }
             let value = self.value(depth + 1)?;
-            match places.get(&name).and_then(|place: &usize| members.get_mut(*place)) {
+            match positions.get(&name).and_then(|position: &usize| members.get_mut(*position)) {
                 Some((_, known)) => *known = value,
                 None => {
-                    places.insert(name.clone(), members.len());
+                    positions.insert(name.clone(), members.len());
                     members.push((name, value));
                 }
             }

@@ -54,10 +54,10 @@ mod tests {
 
     #[test]
     fn a_lock_reads_back_as_written() {
-        let place = |token| LockPlace { lease: LeaseId(9), token, owner: "ä".to_owned() };
-        let row = LockRow { queue: vec![place(3), place(4)] };
+        let entry = |token| LockPlace { lease: LeaseId(9), token, owner: "ä".to_owned() };
+        let row = LockRow { queue: vec![entry(3), entry(4)] };
         assert_eq!(LockRow::decode(&row.encode()), Ok(row.clone()));
-        assert_eq!(row.holder().map(|place| place.token), Some(3));
+        assert_eq!(row.holder().map(|entry| entry.token), Some(3));
     }
 
     proptest! {

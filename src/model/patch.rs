@@ -112,8 +112,11 @@ fn merge(target: &mut Json, patch: Json) {
     }
     let Json::Object(members) = target else { return };
     // A map by name keeps the time for large objects from growing with the product of their sizes.
-    let mut changes: BTreeMap<String, (usize, Json)> =
-        changes.into_iter().enumerate().map(|(place, (name, to))| (name, (place, to))).collect();
+    let mut changes: BTreeMap<String, (usize, Json)> = changes
+        .into_iter()
+        .enumerate()
+        .map(|(position, (name, to))| (name, (position, to)))
+        .collect();
     members.retain_mut(|(name, known)| match changes.remove(name) {
         None => true,
         Some((_, Json::Null)) => false,
@@ -123,7 +126,7 @@ fn merge(target: &mut Json, patch: Json) {
         }
     });
     let mut more: Vec<_> = changes.into_iter().filter(|(_, (_, to))| *to != Json::Null).collect();
-    more.sort_unstable_by_key(|(_, (place, _))| *place);
+    more.sort_unstable_by_key(|(_, (position, _))| *position);
     members.extend(more.into_iter().map(|(name, (_, change))| {
         let mut made = Json::Null;
         merge(&mut made, change);
@@ -148,10 +151,10 @@ impl PatchState<'_> {
         if steps.len() > PATCH_STEPS_MAX {
             return Err(invalid(format!("a JSON patch has at most {PATCH_STEPS_MAX} steps")));
         }
-        for (place, step) in steps.iter().enumerate() {
-            self.step(step).map_err(|denial| match denial {
+        for (position, step) in steps.iter().enumerate() {
+            self.step(step).map_err(|rejection| match rejection {
                 WriteRejection::Patch { fault, reason } => {
-                    WriteRejection::Patch { fault, reason: format!("step {place}: {reason}") }
+                    WriteRejection::Patch { fault, reason: format!("step {position}: {reason}") }
                 }
                 other => other,
             })?;
@@ -223,19 +226,19 @@ impl PatchState<'_> {
         };
         match find_mut(&mut self.document, parent, self.budget)? {
             Json::Object(members) => {
-                let place = self.budget.place_of(members, last)?;
-                match place.and_then(|place| members.get_mut(place)) {
+                let position = self.budget.position_of(members, last)?;
+                match position.and_then(|position| members.get_mut(position)) {
                     Some((_, known)) => *known = value,
                     None => members.push(((**last).to_owned(), value)),
                 }
             }
             Json::Array(items) => {
-                let place = if last == "-" { items.len() } else { place(last)? };
-                if place > items.len() {
+                let position = if last == "-" { items.len() } else { parse_index(last)? };
+                if position > items.len() {
                     return Err(missing());
                 }
-                self.budget.spend(items.len() - place)?;
-                items.insert(place, value);
+                self.budget.spend(items.len() - position)?;
+                items.insert(position, value);
             }
             _ => return Err(missing()),
         }
@@ -248,17 +251,17 @@ impl PatchState<'_> {
         };
         match find_mut(&mut self.document, parent, self.budget)? {
             Json::Object(members) => {
-                let place = self.budget.place_of(members, last)?.ok_or_else(missing)?;
-                self.budget.spend(members.len() - place)?;
-                Ok(members.remove(place).1)
+                let position = self.budget.position_of(members, last)?.ok_or_else(missing)?;
+                self.budget.spend(members.len() - position)?;
+                Ok(members.remove(position).1)
             }
             Json::Array(items) => {
-                let place = place(last)?;
-                if place >= items.len() {
+                let position = parse_index(last)?;
+                if position >= items.len() {
                     return Err(missing());
                 }
-                self.budget.spend(items.len() - place)?;
-                Ok(items.remove(place))
+                self.budget.spend(items.len() - position)?;
+                Ok(items.remove(position))
             }
             _ => Err(missing()),
         }
@@ -290,7 +293,7 @@ fn pointer(text: &str) -> Result<Vec<Cow<'_, str>>, WriteRejection> {
 }
 
 /// Parses an array index: digits without leading zeros.
-fn place(part: &str) -> Result<usize, WriteRejection> {
+fn parse_index(part: &str) -> Result<usize, WriteRejection> {
     let digits = part.bytes().all(|byte| byte.is_ascii_digit());
     let plain = digits && (part == "0" || !part.starts_with('0'));
     part.parse().ok().filter(|_| plain).ok_or_else(missing)
@@ -305,10 +308,10 @@ fn find<'a>(
     for part in path {
         at = match at {
             Json::Object(members) => budget
-                .place_of(members, part)?
-                .and_then(|place| members.get(place))
+                .position_of(members, part)?
+                .and_then(|position| members.get(position))
                 .map(|(_, value)| value),
-            Json::Array(items) => items.get(place(part)?),
+            Json::Array(items) => items.get(parse_index(part)?),
             _ => None,
         }
         .ok_or_else(missing)?;
@@ -325,10 +328,10 @@ fn find_mut<'a>(
     for part in path {
         at = match at {
             Json::Object(members) => budget
-                .place_of(members, part)?
-                .and_then(|place| members.get_mut(place))
+                .position_of(members, part)?
+                .and_then(|position| members.get_mut(position))
                 .map(|(_, value)| value),
-            Json::Array(items) => items.get_mut(place(part)?),
+            Json::Array(items) => items.get_mut(parse_index(part)?),
             _ => None,
         }
         .ok_or_else(missing)?;

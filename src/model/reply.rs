@@ -203,13 +203,13 @@ enum Wire<B> {
     Owned,
     NotOwner { epoch: u64 },
     Catalog(B),
-    Nothing,
+    None,
     Key(KeyReply<B>),
     Many(Vec<KeyReply<B>>),
     Txn(TxnReply<B>),
     Lease(LeaseReply),
     Lock(LockReply),
-    Tended(MaintenanceReply),
+    Maintenance(MaintenanceReply),
     OnceMismatch,
     // Nested replies are encoded as bytes, so that decoding never recurses more than once.
     Replayed { index: u64, reply: B },
@@ -224,13 +224,13 @@ impl Reply {
             Self::Owned => Wire::Owned,
             Self::NotOwner { epoch } => Wire::NotOwner { epoch: *epoch },
             Self::Catalog(bytes) => Wire::Catalog(bytes.clone()),
-            Self::None => Wire::Nothing,
+            Self::None => Wire::None,
             Self::Key(reply) => Wire::Key(reply.clone()),
             Self::Many(replies) => Wire::Many(replies.clone()),
             Self::Txn(reply) => Wire::Txn(reply.clone()),
             Self::Lease(reply) => Wire::Lease(reply.clone()),
             Self::Lock(reply) => Wire::Lock(reply.clone()),
-            Self::Maintenance(reply) => Wire::Tended(*reply),
+            Self::Maintenance(reply) => Wire::Maintenance(*reply),
             Self::OnceMismatch => Wire::OnceMismatch,
             Self::Replayed { index, reply } => {
                 Wire::Replayed { index: *index, reply: reply.encode() }
@@ -256,7 +256,7 @@ impl Reply {
             Wire::Owned => Self::Owned,
             Wire::NotOwner { epoch } => Self::NotOwner { epoch },
             Wire::Catalog(catalog) => Self::Catalog(catalog.share(bytes)),
-            Wire::Nothing => Self::None,
+            Wire::None => Self::None,
             Wire::Key(reply) => Self::Key(reply.share(bytes)),
             Wire::Many(replies) => Self::Many(replies.share(bytes)),
             Wire::Txn(reply) => Self::Txn(TxnReply {
@@ -268,7 +268,7 @@ impl Reply {
             }),
             Wire::Lease(reply) => Self::Lease(reply),
             Wire::Lock(reply) => Self::Lock(reply),
-            Wire::Tended(reply) => Self::Maintenance(reply),
+            Wire::Maintenance(reply) => Self::Maintenance(reply),
             Wire::OnceMismatch => Self::OnceMismatch,
             Wire::Replayed { .. } => {
                 let reason = "a replayed reply within another".to_owned();
@@ -292,10 +292,10 @@ impl Wire<Bytes> {
             Self::Txn(reply) => all(&reply.results),
             Self::Owned
             | Self::NotOwner { .. }
-            | Self::Nothing
+            | Self::None
             | Self::Lease(_)
             | Self::Lock(_)
-            | Self::Tended(_)
+            | Self::Maintenance(_)
             | Self::OnceMismatch => 0,
         }
     }
@@ -334,7 +334,7 @@ impl IntoShared for KeyReply<&[u8]> {
             Self::PreconditionFailed { row_at, revision } => {
                 KeyReply::PreconditionFailed { row_at, revision }
             }
-            Self::Rejected(denial) => KeyReply::Rejected(denial),
+            Self::Rejected(rejection) => KeyReply::Rejected(rejection),
         }
     }
 }

@@ -190,7 +190,7 @@ pub fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_panic_stops_the_node_and_says_which_task() {
         let tasks = Tasks::default();
         tasks.spawn("failing", async { panic!("boom {}", 7) });
@@ -208,7 +208,7 @@ mod tests {
         assert_eq!(tasks.blocking(|| 3).await, 3);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn stop_phases_include_only_earlier_ones() {
         let tasks = Tasks::default();
         tasks.end_waits();
@@ -223,7 +223,7 @@ mod tests {
         assert!(other.are_waits_ended());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn inline_tasks_block_on_the_calling_thread() {
         let here = std::thread::current().id();
         let there = Tasks::inline().blocking(move || std::thread::current().id()).await;

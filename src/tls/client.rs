@@ -160,7 +160,7 @@ fn configure(files: &ClientFiles, versions: [Option<FileVersion>; 3]) -> Result<
     let certificate = match (&files.certificate, &files.key) {
         (Some(path), Some(key_path)) => {
             let (contents, key) = (Contents::read(path)?, Contents::read(key_path)?);
-            Some(Arc::new(contents.certified(path, (&key, key_path))?))
+            Some(Arc::new(contents.certified(path, &key, key_path)?))
         }
         _ => None,
     };

@@ -200,7 +200,7 @@ impl CertificateDirectory {
         let (certificate, key) = (read(&self.authority())?, read(&self.authority_key())?);
         // A certificate that another key has signed would be refused by every node.
         let files = (Contents::from(&*certificate), Contents::from(&*key));
-        files.0.certified(&self.authority(), (&files.1, &self.authority_key()))?;
+        files.0.certified(&self.authority(), &files.1, &self.authority_key())?;
         let key = KeyPair::from_pem(&key).map_err(|error| self.unsigned(&error))?;
         let authority =
             Issuer::from_ca_cert_pem(&certificate, key).map_err(|error| self.unsigned(&error))?;

@@ -66,7 +66,8 @@ impl Contents {
     pub(super) fn certified(
         &self,
         path: &Path,
-        (key, key_path): (&Self, &Path),
+        key: &Self,
+        key_path: &Path,
     ) -> Result<CertifiedKey, TlsError> {
         let chain = self.certificates(path)?;
         let found = PrivateKeyDer::from_pem_slice(&key.0).map_err(|_why| TlsError::Pem {

@@ -67,6 +67,12 @@ struct Configurations {
     ends: u64,
 }
 
+/// The state of the files that the node uses.
+struct Loaded {
+    contents: AllContents,
+    configurations: Configurations,
+}
+
 /// The certificates of a node. Cheap to clone; all clones use new files at the same time.
 #[derive(Clone, Debug)]
 pub struct NodeTls(Arc<Inner>);
@@ -74,7 +80,7 @@ pub struct NodeTls(Arc<Inner>);
 struct Inner {
     node: NodeId,
     files: NodeFiles,
-    current: RwLock<(AllContents, Configurations)>,
+    current: RwLock<Loaded>,
     /// When the present certificate ends, in seconds since the Unix epoch.
     end: Gauge,
 }
@@ -98,7 +104,7 @@ impl NodeTls {
         let configurations = configure(&contents, &files, node, clock)?;
         let end = Gauge::default();
         end.set(configurations.ends.try_into().unwrap_or(i64::MAX));
-        let current = RwLock::new((contents, configurations));
+        let current = RwLock::new(Loaded { contents, configurations });
         Ok(Self(Arc::new(Inner { node, files, current, end })))
     }
 
@@ -112,19 +118,19 @@ impl NodeTls {
 
     /// Returns when the certificate ends, in milliseconds since 1970.
     pub fn ends_ms(&self) -> u64 {
-        self.0.current.read().1.ends.saturating_mul(1_000)
+        self.0.current.read().configurations.ends.saturating_mul(1_000)
     }
 
     /// Returns the configuration for connections that others make to this node. It offers HTTP/2
     /// and HTTP/1.1. Clients may have a certificate, which is verified.
     pub fn server(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.0.current.read().1.server)
+        Arc::clone(&self.0.current.read().configurations.server)
     }
 
     /// Returns the configuration for connections to other nodes. Use [`node_name`] of the other node
     /// as the name of the server.
     pub fn peer(&self) -> Arc<ClientConfig> {
-        Arc::clone(&self.0.current.read().1.peer)
+        Arc::clone(&self.0.current.read().configurations.peer)
     }
 
     /// Reads the files again and again, until the node stops, and uses them when they have changed.
@@ -148,13 +154,13 @@ impl NodeTls {
         let Inner { node, files, current, end } = &*self.0;
         let contents =
             AllContents::read(files).map_err(|error| UnfitFiles { contents: None, error })?;
-        if current.read().0 == contents {
+        if current.read().contents == contents {
             return Ok(false);
         }
         match configure(&contents, files, *node, clock) {
             Ok(configurations) => {
                 end.set(configurations.ends.try_into().unwrap_or(i64::MAX));
-                *current.write() = (contents, configurations);
+                *current.write() = Loaded { contents, configurations };
                 Ok(true)
             }
             Err(error) => Err(UnfitFiles { contents: Some(Box::new(contents)), error }),
@@ -206,7 +212,7 @@ impl Follower {
     }
 
     fn warn_of_end(&mut self, tls: &NodeTls, clock: &dyn Clock) {
-        let left = tls.0.current.read().1.ends.saturating_sub(clock.wall_ms() / 1_000);
+        let left = tls.0.current.read().configurations.ends.saturating_sub(clock.wall_ms() / 1_000);
         let now = clock.now();
         let is_due = self.warned_at.is_none_or(|at| now.since(at) >= CERTIFICATE_WARN_EVERY);
         if Duration::from_secs(left) < CERTIFICATE_WARN_BEFORE && is_due {
@@ -224,8 +230,8 @@ fn configure(
     clock: &dyn Clock,
 ) -> Result<Configurations, TlsError> {
     let roots = Arc::new(contents.authority.authorities(&files.authority)?);
-    let key = (&contents.key, files.key.as_path());
-    let certified = contents.certificate.certified(&files.certificate, key)?;
+    let certified =
+        contents.certificate.certified(&files.certificate, &contents.key, &files.key)?;
     let unfit =
         |reason| TlsError::Unfit { certificate: files.certificate.clone(), reason, node: node.0 };
     let now = UnixTime::since_unix_epoch(Duration::from_millis(clock.wall_ms()));

@@ -58,7 +58,7 @@ async fn connect(
     accepted
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn certificates_identify_nodes_and_users() {
     let root = tempfile::tempdir().unwrap();
     let (directory, one) = node(root.path(), 1);
@@ -86,7 +86,7 @@ async fn certificates_identify_nodes_and_users() {
     connect(&other, two.peer(), node_name(NodeId(1))).await.unwrap_err();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn new_files_are_used_once_complete_and_valid() {
     let (root, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (directory, files) = node(root.path(), 1);
@@ -154,7 +154,7 @@ fn certificates_that_peers_refuse_are_not_loaded() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_uses_exchanged_files_for_new_connections() {
     let (root, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (old, files) = node(root.path(), 1);

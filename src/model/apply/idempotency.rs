@@ -41,7 +41,7 @@ struct IdempotencyOrder {
 }
 
 const WHAT: &str = "idempotency record";
-const WHAT_PLACE: &str = "index of an idempotency record";
+const WHAT_ORDER: &str = "index of an idempotency record";
 
 /// Returns the stored result of a request, or the rejection of its idempotency key. Returns `None`
 /// for a request that has to be applied.
@@ -49,15 +49,20 @@ const WHAT_PLACE: &str = "index of an idempotency record";
 /// # Errors
 ///
 /// When the rows cannot be read.
-pub fn lookup(view: &dyn View, once: &ScopedIdempotencyKey) -> Result<Option<Reply>, ApplyError> {
-    if once.key.is_empty() || once.key.len() > IDEMPOTENCY_KEY_BYTES_MAX {
+pub fn lookup(
+    view: &dyn View,
+    idempotency_key: &ScopedIdempotencyKey,
+) -> Result<Option<Reply>, ApplyError> {
+    if idempotency_key.key.is_empty() || idempotency_key.key.len() > IDEMPOTENCY_KEY_BYTES_MAX {
         let limit = u64::try_from(IDEMPOTENCY_KEY_BYTES_MAX).unwrap_or(u64::MAX);
-        let denial = WriteRejection::TooLong { what: BoundedField::OnceKey, limit };
-        return Ok(Some(Reply::Key(KeyReply::Rejected(denial))));
+        let rejection = WriteRejection::TooLong { what: BoundedField::OnceKey, limit };
+        return Ok(Some(Reply::Key(KeyReply::Rejected(rejection))));
     }
-    let Some(bytes) = view.get(&once_key(once.space, &once.key))? else { return Ok(None) };
+    let Some(bytes) = view.get(&once_key(idempotency_key.space, &idempotency_key.key))? else {
+        return Ok(None);
+    };
     let (record, reply) = codec::open::<IdempotencyRecord>(WHAT, &bytes)?;
-    if record.fingerprint != once.fingerprint {
+    if record.fingerprint != idempotency_key.fingerprint {
         return Ok(Some(Reply::OnceMismatch));
     }
     let reply = Box::new(Reply::decode(&reply)?);
@@ -74,33 +79,36 @@ pub fn store(
     metadata: &mut MetadataCache,
     view: &dyn View,
     index: u64,
-    once: &ScopedIdempotencyKey,
+    idempotency_key: &ScopedIdempotencyKey,
     reply: Reply,
 ) -> Result<Outcome, ApplyError> {
-    let mut draft = EntryWriteBatch::new(metadata, view, index, 0);
-    retain(&mut draft, once, &reply)?;
-    Ok(draft.finish(reply))
+    let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
+    retain(&mut batch, idempotency_key, &reply)?;
+    Ok(batch.finish(reply))
 }
 
 /// Stores a result in the log entry that produced it.
 pub(super) fn retain(
-    draft: &mut EntryWriteBatch<'_>,
-    once: &ScopedIdempotencyKey,
+    batch: &mut EntryWriteBatch<'_>,
+    idempotency_key: &ScopedIdempotencyKey,
     reply: &Reply,
 ) -> Result<(), ApplyError> {
-    let index = draft.index;
-    let record = IdempotencyRecord { index, fingerprint: once.fingerprint };
-    let row_key = once_key(once.space, &once.key);
+    let index = batch.index;
+    let record = IdempotencyRecord { index, fingerprint: idempotency_key.fingerprint };
+    let row_key = once_key(idempotency_key.space, &idempotency_key.key);
     let row = codec::seal(&record, &[&reply.encode()]);
     let bytes = bytes_of(&row_key, &row);
-    let place = codec::seal(&IdempotencyOrder { space: once.space, bytes }, &[&once.key]);
-    draft.put(row_key, Some(row));
-    draft.put(once_at_key(index), Some(place));
-    let mut totals = draft.totals()?;
+    let order = codec::seal(
+        &IdempotencyOrder { space: idempotency_key.space, bytes },
+        &[&idempotency_key.key],
+    );
+    batch.put(row_key, Some(row));
+    batch.put(once_at_key(index), Some(order));
+    let mut totals = batch.totals()?;
     totals.once_records += 1;
     totals.once_bytes += bytes;
-    draft.set_totals(totals);
-    evict_oldest(draft)
+    batch.set_totals(totals);
+    evict_oldest(batch)
 }
 
 fn bytes_of(row_key: &Bytes, row: &Bytes) -> u64 {
@@ -109,7 +117,7 @@ fn bytes_of(row_key: &Bytes, row: &Bytes) -> u64 {
 
 /// Removes the oldest records when there are too many: some more than necessary, to scan less
 /// often.
-fn evict_oldest(draft: &mut EntryWriteBatch<'_>) -> Result<(), ApplyError> {
+fn evict_oldest(batch: &mut EntryWriteBatch<'_>) -> Result<(), ApplyError> {
     let over = |totals: &GroupTotals| {
         totals.once_records > IDEMPOTENCY_RECORDS_MAX || totals.once_bytes > IDEMPOTENCY_BYTES_MAX
     };
@@ -117,9 +125,9 @@ fn evict_oldest(draft: &mut EntryWriteBatch<'_>) -> Result<(), ApplyError> {
         totals.once_records > IDEMPOTENCY_RECORDS_MAX - IDEMPOTENCY_RECORDS_MAX / 64
             || totals.once_bytes > IDEMPOTENCY_BYTES_MAX - IDEMPOTENCY_BYTES_MAX / 64
     };
-    if over(&draft.totals()?) {
+    if over(&batch.totals()?) {
         // The new record is not visible yet, so the newest one always stays.
-        forget(draft, u64::MAX, spare)?;
+        forget(batch, u64::MAX, spare)?;
     }
     Ok(())
 }
@@ -127,32 +135,32 @@ fn evict_oldest(draft: &mut EntryWriteBatch<'_>) -> Result<(), ApplyError> {
 /// Removes the oldest records up to a log index while `wanted`. Returns how many were removed, and
 /// whether more are left.
 pub(super) fn forget(
-    draft: &mut EntryWriteBatch<'_>,
+    batch: &mut EntryWriteBatch<'_>,
     up_to: u64,
     wanted: impl Fn(&GroupTotals) -> bool,
 ) -> Result<(u64, bool), ApplyError> {
-    let mut totals = draft.totals()?;
+    let mut totals = batch.totals()?;
     if up_to <= totals.once_forgotten {
         return Ok((0, false));
     }
     // Rows that were removed may still slow down a scan: begin after them.
     let from = once_at_key(totals.once_forgotten.saturating_add(1));
     let to = up_to.checked_add(1).map_or_else(|| kind_rows(ONCE_AT).1, once_at_key);
-    let rows = draft.view.scan(&from, &to, IDEMPOTENCY_FORGET_AT_ONCE)?;
+    let rows = batch.view.scan(&from, &to, IDEMPOTENCY_FORGET_AT_ONCE)?;
     let more = rows.len() == IDEMPOTENCY_FORGET_AT_ONCE;
     let (mut forgotten, mut all) = (0, !more);
-    for (at_key, place) in rows {
+    for (at_key, order) in rows {
         if !wanted(&totals) {
             all = false;
             break;
         }
-        let (place, key) = codec::open::<IdempotencyOrder>(WHAT_PLACE, &place)?;
+        let (order, key) = codec::open::<IdempotencyOrder>(WHAT_ORDER, &order)?;
         // The records of a deleted namespace are removed with it.
-        if draft.get(&at_key)?.is_some() {
-            draft.put(once_key(place.space, &key), None);
-            draft.put(at_key.clone(), None);
+        if batch.get(&at_key)?.is_some() {
+            batch.put(once_key(order.space, &key), None);
+            batch.put(at_key.clone(), None);
             totals.once_records = totals.once_records.saturating_sub(1);
-            totals.once_bytes = totals.once_bytes.saturating_sub(place.bytes);
+            totals.once_bytes = totals.once_bytes.saturating_sub(order.bytes);
             forgotten += 1;
         }
         totals.once_forgotten = split_once_at_key(&at_key).unwrap_or(totals.once_forgotten);
@@ -160,26 +168,26 @@ pub(super) fn forget(
     if all {
         // Records that were removed with their namespace left no row to derive the index from. The
         // record of this entry is not stored yet.
-        let known = up_to.min(draft.index.saturating_sub(1));
+        let known = up_to.min(batch.index.saturating_sub(1));
         totals.once_forgotten = totals.once_forgotten.max(known);
     }
-    draft.set_totals(totals);
+    batch.set_totals(totals);
     Ok((forgotten, more))
 }
 
 /// Removes an idempotency record as a row of a deleted namespace.
 pub(super) fn purge(
-    draft: &mut EntryWriteBatch<'_>,
+    batch: &mut EntryWriteBatch<'_>,
     row_key: Bytes,
     row: &Bytes,
 ) -> Result<(), ApplyError> {
     let (record, _) = codec::open::<IdempotencyRecord>(WHAT, row)?;
-    let mut totals = draft.totals()?;
+    let mut totals = batch.totals()?;
     totals.once_records = totals.once_records.saturating_sub(1);
     totals.once_bytes = totals.once_bytes.saturating_sub(bytes_of(&row_key, row));
-    draft.set_totals(totals);
-    draft.put(row_key, None);
-    draft.put(once_at_key(record.index), None);
+    batch.set_totals(totals);
+    batch.put(row_key, None);
+    batch.put(once_at_key(record.index), None);
     Ok(())
 }
 

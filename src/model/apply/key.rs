@@ -36,60 +36,62 @@ impl ExistingKey {
 
 /// Writes a key with a revision of its own.
 pub(super) fn write_one(
-    draft: &mut EntryWriteBatch<'_>,
+    batch: &mut EntryWriteBatch<'_>,
     space: &NamespaceSpec,
-    asked: &KeyOp,
+    key_op: &KeyOp,
 ) -> Result<KeyReply, ApplyError> {
-    let revision = draft.next_revision(space)?;
-    write(draft, space, asked, revision)
+    let revision = batch.next_revision(space)?;
+    write(batch, space, key_op, revision)
 }
 
 /// Writes a key as part of the change with this `revision`.
 pub(super) fn write(
-    draft: &mut EntryWriteBatch<'_>,
+    batch: &mut EntryWriteBatch<'_>,
     space: &NamespaceSpec,
-    asked: &KeyOp,
+    key_op: &KeyOp,
     revision: u64,
 ) -> Result<KeyReply, ApplyError> {
-    if let Err(denial) = check_length(BoundedField::Key, asked.key.len(), KEY_BYTES_MAX) {
-        return Ok(KeyReply::Rejected(denial));
+    if let Err(rejection) = check_length(BoundedField::Key, key_op.key.len(), KEY_BYTES_MAX) {
+        return Ok(KeyReply::Rejected(rejection));
     }
-    let row_key = data_key(space.id, &asked.key);
-    if draft.is_changed(&row_key) {
+    let row_key = data_key(space.id, &key_op.key);
+    if batch.is_changed(&row_key) {
         return Ok(KeyReply::Rejected(WriteRejection::DuplicateKey));
     }
-    let before = read(draft, &row_key)?;
-    let found = ExistingKey { row_key, before };
-    let late =
-        planted::active(Bug::CasOldValue) && held_lately(&asked.require, found.row(), draft.index);
-    if !late && !check_precondition(&asked.require, found.row()) {
+    let before = read(batch, &row_key)?;
+    let existing = ExistingKey { row_key, before };
+    let late = planted::active(Bug::CasOldValue)
+        && matched_recently(&key_op.require, existing.row(), batch.index);
+    if !late && !check_precondition(&key_op.require, existing.row()) {
         let (row_at, revision) =
-            (found.row().map(|r| r.write_index), found.row().map(|r| r.revision));
+            (existing.row().map(|r| r.write_index), existing.row().map(|r| r.revision));
         return Ok(KeyReply::PreconditionFailed { row_at, revision });
     }
-    match &asked.op {
-        WriteOp::Delete => delete(draft, space, asked, found, revision),
+    match &key_op.op {
+        WriteOp::Delete => delete(batch, space, key_op, existing, revision),
         WriteOp::Put { value, content_type, attach } => {
             let length = content_type.as_ref().map_or(0, String::len);
-            if let Err(denial) =
+            if let Err(rejection) =
                 check_length(BoundedField::ContentType, length, CONTENT_TYPE_BYTES_MAX)
             {
-                return Ok(KeyReply::Rejected(denial));
+                return Ok(KeyReply::Rejected(rejection));
             }
-            let next = NewValue { value: value.clone(), content_type: content_type.clone() };
-            set(draft, space, asked, found, (revision, next, Some(*attach)))
+            let (value, content_type) = (value.clone(), content_type.clone());
+            let next = NewValue { value, content_type, expiry: Some(*attach) };
+            set(batch, space, key_op, existing, revision, next)
         }
         WriteOp::Patch { patch } => {
-            let old = found.row().map(|row| &row.value);
-            let value = match patch::apply(patch, old, space.value_bytes_max, &mut draft.patching) {
+            let old = existing.row().map(|row| &row.value);
+            let value = match patch::apply(patch, old, space.value_bytes_max, &mut batch.patching) {
                 Ok(value) => value,
-                Err(denial) => return Ok(KeyReply::Rejected(denial)),
+                Err(rejection) => return Ok(KeyReply::Rejected(rejection)),
             };
-            let content_type = match found.row() {
+            let content_type = match existing.row() {
                 Some(row) => row.content_type.clone(),
                 None => default_content_type(patch),
             };
-            set(draft, space, asked, found, (revision, NewValue { value, content_type }, None))
+            let next = NewValue { value, content_type, expiry: None };
+            set(batch, space, key_op, existing, revision, next)
         }
     }
 }
@@ -98,20 +100,22 @@ pub(super) fn write(
 struct NewValue {
     value: Bytes,
     content_type: Option<String>,
+    /// `None` keeps the lease of the key.
+    expiry: Option<KeyExpiry>,
 }
 
 /// Reads a data row, and returns it as stored and as decoded.
 pub(super) fn read(
-    draft: &EntryWriteBatch<'_>,
+    batch: &EntryWriteBatch<'_>,
     row_key: &Bytes,
 ) -> Result<Option<(Bytes, Row)>, ApplyError> {
-    let Some(bytes) = draft.get(row_key)? else { return Ok(None) };
+    let Some(bytes) = batch.get(row_key)? else { return Ok(None) };
     let row = Row::decode(&bytes)?;
-    if row.write_index >= draft.index
-        && !draft.is_changed(row_key)
+    if row.write_index >= batch.index
+        && !batch.is_changed(row_key)
         && !planted::active(Bug::ApplyTwice)
     {
-        return Err(ApplyError::OutOfOrder { index: draft.index, at: row.write_index });
+        return Err(ApplyError::OutOfOrder { index: batch.index, at: row.write_index });
     }
     Ok(Some((bytes, row)))
 }
@@ -126,11 +130,11 @@ pub(super) fn check_length(
     if length > limit { Err(WriteRejection::TooLong { what, limit: limit_bytes }) } else { Ok(()) }
 }
 
-fn check_precondition(require: &Precondition, row: Option<&Row>) -> bool {
+fn check_precondition(precondition: &Precondition, row: Option<&Row>) -> bool {
     let is_one = |tags: &[WriteIndex]| {
         row.is_some_and(|row| tags.iter().any(|tag| tag.0 == row.write_index))
     };
-    match require {
+    match precondition {
         Precondition::None => true,
         Precondition::Exists => row.is_some(),
         Precondition::Missing => row.is_none(),
@@ -140,8 +144,8 @@ fn check_precondition(require: &Precondition, row: Option<&Row>) -> bool {
 }
 
 /// Returns whether the condition may have held a moment ago.
-fn held_lately(require: &Precondition, row: Option<&Row>, index: u64) -> bool {
-    let Precondition::Any(tags) = require else { return false };
+fn matched_recently(precondition: &Precondition, row: Option<&Row>, index: u64) -> bool {
+    let Precondition::Any(tags) = precondition else { return false };
     row.is_some_and(|row| {
         row.write_index + 64 > index && tags.iter().any(|tag| tag.0 < row.write_index)
     })
@@ -156,82 +160,83 @@ fn default_content_type(patch: &Patch) -> Option<String> {
 }
 
 fn delete(
-    draft: &mut EntryWriteBatch<'_>,
+    batch: &mut EntryWriteBatch<'_>,
     space: &NamespaceSpec,
-    asked: &KeyOp,
-    found: ExistingKey,
+    key_op: &KeyOp,
+    existing: ExistingKey,
     revision: u64,
 ) -> Result<KeyReply, ApplyError> {
-    let at = draft.index;
-    let Some((bytes, row)) = found.before else {
-        let revision = draft.newest_revision(space)?;
+    let at = batch.index;
+    let Some((bytes, row)) = existing.before else {
+        let revision = batch.newest_revision(space)?;
         return Ok(KeyReply::Deleted { existed: false, at, revision, row: None });
     };
-    draft.remove_data((space.id, &asked.key), &found.row_key, &row)?;
+    batch.remove_data(space.id, &key_op.key, &existing.row_key, &row)?;
     if space.recorded {
-        draft.put_recorded(found.row_key, Some(bytes), None, NOTE_DELETE);
+        batch.put_recorded(existing.row_key, Some(bytes), None, NOTE_DELETE);
     } else {
-        draft.put(found.row_key, None);
+        batch.put(existing.row_key, None);
     }
     if space.ordered {
-        let mut usage = draft.usage(space.id)?;
+        let mut usage = batch.usage(space.id)?;
         usage.counter = revision;
-        draft.set_usage(space.id, usage);
+        batch.set_usage(space.id, usage);
     }
-    let row = (asked.give == ReturnRow::Before).then_some(row);
+    let row = (key_op.give == ReturnRow::Before).then_some(row);
     Ok(KeyReply::Deleted { existed: true, at, revision, row })
 }
 
-/// Sets a key's value. Without `attach` its lease stays.
+/// Sets a key's value.
 fn set(
-    draft: &mut EntryWriteBatch<'_>,
+    batch: &mut EntryWriteBatch<'_>,
     space: &NamespaceSpec,
-    asked: &KeyOp,
-    found: ExistingKey,
-    (revision, next, attach): (u64, NewValue, Option<KeyExpiry>),
+    key_op: &KeyOp,
+    existing: ExistingKey,
+    revision: u64,
+    next: NewValue,
 ) -> Result<KeyReply, ApplyError> {
-    let ExistingKey { row_key, before } = found;
+    let ExistingKey { row_key, before } = existing;
     let (before_bytes, before) = before.unzip();
     let held = before.as_ref().and_then(|row| row.lease);
-    if let Err(denial) = check_quota(draft, space, &asked.key, before.as_ref(), &next.value)? {
-        return Ok(KeyReply::Rejected(denial));
+    if let Err(rejection) = check_quota(batch, space, &key_op.key, before.as_ref(), &next.value)? {
+        return Ok(KeyReply::Rejected(rejection));
     }
-    let lease = match attach {
+    let lease = match next.expiry {
         None => held,
-        Some(attach) => match depend(draft, asked, attach, held)? {
-            Err(denial) => return Ok(KeyReply::Rejected(denial)),
+        Some(expiry) => match lease_change(batch, key_op, expiry, held)? {
+            Err(rejection) => return Ok(KeyReply::Rejected(rejection)),
             Ok(LeaseChange::AsBefore) => held,
-            Ok(LeaseChange::On(support)) => {
+            Ok(LeaseChange::On(reference)) => {
                 if let Some(held) = held {
-                    draft.detach(held, &row_key)?;
+                    batch.detach(held, &row_key)?;
                 }
-                support.map(|on| draft.attach(on, &row_key, space.ordered)).transpose()?
+                reference.map(|on| batch.attach(on, &row_key, space.ordered)).transpose()?
             }
         },
     };
-    let mut usage = draft.usage(space.id)?;
-    let old = before.as_ref().map_or(0, |row| cost(&asked.key, &row.value));
-    usage.bytes = usage.bytes.saturating_sub(old).saturating_add(cost(&asked.key, &next.value));
+    let mut usage = batch.usage(space.id)?;
+    let old = before.as_ref().map_or(0, |row| cost(&key_op.key, &row.value));
+    usage.bytes = usage.bytes.saturating_sub(old).saturating_add(cost(&key_op.key, &next.value));
     usage.keys += u64::from(before.is_none());
     usage.counter = if space.ordered { revision } else { 0 };
     let row = Row {
         created: before.as_ref().map_or(revision, |row| row.created),
-        write_index: draft.index,
+        write_index: batch.index,
         revision,
         version: before.as_ref().map_or(1, |row| row.version + 1),
-        modified_ms: draft.at_ms,
+        modified_ms: batch.at_ms,
         lease,
         content_type: next.content_type,
         value: next.value,
     };
     if space.recorded {
-        draft.put_recorded(row_key, before_bytes, Some(row.encode()), NOTE_PUT);
+        batch.put_recorded(row_key, before_bytes, Some(row.encode()), NOTE_PUT);
     } else {
-        draft.put(row_key, Some(row.encode()));
+        batch.put(row_key, Some(row.encode()));
     }
-    draft.set_usage(space.id, usage);
-    let (created, at) = (before.is_none(), draft.index);
-    Ok(match (&asked.op, asked.give) {
+    batch.set_usage(space.id, usage);
+    let (created, at) = (before.is_none(), batch.index);
+    Ok(match (&key_op.op, key_op.give) {
         (WriteOp::Patch { .. }, ReturnRow::Before) => {
             KeyReply::Patched { created, at, revision, row: before.unwrap_or(row) }
         }
@@ -248,27 +253,27 @@ enum LeaseChange {
     On(Option<LeaseReference>),
 }
 
-fn depend(
-    draft: &mut EntryWriteBatch<'_>,
-    asked: &KeyOp,
-    attach: KeyExpiry,
+fn lease_change(
+    batch: &mut EntryWriteBatch<'_>,
+    key_op: &KeyOp,
+    expiry: KeyExpiry,
     held: Option<LeaseId>,
 ) -> Result<Result<LeaseChange, WriteRejection>, ApplyError> {
-    Ok(match attach {
+    Ok(match expiry {
         KeyExpiry::None => Ok(LeaseChange::On(None)),
         // A single-key lease ends when its key is written again.
         KeyExpiry::Lease(id) if held == Some(id) && !id.is_own() => Ok(LeaseChange::AsBefore),
-        KeyExpiry::Lease(id) => draft.lease_reference(id)?.map(|on| LeaseChange::On(Some(on))),
+        KeyExpiry::Lease(id) => batch.lease_reference(id)?.map(|on| LeaseChange::On(Some(on))),
         KeyExpiry::Ttl(ttl_ms) => {
             let at_once = held.is_some_and(LeaseId::is_own);
-            draft.key_lease(asked.slot, ttl_ms, at_once)?.map(|on| LeaseChange::On(Some(on)))
+            batch.key_lease(key_op.slot, ttl_ms, at_once)?.map(|on| LeaseChange::On(Some(on)))
         }
     })
 }
 
 /// Checks the length of the new value, and the namespace's quota.
 fn check_quota(
-    draft: &mut EntryWriteBatch<'_>,
+    batch: &mut EntryWriteBatch<'_>,
     space: &NamespaceSpec,
     key: &[u8],
     before: Option<&Row>,
@@ -279,10 +284,10 @@ fn check_quota(
     }
     let old = before.map_or(0, |row| cost(key, &row.value));
     let new = cost(key, value);
-    let used = draft.usage(space.id)?.bytes;
-    let will = used.saturating_sub(old).saturating_add(new);
+    let used = batch.usage(space.id)?.bytes;
+    let after = used.saturating_sub(old).saturating_add(new);
     Ok(match space.quota {
-        Some(limit) if new > old && will > limit => Err(WriteRejection::Quota { used, limit }),
+        Some(limit) if new > old && after > limit => Err(WriteRejection::Quota { used, limit }),
         _ => Ok(()),
     })
 }

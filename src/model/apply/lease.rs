@@ -16,19 +16,19 @@ use crate::reply::LeaseReply;
 use crate::rows::{attached_rows, split_attached_key, split_data_key, split_lock_key};
 
 /// Applies an operation on a lease.
-pub(super) fn run(draft: &mut EntryWriteBatch<'_>, op: &LeaseOp) -> Result<LeaseReply, ApplyError> {
-    let at = draft.index;
+pub(super) fn run(batch: &mut EntryWriteBatch<'_>, op: &LeaseOp) -> Result<LeaseReply, ApplyError> {
+    let at = batch.index;
     match *op {
-        LeaseOp::Grant { id, ttl_ms } => grant(draft, id, ttl_ms),
-        LeaseOp::Renew { id } => Ok(match at_home(draft, id)? {
+        LeaseOp::Grant { id, ttl_ms } => grant(batch, id, ttl_ms),
+        LeaseOp::Renew { id } => Ok(match local_lease(batch, id)? {
             Some(row) => {
-                draft.set_lease(id, Some(LeaseRow { renewed: at, ..row }))?;
+                batch.set_lease(id, Some(LeaseRow { renewed: at, ..row }))?;
                 LeaseReply::Renewed { ttl_ms: row.ttl_ms, at }
             }
             None => LeaseReply::Missing,
         }),
-        LeaseOp::Revoke { id } => Ok(match at_home(draft, id)? {
-            Some(_) => LeaseReply::Revoked { keys: end(draft, id)?, at },
+        LeaseOp::Revoke { id } => Ok(match local_lease(batch, id)? {
+            Some(_) => LeaseReply::Revoked { keys: end(batch, id)?, at },
             None => LeaseReply::Missing,
         }),
     }
@@ -36,29 +36,29 @@ pub(super) fn run(draft: &mut EntryWriteBatch<'_>, op: &LeaseOp) -> Result<Lease
 
 /// Returns a lease that this group owns. The row of a remote lease does not tell whether it is
 /// alive.
-fn at_home(draft: &EntryWriteBatch<'_>, id: LeaseId) -> Result<Option<LeaseRow>, ApplyError> {
-    Ok(draft.lease(id)?.filter(|row| !row.remote))
+fn local_lease(batch: &EntryWriteBatch<'_>, id: LeaseId) -> Result<Option<LeaseRow>, ApplyError> {
+    Ok(batch.lease(id)?.filter(|row| !row.remote))
 }
 
 fn grant(
-    draft: &mut EntryWriteBatch<'_>,
+    batch: &mut EntryWriteBatch<'_>,
     id: LeaseId,
     ttl_ms: u64,
 ) -> Result<LeaseReply, ApplyError> {
-    let at = draft.index;
+    let at = batch.index;
     if ttl_ms == 0 || id.is_own() {
         let reason = "a lease lives longer than nothing, and its id is not of a key".to_owned();
         return Ok(LeaseReply::Denied(WriteRejection::Invalid { reason }));
     }
-    Ok(match draft.lease(id)? {
+    Ok(match batch.lease(id)? {
         Some(row) if row.ttl_ms == ttl_ms => LeaseReply::Granted { id, ttl_ms, at },
         Some(row) => LeaseReply::Denied(WriteRejection::LeaseExists { ttl_ms: row.ttl_ms }),
-        None => match draft.check_lease_limit()? {
-            Err(denial) => LeaseReply::Denied(denial),
+        None => match batch.check_lease_limit()? {
+            Err(rejection) => LeaseReply::Denied(rejection),
             Ok(()) => {
                 let (granted, renewed) = (at, at);
                 let row = LeaseRow { ttl_ms, granted, renewed, remote: false, keys: 0 };
-                draft.set_lease(id, Some(row))?;
+                batch.set_lease(id, Some(row))?;
                 LeaseReply::Granted { id, ttl_ms, at }
             }
         },
@@ -66,14 +66,14 @@ fn grant(
 }
 
 /// Ends a lease. Returns how many keys and lock queue places were removed with it.
-pub(super) fn end(draft: &mut EntryWriteBatch<'_>, id: LeaseId) -> Result<u64, ApplyError> {
+pub(super) fn end(batch: &mut EntryWriteBatch<'_>, id: LeaseId) -> Result<u64, ApplyError> {
     let (from, to) = attached_rows(id);
     let max = usize::try_from(LEASE_KEYS_MAX).unwrap_or(usize::MAX);
-    let rows = draft.view.scan(&from, &to, max)?;
+    let rows = batch.view.scan(&from, &to, max)?;
     let mut keys = 0;
     for (attached, ordered) in rows {
         // An earlier step of this entry may have removed it.
-        if draft.get(&attached)?.is_none() {
+        if batch.get(&attached)?.is_none() {
             continue;
         }
         let row_key = match split_attached_key(&attached) {
@@ -81,33 +81,33 @@ pub(super) fn end(draft: &mut EntryWriteBatch<'_>, id: LeaseId) -> Result<u64, A
             None => continue,
         };
         let ordered = codec::open_whole("attachment", &ordered)?;
-        end_one(draft, id, &row_key, ordered)?;
-        draft.put(attached, None);
+        end_one(batch, id, &row_key, ordered)?;
+        batch.put(attached, None);
         keys += 1;
     }
-    draft.set_lease(id, None)?;
+    batch.set_lease(id, None)?;
     Ok(keys)
 }
 
 fn end_one(
-    draft: &mut EntryWriteBatch<'_>,
+    batch: &mut EntryWriteBatch<'_>,
     id: LeaseId,
     row_key: &Bytes,
     ordered: bool,
 ) -> Result<(), ApplyError> {
     if let Some((namespace, name)) = split_lock_key(row_key) {
-        return lock::drop_places(draft, (namespace, name), id);
+        return lock::remove_lease(batch, namespace, name, id);
     }
     let Some((namespace, key)) = split_data_key(row_key) else { return Ok(()) };
-    let Some((bytes, row)) = key::read(draft, row_key)? else { return Ok(()) };
-    draft.remove_data((namespace, key), row_key, &row)?;
+    let Some((bytes, row)) = key::read(batch, row_key)? else { return Ok(()) };
+    batch.remove_data(namespace, key, row_key, &row)?;
     if ordered {
-        let mut usage = draft.usage(namespace)?;
+        let mut usage = batch.usage(namespace)?;
         usage.counter += 1;
-        draft.set_usage(namespace, usage);
+        batch.set_usage(namespace, usage);
     }
     // The row does not tell whether the namespace keeps a change history. If it does not, nothing
     // reads this record.
-    draft.put_recorded(row_key.clone(), Some(bytes), None, NOTE_EXPIRE);
+    batch.put_recorded(row_key.clone(), Some(bytes), None, NOTE_EXPIRE);
     Ok(())
 }

@@ -29,19 +29,19 @@ struct ExistingLock {
 }
 
 fn find(
-    draft: &EntryWriteBatch<'_>,
+    batch: &EntryWriteBatch<'_>,
     namespace: NamespaceId,
     name: &[u8],
 ) -> Result<ExistingLock, ApplyError> {
     let row_key = lock_key(namespace, name);
-    let before = draft.get(&row_key)?;
+    let before = batch.get(&row_key)?;
     let row = before.as_ref().map(LockRow::decode).transpose()?.unwrap_or_default();
     Ok(ExistingLock { row_key, before, row })
 }
 
 /// Applies an operation on a lock.
 pub(super) fn run(
-    draft: &mut EntryWriteBatch<'_>,
+    batch: &mut EntryWriteBatch<'_>,
     space: &NamespaceSpec,
     op: &LockOp,
 ) -> Result<LockReply, ApplyError> {
@@ -51,56 +51,56 @@ pub(super) fn run(
                 check_length(BoundedField::Key, name.len(), KEY_BYTES_MAX).and_then(|()| {
                     check_length(BoundedField::Owner, owner.len(), LOCK_OWNER_BYTES_MAX)
                 });
-            if let Err(denial) = checked {
-                return Ok(LockReply::Denied(denial));
+            if let Err(rejection) = checked {
+                return Ok(LockReply::Denied(rejection));
             }
-            let found = find(draft, space.id, name)?;
-            let mut token = draft.index;
+            let existing = find(batch, space.id, name)?;
+            let mut token = batch.index;
             if planted::active(Bug::FencingTokenReset) {
-                token = found.row.queue.last().map_or(1, |last| last.token + 1);
+                token = existing.row.queue.last().map_or(1, |last| last.token + 1);
             }
-            let place = LockPlace { lease: *lease, token, owner: owner.clone() };
-            acquire(draft, found, place, *queue)
+            let entry = LockPlace { lease: *lease, token, owner: owner.clone() };
+            acquire(batch, existing, entry, *queue)
         }
         LockOp::Release { name, by, .. } => {
-            let found = find(draft, space.id, name)?;
-            release(draft, found, *by)
+            let existing = find(batch, space.id, name)?;
+            release(batch, existing, *by)
         }
     }
 }
 
 fn acquire(
-    draft: &mut EntryWriteBatch<'_>,
-    mut found: ExistingLock,
-    place: LockPlace,
+    batch: &mut EntryWriteBatch<'_>,
+    mut existing: ExistingLock,
+    entry: LockPlace,
     queue: bool,
 ) -> Result<LockReply, ApplyError> {
-    let places = &found.row.queue;
-    if let Some(known) = places.iter().position(|known| known.lease == place.lease) {
-        let token = places.get(known).map_or(0, |known| known.token);
-        return Ok(standing(token, known));
+    let entries = &existing.row.queue;
+    if let Some(known) = entries.iter().position(|known| known.lease == entry.lease) {
+        let token = entries.get(known).map_or(0, |known| known.token);
+        return Ok(position_reply(token, known));
     }
-    let support = match draft.lease_reference(place.lease)? {
-        Ok(support) => support,
-        Err(denial) => return Ok(LockReply::Denied(denial)),
+    let reference = match batch.lease_reference(entry.lease)? {
+        Ok(reference) => reference,
+        Err(rejection) => return Ok(LockReply::Denied(rejection)),
     };
-    if let (Some(holder), false) = (found.row.holder(), queue) {
-        let waiting = u64::try_from(places.len() - 1).unwrap_or(u64::MAX);
+    if let (Some(holder), false) = (existing.row.holder(), queue) {
+        let waiting = u64::try_from(entries.len() - 1).unwrap_or(u64::MAX);
         return Ok(LockReply::Busy { holder: holder.clone(), waiting });
     }
-    if places.len() >= LOCK_QUEUE_MAX {
+    if entries.len() >= LOCK_QUEUE_MAX {
         let limit = u64::try_from(LOCK_QUEUE_MAX).unwrap_or(u64::MAX);
         return Ok(LockReply::Denied(WriteRejection::LockQueueFull { limit }));
     }
-    draft.attach(support, &found.row_key, false)?;
-    let reply = standing(place.token, places.len());
-    found.row.queue.push(place);
-    let value = Some(found.row.encode());
-    draft.put_recorded(found.row_key, found.before, value, NOTE_PUT);
+    batch.attach(reference, &existing.row_key, false)?;
+    let reply = position_reply(entry.token, entries.len());
+    existing.row.queue.push(entry);
+    let value = Some(existing.row.encode());
+    batch.put_recorded(existing.row_key, existing.before, value, NOTE_PUT);
     Ok(reply)
 }
 
-fn standing(token: u64, ahead: usize) -> LockReply {
+fn position_reply(token: u64, ahead: usize) -> LockReply {
     match u64::try_from(ahead).unwrap_or(u64::MAX) {
         0 => LockReply::Held { token },
         ahead => LockReply::Queued { token, ahead },
@@ -108,63 +108,64 @@ fn standing(token: u64, ahead: usize) -> LockReply {
 }
 
 fn release(
-    draft: &mut EntryWriteBatch<'_>,
-    found: ExistingLock,
+    batch: &mut EntryWriteBatch<'_>,
+    existing: ExistingLock,
     by: HolderProof,
 ) -> Result<LockReply, ApplyError> {
-    let is_it = |place: &LockPlace| match by {
-        HolderProof::Token(token) => place.token == token,
-        HolderProof::Lease(lease) => place.lease == lease,
+    let is_it = |entry: &LockPlace| match by {
+        HolderProof::Token(token) => entry.token == token,
+        HolderProof::Lease(lease) => entry.lease == lease,
     };
-    let Some(place) = found.row.queue.iter().find(|place| is_it(place)) else {
+    let Some(entry) = existing.row.queue.iter().find(|entry| is_it(entry)) else {
         return Ok(LockReply::NotHeld);
     };
-    let lease = place.lease;
-    draft.detach(lease, &found.row_key)?;
-    leave(draft, found, lease, NOTE_DELETE)?;
+    let lease = entry.lease;
+    batch.detach(lease, &existing.row_key)?;
+    leave(batch, existing, lease, NOTE_DELETE)?;
     Ok(LockReply::Released)
 }
 
 /// Removes the places of a lease that has ended from a lock's queue.
-pub(super) fn drop_places(
-    draft: &mut EntryWriteBatch<'_>,
-    (namespace, name): (NamespaceId, &[u8]),
+pub(super) fn remove_lease(
+    batch: &mut EntryWriteBatch<'_>,
+    namespace: NamespaceId,
+    name: &[u8],
     lease: LeaseId,
 ) -> Result<(), ApplyError> {
-    let found = find(draft, namespace, name)?;
-    leave(draft, found, lease, NOTE_EXPIRE)
+    let existing = find(batch, namespace, name)?;
+    leave(batch, existing, lease, NOTE_EXPIRE)
 }
 
 /// Removes a lease's place from the queue. `note` is the kind of change recorded if the queue
 /// becomes empty.
 fn leave(
-    draft: &mut EntryWriteBatch<'_>,
-    found: ExistingLock,
+    batch: &mut EntryWriteBatch<'_>,
+    existing: ExistingLock,
     lease: LeaseId,
     note: u8,
 ) -> Result<(), ApplyError> {
-    let ExistingLock { row_key, before, mut row } = found;
-    let held = row.holder().map(|place| place.token);
-    row.queue.retain(|place| place.lease != lease);
+    let ExistingLock { row_key, before, mut row } = existing;
+    let held = row.holder().map(|entry| entry.token);
+    row.queue.retain(|entry| entry.lease != lease);
     let Some(holder) = row.holder() else {
-        draft.put_recorded(row_key, before, None, note);
+        batch.put_recorded(row_key, before, None, note);
         return Ok(());
     };
     if Some(holder.token) != held {
-        renew(draft, holder.lease)?;
+        renew(batch, holder.lease)?;
     }
     let value = Some(row.encode());
-    draft.put_recorded(row_key, before, value, NOTE_PUT);
+    batch.put_recorded(row_key, before, value, NOTE_PUT);
     Ok(())
 }
 
 /// Restarts the time to live of a new holder's lease. For a remote lease the owner group is not
 /// involved: the holder renews it there.
-fn renew(draft: &mut EntryWriteBatch<'_>, id: LeaseId) -> Result<(), ApplyError> {
-    match draft.lease(id)? {
+fn renew(batch: &mut EntryWriteBatch<'_>, id: LeaseId) -> Result<(), ApplyError> {
+    match batch.lease(id)? {
         Some(row) if !row.remote => {
-            let renewed = draft.index;
-            draft.set_lease(id, Some(LeaseRow { renewed, ..row }))
+            let renewed = batch.index;
+            batch.set_lease(id, Some(LeaseRow { renewed, ..row }))
         }
         _ => Ok(()),
     }

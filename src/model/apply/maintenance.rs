@@ -27,36 +27,36 @@ use crate::usage::NamespaceUsage;
 
 /// Does the requested background work.
 pub(super) fn run(
-    draft: &mut EntryWriteBatch<'_>,
+    batch: &mut EntryWriteBatch<'_>,
     asked: &Maintenance,
 ) -> Result<MaintenanceReply, ApplyError> {
     let mut reply = MaintenanceReply::default();
     for &(id, renewed) in &asked.expired_leases {
         let over = |row: &LeaseRow| !row.remote && row.renewed == renewed;
-        if draft.lease(id)?.as_ref().is_some_and(over) {
+        if batch.lease(id)?.as_ref().is_some_and(over) {
             if reply.keys >= MAINTENANCE_KEYS_MAX {
                 reply.more = true;
                 break;
             }
-            reply.keys += lease::end(draft, id)?;
+            reply.keys += lease::end(batch, id)?;
             reply.expired += 1;
         }
     }
     for &id in &asked.remote_expired {
-        if draft.lease(id)?.is_some_and(|row| row.remote) {
+        if batch.lease(id)?.is_some_and(|row| row.remote) {
             if reply.keys >= MAINTENANCE_KEYS_MAX {
                 reply.more = true;
                 break;
             }
-            reply.keys += lease::end(draft, id)?;
+            reply.keys += lease::end(batch, id)?;
             reply.remote_expired += 1;
         }
     }
-    let (forgotten, more) = idempotency::forget(draft, asked.idempotency_up_to, |_| true)?;
+    let (forgotten, more) = idempotency::forget(batch, asked.idempotency_up_to, |_| true)?;
     reply.forgotten = forgotten;
     reply.more |= more;
     if let Some((namespace, rows)) = asked.purge {
-        purge(draft, namespace, rows.min(PURGE_ROWS_MAX), &mut reply)?;
+        purge(batch, namespace, rows.min(PURGE_ROWS_MAX), &mut reply)?;
     }
     Ok(reply)
 }
@@ -67,18 +67,18 @@ const KINDS: [u8; 3] = [DATA, LOCK, ONCE];
 /// Removes some of a namespace's rows. Each call continues after the last removed row, since
 /// removed rows slow down a scan until the next checkpoint.
 fn purge(
-    draft: &mut EntryWriteBatch<'_>,
+    batch: &mut EntryWriteBatch<'_>,
     namespace: NamespaceId,
     rows_max: u32,
     reply: &mut MaintenanceReply,
 ) -> Result<(), ApplyError> {
     let position_key = purged_to_key(namespace);
-    let position = draft.get(&position_key)?;
+    let position = batch.get(&position_key)?;
     let mut remaining = usize::try_from(rows_max).unwrap_or(usize::MAX);
     let mut last = None;
     for kind in KINDS {
         // Skip the scan if the key count is zero: it might have to pass very many removed rows.
-        if kind == DATA && draft.usage(namespace)?.keys == 0 {
+        if kind == DATA && batch.usage(namespace)?.keys == 0 {
             continue;
         }
         let (first, to) = namespace_rows(kind, namespace);
@@ -89,24 +89,24 @@ fn purge(
         if from >= to || remaining == 0 {
             continue;
         }
-        let rows = draft.view.scan(&from, &to, remaining)?;
+        let rows = batch.view.scan(&from, &to, remaining)?;
         remaining -= rows.len();
         for (key, _) in rows {
-            remove(draft, namespace, &key)?;
+            remove(batch, namespace, &key)?;
             reply.purged += 1;
             last = Some(key);
         }
     }
     if last.is_some() {
-        draft.put(position_key, last);
-    } else if remaining > 0 && draft.usage(namespace)?.keys == 0 {
-        draft.set_usage(namespace, NamespaceUsage::default());
-        draft.put(position_key, None);
+        batch.put(position_key, last);
+    } else if remaining > 0 && batch.usage(namespace)?.keys == 0 {
+        batch.set_usage(namespace, NamespaceUsage::default());
+        batch.put(position_key, None);
         reply.purged_all = true;
     } else {
         // Keys were written behind the position, or the limit allows no removal: start from the
         // beginning.
-        draft.put(position_key, None);
+        batch.put(position_key, None);
     }
     Ok(())
 }
@@ -117,25 +117,25 @@ fn successor(key: &[u8]) -> Bytes {
 }
 
 fn remove(
-    draft: &mut EntryWriteBatch<'_>,
+    batch: &mut EntryWriteBatch<'_>,
     namespace: NamespaceId,
     row_key: &Bytes,
 ) -> Result<(), ApplyError> {
     // A lease that ended earlier in this entry may have removed it.
-    let Some(bytes) = draft.get(row_key)? else { return Ok(()) };
+    let Some(bytes) = batch.get(row_key)? else { return Ok(()) };
     match row_key.first() {
         Some(&LOCK) => {
-            for place in LockRow::decode(&bytes)?.queue {
-                draft.detach(place.lease, row_key)?;
+            for entry in LockRow::decode(&bytes)?.queue {
+                batch.detach(entry.lease, row_key)?;
             }
-            draft.put(row_key.clone(), None);
+            batch.put(row_key.clone(), None);
         }
-        Some(&ONCE) => idempotency::purge(draft, row_key.clone(), &bytes)?,
+        Some(&ONCE) => idempotency::purge(batch, row_key.clone(), &bytes)?,
         _ => {
             let row = Row::decode(&bytes)?;
             let key = split_data_key(row_key).map_or(&[][..], |(_, key)| key);
-            draft.remove_data((namespace, key), row_key, &row)?;
-            draft.put(row_key.clone(), None);
+            batch.remove_data(namespace, key, row_key, &row)?;
+            batch.put(row_key.clone(), None);
         }
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 mod bounds;
 mod model;
-mod scenes;
+mod scenarios;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -162,9 +162,9 @@ pub(super) fn put(key: &str, value: &str) -> KeyOp {
     put_on(key, value, KeyExpiry::None)
 }
 
-pub(super) fn put_on(key: &str, value: &str, attach: KeyExpiry) -> KeyOp {
+pub(super) fn put_on(key: &str, value: &str, expiry: KeyExpiry) -> KeyOp {
     let value = Bytes::copy_from_slice(value.as_bytes());
-    on(key, WriteOp::Put { value, content_type: None, attach })
+    on(key, WriteOp::Put { value, content_type: None, attach: expiry })
 }
 
 pub(super) fn delete(key: &str) -> KeyOp {

@@ -14,19 +14,19 @@ use crate::rows::data_key;
 
 /// Applies a transaction.
 pub(super) fn run(
-    draft: &mut EntryWriteBatch<'_>,
+    batch: &mut EntryWriteBatch<'_>,
     space: &NamespaceSpec,
     txn: &Txn,
 ) -> Result<TxnReply, ApplyError> {
     let mut succeeded = true;
     for compare in &txn.compare {
-        succeeded = succeeded && holds(draft, space, compare)?;
+        succeeded = succeeded && holds(batch, space, compare)?;
     }
     let steps = if succeeded { &txn.then } else { &txn.or_else };
-    let revision = draft.next_revision(space)?;
-    let before = draft.usage(space.id)?;
-    let (results, failed) = run_steps(draft, space, steps, revision)?;
-    let usage = draft.usage(space.id)?;
+    let revision = batch.next_revision(space)?;
+    let before = batch.usage(space.id)?;
+    let (results, failed) = run_steps(batch, space, steps, revision)?;
+    let usage = batch.usage(space.id)?;
     let over = |limit: &u64| usage.bytes > before.bytes && usage.bytes > *limit;
     let failed = failed.or_else(|| {
         let limit = space.quota.filter(over)?;
@@ -34,7 +34,7 @@ pub(super) fn run(
         let last = steps.iter().rposition(writes).unwrap_or_default();
         Some((last, WriteRejection::Quota { used: before.bytes, limit }))
     });
-    let at = draft.index;
+    let at = batch.index;
     let changed = failed.is_none()
         && results.iter().any(|result| {
             matches!(
@@ -45,9 +45,9 @@ pub(super) fn run(
             )
         });
     if failed.is_some() {
-        draft.clear();
+        batch.clear();
     }
-    let revision = if changed { revision } else { draft.newest_revision(space)? };
+    let revision = if changed { revision } else { batch.newest_revision(space)? };
     let results = if failed.is_some() { Vec::new() } else { results };
     Ok(TxnReply { succeeded, results, at, revision, failed })
 }
@@ -56,23 +56,23 @@ pub(super) fn run(
 type Steps = (Vec<KeyReply>, Option<(usize, WriteRejection)>);
 
 fn run_steps(
-    draft: &mut EntryWriteBatch<'_>,
+    batch: &mut EntryWriteBatch<'_>,
     space: &NamespaceSpec,
     steps: &[TxnOp],
     revision: u64,
 ) -> Result<Steps, ApplyError> {
     let unlimited = NamespaceSpec { quota: None, ..*space };
     let mut results = Vec::with_capacity(steps.len());
-    for (place, step) in steps.iter().enumerate() {
+    for (position, step) in steps.iter().enumerate() {
         let reply = match step {
-            TxnOp::Write(op) => key::write(draft, &unlimited, op, revision)?,
+            TxnOp::Write(op) => key::write(batch, &unlimited, op, revision)?,
             TxnOp::Get { key, .. } => {
-                let row = key::read(draft, &data_key(space.id, key))?;
+                let row = key::read(batch, &data_key(space.id, key))?;
                 KeyReply::Found(row.map(|(_, row)| row))
             }
         };
-        let denial = match reply {
-            KeyReply::Rejected(denial) => denial,
+        let rejection = match reply {
+            KeyReply::Rejected(rejection) => rejection,
             KeyReply::PreconditionFailed { row_at, revision } => {
                 WriteRejection::Unmet { row_at, revision }
             }
@@ -81,17 +81,17 @@ fn run_steps(
                 continue;
             }
         };
-        return Ok((results, Some((place, denial))));
+        return Ok((results, Some((position, rejection))));
     }
     Ok((results, None))
 }
 
 fn holds(
-    draft: &EntryWriteBatch<'_>,
+    batch: &EntryWriteBatch<'_>,
     space: &NamespaceSpec,
     compare: &Compare,
 ) -> Result<bool, ApplyError> {
-    let row = key::read(draft, &data_key(space.id, &compare.key))?.map(|(_, row)| row);
+    let row = key::read(batch, &data_key(space.id, &compare.key))?.map(|(_, row)| row);
     let number = |of: fn(&Row) -> u64| row.as_ref().map_or(0, of);
     Ok(match &compare.test {
         RowTest::Exists(exists) => row.is_some() == *exists,

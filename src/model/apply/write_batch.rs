@@ -42,7 +42,7 @@ struct Changes {
     effects: Vec<Effect>,
     /// The places of effects by key, for an entry that changes more than [`SEARCHED_EFFECTS_MAX`]
     /// rows; otherwise empty.
-    places: BTreeMap<Bytes, usize>,
+    positions: BTreeMap<Bytes, usize>,
     leases: BTreeMap<LeaseId, Option<LeaseRow>>,
     usage: BTreeMap<NamespaceId, NamespaceUsage>,
     totals: Option<GroupTotals>,
@@ -54,9 +54,9 @@ const SEARCHED_EFFECTS_MAX: usize = 8;
 
 impl Changes {
     /// Returns the place of the change to a row.
-    fn place(&self, key: &[u8]) -> Option<usize> {
+    fn position(&self, key: &[u8]) -> Option<usize> {
         if self.effects.len() > SEARCHED_EFFECTS_MAX {
-            self.places.get(key).copied()
+            self.positions.get(key).copied()
         } else {
             self.effects.iter().position(|effect| effect.key == key)
         }
@@ -66,8 +66,8 @@ impl Changes {
     fn add(&mut self, effect: Effect) {
         self.effects.push(effect);
         if self.effects.len() > SEARCHED_EFFECTS_MAX {
-            let missing = self.effects.iter().enumerate().skip(self.places.len());
-            self.places.extend(missing.map(|(place, effect)| (effect.key.clone(), place)));
+            let missing = self.effects.iter().enumerate().skip(self.positions.len());
+            self.positions.extend(missing.map(|(position, effect)| (effect.key.clone(), position)));
         }
     }
 }
@@ -128,7 +128,7 @@ impl<'a> EntryWriteBatch<'a> {
 
     /// Returns a row, including the entry's changes.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ApplyError> {
-        match self.changes.place(key).and_then(|place| self.changes.effects.get(place)) {
+        match self.changes.position(key).and_then(|position| self.changes.effects.get(position)) {
             Some(effect) => Ok(effect.value.clone()),
             None => Ok(self.view.get(key)?),
         }
@@ -136,7 +136,7 @@ impl<'a> EntryWriteBatch<'a> {
 
     /// Returns whether the entry has changed a row.
     pub(super) fn is_changed(&self, key: &[u8]) -> bool {
-        self.changes.place(key).is_some()
+        self.changes.position(key).is_some()
     }
 
     /// Changes a row without a record in the change history.
@@ -157,8 +157,8 @@ impl<'a> EntryWriteBatch<'a> {
     }
 
     fn change(&mut self, effect: Effect) {
-        let place = self.changes.place(&effect.key);
-        match place.and_then(|place| self.changes.effects.get_mut(place)) {
+        let position = self.changes.position(&effect.key);
+        match position.and_then(|position| self.changes.effects.get_mut(position)) {
             Some(earlier) => {
                 earlier.value = effect.value;
                 match (&mut earlier.history, &effect.history) {
@@ -254,8 +254,8 @@ impl<'a> EntryWriteBatch<'a> {
         }
         if let Some(row) = self.lease(id)? {
             let full = row.keys >= LEASE_KEYS_MAX;
-            let denial = WriteRejection::TooManyKeys { limit: LEASE_KEYS_MAX };
-            return Ok(if full { Err(denial) } else { Ok(LeaseReference { id, row }) });
+            let rejection = WriteRejection::TooManyKeys { limit: LEASE_KEYS_MAX };
+            return Ok(if full { Err(rejection) } else { Ok(LeaseReference { id, row }) });
         }
         if self.owned()?.owns(id.slot()) {
             return Ok(Err(WriteRejection::NoLease(id)));
@@ -277,8 +277,8 @@ impl<'a> EntryWriteBatch<'a> {
             let reason = "a time to live of nothing".to_owned();
             return Ok(Err(WriteRejection::Invalid { reason }));
         }
-        if !at_once && let Err(denial) = self.check_lease_limit()? {
-            return Ok(Err(denial));
+        if !at_once && let Err(rejection) = self.check_lease_limit()? {
+            return Ok(Err(rejection));
         }
         // The log index, unless it is taken already: one entry may create several leases.
         let number = self.index.max(self.totals()?.own_newest + 1);
@@ -290,11 +290,11 @@ impl<'a> EntryWriteBatch<'a> {
     /// Makes a row depend on a lease.
     pub(super) fn attach(
         &mut self,
-        support: LeaseReference,
+        reference: LeaseReference,
         row_key: &[u8],
         ordered: bool,
     ) -> Result<LeaseId, ApplyError> {
-        let LeaseReference { id, mut row } = support;
+        let LeaseReference { id, mut row } = reference;
         if id.is_own() {
             let mut totals = self.totals()?;
             totals.own_newest = self.index.max(totals.own_newest + 1);
@@ -319,7 +319,8 @@ impl<'a> EntryWriteBatch<'a> {
     /// Removes a data row, its usage and its dependence on a lease.
     pub(super) fn remove_data(
         &mut self,
-        (namespace, key): (NamespaceId, &[u8]),
+        namespace: NamespaceId,
+        key: &[u8],
         row_key: &Bytes,
         row: &Row,
     ) -> Result<(), ApplyError> {

@@ -169,11 +169,11 @@ proptest! {
 
     #[test]
     fn corrupted_command_decodes_or_fails(
-        command in any_command(), place: prop::sample::Index, byte: u8,
+        command in any_command(), position: prop::sample::Index, byte: u8,
     ) {
         let mut bytes = command.encode().to_vec();
-        let place = place.index(bytes.len());
-        bytes[place] = byte;
+        let position = position.index(bytes.len());
+        bytes[position] = byte;
         drop(Command::decode(&Bytes::from(bytes)));
     }
 

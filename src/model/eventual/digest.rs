@@ -22,8 +22,8 @@ pub const BUCKETS: usize = 4096;
 
 /// Returns the bucket of a key, which contains all of its cells.
 pub fn bucket_of(key: &[u8]) -> usize {
-    let place = xxh3_64(key) % (BUCKETS as u64);
-    usize::try_from(place).expect("it is below the number of buckets")
+    let bucket = xxh3_64(key) % (BUCKETS as u64);
+    usize::try_from(bucket).expect("it is below the number of buckets")
 }
 
 /// Returns the term of a cell in its bucket's sum; zero for a cell without live versions.

@@ -151,7 +151,7 @@ impl DocumentTree {
     }
 
     /// Removes everything in this node.
-    fn clear(&self, path: &[Bytes], draft: &mut OpBuilder<'_>) {
+    fn clear(&self, path: &[Bytes], builder: &mut OpBuilder<'_>) {
         let cells = [
             (FieldKind::Exists, &self.exists),
             (FieldKind::Register, &self.register),
@@ -162,17 +162,17 @@ impl DocumentTree {
             let Some(cell) = cell else { continue };
             let winner = cell.winner().map(|(dot, _)| dot);
             let is_value = kind == FieldKind::Register;
-            draft.remove(&field(path, kind), cell, |dot| {
+            builder.remove(&field(path, kind), cell, |dot| {
                 !is_value || (is_shown && winner == Some(dot))
             });
         }
         for (name, cell) in &self.elements {
             let mut element = field(path, FieldKind::Element);
             element.path.push(name.clone());
-            draft.remove(&element, cell, |_| true);
+            builder.remove(&element, cell, |_| true);
         }
         for (name, child) in &self.children {
-            child.clear(&within(path, name), draft);
+            child.clear(&within(path, name), builder);
         }
     }
 }
@@ -180,31 +180,31 @@ impl DocumentTree {
 /// Adds the requested change of the document in these cells to the operation.
 pub(super) fn change(
     cells: Vec<(Field, Cell)>,
-    draft: &mut OpBuilder<'_>,
+    builder: &mut OpBuilder<'_>,
 ) -> Result<(), OpRejection> {
     let tree = DocumentTree::of(cells);
-    let write = draft.write;
+    let write = builder.write;
     let added = match &write.ask {
         KeyChange::Put { value, .. } => {
-            let document = object(value, draft)?;
-            tree.clear(&[], draft);
-            put(&mut Vec::new(), Some(&tree), &Json::Object(document), draft)?;
+            let document = object(value, builder)?;
+            tree.clear(&[], builder);
+            put(&mut Vec::new(), Some(&tree), &Json::Object(document), builder)?;
             return Ok(());
         }
         KeyChange::Delete => {
-            tree.clear(&[], draft);
+            tree.clear(&[], builder);
             return Ok(());
         }
         KeyChange::Merge(patch) => {
-            let patch_members = object(patch, draft)?;
-            merge(&mut Vec::new(), Some(&tree), &patch_members, draft)?;
+            let patch_members = object(patch, builder)?;
+            merge(&mut Vec::new(), Some(&tree), &patch_members, builder)?;
             patch.len()
         }
         KeyChange::Fields(fields) => {
             one_each(fields)?;
             let mut bytes = 0;
-            for ask in fields {
-                bytes += edit(&tree, ask, draft)?;
+            for change in fields {
+                bytes += edit(&tree, change, builder)?;
             }
             bytes
         }
@@ -213,7 +213,7 @@ pub(super) fn change(
         }
     };
     // A patch that only removes is accepted at any size.
-    if draft.puts() { draft.fits("document", tree.bytes() + added) } else { Ok(()) }
+    if builder.puts() { builder.fits("document", tree.bytes() + added) } else { Ok(()) }
 }
 
 /// Puts a value where everything has been removed.
@@ -221,15 +221,15 @@ fn put(
     path: &mut Vec<Bytes>,
     here: Option<&DocumentTree>,
     value: &Json,
-    draft: &mut OpBuilder<'_>,
+    builder: &mut OpBuilder<'_>,
 ) -> Result<(), OpRejection> {
     bounded(path)?;
     if let Json::Object(members) = value {
         let cell = here.and_then(|tree| tree.exists.as_ref());
-        draft.present(&field(path, FieldKind::Exists), cell);
+        builder.present(&field(path, FieldKind::Exists), cell);
         for (name, value) in members {
             path.push(Bytes::from(name.clone()));
-            put(path, here.and_then(|tree| tree.children.get(name.as_bytes())), value, draft)?;
+            put(path, here.and_then(|tree| tree.children.get(name.as_bytes())), value, builder)?;
             path.pop();
         }
     } else {
@@ -237,7 +237,7 @@ fn put(
         let mut text = Vec::with_capacity(value.bytes());
         value.write(&mut text);
         let content = Content::Value { value: text.into(), content_type: None };
-        draft.put(&field(path, FieldKind::Register), cell, content);
+        builder.put(&field(path, FieldKind::Register), cell, content);
     }
     Ok(())
 }
@@ -247,23 +247,23 @@ fn merge(
     path: &mut Vec<Bytes>,
     here: Option<&DocumentTree>,
     members: &[(String, Json)],
-    draft: &mut OpBuilder<'_>,
+    builder: &mut OpBuilder<'_>,
 ) -> Result<(), OpRejection> {
     bounded(path)?;
     if here.is_none_or(|tree| tree.shape() != NodeKind::Object) {
-        clear(path, here, draft);
+        clear(path, here, builder);
         let cell = here.and_then(|tree| tree.exists.as_ref());
-        draft.present(&field(path, FieldKind::Exists), cell);
+        builder.present(&field(path, FieldKind::Exists), cell);
     }
     for (name, value) in members {
         let child = here.and_then(|tree| tree.children.get(name.as_bytes()));
         path.push(Bytes::from(name.clone()));
         match value {
-            Json::Null => clear(path, child, draft),
-            Json::Object(members) => merge(path, child, members, draft)?,
+            Json::Null => clear(path, child, builder),
+            Json::Object(members) => merge(path, child, members, builder)?,
             value => {
-                clear(path, child, draft);
-                put(path, child, value, draft)?;
+                clear(path, child, builder);
+                put(path, child, value, builder)?;
             }
         }
         path.pop();
@@ -271,59 +271,59 @@ fn merge(
     Ok(())
 }
 
-fn clear(path: &[Bytes], here: Option<&DocumentTree>, draft: &mut OpBuilder<'_>) {
+fn clear(path: &[Bytes], here: Option<&DocumentTree>, builder: &mut OpBuilder<'_>) {
     if let Some(tree) = here {
-        tree.clear(path, draft);
+        tree.clear(path, builder);
     }
 }
 
 /// Changes one field; returns how many bytes that may add.
 fn edit(
     tree: &DocumentTree,
-    ask: &FieldChange,
-    draft: &mut OpBuilder<'_>,
+    change: &FieldChange,
+    builder: &mut OpBuilder<'_>,
 ) -> Result<usize, OpRejection> {
-    bounded(&ask.path)?;
-    let here = tree.at(&ask.path);
-    if ask.edit == FieldEdit::Delete {
-        clear(&ask.path, here, draft);
+    bounded(&change.path)?;
+    let here = tree.at(&change.path);
+    if change.edit == FieldEdit::Delete {
+        clear(&change.path, here, builder);
         return Ok(0);
     }
-    for (depth, _) in ask.path.iter().enumerate() {
-        let around = ask.path.get(..depth).unwrap_or_default();
+    for (depth, _) in change.path.iter().enumerate() {
+        let around = change.path.get(..depth).unwrap_or_default();
         let parent = tree.at(around);
         expect(NodeKind::Object, around, parent)?;
         if parent.is_none_or(|parent| parent.shape() == NodeKind::Missing) {
             let cell = parent.and_then(|parent| parent.exists.as_ref());
-            draft.present(&field(around, FieldKind::Exists), cell);
+            builder.present(&field(around, FieldKind::Exists), cell);
         }
     }
-    match &ask.edit {
+    match &change.edit {
         FieldEdit::Put(value) => {
-            let json = parsed(value, draft)?;
-            clear(&ask.path, here, draft);
-            put(&mut ask.path.clone(), here, &json, draft)?;
+            let json = parsed(value, builder)?;
+            clear(&change.path, here, builder);
+            put(&mut change.path.clone(), here, &json, builder)?;
             Ok(value.len())
         }
         FieldEdit::Add(by) => {
-            expect(NodeKind::Counter, &ask.path, here)?;
+            expect(NodeKind::Counter, &change.path, here)?;
             let cell = here.and_then(|tree| tree.counter.as_ref());
-            draft.add(&field(&ask.path, FieldKind::Counter), cell, *by)?;
+            builder.add(&field(&change.path, FieldKind::Counter), cell, *by)?;
             Ok(0)
         }
         FieldEdit::SetEdit { add, remove } => {
-            expect(NodeKind::Set, &ask.path, here)?;
+            expect(NodeKind::Set, &change.path, here)?;
             if add.len() + remove.len() > OP_CELLS_MAX {
                 return Err(OpRejection::TooMany { limit: OP_CELLS_MAX });
             }
             let known = |name: &Bytes| here.and_then(|tree| tree.elements.get(name));
             for name in remove {
                 if let Some(cell) = known(name) {
-                    draft.remove(&element(&ask.path, name)?, cell, |_| true);
+                    builder.remove(&element(&change.path, name)?, cell, |_| true);
                 }
             }
             for name in add {
-                draft.present(&element(&ask.path, name)?, known(name));
+                builder.present(&element(&change.path, name)?, known(name));
             }
             Ok(add.iter().map(|name| name.len() + 3).sum())
         }
@@ -332,9 +332,9 @@ fn edit(
 }
 
 /// Rejects a change of a field that holds another kind of content.
-fn expect(shape: NodeKind, path: &[Bytes], here: Option<&DocumentTree>) -> Result<(), OpRejection> {
+fn expect(kind: NodeKind, path: &[Bytes], here: Option<&DocumentTree>) -> Result<(), OpRejection> {
     let found = here.map_or(NodeKind::Missing, DocumentTree::shape);
-    if found == shape || found == NodeKind::Missing {
+    if found == kind || found == NodeKind::Missing {
         return Ok(());
     }
     let names: Vec<_> = path.iter().map(|name| String::from_utf8_lossy(name)).collect();
@@ -344,7 +344,7 @@ fn expect(shape: NodeKind, path: &[Bytes], here: Option<&DocumentTree>) -> Resul
 /// Rejects fields that occur twice, or together with a field that contains them.
 fn one_each(fields: &[FieldChange]) -> Result<(), OpRejection> {
     let malformed = |reason: &str| OpRejection::Malformed { reason: reason.to_owned() };
-    let paths: BTreeSet<&[Bytes]> = fields.iter().map(|ask| ask.path.as_slice()).collect();
+    let paths: BTreeSet<&[Bytes]> = fields.iter().map(|change| change.path.as_slice()).collect();
     // In sorted order a path comes right before the paths that begin with it.
     let nested = paths.iter().zip(paths.iter().skip(1)).any(|(a, b)| b.starts_with(a));
     if nested || paths.len() < fields.len() {
@@ -361,14 +361,14 @@ fn one_each(fields: &[FieldChange]) -> Result<(), OpRejection> {
     Ok(())
 }
 
-fn parsed(text: &Bytes, draft: &OpBuilder<'_>) -> Result<Json, OpRejection> {
-    draft.fits("value", text.len())?;
+fn parsed(text: &Bytes, builder: &OpBuilder<'_>) -> Result<Json, OpRejection> {
+    builder.fits("value", text.len())?;
     Json::parse(text)
         .map_err(|error| OpRejection::Malformed { reason: format!("invalid JSON: {error}") })
 }
 
-fn object(text: &Bytes, draft: &OpBuilder<'_>) -> Result<Vec<(String, Json)>, OpRejection> {
-    match parsed(text, draft)? {
+fn object(text: &Bytes, builder: &OpBuilder<'_>) -> Result<Vec<(String, Json)>, OpRejection> {
+    match parsed(text, builder)? {
         Json::Object(members) => Ok(members),
         _ => Err(OpRejection::Malformed { reason: "a document must be a JSON object".to_owned() }),
     }

@@ -200,17 +200,17 @@ pub enum Fate {
     },
 }
 
-/// Returns the fate of a write to a cell, and whether it is final. `place` is the kind of the cell
+/// Returns the fate of a write to a cell, and whether it is final. `kind` is the kind of the cell
 /// and whether its type ranks; `recorded` is the record of the write as lost, if there is one. An
 /// operation that put nothing into the cell counts as superseded.
 pub fn fate(
     dot: Dot,
-    place: (FieldKind, bool),
+    kind: (FieldKind, bool),
     cell: Option<&Cell>,
     recorded: Option<&LostRecord>,
     vector: &Vector,
 ) -> (Fate, bool) {
-    let (kind, ranked) = place;
+    let (kind, ranked) = kind;
     if let Some(cell) = cell {
         if let Some(loss) = losses(ranked, cell).find(|loss| loss.loser == dot) {
             return (Fate::Lost { by: loss.by }, recorded.is_some());

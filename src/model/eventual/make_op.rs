@@ -61,17 +61,17 @@ pub fn local<V: CellReader>(
     origin: OpOrigin<'_>,
     write: &KeyWrite,
 ) -> Result<OpKind, LocalError<V::Error>> {
-    let mut draft = OpBuilder::new(origin, write);
+    let mut builder = OpBuilder::new(origin, write);
     match ty {
-        DataType::Lww | DataType::Mv => register(ty, view, &mut draft)?,
-        DataType::Counter => counter(view, &mut draft)?,
-        DataType::Set => set(view, &mut draft)?,
+        DataType::Lww | DataType::Mv => register(ty, view, &mut builder)?,
+        DataType::Counter => counter(view, &mut builder)?,
+        DataType::Set => set(view, &mut builder)?,
         DataType::Map => {
             let cells = view.cells_of(&write.key).map_err(LocalError::View)?;
-            document::change(cells, &mut draft)?;
+            document::change(cells, &mut builder)?;
         }
     }
-    Ok(draft.act()?)
+    Ok(builder.act()?)
 }
 
 /// An operation under construction.
@@ -207,14 +207,14 @@ impl<'a> OpBuilder<'a> {
 fn register<V: CellReader>(
     ty: DataType,
     view: &V,
-    draft: &mut OpBuilder<'_>,
+    builder: &mut OpBuilder<'_>,
 ) -> Result<(), LocalError<V::Error>> {
-    let write = draft.write;
+    let write = builder.write;
     let field = Field::default();
     let cell = view.cell(&write.key, &field).map_err(LocalError::View)?;
     let value = match &write.ask {
         KeyChange::Put { value, content_type } => {
-            draft.fits("value", value.len())?;
+            builder.fits("value", value.len())?;
             Some(Content::Value { value: value.clone(), content_type: content_type.clone() })
         }
         KeyChange::Delete => None,
@@ -224,29 +224,29 @@ fn register<V: CellReader>(
     if let Some(cell) = &cell {
         if ty.ranks() {
             let shown = cell.winner().map(|(dot, _)| dot);
-            let origin = draft.origin;
+            let origin = builder.origin;
             let late = |dot: Dot| {
                 let is_named = write.context.as_ref().is_some_and(|dots| dots.contains(&dot));
                 is_named && origin.witnessed.is_some_and(|witnessed| !witnessed.covers(dot))
             };
             let is_seen = |dot| (Some(dot) == shown && known(dot)) || late(dot);
-            draft.remove(&field, cell, is_seen);
-            draft.clear_marks(&field, cell, late);
+            builder.remove(&field, cell, is_seen);
+            builder.clear_marks(&field, cell, late);
         } else if write.context.is_some() || value.is_none() {
-            let vector = draft.origin.vector;
+            let vector = builder.origin.vector;
             if cell.live.keys().any(|dot| known(*dot) && !vector.covers(*dot)) {
-                draft.incomplete.insert(field.clone());
+                builder.incomplete.insert(field.clone());
             }
-            draft.clear(&field, cell, |_| true);
-            draft.change(&field).removes.retain(|removed| known(removed.dot));
+            builder.clear(&field, cell, |_| true);
+            builder.change(&field).removes.retain(|removed| known(removed.dot));
         }
     }
     if let Some(content) = value {
         if let (Some(cell), false) = (&cell, ty.ranks()) {
-            let removes = draft.changes.get(&field).map_or(&[][..], |change| &change.removes);
+            let removes = builder.changes.get(&field).map_or(&[][..], |change| &change.removes);
             room_beside(cell, removes, &content)?;
         }
-        draft.put(&field, cell.as_ref(), content);
+        builder.put(&field, cell.as_ref(), content);
     }
     Ok(())
 }
@@ -270,20 +270,23 @@ fn room_beside(cell: &Cell, removes: &[Removed], content: &Content) -> Result<()
     Ok(())
 }
 
-fn counter<V: CellReader>(view: &V, draft: &mut OpBuilder<'_>) -> Result<(), LocalError<V::Error>> {
+fn counter<V: CellReader>(
+    view: &V,
+    builder: &mut OpBuilder<'_>,
+) -> Result<(), LocalError<V::Error>> {
     let field = Field { path: Vec::new(), kind: FieldKind::Counter };
-    let cell = view.cell(&draft.write.key, &field).map_err(LocalError::View)?;
-    match (&draft.write.ask, &cell) {
-        (KeyChange::Add(by), cell) => draft.add(&field, cell.as_ref(), *by)?,
-        (KeyChange::Delete, Some(cell)) => draft.remove(&field, cell, |_| true),
+    let cell = view.cell(&builder.write.key, &field).map_err(LocalError::View)?;
+    match (&builder.write.ask, &cell) {
+        (KeyChange::Add(by), cell) => builder.add(&field, cell.as_ref(), *by)?,
+        (KeyChange::Delete, Some(cell)) => builder.remove(&field, cell, |_| true),
         (KeyChange::Delete, None) => {}
         _ => return Err(unsupported(DataType::Counter, "add to it, or delete it").into()),
     }
     Ok(())
 }
 
-fn set<V: CellReader>(view: &V, draft: &mut OpBuilder<'_>) -> Result<(), LocalError<V::Error>> {
-    let write = draft.write;
+fn set<V: CellReader>(view: &V, builder: &mut OpBuilder<'_>) -> Result<(), LocalError<V::Error>> {
+    let write = builder.write;
     match &write.ask {
         KeyChange::SetEdit { add, remove } => {
             if add.len() + remove.len() > OP_CELLS_MAX {
@@ -292,17 +295,17 @@ fn set<V: CellReader>(view: &V, draft: &mut OpBuilder<'_>) -> Result<(), LocalEr
             for name in remove {
                 let field = element(&[], name)?;
                 if let Some(cell) = view.cell(&write.key, &field).map_err(LocalError::View)? {
-                    draft.remove(&field, &cell, |_| true);
+                    builder.remove(&field, &cell, |_| true);
                 }
             }
             for name in add {
                 let field = element(&[], name)?;
                 let cell = view.cell(&write.key, &field).map_err(LocalError::View)?;
-                draft.present(&field, cell.as_ref());
+                builder.present(&field, cell.as_ref());
             }
         }
         KeyChange::Put { value, .. } => {
-            draft.fits("value", value.len())?;
+            builder.fits("value", value.len())?;
             let mut wanted = BTreeMap::new();
             for name in elements(value)? {
                 wanted.insert(element(&[], &name)?, ());
@@ -310,16 +313,16 @@ fn set<V: CellReader>(view: &V, draft: &mut OpBuilder<'_>) -> Result<(), LocalEr
             for (field, cell) in view.cells_of(&write.key).map_err(LocalError::View)? {
                 // Elements that exist already stay as they are.
                 if wanted.remove(&field).is_none() {
-                    draft.remove(&field, &cell, |_| true);
+                    builder.remove(&field, &cell, |_| true);
                 }
             }
             for field in wanted.keys() {
-                draft.present(field, None);
+                builder.present(field, None);
             }
         }
         KeyChange::Delete => {
             for (field, cell) in view.cells_of(&write.key).map_err(LocalError::View)? {
-                draft.remove(&field, &cell, |_| true);
+                builder.remove(&field, &cell, |_| true);
             }
         }
         _ => return Err(unsupported(DataType::Set, "add and remove elements, or put all").into()),

@@ -31,10 +31,10 @@ impl KeyChange {
             if whole.len() > 1 {
                 return Err(malformed("\"fields\" cannot be combined with other members"));
             }
-            let ask = |(name, edit): &(String, Json)| {
+            let parse_field = |(name, edit): &(String, Json)| {
                 Ok(FieldChange { path: path(name)?, edit: parse_edit(edit)? })
             };
-            return fields.iter().map(ask).collect::<Result<_, _>>().map(Self::Fields);
+            return fields.iter().map(parse_field).collect::<Result<_, _>>().map(Self::Fields);
         }
         match parse_edit(&body)? {
             FieldEdit::Add(by) => Ok(Self::Add(by)),

@@ -30,17 +30,17 @@ impl Renaming {
         Self { source, target }
     }
 
-    fn home(self, node: u64, home: u32) -> u32 {
-        let parts = [self.source.0, self.target.0, node, u64::from(home)];
+    fn incarnation(self, node: u64, incarnation: u32) -> u32 {
+        let parts = [self.source.0, self.target.0, node, u64::from(incarnation)];
         let bytes: Vec<u8> = parts.iter().flat_map(|part| part.to_le_bytes()).collect();
         #[allow(clippy::cast_possible_truncation, reason = "any 32 bits of the hash will do")]
-        let home = xxh3_64(&bytes) as u32;
-        home
+        let incarnation = xxh3_64(&bytes) as u32;
+        incarnation
     }
 
     /// Returns the new name of an actor.
     pub fn actor(self, actor: Actor) -> Actor {
-        let short_incarnation = self.home(actor.node, actor.short_incarnation);
+        let short_incarnation = self.incarnation(actor.node, actor.short_incarnation);
         Actor { short_incarnation, ..actor }
     }
 

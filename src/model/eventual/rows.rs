@@ -278,8 +278,8 @@ mod tests {
     }
 
     fn dots() -> impl Strategy<Value = Dot> {
-        any::<(u64, u32, u32, u64)>().prop_map(|(node, home, run, counter)| Dot {
-            actor: Actor { node, short_incarnation: home, run },
+        any::<(u64, u32, u32, u64)>().prop_map(|(node, incarnation, run, counter)| Dot {
+            actor: Actor { node, short_incarnation: incarnation, run },
             counter,
         })
     }

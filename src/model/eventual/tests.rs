@@ -11,13 +11,13 @@ mod laws;
 
 /// A replica without a log: applies operations and merges to one key.
 #[derive(Clone, Debug, Default)]
-struct Desk {
+struct Replica {
     node: u64,
     vector: Vector,
     cells: BTreeMap<Field, Cell>,
 }
 
-impl CellReader for Desk {
+impl CellReader for Replica {
     type Error = std::convert::Infallible;
 
     fn cell(&self, _key: &[u8], field: &Field) -> Result<Option<Cell>, Self::Error> {
@@ -29,7 +29,7 @@ impl CellReader for Desk {
     }
 }
 
-impl Desk {
+impl Replica {
     fn new(node: u64) -> Self {
         Self { node, ..Self::default() }
     }
@@ -45,17 +45,18 @@ impl Desk {
         }
     }
 
-    fn ask(&mut self, ty: DataType, ask: KeyChange) -> Result<Op, OpRejection> {
-        self.ask_with(ty, ask, None)
+    fn write(&mut self, ty: DataType, change: KeyChange) -> Result<Op, OpRejection> {
+        self.write_with(ty, change, None)
     }
 
-    fn ask_with(
+    fn write_with(
         &mut self,
         ty: DataType,
-        ask: KeyChange,
+        change: KeyChange,
         context: Option<Vec<Dot>>,
     ) -> Result<Op, OpRejection> {
-        let write = KeyWrite { key: Bytes::new(), ask, context, once: None, value_bytes_max: 1000 };
+        let write =
+            KeyWrite { key: Bytes::new(), ask: change, context, once: None, value_bytes_max: 1000 };
         let actor = Actor { node: self.node, short_incarnation: 1, run: 1 };
         let origin = OpOrigin { actor, vector: &self.vector, witnessed: None };
         let act = local(ty, self, origin, &write).map_err(|error| match error {
@@ -113,20 +114,20 @@ fn patch(text: &'static str) -> KeyChange {
 
 #[test]
 fn later_concurrent_write_wins_and_loser_is_recorded() {
-    let (mut a, mut b) = (Desk::new(1), Desk::new(2));
-    let first = a.ask(DataType::Lww, put("a")).unwrap();
-    let second = b.ask(DataType::Lww, put("b")).unwrap();
+    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    let first = a.write(DataType::Lww, put("a")).unwrap();
+    let second = b.write(DataType::Lww, put("b")).unwrap();
     a.take(&second);
     assert_eq!(a.shown(DataType::Lww), "b");
     let cell = a.cells[&Field::default()].clone();
     assert_eq!(cell.without_effect(), 1);
-    let place = (FieldKind::Register, true);
-    let outranked = fate(first.dot, place, Some(&cell), None, &a.vector);
+    let kind = (FieldKind::Register, true);
+    let outranked = fate(first.dot, kind, Some(&cell), None, &a.vector);
     assert_eq!(outranked, (Fate::Lost { by: second.dot }, false));
-    let third = a.ask(DataType::Lww, put("c")).unwrap();
+    let third = a.write(DataType::Lww, put("c")).unwrap();
     let cell = &a.cells[&Field::default()];
     assert_eq!(cell.removed_unseen[&first.dot].by, third.dot);
-    let is = |dot| fate(dot, place, Some(cell), None, &a.vector).0;
+    let is = |dot| fate(dot, kind, Some(cell), None, &a.vector).0;
     assert_eq!(is(second.dot), Fate::Superseded);
     assert_eq!(is(third.dot), Fate::Current);
     assert_eq!(is(Dot { counter: 9, ..second.dot }), Fate::Unknown);
@@ -135,143 +136,144 @@ fn later_concurrent_write_wins_and_loser_is_recorded() {
 
 #[test]
 fn write_with_old_context_is_concurrent() {
-    let mut a = Desk::new(1);
-    let first = a.ask(DataType::Lww, put("1")).unwrap();
-    let second = a.ask(DataType::Lww, put("2")).unwrap();
-    let third = a.ask_with(DataType::Lww, put("3"), Some(vec![first.dot])).unwrap();
+    let mut a = Replica::new(1);
+    let first = a.write(DataType::Lww, put("1")).unwrap();
+    let second = a.write(DataType::Lww, put("2")).unwrap();
+    let third = a.write_with(DataType::Lww, put("3"), Some(vec![first.dot])).unwrap();
     let cell = &a.cells[&Field::default()];
     assert_eq!(cell.removed_unseen[&second.dot].by, third.dot);
 }
 
 #[test]
 fn siblings_stay_until_a_write_brings_their_context() {
-    let mut a = Desk::new(1);
-    let first = a.ask(DataType::Mv, put("1")).unwrap();
-    a.ask(DataType::Mv, put("2")).unwrap();
+    let mut a = Replica::new(1);
+    let first = a.write(DataType::Mv, put("1")).unwrap();
+    a.write(DataType::Mv, put("2")).unwrap();
     assert_eq!(a.shown(DataType::Mv), "2|1");
-    a.ask_with(DataType::Mv, put("3"), Some(vec![first.dot])).unwrap();
+    a.write_with(DataType::Mv, put("3"), Some(vec![first.dot])).unwrap();
     assert_eq!(a.shown(DataType::Mv), "3|2");
     let context = read(DataType::Mv, &a.all()).context;
-    a.ask_with(DataType::Mv, put("4"), Some(context)).unwrap();
+    a.write_with(DataType::Mv, put("4"), Some(context)).unwrap();
     assert_eq!(a.shown(DataType::Mv), "4");
-    a.ask(DataType::Mv, KeyChange::Delete).unwrap();
+    a.write(DataType::Mv, KeyChange::Delete).unwrap();
     assert_eq!(a.shown(DataType::Mv), "nothing");
 }
 
 #[test]
 fn too_many_siblings_are_refused() {
-    let mut a = Desk::new(1);
+    let mut a = Replica::new(1);
     for _ in 0..limits::SIBLINGS_MAX {
-        a.ask(DataType::Mv, put("x")).unwrap();
+        a.write(DataType::Mv, put("x")).unwrap();
     }
-    assert_eq!(a.ask(DataType::Mv, put("x")).unwrap_err().code(), "too_many_siblings");
+    assert_eq!(a.write(DataType::Mv, put("x")).unwrap_err().code(), "too_many_siblings");
     let context = read(DataType::Mv, &a.all()).context;
-    assert!(a.ask_with(DataType::Mv, put("x"), Some(context)).is_ok());
+    assert!(a.write_with(DataType::Mv, put("x"), Some(context)).is_ok());
 }
 
 #[test]
 fn counters_add_up_and_refuse_what_does_not_fit() {
-    let (mut a, mut b) = (Desk::new(1), Desk::new(2));
-    a.ask(DataType::Counter, KeyChange::Add(5)).unwrap();
-    b.ask(DataType::Counter, KeyChange::Add(i64::MAX)).unwrap();
-    a.ask(DataType::Counter, KeyChange::Add(-7)).unwrap();
+    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    a.write(DataType::Counter, KeyChange::Add(5)).unwrap();
+    b.write(DataType::Counter, KeyChange::Add(i64::MAX)).unwrap();
+    a.write(DataType::Counter, KeyChange::Add(-7)).unwrap();
     a.merge(&b);
     b.merge(&a);
     let sum = (i128::from(i64::MAX) - 2).to_string();
     assert_eq!((a.shown(DataType::Counter), b.shown(DataType::Counter)), (sum.clone(), sum));
-    assert_eq!(b.ask(DataType::Counter, KeyChange::Add(1)), Err(OpRejection::Overflow));
-    assert_eq!(a.ask(DataType::Counter, put("3")).unwrap_err().code(), "mode_unsupported");
-    a.ask(DataType::Counter, KeyChange::Delete).unwrap();
+    assert_eq!(b.write(DataType::Counter, KeyChange::Add(1)), Err(OpRejection::Overflow));
+    assert_eq!(a.write(DataType::Counter, put("3")).unwrap_err().code(), "mode_unsupported");
+    a.write(DataType::Counter, KeyChange::Delete).unwrap();
     assert_eq!(a.shown(DataType::Counter), "nothing");
 }
 
 #[test]
 fn set_add_wins_over_concurrent_remove() {
-    let (mut a, mut b) = (Desk::new(1), Desk::new(2));
-    a.ask(DataType::Set, put("[\"x\",\"y\"]")).unwrap();
+    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    a.write(DataType::Set, put("[\"x\",\"y\"]")).unwrap();
     b.merge(&a);
     let x = || vec![Bytes::from_static(b"x")];
-    a.ask(DataType::Set, KeyChange::SetEdit { add: Vec::new(), remove: x() }).unwrap();
-    b.ask(DataType::Set, KeyChange::SetEdit { add: x(), remove: Vec::new() }).unwrap();
+    a.write(DataType::Set, KeyChange::SetEdit { add: Vec::new(), remove: x() }).unwrap();
+    b.write(DataType::Set, KeyChange::SetEdit { add: x(), remove: Vec::new() }).unwrap();
     a.merge(&b);
     b.merge(&a);
     assert_eq!(
         (a.shown(DataType::Set), b.shown(DataType::Set)),
         ("[\"x\",\"y\"]".into(), "[\"x\",\"y\"]".into())
     );
-    a.ask(DataType::Set, put("[\"z\"]")).unwrap();
+    a.write(DataType::Set, put("[\"z\"]")).unwrap();
     assert_eq!(a.shown(DataType::Set), "[\"z\"]");
     for wrong in [put("{}"), put("[1]"), put("x")] {
-        assert_eq!(a.ask(DataType::Set, wrong).unwrap_err().code(), "patch_invalid");
+        assert_eq!(a.write(DataType::Set, wrong).unwrap_err().code(), "patch_invalid");
     }
 }
 
 #[test]
 fn two_writers_of_different_fields_do_not_conflict() {
-    let (mut a, mut b) = (Desk::new(1), Desk::new(2));
-    a.ask(DataType::Map, put("{\"n\":1.50,\"o\":{},\"l\":[1,{\"x\":null}]}")).unwrap();
+    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    a.write(DataType::Map, put("{\"n\":1.50,\"o\":{},\"l\":[1,{\"x\":null}]}")).unwrap();
     b.merge(&a);
-    a.ask(DataType::Map, patch("{\"o\":{\"a\":true}}")).unwrap();
-    b.ask(DataType::Map, patch("{\"o\":{\"b\":\"t\"},\"l\":null}")).unwrap();
+    a.write(DataType::Map, patch("{\"o\":{\"a\":true}}")).unwrap();
+    b.write(DataType::Map, patch("{\"o\":{\"b\":\"t\"},\"l\":null}")).unwrap();
     a.merge(&b);
     b.merge(&a);
     assert_eq!(a.shown(DataType::Map), "{\"n\":1.50,\"o\":{\"a\":true,\"b\":\"t\"}}");
     assert_eq!(a.cells, b.cells);
-    a.ask(DataType::Map, put("{\"only\":0}")).unwrap();
+    a.write(DataType::Map, put("{\"only\":0}")).unwrap();
     assert_eq!(a.shown(DataType::Map), "{\"only\":0}");
 }
 
 #[test]
 fn field_concurrent_with_delete_survives_as_partial() {
-    let (mut a, mut b) = (Desk::new(1), Desk::new(2));
-    a.ask(DataType::Map, put("{\"x\":1,\"y\":2}")).unwrap();
+    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    a.write(DataType::Map, put("{\"x\":1,\"y\":2}")).unwrap();
     b.merge(&a);
-    a.ask(DataType::Map, KeyChange::Delete).unwrap();
+    a.write(DataType::Map, KeyChange::Delete).unwrap();
     assert_eq!(a.shown(DataType::Map), "nothing");
-    b.ask(DataType::Map, patch("{\"y\":3}")).unwrap();
+    b.write(DataType::Map, patch("{\"y\":3}")).unwrap();
     a.merge(&b);
     let shown = read(DataType::Map, &a.all());
     assert_eq!(
         (shown.what, shown.partial),
         (KeyContent::Json(Bytes::from_static(b"{\"y\":3}")), true)
     );
-    a.ask(DataType::Map, put("{}")).unwrap();
+    a.write(DataType::Map, put("{}")).unwrap();
     let shown = read(DataType::Map, &a.all());
     assert_eq!((shown.what, shown.partial), (KeyContent::Json(Bytes::from_static(b"{}")), false));
 }
 
 #[test]
 fn fields_may_be_counters_and_sets_and_keep_their_kind() {
-    let mut a = Desk::new(1);
-    let ask = |text: &str| KeyChange::parse(text.as_bytes()).unwrap();
-    a.ask(DataType::Map, ask("{\"fields\":{\"a.n\":{\"add\":2},\"t\":{\"set_add\":[\"x\"]}}}"))
+    let mut a = Replica::new(1);
+    let parse = |text: &str| KeyChange::parse(text.as_bytes()).unwrap();
+    a.write(DataType::Map, parse("{\"fields\":{\"a.n\":{\"add\":2},\"t\":{\"set_add\":[\"x\"]}}}"))
         .unwrap();
-    a.ask(DataType::Map, ask("{\"fields\":{\"a.n\":{\"add\":3},\"t\":{\"set_add\":[\"w\"]}}}"))
+    a.write(DataType::Map, parse("{\"fields\":{\"a.n\":{\"add\":3},\"t\":{\"set_add\":[\"w\"]}}}"))
         .unwrap();
     assert_eq!(a.shown(DataType::Map), "{\"a\":{\"n\":5},\"t\":[\"w\",\"x\"]}");
     for wrong in ["{\"t\":{\"add\":1}}", "{\"a\":{\"add\":1}}", "{\"t.x\":{\"put\":1}}"] {
         let text = format!("{{\"fields\":{wrong}}}");
         assert_eq!(
-            a.ask(DataType::Map, ask(&text)).unwrap_err().code(),
+            a.write(DataType::Map, parse(&text)).unwrap_err().code(),
             "patch_conflict",
             "{wrong}"
         );
     }
-    let twice = ask("{\"fields\":{\"a\":{\"put\":1},\"a.n\":{\"add\":1}}}");
-    assert_eq!(a.ask(DataType::Map, twice).unwrap_err().code(), "patch_invalid");
-    a.ask(DataType::Map, ask("{\"fields\":{\"a\":{\"put\":7},\"t\":{\"delete\":true}}}")).unwrap();
+    let twice = parse("{\"fields\":{\"a\":{\"put\":1},\"a.n\":{\"add\":1}}}");
+    assert_eq!(a.write(DataType::Map, twice).unwrap_err().code(), "patch_invalid");
+    a.write(DataType::Map, parse("{\"fields\":{\"a\":{\"put\":7},\"t\":{\"delete\":true}}}"))
+        .unwrap();
     assert_eq!(a.shown(DataType::Map), "{\"a\":7}");
 }
 
 #[test]
 fn writes_above_the_limits_are_refused() {
-    let mut a = Desk::new(1);
+    let mut a = Replica::new(1);
     let long = Bytes::from(vec![b'x'; 1001]);
     let value = KeyChange::Put { value: long.clone(), content_type: None };
-    assert_eq!(a.ask(DataType::Lww, value).unwrap_err().code(), "value_too_large");
+    assert_eq!(a.write(DataType::Lww, value).unwrap_err().code(), "value_too_large");
     let element = Bytes::from(vec![b'x'; 2000]);
     let edit = KeyChange::SetEdit { add: vec![element], remove: Vec::new() };
-    assert_eq!(a.ask(DataType::Set, edit).unwrap_err().code(), "value_too_large");
+    assert_eq!(a.write(DataType::Set, edit).unwrap_err().code(), "value_too_large");
     let many = KeyChange::SetEdit { add: vec![Bytes::new(); 20_000], remove: Vec::new() };
-    assert_eq!(a.ask(DataType::Set, many).unwrap_err().code(), "too_many_fields");
+    assert_eq!(a.write(DataType::Set, many).unwrap_err().code(), "too_many_fields");
 }

@@ -21,10 +21,10 @@ const VERSION: u8 = 1;
 
 /// The text was not issued by a node, or is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid {what}: {why}")]
+#[error("invalid {what}: {reason}")]
 pub struct TextError {
     what: &'static str,
-    why: &'static str,
+    reason: &'static str,
 }
 
 /// The versions of one key that a client has seen.
@@ -41,15 +41,15 @@ impl FromStr for Dot {
 
     /// Parses `node-home-run.counter`, the printed form of a dot.
     fn from_str(text: &str) -> Result<Self, TextError> {
-        let wrong = |why| TextError { what: "receipt", why };
+        let wrong = |reason| TextError { what: "receipt", reason };
         let shape = || wrong("it does not have the form node-home-run.counter");
         let (actor, counter) = text.split_once('.').ok_or_else(shape)?;
         let mut parts = actor.split('-');
         let named = (parts.next(), parts.next(), parts.next(), parts.next());
-        let (Some(node), Some(home), Some(run), None) = named else { return Err(shape()) };
+        let (Some(node), Some(incarnation), Some(run), None) = named else { return Err(shape()) };
         let actor = Actor {
             node: node.parse().map_err(|_error| shape())?,
-            short_incarnation: u32::from_str_radix(home, 16).map_err(|_error| shape())?,
+            short_incarnation: u32::from_str_radix(incarnation, 16).map_err(|_error| shape())?,
             run: run.parse().map_err(|_error| shape())?,
         };
         let dot = Self { actor, counter: counter.parse().map_err(|_error| shape())? };
@@ -75,7 +75,7 @@ impl FromStr for Context {
         let what = "context";
         let context: Self = unsealed(what, text)?;
         if context.dots.len() > CONTEXT_DOTS_MAX {
-            return Err(TextError { what, why: "it contains more versions than the limit" });
+            return Err(TextError { what, reason: "it contains more versions than the limit" });
         }
         Ok(context)
     }
@@ -101,7 +101,7 @@ fn sealed(content: &impl Serialize) -> String {
 }
 
 fn unsealed<T: DeserializeOwned>(what: &'static str, text: &str) -> Result<T, TextError> {
-    let wrong = |why| TextError { what, why };
+    let wrong = |reason| TextError { what, reason };
     let (version, content) = sealed_text::open(text, OPAQUE_TEXT_BYTES_MAX).map_err(wrong)?;
     if version != VERSION {
         return Err(wrong("its version is unknown"));

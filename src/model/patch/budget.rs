@@ -42,18 +42,18 @@ impl Budget {
     }
 
     /// Returns the position of a member, and spends the cost of the search.
-    pub(super) fn place_of(
+    pub(super) fn position_of(
         &mut self,
         members: &[(String, Json)],
         name: &str,
     ) -> Result<Option<usize>, WriteRejection> {
         let mut cost = 0;
-        let place = members.iter().position(|(known, _)| {
+        let position = members.iter().position(|(known, _)| {
             cost += 1 + known.len() / PATCH_COPY_BYTES;
             known == name
         });
         self.spend(cost)?;
-        Ok(place)
+        Ok(position)
     }
 
     /// Uses up the budget, so that a smaller patch after this one is rejected without being tried.

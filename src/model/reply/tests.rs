@@ -8,7 +8,7 @@ use crate::number::NumberError;
 use crate::row::tests::any_row;
 use crate::{BoundedField, PatchError};
 
-fn any_denial() -> impl Strategy<Value = WriteRejection> {
+fn any_rejection() -> impl Strategy<Value = WriteRejection> {
     let text = || ".{0,20}".prop_map(String::from);
     prop_oneof![
         any::<(u64, u64)>().prop_map(|(used, limit)| WriteRejection::Quota { used, limit }),
@@ -37,13 +37,13 @@ fn any_key_reply() -> impl Strategy<Value = KeyReply> {
         some_row().prop_map(KeyReply::Found),
         any::<(Option<u64>, Option<u64>)>()
             .prop_map(|(row_at, revision)| KeyReply::PreconditionFailed { row_at, revision }),
-        any_denial().prop_map(KeyReply::Rejected),
+        any_rejection().prop_map(KeyReply::Rejected),
     ]
 }
 
 fn any_txn_reply() -> impl Strategy<Value = TxnReply> {
     let results = prop::collection::vec(any_key_reply(), 0..4);
-    let failed = prop::option::of((0usize..9, any_denial()));
+    let failed = prop::option::of((0usize..9, any_rejection()));
     (any::<(bool, u64, u64)>(), results, failed).prop_map(
         |((succeeded, at, revision), results, failed)| TxnReply {
             succeeded,
@@ -56,7 +56,7 @@ fn any_txn_reply() -> impl Strategy<Value = TxnReply> {
 }
 
 fn any_plain_reply() -> impl Strategy<Value = Reply> {
-    let place = |(lease, token, owner)| LockPlace { lease: LeaseId(lease), token, owner };
+    let entry = |(lease, token, owner)| LockPlace { lease: LeaseId(lease), token, owner };
     prop_oneof![
         Just(Reply::Owned),
         Just(Reply::None),
@@ -67,11 +67,11 @@ fn any_plain_reply() -> impl Strategy<Value = Reply> {
         prop::collection::vec(any_key_reply(), 0..4).prop_map(Reply::Many),
         any_txn_reply().prop_map(Reply::Txn),
         any::<(u64, u64)>().prop_map(|(keys, at)| Reply::Lease(LeaseReply::Revoked { keys, at })),
-        any_denial().prop_map(|denial| Reply::Lease(LeaseReply::Denied(denial))),
+        any_rejection().prop_map(|rejection| Reply::Lease(LeaseReply::Denied(rejection))),
         any::<(u64, u64)>()
             .prop_map(|(token, ahead)| Reply::Lock(LockReply::Queued { token, ahead })),
         (any::<(u64, u64, String)>(), any::<u64>()).prop_map(move |(holder, waiting)| {
-            Reply::Lock(LockReply::Busy { holder: place(holder), waiting })
+            Reply::Lock(LockReply::Busy { holder: entry(holder), waiting })
         }),
         any::<(u64, u64, bool)>().prop_map(|(expired, keys, more)| {
             Reply::Maintenance(MaintenanceReply {
@@ -109,11 +109,11 @@ proptest! {
 
     #[test]
     fn corrupted_reply_decodes_or_fails(
-        reply in any_reply(), place: prop::sample::Index, byte: u8,
+        reply in any_reply(), position: prop::sample::Index, byte: u8,
     ) {
         let mut bytes = reply.encode().to_vec();
-        let place = place.index(bytes.len());
-        bytes[place] = byte;
+        let position = position.index(bytes.len());
+        bytes[position] = byte;
         drop(Reply::decode(&Bytes::from(bytes)));
     }
 }

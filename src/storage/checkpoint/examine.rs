@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::store::{ROOT, directory, group_of, place_of};
+use super::store::{ROOT, directory, group_of, parse_name};
 use super::{Table, reader};
 use crate::{Disk, GroupId, StorageError};
 
@@ -35,10 +35,10 @@ pub fn examine(disk: &dyn Disk) -> Result<Vec<ExaminedCheckpoint>, StorageError>
     let mut examined = Vec::new();
     for group in list(Path::new(ROOT))?.iter().filter_map(|name| group_of(name)) {
         let dir = directory(group);
-        let mut places: Vec<_> =
-            list(&dir)?.into_iter().filter_map(|name| Some((place_of(&name)?, name))).collect();
-        places.sort();
-        for ((index, _copy), name) in places.into_iter().rev() {
+        let mut files: Vec<_> =
+            list(&dir)?.into_iter().filter_map(|name| Some((parse_name(&name)?, name))).collect();
+        files.sort();
+        for ((index, _copy), name) in files.into_iter().rev() {
             let path = dir.join(name);
             let (bytes, damage) = match check(disk, &path, (group, index)) {
                 Ok(bytes) => (bytes, None),

@@ -68,7 +68,7 @@ pub struct Checkpoint(Arc<CheckpointInner>);
 #[derive(Debug)]
 struct CheckpointInner {
     disk: Arc<dyn Disk>,
-    written: CheckpointFile,
+    file: CheckpointFile,
     // Changes once: from the temporary to the final path, when a received file is installed.
     path: Mutex<PathBuf>,
     // Whether to remove the file with the last handle: set when a newer checkpoint is durable, and
@@ -77,19 +77,19 @@ struct CheckpointInner {
 }
 
 impl Checkpoint {
-    fn at_path(disk: Arc<dyn Disk>, written: CheckpointFile) -> Self {
-        Self::held(disk, written, false)
+    fn at_path(disk: Arc<dyn Disk>, file: CheckpointFile) -> Self {
+        Self::new(disk, file, false)
     }
 
-    fn received(disk: Arc<dyn Disk>, written: CheckpointFile) -> Self {
-        Self::held(disk, written, true)
+    fn received(disk: Arc<dyn Disk>, file: CheckpointFile) -> Self {
+        Self::new(disk, file, true)
     }
 
-    fn held(disk: Arc<dyn Disk>, written: CheckpointFile, deletes_on_drop: bool) -> Self {
-        let path = Mutex::new(written.path.clone());
+    fn new(disk: Arc<dyn Disk>, file: CheckpointFile, deletes_on_drop: bool) -> Self {
+        let path = Mutex::new(file.path.clone());
         Self(Arc::new(CheckpointInner {
             disk,
-            written,
+            file,
             path,
             deletes_on_drop: AtomicBool::new(deletes_on_drop),
         }))
@@ -97,33 +97,33 @@ impl Checkpoint {
 
     /// Returns the group of the rows.
     pub fn group(&self) -> GroupId {
-        self.0.written.group
+        self.0.file.group
     }
 
     /// Returns the index up to which the rows reflect the log, with its `mark`.
     pub fn applied(&self) -> &Applied {
-        &self.0.written.applied
+        &self.0.file.applied
     }
 
     /// Returns the length of the file.
     pub fn bytes(&self) -> u64 {
-        self.0.written.bytes
+        self.0.file.bytes
     }
 
     /// Returns the number of rows.
     pub fn rows(&self) -> u64 {
-        self.0.written.totals.rows
+        self.0.file.totals.rows
     }
 
     /// Returns the sum of the rows' hashes, which does not depend on their order. It is equal on
     /// replicas with equal rows.
     pub fn digest(&self) -> u64 {
-        self.0.written.totals.digest
+        self.0.file.totals.digest
     }
 
     /// Returns number, digest and bytes of the rows.
     pub fn totals(&self) -> RowTotals {
-        self.0.written.totals
+        self.0.file.totals
     }
 
     /// Returns the path of the file, relative to the data directory.
@@ -145,7 +145,7 @@ impl Checkpoint {
         self.0.deletes_on_drop.store(true, Ordering::Release);
     }
 
-    fn place(&self, path: PathBuf) {
+    fn set_path(&self, path: PathBuf) {
         *self.0.path.lock() = path;
         self.0.deletes_on_drop.store(false, Ordering::Release);
     }

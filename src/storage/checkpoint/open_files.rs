@@ -159,9 +159,9 @@ mod tests {
             tables.extend([(group, 1, old), (group, 2, new)]);
         }
         let seed = 5;
-        let mut chance = fastrand::Rng::with_seed(seed);
+        let mut rng = fastrand::Rng::with_seed(seed);
         for _ in 0..500 {
-            let (group, index, table) = chance.choice(&tables).unwrap();
+            let (group, index, table) = rng.choice(&tables).unwrap();
             let value = table.get(b"k").unwrap().unwrap();
             assert_eq!(value, format!("{group}-{index}"), "seed {seed}");
             assert!(open() <= 3, "{} are open, seed {seed}", open());

@@ -49,7 +49,10 @@ pub(super) struct CheckpointHeader {
     pub(super) footer: Footer,
 }
 
-pub(super) fn outline(file: &dyn DiskFile, path: &Path) -> Result<CheckpointHeader, StorageError> {
+pub(super) fn read_header(
+    file: &dyn DiskFile,
+    path: &Path,
+) -> Result<CheckpointHeader, StorageError> {
     let len = file.len().map_err(|e| StorageError::io("read checkpoint", path, e))?;
     let mut read = |offset, want| read_exactly(file, path, offset, want);
     let (group, applied, first_block) = format::decode_header(path, &mut read)?;
@@ -68,7 +71,7 @@ pub(super) fn outline(file: &dyn DiskFile, path: &Path) -> Result<CheckpointHead
 /// Reads the header and footer of a file, without checking the rest.
 pub(super) fn inspect(disk: &dyn Disk, path: &Path) -> Result<CheckpointFile, StorageError> {
     let file = open(disk, path)?;
-    let found = outline(&*file, path)?;
+    let found = read_header(&*file, path)?;
     Ok(CheckpointFile {
         path: path.to_owned(),
         group: found.group,

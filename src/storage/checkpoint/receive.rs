@@ -53,17 +53,17 @@ impl CheckpointReceiver {
     pub fn finish(mut self) -> Result<Checkpoint, StorageError> {
         let path = self.path.clone().unwrap_or_default();
         self.file.sync().map_err(|e| StorageError::io("sync received checkpoint", &path, e))?;
-        let written = reader::inspect(&*self.disk, &path)?;
+        let inspected = reader::inspect(&*self.disk, &path)?;
         Table::open(&*self.disk, &path)?.verify()?;
-        if written.group != self.group {
+        if inspected.group != self.group {
             let reason = format!(
                 "the checkpoint is of group {}, expected group {}",
-                written.group, self.group
+                inspected.group, self.group
             );
             return Err(corrupt(&path, 0, &reason));
         }
         self.path = None;
-        Ok(Checkpoint::received(self.disk.clone(), written))
+        Ok(Checkpoint::received(self.disk.clone(), inspected))
     }
 }
 

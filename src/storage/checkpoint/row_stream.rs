@@ -260,15 +260,14 @@ mod tests {
 
     type Rows = Vec<(Bytes, Bytes)>;
 
-    fn rows(chance: &mut fastrand::Rng, count: usize) -> Rows {
+    fn rows(rng: &mut fastrand::Rng, count: usize) -> Rows {
         let mut keys: Vec<Vec<u8>> = (0..count)
-            .map(|_| (0..chance.usize(1..20)).map(|_| chance.u8(0..HISTORY)).collect())
+            .map(|_| (0..rng.usize(1..20)).map(|_| rng.u8(0..HISTORY)).collect())
             .collect();
         keys.sort();
         keys.dedup();
-        let row = |key: Vec<u8>| {
-            (Bytes::from(key), Bytes::from(vec![chance.u8(..); chance.usize(0..5_000)]))
-        };
+        let row =
+            |key: Vec<u8>| (Bytes::from(key), Bytes::from(vec![rng.u8(..); rng.usize(0..5_000)]));
         keys.into_iter().map(row).collect()
     }
 
@@ -308,18 +307,18 @@ mod tests {
     fn rows_decode_in_any_chunks_and_damage_is_found() {
         for (seed, count) in [0, 1, 3, 40, 400].into_iter().enumerate() {
             println!("seed {seed}");
-            let mut chance = fastrand::Rng::with_seed(seed as u64);
-            let rows = rows(&mut chance, count);
+            let mut rng = fastrand::Rng::with_seed(seed as u64);
+            let rows = rows(&mut rng, count);
             let bytes = stream(&rows);
             for step in [1, 7, 4_096, bytes.len()] {
                 let (end, found) = read(&bytes, step).unwrap();
                 assert_eq!((end.unwrap().rows, &found), (rows.len() as u64, &rows));
             }
             for _ in 0..40 {
-                let cut = bytes.get(..chance.usize(0..bytes.len())).unwrap();
+                let cut = bytes.get(..rng.usize(0..bytes.len())).unwrap();
                 assert!(!matches!(read(cut, 999), Ok((Some(_), _))), "a part is not the whole");
                 let mut damaged = bytes.clone();
-                damaged[chance.usize(0..bytes.len())] ^= 1 << chance.u8(0..8);
+                damaged[rng.usize(0..bytes.len())] ^= 1 << rng.u8(0..8);
                 assert!(!matches!(read(&damaged, 999), Ok((Some(_), _))), "a changed bit is found");
             }
             let longer = [bytes.as_slice(), b"x"].concat();

@@ -106,10 +106,10 @@ impl CheckpointStore {
 
     /// Moves a finished file to its final path and makes it current; it is durable when this
     /// returns.
-    pub(crate) fn publish(&self, written: CheckpointFile) -> Result<Checkpoint, StorageError> {
-        let place = self.rename(&written.path, written.group, written.applied.index)?;
+    pub(crate) fn publish(&self, file: CheckpointFile) -> Result<Checkpoint, StorageError> {
+        let final_path = self.rename(&file.path, file.group, file.applied.index)?;
         let checkpoint =
-            Checkpoint::at_path(self.disk.clone(), CheckpointFile { path: place, ..written });
+            Checkpoint::at_path(self.disk.clone(), CheckpointFile { path: final_path, ..file });
         self.make_current(checkpoint.clone());
         Ok(checkpoint)
     }
@@ -117,8 +117,9 @@ impl CheckpointStore {
     /// Moves a received file to its final path and makes it current; it is durable when this
     /// returns.
     pub(crate) fn adopt(&self, received: Checkpoint) -> Result<Checkpoint, StorageError> {
-        let place = self.rename(&received.path(), received.group(), received.applied().index)?;
-        received.place(place);
+        let final_path =
+            self.rename(&received.path(), received.group(), received.applied().index)?;
+        received.set_path(final_path);
         self.make_current(received.clone());
         Ok(received)
     }
@@ -146,20 +147,20 @@ impl CheckpointStore {
         // A second checkpoint at the same index (an install of the current one) gets another name,
         // because a reader may have the first one open.
         let taken: Vec<(u64, u64)> =
-            self.list(&dir)?.iter().filter_map(|name| place_of(name)).collect();
+            self.list(&dir)?.iter().filter_map(|name| parse_name(name)).collect();
         let copy = taken.iter().filter(|(i, _)| *i == index).map(|(_, copy)| copy + 1).max();
-        let place = match copy {
+        let final_path = match copy {
             None => dir.join(format!("{index:020}.ckpt")),
             Some(copy) => dir.join(format!("{index:020}-{copy}.ckpt")),
         };
         self.disk
-            .rename(from, &place)
-            .map_err(|e| StorageError::io("rename checkpoint", &place, e))?;
+            .rename(from, &final_path)
+            .map_err(|e| StorageError::io("rename checkpoint", &final_path, e))?;
         // The parent directories are synced too, because the first checkpoint of a group created
         // them.
         self.sync(&dir)?;
         self.sync_above()?;
-        Ok(place)
+        Ok(final_path)
     }
 
     fn sync_above(&self) -> Result<(), StorageError> {
@@ -173,29 +174,29 @@ impl CheckpointStore {
 
     fn newest(&self, group: GroupId) -> Result<Option<Checkpoint>, StorageError> {
         let dir = directory(group);
-        let mut places = Vec::new();
+        let mut files = Vec::new();
         for name in self.list(&dir)? {
             let path = dir.join(&name);
-            if let Some(place) = place_of(&name) {
-                places.push((place, path));
+            if let Some(version) = parse_name(&name) {
+                files.push((version, path));
             } else if name.extension().is_some_and(|e| e == "tmp") {
                 remove_quietly(&*self.disk, &path);
             }
         }
-        places.sort();
-        let Some(((index, _), path)) = places.pop() else { return Ok(None) };
-        let written = reader::inspect(&*self.disk, &path)?;
-        if (written.group, written.applied.index) != (group, index) {
+        files.sort();
+        let Some(((index, _), path)) = files.pop() else { return Ok(None) };
+        let file = reader::inspect(&*self.disk, &path)?;
+        if (file.group, file.applied.index) != (group, index) {
             return Err(corrupt(
                 &path,
                 0,
                 "the group or index in the header differs from the file name",
             ));
         }
-        for (_, old) in places {
+        for (_, old) in files {
             remove_quietly(&*self.disk, &old);
         }
-        Ok(Some(Checkpoint::at_path(self.disk.clone(), written)))
+        Ok(Some(Checkpoint::at_path(self.disk.clone(), file)))
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<PathBuf>, StorageError> {
@@ -215,7 +216,7 @@ pub(super) fn group_of(name: &Path) -> Option<GroupId> {
 }
 
 /// Returns index and copy number in a checkpoint's file name.
-pub(super) fn place_of(name: &Path) -> Option<(u64, u64)> {
+pub(super) fn parse_name(name: &Path) -> Option<(u64, u64)> {
     let stem = name.to_str()?.strip_suffix(".ckpt")?;
     match stem.split_once('-') {
         None => Some((stem.parse().ok()?, 0)),

@@ -33,7 +33,7 @@ pub(crate) type Block = Vec<(Bytes, Bytes)>;
 pub(crate) struct Table {
     file: Arc<dyn DiskFile>,
     path: PathBuf,
-    outline: CheckpointHeader,
+    header: CheckpointHeader,
     index: Vec<Start>,
     /// Number of blocks that hold rows; the blocks after them hold history.
     row_blocks: usize,
@@ -61,13 +61,13 @@ impl Table {
 
     /// Creates a table from a file that is open, or opens itself when it is read.
     pub(super) fn of(file: Arc<dyn DiskFile>, path: &Path) -> Result<Self, StorageError> {
-        let outline = reader::outline(&*file, path)?;
-        let at = outline.footer.index_offset;
+        let header = reader::read_header(&*file, path)?;
+        let at = header.footer.index_offset;
         let wrong = |reason: &str| format::corrupt(path, at, reason);
-        let len = usize::try_from(outline.footer_offset - at)
+        let len = usize::try_from(header.footer_offset - at)
             .map_err(|_too_large| wrong("the index does not fit into memory"))?;
         let keys = reader::read_exactly(&*file, path, at, len)?;
-        if crc32c::crc32c(&keys) != outline.footer.index_crc {
+        if crc32c::crc32c(&keys) != header.footer.index_crc {
             return Err(wrong("the index's checksum does not match"));
         }
         let (mut index, mut bytes) = (Vec::new(), keys.clone());
@@ -86,7 +86,7 @@ impl Table {
             bytes.advance(key_len);
         }
         let (common, heads, path) = (0, Vec::new(), path.to_owned());
-        let mut table = Self { file, path, outline, index, row_blocks: 0, keys, common, heads };
+        let mut table = Self { file, path, header, index, row_blocks: 0, keys, common, heads };
         table.prepare_search();
         Ok(table)
     }
@@ -125,7 +125,7 @@ impl Table {
 
     /// Returns the applied index of the checkpoint, with its `mark`.
     pub(crate) fn applied(&self) -> &Applied {
-        &self.outline.applied
+        &self.header.applied
     }
 
     /// Creates an error for a block whose content is not valid.
@@ -158,7 +158,7 @@ impl Table {
         if number >= self.row_blocks {
             return Ok(None);
         }
-        let (at, len) = self.place(number)?;
+        let (at, len) = self.block_extent(number)?;
         if len > CHECKPOINT_READ_BUFFER_BYTES_MAX {
             return self.find(at, key, &mut vec![0; len]);
         }
@@ -217,8 +217,8 @@ impl Table {
                 last = Some(key);
             }
         }
-        if totals != self.outline.footer.totals {
-            let at = self.outline.footer_offset;
+        if totals != self.header.footer.totals {
+            let at = self.header.footer_offset;
             return Err(format::corrupt(
                 &self.path,
                 at,
@@ -230,13 +230,13 @@ impl Table {
 
     /// Returns start and end of a block in the file.
     fn bounds(&self, number: usize) -> (u64, u64) {
-        let start = self.index.get(number).map_or(self.outline.first_block, |start| start.offset);
+        let start = self.index.get(number).map_or(self.header.first_block, |start| start.offset);
         let next = self.index.get(number + 1).map(|next| next.offset);
-        (start, next.unwrap_or(self.outline.footer.index_offset))
+        (start, next.unwrap_or(self.header.footer.index_offset))
     }
 
     /// Returns the offset of a block, and its length including its head.
-    fn place(&self, number: usize) -> Result<(u64, usize), StorageError> {
+    fn block_extent(&self, number: usize) -> Result<(u64, usize), StorageError> {
         let (at, end) = self.bounds(number);
         let wrong = |reason: &str| format::corrupt(&self.path, at, reason);
         let len = u32::try_from(end.saturating_sub(at))
@@ -261,7 +261,7 @@ impl Table {
     }
 
     fn payload(&self, number: usize) -> Result<(u64, Bytes), StorageError> {
-        let (at, len) = self.place(number)?;
+        let (at, len) = self.block_extent(number)?;
         let mut bytes = reader::read_exactly(&*self.file, &self.path, at, len)?;
         self.checked(at, &bytes)?;
         bytes.advance(BLOCK_HEAD);
@@ -304,11 +304,11 @@ mod tests {
     #[test]
     fn lookup_is_exact_with_any_common_prefix() {
         let seed = 11;
-        let mut chance = fastrand::Rng::with_seed(seed);
+        let mut rng = fastrand::Rng::with_seed(seed);
         for prefix in [&b""[..], b"\x10\0\0\0\0\0\0\0\x01user:", b"\x7f\xff"] {
             let mut keys: Vec<Vec<u8>> = (0..3000)
                 .map(|_| {
-                    let tail = (0..chance.usize(0..14)).map(|_| chance.choice([0, 1, 7, 127]));
+                    let tail = (0..rng.usize(0..14)).map(|_| rng.choice([0, 1, 7, 127]));
                     prefix.iter().copied().chain(tail.flatten()).collect()
                 })
                 .collect();
@@ -319,7 +319,7 @@ mod tests {
             let table = table(&rows);
             assert!(table.blocks() > 3 && table.history_blocks().len() > 1);
             table.verify().unwrap();
-            assert_eq!(table.outline.footer.totals.rows, rows.len() as u64);
+            assert_eq!(table.header.footer.totals.rows, rows.len() as u64);
             for (number, key) in keys.iter().enumerate() {
                 let found = table.get(key).unwrap().is_some();
                 assert_eq!(found, number % 2 == 0, "seed {seed}, prefix {prefix:?}, key {key:?}");

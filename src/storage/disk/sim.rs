@@ -39,7 +39,7 @@ struct Inner {
     directories: BTreeSet<PathBuf>,
     files: BTreeMap<u64, UnsyncedFile>,
     next_file: u64,
-    life: u64,
+    generation: u64,
     syncs: u64,
     operations: u64,
     cut_operation: Option<u64>,
@@ -111,12 +111,12 @@ impl SimDisk {
 
     /// Loses the unsynced changes, except for a part chosen by `seed`, and removes all faults.
     pub fn power_cut(&self, seed: u64) {
-        let mut chance = fastrand::Rng::with_seed(seed);
+        let mut rng = fastrand::Rng::with_seed(seed);
         let mut inner = self.inner.lock();
         let changes = std::mem::take(&mut inner.name_changes);
-        let loss = Loss::by(&mut chance, changes.len());
+        let loss = Loss::by(&mut rng, changes.len());
         for (at, change) in changes.into_iter().enumerate() {
-            if loss.keeps(at, &mut chance) {
+            if loss.keeps(at, &mut rng) {
                 change.run(&mut inner.durable_names);
             }
         }
@@ -124,9 +124,9 @@ impl SimDisk {
         let named: BTreeSet<u64> = inner.names.values().copied().collect();
         inner.files.retain(|id, _| named.contains(id));
         for content in inner.files.values_mut() {
-            content.lose(&mut chance);
+            content.lose(&mut rng);
         }
-        inner.life += 1;
+        inner.generation += 1;
         inner.lift_faults();
     }
 
@@ -134,7 +134,7 @@ impl SimDisk {
     /// errors.
     pub fn kill(&self) {
         let mut inner = self.inner.lock();
-        inner.life += 1;
+        inner.generation += 1;
         inner.lift_faults();
     }
 
@@ -264,7 +264,7 @@ impl Disk for SimDisk {
             (None, _) => return Err(io::ErrorKind::NotFound.into()),
         };
         let writable = mode != OpenMode::Read;
-        Ok(Arc::new(SimFile { disk: self.clone(), id, life: inner.life, writable }))
+        Ok(Arc::new(SimFile { disk: self.clone(), id, generation: inner.generation, writable }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -330,7 +330,7 @@ impl Disk for SimDisk {
 struct SimFile {
     disk: SimDisk,
     id: u64,
-    life: u64,
+    generation: u64,
     writable: bool,
 }
 
@@ -346,7 +346,7 @@ impl SimFile {
         inner: &mut Inner,
         run: impl FnOnce(&mut UnsyncedFile) -> T,
     ) -> io::Result<T> {
-        if inner.life != self.life {
+        if inner.generation != self.generation {
             return Err(io::Error::other("opened before the power was cut"));
         }
         inner.check()?;

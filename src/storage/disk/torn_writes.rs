@@ -28,19 +28,19 @@ pub(super) enum Loss {
 }
 
 impl Loss {
-    pub(super) fn by(chance: &mut fastrand::Rng, changes: usize) -> Self {
-        match chance.u8(0..4) {
+    pub(super) fn by(rng: &mut fastrand::Rng, changes: usize) -> Self {
+        match rng.u8(0..4) {
             0 => Self::Prefix(0),
-            1 => Self::Prefix(chance.usize(0..=changes)),
+            1 => Self::Prefix(rng.usize(0..=changes)),
             2 => Self::Scattered(50),
-            _ => Self::Scattered(chance.u8(5..=100)),
+            _ => Self::Scattered(rng.u8(5..=100)),
         }
     }
 
-    pub(super) fn keeps(&self, at: usize, chance: &mut fastrand::Rng) -> bool {
+    pub(super) fn keeps(&self, at: usize, rng: &mut fastrand::Rng) -> bool {
         match self {
             Self::Prefix(kept) => at < *kept,
-            Self::Scattered(percent) => chance.u8(0..100) < *percent,
+            Self::Scattered(percent) => rng.u8(0..100) < *percent,
         }
     }
 }
@@ -80,12 +80,12 @@ fn put(image: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
 }
 
 impl UnsyncedFile {
-    pub(super) fn lose(&mut self, chance: &mut fastrand::Rng) {
+    pub(super) fn lose(&mut self, rng: &mut fastrand::Rng) {
         let changes = std::mem::take(&mut self.unsynced);
         let pieces: Vec<Change> = changes.into_iter().flat_map(Change::pieces).collect();
-        let loss = Loss::by(chance, pieces.len());
+        let loss = Loss::by(rng, pieces.len());
         for (at, piece) in pieces.into_iter().enumerate() {
-            if loss.keeps(at, chance) {
+            if loss.keeps(at, rng) {
                 piece.run(&mut self.durable);
             }
         }

@@ -261,9 +261,9 @@ impl Record {
         let mut fields = Fields(body);
         let mut records = Vec::new();
         while !fields.0.is_empty() {
-            let mut places = Vec::new();
-            let record = Self::decode(&mut fields, body.len(), &mut places)?;
-            records.push((record, places));
+            let mut locations = Vec::new();
+            let record = Self::decode(&mut fields, body.len(), &mut locations)?;
+            records.push((record, locations));
         }
         Some(records)
     }
@@ -271,7 +271,7 @@ impl Record {
     fn decode(
         fields: &mut Fields<'_>,
         body_len: usize,
-        places: &mut Vec<(usize, usize)>,
+        locations: &mut Vec<(usize, usize)>,
     ) -> Option<Self> {
         let kind = fields.u8()?;
         let group = fields.u64()?;
@@ -281,7 +281,7 @@ impl Record {
                 for _ in 0..fields.u32()? {
                     let len = usize::try_from(fields.u32()?).ok()?;
                     fields.u32()?;
-                    places.push((body_len - fields.0.len(), len));
+                    locations.push((body_len - fields.0.len(), len));
                     fields.take(len)?;
                 }
                 Self::Entries { group, first, entries: Vec::new() }

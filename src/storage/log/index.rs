@@ -48,7 +48,7 @@ pub(super) struct GroupIndex {
     pub(super) committed: Stored<Bytes>,
     pub(super) purged: Stored<EncodedLogId>,
     pub(super) first: u64,
-    pub(super) places: VecDeque<EntryLocation>,
+    pub(super) locations: VecDeque<EntryLocation>,
     pub(super) live_bytes: u64,
 }
 
@@ -78,24 +78,28 @@ pub(super) struct LogIndex {
 }
 
 impl GroupIndex {
-    pub(super) fn place(&self, index: u64) -> Option<EntryLocation> {
+    pub(super) fn location(&self, index: u64) -> Option<EntryLocation> {
         let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
-        self.places.get(at).copied().filter(|place| *place != HOLE)
+        self.locations.get(at).copied().filter(|location| *location != HOLE)
     }
 
     /// Returns the first index that no segment holds although later entries are there.
     pub(super) fn missing_index(&self) -> Option<u64> {
         let start = match &self.purged {
-            Some((log_id, _)) if !self.places.is_empty() && self.first > log_id.index + 1 => {
+            Some((log_id, _)) if !self.locations.is_empty() && self.first > log_id.index + 1 => {
                 return Some(log_id.index + 1);
             }
             _ => self.first,
         };
-        self.places.iter().position(|place| *place == HOLE).map(|at| start + at as u64)
+        self.locations.iter().position(|location| *location == HOLE).map(|at| start + at as u64)
     }
 
     pub(super) fn last(&self) -> Option<u64> {
-        if self.places.is_empty() { None } else { Some(self.first + self.places.len() as u64 - 1) }
+        if self.locations.is_empty() {
+            None
+        } else {
+            Some(self.first + self.locations.len() as u64 - 1)
+        }
     }
 }
 
@@ -105,24 +109,24 @@ impl LogIndex {
         &mut self,
         record: &Record,
         seq: u64,
-        places: &[(u32, u32)],
+        locations: &[(u32, u32)],
     ) -> Option<()> {
         let live = &mut self.live;
         match record {
             Record::Entries { group, first, .. } => {
                 let group_index = self.groups.entry(*group).or_default();
-                for (step, (offset, len)) in places.iter().enumerate() {
-                    let place = EntryLocation { seq, offset: *offset, len: *len };
-                    group_index.insert(live, first + step as u64, place)?;
+                for (step, (offset, len)) in locations.iter().enumerate() {
+                    let location = EntryLocation { seq, offset: *offset, len: *len };
+                    group_index.insert(live, first + step as u64, location)?;
                 }
             }
             Record::Vote { group, vote } => {
-                let held = &mut self.groups.entry(*group).or_default().vote;
-                store_value(live, held, vote.clone(), seq);
+                let stored = &mut self.groups.entry(*group).or_default().vote;
+                store_value(live, stored, vote.clone(), seq);
             }
             Record::Committed { group, committed } => {
-                let held = &mut self.groups.entry(*group).or_default().committed;
-                store_value(live, held, committed.clone(), seq);
+                let stored = &mut self.groups.entry(*group).or_default().committed;
+                store_value(live, stored, committed.clone(), seq);
             }
             Record::TruncateAfter { group, index } => {
                 self.groups.entry(*group).or_default().truncate_after(live, *index);
@@ -147,10 +151,10 @@ impl LogIndex {
                 }
             }
             Record::Note { key, value } => {
-                let mut held = self.notes.remove(key);
-                release(live, &mut held);
-                store_value(live, &mut held, value.clone(), seq);
-                self.notes.extend(held.map(|held| (*key, held)));
+                let mut stored = self.notes.remove(key);
+                release(live, &mut stored);
+                store_value(live, &mut stored, value.clone(), seq);
+                self.notes.extend(stored.map(|stored| (*key, stored)));
             }
         }
         Some(())
@@ -161,20 +165,20 @@ impl LogIndex {
         let mut items = Vec::new();
         for (group, group_index) in &self.groups {
             let index = |at: usize| group_index.first + at as u64;
-            let places = group_index.places.iter().enumerate();
-            let places = places.filter(|(_, place)| place.seq == seq);
-            items.extend(places.map(|(at, _)| LiveItem::Entry(*group, index(at))));
-            if group_index.vote.as_ref().is_some_and(|held| held.1 == seq) {
+            let locations = group_index.locations.iter().enumerate();
+            let locations = locations.filter(|(_, location)| location.seq == seq);
+            items.extend(locations.map(|(at, _)| LiveItem::Entry(*group, index(at))));
+            if group_index.vote.as_ref().is_some_and(|stored| stored.1 == seq) {
                 items.push(LiveItem::Vote(*group));
             }
-            if group_index.committed.as_ref().is_some_and(|held| held.1 == seq) {
+            if group_index.committed.as_ref().is_some_and(|stored| stored.1 == seq) {
                 items.push(LiveItem::Committed(*group));
             }
-            if group_index.purged.as_ref().is_some_and(|held| held.1 == seq) {
+            if group_index.purged.as_ref().is_some_and(|stored| stored.1 == seq) {
                 items.push(LiveItem::Purged(*group));
             }
         }
-        let notes = self.notes.iter().filter(|(_, held)| held.1 == seq);
+        let notes = self.notes.iter().filter(|(_, stored)| stored.1 == seq);
         items.extend(notes.map(|(key, _)| LiveItem::Note(*key)));
         items
     }
@@ -189,66 +193,66 @@ impl GroupIndex {
         &mut self,
         live: &mut BTreeMap<u64, LiveBytes>,
         index: u64,
-        place: EntryLocation,
+        location: EntryLocation,
     ) -> Option<()> {
-        if self.places.is_empty() {
+        if self.locations.is_empty() {
             self.first = index;
         }
         let ahead = self.first.saturating_sub(index);
-        let behind = index.saturating_sub(self.first + self.places.len() as u64);
+        let behind = index.saturating_sub(self.first + self.locations.len() as u64);
         if ahead.max(behind) > GAP_MAX {
             return None;
         }
         for _ in 0..ahead {
-            self.places.push_front(HOLE);
+            self.locations.push_front(HOLE);
         }
         self.first -= ahead;
         let at = usize::try_from(index - self.first).ok()?;
-        if at >= self.places.len() {
-            self.places.resize(at + 1, HOLE);
+        if at >= self.locations.len() {
+            self.locations.resize(at + 1, HOLE);
         }
-        let slot = self.places.get_mut(at)?;
-        let old = std::mem::replace(slot, place);
+        let slot = self.locations.get_mut(at)?;
+        let old = std::mem::replace(slot, location);
         self.forget(live, old);
-        count(live, place.seq, u64::from(place.len) + ENTRY_COST);
-        self.live_bytes += u64::from(place.len);
+        count(live, location.seq, u64::from(location.len) + ENTRY_COST);
+        self.live_bytes += u64::from(location.len);
         Some(())
     }
 
     fn truncate_after(&mut self, live: &mut BTreeMap<u64, LiveBytes>, index: Option<u64>) {
         while self.last().is_some_and(|last| index.is_none_or(|index| last > index)) {
-            if let Some(place) = self.places.pop_back() {
-                self.forget(live, place);
+            if let Some(location) = self.locations.pop_back() {
+                self.forget(live, location);
             }
         }
     }
 
     fn purge(&mut self, live: &mut BTreeMap<u64, LiveBytes>, index: u64) {
-        while !self.places.is_empty() && self.first <= index {
-            if let Some(place) = self.places.pop_front() {
-                self.forget(live, place);
+        while !self.locations.is_empty() && self.first <= index {
+            if let Some(location) = self.locations.pop_front() {
+                self.forget(live, location);
             }
             self.first += 1;
         }
     }
 
-    fn forget(&mut self, live: &mut BTreeMap<u64, LiveBytes>, place: EntryLocation) {
-        if place != HOLE {
-            uncount(live, place.seq, u64::from(place.len) + ENTRY_COST);
-            self.live_bytes -= u64::from(place.len);
+    fn forget(&mut self, live: &mut BTreeMap<u64, LiveBytes>, location: EntryLocation) {
+        if location != HOLE {
+            uncount(live, location.seq, u64::from(location.len) + ENTRY_COST);
+            self.live_bytes -= u64::from(location.len);
         }
     }
 }
 
-fn store_value<T>(live: &mut BTreeMap<u64, LiveBytes>, held: &mut Stored<T>, value: T, seq: u64) {
-    if let Some((_, old)) = held.replace((value, seq)) {
+fn store_value<T>(live: &mut BTreeMap<u64, LiveBytes>, stored: &mut Stored<T>, value: T, seq: u64) {
+    if let Some((_, old)) = stored.replace((value, seq)) {
         uncount(live, old, SMALL_COST);
     }
     count(live, seq, SMALL_COST);
 }
 
-fn release<T>(live: &mut BTreeMap<u64, LiveBytes>, held: &mut Stored<T>) {
-    if let Some((_, seq)) = held.take() {
+fn release<T>(live: &mut BTreeMap<u64, LiveBytes>, stored: &mut Stored<T>) {
+    if let Some((_, seq)) = stored.take() {
         uncount(live, seq, SMALL_COST);
     }
 }

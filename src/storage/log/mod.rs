@@ -119,9 +119,9 @@ impl Log {
             batches: AtomicU64::new(0),
             spares: AtomicUsize::new(0),
         });
-        let (spares, position) = (recovered.spares, recovered.position);
+        let (pool, position) = (recovered.pool, recovered.position);
         let rng = Arc::clone(&env.rng);
-        let mut writer = Writer::new(Arc::clone(&shared), rng, spares, position, numbers)?;
+        let mut writer = Writer::new(Arc::clone(&shared), rng, pool, position, numbers)?;
         let inline = if inline {
             Some(Arc::new(Mutex::new(writer)))
         } else {
@@ -238,7 +238,7 @@ impl Log {
             let runs = read::plan(&self.shared.log_index.lock(), group, on_disk, bytes_max);
             let mut entries = Vec::new();
             for run in runs {
-                entries.extend(read::read_run(&run.segment, run.first, &run.places)?);
+                entries.extend(read::read_run(&run.segment, run.first, &run.locations)?);
             }
             // No entries: a purge or truncation came in between, and the write queue reflects it by
             // now.

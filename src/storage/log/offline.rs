@@ -42,14 +42,14 @@ impl OfflineLog {
     /// When the directory cannot be listed.
     pub fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, StorageError> {
         let names = disk.list(dir).map_err(|e| StorageError::io("list log directory", dir, e))?;
-        let spares =
+        let pool =
             SegmentPool::open(Arc::clone(disk), dir, &[], LogOptions::default().segment_bytes)?;
         let (_obsolete, run) = segments(&names);
-        let mut recovery = Recovery::new(disk, spares);
+        let mut recovery = Recovery::new(disk, pool);
         let (mut damage, mut last) = (Vec::new(), None);
         for (at, seq) in run.iter().enumerate() {
             let is_last = at + 1 == run.len();
-            let read = examine(&mut recovery, &**disk, (&segment_path(dir, *seq), *seq), is_last);
+            let read = examine(&mut recovery, &**disk, &segment_path(dir, *seq), *seq, is_last);
             match read {
                 Ok(None) => {}
                 Ok(found) => last = found,
@@ -105,7 +105,7 @@ impl OfflineLog {
     pub fn last_readable(&self, group: GroupId) -> Option<u64> {
         let found = self.log_index.groups.get(&group)?;
         let last = found.last()?;
-        match (found.first..=last).find(|index| found.place(*index).is_none()) {
+        match (found.first..=last).find(|index| found.location(*index).is_none()) {
             Some(missing) => (missing > found.first).then(|| missing - 1),
             None => Some(last),
         }
@@ -125,7 +125,7 @@ impl OfflineLog {
     ) -> Result<Vec<Entry>, StorageError> {
         let mut entries = Vec::new();
         for run in read::plan(&self.log_index, group, range, bytes_max) {
-            entries.extend(read::read_run(&run.segment, run.first, &run.places)?);
+            entries.extend(read::read_run(&run.segment, run.first, &run.locations)?);
         }
         Ok(entries)
     }
@@ -136,7 +136,8 @@ impl OfflineLog {
 fn examine(
     recovery: &mut Recovery,
     disk: &dyn Disk,
-    (path, seq): (&Path, u64),
+    path: &Path,
+    seq: u64,
     is_last: bool,
 ) -> Result<Option<LastSegment>, StorageError> {
     let failed = |error| StorageError::io("read log segment", path, error);

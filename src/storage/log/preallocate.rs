@@ -191,18 +191,18 @@ impl Preallocator {
         target: u64,
         next_path: impl FnOnce() -> PathBuf,
     ) -> Result<Option<PathBuf>, StorageError> {
-        let mut filling = match self.inline.take() {
-            Some(filling) => filling,
+        let mut file = match self.inline.take() {
+            Some(file) => file,
             None => PreallocatedFile::begin(&self.disk, next_path())?,
         };
-        match filling.fill(target, self.bytes) {
-            Ok(()) if filling.filled == self.bytes => Ok(Some(filling.path)),
+        match file.fill(target, self.bytes) {
+            Ok(()) if file.filled == self.bytes => Ok(Some(file.path)),
             Ok(()) => {
-                self.inline = Some(filling);
+                self.inline = Some(file);
                 Ok(None)
             }
             Err(error) => {
-                remove(&self.disk, &filling.path)?;
+                remove(&self.disk, &file.path)?;
                 Err(error)
             }
         }
@@ -215,17 +215,17 @@ fn fill_in_background(
     bytes: u64,
     limit: &PreallocationLimit,
 ) -> Result<PathBuf, StorageError> {
-    let mut filling = PreallocatedFile::begin(disk, path)?;
-    while filling.filled < bytes && limit.wait(filling.filled) {
-        if let Err(error) = filling.fill(filling.filled + LOG_FILL_SYNC_BYTES, bytes) {
-            remove(disk, &filling.path)?;
+    let mut file = PreallocatedFile::begin(disk, path)?;
+    while file.filled < bytes && limit.wait(file.filled) {
+        if let Err(error) = file.fill(file.filled + LOG_FILL_SYNC_BYTES, bytes) {
+            remove(disk, &file.path)?;
             return Err(error);
         }
     }
-    if filling.filled < bytes {
-        remove(disk, &filling.path)?;
+    if file.filled < bytes {
+        remove(disk, &file.path)?;
     }
-    Ok(filling.path)
+    Ok(file.path)
 }
 
 /// Removes an incomplete file, so that its space is free for other files.
@@ -277,27 +277,27 @@ mod tests {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
         let path = Path::new("spare");
         let len = || disk.open(path, OpenMode::Read).and_then(|file| file.len()).unwrap_or(0);
-        let mut filler = Preallocator::new(Arc::clone(&disk), 4 * STEP);
-        filler.start_thread(&Tasks::default());
-        let limit = Arc::clone(&filler.background.as_ref().unwrap().limit);
+        let mut preallocator = Preallocator::new(Arc::clone(&disk), 4 * STEP);
+        preallocator.start_thread(&Tasks::default());
+        let limit = Arc::clone(&preallocator.background.as_ref().unwrap().limit);
         let awaits = |offset| limit.target.lock().awaited == offset;
         let next_path = || path.to_owned();
 
-        assert_eq!(filler.advance(STEP, next_path).unwrap(), None);
+        assert_eq!(preallocator.advance(STEP, next_path).unwrap(), None);
         wait_until(|| awaits(2 * STEP));
         assert_eq!(len(), STEP);
         // Too low for another piece, then enough for two.
-        assert_eq!(filler.advance(2 * STEP - 1, next_path).unwrap(), None);
-        assert_eq!(filler.advance(3 * STEP, next_path).unwrap(), None);
+        assert_eq!(preallocator.advance(2 * STEP - 1, next_path).unwrap(), None);
+        assert_eq!(preallocator.advance(3 * STEP, next_path).unwrap(), None);
         wait_until(|| awaits(4 * STEP));
         assert_eq!(len(), 3 * STEP);
-        assert_eq!(filler.wait(next_path).unwrap(), path);
+        assert_eq!(preallocator.wait(next_path).unwrap(), path);
         assert_eq!(len(), 4 * STEP);
 
         // A thread that waits in the middle of a file ends, and leaves no incomplete file.
-        assert_eq!(filler.advance(STEP, || "next".into()).unwrap(), None);
+        assert_eq!(preallocator.advance(STEP, || "next".into()).unwrap(), None);
         wait_until(|| awaits(2 * STEP));
-        drop(filler);
+        drop(preallocator);
         assert_eq!(disk.list(Path::new("")).unwrap(), [path]);
     }
 }

@@ -32,7 +32,7 @@ pub(super) struct Position {
 #[derive(Debug)]
 pub(super) struct Recovered {
     pub(super) log_index: LogIndex,
-    pub(super) spares: SegmentPool,
+    pub(super) pool: SegmentPool,
     pub(super) position: Option<Position>,
     pub(super) numbers: Numbers,
 }
@@ -72,9 +72,9 @@ pub(super) fn recover(
     }
     let names =
         disk.list(dir).map_err(|error| StorageError::io("list log directory", dir, error))?;
-    let spares = SegmentPool::open(Arc::clone(disk), dir, &names, options.segment_bytes)?;
+    let pool = SegmentPool::open(Arc::clone(disk), dir, &names, options.segment_bytes)?;
     let (obsolete, run) = segments(&names);
-    let mut recovery = Recovery::new(disk, spares);
+    let mut recovery = Recovery::new(disk, pool);
     for (at, seq) in run.iter().enumerate() {
         recovery.segment(&segment_path(dir, *seq), *seq, at + 1 == run.len(), options)?;
     }
@@ -105,10 +105,10 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    pub(super) fn new(disk: &Arc<dyn Disk>, spares: SegmentPool) -> Self {
+    pub(super) fn new(disk: &Arc<dyn Disk>, pool: SegmentPool) -> Self {
         let out = Recovered {
             log_index: LogIndex::default(),
-            spares,
+            pool,
             position: None,
             numbers: Numbers::default(),
         };
@@ -196,7 +196,7 @@ impl Recovery {
         if !is_last || has_batches || (self.before.is_none() && seq > 1) {
             return Err(corrupt(path, 0, "the segment header is damaged"));
         }
-        self.out.spares.recycle(path, bytes.len() as u64, options.recycle_max)?;
+        self.out.pool.recycle(path, bytes.len() as u64, options.recycle_max)?;
         self.out.numbers.seq = seq - 1;
         let Some((before, end)) = self.before.take() else { return Ok(()) };
         // So the segment before it is the last one.
@@ -241,15 +241,15 @@ impl Recovery {
             }
             let records = Record::decode_all(body)
                 .ok_or_else(|| corrupt(path, offset, "the batch holds a malformed record"))?;
-            for (record, places) in records {
-                let places: Vec<(u32, u32)> = places
+            for (record, locations) in records {
+                let locations: Vec<(u32, u32)> = locations
                     .iter()
                     .map(|(start, len)| {
                         let start = at + BATCH_HEADER + start;
                         (format::len32(start), format::len32(*len))
                     })
                     .collect();
-                self.out.log_index.apply_record(&record, segment.seq, &places).ok_or_else(
+                self.out.log_index.apply_record(&record, segment.seq, &locations).ok_or_else(
                     || {
                         corrupt(
                             path,

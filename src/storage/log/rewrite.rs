@@ -35,7 +35,7 @@ pub(super) fn next(
         records.push(match part {
             RewriteItem::Small(record) => record,
             RewriteItem::Entries(group, run) => {
-                let entries = read::read_run(&run.segment, run.first, &run.places)?;
+                let entries = read::read_run(&run.segment, run.first, &run.locations)?;
                 let entries = entries.into_iter().map(|entry| entry.bytes).collect();
                 Record::Entries { group, first: run.first, entries }
             }
@@ -62,17 +62,19 @@ fn plan(
             }
             continue;
         };
-        let place = log_index.groups.get(&id).and_then(|group| group.place(index));
-        let Some(place) = place.filter(|place| place.seq == seq) else { continue };
+        let location = log_index.groups.get(&id).and_then(|group| group.location(index));
+        let Some(location) = location.filter(|location| location.seq == seq) else { continue };
         let Some(segment) = log_index.segments.get(&seq) else { continue };
-        bytes += place.len as usize + Record::ENTRY_OVERHEAD;
+        bytes += location.len as usize + Record::ENTRY_OVERHEAD;
         match parts.last_mut() {
-            Some(RewriteItem::Entries(group, run)) if *group == id && run.joins(index, place) => {
-                run.places.push(place);
+            Some(RewriteItem::Entries(group, run))
+                if *group == id && run.joins(index, location) =>
+            {
+                run.locations.push(location);
             }
             _ => {
                 bytes += Record::ENTRIES_HEAD;
-                parts.push(RewriteItem::Entries(id, EntryRun::new(segment, index, place)));
+                parts.push(RewriteItem::Entries(id, EntryRun::new(segment, index, location)));
             }
         }
     }
@@ -85,19 +87,19 @@ fn small(log_index: &LogIndex, item: LiveItem, seq: u64) -> Option<Record> {
     match item {
         LiveItem::Entry(..) => None,
         LiveItem::Vote(id) => {
-            let (vote, _) = group(id)?.vote.as_ref().filter(|held| held.1 == seq)?;
+            let (vote, _) = group(id)?.vote.as_ref().filter(|stored| stored.1 == seq)?;
             Some(Record::Vote { group: id, vote: vote.clone() })
         }
         LiveItem::Committed(id) => {
-            let (committed, _) = group(id)?.committed.as_ref().filter(|held| held.1 == seq)?;
+            let (committed, _) = group(id)?.committed.as_ref().filter(|stored| stored.1 == seq)?;
             Some(Record::Committed { group: id, committed: committed.clone() })
         }
         LiveItem::Purged(id) => {
-            let (log_id, _) = group(id)?.purged.as_ref().filter(|held| held.1 == seq)?;
+            let (log_id, _) = group(id)?.purged.as_ref().filter(|stored| stored.1 == seq)?;
             Some(Record::Purge { group: id, index: log_id.index, log_id: log_id.bytes.clone() })
         }
         LiveItem::Note(key) => {
-            let (value, _) = log_index.notes.get(&key).filter(|held| held.1 == seq)?;
+            let (value, _) = log_index.notes.get(&key).filter(|stored| stored.1 == seq)?;
             Some(Record::Note { key, value: value.clone() })
         }
     }

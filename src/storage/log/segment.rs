@@ -48,7 +48,7 @@ pub(super) struct SegmentPool {
     bytes: u64,
     free: Vec<PathBuf>,
     next_number: u64,
-    filler: Preallocator,
+    preallocator: Preallocator,
 }
 
 impl SegmentPool {
@@ -59,8 +59,8 @@ impl SegmentPool {
         names: &[PathBuf],
         bytes: u64,
     ) -> Result<Self, StorageError> {
-        let mut spares = Self {
-            filler: Preallocator::new(Arc::clone(&disk), bytes),
+        let mut pool = Self {
+            preallocator: Preallocator::new(Arc::clone(&disk), bytes),
             disk,
             dir: dir.to_owned(),
             bytes,
@@ -69,20 +69,20 @@ impl SegmentPool {
         };
         for name in names {
             let Some(number) = spare_number(name) else { continue };
-            spares.next_number = spares.next_number.max(number);
+            pool.next_number = pool.next_number.max(number);
             let path = dir.join(name);
-            let len = spares
+            let len = pool
                 .disk
                 .open(&path, OpenMode::Read)
                 .and_then(|file| file.len())
                 .map_err(|error| StorageError::io("read log spare", &path, error))?;
             if len == bytes {
-                spares.free.push(path);
+                pool.free.push(path);
             } else {
-                spares.remove(&path)?;
+                pool.remove(&path)?;
             }
         }
-        Ok(spares)
+        Ok(pool)
     }
 
     /// Returns the number of complete files in the pool.
@@ -92,7 +92,7 @@ impl SegmentPool {
 
     /// Fills new segment files on a separate thread from now on.
     pub(super) fn fill_in_background(&mut self, tasks: &Tasks) {
-        self.filler.start_thread(tasks);
+        self.preallocator.start_thread(tasks);
     }
 
     /// Puts an emptied segment into the pool, or removes it if the pool has `max` files.
@@ -119,16 +119,16 @@ impl SegmentPool {
     pub(super) fn prepare(&mut self, target: u64) -> Result<bool, StorageError> {
         if self.free.is_empty() {
             let next_path = || next_path(&self.dir, &mut self.next_number);
-            self.free.extend(self.filler.advance(target, next_path)?);
+            self.free.extend(self.preallocator.advance(target, next_path)?);
         }
-        Ok(!self.free.is_empty() || self.filler.is_target_reached())
+        Ok(!self.free.is_empty() || self.preallocator.is_target_reached())
     }
 
     /// Renames a spare file to a segment; the caller writes its header.
     pub(super) fn take(&mut self, seq: u64) -> Result<Segment, StorageError> {
         let spare = match self.free.pop() {
             Some(spare) => spare,
-            None => self.filler.wait(|| next_path(&self.dir, &mut self.next_number))?,
+            None => self.preallocator.wait(|| next_path(&self.dir, &mut self.next_number))?,
         };
         let path = segment_path(&self.dir, seq);
         self.disk

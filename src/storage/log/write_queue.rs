@@ -112,13 +112,13 @@ impl WriteQueue {
     pub(super) fn recovered(log_index: &LogIndex) -> Self {
         let mut queue = Self::default();
         for (id, group_index) in &log_index.groups {
-            let purged = group_index.purged.as_ref().map(|held| held.0.clone());
+            let purged = group_index.purged.as_ref().map(|stored| stored.0.clone());
             let after_purged = purged.as_ref().map_or(0, |log_id| log_id.index + 1);
             let first = group_index.last().map_or(after_purged, |_| group_index.first);
             let next = group_index.last().map_or(after_purged, |last| last + 1);
             let group = QueuedGroup {
-                vote: group_index.vote.as_ref().map(|held| held.0.clone()),
-                committed: group_index.committed.as_ref().map(|held| held.0.clone()),
+                vote: group_index.vote.as_ref().map(|stored| stored.0.clone()),
+                committed: group_index.committed.as_ref().map(|stored| stored.0.clone()),
                 has_position: purged.is_some() || first < next,
                 purged,
                 first,
@@ -129,7 +129,8 @@ impl WriteQueue {
             };
             queue.groups.insert(*id, group);
         }
-        queue.notes = log_index.notes.iter().map(|(key, held)| (*key, held.0.clone())).collect();
+        queue.notes =
+            log_index.notes.iter().map(|(key, stored)| (*key, stored.0.clone())).collect();
         queue
     }
 

@@ -28,7 +28,7 @@ use tetrarch_runtime::{Moment, Rng, Tasks, causes};
 pub(super) struct Writer {
     shared: Arc<Shared>,
     rng: Arc<Rng>,
-    spares: SegmentPool,
+    pool: SegmentPool,
     segment: Arc<Segment>,
     salt: u64,
     offset: u64,
@@ -51,19 +51,19 @@ impl Writer {
     pub(super) fn new(
         shared: Arc<Shared>,
         rng: Arc<Rng>,
-        spares: SegmentPool,
+        pool: SegmentPool,
         position: Option<Position>,
         Numbers { seq, lsn, floor }: Numbers,
     ) -> Result<Self, StorageError> {
-        let mut spares = spares;
+        let mut pool = pool;
         let Position { segment, salt, offset } = match position {
             Some(position) => position,
-            None => roll(&shared, &rng, &mut spares, &Numbers { seq: seq + 1, lsn, floor })?,
+            None => roll(&shared, &rng, &mut pool, &Numbers { seq: seq + 1, lsn, floor })?,
         };
         let writer = Self {
             shared,
             rng,
-            spares,
+            pool,
             segment,
             salt,
             offset,
@@ -81,7 +81,7 @@ impl Writer {
 
     /// Fills new segment files on a separate thread from now on.
     pub(super) fn fill_in_background(&mut self, tasks: &Tasks) {
-        self.spares.fill_in_background(tasks);
+        self.pool.fill_in_background(tasks);
     }
 
     /// Writes one batch, makes it durable, and runs the completions in order.
@@ -209,25 +209,25 @@ impl Writer {
     fn add_to_index(&mut self, records: &[&Record]) {
         let mut log_index = self.shared.log_index.lock();
         let mut starts = self.starts.iter();
-        let mut places = Vec::new();
+        let mut locations = Vec::new();
         for record in records {
-            places.clear();
+            locations.clear();
             if let Record::Entries { entries, .. } = record {
-                places.extend(entries.iter().zip(&mut starts).map(|(entry, start)| {
+                locations.extend(entries.iter().zip(&mut starts).map(|(entry, start)| {
                     let offset = u32::try_from(self.offset + *start as u64);
                     let offset = offset.expect("a segment is smaller than 4 GiB");
                     (offset, format::len32(entry.len()))
                 }));
             }
             log_index
-                .apply_record(record, self.segment.seq, &places)
+                .apply_record(record, self.segment.seq, &locations)
                 .expect("appends are contiguous, so no gap is too wide");
         }
     }
 
     fn roll(&mut self) -> Result<(), StorageError> {
         let next = Numbers { seq: self.segment.seq + 1, lsn: self.lsn, floor: self.floor };
-        let position = roll(&self.shared, &self.rng, &mut self.spares, &next)?;
+        let position = roll(&self.shared, &self.rng, &mut self.pool, &next)?;
         (self.segment, self.salt, self.offset) = (position.segment, position.salt, position.offset);
         self.out_of_room = None;
         self.shared.queue.lock().full = false;
@@ -238,7 +238,7 @@ impl Writer {
     fn make_room(&mut self) -> Result<(), StorageError> {
         while let Some(segment) = self.take_empty() {
             let max = self.shared.options.recycle_max;
-            self.spares.recycle(&segment.path, segment.len, max)?;
+            self.pool.recycle(&segment.path, segment.len, max)?;
             self.out_of_room = None;
         }
         self.plan_rewrite();
@@ -246,7 +246,7 @@ impl Writer {
         if self.out_of_room.is_none_or(|again| now >= again) {
             // The next segment is complete well before this one is full: it is ready in time, and
             // the zeros are spread over many batches.
-            match self.spares.prepare(self.offset + self.offset / 2) {
+            match self.pool.prepare(self.offset + self.offset / 2) {
                 // New work is refused until the thread has found space.
                 Ok(false) if self.out_of_room.is_some() => {
                     self.out_of_room = Some(now + LOG_ROOM_RETRY);
@@ -331,8 +331,8 @@ impl Writer {
     fn update_gauges(&self) {
         let segments = self.shared.log_index.lock().segments.len();
         self.shared.metrics.segments.set(i64::try_from(segments).unwrap_or(i64::MAX));
-        self.shared.metrics.spares.set(i64::try_from(self.spares.len()).unwrap_or(i64::MAX));
-        self.shared.spares.store(self.spares.len(), Ordering::Relaxed);
+        self.shared.metrics.spares.set(i64::try_from(self.pool.len()).unwrap_or(i64::MAX));
+        self.shared.spares.store(self.pool.len(), Ordering::Relaxed);
     }
 }
 
@@ -341,10 +341,10 @@ impl Writer {
 fn roll(
     shared: &Shared,
     rng: &Rng,
-    spares: &mut SegmentPool,
+    pool: &mut SegmentPool,
     &Numbers { seq, lsn, floor }: &Numbers,
 ) -> Result<Position, StorageError> {
-    let segment = spares.take(seq)?;
+    let segment = pool.take(seq)?;
     let salt = rng.next();
     let floor = floor.max(1);
     let header = SegmentHeader { version: VERSION, seq, salt, first_lsn: lsn + 1, floor };

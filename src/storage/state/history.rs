@@ -165,10 +165,10 @@ impl History {
 
     /// Adds a change, which must be newer than all others.
     pub(super) fn push(&mut self, change: Change) {
-        let place = (change.index, change.seq);
+        let position = (change.index, change.seq);
         assert!(
-            self.newest == (0, 0) || place > self.newest,
-            "history is recorded in order: {place:?} after {:?}",
+            self.newest == (0, 0) || position > self.newest,
+            "history is recorded in order: {position:?} after {:?}",
             self.newest
         );
         let full = self.open.bytes >= HISTORY_CHUNK_BYTES
@@ -176,7 +176,7 @@ impl History {
         if full && change.index > self.newest.0 {
             self.seal();
         }
-        self.newest = place;
+        self.newest = position;
         self.open.bytes += change.counted();
         self.bytes += change.counted();
         self.row_bytes += change.row_bytes();

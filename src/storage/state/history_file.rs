@@ -48,7 +48,8 @@ impl FrozenHistory {
         &self,
         writer: &mut Writer,
         prefix: &[u8],
-        (after, up_to): (u64, u64),
+        after: u64,
+        up_to: u64,
     ) -> Result<(), StorageError> {
         let mut key = BytesMut::new();
         let mut value = BytesMut::new();
@@ -138,7 +139,7 @@ pub(super) fn write_stop(
     let mut writer = Writer::create(disk, TEMPORARY.into(), 0, none)?;
     // Groups are in the order of their ids, so keys ascend.
     for (group, history, span) in groups {
-        history.write(&mut writer, &prefix(*group), *span)?;
+        history.write(&mut writer, &prefix(*group), span.0, span.1)?;
     }
     writer.finish()?;
     let io = |e| StorageError::io("write history file", FILE, e);

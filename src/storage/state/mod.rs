@@ -87,7 +87,7 @@ struct Inner {
     memtable_bytes: AtomicUsize,
     /// Bytes of the histories of all groups.
     history_bytes: AtomicUsize,
-    rebuilt: Option<IndexRebuild>,
+    rebuild: Option<IndexRebuild>,
     /// The first failure; nothing is applied or written after it.
     failure: Failure,
     stopping: AtomicBool,
@@ -355,7 +355,7 @@ impl State {
 
     /// Returns why the working index was removed at open, if it was.
     pub fn rebuilt(&self) -> Option<&IndexRebuild> {
-        self.0.inner.rebuilt.as_ref()
+        self.0.inner.rebuild.as_ref()
     }
 
     /// Returns the current sizes and updates the gauges.

@@ -82,8 +82,8 @@ impl State {
         let mut groups = BTreeMap::new();
         for group in checkpoints.groups() {
             let Some(checkpoint) = checkpoints.current(group) else { continue };
-            let limits = (verify, options.history_bytes);
-            groups.insert(group, from_checkpoint(&checkpoints, &checkpoint, limits)?);
+            let layers = from_checkpoint(&checkpoints, &checkpoint, verify, options.history_bytes)?;
+            groups.insert(group, layers);
             attach_histories(&mut groups, options.history_bytes);
             done.groups += 1;
             done.rows += checkpoint.rows();
@@ -105,10 +105,10 @@ impl State {
         }
         history_file::remove_stop(&*disk)?;
         let took = env.clock.now().since(started);
-        let rebuilt =
+        let rebuild =
             index.rebuild_reason.map(|reason| IndexRebuild { reason, progress: done, took });
-        if let Some(rebuilt) = &rebuilt {
-            log_rebuild(rebuilt);
+        if let Some(rebuild) = &rebuild {
+            log_rebuild(rebuild);
             metrics.rebuilds.inc();
         }
         let history_bytes = groups.values().map(|layers| layers.history.bytes()).sum();
@@ -124,7 +124,7 @@ impl State {
             groups: RwLock::new(groups.into_iter().map(group).collect()),
             memtable_bytes: AtomicUsize::new(0),
             history_bytes: AtomicUsize::new(history_bytes),
-            rebuilt,
+            rebuild,
             failure,
             stopping: false.into(),
             background: real_root.is_some(),

@@ -98,48 +98,49 @@ impl State {
         group: GroupId,
         page: Page,
     ) -> Result<Result<PageRows, HistoryTrimmed>, StorageError> {
-        self.page_at_pace(group, page, PageLimits::USUAL)
+        self.page_with_limits(group, page, PageLimits::USUAL)
     }
 
-    pub(super) fn page_at_pace(
+    pub(super) fn page_with_limits(
         &self,
         group: GroupId,
         page: Page,
-        pace: PageLimits,
+        limits: PageLimits,
     ) -> Result<Result<PageRows, HistoryTrimmed>, StorageError> {
         let inner = &*self.0.inner;
-        let mut filling = PageBuilder { page, rows: Vec::new(), bytes: 0 };
+        let mut builder = PageBuilder { page, rows: Vec::new(), bytes: 0 };
         let done =
-            |filling: PageBuilder, at, more| Ok(Ok(PageRows { rows: filling.rows, at, more }));
-        let Some(found) = inner.find(group) else { return done(filling, 0, false) };
-        let mut window = filling.window();
-        let mut at = filling.page.at;
+            |builder: PageBuilder, at, more| Ok(Ok(PageRows { rows: builder.rows, at, more }));
+        let Some(found) = inner.find(group) else { return done(builder, 0, false) };
+        let mut window = builder.window();
+        let mut at = builder.page.at;
         let mut steps = 0;
         loop {
-            let step = match inner.step(&found, &window, at, &filling.bounds(pace))? {
+            let step_limits = builder.step_limits(limits);
+            let step = match inner.step(&found, &window, at, step_limits, builder.page.keys_only)? {
                 Ok(step) => step,
-                Err(trimmed) if filling.page.at.is_some() => return Ok(Err(trimmed)),
+                Err(trimmed) if builder.page.at.is_some() => return Ok(Err(trimmed)),
                 // The history was trimmed between two steps of a page at the current index: return
                 // the rows found so far, or start again.
-                Err(trimmed) if !filling.rows.is_empty() => {
-                    return done(filling, at.unwrap_or(trimmed.floor), true);
+                Err(trimmed) if !builder.rows.is_empty() => {
+                    return done(builder, at.unwrap_or(trimmed.floor), true);
                 }
                 Err(_gone) => {
-                    (at, window) = (None, filling.window());
+                    (at, window) = (None, builder.window());
                     continue;
                 }
             };
             at = Some(step.at);
             steps += 1;
             for row in step.rows {
-                if !filling.take(row) {
-                    return done(filling, step.at, true);
+                if !builder.take(row) {
+                    return done(builder, step.at, true);
                 }
             }
-            let Some(rest) = step.rest else { return done(filling, step.at, false) };
+            let Some(rest) = step.rest else { return done(builder, step.at, false) };
             window = rest;
-            if steps >= pace.steps && !filling.rows.is_empty() {
-                return done(filling, step.at, true);
+            if steps >= limits.steps && !builder.rows.is_empty() {
+                return done(builder, step.at, true);
             }
         }
     }
@@ -192,9 +193,9 @@ impl PageBuilder {
 
     /// Returns the limits of the next step: at most the missing rows, and one more that decides
     /// `more`.
-    fn bounds(&self, pace: PageLimits) -> (PageLimits, bool) {
+    fn step_limits(&self, limits: PageLimits) -> PageLimits {
         let wanted = self.page.limit.saturating_sub(self.rows.len()).saturating_add(1);
-        (PageLimits { keys: pace.keys.min(wanted).max(1), ..pace }, self.page.keys_only)
+        PageLimits { keys: limits.keys.min(wanted).max(1), ..limits }
     }
 
     /// Adds a row; returns false if it does not fit.
@@ -257,7 +258,8 @@ impl Inner {
         group: &Group,
         window: &Window,
         at: Option<u64>,
-        (pace, keys_only): &(PageLimits, bool),
+        limits: PageLimits,
+        keys_only: bool,
     ) -> Result<Result<Step, HistoryTrimmed>, StorageError> {
         let mut seen = window.clone();
         let (found, at, changed) = {
@@ -276,12 +278,12 @@ impl Inner {
             while let Some((key, value)) = merge.visit()? {
                 keys += 1;
                 bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-                let ends = keys >= pace.keys || bytes >= pace.bytes;
+                let ends = keys >= limits.keys || bytes >= limits.bytes;
                 if ends {
                     seen.end_with(&key);
                 }
                 if value.is_some() {
-                    found.push(if *keys_only { without_value(&key) } else { (key, value) });
+                    found.push(if keys_only { without_value(&key) } else { (key, value) });
                 }
                 if ends {
                     break;
@@ -292,11 +294,11 @@ impl Inner {
         };
         let mut rows: BTreeMap<Bytes, Option<Bytes>> = found.into_iter().collect();
         if let Some(changed) = changed {
-            let (before, shorter) = changed.overlay(at, pace.changes, seen);
+            let (before, shorter) = changed.overlay(at, limits.changes, seen);
             rows.retain(|key, _| shorter.contains(key));
             let before = before.into_iter();
             rows.extend(before.map(|(key, value)| {
-                if *keys_only && value.is_some() { without_value(&key) } else { (key, value) }
+                if keys_only && value.is_some() { without_value(&key) } else { (key, value) }
             }));
             seen = shorter;
         }

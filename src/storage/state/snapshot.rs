@@ -127,7 +127,7 @@ impl State {
         let installed = inner
             .checkpoints
             .adopt(received)
-            .and_then(|placed| inner.start_over_from(&found, &placed, usize::MAX));
+            .and_then(|checkpoint| inner.start_over_from(&found, &checkpoint, usize::MAX));
         if let Err(error) = &installed {
             inner.fail(error);
         }
@@ -191,7 +191,7 @@ impl Inner {
             }
             writer.push(&key, &value)?;
         }
-        view.history.write(&mut writer, &[], (0, view.applied.index))?;
+        view.history.write(&mut writer, &[], 0, view.applied.index)?;
         self.checkpoints.publish(writer.finish()?)
     }
 
@@ -245,7 +245,8 @@ impl Inner {
 pub(super) fn from_checkpoint(
     checkpoints: &CheckpointStore,
     checkpoint: &Checkpoint,
-    (verify, history_bytes_max): (bool, usize),
+    verify: bool,
+    history_bytes_max: usize,
 ) -> Result<Layers, StorageError> {
     let table = checkpoints.table(checkpoint)?;
     if verify {

@@ -89,8 +89,8 @@ fn leases_per_group_are_limited() {
     let id = LeaseId::new(slot(3), 2);
     let reply = lease(&mut group, LeaseOp::Grant { id, ttl_ms: 5 });
     assert_eq!(reply, LeaseReply::Denied(full.clone()));
-    for attach in [KeyExpiry::Ttl(9), KeyExpiry::Lease(LeaseId::new(slot(7000), 1))] {
-        let reply = group.key(&spread(), put_on("b", "1", attach));
+    for expiry in [KeyExpiry::Ttl(9), KeyExpiry::Lease(LeaseId::new(slot(7000), 1))] {
+        let reply = group.key(&spread(), put_on("b", "1", expiry));
         assert_eq!(reply, KeyReply::Rejected(full.clone()));
     }
     let instead = group.key(&spread(), put_on("a", "2", KeyExpiry::Ttl(9)));
@@ -133,14 +133,14 @@ fn oldest_results_are_evicted_at_the_limit() {
 
 #[test]
 fn evicted_result_leaves_same_rows_in_any_batching() {
-    let once = request_once("k", 1, Action::Key(spread(), put("a", "1")));
+    let request = request_once("k", 1, Action::Key(spread(), put("a", "1")));
     let purge = Command::Maintenance(Maintenance {
         purge: Some((NamespaceId(1), 9)),
         ..Maintenance::default()
     });
     let mut apart = Group::new();
     let (mut rows, mut metadata) = (apart.rows.clone(), MetadataCache::default());
-    for (index, command) in (2..).zip([&once, &purge]) {
+    for (index, command) in (2..).zip([&request, &purge]) {
         rows.put(apply(&mut metadata, &rows, index, command).unwrap().effects);
         apart.run(command);
     }
@@ -241,7 +241,7 @@ fn the_patches_of_an_entry_share_one_budget() {
     let done = replies.iter().take_while(|reply| matches!(reply, KeyReply::Patched { .. })).count();
     assert_eq!(done, PATCH_WORK_MAX / (long.len() + 2));
     let code = |reply: &KeyReply| match reply {
-        KeyReply::Rejected(denial) => denial.code(),
+        KeyReply::Rejected(rejection) => rejection.code(),
         _ => "",
     };
     assert!(replies[done..].iter().all(|reply| code(reply) == "patch_invalid"));

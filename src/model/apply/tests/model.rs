@@ -85,18 +85,20 @@ fn any_action() -> impl Strategy<Value = Action> {
 }
 
 fn any_command() -> impl Strategy<Value = Command> {
-    let once = prop::option::weighted(0.3, (prop::sample::select(vec!["k", "l"]), 0u8..2));
-    let asked = (once, any_action(), 0u64..3).prop_map(|(once, action, epoch)| {
-        let mut asked = match once {
-            Some((key, fingerprint)) => request_once(key, fingerprint, action),
-            None => request(action),
-        };
-        if let Command::Request(asked) = &mut asked {
-            // Mostly the epoch that the group knows, or a newer one.
-            asked.epoch = epoch.max(1);
-        }
-        asked
-    });
+    let idempotency_key =
+        prop::option::weighted(0.3, (prop::sample::select(vec!["k", "l"]), 0u8..2));
+    let asked =
+        (idempotency_key, any_action(), 0u64..3).prop_map(|(idempotency_key, action, epoch)| {
+            let mut asked = match idempotency_key {
+                Some((key, fingerprint)) => request_once(key, fingerprint, action),
+                None => request(action),
+            };
+            if let Command::Request(asked) = &mut asked {
+                // Mostly the epoch that the group knows, or a newer one.
+                asked.epoch = epoch.max(1);
+            }
+            asked
+        });
     let expire = prop::collection::vec((any_lease(), 1u64..30), 0..3);
     let work = (expire, prop::collection::vec(any_lease(), 0..2), 0u64..20, any::<u8>()).prop_map(
         |(expire, gone, forget, purge)| {
@@ -137,7 +139,7 @@ fn check(group: &Group) {
     for (row_key, bytes) in all(LOCK) {
         let queue = LockRow::decode(&bytes).unwrap().queue;
         assert!(!queue.is_empty() && queue.is_sorted_by(|a, b| a.token < b.token));
-        attached.extend(queue.iter().map(|place| attached_key(place.lease, &row_key)));
+        attached.extend(queue.iter().map(|entry| attached_key(entry.lease, &row_key)));
     }
     let stored: BTreeSet<_> = all(ATTACHED).into_iter().map(|(key, _)| key).collect();
     assert_eq!(stored, attached, "what depends on leases");

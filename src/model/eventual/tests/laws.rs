@@ -5,13 +5,13 @@ use super::*;
 /// One step of a history of three replicas and one key.
 #[derive(Clone, Debug)]
 enum Step {
-    Ask { at: usize, what: u8 },
+    Write { at: usize, choice: u8 },
     Merge { from: usize, to: usize },
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
-        (0..3_usize, any::<u8>()).prop_map(|(at, what)| Step::Ask { at, what }),
+        (0..3_usize, any::<u8>()).prop_map(|(at, choice)| Step::Write { at, choice }),
         (0..3_usize, 0..3_usize).prop_map(|(from, to)| Step::Merge { from, to }),
     ];
     proptest::collection::vec(step, 0..30)
@@ -27,8 +27,8 @@ fn types() -> impl Strategy<Value = DataType> {
     ]
 }
 
-fn ask(ty: DataType, what: u8) -> KeyChange {
-    match (ty, what % 6) {
+fn change(ty: DataType, choice: u8) -> KeyChange {
+    match (ty, choice % 6) {
         (_, 0) => KeyChange::Delete,
         (DataType::Lww | DataType::Mv, number) => {
             KeyChange::Put { value: Bytes::from(vec![b'0' + number]), content_type: None }
@@ -49,21 +49,21 @@ fn ask(ty: DataType, what: u8) -> KeyChange {
     }
 }
 
-fn replicas(ty: DataType, steps: Vec<Step>) -> [Desk; 3] {
-    let mut desks = [Desk::new(1), Desk::new(2), Desk::new(3)];
+fn replicas(ty: DataType, steps: Vec<Step>) -> [Replica; 3] {
+    let mut replicas = [Replica::new(1), Replica::new(2), Replica::new(3)];
     for step in steps {
         match step {
-            Step::Ask { at, what } => drop(desks[at].ask(ty, ask(ty, what)).unwrap()),
+            Step::Write { at, choice } => drop(replicas[at].write(ty, change(ty, choice)).unwrap()),
             Step::Merge { from, to } => {
-                let source = desks[from].clone();
-                desks[to].merge(&source);
+                let source = replicas[from].clone();
+                replicas[to].merge(&source);
             }
         }
     }
-    desks
+    replicas
 }
 
-fn joined(a: &Desk, b: &Desk) -> Desk {
+fn joined(a: &Replica, b: &Replica) -> Replica {
     let mut joined = a.clone();
     joined.merge(b);
     joined.node = 0;
@@ -72,26 +72,26 @@ fn joined(a: &Desk, b: &Desk) -> Desk {
 
 /// Returns what must be equal: live versions, versions removed unseen, and the vector. Counts of
 /// writes end with their row, and may differ where a client deletes.
-fn essence(desk: &Desk) -> (Vec<(Field, Cell)>, Vector) {
+fn comparable_state(replica: &Replica) -> (Vec<(Field, Cell)>, Vector) {
     let bare = |(field, cell): (Field, Cell)| (field, Cell { writes: BTreeMap::new(), ..cell });
-    (desk.all().into_iter().map(bare).collect(), desk.vector.clone())
+    (replica.all().into_iter().map(bare).collect(), replica.vector.clone())
 }
 
 proptest! {
     #[test]
     fn merging_is_commutative_associative_and_idempotent(ty in types(), steps in steps()) {
         let [a, b, c] = replicas(ty, steps);
-        prop_assert_eq!(essence(&joined(&a, &b)), essence(&joined(&b, &a)));
+        prop_assert_eq!(comparable_state(&joined(&a, &b)), comparable_state(&joined(&b, &a)));
         let remaining = joined(&joined(&a, &b), &c);
-        prop_assert_eq!(essence(&remaining), essence(&joined(&a, &joined(&b, &c))));
-        prop_assert_eq!(essence(&joined(&remaining, &a)), essence(&remaining));
-        prop_assert_eq!(essence(&joined(&a, &a)), essence(&a));
+        prop_assert_eq!(comparable_state(&remaining), comparable_state(&joined(&a, &joined(&b, &c))));
+        prop_assert_eq!(comparable_state(&joined(&remaining, &a)), comparable_state(&remaining));
+        prop_assert_eq!(comparable_state(&joined(&a, &a)), comparable_state(&a));
     }
 
     #[test]
     fn cells_and_records_read_back(ty in types(), steps in steps()) {
         let [mut a, b, _] = replicas(ty, steps);
-        let op = a.ask(ty, ask(ty, 5)).unwrap();
+        let op = a.write(ty, change(ty, 5)).unwrap();
         let bytes = encode_op(&op);
         prop_assert_eq!(dot_of(&bytes), Some(op.dot));
         prop_assert_eq!(Record::decode(&bytes), Ok(Record::Op(op.clone())));
@@ -122,8 +122,8 @@ proptest! {
     }
 
     #[test]
-    fn texts_read_back(node: u64, home: u32, run: u32, counter: u64, ty in types(), steps in steps()) {
-        let dot = Dot { actor: Actor { node, short_incarnation: home, run }, counter };
+    fn texts_read_back(node: u64, incarnation: u32, run: u32, counter: u64, ty in types(), steps in steps()) {
+        let dot = Dot { actor: Actor { node, short_incarnation: incarnation, run }, counter };
         prop_assert_eq!(dot.to_string().parse(), Ok(dot));
         let [a, ..] = replicas(ty, steps);
         prop_assert_eq!(a.vector.to_string().parse(), Ok(a.vector.clone()));

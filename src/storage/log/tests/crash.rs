@@ -159,14 +159,14 @@ impl Workload {
     fn continue_from(&mut self, log: &Log) -> Result<(), String> {
         let acknowledged = *self.acknowledged.lock();
         let mut reason = String::new();
-        let held = (acknowledged..self.versions.len()).rev().find(|version| {
+        let recovered = (acknowledged..self.versions.len()).rev().find(|version| {
             let differs = self.versions[*version].check(log, false).err();
             differs.map(|differs| reason.push_str(&format!("{version}: {differs}\n"))).is_none()
         });
-        let Some(held) = held else {
+        let Some(recovered) = recovered else {
             return Err(format!("none of the versions from {acknowledged} on:\n{reason}"));
         };
-        let mut now = self.versions[held].clone();
+        let mut now = self.versions[recovered].clone();
         let mut deferred = Vec::new();
         for key in 0..GROUPS + 3 {
             let value = if key < GROUPS {
@@ -174,8 +174,8 @@ impl Workload {
             } else {
                 log.notes().get(&(key - GROUPS)).cloned()
             };
-            self.check_deferred(key, held, value.as_ref())?;
-            deferred.push(DeferredWrite { key, after: held, value: value.clone() });
+            self.check_deferred(key, recovered, value.as_ref())?;
+            deferred.push(DeferredWrite { key, after: recovered, value: value.clone() });
             if key < GROUPS {
                 now.group(key).committed = value;
             } else if let Some(value) = value {
@@ -184,20 +184,25 @@ impl Workload {
         }
         now.check(log, true)?;
         // Lost changes are not requested again: the next part of the workload continues from here.
-        self.versions.truncate(held);
+        self.versions.truncate(recovered);
         self.versions.push(now);
-        *self.acknowledged.lock() = held;
+        *self.acknowledged.lock() = recovered;
         (self.deferred_durable, self.deferred) = (deferred.len(), deferred);
         Ok(())
     }
 
     /// Checks that a deferred write has its newest durable value or a later one, and none from
     /// before a drop or of a later version.
-    fn check_deferred(&self, key: u64, held: usize, value: Option<&Bytes>) -> Result<(), String> {
+    fn check_deferred(
+        &self,
+        key: u64,
+        recovered: usize,
+        value: Option<&Bytes>,
+    ) -> Result<(), String> {
         let ours = self.deferred.iter().enumerate().filter(|(_, write)| write.key == key);
         // Committed log ids are never written before their entries; notes are independent of
         // entries.
-        let in_time = ours.filter(|(_, write)| write.after <= held || write.key >= GROUPS);
+        let in_time = ours.filter(|(_, write)| write.after <= recovered || write.key >= GROUPS);
         let dropped = in_time.clone().filter(|(_, write)| write.value.is_none()).last();
         let durable = in_time.clone().filter(|(at, _)| *at < self.deferred_durable).last();
         let oldest = dropped.max_by_at(durable).map(|(at, _)| at);
@@ -211,7 +216,9 @@ impl Workload {
         if allowed.contains(&value) {
             return Ok(());
         }
-        Err(format!("deferred write {key}: {value:?} in version {held}, allowed are {allowed:?}"))
+        Err(format!(
+            "deferred write {key}: {value:?} in version {recovered}, allowed are {allowed:?}"
+        ))
     }
 }
 

@@ -258,7 +258,7 @@ fn an_idle_writer_writes_deferred_log_ids_in_time() {
     let metrics = LogMetrics::new(&Metrics::default());
     let options = LogOptions { inline: false, ..options() };
     let (disk, dir) = (Arc::new(SimDisk::new()), PathBuf::from("log"));
-    let log = Log::open(disk, dir, options, &Env::system(), metrics).unwrap();
+    let log = Log::open(disk, dir, options, &Env::tokio(), metrics).unwrap();
     let waits_without_deadline = || {
         let queue = log.shared.queue.lock();
         queue.is_writer_waiting && queue.writer_wakes_at.is_none()
@@ -281,7 +281,7 @@ fn dropped_log_flushes_and_ends_its_thread() {
     let metrics = LogMetrics::new(&Metrics::default());
     let options = LogOptions { inline: false, ..options() };
     let (disk, dir) = (SimDisk::new(), PathBuf::from("log"));
-    let log = Log::open(Arc::new(disk.clone()), dir, options, &Env::system(), metrics).unwrap();
+    let log = Log::open(Arc::new(disk.clone()), dir, options, &Env::tokio(), metrics).unwrap();
     let shared = Arc::downgrade(&log.shared);
     while !log.shared.queue.lock().is_writer_waiting {
         std::thread::yield_now();
@@ -300,7 +300,7 @@ fn dropped_log_flushes_and_ends_its_thread() {
 #[test]
 fn threaded_log_refuses_work_until_it_has_space() {
     let (disk, clock) = (SimDisk::new(), Arc::new(ManualClock::default()));
-    let env = Env { clock: Arc::clone(&clock) as Arc<_>, ..Env::system() };
+    let env = Env { clock: Arc::clone(&clock) as Arc<_>, ..Env::tokio() };
     let metrics = LogMetrics::new(&Metrics::default());
     let options = LogOptions { inline: false, segment_bytes: 1 << 20, ..options() };
     let dir = PathBuf::from("log");

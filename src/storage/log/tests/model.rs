@@ -49,15 +49,15 @@ fn step() -> impl Strategy<Value = Step> {
 /// Returns the index of the running log as text, which a restart must rebuild identically.
 fn layout(log: &Log) -> String {
     let log_index: &LogIndex = &log.shared.log_index.lock();
-    let used = |group: &&GroupIndex| group.vote.is_some() || !group.places.is_empty();
+    let used = |group: &&GroupIndex| group.vote.is_some() || !group.locations.is_empty();
     let groups: Vec<String> = log_index
         .groups
         .iter()
         .filter(|(_, group)| used(group) || group.committed.is_some() || group.purged.is_some())
         .map(|(id, group)| {
-            let first = if group.places.is_empty() { 0 } else { group.first };
-            let held = (&group.vote, &group.committed, &group.purged);
-            format!("{id}: {held:?} {first} {:?} {}", group.places, group.live_bytes)
+            let first = if group.locations.is_empty() { 0 } else { group.first };
+            let stored = (&group.vote, &group.committed, &group.purged);
+            format!("{id}: {stored:?} {first} {:?} {}", group.locations, group.live_bytes)
         })
         .collect();
     let live: Vec<_> = log_index.live.iter().filter(|(_, live)| live.items > 0).collect();

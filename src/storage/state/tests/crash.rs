@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::place::{applied, put, send, transfer};
+use super::fixture::{applied, put, send, transfer};
 use crate::disk::SimDisk;
 use crate::state::open::{consume_clean_marker, write_marker};
 use crate::state::{State, StateMetrics, StateOptions};

@@ -1,6 +1,6 @@
 //! Tests of digests: equal for equal rows in any layers, different if one row differs.
 
-use super::place::{Place, flush_all, put};
+use super::fixture::{Fixture, flush_all, put};
 use crate::state::{Digest, State};
 use tetrarch_runtime::Moment;
 
@@ -11,13 +11,13 @@ fn digest(state: &State) -> Digest {
 }
 
 /// Applies the same five entries, with a chore after each: nothing, flush, checkpoint or digest.
-fn state_of(place: &Place, chores: [usize; 5]) -> State {
-    let state = place.open();
+fn state_of(fixture: &Fixture, actions: [usize; 5]) -> State {
+    let state = fixture.open();
     let entries =
         [("a", Some("1")), ("b", Some("2")), ("a", Some("3")), ("b", None), ("c", Some("4"))];
-    for (index, ((key, value), chore)) in (1..).zip(entries.into_iter().zip(chores)) {
+    for (index, ((key, value), action)) in (1..).zip(entries.into_iter().zip(actions)) {
         put(&state, 1, index, key, value);
-        match chore {
+        match action {
             1 => flush_all(&state),
             2 => drop(state.checkpoint(1).unwrap()),
             3 => assert_eq!(digest(&state).applied, index),
@@ -30,25 +30,25 @@ fn state_of(place: &Place, chores: [usize; 5]) -> State {
 #[test]
 fn digest_is_independent_of_layers() {
     let seed = 7;
-    let mut chance = fastrand::Rng::with_seed(seed);
-    let expected = digest(&state_of(&Place::in_memory(), [0; 5]));
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let expected = digest(&state_of(&Fixture::in_memory(), [0; 5]));
     assert_eq!((expected.applied, expected.rows), (5, 2));
     for _ in 0..40 {
-        let chores = [(); 5].map(|()| chance.usize(0..4));
-        let state = state_of(&Place::in_memory(), chores);
-        assert_eq!(digest(&state), expected, "seed {seed}, chores {chores:?}");
+        let actions = [(); 5].map(|()| rng.usize(0..4));
+        let state = state_of(&Fixture::in_memory(), actions);
+        assert_eq!(digest(&state), expected, "seed {seed}, chores {actions:?}");
     }
-    let sled = Place::on_sled();
+    let sled = Fixture::on_sled();
     assert_eq!(digest(&state_of(&sled, [2, 0, 1, 0, 3])), expected);
 }
 
 #[test]
 fn a_replica_that_differs_in_one_row_has_another_digest() {
-    let place = Place::in_memory();
-    let state = state_of(&place, [2, 0, 1, 0, 0]);
+    let fixture = Fixture::in_memory();
+    let state = state_of(&fixture, [2, 0, 1, 0, 0]);
     let before = digest(&state);
     put(&state, 1, 6, "b", Some(""));
-    let other = state_of(&Place::in_memory(), [0; 5]);
+    let other = state_of(&Fixture::in_memory(), [0; 5]);
     put(&other, 1, 6, "d", Some(""));
     let (one, two) = (digest(&state), digest(&other));
     assert_eq!((one.applied, one.rows), (two.applied, two.rows));
@@ -57,8 +57,8 @@ fn a_replica_that_differs_in_one_row_has_another_digest() {
 
 #[test]
 fn digest_ends_at_deadline_with_few_frozen_tables() {
-    let place = Place::in_memory();
-    let state = place.open();
+    let fixture = Fixture::in_memory();
+    let state = fixture.open();
     for index in 1..=2000 {
         put(&state, 1, index, &format!("{index}"), Some("v"));
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::place::{Place, applied, flush_all, send};
+use super::fixture::{Fixture, applied, flush_all, send};
 use crate::state::page::PageLimits;
 use crate::state::{Change, HistoryTrimmed, Page, State, StateMetrics, StateOptions};
 use crate::{Effect, Recorded};
@@ -124,7 +124,7 @@ fn apply(state: &State, first: u64, entries: Vec<Vec<Effect>>) {
 }
 
 /// Limits for small steps, so that a page takes many.
-const PACE: PageLimits = PageLimits { keys: 3, bytes: 40, changes: 2, steps: 1000 };
+const STEP_LIMITS: PageLimits = PageLimits { keys: 3, bytes: 40, changes: 2, steps: 1000 };
 
 /// Returns a page of the model, and whether more rows follow.
 fn expected(rows: &Rows, page: &Page) -> (Vec<(Bytes, Bytes)>, bool) {
@@ -173,7 +173,7 @@ fn compare(state: &State, model: &Model) {
         }
         for page in pages() {
             let page = Page { at: Some(at), ..page };
-            let found = state.page_at_pace(GROUP, page.clone(), PACE).unwrap().unwrap();
+            let found = state.page_with_limits(GROUP, page.clone(), STEP_LIMITS).unwrap().unwrap();
             assert_eq!(
                 (found.rows, found.more),
                 expected(model.at(at), &page),
@@ -199,7 +199,7 @@ fn compare(state: &State, model: &Model) {
         follow(state, at, b"b/", &after(b"b/").collect::<Vec<_>>());
     }
     let page = pages().swap_remove(0);
-    let found = state.page_at_pace(GROUP, page.clone(), PACE).unwrap().unwrap();
+    let found = state.page_with_limits(GROUP, page.clone(), STEP_LIMITS).unwrap().unwrap();
     assert_eq!((found.rows, found.at), (expected(model.at(now), &page).0, now));
     assert_eq!(*state.applied_watch(GROUP).borrow(), now);
 }
@@ -220,8 +220,8 @@ fn follow(state: &State, mut after: u64, prefix: &[u8], expected: &[Change]) {
     assert_eq!(found, expected);
 }
 
-fn run(place: &Place, clean_stop_keeps: bool, steps: Vec<Step>) {
-    let mut state = place.open();
+fn run(fixture: &Fixture, clean_stop_keeps: bool, steps: Vec<Step>) {
+    let mut state = fixture.open();
     let mut model = Model { versions: vec![Rows::new()], ..Model::default() };
     for step in steps {
         let before = model.index();
@@ -267,10 +267,10 @@ fn run(place: &Place, clean_stop_keeps: bool, steps: Vec<Step>) {
                     state.close().unwrap();
                 }
                 drop(state);
-                state = place.open();
-                let believed = state.rebuilt().is_none();
-                let why = state.rebuilt();
-                assert!(believed || !(clean && clean_stop_keeps), "a clean stop: {why:?}");
+                state = fixture.open();
+                let is_reused = state.rebuilt().is_none();
+                let rebuild = state.rebuilt();
+                assert!(is_reused || !(clean && clean_stop_keeps), "a clean stop: {rebuild:?}");
                 if !(clean && clean_stop_keeps) {
                     model.floor = model.durable_floor;
                     replay(&state, &model);
@@ -309,11 +309,11 @@ fn overwrite(state: &State, group: u64, index: u64) {
 
 #[test]
 fn node_limit_trims_the_longest_history() {
-    let place = Place::in_memory();
+    let fixture = Fixture::in_memory();
     let options = StateOptions { history_bytes: 2 << 20, ..StateOptions::default() };
     let metrics = StateMetrics::new(&Metrics::default());
     let env = Env::tokio();
-    let state = State::open(place.disk(), None, options, &env, metrics, &|_| {}).unwrap();
+    let state = State::open(fixture.disk(), None, options, &env, metrics, &|_| {}).unwrap();
     overwrite(&state, 2, 1);
     for index in 1..5000 {
         overwrite(&state, 1, index);
@@ -329,28 +329,28 @@ fn node_limit_trims_the_longest_history() {
     drop(state);
     let options = StateOptions { history_bytes: 1 << 20, ..StateOptions::default() };
     let metrics = StateMetrics::new(&Metrics::default());
-    let state = State::open(place.disk(), None, options, &env, metrics, &|_| {}).unwrap();
+    let state = State::open(fixture.disk(), None, options, &env, metrics, &|_| {}).unwrap();
     assert!(state.stats().history_bytes <= 1 << 20);
     assert!(state.history_floor(1) > floor);
 }
 
 #[test]
 fn a_lost_history_of_a_clean_stop_raises_the_floor() {
-    let place = Place::on_sled();
-    let state = place.open();
+    let fixture = Fixture::on_sled();
+    let state = fixture.open();
     (1..5).for_each(|index| overwrite(&state, 1, index));
     state.checkpoint(1).unwrap();
     (5..9).for_each(|index| overwrite(&state, 1, index));
     state.close().unwrap();
     drop(state);
-    let whole = place.copy();
+    let whole = fixture.copy();
     assert_eq!(whole.open().history_floor(1), 0);
-    let path = place.root().join("state.history");
+    let path = fixture.root().join("state.history");
     let mut bytes = std::fs::read(&path).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(&path, bytes).unwrap();
-    let state = place.open();
+    let state = fixture.open();
     assert!(state.rebuilt().is_none());
     assert_eq!(state.history_floor(1), 8);
     assert_eq!(state.changes(1, 7, b"", 1).unwrap(), Err(HistoryTrimmed { floor: 8 }));
@@ -359,8 +359,8 @@ fn a_lost_history_of_a_clean_stop_raises_the_floor() {
 
 #[test]
 fn waiting_for_an_applied_index_ends_with_the_group() {
-    let place = Place::in_memory();
-    let state = place.open();
+    let fixture = Fixture::in_memory();
+    let state = fixture.open();
     assert!(state.applied_watch(1).has_changed().is_err(), "not here");
     overwrite(&state, 1, 1);
     let mut watch = state.applied_watch(1);
@@ -380,7 +380,7 @@ proptest! {
     fn kept_versions_read_back_in_memory(
         steps in proptest::collection::vec(step(), 1..16)
     ) {
-        run(&Place::in_memory(), false, steps);
+        run(&Fixture::in_memory(), false, steps);
     }
 }
 
@@ -391,6 +391,6 @@ proptest! {
     fn kept_versions_read_back_with_sled(
         steps in proptest::collection::vec(step(), 1..16)
     ) {
-        run(&Place::on_sled(), true, steps);
+        run(&Fixture::on_sled(), true, steps);
     }
 }

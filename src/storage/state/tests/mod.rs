@@ -5,9 +5,9 @@
 
 mod crash;
 mod digest;
+mod fixture;
 mod history;
 mod model;
-mod place;
 mod threads;
 mod with_log;
 
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use self::place::{Place, applied, put, value_of};
+use self::fixture::{Fixture, applied, put, value_of};
 use crate::checkpoint::Applied;
 use crate::engine::GuardedEngine;
 use crate::engine::tests::{Breakable, Fault};
@@ -24,14 +24,14 @@ use crate::{Effect, StorageError};
 
 #[test]
 fn values_and_removals_apply_in_every_layer() {
-    for place in [Place::in_memory(), Place::on_sled()] {
-        let state = place.open();
+    for fixture in [Fixture::in_memory(), Fixture::on_sled()] {
+        let state = fixture.open();
         put(&state, 1, 1, "in base", Some("1"));
         put(&state, 1, 2, "removed", Some("2"));
         state.checkpoint(1).unwrap();
         put(&state, 1, 3, "in index", Some("3"));
         put(&state, 1, 4, "removed", None);
-        place::flush_all(&state);
+        fixture::flush_all(&state);
         put(&state, 1, 5, "in memory", Some("5"));
         for (key, value) in [
             ("in base", Some("1")),
@@ -55,8 +55,8 @@ fn values_and_removals_apply_in_every_layer() {
 
 #[test]
 fn a_scan_keeps_its_bounds_and_its_limit() {
-    let place = Place::in_memory();
-    let state = place.open();
+    let fixture = Fixture::in_memory();
+    let state = fixture.open();
     for (index, key) in (1..).zip(["a", "b", "c", "d"]) {
         put(&state, 1, index, key, Some(key));
     }
@@ -70,23 +70,23 @@ fn a_scan_keeps_its_bounds_and_its_limit() {
 
 #[test]
 fn clean_stop_keeps_all_kill_returns_to_checkpoint() {
-    let place = Place::on_sled();
-    let state = place.open();
+    let fixture = Fixture::on_sled();
+    let state = fixture.open();
     put(&state, 1, 1, "k", Some("old"));
     state.checkpoint(1).unwrap();
     put(&state, 1, 2, "k", Some("new"));
     state.close().unwrap();
     drop(state);
 
-    let state = place.open();
+    let state = fixture.open();
     assert!(state.rebuilt().is_none());
     assert_eq!(state.applied(1), Some(applied(2)));
     assert_eq!(value_of(&state, 1, "k"), Some("new".into()));
     put(&state, 1, 3, "k", Some("newest"));
-    place::flush_all(&state);
+    fixture::flush_all(&state);
     drop(state);
 
-    let state = place.open();
+    let state = fixture.open();
     assert!(state.rebuilt().unwrap().reason.contains("did not stop cleanly"));
     assert_eq!(state.applied(1), Some(applied(1)), "the log is applied again from here");
     assert_eq!(value_of(&state, 1, "k"), Some("old".into()));
@@ -108,15 +108,15 @@ fn a_damaged_or_missing_index_is_noticed_and_replaced() {
         }),
     ];
     for (name, damage) in damages {
-        let place = Place::on_sled();
-        let state = place.open();
+        let fixture = Fixture::on_sled();
+        let state = fixture.open();
         put(&state, 1, 1, "k", Some("in the checkpoint"));
         state.checkpoint(1).unwrap();
         put(&state, 1, 2, "k", Some("in the index"));
         state.close().unwrap();
         drop(state);
-        damage(&place.root().join("index"));
-        let state = place.open();
+        damage(&fixture.root().join("index"));
+        let state = fixture.open();
         assert!(state.rebuilt().is_some(), "{name}");
         assert_eq!(state.applied(1), Some(applied(1)), "{name}");
         assert_eq!(value_of(&state, 1, "k"), Some("in the checkpoint".into()), "{name}");
@@ -125,8 +125,8 @@ fn a_damaged_or_missing_index_is_noticed_and_replaced() {
 
 #[test]
 fn no_flipped_byte_of_the_index_changes_what_is_read() {
-    let place = Place::on_sled();
-    let state = place.open();
+    let fixture = Fixture::on_sled();
+    let state = fixture.open();
     put(&state, 1, 1, "k0", Some("base"));
     state.checkpoint(1).unwrap();
     for index in 2..100 {
@@ -134,15 +134,15 @@ fn no_flipped_byte_of_the_index_changes_what_is_read() {
     }
     state.close().unwrap();
     drop(state);
-    let whole = place.copy();
+    let whole = fixture.copy();
     let db = std::fs::read(whole.root().join("index/db")).unwrap();
     let used: Vec<usize> = (0..db.len()).filter(|at| db[*at] != 0).collect();
     for at in used.iter().step_by(used.len() / 12) {
-        let place = whole.copy();
+        let fixture = whole.copy();
         let mut bytes = db.clone();
         bytes[*at] ^= 0x10;
-        std::fs::write(place.root().join("index/db"), bytes).unwrap();
-        let state = place.open();
+        std::fs::write(fixture.root().join("index/db"), bytes).unwrap();
+        let state = fixture.open();
         let last = state.applied(1).unwrap().index;
         assert!(last == 1 || last == 99, "byte {at}: applied {last}");
         let rows = state.scan(1, Bound::Unbounded, Bound::Unbounded, 1000).unwrap().0;
@@ -154,8 +154,8 @@ fn no_flipped_byte_of_the_index_changes_what_is_read() {
 #[test]
 fn failed_index_stops_the_node_and_is_rebuilt() {
     for fault in [Fault::Fails, Fault::Panics] {
-        let place = Place::in_memory();
-        let mut state = place.open();
+        let fixture = Fixture::in_memory();
+        let mut state = fixture.open();
         let engine = Arc::new(Breakable::default());
         let inner = Arc::get_mut(&mut Arc::get_mut(&mut state.0).unwrap().inner).unwrap();
         let (failure, tasks) = (inner.failure.clone(), inner.env.tasks.clone());
@@ -163,7 +163,7 @@ fn failed_index_stops_the_node_and_is_rebuilt() {
         put(&state, 1, 1, "k", Some("in the checkpoint"));
         state.checkpoint(1).unwrap();
         put(&state, 1, 2, "k", Some("in the index"));
-        place::flush_all(&state);
+        fixture::flush_all(&state);
         engine.set(fault);
         assert!(matches!(state.get(1, b"k"), Err(StorageError::Index { .. })));
         assert!(tasks.failure().unwrap().contains("a restart rebuilds it"));
@@ -171,24 +171,24 @@ fn failed_index_stops_the_node_and_is_rebuilt() {
         assert!(state.checkpoint(1).is_err());
         assert!(state.close().is_err(), "a clean stop would let the next start reuse the index");
         drop(state);
-        let state = place.open();
+        let state = fixture.open();
         assert_eq!(state.applied(1), Some(applied(1)), "the log is applied again from here");
     }
 }
 
 #[test]
 fn damaged_checkpoint_reports_path_and_offset() {
-    let place = Place::on_sled();
-    let state = place.open();
+    let fixture = Fixture::on_sled();
+    let state = fixture.open();
     put(&state, 1, 7, "key", Some("value"));
     let path = state.checkpoint(1).unwrap().path();
     drop(state);
-    let whole = std::fs::read(place.root().join(&path)).unwrap();
+    let whole = std::fs::read(fixture.root().join(&path)).unwrap();
     for at in 0..whole.len() {
         let mut bytes = whole.clone();
         bytes[at] ^= 1;
-        std::fs::write(place.root().join(&path), bytes).unwrap();
-        match place.try_open() {
+        std::fs::write(fixture.root().join(&path), bytes).unwrap();
+        match fixture.try_open() {
             Err(
                 StorageError::Corrupt { path: named, .. }
                 | StorageError::Version { path: named, .. },
@@ -202,8 +202,8 @@ fn damaged_checkpoint_reports_path_and_offset() {
 
 #[test]
 fn checkpoint_during_writes_holds_the_frozen_state() {
-    let place = Place::on_sled();
-    let state = place.open();
+    let fixture = Fixture::on_sled();
+    let state = fixture.open();
     for index in 1..=20_000u64 {
         put(&state, 1, index, &format!("key {:05}", index % 5000), Some(&index.to_string()));
     }
@@ -218,9 +218,9 @@ fn checkpoint_during_writes_holds_the_frozen_state() {
     });
     let at = checkpoint.applied().index;
     assert_eq!(checkpoint.rows(), 5000);
-    let other = Place::on_sled();
+    let other = Fixture::on_sled();
     let elsewhere = other.open();
-    place::send(&checkpoint, &elsewhere);
+    fixture::send(&checkpoint, &elsewhere);
     assert_eq!(elsewhere.applied(1), Some(applied(at)));
     let (rows, _) = elsewhere.scan(1, Bound::Unbounded, Bound::Unbounded, 10_000).unwrap();
     for (number, (key, value)) in (0u64..).zip(rows) {
@@ -234,20 +234,20 @@ fn checkpoint_during_writes_holds_the_frozen_state() {
 
 #[test]
 fn an_install_replaces_everything_and_survives_a_kill() {
-    let source = Place::in_memory();
+    let source = Fixture::in_memory();
     let sender = source.open();
     put(&sender, 1, 10, "theirs", Some("10"));
     let checkpoint = sender.checkpoint(1).unwrap();
 
-    let place = Place::on_sled();
-    let state = place.open();
+    let fixture = Fixture::on_sled();
+    let state = fixture.open();
     put(&state, 1, 1, "ours", Some("in base"));
     state.checkpoint(1).unwrap();
     put(&state, 1, 2, "ours too", Some("in index"));
-    place::flush_all(&state);
+    fixture::flush_all(&state);
     put(&state, 1, 3, "ours as well", Some("in memory"));
     put(&state, 2, 1, "other group", Some("stays"));
-    place::send(&checkpoint, &state);
+    fixture::send(&checkpoint, &state);
     let check = |state: &crate::State| {
         let (rows, index) = state.scan(1, Bound::Unbounded, Bound::Unbounded, 10).unwrap();
         assert_eq!((rows, index), (vec![("theirs".into(), "10".into())], 10));
@@ -255,41 +255,41 @@ fn an_install_replaces_everything_and_survives_a_kill() {
     check(&state);
     assert_eq!(value_of(&state, 2, "other group"), Some("stays".into()));
     drop(state);
-    check(&place.open());
+    check(&fixture.open());
 }
 
 #[test]
 fn uninstalled_received_file_is_removed() {
-    let place = Place::on_sled();
-    let state = place.open();
+    let fixture = Fixture::on_sled();
+    let state = fixture.open();
     put(&state, 1, 1, "k", Some("ours"));
     let checkpoint = state.checkpoint(1).unwrap();
-    let files = || std::fs::read_dir(place.root().join("checkpoints/g1")).unwrap().count();
+    let files = || std::fs::read_dir(fixture.root().join("checkpoints/g1")).unwrap().count();
 
     let mut receiver = state.receive(1).unwrap();
     receiver.write(b"TTRCKPT\n half of a file").unwrap();
     assert!(matches!(receiver.finish(), Err(StorageError::Corrupt { .. })));
-    let wrong_group = place::transfer(&checkpoint, state.receive(2).unwrap());
+    let wrong_group = fixture::transfer(&checkpoint, state.receive(2).unwrap());
     assert!(matches!(wrong_group, Err(StorageError::Corrupt { .. })));
-    let received = place::transfer(&checkpoint, state.receive(1).unwrap()).unwrap();
+    let received = fixture::transfer(&checkpoint, state.receive(1).unwrap()).unwrap();
     assert_eq!(files(), 2);
     drop(received);
     assert_eq!(files(), 1);
-    std::fs::write(place.root().join("checkpoints/g1/9.tmp"), b"cut short by a crash").unwrap();
+    std::fs::write(fixture.root().join("checkpoints/g1/9.tmp"), b"cut short by a crash").unwrap();
     drop(state);
-    drop(place.open());
+    drop(fixture.open());
     assert_eq!(files(), 1);
 }
 
 #[test]
 fn an_old_checkpoint_stays_while_it_is_read() {
-    let place = Place::on_sled();
-    let state = place.open();
+    let fixture = Fixture::on_sled();
+    let state = fixture.open();
     put(&state, 1, 1, "k", Some("1"));
     let old = state.checkpoint(1).unwrap();
     put(&state, 1, 2, "k", Some("2"));
     let mut reader = old.open().unwrap();
-    let path = place.root().join(old.path());
+    let path = fixture.root().join(old.path());
     drop(old);
     state.checkpoint(1).unwrap();
     assert!(path.exists());
@@ -304,24 +304,24 @@ fn an_old_checkpoint_stays_while_it_is_read() {
 
 #[test]
 fn a_dropped_group_is_gone_from_memory_index_and_disk() {
-    let place = Place::on_sled();
-    let state = place.open();
+    let fixture = Fixture::on_sled();
+    let state = fixture.open();
     put(&state, 1, 1, "k", Some("1"));
     state.checkpoint(1).unwrap();
     put(&state, 1, 2, "k", Some("2"));
-    place::flush_all(&state);
+    fixture::flush_all(&state);
     state.drop_group(1).unwrap();
     assert_eq!(state.applied(1), None);
     put(&state, 1, 1, "other", Some("life"));
     assert_eq!(value_of(&state, 1, "k"), None);
     drop(state);
-    assert_eq!(place.open().applied(1), None);
+    assert_eq!(fixture.open().applied(1), None);
 }
 
 #[test]
 fn a_group_with_many_changes_needs_a_checkpoint() {
-    let place = Place::in_memory();
-    let state = place.open();
+    let fixture = Fixture::in_memory();
+    let state = fixture.open();
     assert!(state.checkpoints_due().is_empty());
     let value = "v".repeat(1024);
     for index in 1..=2000 {
@@ -334,8 +334,8 @@ fn a_group_with_many_changes_needs_a_checkpoint() {
 
 #[test]
 fn only_overwrites_free_memory_before_a_checkpoint() {
-    let place = Place::in_memory();
-    let state = place.open();
+    let fixture = Fixture::in_memory();
+    let state = fixture.open();
     let value = "v".repeat(1 << 20);
     for index in 1..=40 {
         put(&state, 1, index, "same", Some(&value));
@@ -351,8 +351,8 @@ fn only_overwrites_free_memory_before_a_checkpoint() {
 
 #[test]
 fn nothing_is_applied_after_a_close() {
-    let place = Place::on_sled();
-    let state = place.open();
+    let fixture = Fixture::on_sled();
+    let state = fixture.open();
     put(&state, 1, 1, "k", Some("1"));
     state.close().unwrap();
     let late = state.apply(1, |a| {
@@ -365,8 +365,8 @@ fn nothing_is_applied_after_a_close() {
 
 #[test]
 fn failed_batch_is_never_kept_in_part() {
-    let place = Place::on_sled();
-    let state = place.open();
+    let fixture = Fixture::on_sled();
+    let state = fixture.open();
     put(&state, 1, 1, "whole", Some("1"));
     state.checkpoint(1).unwrap();
     let failed = state.apply(1, |applying| {
@@ -376,7 +376,7 @@ fn failed_batch_is_never_kept_in_part() {
     });
     assert!(failed.is_err() && state.close().is_err());
     drop(state);
-    let state = place.open();
+    let state = fixture.open();
     assert_eq!(value_of(&state, 1, "half"), None);
     assert_eq!(value_of(&state, 1, "whole").as_deref(), Some(&b"1"[..]));
 }

@@ -7,7 +7,7 @@ use std::ops::Bound;
 
 use proptest::prelude::*;
 
-use super::place::{Place, flush_all, put, send};
+use super::fixture::{Fixture, flush_all, put, send};
 use crate::State;
 
 #[derive(Clone, Debug)]
@@ -58,8 +58,8 @@ fn compare(state: &State, expected: &BTreeMap<u64, Expected>) {
     }
 }
 
-fn run(place: &Place, clean_stop_keeps: bool, steps: Vec<Step>) {
-    let mut state = place.open();
+fn run(fixture: &Fixture, clean_stop_keeps: bool, steps: Vec<Step>) {
+    let mut state = fixture.open();
     let mut expected: BTreeMap<u64, Expected> = BTreeMap::new();
     for step in steps {
         match step {
@@ -98,10 +98,10 @@ fn run(place: &Place, clean_stop_keeps: bool, steps: Vec<Step>) {
                     state.close().unwrap();
                 }
                 drop(state);
-                state = place.open();
-                let believed = state.rebuilt().is_none();
-                let why = state.rebuilt();
-                assert!(believed || !(clean && clean_stop_keeps), "a clean stop: {why:?}");
+                state = fixture.open();
+                let is_reused = state.rebuilt().is_none();
+                let rebuild = state.rebuilt();
+                assert!(is_reused || !(clean && clean_stop_keeps), "a clean stop: {rebuild:?}");
                 if !(clean && clean_stop_keeps) {
                     for e in expected.values_mut() {
                         (e.index, e.rows) = e.durable.clone();
@@ -120,7 +120,7 @@ proptest! {
     fn any_history_reads_like_a_map_in_memory(
         steps in proptest::collection::vec(step(), 1..60)
     ) {
-        run(&Place::in_memory(), false, steps);
+        run(&Fixture::in_memory(), false, steps);
     }
 }
 
@@ -131,6 +131,6 @@ proptest! {
     fn any_history_reads_like_a_map_with_sled(
         steps in proptest::collection::vec(step(), 1..60)
     ) {
-        run(&Place::on_sled(), true, steps);
+        run(&Fixture::on_sled(), true, steps);
     }
 }

@@ -3,15 +3,15 @@
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::place::{Place, put};
+use super::fixture::{Fixture, put};
 use crate::state::{State, StateMetrics, StateOptions};
 use tetrarch_runtime::Env;
 use tetrarch_runtime::metrics::Metrics;
 
 #[test]
 fn read_returns_the_index_of_its_value() {
-    let place = Place::on_sled();
-    let state = place.open();
+    let fixture = Fixture::on_sled();
+    let state = fixture.open();
     put(&state, 1, 1, "counter", Some("1"));
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -29,7 +29,7 @@ fn read_returns_the_index_of_its_value() {
         scope.spawn(|| {
             // Meanwhile rows move through all layers.
             while !done.load(Ordering::Acquire) {
-                super::place::flush_all(&state);
+                super::fixture::flush_all(&state);
                 state.checkpoint(1).unwrap();
             }
         });
@@ -42,11 +42,11 @@ fn read_returns_the_index_of_its_value() {
 
 #[test]
 fn checkpoint_holds_rows_flushed_meanwhile() {
-    let place = Place::on_sled();
+    let fixture = Fixture::on_sled();
     let options = StateOptions { memtable_bytes: 256 * 1024, ..StateOptions::default() };
     let metrics = StateMetrics::new(&Metrics::default());
-    let (root, env) = (Some(place.root().to_owned()), Env::tokio());
-    let state = State::open(place.disk(), root, options, &env, metrics, &|_| {}).unwrap();
+    let (root, env) = (Some(fixture.root().to_owned()), Env::tokio());
+    let state = State::open(fixture.disk(), root, options, &env, metrics, &|_| {}).unwrap();
     let rows = 20_000u64;
     for index in 1..=rows {
         let key = format!("k{:023}", index.wrapping_mul(0x9E37_79B9_7F4A_7C15));

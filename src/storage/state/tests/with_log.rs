@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::place::applied;
+use super::fixture::applied;
 use crate::disk::SimDisk;
 use crate::log::{EncodedLogId, Entry, Log, LogMetrics, LogOptions};
 use crate::state::{State, StateMetrics, StateOptions};
@@ -127,10 +127,10 @@ impl Node {
     }
 
     /// Runs one step; the sequence of steps depends only on the seed.
-    fn step(&self, chance: &mut fastrand::Rng) -> Result<(), StorageError> {
-        let group = GROUPS[chance.usize(..GROUPS.len())];
-        match chance.u8(0..10) {
-            0..6 => self.append(group, chance.u64(1..12)),
+    fn step(&self, rng: &mut fastrand::Rng) -> Result<(), StorageError> {
+        let group = GROUPS[rng.usize(..GROUPS.len())];
+        match rng.u8(0..10) {
+            0..6 => self.append(group, rng.u64(1..12)),
             6..8 => {
                 let up_to = self.acknowledged.lock().get(&group).copied().unwrap_or(0);
                 self.apply(group, up_to);
@@ -190,8 +190,8 @@ fn history(seed: u64, fault: Fault, nth: u64) -> bool {
         Fault::Cut => disk.die_at_sync(at),
         Fault::Error => disk.fail_sync(at),
     }
-    let mut chance = fastrand::Rng::with_seed(seed);
-    let failed = (0..STEPS).any(|_| node.step(&mut chance).is_err());
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let failed = (0..STEPS).any(|_| node.step(&mut rng).is_err());
     let (disk, acknowledged) = node.end();
     let acknowledged = match fault {
         Fault::Cut => {
@@ -216,7 +216,7 @@ fn history(seed: u64, fault: Fault, nth: u64) -> bool {
     node.check(&format!("{case}, after the power cut"));
     // The node must be able to continue.
     for _ in 0..STEPS / 3 {
-        node.step(&mut chance).unwrap();
+        node.step(&mut rng).unwrap();
     }
     let (disk, acknowledged) = node.end();
     disk.power_cut(nth);

@@ -179,23 +179,23 @@ fn request_with_idempotency_key_applies_once() {
 #[test]
 fn rejection_for_capacity_is_not_remembered() {
     let mut group = Group::new();
-    let once = |quota| {
+    let request = |quota| {
         let space = NamespaceSpec { quota: Some(quota), ..spread() };
         request_once("k", 1, Action::Key(space, put("a", "value")))
     };
-    let full = group.run(&once(0));
+    let full = group.run(&request(0));
     assert!(matches!(full, Reply::Key(KeyReply::Rejected(_))), "{full:?}");
-    let done = group.run(&once(1_000));
+    let done = group.run(&request(1_000));
     assert!(matches!(done, Reply::Key(KeyReply::Put { .. })), "{done:?}");
-    assert!(matches!(group.run(&once(0)), Reply::Replayed { .. }));
+    assert!(matches!(group.run(&request(0)), Reply::Replayed { .. }));
 }
 
 #[test]
 fn a_refusal_by_epoch_is_not_remembered() {
     let mut group = Group::new();
     group.run(&own(0, 99, 2));
-    let once = request_once("k", 1, Action::Key(spread(), put("a", "")));
-    assert_eq!(group.run(&once), Reply::NotOwner { epoch: 2 });
+    let request = request_once("k", 1, Action::Key(spread(), put("a", "")));
+    assert_eq!(group.run(&request), Reply::NotOwner { epoch: 2 });
     assert_eq!(idempotency::oldest(&group.rows), Ok(None));
 }
 

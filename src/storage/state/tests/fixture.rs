@@ -13,12 +13,12 @@ use tetrarch_runtime::Env;
 use tetrarch_runtime::metrics::Metrics;
 
 /// A directory, and whether the working index is sled's or in memory.
-pub(super) struct Place {
+pub(super) struct Fixture {
     dir: tempfile::TempDir,
     sled: bool,
 }
 
-impl Place {
+impl Fixture {
     pub(super) fn in_memory() -> Self {
         Self { dir: tempfile::tempdir().unwrap(), sled: false }
     }
