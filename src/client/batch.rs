@@ -27,7 +27,6 @@
 
 use std::borrow::Cow;
 use std::collections::HashSet;
-use std::time::Duration;
 
 use async_stream::try_stream;
 use bytes::Bytes;
@@ -38,6 +37,7 @@ use serde::Deserialize;
 use super::call::{Call, Idempotency, Repeat, random_key};
 use super::encoding::space_path;
 use super::retry::Answer;
+use super::retry_state::BACKOFF;
 use super::txn::key_of;
 use super::{Client, ClientError};
 use crate::limits;
@@ -156,7 +156,7 @@ impl Client {
         let clock = &self.inner.env.clock;
         let deadline = clock.now() + self.inner.options.timeout;
         let mut results: Vec<Option<BatchResult>> = ops.iter().map(|_| None).collect();
-        let mut pause_ms = limits::CLIENT_BACKOFF_MS.0;
+        let mut backoff = BACKOFF;
         loop {
             let is_settled = |result: &Option<BatchResult>| is_settled(result, &repeat);
             let body = lines(ops, &results, is_settled);
@@ -177,14 +177,14 @@ impl Client {
                     return Ok(fill(ops, results, &Missing::not_applied(&error)));
                 }
             };
-            let pause = Duration::from_millis(pause_ms);
+            let pause = backoff.pause();
             let late = deadline.since(clock.now()) <= pause;
             if late || refused.is_some() || results.iter().all(is_settled) {
                 let missing = refused.map_or(Missing::UNKNOWN, Missing::invalid);
                 return Ok(fill(ops, results, &missing));
             }
             tokio::time::sleep(pause).await;
-            pause_ms = (pause_ms * 2).min(limits::CLIENT_BACKOFF_MS.1);
+            backoff.grow();
         }
     }
 }

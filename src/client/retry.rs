@@ -220,12 +220,11 @@ impl Client {
             inner.selector.set_retry_after(endpoint, now + Duration::from_secs(seconds));
         }
         // An error that names another leader is worth one immediate try there.
-        let first = state.pause_ms == limits::CLIENT_BACKOFF_MS.0;
+        let first = std::mem::take(&mut state.accepts_hint);
         let leader = self.leader_of(answer).filter(|leader| *leader != endpoint);
         let leader = leader.filter(|leader| inner.selector.is_available(leader, now));
         let leader = leader.filter(|_| first && !inner.options.pinned);
         state.hint = leader.or_else(|| state.hint.take());
-        state.pause_ms = state.pause_ms.max(limits::CLIENT_BACKOFF_MS.0 + 1);
         state.avoid = Some(endpoint.to_owned());
         ClientError::of(answer, call.method == Method::HEAD)
     }
@@ -234,14 +233,14 @@ impl Client {
     /// one.
     async fn pause(&self, state: &mut RetryState) -> bool {
         let inner = &self.inner;
-        let pause_ms = state.pause_ms;
-        let pause = Duration::from_millis(pause_ms / 2 + inner.env.rng.below(pause_ms));
+        let pause = state.backoff.jittered(&inner.env.rng);
         let now = inner.env.clock.now();
         let pause = pause.max(inner.selector.shortest_wait(now));
         if state.deadline.since(now) <= pause {
             return false;
         }
-        state.pause_ms = (pause_ms * 2).min(limits::CLIENT_BACKOFF_MS.1);
+        state.backoff.grow();
+        state.accepts_hint = false;
         tokio::time::sleep(pause).await;
         true
     }

@@ -8,13 +8,22 @@ use std::time::Duration;
 
 use super::ClientError;
 use crate::limits;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::{Backoff, Moment};
+
+/// The pauses between the tries of a request.
+pub(super) const BACKOFF: Backoff = Backoff::new(
+    Duration::from_millis(limits::CLIENT_BACKOFF_MS.0),
+    Duration::from_millis(limits::CLIENT_BACKOFF_MS.1),
+);
 
 #[derive(Debug)]
 pub(super) struct RetryState {
     pub(super) began: Moment,
     pub(super) deadline: Moment,
-    pub(super) pause_ms: u64,
+    pub(super) backoff: Backoff,
+    /// Whether a leader that a response names gets an immediate try: only the first response
+    /// counts, and only before the first pause.
+    pub(super) accepts_hint: bool,
     /// Whether a try may have taken effect and no node has reported that it did not.
     pub(super) unsure: bool,
     /// The leader that deserves an immediate try.
@@ -36,7 +45,8 @@ impl RetryState {
         Self {
             began: now,
             deadline,
-            pause_ms: limits::CLIENT_BACKOFF_MS.0,
+            backoff: BACKOFF,
+            accepts_hint: true,
             unsure: false,
             hint: None,
             avoid: None,

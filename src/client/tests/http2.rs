@@ -7,8 +7,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use tetrarch_runtime::Clock;
-use tetrarch_runtime::clock::ManualClock;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -154,16 +152,16 @@ fn http2_client(url: &str) -> Client {
 
 /// Writes a key without an idempotency key, so that the client repeats the write only if it surely
 /// had no effect.
-async fn put_once(client: &Client) -> Result<WriteResponse, ClientError> {
-    let once = WriteOptions { idempotency: Idempotency::Off, ..WriteOptions::default() };
-    client.put_with("other", b"k", Bytes::from("v"), &once).await
+async fn put_without_key(client: &Client) -> Result<WriteResponse, ClientError> {
+    let off = WriteOptions { idempotency: Idempotency::Off, ..WriteOptions::default() };
+    client.put_with("other", b"k", Bytes::from("v"), &off).await
 }
 
 #[tokio::test]
 async fn concurrent_requests_share_one_connection() {
     let (url, server) = Http2Server::start(Vec::new()).await;
     let client = http2_client(&url);
-    let writes = futures_util::future::join_all((0..300).map(|_| put_once(&client))).await;
+    let writes = futures_util::future::join_all((0..300).map(|_| put_without_key(&client))).await;
     assert!(writes.iter().all(Result::is_ok), "{writes:?}");
     // The first request was the check.
     assert_eq!(server.counts(), (1, 301));
@@ -204,9 +202,9 @@ async fn http1_endpoint_gets_each_request_once() {
     for refusal in [Some(&b""[..]), Some(refused), None] {
         let (url, requests) = http1_server(refusal).await;
         let client = http2_client(&url);
-        let once = WriteOptions { idempotency: Idempotency::Off, ..WriteOptions::default() };
+        let off = WriteOptions { idempotency: Idempotency::Off, ..WriteOptions::default() };
         for _ in 0..3 {
-            client.put_with("other", b"k", Bytes::new(), &once).await.unwrap();
+            client.put_with("other", b"k", Bytes::new(), &off).await.unwrap();
         }
         assert_eq!(requests.load(Ordering::SeqCst), 3, "{refusal:?}");
     }
@@ -215,17 +213,14 @@ async fn http1_endpoint_gets_each_request_once() {
 #[tokio::test]
 async fn only_one_request_waits_for_a_repeated_check() {
     let (url, _requests) = http1_server(None).await;
-    let clock = Arc::new(ManualClock::default());
-    let env = Env { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..Env::tokio() };
-    let options =
-        ClientOptions { endpoints: vec![url], timeout: Duration::from_secs(60), pinned: false };
-    let client = Client::new(options, &env).unwrap().with_http_version(HttpVersion::Http2);
-    put_once(&client).await.unwrap();
+    let (client, clock) = client_with_clock(&[&url]);
+    let client = client.with_http_version(HttpVersion::Http2);
+    put_without_key(&client).await.unwrap();
     clock.advance(limits::CLIENT_HTTP2_RETRY);
     tokio::select! {
         biased;
-        checking = put_once(&client) => panic!("the check has no answer: {checking:?}"),
-        other = put_once(&client) => drop(other.unwrap()),
+        checking = put_without_key(&client) => panic!("the check has no answer: {checking:?}"),
+        other = put_without_key(&client) => drop(other.unwrap()),
     }
 }
 
@@ -234,7 +229,7 @@ async fn refused_stream_is_retried_without_idempotency_key() {
     let mut script = vec![Reaction::Answer];
     script.extend([Reaction::Refuse; 7]);
     let (url, server) = Http2Server::start(script).await;
-    put_once(&http2_client(&url)).await.unwrap();
+    put_without_key(&http2_client(&url)).await.unwrap();
     assert_eq!(server.counts(), (1, 9));
 }
 
@@ -253,7 +248,8 @@ async fn goaway_retries_only_unprocessed_requests() {
     let script = vec![Reaction::Answer, Reaction::Wait, Reaction::Wait, Reaction::GoAway];
     let (url, server) = Http2Server::start(script).await;
     let client = http2_client(&url);
-    let (one, other, late) = tokio::join!(put_once(&client), put_once(&client), put_once(&client));
+    let (one, other, late) =
+        tokio::join!(put_without_key(&client), put_without_key(&client), put_without_key(&client));
     assert!(one.is_ok() && other.is_ok() && late.is_ok(), "{one:?} {other:?} {late:?}");
     assert_eq!(server.counts(), (2, 5));
 }
@@ -265,13 +261,13 @@ async fn writes_on_a_connection_that_breaks_are_unknown() {
     script.push(Reaction::Close);
     let (url, server) = Http2Server::start(script).await;
     let client = http2_client(&url);
-    let writes = futures_util::future::join_all((0..100).map(|_| put_once(&client))).await;
+    let writes = futures_util::future::join_all((0..100).map(|_| put_without_key(&client))).await;
     for write in writes {
         let error = write.unwrap_err();
         assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
     }
     assert_eq!(server.counts(), (1, 101));
-    put_once(&client).await.unwrap();
+    put_without_key(&client).await.unwrap();
     assert_eq!(server.counts(), (2, 103), "the client checks the endpoint again");
 }
 
@@ -280,9 +276,9 @@ async fn cancelled_request_keeps_the_connection() {
     let (url, server) = Http2Server::start(vec![Reaction::Answer, Reaction::Wait]).await;
     let client = http2_client(&url);
     tokio::select! {
-        write = put_once(&client) => panic!("{write:?}"),
+        write = put_without_key(&client) => panic!("{write:?}"),
         () = server.has_received(2) => {}
     }
-    put_once(&client).await.unwrap();
+    put_without_key(&client).await.unwrap();
     assert_eq!(server.counts(), (1, 3));
 }

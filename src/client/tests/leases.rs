@@ -3,8 +3,6 @@
 use futures_util::FutureExt;
 
 use super::*;
-use tetrarch_runtime::Clock;
-use tetrarch_runtime::clock::ManualClock;
 
 const HELD: &str =
     r#"{"name":"l","token":41,"lease":"00000000000000aa","ttl_ms":60000,"owner":""}"#;
@@ -17,25 +15,25 @@ fn granted(ttl_ms: u64) -> Step {
     Step::Answer(201, lease(ttl_ms).leak())
 }
 
+/// Advances the clock to the next renewal of a lease of one hour.
+async fn advance_to_renewal(clock: &ManualClock) {
+    // The task of a new keeper must read the clock first.
+    tokio::task::yield_now().await;
+    clock.advance(Duration::from_secs(1_200));
+}
+
 #[tokio::test]
 async fn a_guard_reports_the_loss_of_its_lease() {
     let gone = Step::Problem(404, "lease_not_found", "not_applied");
-    let (url, script) =
-        serve(vec![granted(30), Step::Answer(200, HELD), Step::Answer(200, "{}"), gone]).await;
-    // The times to live in the script are short, so that the renewals follow at once.
-    let client = client(&[&url], 60_000);
-    let guard = client.lock("default", "l", &LockOptions::default()).await;
-    // On a slow machine the lease may already have expired; then the lock was never acquired.
-    let lost = match guard {
-        Ok(guard) => {
-            assert_eq!(guard.token(), 41);
-            let lost = guard.lost().await;
-            assert!(!guard.is_held());
-            lost
-        }
-        Err(error) => error,
-    };
+    let (url, script) = serve(vec![granted(3_600_000), Step::Answer(200, HELD), gone]).await;
+    let (client, clock) = client_with_clock(&[&url]);
+    let guard = client.lock("default", "l", &LockOptions::default()).await.unwrap();
+    assert_eq!(guard.token(), 41);
+    advance_to_renewal(&clock).await;
+    let lost = guard.lost().await;
+    assert!(!guard.is_held());
     assert!(matches!(lost, ClientError::LeaseLost { .. }), "{lost}");
+    assert!(lost.to_string().contains("the server ended it"), "{lost}");
     assert_eq!(script.seen.lock()[0], "POST /v1/leases");
 }
 
@@ -54,11 +52,7 @@ const HUNG_AFTER: Duration = Duration::from_secs(60);
 #[tokio::test]
 async fn lease_expired_during_suspension_is_lost_at_once() {
     let (url, _script) = serve(vec![granted(3_600_000)]).await;
-    let clock = Arc::new(ManualClock::default());
-    let env = Env { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..Env::tokio() };
-    let options =
-        ClientOptions { endpoints: vec![url], timeout: Duration::from_secs(5), pinned: false };
-    let client = Client::new(options, &env).unwrap();
+    let (client, clock) = client_with_clock(&[&url]);
     let keeper = client.keep_lease(Duration::from_secs(3600), None).await.unwrap();
     assert!(keeper.is_live() && keeper.over_for().is_zero());
     // Timers stopped meanwhile.
@@ -72,11 +66,7 @@ async fn lease_expired_during_suspension_is_lost_at_once() {
 async fn a_keeper_reports_before_its_lease_expires() {
     let hangs = (0..9).map(|_| Step::Hang);
     let (url, _script) = serve([granted(3_600_000)].into_iter().chain(hangs).collect()).await;
-    let clock = Arc::new(ManualClock::default());
-    let env = Env { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..Env::tokio() };
-    let options =
-        ClientOptions { endpoints: vec![url], timeout: Duration::from_secs(5), pinned: false };
-    let client = Client::new(options, &env).unwrap();
+    let (client, clock) = client_with_clock(&[&url]);
     let keeper = client.keep_lease(Duration::from_secs(3600), None).await.unwrap();
     clock.advance(Duration::from_secs(3000));
     let report = keeper.runs_out(Duration::from_secs(700));
@@ -104,16 +94,21 @@ async fn cancelled_lock_wait_leaves_the_queue() {
 
 #[tokio::test]
 async fn a_keeper_renews_until_the_lease_does_not_exist() {
-    let renewed = || Step::Answer(200, lease(60).leak());
+    let renewed = || Step::Answer(200, lease(3_600_000).leak());
     let gone = Step::Problem(404, "lease_not_found", "not_applied");
-    let (url, script) = serve(vec![granted(60_000), renewed(), renewed(), gone]).await;
-    let client = client(&[&url], 60_000);
-    let given = client.grant_lease(Duration::from_secs(60), None).await.unwrap();
+    let (url, script) = serve(vec![granted(3_600_000), renewed(), renewed(), gone]).await;
+    let (client, clock) = client_with_clock(&[&url]);
+    let given = client.grant_lease(Duration::from_secs(3_600), None).await.unwrap();
     let keeper = client.keep_lease_of(&given.id).await.unwrap();
+    let mut states = keeper.states();
+    advance_to_renewal(&clock).await;
+    states.changed().await.unwrap();
+    assert!(keeper.is_live());
+    advance_to_renewal(&clock).await;
     let lost = keeper.lost().await;
     assert!(matches!(lost, ClientError::LeaseLost { .. }), "{lost}");
     let seen = script.seen.lock().clone();
-    assert!(seen.len() >= 2 && seen[1..].iter().all(|s| s.ends_with("00000000000000aa/renew")));
+    assert!(seen.len() == 4 && seen[1..].iter().all(|s| s.ends_with("00000000000000aa/renew")));
     assert!(script.keys.lock()[1..].iter().all(Option::is_none), "a renewal has no key");
 }
 

@@ -190,11 +190,12 @@ fn batch_lines(statuses: &[(u64, u16, &str)]) -> Step {
 #[tokio::test]
 async fn unanswered_retry_of_an_operation_is_unknown() {
     let first = batch_lines(&[(1, 201, "applied"), (2, 503, "not_applied")]);
-    let hangs = (0..9).map(|_| Step::Hang);
-    let (url, _) = serve([first].into_iter().chain(hangs).collect()).await;
+    let (url, _) = serve(vec![first, Step::Lose]).await;
     let ops =
         ["a", "b"].map(|key| BatchOp { op: ops::put(key.as_bytes(), b"1"), ..BatchOp::default() });
-    let results = client(&[&url], 10_000).batch_once("default", &ops).await.unwrap();
+    let (client, clock) = client_with_clock(&[&url]);
+    let batch = client.batch_once("default", &ops);
+    let results = with_deadline_when(&clock, || has_failed(&client, &url), batch).await.unwrap();
     let outcomes: Vec<_> = results.iter().map(|result| result.outcome).collect();
     assert_eq!(outcomes, [Outcome::Applied, Outcome::Unknown]);
 }
