@@ -1,6 +1,6 @@
 //! Tests of limits, and that scans skip rows that were removed.
 
-use super::scenes::{acquire, granted, lease, lock};
+use super::scenarios::{acquire, granted, lease, lock};
 use super::*;
 use crate::limits::{
     IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_RECORDS_MAX, LEASE_KEYS_MAX, LEASES_MAX, LOCK_QUEUE_MAX,
