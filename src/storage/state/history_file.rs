@@ -138,8 +138,8 @@ pub(super) fn write_stop(
     let none = Applied { index: 0, mark: Bytes::new() };
     let mut writer = Writer::create(disk, TEMPORARY.into(), 0, none)?;
     // Groups are in the order of their ids, so keys ascend.
-    for (group, history, span) in groups {
-        history.write(&mut writer, &prefix(*group), span.0, span.1)?;
+    for (group, history, (after, up_to)) in groups {
+        history.write(&mut writer, &prefix(*group), *after, *up_to)?;
     }
     writer.finish()?;
     let io = |e| StorageError::io("write history file", FILE, e);

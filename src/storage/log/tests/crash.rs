@@ -1,4 +1,4 @@
-//! Cuts the power at every single operation of a mixed workload, and again while the log is opened.
+//! Cuts the power at the operations of a mixed workload, and again while the log is opened.
 //! A restart must find a prefix of the requested changes, with all acknowledged ones in it.
 //!
 //! A failure names the cut and the seed; `cut_at(workload seed, cut, tear seed)` replays it.
@@ -284,15 +284,21 @@ fn kill_at(seed: u64, kill: u64, fail: bool) -> Result<(), String> {
     workload.continue_from(&log)
 }
 
-fn cut_everywhere(seed: u64, tears: u64) {
-    let whole = SimDisk::new();
-    let log = open(&whole);
-    let mut workload = Workload::new(seed);
-    workload.run(&log, ROUNDS);
+/// Returns the disk operations of a workload, or `None` if it does not both fill many segments and
+/// rewrite entries.
+fn operations_of(seed: u64) -> Option<u64> {
+    let disk = SimDisk::new();
+    let log = open(&disk);
+    Workload::new(seed).run(&log, ROUNDS);
     let rewritten = log.shared.metrics.rewritten_bytes.get();
     let newest = log.shared.log_index.lock().segments.keys().next_back().copied().unwrap();
-    assert!(newest > 8 && rewritten > 0, "{newest} segments, {rewritten} bytes rewritten");
-    for cut in 1..=whole.operations() {
+    (newest > 8 && rewritten > 0).then(|| disk.operations())
+}
+
+/// Cuts the power at every `step`th operation, each time with `tears` different losses.
+fn cut_every(step: usize, seed: u64, tears: u64) {
+    let operations = operations_of(seed).expect("the workload fills and rewrites segments");
+    for cut in (1..=operations).step_by(step) {
         for tear in 0..tears {
             let tear = cut * 1000 + tear;
             if let Err(reason) = cut_at(seed, cut, tear) {
@@ -302,16 +308,11 @@ fn cut_everywhere(seed: u64, tears: u64) {
     }
 }
 
-#[test]
-fn power_cut_loses_nothing_acknowledged() {
-    cut_everywhere(5, 3);
-}
-
-#[test]
-fn recovered_entries_survive_a_power_cut() {
+/// Kills the process at every `step`th operation, and lets every `step`th sync fail.
+fn kill_every(step: usize) {
     let whole = SimDisk::new();
     Workload::new(6).run(&open(&whole), ROUNDS);
-    for kill in 1..=whole.operations() {
+    for kill in (1..=whole.operations()).step_by(step) {
         for fail in [false, true] {
             if let Err(reason) = kill_at(6, kill, fail) {
                 panic!("kill_at(6, {kill}, {fail}): {reason}");
@@ -320,12 +321,44 @@ fn recovered_entries_survive_a_power_cut() {
     }
 }
 
+/// The step of the short tests. It is odd, so that they hit both writes and syncs.
+const SHORT_STEP: usize = 3;
+
+#[test]
+fn power_cut_loses_nothing_acknowledged() {
+    cut_every(SHORT_STEP, 5, 1);
+}
+
+#[test]
+#[ignore = "long: three power cuts at every operation of the log"]
+fn power_cut_loses_nothing_acknowledged_long() {
+    cut_every(1, 5, 3);
+}
+
+#[test]
+fn recovered_entries_survive_a_power_cut() {
+    kill_every(SHORT_STEP);
+}
+
+#[test]
+#[ignore = "long: a kill and a failed sync at every operation of the log"]
+fn recovered_entries_survive_a_power_cut_long() {
+    kill_every(1);
+}
+
 /// `TETRARCH_LOG_SEEDS=20` runs that many workloads with more torn writes, for about a minute each.
 #[test]
+#[ignore = "long: a power cut at every operation of a workload that follows from the seed"]
 fn random_workloads_survive_every_power_cut() {
-    let requested = std::env::var("TETRARCH_LOG_SEEDS").ok().and_then(|text| text.parse().ok());
-    let (seeds, tears) = requested.map_or((1, 1), |seeds: u64| (seeds, 12));
-    for seed in 100..100 + seeds {
-        cut_everywhere(seed, tears);
+    let (count, tears) = match tetrarch_testkit::number("TETRARCH_LOG_SEEDS", 0) {
+        0 => (1, 1),
+        count => (usize::try_from(count).unwrap(), 12),
+    };
+    let first = tetrarch_testkit::seed();
+    let seeds = (0..100 * count as u64).map(|nth| first.wrapping_add(nth));
+    let seeds: Vec<_> = seeds.filter(|seed| operations_of(*seed).is_some()).take(count).collect();
+    assert_eq!(seeds.len(), count, "too few workloads fill and rewrite segments");
+    for seed in seeds {
+        cut_every(1, seed, tears);
     }
 }

@@ -188,24 +188,40 @@ impl Run {
     }
 }
 
+fn check_history(steps: Vec<Step>) {
+    let mut run = Run::new();
+    for (at, step) in steps.into_iter().enumerate() {
+        let checked = at % 10 == 0 || matches!(step, Step::Reopen { .. });
+        run.step(&step);
+        if checked {
+            run.now.check(&run.log, true).unwrap();
+        }
+    }
+    run.now.check(&run.log, true).unwrap();
+    run.reopen(true, Some(1));
+    run.now.check(&run.log, true).unwrap();
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
     #[test]
     fn any_history_reads_like_maps_of_entries(
         steps in proptest::collection::vec(step(), 1..250),
     ) {
-        let mut run = Run::new();
-        for (at, step) in steps.into_iter().enumerate() {
-            let checked = at % 10 == 0 || matches!(step, Step::Reopen { .. });
-            run.step(&step);
-            if checked {
-                run.now.check(&run.log, true).unwrap();
-            }
-        }
-        run.now.check(&run.log, true).unwrap();
-        run.reopen(true, Some(1));
-        run.now.check(&run.log, true).unwrap();
+        check_history(steps);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+
+    #[test]
+    #[ignore = "long: 200 random histories of the log"]
+    fn any_history_reads_like_maps_of_entries_long(
+        steps in proptest::collection::vec(step(), 1..250),
+    ) {
+        check_history(steps);
     }
 }
 

@@ -374,7 +374,7 @@ fn waiting_for_an_applied_index_ends_with_the_group() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 12, ..ProptestConfig::default() })]
 
     #[test]
     fn kept_versions_read_back_in_memory(
@@ -385,10 +385,34 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 16, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
+
+    #[test]
+    #[ignore = "long: 96 random histories with the index in memory"]
+    fn kept_versions_read_back_in_memory_long(
+        steps in proptest::collection::vec(step(), 1..16)
+    ) {
+        run(&Fixture::in_memory(), false, steps);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 4, ..ProptestConfig::default() })]
 
     #[test]
     fn kept_versions_read_back_with_sled(
+        steps in proptest::collection::vec(step(), 1..16)
+    ) {
+        run(&Fixture::on_sled(), true, steps);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 16, ..ProptestConfig::default() })]
+
+    #[test]
+    #[ignore = "long: 16 random histories with sled"]
+    fn kept_versions_read_back_with_sled_long(
         steps in proptest::collection::vec(step(), 1..16)
     ) {
         run(&Fixture::on_sled(), true, steps);

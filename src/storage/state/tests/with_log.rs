@@ -224,18 +224,27 @@ fn history(seed: u64, fault: Fault, nth: u64) -> bool {
     failed
 }
 
+/// Runs a history once for each of its syncs, with the fault there.
+fn at_every_sync(seed: u64, fault: Fault) {
+    let syncs = (1..).take_while(|nth| history(seed, fault, *nth)).count();
+    assert!(syncs > 50, "history {seed} made only {syncs} syncs");
+}
+
 #[test]
 fn log_and_checkpoint_meet_after_power_cut() {
-    for seed in 0..5 {
-        let syncs = (1..).take_while(|nth| history(seed, Fault::Cut, *nth)).count();
-        assert!(syncs > 50, "history {seed} made only {syncs} syncs");
-    }
+    at_every_sync(0, Fault::Cut);
 }
 
 #[test]
 fn log_and_checkpoint_meet_after_failed_sync() {
-    for seed in 0..5 {
-        let syncs = (1..).take_while(|nth| history(seed, Fault::Error, *nth)).count();
-        assert!(syncs > 50, "history {seed} made only {syncs} syncs");
+    at_every_sync(0, Fault::Error);
+}
+
+#[test]
+#[ignore = "long: a power cut and a failure at every sync of four more histories"]
+fn log_and_checkpoint_meet_in_more_histories() {
+    for seed in 1..5 {
+        at_every_sync(seed, Fault::Cut);
+        at_every_sync(seed, Fault::Error);
     }
 }
