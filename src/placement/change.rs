@@ -130,7 +130,7 @@ impl Catalog {
                 history_ms,
                 topology,
             } => {
-                let changed = NamespaceSettingsChange {
+                let change = NamespaceSettingsChange {
                     if_epoch: *if_epoch,
                     key_bytes_max: *key_bytes_max,
                     value_bytes_max: *value_bytes_max,
@@ -138,7 +138,7 @@ impl Catalog {
                     history_ms: *history_ms,
                     topology: topology.clone(),
                 };
-                self.change_namespace(name, changed)
+                self.change_namespace(name, change)
             }
             CatalogCommand::DeleteNamespace { name } => self.delete_namespace(name),
             CatalogCommand::Purged { namespace } => self.purged(*namespace),
@@ -368,9 +368,11 @@ impl Catalog {
                 entry.state = NodeState::Removed;
             }
         }
-        let heirs = self.replacement_chain();
+        let successors = self.replacement_chain();
         for (node, entry) in &mut self.nodes {
-            if entry.state == NodeState::Joining && holders.contains(node) && !heirs.contains(node)
+            if entry.state == NodeState::Joining
+                && holders.contains(node)
+                && !successors.contains(node)
             {
                 entry.state = NodeState::Active;
             }
@@ -379,13 +381,13 @@ impl Catalog {
 
     /// Returns the nodes that are replacing another one.
     fn replacement_chain(&self) -> BTreeSet<NodeId> {
-        let heir = |entry: &NodeEntry| match entry.state {
+        let successor = |entry: &NodeEntry| match entry.state {
             NodeState::Replaced { by } => Some(by),
             NodeState::Active | NodeState::Joining | NodeState::Removed | NodeState::Leaving => {
                 None
             }
         };
-        self.nodes.values().filter_map(heir).collect()
+        self.nodes.values().filter_map(successor).collect()
     }
 
     pub(super) fn state_of(&self, node: NodeId) -> Result<NodeState, CatalogRejection> {

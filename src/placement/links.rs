@@ -39,8 +39,8 @@ pub enum LinkScope {
 }
 
 impl Link {
-    const fn at_once(from: NodeId, to: NodeId, carries: LinkScope) -> Self {
-        Self { from, to, carries, mode: LinkMode::Push, bytes_per_s: None, hours: None }
+    const fn at_once(from: NodeId, to: NodeId, scope: LinkScope) -> Self {
+        Self { from, to, carries: scope, mode: LinkMode::Push, bytes_per_s: None, hours: None }
     }
 }
 

@@ -192,8 +192,8 @@ impl Catalog {
                 ),
             );
         }
-        self.check_side(&settings)?;
-        let switch = self.begun(entry.id, settings, to)?;
+        self.check_mode_settings(&settings)?;
+        let switch = self.new_switch(entry.id, settings, to)?;
         let next = NamespaceEntry { epoch: switch.epoch, switch: Some(switch), ..entry.clone() };
         self.namespaces.insert(name.to_owned(), next);
         self.next_namespace = NamespaceId(self.next_namespace.0 + 1);
@@ -201,13 +201,13 @@ impl Catalog {
     }
 
     /// Creates a switch to a hidden namespace with these settings.
-    fn begun(
+    fn new_switch(
         &self,
         from: NamespaceId,
         settings: NamespaceSettings,
         to: &ModeSwitchTarget,
     ) -> Result<ModeSwitch, CatalogRejection> {
-        if self.ids() >= NAMESPACES_MAX {
+        if self.namespace_ids_in_use() >= NAMESPACES_MAX {
             return refuse(
                 RejectionCode::TooManyNamespaces,
                 format!(
@@ -295,7 +295,7 @@ impl Catalog {
 
     /// Returns how many namespace ids are in use, or belong to a deleted namespace that is not
     /// purged.
-    pub(super) fn ids(&self) -> usize {
+    pub(super) fn namespace_ids_in_use(&self) -> usize {
         self.entries().count() + self.deleted_namespaces.len()
     }
 }

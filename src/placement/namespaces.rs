@@ -81,7 +81,7 @@ impl Catalog {
         check_name(name)?;
         check_limits(settings.limits)?;
         check_history(settings.history_ms)?;
-        self.check_side(&settings)?;
+        self.check_mode_settings(&settings)?;
         if let Some(known) = self.namespaces.get(name) {
             if settings_of(known) == settings {
                 return Ok(Change::None);
@@ -94,7 +94,7 @@ impl Catalog {
                 ),
             );
         }
-        if self.ids() >= NAMESPACES_MAX {
+        if self.namespace_ids_in_use() >= NAMESPACES_MAX {
             return refuse(
                 RejectionCode::TooManyNamespaces,
                 format!(
@@ -132,9 +132,9 @@ impl Catalog {
     pub(super) fn change_namespace(
         &mut self,
         name: &str,
-        changed: NamespaceSettingsChange,
+        change: NamespaceSettingsChange,
     ) -> Result<Change, CatalogRejection> {
-        if let Some(history_ms) = changed.history_ms {
+        if let Some(history_ms) = change.history_ms {
             check_history(history_ms)?;
         }
         let epoch = self.epoch + 1;
@@ -148,18 +148,18 @@ impl Catalog {
         let mut next = entry.clone();
         let NamespaceLimits { key_bytes_max, value_bytes_max } = next.limits;
         next.limits = NamespaceLimits {
-            key_bytes_max: changed.key_bytes_max.unwrap_or(key_bytes_max),
-            value_bytes_max: changed.value_bytes_max.unwrap_or(value_bytes_max),
+            key_bytes_max: change.key_bytes_max.unwrap_or(key_bytes_max),
+            value_bytes_max: change.value_bytes_max.unwrap_or(value_bytes_max),
         };
         check_limits(next.limits)?;
-        next.quota = changed.quota.unwrap_or(next.quota);
-        next.history_ms = changed.history_ms.unwrap_or(next.history_ms);
-        next.topology = changed.topology.unwrap_or(next.topology);
-        self.check_side(&settings_of(&next))?;
+        next.quota = change.quota.unwrap_or(next.quota);
+        next.history_ms = change.history_ms.unwrap_or(next.history_ms);
+        next.topology = change.topology.unwrap_or(next.topology);
+        self.check_mode_settings(&settings_of(&next))?;
         if next == *entry {
             return Ok(Change::None);
         }
-        if let Some(seen) = changed.if_epoch
+        if let Some(seen) = change.if_epoch
             && seen != entry.epoch
         {
             return refuse(
@@ -217,7 +217,10 @@ impl Catalog {
 
     /// Checks that the settings fit the mode: each mode rejects settings that only the other
     /// supports.
-    pub(super) fn check_side(&self, settings: &NamespaceSettings) -> Result<(), CatalogRejection> {
+    pub(super) fn check_mode_settings(
+        &self,
+        settings: &NamespaceSettings,
+    ) -> Result<(), CatalogRejection> {
         let wrong = |reason: &str| refuse(RejectionCode::Invalid, reason);
         match (settings.mode, settings.data_type) {
             (Mode::Linearizable, None) if settings.topology == Topology::Mesh => Ok(()),
@@ -250,7 +253,7 @@ impl Catalog {
     pub(super) fn check_namespaces(&self) -> Result<(), String> {
         let mut ids: BTreeSet<NamespaceId> = self.deleted_namespaces.keys().copied().collect();
         for hidden in self.namespaces.values().filter_map(NamespaceEntry::hidden) {
-            if !ids.insert(hidden.id) || self.check_side(&settings_of(hidden)).is_err() {
+            if !ids.insert(hidden.id) || self.check_mode_settings(&settings_of(hidden)).is_err() {
                 return Err(format!(
                     "the target of the mode switch to namespace {} is invalid",
                     hidden.id
@@ -274,9 +277,9 @@ impl Catalog {
             let good = check_name(name)
                 .and_then(|()| check_limits(entry.limits))
                 .and_then(|()| check_history(entry.history_ms))
-                .and_then(|()| self.check_side(&settings_of(entry)));
-            if let Err(refusal) = good {
-                return wrong(refusal.reason);
+                .and_then(|()| self.check_mode_settings(&settings_of(entry)));
+            if let Err(rejection) = good {
+                return wrong(rejection.reason);
             }
         }
         if let Some(id) = ids.iter().find(|id| id.0 == 0 || **id >= self.next_namespace) {

@@ -78,23 +78,23 @@ impl Action {
 /// Returns what should be done now. Empty when the cluster is at rest, or as long as the changes that
 /// are planned already are enough work.
 pub fn plan(catalog: &Catalog, facts: &ClusterFacts) -> Vec<Action> {
-    let Some(mut survey) = Survey::new(catalog, facts) else { return Vec::new() };
-    let mut actions = survey.cancellations();
-    actions.extend(survey.finished_removals());
-    actions.extend(survey.changes());
-    actions.extend(survey.leaders());
+    let Some(mut planner) = Planner::new(catalog, facts) else { return Vec::new() };
+    let mut actions = planner.cancellations();
+    actions.extend(planner.finished_removals());
+    actions.extend(planner.changes());
+    actions.extend(planner.leaders());
     actions
 }
 
 /// The catalog with the facts, prepared for decisions.
 #[derive(Debug)]
-struct Survey<'a> {
+struct Planner<'a> {
     catalog: &'a Catalog,
     facts: &'a ClusterFacts,
     /// The planned changes, with those that this plan adds.
     changes: BTreeMap<GroupId, ReplicaChange>,
     /// The nodes that hold voters and stay, except those that were silent for too long.
-    homes: BTreeSet<NodeId>,
+    eligible: BTreeSet<NodeId>,
     /// The homes that can get more now.
     targets: BTreeSet<NodeId>,
     /// The nodes that were silent for too long.
@@ -135,7 +135,7 @@ fn scaled(value: u64, scale: u64) -> u64 {
     u64::try_from(weight).unwrap_or(u64::MAX).min(WEIGHT_MAX)
 }
 
-impl<'a> Survey<'a> {
+impl<'a> Planner<'a> {
     /// Returns `None` while replicas are not moved.
     fn new(catalog: &'a Catalog, facts: &'a ClusterFacts) -> Option<Self> {
         let placement = catalog.placement.as_ref()?;
@@ -145,11 +145,12 @@ impl<'a> Survey<'a> {
             staying.len() >= REPLACE_NODES_MIN
                 && replace_after.is_some_and(|after| facts.silent_ms(*node) >= after)
         };
-        let (lost, homes): (BTreeSet<_>, BTreeSet<_>) = staying.iter().copied().partition(is_lost);
+        let (lost, eligible): (BTreeSet<_>, BTreeSet<_>) =
+            staying.iter().copied().partition(is_lost);
         let is_target = |node: &NodeId| {
             facts.nodes.get(node).is_some_and(|node| node.stable_ms >= NODE_STABLE_MS)
         };
-        let targets = homes.iter().copied().filter(is_target).collect();
+        let targets = eligible.iter().copied().filter(is_target).collect();
         let data = catalog.groups.keys().filter(|group| **group != GroupId::SYSTEM);
         let (mut bytes, mut count) = (0, 0);
         for group in data {
@@ -157,25 +158,25 @@ impl<'a> Survey<'a> {
             count += 1;
         }
         let byte_scale = (bytes / std::cmp::max(count, 1)).max(BYTE_SCALE_MIN);
-        let mut survey = Self {
+        let mut planner = Self {
             catalog,
             facts,
             changes: placement.changes.clone(),
-            homes,
+            eligible,
             targets,
             lost,
             shares: BTreeMap::new(),
             byte_scale,
             has_zones: false,
         };
-        survey.has_zones = survey.zones(&survey.homes).1 > 1;
-        survey.shares = survey.homes.iter().map(|node| (*node, Share::default())).collect();
+        planner.has_zones = planner.zones(&planner.eligible).1 > 1;
+        planner.shares = planner.eligible.iter().map(|node| (*node, Share::default())).collect();
         for (group, entry) in &catalog.groups {
-            for node in survey.replicas_after(*group, entry) {
-                survey.add_share(node, survey.share(*group));
+            for node in planner.replicas_after(*group, entry) {
+                planner.add_share(node, planner.share(*group));
             }
         }
-        Some(survey)
+        Some(planner)
     }
 
     /// Returns the replicas of a group once its planned change is done.
@@ -206,14 +207,15 @@ impl<'a> Survey<'a> {
 
     /// Returns how many replicas a group should have.
     fn copies_wanted(&self, group: GroupId) -> usize {
-        let homes = self.homes.len();
+        let eligible = self.eligible.len();
         if group == GroupId::SYSTEM {
             // A fourth voter would make every change wait for one more node, and no more nodes
             // could fail.
-            let odd = if homes > 2 && homes.is_multiple_of(2) { homes - 1 } else { homes };
+            let odd =
+                if eligible > 2 && eligible.is_multiple_of(2) { eligible - 1 } else { eligible };
             return odd.min(SYSTEM_REPLICAS_MAX);
         }
-        homes.min(usize::try_from(self.catalog.replicas).unwrap_or(usize::MAX))
+        eligible.min(usize::try_from(self.catalog.replicas).unwrap_or(usize::MAX))
     }
 
     /// Returns whether a node has room for a replica of a group.
@@ -238,7 +240,7 @@ impl<'a> Survey<'a> {
     /// leaves, or the removed copy is needed again since others are silent.
     fn cancellations(&mut self) -> Vec<Action> {
         let is_wrong = |group: &GroupId, change: &ReplicaChange| match change.add {
-            Some(node) => !self.homes.contains(&node) || self.facts.is_gone(node),
+            Some(node) => !self.eligible.contains(&node) || self.facts.is_gone(node),
             None => {
                 let entry = self.catalog.groups.get(group);
                 entry.is_some_and(|entry| self.costs_live_copy(*group, entry, *change))

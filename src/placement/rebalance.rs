@@ -86,8 +86,9 @@ impl ReplicaMove {
     /// behind.
     pub fn voters_after(&self, catalog: &Catalog) -> Option<BTreeSet<NodeId>> {
         let entry = catalog.groups.get(&self.group)?;
-        let asked = catalog.nodes.get(&self.from)?.state == NodeState::Replaced { by: self.to };
-        if !asked || !entry.replicas.contains(&self.from) {
+        let is_planned =
+            catalog.nodes.get(&self.from)?.state == NodeState::Replaced { by: self.to };
+        if !is_planned || !entry.replicas.contains(&self.from) {
             return None;
         }
         Some(
@@ -129,17 +130,17 @@ pub enum MoveStep {
 }
 
 /// Returns the next step of a move. Each step is safe to repeat.
-pub fn move_step(catalog: &Catalog, asked: &ReplicaMove, facts: &MoveFacts) -> MoveStep {
-    let Some(wanted) = asked.voters_after(catalog) else { return MoveStep::Done };
+pub fn move_step(catalog: &Catalog, replica_move: &ReplicaMove, facts: &MoveFacts) -> MoveStep {
+    let Some(wanted) = replica_move.voters_after(catalog) else { return MoveStep::Done };
     if facts.voters == wanted && !facts.joint {
         return MoveStep::RecordMoved;
     }
     // This applies to a joint configuration too. One that a lost target left behind does not
     // contain the new target, and cannot be left for voters that it does not contain.
-    if facts.voters.contains(&asked.to) {
+    if facts.voters.contains(&replica_move.to) {
         return MoveStep::ChangeMembership;
     }
-    match (facts.learners.contains(&asked.to), facts.target_caught_up) {
+    match (facts.learners.contains(&replica_move.to), facts.target_caught_up) {
         (false, _) => MoveStep::AddLearner,
         (true, false) => MoveStep::WaitCaughtUp,
         (true, true) => MoveStep::ChangeMembership,

@@ -39,7 +39,8 @@ impl Catalog {
     /// When the catalog contradicts itself.
     pub fn recovered(
         &self,
-        (cluster, recoveries): (ClusterId, u64),
+        cluster: ClusterId,
+        recoveries: u64,
         only: OnlyNode,
         unknown: &BTreeSet<NamespaceId>,
     ) -> Result<Self, String> {
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn one_node_holds_everything_and_the_others_are_removed() {
+    fn recovered_catalog_has_only_one_node() {
         let mut before = founded();
         let placement = before.placement.as_mut().unwrap();
         placement.counts_from.insert(GroupId(1), [(NodeId(1), 900)].into());
@@ -115,7 +116,7 @@ mod tests {
             incarnation: Incarnation(77),
         };
         let unknown = BTreeSet::from([NamespaceId(9)]);
-        let after = before.recovered((ClusterId(2), 1), only(), &unknown).unwrap();
+        let after = before.recovered(ClusterId(2), 1, only(), &unknown).unwrap();
         assert_eq!((after.cluster, after.present_nodes().count()), (ClusterId(2), 1));
         assert!(after.epoch > before.epoch && after.next_namespace == NamespaceId(10));
         assert_eq!(after.nodes[&NodeId(1)].incarnation, Incarnation(77));
@@ -123,7 +124,7 @@ mod tests {
         assert!(after.groups.values().all(|entry| entry.replicas == [NodeId(1)]));
         assert_eq!(after.counts_from(GroupId(1), NodeId(1)), Some(0));
         assert_eq!(after.change_of(GroupId(1)), None);
-        let again = after.recovered((ClusterId(3), 2), only(), &BTreeSet::new()).unwrap();
+        let again = after.recovered(ClusterId(3), 2, only(), &BTreeSet::new()).unwrap();
         assert!(again.epoch > after.epoch && again.recoveries() == 2);
     }
 }

@@ -289,8 +289,8 @@ impl Catalog {
         }
         // The group has a log. A founding member that returns later must not begin another one.
         entry.founders.clear();
-        let place = entry.replicas.iter().position(|node| Some(*node) == change.remove);
-        match (place.and_then(|place| entry.replicas.get_mut(place)), change.add) {
+        let index = entry.replicas.iter().position(|node| Some(*node) == change.remove);
+        match (index.and_then(|index| entry.replicas.get_mut(index)), change.add) {
             (Some(replica), Some(add)) => *replica = add,
             (None, Some(add)) => entry.replicas.push(add),
             (_, None) => entry.replicas.retain(|node| Some(*node) != change.remove),

@@ -163,7 +163,8 @@ impl NodeDirectory {
     pub(super) fn shard(
         &self,
         state: &State,
-        (name, entry): (&str, &NamespaceEntry),
+        name: &str,
+        entry: &NamespaceEntry,
     ) -> Result<OfflineShard, RecoveryError> {
         let data_type = entry.data_type.filter(|_| entry.mode == Mode::Eventual);
         let data_type =

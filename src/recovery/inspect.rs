@@ -225,7 +225,7 @@ impl NodeDirectory {
                 }
                 Mode::Eventual => {
                     let mut count = 0;
-                    let counted = self.shard(state, (name, entry)).and_then(|shard| {
+                    let counted = self.shard(state, name, entry).and_then(|shard| {
                         let counted = shard.for_each_key(b"", &mut |_key, _view| count += 1);
                         counted.map_err(|source| RecoveryError::Shard {
                             namespace: name.clone(),

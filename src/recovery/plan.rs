@@ -12,6 +12,7 @@ use super::survivor::{Survivor, UnknownNamespaces, best, eventual_loss, group_lo
 use super::{Damage, RecoveryError, write};
 use tetrarch_consensus::membership::identity::BootstrapRecord;
 use tetrarch_consensus::membership::rollback_detector::noted_lsns;
+use tetrarch_consensus::raft::offline::OfflineReplica;
 use tetrarch_model::recovery::{RECOVERIES_MAX, recoveries_before};
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NodeId};
 use tetrarch_placement::{Catalog, Mode, OnlyNode, Topology};
@@ -38,10 +39,16 @@ pub struct RecoveryPlan {
     pub(super) catalog: Catalog,
     /// The directory from which each group is taken; `None` for a group that is lost.
     pub(super) sources: BTreeMap<GroupId, Option<usize>>,
-    /// The term and the number of recoveries with which the new logs begin.
-    pub(super) begin: (u64, u64),
+    pub(super) origin: LogOrigin,
     pub(super) env: Env,
     report: RecoveryReport,
+}
+
+/// The term and the number of recoveries with which the new logs begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LogOrigin {
+    pub(super) term: u64,
+    pub(super) recoveries: u64,
 }
 
 impl RecoveryPlan {
@@ -60,7 +67,7 @@ impl RecoveryPlan {
         check_one_cluster(&directories)?;
         let mut damage: Vec<Vec<Damage>> =
             directories.iter().map(|directory| directory.damage.clone()).collect();
-        name_old_copies(&directories, &mut damage);
+        detect_old_copies(&directories, &mut damage);
         let mut survivors = Vec::new();
         for (directory, damage) in directories.iter().zip(&mut damage) {
             survivors.extend(Survivor::read(directory, damage)?);
@@ -70,40 +77,42 @@ impl RecoveryPlan {
             None => None,
         };
         let old = old.transpose()?.flatten().ok_or(RecoveryError::NoCatalog)?;
-        let begin = beginning(&survivors, old.recoveries())?;
+        let replicas = survivors.iter().flat_map(|survivor| survivor.replicas.values());
+        let origin = log_origin(replicas, old.recoveries())?;
         let node = node.or_else(|| survivors.first().map(|survivor| survivor.node));
         let only = only_node(&old, node.ok_or(RecoveryError::NoCatalog)?, env);
         let mut unknown = UnknownNamespaces::new();
         let (mut sources, mut groups) = (BTreeMap::new(), Vec::new());
         for group in old.groups.keys() {
             let source = best(&survivors, *group);
-            groups.push(group_loss(&old, &survivors, (*group, source), &mut unknown)?);
+            groups.push(group_loss(&old, &survivors, *group, source, &mut unknown)?);
             sources.insert(*group, source);
         }
         let (cluster, ids) = (ClusterId(env.rng.next()), unknown.keys().copied().collect());
         let catalog = old
-            .recovered((cluster, begin.1), only.clone(), &ids)
+            .recovered(cluster, origin.recoveries, only.clone(), &ids)
             .map_err(RecoveryError::Catalog)?;
         let mut namespaces = Vec::new();
         for (name, entry) in catalog.namespaces.iter().filter(|(_, e)| e.mode == Mode::Eventual) {
-            namespaces.push(eventual_loss(&old, &survivors, (name, entry), &mut damage));
+            namespaces.push(eventual_loss(&old, &survivors, name, entry, &mut damage));
         }
         drop(survivors);
-        let sources_said = directories.iter().zip(damage).map(|(directory, damage)| SourceReport {
-            directory: directory.root.display().to_string(),
-            node: directory.node().map_or(0, |node| node.0),
-            damage,
-        });
+        let source_reports =
+            directories.iter().zip(damage).map(|(directory, damage)| SourceReport {
+                directory: directory.root.display().to_string(),
+                node: directory.node().map_or(0, |node| node.0),
+                damage,
+            });
         let report = RecoveryReport {
             cluster: cluster.to_string(),
             node: only.node.0,
-            from: sources_said.collect(),
+            from: source_reports.collect(),
             groups,
             namespaces,
             notes: notes(&catalog, &unknown),
         };
         let env = env.clone();
-        Ok(Self { data_dir, directories, only, catalog, sources, begin, env, report })
+        Ok(Self { data_dir, directories, only, catalog, sources, origin, env, report })
     }
 
     /// Returns what is kept and what may be missing.
@@ -161,7 +170,7 @@ fn check_one_cluster(directories: &[NodeDirectory]) -> Result<(), RecoveryError>
 }
 
 /// Adds to the damage that a directory is an old copy, if another one has seen a newer state of it.
-fn name_old_copies(directories: &[NodeDirectory], damage: &mut [Vec<Damage>]) {
+fn detect_old_copies(directories: &[NodeDirectory], damage: &mut [Vec<Damage>]) {
     for (directory, damage) in directories.iter().zip(damage) {
         let Some(identity) = &directory.identity else { continue };
         let found = directory.log.lsn();
@@ -181,9 +190,12 @@ fn name_old_copies(directories: &[NodeDirectory], damage: &mut [Vec<Damage>]) {
 
 /// Returns the term and the number of recoveries with which the new logs begin: both are higher than any
 /// that a directory knows.
-fn beginning(survivors: &[Survivor<'_>], mut recoveries: u64) -> Result<(u64, u64), RecoveryError> {
+fn log_origin<'a>(
+    replicas: impl IntoIterator<Item = &'a OfflineReplica>,
+    mut recoveries: u64,
+) -> Result<LogOrigin, RecoveryError> {
     let mut term = 0;
-    for replica in survivors.iter().flat_map(|survivor| survivor.replicas.values()) {
+    for replica in replicas {
         term = term.max(replica.vote.map_or(0, |vote| vote.term));
         if let Some(last) = replica.last {
             term = term.max(last.term);
@@ -193,7 +205,7 @@ fn beginning(survivors: &[Survivor<'_>], mut recoveries: u64) -> Result<(u64, u6
     if recoveries >= RECOVERIES_MAX {
         return Err(RecoveryError::TooOften);
     }
-    Ok((term + 1, recoveries + 1))
+    Ok(LogOrigin { term: term + 1, recoveries: recoveries + 1 })
 }
 
 /// Returns the only node of the new cluster. Its address is that of the old node until it starts.
@@ -220,3 +232,6 @@ fn notes(catalog: &Catalog, unknown: &UnknownNamespaces) -> Vec<String> {
     });
     unknown.chain(linked).collect()
 }
+
+#[cfg(test)]
+mod tests;

@@ -12,7 +12,7 @@ use std::ops::Bound;
 use super::directory::NodeDirectory;
 use super::loss::{EventualLoss, GroupLoss, Missing, WriterReport};
 use super::{Damage, RecoveryError};
-use tetrarch_consensus::raft::offline::{LastVote, OfflineReplica, apply_log};
+use tetrarch_consensus::raft::offline::{EntryId, LastVote, OfflineReplica, apply_log};
 use tetrarch_eventual::{not_received, storage_group_id};
 use tetrarch_model::eventual::{Dot, Vector};
 use tetrarch_model::{GroupId, NamespaceId, NamespaceUsage, NodeId, rows};
@@ -28,7 +28,7 @@ pub(super) struct Survivor<'a> {
     pub(super) directory: &'a NodeDirectory,
     pub(super) node: NodeId,
     /// Whether it has everything that its node ever acknowledged.
-    is_sound: bool,
+    is_intact: bool,
     state: State,
     pub(super) replicas: BTreeMap<GroupId, OfflineReplica>,
 }
@@ -44,7 +44,7 @@ impl<'a> Survivor<'a> {
             let reason = format!("other nodes refuse the directory: {reason}");
             damage.push(Damage { group: None, reason });
         }
-        let is_sound = damage.iter().all(|part| part.group.is_some());
+        let is_intact = damage.iter().all(|part| part.group.is_some());
         let state = directory.state(None)?;
         let mut replicas = BTreeMap::new();
         for group in directory.groups() {
@@ -57,26 +57,38 @@ impl<'a> Survivor<'a> {
                 }
             }
         }
-        Ok(Some(Self { directory, node: identity.node, is_sound, state, replicas }))
+        Ok(Some(Self { directory, node: identity.node, is_intact, state, replicas }))
     }
 
     /// Returns whether the replica is that of a voter, and has everything that it ever acknowledged.
-    fn is_whole_voter(&self, catalog: &Catalog, group: GroupId) -> bool {
+    fn is_intact_voter(&self, catalog: &Catalog, group: GroupId) -> bool {
         let Some(replica) = self.replicas.get(&group) else { return false };
-        let last = replica.last.map_or(0, |last| last.index);
-        // A replica that was added again may have forgotten what it acknowledged before.
-        let counts_from = catalog.counts_from(group, self.node);
-        self.is_sound
-            && replica.missing_entry.is_none()
-            && counts_from.is_some_and(|from| last >= from)
+        self.is_intact && has_all_acknowledged(replica, catalog.counts_from(group, self.node))
     }
+}
+
+/// Returns whether a replica of an intact directory has every entry that it ever acknowledged.
+fn has_all_acknowledged(replica: &OfflineReplica, counts_from: Option<u64>) -> bool {
+    let last = replica.last.map_or(0, |last| last.index);
+    // A replica that was added again may have forgotten what it acknowledged before.
+    replica.missing_entry.is_none() && counts_from.is_some_and(|from| last >= from)
+}
+
+/// Returns whether `nodes` are a majority of every set of voters; a joint membership has two sets.
+fn is_quorum(voters: &[BTreeSet<NodeId>], nodes: &BTreeSet<NodeId>) -> bool {
+    let is_majority = |set: &BTreeSet<NodeId>| set.intersection(nodes).count() * 2 > set.len();
+    !voters.is_empty() && voters.iter().all(is_majority)
 }
 
 /// Returns the directory with the best replica of a group; `None` if there is no readable one.
 pub(super) fn best(survivors: &[Survivor<'_>], group: GroupId) -> Option<usize> {
     let last = |survivor: &Survivor<'_>| survivor.replicas.get(&group).and_then(|found| found.last);
-    let found =
-        survivors.iter().enumerate().filter_map(|(at, survivor)| Some((last(survivor)?, at)));
+    newest_log(survivors.iter().map(last))
+}
+
+/// Returns the position of the log that is most up to date, given the last entry of each.
+fn newest_log(last_entries: impl IntoIterator<Item = Option<EntryId>>) -> Option<usize> {
+    let found = last_entries.into_iter().enumerate().filter_map(|(at, last)| Some((last?, at)));
     // Of equal replicas the first one is taken.
     found.max_by_key(|(last, at)| (*last, std::cmp::Reverse(*at))).map(|(_, at)| at)
 }
@@ -85,7 +97,8 @@ pub(super) fn best(survivors: &[Survivor<'_>], group: GroupId) -> Option<usize> 
 pub(super) fn group_loss(
     catalog: &Catalog,
     survivors: &[Survivor<'_>],
-    (group, source): (GroupId, Option<usize>),
+    group: GroupId,
+    source: Option<usize>,
     unknown: &mut UnknownNamespaces,
 ) -> Result<GroupLoss, RecoveryError> {
     let source = source.and_then(|at| survivors.get(at));
@@ -109,16 +122,14 @@ pub(super) fn group_loss(
     let committed =
         survivors.iter().filter_map(|survivor| survivor.replicas.get(&group)?.committed);
     let committed = committed.max().map(|entry| entry.index);
-    let whole: BTreeSet<NodeId> = survivors
+    let intact: BTreeSet<NodeId> = survivors
         .iter()
-        .filter(|survivor| survivor.is_whole_voter(catalog, group))
+        .filter(|survivor| survivor.is_intact_voter(catalog, group))
         .map(|survivor| survivor.node)
         .collect();
-    let is_majority =
-        |voters: &BTreeSet<NodeId>| voters.intersection(&whole).count() * 2 > voters.len();
-    let is_whole = !replica.voters.is_empty() && replica.voters.iter().all(is_majority);
+    let is_complete = is_quorum(&replica.voters, &intact);
     let last = replica.last.map(|last| last.index);
-    let (missing, complete_to, reason) = match is_whole {
+    let (missing, complete_to, reason) = match is_complete {
         true => (Missing::Nothing, last, "a majority of its replicas is there".to_owned()),
         false => (Missing::Later, committed, role(source.node, replica.vote)),
     };
@@ -173,13 +184,14 @@ fn count_keys(
 pub(super) fn eventual_loss(
     old: &Catalog,
     survivors: &[Survivor<'_>],
-    (name, entry): (&str, &NamespaceEntry),
+    name: &str,
+    entry: &NamespaceEntry,
     damage: &mut [Vec<Damage>],
 ) -> EventualLoss {
     let (mut known, mut complete, mut is_readable) = (Vector::default(), BTreeSet::new(), false);
     for (survivor, damage) in survivors.iter().zip(damage) {
         let awaits = not_received(&survivor.directory.log).unwrap_or_default();
-        let vector = survivor.directory.shard(&survivor.state, (name, entry)).and_then(|shard| {
+        let vector = survivor.directory.shard(&survivor.state, name, entry).and_then(|shard| {
             let namespace = name.to_owned();
             shard.vector().map_err(|source| RecoveryError::Shard { namespace, source })
         });
@@ -187,7 +199,7 @@ pub(super) fn eventual_loss(
             Ok(vector) => {
                 is_readable |= !awaits.contains(&entry.id) || !vector.0.is_empty();
                 known.join(&vector);
-                if survivor.is_sound {
+                if survivor.is_intact {
                     complete.insert(survivor.node);
                 }
             }
@@ -213,3 +225,6 @@ pub(super) fn eventual_loss(
         complete: complete.into_iter().map(|node| node.0).collect(),
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::RecoveryError;
+use super::plan::LogOrigin;
 use super::plan::RecoveryPlan;
 use tetrarch_consensus::membership::identity::{BootstrapRecord, FoundingMember, Identity};
 use tetrarch_consensus::raft::offline::{self, EntryId, apply_log};
@@ -98,7 +99,7 @@ impl RecoveryPlan {
     }
 
     fn first_entry(&self) -> EntryId {
-        let (term, recoveries) = self.begin;
+        let LogOrigin { term, recoveries } = self.origin;
         EntryId { term, leader: self.only.node, index: first_index_after(recoveries) }
     }
 
@@ -168,7 +169,7 @@ impl RecoveryPlan {
             let mut merged: Option<(&State, OfflineShard)> = None;
             for (directory, state) in self.directories.iter().zip(&states) {
                 // The report has named the directory in which it cannot be read.
-                let Ok(shard) = directory.shard(state, (name, entry)) else { continue };
+                let Ok(shard) = directory.shard(state, name, entry) else { continue };
                 if let Some((_, first)) = &merged {
                     first.merge(&shard).map_err(broken)?;
                     state.drop_group(group)?;

@@ -62,7 +62,7 @@ fn a_grant_allows_what_one_of_its_rules_allows() {
 }
 
 #[test]
-fn only_the_right_to_administer_all_namespaces_includes_the_cluster() {
+fn cluster_access_needs_admin_on_all_namespaces() {
     for (namespace, prefix, allows) in [("*", "", true), ("*", "a", false), ("a*", "", false)] {
         let grant = grant(vec![rule(namespace, prefix, &[Right::Admin])]);
         assert_eq!(grant.allows_cluster(), allows, "{namespace} {prefix}");

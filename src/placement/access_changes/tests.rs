@@ -58,7 +58,7 @@ fn refused(catalog: &mut Catalog, command: AccessCommand, part: &str) {
 }
 
 #[test]
-fn the_first_token_belongs_to_an_administrator_who_cannot_be_the_last_to_go() {
+fn last_administrator_cannot_be_removed() {
     let mut catalog = founded();
     assert_eq!(apply(&mut catalog, require(1)), None);
     assert!(catalog.access.is_required && catalog.access.grant("root").unwrap().allows_cluster());
@@ -91,7 +91,7 @@ fn an_expired_token_can_be_added_again() {
 }
 
 #[test]
-fn nothing_is_required_while_a_node_may_not_understand_it() {
+fn access_control_needs_a_finalized_upgrade() {
     let mut catalog = founded();
     catalog.placement = None;
     refused(&mut catalog, require(1), "release 0.1.0");
@@ -115,7 +115,7 @@ fn roles_and_users_refer_to_what_exists() {
 }
 
 #[test]
-fn tokens_are_found_by_their_ids_and_forgotten_after_their_end() {
+fn tokens_are_revoked_by_id_and_expire() {
     let mut catalog = founded();
     assert_eq!(apply(&mut catalog, user("ann", &[])), None);
     let add = |byte: u8, token| AccessCommand::AddToken { hash: TokenHash([byte; 32]), token };

@@ -19,7 +19,7 @@ fn spread<'a>(nodes: &[NodeId], held: &(impl Iterator<Item = &'a NodeId> + Clone
     max - least
 }
 
-fn holds_its_laws(count: u64, groups: u64, replicas: u64) {
+fn check_invariants(count: u64, groups: u64, replicas: u64) {
     let case = format!("{count} nodes, {groups} groups, {replicas} replicas");
     let nodes = nodes(count);
     let assigned = assign(&nodes, groups, replicas);
@@ -32,8 +32,8 @@ fn holds_its_laws(count: u64, groups: u64, replicas: u64) {
         assert_eq!(entry.replicas.len() as u64, wanted, "group {group}, {case}");
         assert_eq!(entry.founders, entry.replicas, "group {group}, {case}");
         assert_eq!(entry.replicas.first(), Some(&entry.preferred), "group {group}, {case}");
-        let place = usize::try_from(group.0 % count).unwrap();
-        assert_eq!(entry.preferred, nodes[place], "group {group}, {case}");
+        let index = usize::try_from(group.0 % count).unwrap();
+        assert_eq!(entry.preferred, nodes[index], "group {group}, {case}");
         assert_eq!(entry.ranges.is_empty(), group.0 == 0, "group {group}, {case}");
     }
 
@@ -48,7 +48,7 @@ fn leaders_are_even_on_clusters_of_every_usual_size() {
     for count in [1, 2, 3, 5, 7] {
         for groups in [1, 2, 16, 24, 40, 56, 100, 1000] {
             for replicas in [1, 3, 5] {
-                holds_its_laws(count, groups, replicas);
+                check_invariants(count, groups, replicas);
             }
         }
     }
@@ -56,12 +56,12 @@ fn leaders_are_even_on_clusters_of_every_usual_size() {
 
 proptest! {
     #[test]
-    fn any_cluster_holds_the_laws(count in 1u64..12, groups in 16u64..300, replicas in 1u64..9) {
-        holds_its_laws(count, groups, replicas);
+    fn assignment_keeps_its_invariants(count in 1u64..12, groups in 16u64..300, replicas in 1u64..9) {
+        check_invariants(count, groups, replicas);
     }
 
     #[test]
-    fn the_order_in_which_nodes_are_named_does_not_matter(
+    fn assignment_ignores_the_order_of_nodes(
         shuffled in Just(nodes(7)).prop_shuffle(),
     ) {
         prop_assert_eq!(assign(&shuffled, 24, 3), assign(&nodes(7), 24, 3));
@@ -69,7 +69,7 @@ proptest! {
 }
 
 #[test]
-fn three_nodes_and_24_groups_are_what_the_readme_shows() {
+fn three_nodes_with_24_groups_match_the_readme() {
     let assigned = assign(&[NodeId(3), NodeId(1), NodeId(2)], 24, 3);
     let of = |group| assigned.get(&GroupId(group)).unwrap();
     assert_eq!(of(0).preferred, NodeId(1));
@@ -80,6 +80,6 @@ fn three_nodes_and_24_groups_are_what_the_readme_shows() {
 
 #[test]
 #[should_panic(expected = "at least one node")]
-fn no_nodes_are_a_fault() {
+fn assignment_to_no_nodes_panics() {
     drop(assign(&[], 16, 3));
 }

@@ -90,7 +90,7 @@ fn a_cluster_is_founded_once() {
 }
 
 #[test]
-fn only_the_founding_command_is_accepted_before_it() {
+fn unfounded_catalog_refuses_other_commands() {
     let mut catalog = Catalog::unfounded();
     for command in [add(4), replace(1, 2), moved(0, 1, 2)] {
         refused(&mut catalog, &command, RejectionCode::NotFounded, "not founded");
@@ -98,7 +98,7 @@ fn only_the_founding_command_is_accepted_before_it() {
 }
 
 #[test]
-fn a_cluster_that_cannot_be_is_not_founded() {
+fn invalid_founding_is_refused() {
     let with = |nodes: Vec<_>, groups, replicas| CatalogCommand::Found {
         cluster: CLUSTER,
         nodes,
@@ -160,7 +160,7 @@ fn a_wiped_directory_does_not_get_its_old_id_back() {
 }
 
 #[test]
-fn one_directory_is_not_two_nodes() {
+fn directory_of_another_node_is_refused() {
     let mut catalog = founded();
     let (node, incarnation, address) = (NodeId(4), Incarnation(2), "h4:1".to_owned());
     let twice = CatalogCommand::AddNode { node, incarnation, address };
@@ -177,7 +177,7 @@ fn a_cluster_does_not_grow_without_bound() {
 }
 
 #[test]
-fn a_replaced_node_is_emptied_and_then_gone_for_good() {
+fn replaced_node_is_emptied_then_removed() {
     let mut catalog = founded();
     changes(&mut catalog, &add(4));
     changes(&mut catalog, &replace(2, 4));
@@ -198,7 +198,7 @@ fn a_replaced_node_is_emptied_and_then_gone_for_good() {
 }
 
 #[test]
-fn a_replacement_that_makes_no_sense_is_refused() {
+fn invalid_replacement_is_refused() {
     let mut catalog = founded();
     for number in [4, 5] {
         changes(&mut catalog, &add(number));
@@ -220,7 +220,7 @@ fn a_replacement_that_makes_no_sense_is_refused() {
 }
 
 #[test]
-fn the_replacement_of_a_replacement_also_replaces_the_first_node() {
+fn replacements_are_transitive() {
     let mut catalog = founded();
     for number in [4, 5] {
         changes(&mut catalog, &add(number));
@@ -240,7 +240,7 @@ fn the_replacement_of_a_replacement_also_replaces_the_first_node() {
 }
 
 #[test]
-fn a_replaced_node_that_holds_nothing_is_gone_at_once() {
+fn empty_replaced_node_is_removed_at_once() {
     let mut catalog = founded();
     for number in [4, 5] {
         changes(&mut catalog, &add(number));
@@ -250,7 +250,7 @@ fn a_replaced_node_that_holds_nothing_is_gone_at_once() {
 }
 
 #[test]
-fn a_move_that_was_not_asked_for_is_refused() {
+fn unplanned_move_is_refused() {
     let mut catalog = founded();
     changes(&mut catalog, &add(4));
     refused(&mut catalog, &moved(0, 2, 4), RejectionCode::NotPlanned, "no move of group 0");
@@ -305,7 +305,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_commands_keep_the_laws(
+    fn random_commands_keep_the_invariants(
         begin in prop::bool::weighted(0.8),
         commands in prop::collection::vec((any_command(), any::<bool>()), 0..60),
     ) {
@@ -337,7 +337,7 @@ proptest! {
     }
 
     #[test]
-    fn every_plan_comes_to_its_end(
+    fn planned_moves_terminate(
         commands in prop::collection::vec(any_command(), 0..30),
     ) {
         let mut catalog = founded();

@@ -37,7 +37,7 @@ fn site(from: u64, to: u64) -> SiteLink {
 
 proptest! {
     #[test]
-    fn mesh_ring_and_hub_reach_from_every_node_to_every_node(
+    fn mesh_ring_and_hub_connect_all_nodes(
         ids in prop::collection::btree_set(1..200_u64, 1..12),
         hub in 1..200_u64,
     ) {
@@ -67,14 +67,14 @@ fn a_ring_has_two_neighbours_for_each_node() {
 }
 
 #[test]
-fn a_hub_that_is_not_there_leaves_a_mesh() {
+fn missing_hub_falls_back_to_a_mesh() {
     let three = nodes(1..=3);
     assert_eq!(links(&Topology::Hub(NodeId(9)), &three), links(&Topology::Mesh, &three));
     assert_eq!(links(&Topology::Hub(NodeId(2)), &three).len(), 4);
 }
 
 #[test]
-fn site_links_keep_their_terms_and_a_node_that_nothing_leads_from_only_reads() {
+fn site_links_keep_settings_and_define_readers() {
     let topology = Topology::Links(vec![site(1, 2), site(2, 1), site(2, 3), site(1, 9)]);
     let three = nodes(1..=4);
     let links = links(&topology, &three);
@@ -84,7 +84,7 @@ fn site_links_keep_their_terms_and_a_node_that_nothing_leads_from_only_reads() {
 }
 
 #[test]
-fn removed_nodes_hold_nothing_and_those_being_emptied_still_do() {
+fn holders_exclude_only_removed_nodes() {
     let entry = |state| NodeEntry { address: "a:1".to_owned(), incarnation: Incarnation(1), state };
     let all = BTreeMap::from([
         (NodeId(1), entry(NodeState::Active)),
@@ -96,7 +96,7 @@ fn removed_nodes_hold_nothing_and_those_being_emptied_still_do() {
 }
 
 #[test]
-fn links_connect_all_nodes_only_if_they_carry_writes_of_each_to_each_at_any_time() {
+fn connects_all_needs_permanent_push_paths() {
     let push = |from, to| SiteLink { mode: LinkMode::Push, hours: None, ..site(from, to) };
     let circle = vec![push(1, 2), push(2, 3), push(3, 1)];
     let nodes = nodes(1..=3);

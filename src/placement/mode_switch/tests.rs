@@ -62,7 +62,7 @@ fn entry(catalog: &Catalog) -> &NamespaceEntry {
 }
 
 #[test]
-fn a_name_refers_to_the_new_namespace_only_at_the_end_and_the_old_one_is_then_deleted() {
+fn finished_switch_replaces_the_old_namespace() {
     let mut catalog = founded();
     let old = entry(&catalog).id;
     let job = begin(&mut catalog, to_eventual()).unwrap();
@@ -98,7 +98,7 @@ fn a_name_refers_to_the_new_namespace_only_at_the_end_and_the_old_one_is_then_de
 }
 
 #[test]
-fn a_switch_that_is_given_up_leaves_the_namespace_as_it_was() {
+fn stopped_switch_leaves_the_namespace_unchanged() {
     let mut catalog = founded();
     let before = entry(&catalog).clone();
     let job = begin(&mut catalog, to_eventual()).unwrap();
@@ -121,7 +121,7 @@ fn a_switch_that_is_given_up_leaves_the_namespace_as_it_was() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_and_nothing_else_changes_meanwhile() {
+fn invalid_switch_and_concurrent_changes_are_refused() {
     let mut catalog = founded();
     assert_eq!(begin(&mut catalog, to_linearizable()), Err(RejectionCode::Invalid), "it is so");
     let untyped = ModeSwitchTarget { data_type: None, ..to_eventual() };
@@ -149,7 +149,7 @@ fn what_cannot_be_is_refused_and_nothing_else_changes_meanwhile() {
 }
 
 #[test]
-fn a_namespace_that_is_deleted_takes_its_switch_with_it() {
+fn deleting_a_namespace_ends_its_switch() {
     let mut catalog = founded();
     let name = "jobs".to_owned();
     let create = CatalogCommand::CreateNamespace {

@@ -138,7 +138,7 @@ fn refused(catalog: &mut Catalog, command: &CatalogCommand, wanted: RejectionCod
 }
 
 #[test]
-fn a_deleted_name_comes_back_with_another_id() {
+fn recreated_namespace_gets_a_new_id() {
     let mut catalog = founded();
     changes(&mut catalog, &create("logs"));
     changes_nothing(&mut catalog, &create("logs"));
@@ -158,7 +158,7 @@ fn a_deleted_name_comes_back_with_another_id() {
 }
 
 #[test]
-fn only_equal_settings_are_the_same_namespace() {
+fn creation_with_other_settings_is_refused() {
     let mut catalog = founded();
     changes(&mut catalog, &create("a"));
     let other = settings("a", |settings| settings.layout = Layout::Ordered);
@@ -166,7 +166,7 @@ fn only_equal_settings_are_the_same_namespace() {
 }
 
 #[test]
-fn the_first_namespace_changes_but_stays() {
+fn default_namespace_can_be_changed_not_deleted() {
     let mut catalog = founded();
     refused(&mut catalog, &delete("default"), RejectionCode::Invalid, "part of every cluster");
     changes(&mut catalog, &quota("default", Some(1), Some(5)));
@@ -183,7 +183,7 @@ fn the_first_namespace_changes_but_stays() {
 }
 
 #[test]
-fn names_and_limits_that_cannot_be_are_refused() {
+fn invalid_names_and_limits_are_refused() {
     let mut catalog = founded();
     let long = "n".repeat(65);
     for name in ["", "A", ".a", "-a", "a b", "a/b", "ä", long.as_str()] {
@@ -204,12 +204,14 @@ fn names_and_limits_that_cannot_be_are_refused() {
 #[test]
 fn deleted_namespaces_count_until_they_are_purged() {
     let mut catalog = founded();
-    for number in 1..NAMESPACES_MAX {
-        // Not through `apply`, whose check of the whole catalog would make this test quadratic.
-        let name = format!("n{number}");
-        assert!(catalog.apply(&create(&name)).epoch().is_some(), "{name}");
+    // Copies of an entry, since each command counts all namespaces: that would be quadratic.
+    let default = catalog.namespace(DEFAULT_NAMESPACE).unwrap().clone();
+    for number in 1..NAMESPACES_MAX - 1 {
+        let id = catalog.next_namespace;
+        catalog.namespaces.insert(format!("n{number}"), NamespaceEntry { id, ..default.clone() });
+        catalog.next_namespace = NamespaceId(id.0 + 1);
     }
-    assert_eq!(catalog.check(), Ok(()));
+    changes(&mut catalog, &create("last"));
     refused(&mut catalog, &create("more"), RejectionCode::TooManyNamespaces, "at most 10000");
     changes(&mut catalog, &delete("n7"));
     refused(&mut catalog, &create("more"), RejectionCode::TooManyNamespaces, "being removed");
@@ -218,7 +220,7 @@ fn deleted_namespaces_count_until_they_are_purged() {
 }
 
 #[test]
-fn the_longest_history_of_all_is_what_is_kept() {
+fn longest_history_has_a_minimum() {
     let mut catalog = founded();
     assert_eq!(catalog.longest_history(), Duration::from_secs(300));
     let none = CatalogCommand::ChangeNamespace {
@@ -270,7 +272,7 @@ fn a_mode_takes_its_own_settings_only() {
 }
 
 #[test]
-fn a_topology_names_nodes_that_there_are_and_links_that_carry_something() {
+fn topology_needs_known_nodes_and_valid_links() {
     let mut catalog = founded();
     changes(&mut catalog, &eventual("e", |_| {}));
     let hub = |node| topology_of("e", Topology::Hub(NodeId(node)));

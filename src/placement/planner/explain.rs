@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Action, CHANGES_MAX, Survey, plan};
+use super::{Action, CHANGES_MAX, Planner, plan};
 use crate::catalog::{Catalog, GroupEntry};
 use crate::placement_state::ReplicaChange;
 use crate::planner::facts::ClusterFacts;
@@ -23,7 +23,7 @@ pub struct Explanation {
 /// Explains the placement of a group; `None` if there is no such group.
 pub fn explain(catalog: &Catalog, facts: &ClusterFacts, group: GroupId) -> Option<Explanation> {
     let entry = catalog.groups.get(&group)?;
-    let Some(survey) = Survey::new(catalog, facts) else {
+    let Some(planner) = Planner::new(catalog, facts) else {
         return Some(Explanation {
             replicas: entry
                 .replicas
@@ -34,11 +34,11 @@ pub fn explain(catalog: &Catalog, facts: &ClusterFacts, group: GroupId) -> Optio
             next: "nothing, until a node joins or leaves".to_owned(),
         });
     };
-    let replicas = entry.replicas.iter().map(|node| (*node, survey.describe(*node)));
+    let replicas = entry.replicas.iter().map(|node| (*node, planner.describe(*node)));
     Some(Explanation {
         replicas: replicas.collect(),
-        leader: survey.describe_leader(group, entry),
-        next: survey.describe_next(group, entry),
+        leader: planner.describe_leader(group, entry),
+        next: planner.describe_next(group, entry),
     })
 }
 
@@ -53,7 +53,7 @@ pub fn describe_change(change: ReplicaChange) -> String {
     if change.is_cancelled { format!("{text}, which is being undone") } else { text }
 }
 
-impl Survey<'_> {
+impl Planner<'_> {
     fn describe(&self, node: NodeId) -> String {
         let held = self.catalog.groups_on(node).filter(|group| *group != GroupId::SYSTEM).count();
         let mut text = format!("holds {held} groups");
@@ -63,7 +63,7 @@ impl Survey<'_> {
         }
         if self.lost.contains(&node) {
             text.push_str("; it was silent for too long, so its copies are made anew elsewhere");
-        } else if !self.homes.contains(&node) {
+        } else if !self.eligible.contains(&node) {
             text.push_str("; it leaves, so its copies move to other nodes");
         } else if self.facts.silent_ms(node) > 0 {
             text.push_str("; it does not answer");
@@ -128,7 +128,7 @@ impl Survey<'_> {
     /// Says why a group that lacks copies gets none, or that it lies well.
     fn describe_obstacle(&self, group: GroupId, entry: &GroupEntry) -> String {
         let (held, wanted) = (entry.replicas.len(), self.copies_wanted(group));
-        let away = entry.replicas.iter().any(|node| !self.homes.contains(node));
+        let away = entry.replicas.iter().any(|node| !self.eligible.contains(node));
         if held >= wanted && !away {
             let copies = usize::try_from(self.catalog.replicas).unwrap_or(usize::MAX);
             return if group != GroupId::SYSTEM && held < copies {
@@ -140,7 +140,7 @@ impl Survey<'_> {
             };
         }
         let free: BTreeSet<NodeId> =
-            self.homes.iter().copied().filter(|node| !entry.replicas.contains(node)).collect();
+            self.eligible.iter().copied().filter(|node| !entry.replicas.contains(node)).collect();
         let full: Vec<String> = free
             .iter()
             .filter(|node| self.targets.contains(node) && !self.has_room(**node, group))

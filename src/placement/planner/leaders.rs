@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{Action, HYSTERESIS, Survey, UNIT, scaled};
+use super::{Action, HYSTERESIS, Planner, UNIT, scaled};
 use crate::catalog::GroupEntry;
 use tetrarch_model::zone::{WRITERS, is_in_zone};
 use tetrarch_model::{GroupId, NodeId};
@@ -24,14 +24,14 @@ const LEADERS_MAX: usize = 64;
 
 /// The preferred leaders, while they are being balanced.
 struct Leaderships<'a> {
-    survey: &'a Survey<'a>,
+    planner: &'a Planner<'a>,
     load_scale: u64,
     preferred: BTreeMap<GroupId, NodeId>,
     /// The weight of the groups that each node should lead.
     weights: BTreeMap<NodeId, u64>,
 }
 
-impl Survey<'_> {
+impl Planner<'_> {
     /// Returns the preferred leaders that should change now, if there are any.
     pub(super) fn leaders(&self) -> Option<Action> {
         let mut leaderships = Leaderships::new(self);
@@ -48,8 +48,8 @@ impl Survey<'_> {
             Some(WRITERS) => self.writers_zone(group, entry),
             wanted => wanted,
         };
-        let homes = entry.replicas.iter().copied().filter(|node| self.homes.contains(node));
-        let (near, far): (Vec<_>, Vec<_>) = homes
+        let eligible = entry.replicas.iter().copied().filter(|node| self.eligible.contains(node));
+        let (near, far): (Vec<_>, Vec<_>) = eligible
             .partition(|node| wanted.is_none_or(|zone| is_in_zone(self.catalog.zone(*node), zone)));
         if near.is_empty() { far } else { near }
     }
@@ -78,17 +78,17 @@ impl Survey<'_> {
 }
 
 impl<'a> Leaderships<'a> {
-    fn new(survey: &'a Survey<'a>) -> Self {
-        let groups = survey.catalog.groups.iter();
+    fn new(planner: &'a Planner<'a>) -> Self {
+        let groups = planner.catalog.groups.iter();
         let data: Vec<_> = groups.filter(|(group, _)| **group != GroupId::SYSTEM).collect();
-        let load: u64 = data.iter().map(|(group, _)| survey.facts.load(**group)).sum();
+        let load: u64 = data.iter().map(|(group, _)| planner.facts.load(**group)).sum();
         let count = u64::try_from(data.len()).unwrap_or(u64::MAX).max(1);
         let preferred: BTreeMap<_, _> =
             data.into_iter().map(|(group, entry)| (*group, entry.preferred)).collect();
         let mut leaderships = Self {
-            survey,
+            planner,
             load_scale: (load / count).max(LOAD_SCALE_MIN),
-            weights: survey.homes.iter().map(|node| (*node, 0)).collect(),
+            weights: planner.eligible.iter().map(|node| (*node, 0)).collect(),
             preferred,
         };
         for (group, node) in leaderships.preferred.clone() {
@@ -98,7 +98,7 @@ impl<'a> Leaderships<'a> {
     }
 
     fn weight(&self, group: GroupId) -> u64 {
-        UNIT + scaled(self.survey.facts.load(group), self.load_scale)
+        UNIT + scaled(self.planner.facts.load(group), self.load_scale)
     }
 
     fn add(&mut self, node: NodeId, weight: u64) {
@@ -123,13 +123,13 @@ impl<'a> Leaderships<'a> {
 
     /// Gives groups whose leader leaves, or is outside the leader zone, to another node.
     fn correct(&mut self) {
-        for (group, entry) in &self.survey.catalog.groups {
-            let candidates = self.survey.candidates(*group, entry);
+        for (group, entry) in &self.planner.catalog.groups {
+            let candidates = self.planner.candidates(*group, entry);
             let preferred = self.preferred.get(group);
             if preferred.is_none_or(|node| candidates.contains(node)) {
                 continue;
             }
-            let fit = candidates.into_iter().filter(|node| self.survey.targets.contains(node));
+            let fit = candidates.into_iter().filter(|node| self.planner.targets.contains(node));
             if let Some(to) = fit.min_by_key(|node| (self.led(*node), *node)) {
                 self.set(*group, to);
             }
@@ -150,7 +150,7 @@ impl<'a> Leaderships<'a> {
     /// Returns the shortest path of moves that takes load from a node and evens out the cluster.
     fn path(&self, from: NodeId) -> Option<Vec<(GroupId, NodeId)>> {
         let is_below = |to: NodeId| self.led(from) > self.led(to) + UNIT + HYSTERESIS;
-        if !self.survey.targets.iter().any(|to| is_below(*to)) {
+        if !self.planner.targets.iter().any(|to| is_below(*to)) {
             return None;
         }
         let mut found: BTreeMap<NodeId, (GroupId, NodeId)> = BTreeMap::new();
@@ -179,13 +179,13 @@ impl<'a> Leaderships<'a> {
     fn moves_from(&self, node: NodeId) -> Vec<(GroupId, NodeId)> {
         let led = self.preferred.iter().filter(|(_, leader)| **leader == node);
         let mut moves: Vec<(GroupId, NodeId)> = led
-            .filter(|(group, _)| !self.survey.changes.contains_key(group))
+            .filter(|(group, _)| !self.planner.changes.contains_key(group))
             .flat_map(|(group, _)| {
-                let entry = self.survey.catalog.groups.get(group);
-                let candidates = entry.map(|entry| self.survey.candidates(*group, entry));
+                let entry = self.planner.catalog.groups.get(group);
+                let candidates = entry.map(|entry| self.planner.candidates(*group, entry));
                 candidates.into_iter().flatten().map(|to| (*group, to))
             })
-            .filter(|(_, to)| *to != node && self.survey.targets.contains(to))
+            .filter(|(_, to)| *to != node && self.planner.targets.contains(to))
             .collect();
         moves.sort_by_key(|(group, to)| (self.led(*to), self.weight(*group), *group, *to));
         moves
@@ -210,7 +210,7 @@ impl<'a> Leaderships<'a> {
 
     /// Returns the groups whose preferred leader is another than in the catalog.
     fn moved(&self) -> Vec<(GroupId, NodeId)> {
-        let groups = &self.survey.catalog.groups;
+        let groups = &self.planner.catalog.groups;
         let is_new = |group: &GroupId, node: &NodeId| {
             groups.get(group).is_some_and(|entry| entry.preferred != *node)
         };

@@ -3,19 +3,19 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{HYSTERESIS, Survey, UNIT};
+use super::{HYSTERESIS, Planner, UNIT};
 use crate::catalog::{GroupEntry, NodeState};
 use crate::placement_state::ReplicaChange;
 use tetrarch_model::{GroupId, NodeId};
 
-impl Survey<'_> {
+impl Planner<'_> {
     /// Returns the change that a group needs: a replica on a node that leaves or is lost moves, a
     /// missing one is added, one too many is removed.
     pub(super) fn repair(&self, group: GroupId, entry: &GroupEntry) -> Option<ReplicaChange> {
         let wanted = self.copies_wanted(group);
         // A copy on a lost node is missing now, one on a node that leaves only later.
         let mut away: Vec<NodeId> =
-            entry.replicas.iter().copied().filter(|node| !self.homes.contains(node)).collect();
+            entry.replicas.iter().copied().filter(|node| !self.eligible.contains(node)).collect();
         away.sort_by_key(|node| (!self.lost.contains(node), *node));
         for from in away {
             if let Some(to) = self.successor(group, entry, from) {
@@ -58,7 +58,7 @@ impl Survey<'_> {
     fn successor(&self, group: GroupId, entry: &GroupEntry, from: NodeId) -> Option<NodeId> {
         let state = self.catalog.nodes.get(&from).map(|node| node.state);
         if let Some(NodeState::Replaced { by }) = state
-            && self.homes.contains(&by)
+            && self.eligible.contains(&by)
             && !entry.replicas.contains(&by)
         {
             // It was named, so nothing else takes its place while it starts.
@@ -123,7 +123,7 @@ impl Survey<'_> {
                 held.entry(*node).or_default().push((group, entry));
             }
         }
-        let mut full: Vec<NodeId> = self.homes.iter().copied().collect();
+        let mut full: Vec<NodeId> = self.eligible.iter().copied().collect();
         full.sort_by_key(|node| (Reverse(self.weight_of(*node)), *node));
         let mut empty: Vec<NodeId> = self.targets.iter().copied().collect();
         empty.sort_by_key(|node| (self.weight_of(*node), *node));
@@ -145,7 +145,7 @@ impl Survey<'_> {
         to: NodeId,
     ) -> Option<GroupId> {
         let (more, less) = (self.shares.get(&from)?, self.shares.get(&to)?);
-        let (count, size) = (apart(more.count, less.count), apart(more.size, less.size));
+        let (count, size) = (difference(more.count, less.count), difference(more.size, less.size));
         // The most that the move of any group can gain.
         if gain(count, UNIT) + size * size / 4 < GAIN_MIN {
             return None;
@@ -166,12 +166,12 @@ impl Survey<'_> {
             .collect();
         // Moving the preferred replica would also move the leadership.
         fit.sort_by_key(|(distance, group, entry)| (*distance, entry.preferred == from, *group));
-        let keeps_apart = |entry: &GroupEntry| {
+        let keeps_zone_spread = |entry: &GroupEntry| {
             let now = entry.replicas.iter().copied().collect();
             self.spread(&replaced(&now, from, to)) >= self.spread(&now)
         };
         let mut fit = fit.into_iter();
-        fit.find(|(_, group, entry)| self.has_room(to, *group) && keeps_apart(entry))
+        fit.find(|(_, group, entry)| self.has_room(to, *group) && keeps_zone_spread(entry))
             .map(|(_, group, _)| group)
     }
 
@@ -194,13 +194,13 @@ fn replaced(nodes: &BTreeSet<NodeId>, from: NodeId, to: NodeId) -> BTreeSet<Node
 const GAIN_MIN: i64 = (UNIT * HYSTERESIS).cast_signed();
 
 /// Returns by how much one node has more than another.
-fn apart(more: u64, less: u64) -> i64 {
+fn difference(more: u64, less: u64) -> i64 {
     i64::try_from(more).unwrap_or(i64::MAX).saturating_sub_unsigned(less)
 }
 
 /// Returns half of what the sum of the squares of two shares loses when a part moves from the one to
-/// the other, which differ by `apart`.
-fn gain(apart: i64, moved: u64) -> i64 {
+/// the other, which differ by `difference`.
+fn gain(difference: i64, moved: u64) -> i64 {
     let moved = i64::try_from(moved).unwrap_or(i64::MAX);
-    moved.saturating_mul(apart.saturating_sub(moved))
+    moved.saturating_mul(difference.saturating_sub(moved))
 }

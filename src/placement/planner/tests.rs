@@ -23,15 +23,15 @@ impl Cluster {
         let founders = (1..=nodes).map(|n| (NodeId(n), format!("h:{n}"), Incarnation(n)));
         let (id, nodes) = (ClusterId(1), founders.collect::<Vec<_>>());
         for (node, _, _) in &nodes {
-            cluster.answers(node.0);
+            cluster.set_live(node.0);
         }
         let format = CATALOG_FORMAT;
         let found = CatalogCommand::FoundInFormat { format, cluster: id, nodes, groups, replicas };
-        cluster.done(&found);
+        cluster.apply(&found);
         cluster
     }
 
-    fn done(&mut self, command: &CatalogCommand) {
+    fn apply(&mut self, command: &CatalogCommand) {
         let reply = self.catalog.apply(command);
         assert!(!matches!(reply, CatalogReply::Refused { .. }), "{command:?}: {reply:?}");
         assert_eq!(self.catalog.check(), Ok(()), "after {command:?}");
@@ -39,11 +39,11 @@ impl Cluster {
         assert_eq!(Catalog::decode(&bytes).as_ref(), Ok(&self.catalog), "it survives its bytes");
     }
 
-    fn place(&mut self, command: PlacementCommand) {
-        self.done(&CatalogCommand::Placement(command));
+    fn apply_placement(&mut self, command: PlacementCommand) {
+        self.apply(&CatalogCommand::Placement(command));
     }
 
-    fn answers(&mut self, node: u64) {
+    fn set_live(&mut self, node: u64) {
         let facts = NodeFacts {
             stable_ms: 60_000,
             silent_ms: 0,
@@ -53,20 +53,20 @@ impl Cluster {
         self.facts.nodes.insert(NodeId(node), facts);
     }
 
-    fn is_silent(&mut self, node: u64, silent_ms: u64) {
+    fn set_silent(&mut self, node: u64, silent_ms: u64) {
         let facts = NodeFacts { silent_ms, ..NodeFacts::default() };
         self.facts.nodes.insert(NodeId(node), facts);
     }
 
     fn join(&mut self, node: u64) {
         let (id, address, incarnation) = (NodeId(node), format!("h:{node}"), Incarnation(node));
-        self.done(&CatalogCommand::AddNode { node: id, address, incarnation });
-        self.answers(node);
+        self.apply(&CatalogCommand::AddNode { node: id, address, incarnation });
+        self.set_live(node);
     }
 
     fn zone(&mut self, node: u64, zone: &str) {
         let attributes = NodeAttributes { zone: zone.to_owned(), is_reader: false };
-        self.place(PlacementCommand::DescribeNode { node: NodeId(node), attributes });
+        self.apply_placement(PlacementCommand::DescribeNode { node: NodeId(node), attributes });
     }
 
     /// Returns how many live nodes hold each group.
@@ -83,8 +83,8 @@ impl Cluster {
             let actions = plan(&self.catalog, &self.facts);
             for action in &actions {
                 // A crashed driver repeats what it has done.
-                self.place(action.clone().command());
-                self.place(action.clone().command());
+                self.apply_placement(action.clone().command());
+                self.apply_placement(action.clone().command());
             }
             let planned = &self.catalog.placement.as_ref().unwrap().changes;
             assert!(planned.len() <= CHANGES_MAX);
@@ -100,7 +100,7 @@ impl Cluster {
             }
             if let Some((group, change)) = finished {
                 let before = self.live_copies();
-                self.place(PlacementCommand::FinishChange { group, change });
+                self.apply_placement(PlacementCommand::FinishChange { group, change });
                 changes += 1;
                 let after = self.live_copies();
                 assert!(
@@ -125,10 +125,10 @@ impl Cluster {
         let lost = |node: &NodeId| self.facts.silent_ms(*node) > 15 * 60_000;
         let staying = self.catalog.staying_voters();
         let are_many = staying.len() >= 4;
-        let homes = staying.iter().filter(|node| !are_many || !lost(node)).count();
+        let eligible = staying.iter().filter(|node| !are_many || !lost(node)).count();
         match group.0 {
-            0 => [0, 1, 2, 3, 3, 5][homes.min(5)],
-            _ => homes.min(usize::try_from(self.catalog.replicas).unwrap()),
+            0 => [0, 1, 2, 3, 3, 5][eligible.min(5)],
+            _ => eligible.min(usize::try_from(self.catalog.replicas).unwrap()),
         }
     }
 
@@ -147,12 +147,12 @@ impl Cluster {
     }
 }
 
-fn apart(counts: &[usize]) -> usize {
+fn difference(counts: &[usize]) -> usize {
     counts.iter().max().unwrap() - counts.iter().min().unwrap()
 }
 
 #[test]
-fn nothing_moves_before_it_is_enabled_nor_in_a_new_cluster() {
+fn new_or_unfinalized_cluster_has_no_moves() {
     let mut cluster = Cluster::new(3, 12, 3);
     assert_eq!(plan(&cluster.catalog, &cluster.facts), []);
     cluster.catalog.placement = None;
@@ -172,10 +172,14 @@ fn one_node_grows_to_three_to_five_and_shrinks_again() {
     cluster.join(4);
     cluster.join(5);
     cluster.settle();
-    assert!(apart(&cluster.held()) <= 1 && apart(&cluster.led()) <= 1, "{:?}", cluster.led());
+    assert!(
+        difference(&cluster.held()) <= 1 && difference(&cluster.led()) <= 1,
+        "{:?}",
+        cluster.led()
+    );
     assert_eq!(cluster.catalog.groups[&GroupId::SYSTEM].replicas.len(), 5);
     for node in [2, 4] {
-        cluster.place(PlacementCommand::RemoveNode { node: NodeId(node) });
+        cluster.apply_placement(PlacementCommand::RemoveNode { node: NodeId(node) });
         cluster.settle();
         assert_eq!(cluster.catalog.nodes[&NodeId(node)].state, NodeState::Removed);
     }
@@ -184,18 +188,29 @@ fn one_node_grows_to_three_to_five_and_shrinks_again() {
 }
 
 #[test]
-fn a_node_that_joins_gets_its_share_with_the_fewest_moves() {
-    let mut cluster = Cluster::new(29, 1_000, 3);
-    cluster.settle();
-    cluster.join(30);
-    let left = work_left(&cluster.catalog, &cluster.facts);
-    assert_eq!(cluster.settle(), left.changes, "the estimate is right");
-    assert!((99..=100).contains(&left.changes), "30 nodes share 3,000 replicas: {left:?}");
-    assert!(apart(&cluster.held()) <= 2 && apart(&cluster.led()) <= 1);
+fn joining_node_gets_its_share_with_fewest_moves() {
+    check_last_node_joins(10, 100);
 }
 
 #[test]
-fn copies_are_in_different_zones_and_leaders_where_they_are_wanted() {
+#[ignore = "long: plans the moves of 1,000 groups on 30 nodes"]
+fn thirtieth_node_gets_its_share_with_fewest_moves() {
+    check_last_node_joins(30, 1_000);
+}
+
+fn check_last_node_joins(nodes: u64, groups: u64) {
+    let mut cluster = Cluster::new(nodes - 1, groups, 3);
+    cluster.settle();
+    cluster.join(nodes);
+    let left = work_left(&cluster.catalog, &cluster.facts);
+    assert_eq!(cluster.settle(), left.changes, "the estimate is right");
+    let share = 3 * groups / nodes;
+    assert!((share - 1..=share).contains(&left.changes), "its share is {share} replicas: {left:?}");
+    assert!(difference(&cluster.held()) <= 2 && difference(&cluster.led()) <= 1);
+}
+
+#[test]
+fn replicas_and_leaders_respect_zones() {
     let mut cluster = Cluster::new(6, 12, 3);
     for node in 1..=6 {
         cluster
@@ -206,7 +221,7 @@ fn copies_are_in_different_zones_and_leaders_where_they_are_wanted() {
         let zones: BTreeSet<_> = entry.replicas.iter().map(|n| cluster.catalog.zone(*n)).collect();
         assert_eq!(zones.len(), 3, "group {group}");
     }
-    cluster.place(PlacementCommand::Configure {
+    cluster.apply_placement(PlacementCommand::Configure {
         replicas: None,
         replace_after_ms: None,
         leader_zone: Some(Some("south".to_owned())),
@@ -219,12 +234,12 @@ fn copies_are_in_different_zones_and_leaders_where_they_are_wanted() {
 }
 
 #[test]
-fn leaders_follow_the_writers_when_asked_and_only_for_many_more_of_them() {
+fn leaders_follow_writers_with_hysteresis() {
     let mut cluster = Cluster::new(3, 6, 3);
     for (node, zone) in [(1, "a"), (2, "b"), (3, "c")] {
         cluster.zone(node, zone);
     }
-    cluster.place(PlacementCommand::Configure {
+    cluster.apply_placement(PlacementCommand::Configure {
         replicas: None,
         replace_after_ms: None,
         leader_zone: Some(Some(tetrarch_model::zone::WRITERS.to_owned())),
@@ -244,18 +259,18 @@ fn leaders_follow_the_writers_when_asked_and_only_for_many_more_of_them() {
 }
 
 #[test]
-fn a_silent_node_is_replaced_after_a_while_only_where_enough_others_live() {
+fn silent_node_is_replaced_if_enough_nodes_remain() {
     for (nodes, is_replaced) in [(3, false), (4, true)] {
         let mut cluster = Cluster::new(nodes, 12, 3);
         cluster.settle();
-        cluster.is_silent(2, 60_000);
+        cluster.set_silent(2, 60_000);
         assert_eq!(cluster.settle(), 0, "it may come back");
-        cluster.is_silent(2, 60 * 60_000);
+        cluster.set_silent(2, 60 * 60_000);
         cluster.settle();
         assert_eq!(cluster.catalog.groups_on(NodeId(2)).next().is_none(), is_replaced);
-        cluster.answers(2);
+        cluster.set_live(2);
         cluster.settle();
-        assert!(apart(&cluster.held()) <= 1, "it gets its share when it returns");
+        assert!(difference(&cluster.held()) <= 1, "it gets its share when it returns");
     }
 }
 
@@ -269,7 +284,7 @@ fn a_removal_that_would_cost_copies_is_refused() {
 }
 
 #[test]
-fn hot_groups_are_led_apart() {
+fn hot_groups_get_different_leaders() {
     let mut cluster = Cluster::new(3, 6, 3);
     // Groups 1 and 4 are led by the same node.
     for group in [1, 4] {
@@ -283,7 +298,7 @@ fn hot_groups_are_led_apart() {
 }
 
 #[test]
-fn a_full_disk_gets_nothing_and_the_explanation_says_so() {
+fn full_disk_gets_no_replica_and_is_explained() {
     let mut cluster = Cluster::new(2, 4, 3);
     cluster.facts.groups.insert(GroupId(1), GroupFacts { bytes: 8 * GIB, load: 0 });
     cluster.join(3);
@@ -296,12 +311,12 @@ fn a_full_disk_gets_nothing_and_the_explanation_says_so() {
 }
 
 #[test]
-fn the_named_replacement_gets_what_it_does_not_hold_yet() {
+fn named_replacement_gets_the_missing_replicas() {
     let mut cluster = Cluster::new(3, 12, 3);
     cluster.join(4);
     cluster.settle();
-    cluster.done(&CatalogCommand::Replace { old: NodeId(2), new: NodeId(4) });
-    cluster.is_silent(2, 60_000);
+    cluster.apply(&CatalogCommand::Replace { old: NodeId(2), new: NodeId(4) });
+    cluster.set_silent(2, 60_000);
     cluster.settle();
     assert_eq!(cluster.catalog.nodes[&NodeId(2)].state, NodeState::Removed);
     assert_eq!(cluster.held(), [12; 3]);
@@ -340,7 +355,7 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 impl Cluster {
-    fn happen(&mut self, event: &Event) {
+    fn apply_event(&mut self, event: &Event) {
         let nodes: Vec<NodeId> = self.catalog.present_nodes().map(|(node, _)| node).collect();
         let pick = |at: usize| nodes[at % nodes.len()];
         match event {
@@ -353,16 +368,16 @@ impl Cluster {
                 let command = PlacementCommand::RemoveNode { node: pick(*at) };
                 self.catalog.apply(&CatalogCommand::Placement(command));
             }
-            Event::Die(at) => self.is_silent(pick(*at).0, 1_000),
-            Event::Return(at) => self.answers(pick(*at).0),
-            Event::Lost(at) => self.is_silent(pick(*at).0, 60 * 60_000),
+            Event::Die(at) => self.set_silent(pick(*at).0, 1_000),
+            Event::Return(at) => self.set_live(pick(*at).0),
+            Event::Lost(at) => self.set_silent(pick(*at).0, 60 * 60_000),
             Event::Zone(at, zone) => self.zone(pick(*at).0, &format!("z{}/{zone}", zone % 2)),
             Event::Reader(at, is_reader) => {
                 let attributes = NodeAttributes { zone: String::new(), is_reader: *is_reader };
                 let command = PlacementCommand::DescribeNode { node: pick(*at), attributes };
                 self.catalog.apply(&CatalogCommand::Placement(command));
             }
-            Event::Copies(replicas) => self.place(PlacementCommand::Configure {
+            Event::Copies(replicas) => self.apply_placement(PlacementCommand::Configure {
                 replicas: Some(*replicas),
                 replace_after_ms: None,
                 leader_zone: None,
@@ -374,10 +389,10 @@ impl Cluster {
             }
             Event::Finish(count) => {
                 for action in plan(&self.catalog, &self.facts) {
-                    self.place(action.command());
+                    self.apply_placement(action.command());
                 }
                 for (group, change) in self.finishable().into_iter().take(*count) {
-                    self.place(PlacementCommand::FinishChange { group, change });
+                    self.apply_placement(PlacementCommand::FinishChange { group, change });
                 }
             }
             Event::Join => {}
@@ -386,38 +401,57 @@ impl Cluster {
     }
 }
 
+fn check_convergence(founders: u64, groups: u64, events: &[Event]) -> Result<(), TestCaseError> {
+    let mut cluster = Cluster::new(founders, groups, founders.min(3));
+    for event in events {
+        cluster.apply_event(event);
+    }
+    cluster.settle();
+    // Every node answers again: now nothing excuses a missing copy.
+    let present: Vec<NodeId> = cluster.catalog.present_nodes().map(|(node, _)| node).collect();
+    for node in present {
+        cluster.set_live(node.0);
+    }
+    cluster.settle();
+    let eligible = cluster.catalog.staying_voters();
+    prop_assume!(!eligible.is_empty());
+    let wanted = usize::try_from(cluster.catalog.replicas).unwrap().min(eligible.len());
+    for (group, entry) in &cluster.catalog.groups {
+        if group.0 != 0 {
+            prop_assert_eq!(entry.replicas.len(), wanted, "copies of group {}", group);
+        }
+        prop_assert!(entry.replicas.iter().all(|node| eligible.contains(node)));
+        prop_assert!(entry.replicas.contains(&entry.preferred));
+    }
+    let is_even = cluster.facts.groups.values().all(|facts| facts.bytes == 0);
+    if is_even && eligible.iter().all(|node| cluster.catalog.zone(*node).is_empty()) {
+        prop_assert!(difference(&cluster.held()) <= 1, "{:?}", cluster.held());
+        prop_assert!(difference(&cluster.led()) <= 1, "{:?}", cluster.led());
+    }
+    Ok(())
+}
+
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
     #[test]
-    fn after_anything_the_plans_come_to_rest_with_every_rule_kept(
+    fn plans_converge_after_random_events(
         founders in 1u64..6,
         groups in 1u64..20,
         events in prop::collection::vec(event(), 0..40),
     ) {
-        let mut cluster = Cluster::new(founders, groups, founders.min(3));
-        for event in &events {
-            cluster.happen(event);
-        }
-        cluster.settle();
-        // Every node answers again: now nothing excuses a missing copy.
-        let present: Vec<NodeId> = cluster.catalog.present_nodes().map(|(node, _)| node).collect();
-        for node in present {
-            cluster.answers(node.0);
-        }
-        cluster.settle();
-        let homes = cluster.catalog.staying_voters();
-        prop_assume!(!homes.is_empty());
-        let wanted = usize::try_from(cluster.catalog.replicas).unwrap().min(homes.len());
-        for (group, entry) in &cluster.catalog.groups {
-            if group.0 != 0 {
-                prop_assert_eq!(entry.replicas.len(), wanted, "copies of group {}", group);
-            }
-            prop_assert!(entry.replicas.iter().all(|node| homes.contains(node)));
-            prop_assert!(entry.replicas.contains(&entry.preferred));
-        }
-        let is_even = cluster.facts.groups.values().all(|facts| facts.bytes == 0);
-        if is_even && homes.iter().all(|node| cluster.catalog.zone(*node).is_empty()) {
-            prop_assert!(apart(&cluster.held()) <= 1, "{:?}", cluster.held());
-            prop_assert!(apart(&cluster.led()) <= 1, "{:?}", cluster.led());
-        }
+        check_convergence(founders, groups, &events)?;
+    }
+}
+
+proptest! {
+    #[test]
+    #[ignore = "long: checks the plans after 256 sequences of events"]
+    fn plans_converge_after_many_random_events(
+        founders in 1u64..6,
+        groups in 1u64..20,
+        events in prop::collection::vec(event(), 0..40),
+    ) {
+        check_convergence(founders, groups, &events)?;
     }
 }

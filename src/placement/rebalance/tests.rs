@@ -24,7 +24,7 @@ fn groups(planned: &[(GroupId, NodeId)]) -> Vec<u64> {
 }
 
 #[test]
-fn only_a_target_that_is_fit_and_was_so_for_a_while_gets_leadership() {
+fn transfer_needs_a_stable_caught_up_target() {
     let behind = MisplacedLeader { target_matched: false, ..fit(1) };
     let away = MisplacedLeader { target_connected: false, ..fit(2) };
     let fresh = MisplacedLeader { target_stable_ms: 2999, ..fit(3) };
@@ -42,7 +42,7 @@ fn transfers_are_paced() {
 
 proptest! {
     #[test]
-    fn no_more_than_allowed_and_none_unfit(
+    fn transfers_are_bounded_and_only_to_fit_targets(
         facts in prop::collection::vec((0u64..20, any::<bool>(), any::<bool>(), 0u64..6000), 0..40),
         in_flight in 0usize..6,
         in_flight_max in 0usize..6,
@@ -70,24 +70,24 @@ proptest! {
 fn founded() -> Catalog {
     let mut catalog = Catalog::unfounded();
     let nodes = (1..=3).map(|n| (NodeId(n), format!("h:{n}"), Incarnation(n))).collect();
-    done(
+    apply(
         &mut catalog,
         &CatalogCommand::Found { cluster: ClusterId(1), nodes, groups: 4, replicas: 3 },
     );
     for n in [4, 5] {
         let (node, address, incarnation) = (NodeId(n), format!("h:{n}"), Incarnation(n));
-        done(&mut catalog, &CatalogCommand::AddNode { node, address, incarnation });
+        apply(&mut catalog, &CatalogCommand::AddNode { node, address, incarnation });
     }
     catalog
 }
 
-fn done(catalog: &mut Catalog, command: &CatalogCommand) {
+fn apply(catalog: &mut Catalog, command: &CatalogCommand) {
     let reply = catalog.apply(command);
     assert!(reply.epoch().is_some(), "{command:?}: {reply:?}");
 }
 
 fn replace(catalog: &mut Catalog, old: u64, new: u64) {
-    done(catalog, &CatalogCommand::Replace { old: NodeId(old), new: NodeId(new) });
+    apply(catalog, &CatalogCommand::Replace { old: NodeId(old), new: NodeId(new) });
 }
 
 fn set(nodes: &[u64]) -> BTreeSet<NodeId> {
@@ -107,7 +107,7 @@ fn a_replaced_node_is_emptied_group_0_first() {
     for group in 0..=4 {
         let (group, from, to) = (GroupId(group), NodeId(2), NodeId(4));
         assert_eq!(next_move(&catalog), Some(ReplicaMove { group, from, to }));
-        done(&mut catalog, &CatalogCommand::Moved { group, from, to });
+        apply(&mut catalog, &CatalogCommand::Moved { group, from, to });
     }
     assert_eq!(next_move(&catalog), None);
 }
@@ -116,29 +116,29 @@ fn a_replaced_node_is_emptied_group_0_first() {
 fn a_move_goes_step_by_step() {
     let mut catalog = founded();
     replace(&mut catalog, 2, 4);
-    let asked = next_move(&catalog).unwrap();
+    let replica_move = next_move(&catalog).unwrap();
     let mut facts = MoveFacts { voters: set(&[1, 2, 3]), ..MoveFacts::default() };
-    assert_eq!(move_step(&catalog, &asked, &facts), MoveStep::AddLearner);
+    assert_eq!(move_step(&catalog, &replica_move, &facts), MoveStep::AddLearner);
     facts.learners = set(&[4]);
-    assert_eq!(move_step(&catalog, &asked, &facts), MoveStep::WaitCaughtUp);
+    assert_eq!(move_step(&catalog, &replica_move, &facts), MoveStep::WaitCaughtUp);
     facts.target_caught_up = true;
-    assert_eq!(move_step(&catalog, &asked, &facts), MoveStep::ChangeMembership);
+    assert_eq!(move_step(&catalog, &replica_move, &facts), MoveStep::ChangeMembership);
     let joint = MoveFacts {
         voters: set(&[1, 2, 3, 4]),
         learners: set(&[]),
         joint: true,
         target_caught_up: true,
     };
-    assert_eq!(move_step(&catalog, &asked, &joint), MoveStep::ChangeMembership);
+    assert_eq!(move_step(&catalog, &replica_move, &joint), MoveStep::ChangeMembership);
     let moved = MoveFacts { voters: set(&[1, 3, 4]), ..MoveFacts::default() };
-    assert_eq!(move_step(&catalog, &asked, &moved), MoveStep::RecordMoved);
-    let ReplicaMove { group, from, to } = asked;
-    done(&mut catalog, &CatalogCommand::Moved { group, from, to });
-    assert_eq!(move_step(&catalog, &asked, &moved), MoveStep::Done);
+    assert_eq!(move_step(&catalog, &replica_move, &moved), MoveStep::RecordMoved);
+    let ReplicaMove { group, from, to } = replica_move;
+    apply(&mut catalog, &CatalogCommand::Moved { group, from, to });
+    assert_eq!(move_step(&catalog, &replica_move, &moved), MoveStep::Done);
 }
 
 #[test]
-fn a_replacement_that_is_lost_half_way_is_cleared_from_the_members() {
+fn lost_replacement_is_removed_from_the_members() {
     let mut catalog = founded();
     replace(&mut catalog, 2, 4);
     let given_up = next_move(&catalog).unwrap();
@@ -146,13 +146,13 @@ fn a_replacement_that_is_lost_half_way_is_cleared_from_the_members() {
     replace(&mut catalog, 4, 5);
     let facts = MoveFacts { voters: set(&[1, 3, 4]), ..MoveFacts::default() };
     assert_eq!(move_step(&catalog, &given_up, &facts), MoveStep::Done);
-    let asked = next_move(&catalog).unwrap();
-    assert_eq!((asked.from, asked.to), (NodeId(2), NodeId(5)));
-    assert_eq!(asked.voters_after(&catalog), Some(set(&[1, 3, 5])));
-    assert_eq!(move_step(&catalog, &asked, &facts), MoveStep::AddLearner);
+    let replica_move = next_move(&catalog).unwrap();
+    assert_eq!((replica_move.from, replica_move.to), (NodeId(2), NodeId(5)));
+    assert_eq!(replica_move.voters_after(&catalog), Some(set(&[1, 3, 5])));
+    assert_eq!(move_step(&catalog, &replica_move, &facts), MoveStep::AddLearner);
     // The result is the same if the group never left its joint configuration.
     let joint = MoveFacts { voters: set(&[1, 2, 3, 4]), joint: true, ..MoveFacts::default() };
-    assert_eq!(move_step(&catalog, &asked, &joint), MoveStep::AddLearner);
+    assert_eq!(move_step(&catalog, &replica_move, &joint), MoveStep::AddLearner);
     let known = MoveFacts { learners: set(&[5]), target_caught_up: true, ..joint };
-    assert_eq!(move_step(&catalog, &asked, &known), MoveStep::ChangeMembership);
+    assert_eq!(move_step(&catalog, &replica_move, &known), MoveStep::ChangeMembership);
 }

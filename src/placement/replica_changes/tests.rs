@@ -18,7 +18,7 @@ fn finalized(nodes: u64) -> Catalog {
 }
 
 #[track_caller]
-fn done(catalog: &mut Catalog, command: PlacementCommand) {
+fn apply(catalog: &mut Catalog, command: PlacementCommand) {
     let reply = catalog.apply(&CatalogCommand::Placement(command));
     assert!(reply.epoch().is_some(), "{reply:?}");
     assert_eq!(catalog.check(), Ok(()));
@@ -42,7 +42,7 @@ fn plan(add: Option<u64>, remove: Option<u64>) -> PlacementCommand {
 }
 
 #[test]
-fn a_catalog_stays_as_release_0_1_0_reads_it_until_it_is_finalized() {
+fn catalog_keeps_format_1_until_finalized() {
     let mut catalog = founded(3);
     refused(&mut catalog, &PlacementCommand::RemoveNode { node: NodeId(1) }, "release 0.1.0");
     assert_eq!((catalog.encode().first(), catalog.format()), (Some(&1), 1));
@@ -53,7 +53,7 @@ fn a_catalog_stays_as_release_0_1_0_reads_it_until_it_is_finalized() {
 }
 
 #[test]
-fn a_catalog_founded_in_a_format_is_the_one_that_was_founded_and_finalized() {
+fn founding_in_a_format_equals_found_and_finalize() {
     let mut catalog = Catalog::unfounded();
     let nodes = (1..=3).map(|n| (NodeId(n), format!("h:{n}"), Incarnation(n))).collect();
     let (format, cluster) = (CATALOG_FORMAT, ClusterId(1));
@@ -64,7 +64,7 @@ fn a_catalog_founded_in_a_format_is_the_one_that_was_founded_and_finalized() {
 }
 
 #[test]
-fn a_format_of_a_newer_release_is_refused_with_what_to_do() {
+fn newer_format_is_refused_with_advice() {
     let newer = CATALOG_FORMAT + 1;
     let bytes = CatalogCommand::Finalize { format: newer }.encode();
     let error = CatalogCommand::decode(&bytes).unwrap_err().to_string();
@@ -76,7 +76,7 @@ fn a_format_of_a_newer_release_is_refused_with_what_to_do() {
 }
 
 #[test]
-fn a_change_that_cannot_be_is_refused_with_its_reason() {
+fn invalid_replica_change_is_refused() {
     let mut catalog = finalized(4);
     let replicas = catalog.groups[&GROUP].replicas.clone();
     let free = catalog.staying_voters().into_iter().find(|node| !replicas.contains(node)).unwrap();
@@ -89,8 +89,8 @@ fn a_change_that_cannot_be_is_refused_with_its_reason() {
         refused(&mut catalog, &command, part);
     }
     let move_replica = plan(Some(free.0), Some(replicas[0].0));
-    done(&mut catalog, move_replica.clone());
-    done(&mut catalog, move_replica);
+    apply(&mut catalog, move_replica.clone());
+    apply(&mut catalog, move_replica);
     refused(&mut catalog, &plan(None, Some(replicas[1].0)), "are changing; try again later");
 }
 
@@ -109,13 +109,13 @@ fn settings_have_bounds() {
     ] {
         refused(&mut catalog, &command, part);
     }
-    done(&mut catalog, settings(Some(5), Some(None), None, Some(None)));
+    apply(&mut catalog, settings(Some(5), Some(None), None, Some(None)));
     let placement = catalog.placement.as_ref().unwrap();
     assert_eq!((catalog.replicas, placement.settings.replace_after_ms), (5, None));
 }
 
 #[test]
-fn a_replica_that_comes_back_counts_only_from_the_entry_that_added_it() {
+fn returning_replica_counts_from_its_add_entry() {
     let mut catalog = finalized(4);
     let replicas = catalog.groups[&GROUP].replicas.clone();
     let first = replicas[0];
@@ -123,10 +123,10 @@ fn a_replica_that_comes_back_counts_only_from_the_entry_that_added_it() {
     assert_eq!(catalog.counts_from(GROUP, first), Some(0), "it is there from the beginning");
     let exchange = |catalog: &mut Catalog, from: NodeId, to: NodeId, index| {
         let change = ReplicaChange::new(Some(to), Some(from));
-        done(catalog, PlacementCommand::PlanChange { group: GROUP, change });
+        apply(catalog, PlacementCommand::PlanChange { group: GROUP, change });
         assert_eq!(catalog.counts_from(GROUP, to), None, "it has only just begun");
-        done(catalog, PlacementCommand::CountReplica { group: GROUP, node: to, index });
-        done(catalog, PlacementCommand::FinishChange { group: GROUP, change });
+        apply(catalog, PlacementCommand::CountReplica { group: GROUP, node: to, index });
+        apply(catalog, PlacementCommand::FinishChange { group: GROUP, change });
         assert_eq!(catalog.counts_from(GROUP, to), Some(index));
         assert_eq!(catalog.counts_from(GROUP, from), None);
     };

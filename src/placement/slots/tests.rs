@@ -12,7 +12,7 @@ fn spread(key: &str) -> u16 {
 }
 
 #[test]
-fn the_slots_of_keys_are_what_earlier_releases_computed() {
+fn slots_match_earlier_releases() {
     // The reference value of XXH3-64 for an empty input: it identifies the hash function.
     assert_eq!(xxh3_64(b""), 0x2d06_8005_38d3_94c2);
     // A failure here means that every stored key would be misplaced.
@@ -112,7 +112,7 @@ fn the_groups_hold_every_slot_exactly_once() {
 
 #[test]
 #[should_panic(expected = "not 16385")]
-fn more_groups_than_slots_are_a_fault() {
+fn more_groups_than_slots_panic() {
     drop(ranges(16_385));
 }
 
@@ -146,7 +146,7 @@ proptest! {
 }
 
 #[test]
-fn before_the_cluster_is_founded_no_slot_has_a_group() {
+fn unfounded_catalog_routes_no_slot() {
     let catalog = Catalog::unfounded();
     let slot = Slot::new(0).unwrap();
     assert_eq!(catalog.group_of(slot), None);
