@@ -19,9 +19,9 @@ use super::error::BackupError;
 use super::limits::{RESTORE_PARALLEL_MAX, UNKNOWN_TTL_MS};
 use super::manifest::{Chunk, GroupChanges};
 use super::repository::Repository;
-use super::restore::{Counts, Ops, Restoring, damaged, put};
+use super::restore::{Counts, Ops, Restorer, damaged, put};
 
-impl Restoring<'_> {
+impl Restorer<'_> {
     /// Writes the changes of all groups.
     pub(super) async fn changes(
         &self,

@@ -145,11 +145,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_clean_up_excludes_all_others_until_it_ends_or_was_killed() {
+    async fn clean_up_lock_is_exclusive_until_it_expires() {
         let root = tempfile::tempdir().unwrap();
         let store: Arc<dyn ObjectStore> =
             Arc::new(LocalFileSystem::new_with_prefix(root.path()).unwrap());
-        let env = Env::system();
+        let env = Env::tokio();
         let take = async |change| BucketLock::take(Arc::clone(&store), change, &env).await.unwrap();
         let adding = (take(Change::Add).await.unwrap(), take(Change::Add).await.unwrap());
         assert!(take(Change::Remove).await.is_none());
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lock_that_cannot_be_renewed_is_lost_for_ever() {
+    async fn unrenewed_lock_stays_lost() {
         let root = tempfile::tempdir().unwrap();
         let store = Arc::new(LocalFileSystem::new_with_prefix(root.path()).unwrap());
         let lock = BucketLock::take(store, Change::Add, &Env::tokio()).await.unwrap().unwrap();

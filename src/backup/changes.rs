@@ -12,7 +12,7 @@ use tetrarch_client::ClientError;
 use tetrarch_storage::checkpoint::{ChangePage, encode_change};
 use tetrarch_wire::{ClusterView, CutView, NamespaceView};
 
-use super::create::Reading;
+use super::create::BackupReader;
 use super::error::BackupError;
 use super::limits::{CHUNK_BYTES_MAX, MOMENT_TRIES};
 use super::manifest::{GroupChanges, GroupRows};
@@ -22,7 +22,7 @@ const GONE: &str = "view_gone";
 
 /// The changes of all groups up to one moment.
 #[derive(Debug)]
-pub(super) struct Moment {
+pub(super) struct ChangesToMoment {
     pub(super) wall_ms: u64,
     /// The namespaces at that moment.
     pub(super) namespaces: Vec<NamespaceView>,
@@ -36,7 +36,7 @@ pub(super) fn settings(namespaces: &[NamespaceView]) -> Vec<NamespaceView> {
     namespaces.iter().map(settings).collect()
 }
 
-impl Reading<'_> {
+impl BackupReader<'_> {
     /// Reads the changes of all groups from the given indexes to one moment.
     ///
     /// # Errors
@@ -46,7 +46,7 @@ impl Reading<'_> {
         &mut self,
         cluster: &ClusterView,
         from: &BTreeMap<u64, u64>,
-    ) -> Result<Moment, BackupError> {
+    ) -> Result<ChangesToMoment, BackupError> {
         let (cut, namespaces) = self.cut().await?;
         self.skip_unrecorded(&namespaces);
         let (mut changes, mut gone) = (Vec::new(), Vec::new());
@@ -65,7 +65,7 @@ impl Reading<'_> {
             }
         }
         if gone.is_empty() {
-            Ok(Moment { wall_ms: cut.wall_ms, namespaces, changes })
+            Ok(ChangesToMoment { wall_ms: cut.wall_ms, namespaces, changes })
         } else {
             Err(BackupError::Gone(gone))
         }
@@ -128,14 +128,14 @@ impl Reading<'_> {
         cluster: &ClusterView,
         groups: &mut [GroupRows],
         mut followed: Vec<GroupChanges>,
-    ) -> Result<Moment, BackupError> {
+    ) -> Result<ChangesToMoment, BackupError> {
         let mut tries = 1;
         loop {
             let gone = match self.moment(cluster, &indexes(groups, &followed)).await {
                 Err(BackupError::Gone(gone)) if tries < MOMENT_TRIES => gone,
                 Ok(mut moment) => {
                     followed.append(&mut moment.changes);
-                    return Ok(Moment { changes: followed, ..moment });
+                    return Ok(ChangesToMoment { changes: followed, ..moment });
                 }
                 Err(error) => return Err(error),
             };

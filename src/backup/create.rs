@@ -83,22 +83,24 @@ pub async fn create(
         source.client.cluster().await.map_err(failed("cannot read the cluster's state"))?;
     let namespaces = source.client.namespaces().await;
     let mut namespaces = namespaces.map_err(failed("cannot list the namespaces"))?;
-    let wish = source.moment;
-    let mut reading = Reading::new(repository, source, env);
-    reading.skip_unrecorded(&namespaces);
+    let policy = source.moment;
+    let mut reader = BackupReader::new(repository, source, env);
+    reader.skip_unrecorded(&namespaces);
     let (mut groups, mut followed) = (Vec::new(), Vec::new());
     let mut followed_at = env.clock.now();
     for group in cluster.groups.iter().filter(|group| group.id != SYSTEM_GROUP) {
-        groups.push(reading.group(&cluster, group).await?);
-        if wish != MomentWish::No && env.clock.now().since(followed_at) >= FOLLOW_EVERY {
-            reading.follow(&groups, &mut followed).await?;
+        groups.push(reader.group(&cluster, group).await?);
+        if policy != MomentWish::No && env.clock.now().since(followed_at) >= FOLLOW_EVERY {
+            reader.follow(&groups, &mut followed).await?;
             followed_at = env.clock.now();
         }
     }
-    let moment = match wish {
+    let moment = match policy {
         MomentWish::No => None,
-        _ => match reading.first_moment(&cluster, &mut groups, followed).await {
-            Err(BackupError::Gone(_) | BackupError::Changing) if wish == MomentWish::IfPossible => {
+        _ => match reader.first_moment(&cluster, &mut groups, followed).await {
+            Err(BackupError::Gone(_) | BackupError::Changing)
+                if policy == MomentWish::IfPossible =>
+            {
                 None
             }
             moment => Some(moment?),
@@ -109,12 +111,12 @@ pub async fn create(
     }
     let mut eventual = Vec::new();
     for namespace in namespaces.iter().filter(|namespace| namespace.mode == "eventual") {
-        eventual.extend(reading.eventual(&cluster, &namespace.name).await?);
+        eventual.extend(reader.eventual(&cluster, &namespace.name).await?);
     }
-    let late_leases = reading.late_leases().await?;
-    reading.stored().await?;
+    let late_leases = reader.late_leases().await?;
+    reader.finish_uploads().await?;
     // A namespace whose rows were deleted meanwhile must not look whole.
-    let now = reading.pace.source.client.namespaces().await;
+    let now = reader.limiter.source.client.namespaces().await;
     let now = now.map_err(failed("cannot list the namespaces"))?;
     if let Some(switched) = namespaces
         .iter()
@@ -144,13 +146,13 @@ pub async fn create(
 }
 
 /// Keeps a backup within its bytes a second, and reports its progress.
-struct Pace<'a> {
+struct RateLimiter<'a> {
     source: Source<'a>,
     began: tetrarch_runtime::Moment,
     bytes: u64,
 }
 
-impl<'a> Pace<'a> {
+impl<'a> RateLimiter<'a> {
     fn new(source: Source<'a>, env: &Env) -> Self {
         Self { source, began: env.clock.now(), bytes: 0 }
     }
@@ -173,10 +175,10 @@ pub(super) fn is_recorded(namespace: &NamespaceView) -> bool {
 }
 
 /// What a backup has read so far.
-pub(super) struct Reading<'a> {
+pub(super) struct BackupReader<'a> {
     repository: &'a Repository,
     uploads: Uploads,
-    pace: Pace<'a>,
+    limiter: RateLimiter<'a>,
     env: &'a Env,
     /// The leases of keys, without those of one key alone, which are in the same group.
     used: BTreeSet<LeaseId>,
@@ -186,12 +188,12 @@ pub(super) struct Reading<'a> {
     unrecorded: BTreeSet<u64>,
 }
 
-impl<'a> Reading<'a> {
+impl<'a> BackupReader<'a> {
     pub(super) fn new(repository: &'a Repository, source: Source<'a>, env: &'a Env) -> Self {
         Self {
             repository,
             uploads: Uploads::default(),
-            pace: Pace::new(source, env),
+            limiter: RateLimiter::new(source, env),
             env,
             used: BTreeSet::new(),
             known: BTreeSet::new(),
@@ -215,7 +217,7 @@ impl<'a> Reading<'a> {
     pub(super) async fn late_leases(&self) -> Result<Vec<LateLease>, BackupError> {
         let mut late = Vec::new();
         for id in self.used.difference(&self.known) {
-            match self.pace.source.client.lease(&id.to_string()).await {
+            match self.limiter.source.client.lease(&id.to_string()).await {
                 Ok(lease) => late.push(LateLease { id: id.0, ttl_ms: lease.ttl_ms }),
                 // It has ended, and its keys were deleted.
                 Err(error) if error.code() == Some("lease_not_found") => {}
@@ -269,7 +271,7 @@ impl<'a> Reading<'a> {
             let read = rows.next().await;
             let read = read.map_err(|source| BackupError::Group { group: group.id, source })?;
             let Some(bytes) = read else { break };
-            self.pace.received(&bytes, &what, self.env).await;
+            self.limiter.received(&bytes, &what, self.env).await;
             reader.push(&bytes);
             while let Some(part) = reader.part().map_err(|error| lost(Some(error)))? {
                 match part {
@@ -325,7 +327,7 @@ impl<'a> Reading<'a> {
 
     /// Returns clients of the nodes with a replica of a group, its leader first.
     pub(super) fn replicas(&self, cluster: &ClusterView, group: u64) -> Vec<Client> {
-        let Source { client, node, .. } = &self.pace.source;
+        let Source { client, node, .. } = &self.limiter.source;
         let view = cluster.groups.iter().find(|known| known.id == group);
         let leader = view.and_then(|group| group.leader);
         let voters = view.iter().flat_map(|group| group.voters.iter().copied());
@@ -338,12 +340,12 @@ impl<'a> Reading<'a> {
 
     /// Returns the client of the cluster.
     pub(super) fn client(&self) -> &Client {
-        &self.pace.source.client
+        &self.limiter.source.client
     }
 
     /// Counts bytes that were read, and waits if they came too fast.
     pub(super) async fn received(&mut self, bytes: &Bytes, what: &str) {
-        self.pace.received(bytes, what, self.env).await;
+        self.limiter.received(bytes, what, self.env).await;
     }
 
     /// Stores a chunk.
@@ -352,7 +354,7 @@ impl<'a> Reading<'a> {
     }
 
     /// Waits until all chunks are stored.
-    pub(super) async fn stored(&mut self) -> Result<(), BackupError> {
+    pub(super) async fn finish_uploads(&mut self) -> Result<(), BackupError> {
         self.uploads.end().await
     }
 
@@ -365,14 +367,14 @@ impl<'a> Reading<'a> {
     ) -> Result<Client, BackupError> {
         let (mut nodes, mut wanted) = (Vec::new(), Vec::new());
         for node in &cluster.nodes {
-            let Ok(client) = (self.pace.source.node)(&node.address) else { continue };
+            let Ok(client) = (self.limiter.source.node)(&node.address) else { continue };
             if let Ok(found) = client.vector(namespace).await {
                 nodes.push(client);
                 wanted.push(found.vector);
             }
         }
         let Some(node) = nodes.into_iter().next() else {
-            return Ok(self.pace.source.client.clone());
+            return Ok(self.limiter.source.client.clone());
         };
         let began = self.env.clock.now();
         while self.env.clock.now().since(began) < EVENTUAL_WAIT_MAX {
@@ -404,7 +406,7 @@ impl<'a> Reading<'a> {
         };
         let (mut parts, mut content) = (Vec::new(), BytesMut::new());
         while let Some(bytes) = export.next().await.map_err(failed)? {
-            self.pace.received(&bytes, namespace, self.env).await;
+            self.limiter.received(&bytes, namespace, self.env).await;
             content.extend_from_slice(&bytes);
             if content.len() >= CHUNK_BYTES_MAX {
                 let full = content.split().freeze();

@@ -96,13 +96,13 @@ const _: () = assert!(
 );
 
 /// How often a node looks for the newest backup, if backups are not made more often.
-pub const SCHEDULE_LOOK: Duration = Duration::from_secs(60);
+pub const SCHEDULE_CHECK_EVERY: Duration = Duration::from_secs(60);
 
 /// Pause after a scheduled backup that failed, if backups are not made more often.
 pub const SCHEDULE_RETRY: Duration = Duration::from_secs(300);
 
 /// How often a node that makes a scheduled backup checks that it still should.
-pub const SCHEDULE_TURN: Duration = Duration::from_secs(1);
+pub const SCHEDULE_CHOSEN_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// How far the clocks of nodes may be apart, in seconds, before a backup counts as one of the future.
 pub const CLOCK_ERROR_S: i64 = 300;

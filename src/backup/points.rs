@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tetrarch_wire::NamespaceView;
 
 use super::changes::settings;
-use super::create::{MomentWish, Reading, Source, create, is_recorded};
+use super::create::{BackupReader, MomentWish, Source, create, is_recorded};
 use super::error::BackupError;
 use super::manifest::{FORMAT, Manifest, Point};
 use super::repository::Repository;
@@ -132,8 +132,8 @@ impl Archive {
         if cluster.cluster != self.cluster {
             return Err(BackupError::Gone(Vec::new()));
         }
-        let mut reading = Reading::new(repository, source, env);
-        let moment = reading.moment(&cluster, &self.indexes).await?;
+        let mut reader = BackupReader::new(repository, source, env);
+        let moment = reader.moment(&cluster, &self.indexes).await?;
         let namespaces = moment.namespaces;
         if !continues(&self.namespaces, &namespaces) {
             return Err(BackupError::Gone(Vec::new()));
@@ -141,8 +141,8 @@ impl Archive {
         if moment.changes.is_empty() && settings(&namespaces) == settings(&self.namespaces) {
             return Ok((self, Archived::Nothing));
         }
-        let late_leases = reading.late_leases().await?;
-        reading.stored().await?;
+        let late_leases = reader.late_leases().await?;
+        reader.finish_uploads().await?;
         let point = Point {
             format: FORMAT,
             backup: self.backup.clone(),

@@ -61,10 +61,10 @@ mod tests {
     use crate::{Place, parse_time};
 
     #[tokio::test]
-    async fn backups_of_the_future_do_not_take_the_places_of_newer_ones() {
+    async fn prune_does_not_count_future_backups() {
         let root = tempfile::tempdir().unwrap();
         let place = Place::Directory(root.path().to_owned());
-        let repository = Repository::open_to_change(&place, Change::Remove, &Env::system()).await;
+        let repository = Repository::open_to_change(&place, Change::Remove, &Env::tokio()).await;
         let repository = repository.unwrap();
         let [old, new] = ["2026-12-20T061504.123Z-00ff", "2026-12-24T061504.123Z-00ff"];
         let future = ["2027-01-24T061504.123Z-00ff", "2031-12-24T061504.123Z-00ff"];

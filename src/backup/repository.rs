@@ -137,8 +137,8 @@ impl Repository {
 
     /// Removes objects, and returns their number.
     pub(super) async fn remove(&self, names: Vec<Path>) -> Result<u64, BackupError> {
-        let place = self.clone();
-        let names = stream::iter(names).map(move |name| match place.check_lock() {
+        let repository = self.clone();
+        let names = stream::iter(names).map(move |name| match repository.check_lock() {
             Ok(()) => Ok(name),
             Err(error) => {
                 Err(object_store::Error::Generic { store: "lock", source: Box::new(error) })
@@ -377,7 +377,7 @@ mod tests {
 
     async fn open_to_change(root: &FilePath) -> Result<Repository, BackupError> {
         let place = Place::Directory(root.to_owned());
-        Repository::open_to_change(&place, Change::Add, &Env::system()).await
+        Repository::open_to_change(&place, Change::Add, &Env::tokio()).await
     }
 
     async fn put(repository: &Repository, content: &Bytes) -> Chunk {
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_damaged_manifest_hides_no_other_and_stops_a_clean_up() {
+    async fn damaged_manifest_stops_prune_but_not_listing() {
         let root = tempfile::tempdir().unwrap();
         let repository = open_to_change(root.path()).await.unwrap();
         let (a, b) = (put(&repository, &"a".into()).await, put(&repository, &"b".into()).await);

@@ -120,15 +120,15 @@ pub async fn restore(
         .filter(|target| target.namespace.mode != "eventual")
         .map(|target| (NamespaceId(target.namespace.id), target.name.as_str()))
         .collect();
-    let restoring =
-        Restoring { env, repository, client, names, leases: leases(repository, manifest).await? };
+    let restorer =
+        Restorer { env, repository, client, names, leases: leases(repository, manifest).await? };
     let mut counts = Counts {
         namespaces: u64::try_from(targets.len()).unwrap_or(u64::MAX),
         ..Counts::default()
     };
     let chunks = manifest.groups.iter().flat_map(|group| &group.keys);
     let mut written = stream::iter(chunks)
-        .map(|chunk| restoring.chunk(chunk))
+        .map(|chunk| restorer.chunk(chunk))
         .buffer_unordered(RESTORE_PARALLEL_MAX);
     while let Some((keys, bytes)) = written.try_next().await? {
         counts.keys += keys;
@@ -136,16 +136,16 @@ pub async fn restore(
         progress(counts.bytes, "keys");
     }
     drop(written);
-    restoring.changes(&manifest.changes, progress, &mut counts).await?;
+    restorer.changes(&manifest.changes, progress, &mut counts).await?;
     for export in &manifest.eventual {
         let target = targets.iter().find(|target| target.namespace.name == export.namespace);
         let Some(Target { name: target, .. }) = target else { continue };
-        restoring.eventual(&export.parts, target).await?;
+        restorer.eventual(&export.parts, target).await?;
         counts.bytes += export.parts.iter().map(|part| part.bytes).sum::<u64>();
         progress(counts.bytes, target);
     }
     for target in &targets {
-        set(client, target).await?;
+        apply_settings(client, target).await?;
     }
     Ok(counts)
 }
@@ -219,7 +219,7 @@ async fn prepare(client: &Client, target: &Target<'_>) -> Result<(), BackupError
     if target.exists {
         return Ok(());
     }
-    let created = client.create_namespace(&wanted(target.namespace, &target.name)).await;
+    let created = client.create_namespace(&create_request(target.namespace, &target.name)).await;
     created.map(drop).map_err(|source| {
         let what = format!("cannot create the namespace {}", target.name);
         BackupError::Cluster { what, source }
@@ -227,7 +227,7 @@ async fn prepare(client: &Client, target: &Target<'_>) -> Result<(), BackupError
 }
 
 /// Gives a namespace its settings, after its keys: some may be larger than what was allowed later.
-async fn set(
+async fn apply_settings(
     client: &Client,
     Target { namespace, name, .. }: &Target<'_>,
 ) -> Result<(), BackupError> {
@@ -244,7 +244,7 @@ async fn set(
 }
 
 /// Returns the settings with which a namespace is created again.
-fn wanted(namespace: &NamespaceView, target: &str) -> NamespaceCreate {
+fn create_request(namespace: &NamespaceView, target: &str) -> NamespaceCreate {
     let is_eventual = namespace.mode == "eventual";
     NamespaceCreate {
         name: target.to_owned(),
@@ -282,7 +282,7 @@ async fn leases(
     Ok(leases)
 }
 
-pub(super) struct Restoring<'a> {
+pub(super) struct Restorer<'a> {
     env: &'a Env,
     pub(super) repository: &'a Repository,
     client: &'a Client,
@@ -295,7 +295,7 @@ pub(super) struct Restoring<'a> {
 /// Operations by the namespace into which they write.
 pub(super) type Ops<'a> = BTreeMap<&'a str, Vec<BatchOp>>;
 
-impl<'a> Restoring<'a> {
+impl<'a> Restorer<'a> {
     /// Writes the keys of a chunk; returns their number and the length of the chunk.
     async fn chunk(&self, chunk: &Chunk) -> Result<(u64, u64), BackupError> {
         let mut ops: Ops<'a> = BTreeMap::new();
@@ -322,8 +322,8 @@ impl<'a> Restoring<'a> {
             let mut tries = 1;
             // All tries have one key: a late one must not undo what is written after it.
             let key = format!("restore-{:016x}{:016x}", self.env.rng.next(), self.env.rng.next());
-            while let Err((may_pass, error)) = self.try_write(namespace, &ops, &key).await {
-                if !may_pass || tries == WRITE_TRIES {
+            while let Err((can_retry, error)) = self.try_write(namespace, &ops, &key).await {
+                if !can_retry || tries == WRITE_TRIES {
                     return Err(error);
                 }
                 tries += 1;
@@ -350,7 +350,7 @@ impl<'a> Restoring<'a> {
         while let Some(result) = results.next().await {
             let result = result.map_err(|source| {
                 let what = format!("cannot write into the namespace {namespace}");
-                (is_passing(&source), BackupError::Cluster { what, source })
+                (is_transient(&source), BackupError::Cluster { what, source })
             })?;
             let at = usize::try_from(result.n).unwrap_or(0).saturating_sub(1);
             let op = ops.get(at);
@@ -387,14 +387,14 @@ impl<'a> Restoring<'a> {
             });
             // The export may be of another namespace of this cluster.
             let source = match self.client.import_copy_as_new(target, content).await {
-                Ok(came) if came.known > 0 && tries == 1 => {
+                Ok(summary) if summary.known > 0 && tries == 1 => {
                     return Err(BackupError::Seen(target.to_owned()));
                 }
                 Ok(_) => return Ok(()),
                 Err(source) => source,
             };
             // An import may be repeated: what is there already changes nothing.
-            if !is_passing(&source) || tries == IMPORT_TRIES {
+            if !is_transient(&source) || tries == IMPORT_TRIES {
                 let what = format!("cannot import the namespace {target}");
                 return Err(BackupError::Cluster { what, source });
             }
@@ -405,7 +405,7 @@ impl<'a> Restoring<'a> {
 }
 
 /// Returns whether the same request may succeed later.
-fn is_passing(error: &ClientError) -> bool {
+fn is_transient(error: &ClientError) -> bool {
     matches!(error.code(), None | Some("overloaded" | "unavailable" | "undetermined"))
 }
 

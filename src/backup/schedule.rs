@@ -17,7 +17,7 @@ use prometheus_client::registry::Unit;
 use super::create::{MomentWish, Source, create};
 use super::error::BackupError;
 use super::id::{is_of_future, time_of};
-use super::limits::{SCHEDULE_LOOK, SCHEDULE_RETRY, SCHEDULE_TURN};
+use super::limits::{SCHEDULE_CHECK_EVERY, SCHEDULE_CHOSEN_CHECK_EVERY, SCHEDULE_RETRY};
 use super::manifest::Manifest;
 use super::place::Place;
 use super::repository::{Change, Repository};
@@ -59,8 +59,16 @@ pub struct ScheduleStatus {
     last_success: Gauge,
     every: Duration,
     place: Place,
-    /// Whether the node has looked at the place, and why the last attempt failed.
-    last_look: Arc<Mutex<(bool, Option<String>)>>,
+    last_check: Arc<Mutex<LastCheck>>,
+}
+
+/// The result of the last check of the schedule.
+#[derive(Debug, Default)]
+struct LastCheck {
+    /// Whether the backups were listed at least once.
+    has_checked: bool,
+    /// Why the last attempt failed.
+    failure: Option<String>,
 }
 
 impl ScheduleStatus {
@@ -75,7 +83,7 @@ impl ScheduleStatus {
         });
         interval.set(i64::try_from(schedule.every.as_secs()).unwrap_or(i64::MAX));
         let (every, place) = (schedule.every, schedule.place.clone());
-        Self { last_success, every, place, last_look: Arc::default() }
+        Self { last_success, every, place, last_check: Arc::default() }
     }
 
     /// Returns the time from one backup to the next.
@@ -91,32 +99,32 @@ impl ScheduleStatus {
     /// Returns the time of the newest complete backup in seconds since 1970, 0 if there is none; `None`
     /// before the node has looked.
     pub fn last_success(&self) -> Option<u64> {
-        let has_looked = self.last_look.lock().0;
-        has_looked.then(|| u64::try_from(self.last_success.get()).unwrap_or(0))
+        let has_checked = self.last_check.lock().has_checked;
+        has_checked.then(|| u64::try_from(self.last_success.get()).unwrap_or(0))
     }
 
     /// Returns why the last attempt to look at the place, or to make a backup, failed.
     pub fn failure(&self) -> Option<String> {
-        self.last_look.lock().1.clone()
+        self.last_check.lock().failure.clone()
     }
 
     fn found(&self, newest: i64) {
         self.last_success.set(newest);
-        self.last_look.lock().0 = true;
+        self.last_check.lock().has_checked = true;
     }
 }
 
 /// Makes the backups of a schedule until the node stops.
 pub async fn run_schedule(schedule: Schedule, host: Host, status: ScheduleStatus, env: Env) {
     while !env.tasks.are_waits_ended() {
-        let looked = schedule.look(&host, &status, &env).await;
-        let failure = looked.as_ref().err().filter(|error| !error.is_locked());
-        status.last_look.lock().1 = failure.map(|error| causes(error));
-        let pause = match looked {
-            Ok(()) => SCHEDULE_LOOK,
+        let checked = schedule.check(&host, &status, &env).await;
+        let failure = checked.as_ref().err().filter(|error| !error.is_locked());
+        status.last_check.lock().failure = failure.map(|error| causes(error));
+        let pause = match checked {
+            Ok(()) => SCHEDULE_CHECK_EVERY,
             Err(error) if error.is_locked() => {
                 tracing::info!(reason = causes(&error), "a scheduled backup waits");
-                SCHEDULE_LOOK
+                SCHEDULE_CHECK_EVERY
             }
             Err(error) => {
                 let (place, error) = (schedule.place.to_string(), causes(&error));
@@ -130,7 +138,7 @@ pub async fn run_schedule(schedule: Schedule, host: Host, status: ScheduleStatus
 
 impl Schedule {
     /// Reports the time of the newest backup, and makes another one if it is time and the node's turn.
-    async fn look(
+    async fn check(
         &self,
         host: &Host,
         status: &ScheduleStatus,
@@ -181,14 +189,14 @@ impl Schedule {
             progress: &|_bytes, _what| {},
         };
         let repository = Repository::open_to_change(&self.place, Change::Add, env).await?;
-        let turn_ends = async {
+        let no_longer_chosen = async {
             while (host.is_chosen)() {
-                tokio::time::sleep(SCHEDULE_TURN).await;
+                tokio::time::sleep(SCHEDULE_CHOSEN_CHECK_EVERY).await;
             }
         };
         let made = tokio::select! {
             made = create(&repository, source, env) => made.map(Some),
-            () = turn_ends => Ok(None),
+            () = no_longer_chosen => Ok(None),
             () = env.tasks.waits_ended() => Ok(None),
         };
         repository.close().await;
