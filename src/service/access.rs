@@ -294,8 +294,8 @@ impl Service {
         }
         let newest = coordinator.catalog_refresher.catalog(deadline).await;
         // A client with a short timeout proves nothing.
-        let was_patient = deadline.since(now) >= ACCESS_CONFIRM_MAX;
-        if newest.is_ok() || was_patient {
+        let waited_full_time = deadline.since(now) >= ACCESS_CONFIRM_MAX;
+        if newest.is_ok() || waited_full_time {
             *failed_at.lock() = newest.is_err().then(|| coordinator.env.clock.now());
         }
         newest?;
@@ -318,7 +318,7 @@ impl Service {
     ///
     /// `Unavailable` when the system group does not respond in time.
     pub async fn access_state(&self, context: &Context) -> Result<AccessState, ServiceError> {
-        Ok(self.newest_map(context).await?.catalog.access.clone())
+        Ok(self.newest_routes(context).await?.catalog.access.clone())
     }
 
     /// Changes users, tokens or roles; returns the epoch at which the catalog has the change.
@@ -341,7 +341,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_valid_until_it_ends_and_a_certificate_as_long_as_its_user_exists() {
+    fn tokens_expire_and_certificates_need_a_user() {
         let mut access = AccessState { is_required: true, ..AccessState::default() };
         access.users.insert("ann".to_owned(), ["admin".to_owned()].into());
         for (token, expires_ms) in [("ever", None), ("short", Some(10))] {

@@ -171,8 +171,10 @@ impl Service {
     /// Requests the reports of all nodes and merges them.
     pub(super) async fn nodes_and_groups(&self) -> ClusterView {
         let here = self.coordinator.node;
-        let Some(map) = self.coordinator.routing_table() else { return ClusterView::unknown(here) };
-        let others = map
+        let Some(routes) = self.coordinator.routing_table() else {
+            return ClusterView::unknown(here);
+        };
+        let others = routes
             .catalog
             .nodes
             .iter()
@@ -181,12 +183,12 @@ impl Service {
         let mut reports: BTreeMap<NodeId, NodeReport> =
             join_all(others).await.into_iter().flatten().collect();
         reports.insert(here, self.report());
-        merge(&map.catalog, here, &reports)
+        merge(&routes.catalog, here, &reports)
     }
 
     async fn fetch_report(&self, node: NodeId) -> Option<(NodeId, NodeReport)> {
-        let answer = self.ask(node, STATUS).await?;
-        Some((node, NodeReport::read(node, &answer)?))
+        let response = self.call_node(node, STATUS).await?;
+        Some((node, NodeReport::read(node, &response)?))
     }
 
     pub(super) fn report(&self) -> NodeReport {

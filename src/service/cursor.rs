@@ -151,7 +151,7 @@ fn check_scope(found: CursorScope, scope: CursorScope) -> Result<(), CursorError
 }
 
 /// Returns a hash of a query, which distinguishes its cursors from those of other queries.
-pub(super) fn query_of(parts: &[&[u8]]) -> u64 {
+pub(super) fn query_hash(parts: &[&[u8]]) -> u64 {
     let mut hash = Xxh3::new();
     for part in parts {
         // The lengths are hashed too: ("a", "b") differs from ("ab", "").
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_is_refused_where_it_does_not_belong() {
+    fn foreign_or_altered_cursor_is_refused() {
         let vector: Vector = [(GroupId(1), 900)].into();
         let text = watch(&vector).encode();
         let refused = |text: &str, scope| WatchCursor::decode(text, scope).unwrap_err().why;
@@ -264,8 +264,8 @@ mod tests {
     }
 
     #[test]
-    fn questions_differ_when_any_part_does() {
-        assert_ne!(query_of(&[b"a", b"b"]), query_of(&[b"ab", b""]));
-        assert_eq!(query_of(&[b"a", b"b"]), query_of(&[b"a", b"b"]));
+    fn query_hash_depends_on_part_boundaries() {
+        assert_ne!(query_hash(&[b"a", b"b"]), query_hash(&[b"ab", b""]));
+        assert_eq!(query_hash(&[b"a", b"b"]), query_hash(&[b"a", b"b"]));
     }
 }

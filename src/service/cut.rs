@@ -80,10 +80,10 @@ impl Service {
     /// Holds the writes of all nodes, or releases them; returns the nodes that did not confirm it.
     async fn hold(&self, nodes: &[NodeId], is_held: bool) -> Vec<NodeId> {
         let groups = &self.coordinator.groups;
-        let asked =
+        let calls =
             nodes.iter().map(async |node| (*node, groups.hold_writes(*node, is_held).await));
-        let answers = join_all(asked).await;
-        answers.into_iter().filter(|(_, is_done)| !is_done).map(|(node, _)| node).collect()
+        let responses = join_all(calls).await;
+        responses.into_iter().filter(|(_, is_done)| !is_done).map(|(node, _)| node).collect()
     }
 
     async fn indexes(

@@ -42,28 +42,28 @@ impl Service {
     /// first.
     pub async fn digests(&self, context: &Context) -> Result<Digests, ServiceError> {
         let coordinator = Arc::clone(&self.coordinator);
-        let Ok(place) = Arc::clone(&coordinator.digesting.0).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&coordinator.digesting.0).try_acquire_owned() else {
             let reason = "this node already computes digests".to_owned();
             return Err(ErrorKind::Overloaded { reason }.into());
         };
-        let (send, answer) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let until = context.deadline;
         let tasks = coordinator.env.tasks.clone();
         // A separate task: a client that disconnects does not free the permit for a second request.
         coordinator.env.tasks.clone().spawn("digests", async move {
-            let made = tasks.blocking(move || {
-                let made = coordinator.all_digests(until);
-                drop(place);
-                made
+            let digests = tasks.blocking(move || {
+                let digests = coordinator.all_digests(until);
+                drop(permit);
+                digests
             });
-            if send.send(made.await).is_err() {
+            if sender.send(digests.await).is_err() {
                 tracing::debug!("the client of a digest request has disconnected");
             }
         });
         let stopping = |_closed| {
             ServiceError::from(ErrorKind::Unavailable { reason: "the node is stopping".into() })
         };
-        answer.await.map_err(stopping)?
+        receiver.await.map_err(stopping)?
     }
 }
 

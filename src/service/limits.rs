@@ -10,10 +10,10 @@ pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 pub const WATCHES_MAX: usize = 20_000;
 
 /// The first pause of a request that waits for a leader; changes that this node sees end it early.
-pub const RETRY_TICK_FIRST: Duration = Duration::from_millis(50);
+pub const RETRY_PAUSE_FIRST: Duration = Duration::from_millis(50);
 
 /// The longest such pause: the delay after which a node without a replica finds a new leader.
-pub const RETRY_TICK_MAX: Duration = Duration::from_millis(400);
+pub const RETRY_PAUSE_MAX: Duration = Duration::from_millis(400);
 
 /// The longest attempt of a forwarded read before the next node is tried.
 pub const READ_ATTEMPT_MAX: Duration = Duration::from_secs(1);
@@ -54,11 +54,11 @@ pub const BATCH_ENTRY_BYTES_MAX: usize = 256 * 1024;
 
 /// The time for which a batch starts no operation on a key whose last write has an unknown outcome:
 /// no request that a node has accepted lives longer.
-pub const BATCH_DOUBT_MAX: Duration = REQUEST_TIMEOUT_MAX;
+pub const BATCH_UNCERTAIN_KEY_MAX: Duration = REQUEST_TIMEOUT_MAX;
 
 /// The most operations of a batch with an idempotency key that are in progress at a time in one
 /// group.
-pub const BATCH_ONCE_MAX: usize = 128;
+pub const BATCH_IDEMPOTENT_PARALLEL_MAX: usize = 128;
 
 /// The most linearizable reads of one group that wait at a node for the read index of the leader;
 /// one more is forwarded to the leader.
@@ -96,7 +96,7 @@ pub const EPOCH_FENCE_PARALLEL_MAX: usize = 64;
 
 /// The time for which a node that changed the catalog waits for its own catalog to contain the
 /// change before it responds.
-pub const CATALOG_ECHO_MAX: Duration = Duration::from_secs(2);
+pub const CATALOG_APPLY_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The longest text of a cursor: the positions of a thousand groups and the longest key fit.
 pub const CURSOR_TEXT_BYTES_MAX: usize = 32 * 1024;
@@ -160,14 +160,14 @@ pub const CHANGE_BUFFER_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub const CHANGE_BUFFER_WAIT: Duration = Duration::from_secs(5);
 
 /// The most bytes of changes in one response to another node.
-pub const CHANGE_BUFFER_ANSWER_BYTES: usize = 512 * 1024;
+pub const CHANGE_BUFFER_RESPONSE_BYTES: usize = 512 * 1024;
 
 /// The time for which a remote group is still followed after its last watch has ended.
 pub const CHANGE_BUFFER_LINGER: Duration = Duration::from_secs(10);
 
 /// The time that unreachable replicas have to return when all others respond that the requested
 /// history is trimmed.
-pub const REPLICA_READ_DOUBT_MAX: Duration = Duration::from_secs(1);
+pub const REPLICA_READ_TRIMMED_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The interval at which the leader of group 0 checks for mode switches to drive, and retries one
 /// that could not continue.
@@ -200,7 +200,7 @@ pub const USAGE_TICK: Duration = Duration::from_secs(1);
 
 /// The number of usage intervals for which a namespace without a quota is summed up after a request
 /// for its usage.
-pub const USAGE_ASKED_TICKS: u32 = 60;
+pub const USAGE_REQUESTED_TICKS: u32 = 60;
 
 /// The time for which a description of a namespace waits for its first sum: longer than the slowest
 /// node may take to respond, far shorter than any client waits.
@@ -208,7 +208,7 @@ pub const USAGE_FIRST_MAX: Duration = Duration::from_millis(1_500);
 
 /// The shortest interval between two usage sums, however many requests wait for a first one: they
 /// share the next.
-pub const USAGE_REST: Duration = Duration::from_millis(20);
+pub const USAGE_PAUSE: Duration = Duration::from_millis(20);
 
 /// Longest time for which a request waits for the newest users and tokens, unless it changes the cluster.
 pub const ACCESS_CONFIRM_MAX: Duration = Duration::from_millis(500);

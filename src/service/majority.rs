@@ -25,8 +25,8 @@ impl Service {
     pub fn missing_majority(&self, code: &str, group: Option<GroupId>) -> Option<String> {
         let group = group.filter(|_| matches!(code, "unavailable" | "undetermined"))?;
         let coordinator = &self.coordinator;
-        let map = coordinator.routing_table()?;
-        let voters = &map.catalog.groups.get(&group)?.replicas;
+        let routes = coordinator.routing_table()?;
+        let voters = &routes.catalog.groups.get(&group)?.replicas;
         let answers = |node: &&NodeId| {
             **node == coordinator.node || coordinator.transport.is_connected(**node)
         };

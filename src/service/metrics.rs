@@ -15,7 +15,7 @@ pub(super) enum ForwardOutcome {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct PassedLabel {
+struct ForwardLabel {
     result: &'static str,
 }
 
@@ -33,7 +33,7 @@ impl ServiceMetrics {
     /// Registers the metrics.
     pub fn new(metrics: &Metrics) -> Self {
         let (forwards, waits, overviews) = metrics.register(|r| {
-            let forwards: Family<PassedLabel, Counter> = r.add(
+            let forwards: Family<ForwardLabel, Counter> = r.add(
                 "forwards",
                 "Requests forwarded to another node, by outcome",
                 Family::default(),
@@ -43,7 +43,7 @@ impl ServiceMetrics {
             let help = "Overviews of the cluster that were computed for viewers";
             (forwards, waits, r.add("overviews", help, Counter::default()))
         });
-        let counter = |result| forwards.get_or_create(&PassedLabel { result }).clone();
+        let counter = |result| forwards.get_or_create(&ForwardLabel { result }).clone();
         Self {
             answered: counter("answered"),
             not_sent: counter("not_sent"),
@@ -53,8 +53,8 @@ impl ServiceMetrics {
         }
     }
 
-    pub(super) fn passed(&self, passed: ForwardOutcome) {
-        match passed {
+    pub(super) fn count_forward(&self, outcome: ForwardOutcome) {
+        match outcome {
             ForwardOutcome::Answered => self.answered.inc(),
             ForwardOutcome::NotSent => self.not_sent.inc(),
             ForwardOutcome::Unknown => self.unknown.inc(),

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::limits::{CATALOG_ECHO_MAX, USAGE_FIRST_MAX};
+use crate::limits::{CATALOG_APPLY_WAIT_MAX, USAGE_FIRST_MAX};
 use tetrarch_model::{Action, NamespaceId, Reply};
 use tetrarch_placement::{
     CatalogCommand, CatalogReply, Layout, Mode, NamespaceEntry, RejectionCode,
@@ -43,11 +43,11 @@ impl Service {
     ///
     /// When no catalog is known in time.
     pub async fn namespaces(&self, context: Context) -> Result<Vec<NamespaceView>, ServiceError> {
-        let map = self.newest_map(&context).await?;
-        let ids: Vec<NamespaceId> = map.catalog.namespaces.values().map(|e| e.id).collect();
+        let routes = self.newest_routes(&context).await?;
+        let ids: Vec<NamespaceId> = routes.catalog.namespaces.values().map(|e| e.id).collect();
         self.wait_for_usage(&ids, &context).await;
-        let namespaces = map.catalog.namespaces.iter();
-        Ok(namespaces.map(|(name, entry)| self.view(&map, name, entry)).collect())
+        let namespaces = routes.catalog.namespaces.iter();
+        Ok(namespaces.map(|(name, entry)| self.view(&routes, name, entry)).collect())
     }
 
     /// Returns one namespace.
@@ -60,10 +60,10 @@ impl Service {
         name: &str,
         context: Context,
     ) -> Result<NamespaceView, ServiceError> {
-        let map = self.newest_map(&context).await?;
-        let entry = map.catalog.namespace(name).ok_or_else(|| not_found(name))?;
+        let routes = self.newest_routes(&context).await?;
+        let entry = routes.catalog.namespace(name).ok_or_else(|| not_found(name))?;
         self.wait_for_usage(&[entry.id], &context).await;
-        Ok(self.view(&map, name, entry))
+        Ok(self.view(&routes, name, entry))
     }
 
     /// Creates a namespace. Repeating the request has no further effect.
@@ -88,13 +88,15 @@ impl Service {
             data_type,
             topology,
         };
-        let done = self.change_space(&name, &command, &context).await?;
-        let map = self.map_of(done.epoch, &context).await?;
+        let change = self.apply_namespace_command(&name, &command, &context).await?;
+        let routes = self.routes_at_epoch(change.epoch, &context).await?;
         // The groups may also hold keys of an earlier namespace of this name, whose deletion was
         // never acknowledged.
-        let groups = groups_with_keys(&map.catalog);
-        self.coordinator.raise_epoch(groups, map.catalog.last_deletion_epoch(), &context).await?;
-        self.changed(&map, &name, done, &context).await
+        let groups = groups_with_keys(&routes.catalog);
+        self.coordinator
+            .raise_epoch(groups, routes.catalog.last_deletion_epoch(), &context)
+            .await?;
+        self.change_result(&routes, &name, change, &context).await
     }
 
     /// Changes a namespace's settings.
@@ -119,35 +121,36 @@ impl Service {
             history_ms: history.map(ceil_ms),
             topology,
         };
-        let done = self.change_space(name, &command, &context).await?;
-        let map = self.map_of(done.epoch, &context).await?;
-        if let Some(entry) = done.entry.as_ref().filter(|entry| entry.mode == Mode::Linearizable) {
-            let groups = holders_of(&map.catalog, entry);
+        let change = self.apply_namespace_command(name, &command, &context).await?;
+        let routes = self.routes_at_epoch(change.epoch, &context).await?;
+        if let Some(entry) = change.entry.as_ref().filter(|entry| entry.mode == Mode::Linearizable)
+        {
+            let groups = holders_of(&routes.catalog, entry);
             self.coordinator.raise_epoch(groups, entry.epoch, &context).await?;
         }
-        let made = self.changed(&map, name, done, &context).await?;
-        Ok(NamespaceChangeResult { created: false, ..made })
+        let result = self.change_result(&routes, name, change, &context).await?;
+        Ok(NamespaceChangeResult { created: false, ..result })
     }
 
     /// Returns the namespace as a change left it. If another request has deleted it since, the
     /// error must not read as if nothing had been done; a client that repeats the request gets the
     /// stored result.
-    async fn changed(
+    async fn change_result(
         &self,
-        map: &RoutingTable,
+        routes: &RoutingTable,
         name: &str,
-        done: CatalogChange,
+        change: CatalogChange,
         context: &Context,
     ) -> Result<NamespaceChangeResult, ServiceError> {
-        let CatalogChange { made: created, entry, replayed, .. } = done;
-        let now = map.catalog.namespace(name).map(|now| now.id);
+        let CatalogChange { made: created, entry, replayed, .. } = change;
+        let now = routes.catalog.namespace(name).map(|now| now.id);
         let deleted = || ErrorKind::NamespaceDeleted { name: name.to_owned() };
         let entry = entry.filter(|entry| replayed || now == Some(entry.id)).ok_or_else(deleted)?;
         self.wait_for_usage(&[entry.id], context).await;
-        Ok(NamespaceChangeResult { view: self.view(map, name, &entry), created, replayed })
+        Ok(NamespaceChangeResult { view: self.view(routes, name, &entry), created, replayed })
     }
 
-    pub(super) async fn newest_map(
+    pub(super) async fn newest_routes(
         &self,
         context: &Context,
     ) -> Result<Arc<RoutingTable>, ServiceError> {
@@ -157,18 +160,18 @@ impl Service {
     }
 
     /// Returns the routing table of this node after a change that was made in this epoch.
-    async fn map_of(
+    async fn routes_at_epoch(
         &self,
         epoch: u64,
         context: &Context,
     ) -> Result<Arc<RoutingTable>, ServiceError> {
         self.wait_for_epoch(epoch, context).await;
-        let map = self.coordinator.wait_for_catalog(context).await?;
-        if map.catalog.epoch < epoch {
+        let routes = self.coordinator.wait_for_catalog(context).await?;
+        if routes.catalog.epoch < epoch {
             let reason = "the change is made, but this node's catalog does not show it".to_owned();
             return Err(ErrorKind::OutcomeUnknown { reason }.into());
         }
-        Ok(map)
+        Ok(routes)
     }
 
     /// Deletes a namespace: it no longer exists once this returns; its keys are purged in the
@@ -184,9 +187,9 @@ impl Service {
     ) -> Result<NamespaceRemoved, ServiceError> {
         let command = CatalogCommand::DeleteNamespace { name: name.to_owned() };
         let CatalogChange { epoch, replayed, .. } =
-            self.change_space(name, &command, &context).await?;
-        let map = self.map_of(epoch, &context).await?;
-        self.coordinator.raise_epoch(groups_with_keys(&map.catalog), epoch, &context).await?;
+            self.apply_namespace_command(name, &command, &context).await?;
+        let routes = self.routes_at_epoch(epoch, &context).await?;
+        self.coordinator.raise_epoch(groups_with_keys(&routes.catalog), epoch, &context).await?;
         Ok(NamespaceRemoved { epoch, replayed })
     }
 
@@ -198,27 +201,35 @@ impl Service {
         command: &CatalogCommand,
         context: &Context,
     ) -> Result<u64, ServiceError> {
-        let CatalogChange { epoch, .. } = self.change_space(name, command, context).await?;
-        self.map_of(epoch, context).await?;
+        let CatalogChange { epoch, .. } =
+            self.apply_namespace_command(name, command, context).await?;
+        self.routes_at_epoch(epoch, context).await?;
         Ok(epoch)
     }
 
     /// Changes the catalog through the system group.
-    async fn change_space(
+    async fn apply_namespace_command(
         &self,
         name: &str,
         command: &CatalogCommand,
         context: &Context,
     ) -> Result<CatalogChange, ServiceError> {
         self.coordinator.wait_for_catalog(context).await?;
-        let once = self.coordinator.once(context);
-        let planner = |map: &RoutingTable| {
+        let idempotency_key = self.coordinator.idempotency_key(context);
+        let router = |routes: &RoutingTable| {
             let action = Action::Catalog(command.encode());
-            self.coordinator.proposal(map, Target::System, NamespaceId(0), action, Some(&once))
+            self.coordinator.proposal(
+                routes,
+                Target::System,
+                NamespaceId(0),
+                action,
+                Some(&idempotency_key),
+            )
         };
-        let answer = execute_with_retry(&self.coordinator, context, &planner).await?.answer()?;
-        let ProposalResult { group, by, replayed, .. } = answer;
-        let Reply::Catalog(bytes) = &answer.reply else { return Err(answer.unexpected()) };
+        let result =
+            execute_with_retry(&self.coordinator, context, &router).await?.proposal_result()?;
+        let ProposalResult { group, by, replayed, .. } = result;
+        let Reply::Catalog(bytes) = &result.reply else { return Err(result.unexpected()) };
         let kind = match CatalogReply::decode(bytes) {
             Ok(CatalogReply::Done { epoch }) => {
                 return Ok(CatalogChange { epoch, made: true, entry: None, replayed });
@@ -242,7 +253,7 @@ impl Service {
     /// then sees the change.
     pub(super) async fn wait_for_epoch(&self, epoch: u64, context: &Context) {
         let remaining =
-            context.deadline.since(self.coordinator.env.clock.now()).min(CATALOG_ECHO_MAX);
+            context.deadline.since(self.coordinator.env.clock.now()).min(CATALOG_APPLY_WAIT_MAX);
         let known = wait_until(self.coordinator.groups.catalog(), |catalog| {
             catalog.as_ref().is_some_and(|catalog| catalog.epoch >= epoch)
         });
@@ -269,13 +280,13 @@ impl Service {
         (keys, held.or(used.map(|(bytes, _)| bytes)))
     }
 
-    fn view(&self, map: &RoutingTable, name: &str, entry: &NamespaceEntry) -> NamespaceView {
+    fn view(&self, routes: &RoutingTable, name: &str, entry: &NamespaceEntry) -> NamespaceView {
         let (keys, bytes) = self.size_of(entry);
         let groups = match (entry.mode, entry.layout) {
             (Mode::Eventual, _) => 0,
             (_, Layout::Ordered) => 1,
             (_, Layout::Spread) => {
-                map.catalog.groups.values().filter(|g| !g.ranges.is_empty()).count()
+                routes.catalog.groups.values().filter(|g| !g.ranges.is_empty()).count()
             }
         };
         NamespaceView {
@@ -291,7 +302,7 @@ impl Service {
             groups: u64::try_from(groups).unwrap_or(u64::MAX),
             data_type: entry.data_type,
             topology: (entry.mode == Mode::Eventual).then(|| entry.topology.clone()),
-            epoch: map.catalog.epoch,
+            epoch: routes.catalog.epoch,
         }
     }
 }

@@ -51,12 +51,13 @@ impl Service {
         command: &CatalogCommand,
         context: &Context,
     ) -> Result<u64, ServiceError> {
-        let planner = |_: &RoutingTable| {
-            let work = GroupRequest::Propose(Command::Catalog(command.encode()).encode());
-            Ok(RoutedRequest { target: Target::System, work, repeatable: false, earlier: None })
+        let router = |_: &RoutingTable| {
+            let request = GroupRequest::Propose(Command::Catalog(command.encode()).encode());
+            Ok(RoutedRequest { target: Target::System, request, repeatable: false, earlier: None })
         };
-        let answer = execute_with_retry(&self.coordinator, context, &planner).await?.answer()?;
-        let Reply::Catalog(bytes) = &answer.reply else { return Err(answer.unexpected()) };
+        let result =
+            execute_with_retry(&self.coordinator, context, &router).await?.proposal_result()?;
+        let Reply::Catalog(bytes) = &result.reply else { return Err(result.unexpected()) };
         match CatalogReply::decode(bytes) {
             Ok(CatalogReply::Done { epoch } | CatalogReply::Namespace { epoch, .. }) => {
                 self.wait_for_epoch(epoch, context).await;
@@ -65,7 +66,7 @@ impl Service {
             Ok(CatalogReply::Refused { code, reason }) => {
                 Err(ErrorKind::Refused { code, reason }.into())
             }
-            Err(error) => Err(internal(answer.group, &error.to_string())),
+            Err(error) => Err(internal(result.group, &error.to_string())),
         }
     }
 }

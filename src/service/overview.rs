@@ -130,7 +130,7 @@ impl Service {
         let catalog = self.catalog();
         let replies = async {
             match &catalog {
-                Some(catalog) => self.ask_nodes(catalog, before.as_deref()).await,
+                Some(catalog) => self.fetch_reports(catalog, before.as_deref()).await,
                 None => Vec::new(),
             }
         };
@@ -159,7 +159,7 @@ impl Service {
             };
             let mut problems = problems(&facts);
             let changes = before.as_ref().map_or(0, |before| {
-                keep_times(&mut problems, &before.problems);
+                keep_start_times(&mut problems, &before.problems);
                 let is_new = problems != before.problems || differs(&facts, &before.facts);
                 before.changes + u64::from(is_new)
             });
@@ -171,7 +171,7 @@ impl Service {
     }
 
     /// Requests the reports of all other nodes. Release 0.1.0 has no report about health.
-    async fn ask_nodes(&self, catalog: &Catalog, before: Option<&Overview>) -> Vec<Replies> {
+    async fn fetch_reports(&self, catalog: &Catalog, before: Option<&Overview>) -> Vec<Replies> {
         let here = self.coordinator.node;
         let others = catalog
             .nodes
@@ -184,18 +184,19 @@ impl Service {
                 let health = if before.is_some_and(|before| before.runs_first_release(*node)) {
                     None
                 } else {
-                    self.ask(*node, HEALTH_REPORT).await
+                    self.call_node(*node, HEALTH_REPORT).await
                 };
                 (health, clock.wall_ms())
             };
-            let (status, (health, received_ms)) = tokio::join!(self.ask(*node, STATUS), health);
+            let (status, (health, received_ms)) =
+                tokio::join!(self.call_node(*node, STATUS), health);
             Replies { node: *node, status, health, sent_ms, received_ms }
         }))
         .await
     }
 
     /// Requests a report of another node; `None` if it does not answer, or does not know the channel.
-    pub(crate) async fn ask(&self, node: NodeId, channel: Channel) -> Option<Bytes> {
+    pub(crate) async fn call_node(&self, node: NodeId, channel: Channel) -> Option<Bytes> {
         let transport = &self.coordinator.transport;
         let call = transport.call(node, channel, Priority::Data, Bytes::new(), STATUS_TIMEOUT);
         // The transport has a timeout of its own; this one holds even if that one does not.
@@ -278,7 +279,7 @@ impl Replies {
 
 /// Gives problems that continue the time that was reported before: times are computed from ages, and so
 /// they differ a little each time.
-fn keep_times(problems: &mut [Problem], before: &[Problem]) {
+fn keep_start_times(problems: &mut [Problem], before: &[Problem]) {
     for problem in problems {
         let is_it = |old: &&Problem| old.code == problem.code && old.subject == problem.subject;
         let old = before.iter().find(is_it).and_then(|old| old.since_ms);

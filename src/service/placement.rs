@@ -66,7 +66,7 @@ impl Service {
     ///
     /// `Refused` when too few nodes would be left, or the upgrade from release 0.1.0 is not finalized.
     pub async fn remove_node(&self, node: NodeId, context: Context) -> Result<u64, ServiceError> {
-        self.place(PlacementCommand::RemoveNode { node }, &context).await
+        self.change_placement(PlacementCommand::RemoveNode { node }, &context).await
     }
 
     /// Moves one replica of a group to another node. Repeating it is harmless while it moves.
@@ -82,7 +82,7 @@ impl Service {
         context: Context,
     ) -> Result<u64, ServiceError> {
         let change = ReplicaChange::new(Some(to), Some(from));
-        self.place(PlacementCommand::PlanChange { group, change }, &context).await
+        self.change_placement(PlacementCommand::PlanChange { group, change }, &context).await
     }
 
     /// Changes the settings that decide about replicas and leaders.
@@ -102,10 +102,10 @@ impl Service {
             leader_zone: change.leader_zone,
             copy_bytes_per_s: change.copy_bytes_per_s,
         };
-        self.place(command, &context).await
+        self.change_placement(command, &context).await
     }
 
-    async fn place(
+    async fn change_placement(
         &self,
         command: PlacementCommand,
         context: &Context,
@@ -120,7 +120,7 @@ impl Service {
     ///
     /// `Unavailable` when the system group does not respond in time.
     pub async fn settings(&self, context: &Context) -> Result<ClusterSettings, ServiceError> {
-        let catalog = &self.newest_map(context).await?.catalog;
+        let catalog = &self.newest_routes(context).await?.catalog;
         let placement = catalog.placement.as_ref().map(|placement| placement.settings.clone());
         Ok(ClusterSettings { replicas: catalog.replicas, placement: placement.unwrap_or_default() })
     }

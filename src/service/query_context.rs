@@ -23,7 +23,7 @@ pub(super) struct QueryContext {
     pub(super) local_groups: Arc<dyn LocalGroups>,
     pub(super) reader: Arc<dyn ReplicaReader>,
     pub(super) hub: Arc<WatchHub>,
-    newest: Arc<CatalogRefresher>,
+    catalog_refresher: Arc<CatalogRefresher>,
 }
 
 impl QueryContext {
@@ -32,14 +32,14 @@ impl QueryContext {
         env: Env,
         groups: Arc<dyn LocalGroups>,
         reader: Arc<dyn ReplicaReader>,
-        newest: Arc<CatalogRefresher>,
+        catalog_refresher: Arc<CatalogRefresher>,
     ) -> Arc<Self> {
         let hub = WatchHub::new(env.clone(), Arc::clone(&groups), Arc::clone(&reader));
-        Arc::new(Self { env, local_groups: groups, reader, hub, newest })
+        Arc::new(Self { env, local_groups: groups, reader, hub, catalog_refresher })
     }
 
     /// Looks a namespace up, and waits for the catalog first.
-    pub(super) async fn place(
+    pub(super) async fn namespace_groups(
         &self,
         name: &str,
         deadline: Moment,
@@ -47,7 +47,7 @@ impl QueryContext {
         let catalog = self.catalog_at(0, deadline).await?;
         match NamespaceGroups::of(&catalog, name) {
             Err(error) if error.is_unknown_namespace() => {
-                NamespaceGroups::of(&*self.newest.catalog(deadline).await?, name)
+                NamespaceGroups::of(&*self.catalog_refresher.catalog(deadline).await?, name)
             }
             known => known,
         }
@@ -56,17 +56,17 @@ impl QueryContext {
     /// Returns whether the namespace is still the one that was looked up, by a catalog that is at
     /// least as new as the one that a group knew when it responded. If not, another namespace has
     /// its name now.
-    pub(super) async fn is_still(
+    pub(super) async fn is_current(
         &self,
-        place: &NamespaceGroups,
+        namespace: &NamespaceGroups,
         epoch: u64,
         deadline: Moment,
     ) -> Result<bool, ServiceError> {
-        if epoch <= place.epoch {
+        if epoch <= namespace.epoch {
             return Ok(true);
         }
         self.catalog_at(epoch, deadline).await?;
-        Ok(self.place(&place.name, deadline).await?.namespace == place.namespace)
+        Ok(self.namespace_groups(&namespace.name, deadline).await?.id == namespace.id)
     }
 
     async fn catalog_at(&self, epoch: u64, deadline: Moment) -> Result<Arc<Catalog>, ServiceError> {

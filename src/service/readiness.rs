@@ -40,37 +40,38 @@ impl Service {
             obstacles.push("the node is stopping".to_owned());
         }
         obstacles.extend((coordinator.health)());
-        let is_well = obstacles.is_empty();
+        let is_healthy = obstacles.is_empty();
         obstacles.extend(coordinator.env.tasks.progress().text());
-        let Some(map) = coordinator.routing_table() else {
+        let Some(routes) = coordinator.routing_table() else {
             if obstacles.is_empty() {
                 obstacles.push("no catalog is known yet".to_owned());
             }
             return Readiness { obstacles, ..Readiness::default() };
         };
-        let groups = coordinator.reachable(&map);
+        let groups = coordinator.reachable(&routes);
         let named = |groups: &[GroupId]| {
             let names: Vec<String> = groups.iter().map(ToString::to_string).collect();
             names.join(", ")
         };
-        if !groups.undecided.is_empty() {
-            let (undecided, silent) =
-                (named(&groups.undecided), groups.silent.iter().collect::<Vec<_>>());
+        if !groups.without_majority.is_empty() {
+            let (without_majority, silent) =
+                (named(&groups.without_majority), groups.silent.iter().collect::<Vec<_>>());
             let cause = coordinator.describe_unreachable(&silent);
-            obstacles.push(format!("groups without a majority: {undecided}; {cause}"));
+            obstacles.push(format!("groups without a majority: {without_majority}; {cause}"));
         }
-        if !groups.unled.is_empty() {
-            obstacles.push(format!("groups without a confirmed leader: {}", named(&groups.unled)));
+        if !groups.leaderless.is_empty() {
+            obstacles
+                .push(format!("groups without a confirmed leader: {}", named(&groups.leaderless)));
         }
-        if !groups.far.is_empty() {
-            let far = named(&groups.far);
-            obstacles.push(format!("groups with too few reachable nodes: {far}"));
+        if !groups.unreachable.is_empty() {
+            let unreachable = named(&groups.unreachable);
+            obstacles.push(format!("groups with too few reachable nodes: {unreachable}"));
         }
         let linearizable = obstacles.is_empty();
         let of_shards = coordinator.shards.obstacle();
-        let eventual = is_well && of_shards.is_none();
+        let eventual = is_healthy && of_shards.is_none();
         obstacles.extend(of_shards);
-        let stale = is_well && !groups.any_unseen;
+        let stale = is_healthy && !groups.any_unreadable;
         Readiness { linearizable, stale, eventual, obstacles }
     }
 }
@@ -79,20 +80,20 @@ impl Service {
 #[derive(Default)]
 struct Unserved {
     /// Groups with a replica on this node that reach too few of the others for a majority.
-    undecided: Vec<GroupId>,
+    without_majority: Vec<GroupId>,
     /// The unreachable nodes of those groups.
     silent: BTreeSet<NodeId>,
     /// Groups with a replica on this node and a majority, but no leader that a quorum has
     /// confirmed.
-    unled: Vec<GroupId>,
+    leaderless: Vec<GroupId>,
     /// Groups without a replica on this node that have too few reachable nodes.
-    far: Vec<GroupId>,
+    unreachable: Vec<GroupId>,
     /// Whether a group has no readable replica, here or on a reachable node.
-    any_unseen: bool,
+    any_unreadable: bool,
 }
 
 impl Coordinator {
-    fn reachable(&self, map: &RoutingTable) -> Unserved {
+    fn reachable(&self, routes: &RoutingTable) -> Unserved {
         let statuses = self.groups.statuses();
         let hosted: BTreeSet<GroupId> = statuses.iter().map(|status| status.group).collect();
         // A leader that is only remembered from before a restart may lead no more: the local groups
@@ -105,25 +106,25 @@ impl Coordinator {
             })
             .collect();
         let mut unserved = Unserved::default();
-        for (group, entry) in &map.catalog.groups {
+        for (group, entry) in &routes.catalog.groups {
             let is_reached = |node: &&NodeId| self.transport.is_connected(**node);
             let others = entry.replicas.iter().filter(|node| **node != self.node);
             let (here, silent): (Vec<&NodeId>, Vec<&NodeId>) = others.partition(is_reached);
             let reached = here.len();
-            unserved.any_unseen |= reached == 0 && !hosted.contains(group);
+            unserved.any_unreadable |= reached == 0 && !hosted.contains(group);
             if entry.replicas.contains(&self.node) {
                 // A reachable leader may reach nodes that this node does not.
                 let leader = led.get(group);
                 let is_led_elsewhere =
                     leader.is_some_and(|leader| *leader != self.node && is_reached(&leader));
                 if (reached + 1) * 2 <= entry.replicas.len() && !is_led_elsewhere {
-                    unserved.undecided.push(*group);
+                    unserved.without_majority.push(*group);
                     unserved.silent.extend(silent);
                 } else if leader.is_none() {
-                    unserved.unled.push(*group);
+                    unserved.leaderless.push(*group);
                 }
             } else if reached * 2 <= entry.replicas.len() {
-                unserved.far.push(*group);
+                unserved.unreachable.push(*group);
             }
         }
         unserved

@@ -297,7 +297,7 @@ pub struct NamespaceChange {
 }
 
 /// Returns the specification of a namespace that groups take in commands.
-pub(super) fn space_of(entry: &NamespaceEntry) -> NamespaceSpec {
+pub(super) fn namespace_spec(entry: &NamespaceEntry) -> NamespaceSpec {
     NamespaceSpec {
         id: entry.id,
         ordered: entry.layout == Layout::Ordered,

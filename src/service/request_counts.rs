@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn the_counts_of_a_deleted_namespace_go_and_a_new_one_begins_at_zero() {
+    fn recreated_namespace_counts_from_zero() {
         let (counts, before) = (RequestCounts::default(), catalog(&[("a", 1)]));
         let old = find(&counts, &before, "a").unwrap();
         counts.count(old, RequestKind::Write, MS, false);

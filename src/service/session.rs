@@ -18,14 +18,14 @@ use tetrarch_runtime::limits::{GROUPS_MAX, SESSION_SPACES_MAX, SESSION_TEXT_BYTE
 
 /// The version of the text without eventual namespaces, and with them.
 const VERSION: u8 = 1;
-const VERSION_WITH_SPACES: u8 = 2;
+const VERSION_WITH_VECTORS: u8 = 2;
 
 /// The positions that a client has seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Session {
     groups: BTreeMap<GroupId, u64>,
     /// The vectors of eventual namespaces, the most recently used one last.
-    spaces: Vec<(NamespaceId, Vector)>,
+    vectors: Vec<(NamespaceId, Vector)>,
 }
 
 /// The text is not a session, or not one of this cluster.
@@ -48,18 +48,19 @@ impl Session {
         }
         let (version, content) = sealed_text::open(text, SESSION_TEXT_BYTES_MAX).map_err(wrong)?;
         let unread = |_error| wrong("its content cannot be read");
-        let (groups, spaces): (BTreeMap<GroupId, u64>, Vec<(NamespaceId, Vector)>) = match version {
+        let (groups, vectors): (BTreeMap<GroupId, u64>, Vec<(NamespaceId, Vector)>) = match version
+        {
             VERSION => (postcard::from_bytes(&content).map_err(unread)?, Vec::new()),
-            VERSION_WITH_SPACES => postcard::from_bytes(&content).map_err(unread)?,
+            VERSION_WITH_VECTORS => postcard::from_bytes(&content).map_err(unread)?,
             _ => return Err(wrong("its version is not supported")),
         };
         if u64::try_from(groups.len()).is_ok_and(|groups| groups > GROUPS_MAX) {
             return Err(wrong("it has more groups than there can be"));
         }
-        if spaces.len() > SESSION_SPACES_MAX {
+        if vectors.len() > SESSION_SPACES_MAX {
             return Err(wrong("it has more eventual namespaces than allowed"));
         }
-        Ok(Self { groups, spaces })
+        Ok(Self { groups, vectors })
     }
 
     /// Checks that the session is not from before one of the cluster's recoveries: what it has seen may
@@ -72,7 +73,7 @@ impl Session {
         // A replica without any entry has index 0.
         let mut positions = self.groups.values().filter(|index| **index > 0);
         let is_other = positions.any(|index| recoveries_before(*index) != recoveries);
-        let is_unmarked = !self.spaces.is_empty() && !self.groups.contains_key(&GroupId::SYSTEM);
+        let is_unmarked = !self.vectors.is_empty() && !self.groups.contains_key(&GroupId::SYSTEM);
         if is_other || (recoveries > 0 && is_unmarked) {
             let why = "it is from before the cluster was recovered, and what it has seen may be lost: \
                        begin a new session, without this header";
@@ -93,7 +94,7 @@ impl Session {
     pub fn text_of(group: GroupId, index: u64) -> String {
         let positions = [(group, index)];
         // A map is written as the sequence of its entries.
-        sealed(postcard::to_extend(&positions[..], begun(VERSION)))
+        sealed(postcard::to_extend(&positions[..], with_version(VERSION)))
     }
 
     /// Records that the client has seen this group at this index.
@@ -104,18 +105,18 @@ impl Session {
 
     /// Records that the client has seen this vector of an eventual namespace.
     pub fn note_vector(&mut self, namespace: NamespaceId, seen: &Vector) {
-        let known = self.spaces.iter().position(|(known, _)| *known == namespace);
-        let mut vector = known.map(|at| self.spaces.remove(at).1).unwrap_or_default();
+        let known = self.vectors.iter().position(|(known, _)| *known == namespace);
+        let mut vector = known.map(|at| self.vectors.remove(at).1).unwrap_or_default();
         vector.join(seen);
-        if self.spaces.len() >= SESSION_SPACES_MAX {
-            self.spaces.remove(0);
+        if self.vectors.len() >= SESSION_SPACES_MAX {
+            self.vectors.remove(0);
         }
-        self.spaces.push((namespace, vector));
+        self.vectors.push((namespace, vector));
     }
 
     /// Returns the vector that a read of this eventual namespace must reflect at least.
     pub fn vector_of(&self, namespace: NamespaceId) -> Option<&Vector> {
-        self.spaces.iter().find(|(known, _)| *known == namespace).map(|(_, vector)| vector)
+        self.vectors.iter().find(|(known, _)| *known == namespace).map(|(_, vector)| vector)
     }
 
     /// Adds the positions of another session.
@@ -123,7 +124,7 @@ impl Session {
         for (&group, &index) in &other.groups {
             self.note(group, index);
         }
-        for (namespace, vector) in &other.spaces {
+        for (namespace, vector) in &other.vectors {
             self.note_vector(*namespace, vector);
         }
     }
@@ -140,7 +141,7 @@ impl Session {
 
     /// Returns whether the session has no positions.
     pub fn is_empty(&self) -> bool {
-        self.groups.is_empty() && self.spaces.is_empty()
+        self.groups.is_empty() && self.vectors.is_empty()
     }
 }
 
@@ -155,7 +156,7 @@ impl FromIterator<(GroupId, u64)> for Session {
 }
 
 /// Returns the beginning of an encoded session, with room for the usual positions.
-fn begun(version: u8) -> Vec<u8> {
+fn with_version(version: u8) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(64);
     bytes.push(version);
     bytes
@@ -171,19 +172,22 @@ impl fmt::Display for Session {
         if self.is_empty() {
             return Ok(());
         }
-        let text = |spaces: &[(NamespaceId, Vector)]| {
-            sealed(match spaces.is_empty() {
-                true => postcard::to_extend(&self.groups, begun(VERSION)),
-                false => postcard::to_extend(&(&self.groups, spaces), begun(VERSION_WITH_SPACES)),
+        let text = |vectors: &[(NamespaceId, Vector)]| {
+            sealed(match vectors.is_empty() {
+                true => postcard::to_extend(&self.groups, with_version(VERSION)),
+                false => postcard::to_extend(
+                    &(&self.groups, vectors),
+                    with_version(VERSION_WITH_VECTORS),
+                ),
             })
         };
-        let mut spaces = &self.spaces[..];
-        let mut written = text(spaces);
+        let mut vectors = &self.vectors[..];
+        let mut written = text(vectors);
         while written.len() > SESSION_TEXT_BYTES_MAX
-            && let Some((_oldest, rest)) = spaces.split_first()
+            && let Some((_oldest, rest)) = vectors.split_first()
         {
-            spaces = rest;
-            written = text(spaces);
+            vectors = rest;
+            written = text(vectors);
         }
         f.write_str(&written)
     }
@@ -215,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn the_vectors_of_eventual_namespaces_are_in_the_text_and_only_grow() {
+    fn eventual_vectors_round_trip_and_only_grow() {
         let mut session: Session = [(GroupId(1), 5)].into_iter().collect();
         session.note_vector(NamespaceId(4), &vector(&[3, 9]));
         session.note_vector(NamespaceId(4), &vector(&[5, 2]));
@@ -234,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_would_be_too_long_loses_its_oldest_vectors() {
+    fn overlong_session_drops_its_oldest_vectors() {
         let actor = |run| Actor { node: 1 << 40, short_incarnation: u32::MAX, run };
         let many = Vector((0..500).map(|run| (actor(u32::MAX - run), u64::MAX)).collect());
         let mut session = Session::default();
@@ -262,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_of_one_position_is_that_of_its_session() {
+    fn text_of_matches_a_session_of_one_position() {
         for (group, index) in [(GroupId(1), 0), (GroupId(3), 900), (GroupId(u64::MAX), u64::MAX)] {
             let session: Session = [(group, index)].into_iter().collect();
             assert_eq!(Session::text_of(group, index), session.to_string());

@@ -27,11 +27,11 @@ use tetrarch_model::{
 };
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand};
 use tetrarch_runtime::metrics::Metrics;
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Clock, Env, Moment, Tasks};
 use tetrarch_storage::state::{Change, Digest};
 use tetrarch_storage::{Checkpoint, StorageError};
 
-use machine::{Group, RowsOfAll};
+use machine::{AllRows, Group};
 use transport::FakeTransport;
 
 use super::{LocalGroups, LocalRow, Service, ServiceMetrics, ServiceParts};
@@ -55,14 +55,14 @@ mod transport;
 struct Held {
     /// The index of this state.
     index: u64,
-    rows: RowsOfAll,
+    rows: AllRows,
     catalog: watch::Sender<Option<Arc<Catalog>>>,
     applied: watch::Sender<u64>,
 }
 
 #[derive(Debug)]
 struct State {
-    rows: RowsOfAll,
+    rows: AllRows,
     /// The recorded changes that the history still has.
     history: Vec<(GroupId, Change)>,
     floor: u64,
@@ -140,11 +140,12 @@ impl World {
 
     /// Creates the service of a node, with replicas if `hosts` is true.
     pub fn service(self: &Arc<Self>, node: u64, hosts: bool) -> Service {
-        let node = NodeId(node);
+        let (env, node) = (test_env(), NodeId(node));
+        let local_groups = FakeLocalGroups::new(self, node, hosts, &env);
         let service = Service::new(ServiceParts {
-            env: Env::tokio(),
+            env,
             node,
-            local_groups: Arc::new(FakeLocalGroups { node, hosts, world: Arc::clone(self) }),
+            local_groups,
             eventual: Arc::new(super::eventual::NoLocalShards::default()),
             transport: Arc::new(FakeTransport { world: Arc::clone(self), node }),
             metrics: ServiceMetrics::new(&Metrics::default()),
@@ -268,9 +269,15 @@ struct FakeLocalGroups {
     node: NodeId,
     hosts: bool,
     world: Arc<World>,
+    /// The clock of the node, by which its deadlines are measured.
+    clock: Arc<dyn Clock>,
 }
 
 impl FakeLocalGroups {
+    fn new(world: &Arc<World>, node: NodeId, hosts: bool, env: &Env) -> Arc<Self> {
+        Arc::new(Self { node, hosts, world: Arc::clone(world), clock: Arc::clone(&env.clock) })
+    }
+
     fn applied_here(&self) -> u64 {
         let state = self.world.state.lock();
         state.held.get(&self.node).map_or(state.index, |held| held.index)
@@ -348,7 +355,7 @@ impl LocalGroups for FakeLocalGroups {
     ) -> Result<(), ReadError> {
         let mut applied = self.world.applied.subscribe();
         let reached = applied.wait_for(|_| self.applied_here() >= index);
-        let remaining = deadline.since(Env::tokio().clock.now());
+        let remaining = deadline.since(self.clock.now());
         match tokio::time::timeout(remaining, reached).await {
             Ok(_) => Ok(()),
             Err(_) => Err(ReadError::TimedOut),
@@ -424,7 +431,7 @@ impl LocalGroups for FakeLocalGroups {
     }
 
     fn digest(&self, group: GroupId, until: Moment) -> Result<Option<Digest>, ReadError> {
-        if Env::tokio().clock.now() >= until {
+        if self.clock.now() >= until {
             return Ok(None);
         }
         let state = self.world.state.lock();
@@ -459,4 +466,11 @@ pub fn status(group: u64, leader: Option<NodeId>, role: Role) -> GroupStatus {
         learners: vec![],
         waiting: 0,
     }
+}
+
+/// Returns the environment of a node. The tests of this package run on one thread, so that they
+/// repeat; the layers above may need a thread for blocking work.
+fn test_env() -> Env {
+    let tasks = if cfg!(test) { Tasks::inline() } else { Tasks::default() };
+    Env { tasks, ..Env::tokio() }
 }

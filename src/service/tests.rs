@@ -10,14 +10,14 @@ use tetrarch_consensus::ProposeError;
 use tetrarch_model::{Incarnation, KeyExpiry, KeyReply, Slot, WriteOp};
 use tetrarch_placement::RejectionCode;
 
+mod idempotency;
 mod locks;
-mod many;
 mod membership;
-mod once;
+mod multi_key;
+mod namespaces;
 mod reads;
-mod sides;
-mod spaces;
-mod switching;
+mod switch;
+mod switch_with_shards;
 mod upgrade;
 
 fn within(service: &Service, ms: u64) -> Context {
@@ -38,42 +38,42 @@ fn value(text: &'static str) -> WriteOp {
     }
 }
 
-fn is_put(wrote: &WriteResult, as_new: bool) -> bool {
-    matches!(wrote.reply, KeyReply::Put { created, .. } if created == as_new)
+fn is_put(written: &WriteResult, as_new: bool) -> bool {
+    matches!(written.reply, KeyReply::Put { created, .. } if created == as_new)
 }
 
 async fn get(service: &Service, read: ReadMode, ms: u64) -> Result<ReadResult, ServiceError> {
     service.get("default", Bytes::from_static(b"k"), read, within(service, ms)).await
 }
 
-#[tokio::test]
-async fn the_leader_does_the_work_itself() {
+#[tokio::test(start_paused = true)]
+async fn leader_executes_requests_locally() {
     let world = World::new();
     let service = world.service(1, true);
-    let wrote = put(&service, 1_000).await.unwrap();
-    assert!(is_put(&wrote, true));
+    let written = put(&service, 1_000).await.unwrap();
+    assert!(is_put(&written, true));
     let got = get(&service, ReadMode::Linearizable, 1_000).await.unwrap();
     let row = got.row.unwrap();
     assert_eq!(
         (row.value.as_ref(), row.write_index, got.index),
-        (&b"v"[..], wrote.index, wrote.index)
+        (&b"v"[..], written.index, written.index)
     );
     assert_eq!(world.forwards(), [] as [u64; 0]);
 }
 
-#[tokio::test]
-async fn another_node_forwards_a_request_once_to_the_leader() {
+#[tokio::test(start_paused = true)]
+async fn follower_forwards_once_to_the_leader() {
     let world = World::new();
     let (_leader, service) = (world.service(1, true), world.service(2, true));
     service.read_by_followers(false);
-    let wrote = put(&service, 1_000).await.unwrap();
-    assert_eq!(wrote.leader, Some(NodeId(1)));
+    let written = put(&service, 1_000).await.unwrap();
+    assert_eq!(written.leader, Some(NodeId(1)));
     let got = get(&service, ReadMode::Linearizable, 1_000).await.unwrap();
-    assert_eq!((got.served_by, got.row.unwrap().write_index), (NodeId(1), wrote.index));
+    assert_eq!((got.served_by, got.row.unwrap().write_index), (NodeId(1), written.index));
     assert_eq!(world.forwards(), [1, 1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_without_replicas_finds_the_leader_by_hints() {
     let world = World::new();
     world.leader.send_replace(Some(NodeId(3)));
@@ -86,8 +86,8 @@ async fn a_node_without_replicas_finds_the_leader_by_hints() {
     assert!(forwards.len() <= 2 && forwards.last() == Some(&3), "asked {forwards:?}");
 }
 
-#[tokio::test]
-async fn a_write_waits_through_an_election_and_is_done_once() {
+#[tokio::test(start_paused = true)]
+async fn write_waits_for_an_election_and_applies_once() {
     let world = World::new();
     let service = world.service(2, true);
     world.leader.send_replace(None);
@@ -95,13 +95,13 @@ async fn a_write_waits_through_an_election_and_is_done_once() {
         tokio::time::sleep(Duration::from_millis(900)).await;
         world.leader.send_replace(Some(NodeId(2)));
     };
-    let (wrote, ()) = tokio::join!(put(&service, 5_000), elect);
-    assert_eq!(wrote.unwrap().leader, Some(NodeId(2)));
+    let (written, ()) = tokio::join!(put(&service, 5_000), elect);
+    assert_eq!(written.unwrap().leader, Some(NodeId(2)));
     assert_eq!(world.proposals(), 1);
 }
 
-#[tokio::test]
-async fn without_a_leader_the_deadline_ends_in_unavailable_and_not_applied() {
+#[tokio::test(start_paused = true)]
+async fn write_without_a_leader_is_not_applied() {
     let world = World::new();
     let service = world.service(2, true);
     world.leader.send_replace(None);
@@ -111,8 +111,8 @@ async fn without_a_leader_the_deadline_ends_in_unavailable_and_not_applied() {
     assert_eq!(world.proposals(), 0);
 }
 
-#[tokio::test]
-async fn a_write_whose_answer_is_lost_is_unknown_and_never_repeated() {
+#[tokio::test(start_paused = true)]
+async fn write_with_a_lost_response_is_not_retried() {
     let world = World::new();
     let (_leader, service) = (world.service(1, true), world.service(2, true));
     world.set_way(1, Way::NoResponse);
@@ -121,8 +121,8 @@ async fn a_write_whose_answer_is_lost_is_unknown_and_never_repeated() {
     assert_eq!((world.proposals(), world.forwards()), (1, vec![1]));
 }
 
-#[tokio::test]
-async fn a_read_whose_answer_is_lost_is_asked_again() {
+#[tokio::test(start_paused = true)]
+async fn read_with_a_lost_response_is_retried() {
     let world = World::new();
     let (_leader, service) = (world.service(1, true), world.service(2, true));
     world.set_way(1, Way::NoResponse);
@@ -135,8 +135,8 @@ async fn a_read_whose_answer_is_lost_is_asked_again() {
     assert!(world.forwards().len() > 1);
 }
 
-#[tokio::test]
-async fn a_write_that_could_not_be_sent_follows_the_new_leader() {
+#[tokio::test(start_paused = true)]
+async fn unsent_write_follows_the_new_leader() {
     let world = World::new();
     let (_old, _new, service) =
         (world.service(1, true), world.service(3, true), world.service(2, true));
@@ -145,13 +145,13 @@ async fn a_write_that_could_not_be_sent_follows_the_new_leader() {
         tokio::time::sleep(Duration::from_millis(400)).await;
         world.leader.send_replace(Some(NodeId(3)));
     };
-    let (wrote, ()) = tokio::join!(put(&service, 5_000), elect);
-    assert_eq!(wrote.unwrap().leader, Some(NodeId(3)));
+    let (written, ()) = tokio::join!(put(&service, 5_000), elect);
+    assert_eq!(written.unwrap().leader, Some(NodeId(3)));
     assert_eq!(world.proposals(), 1);
 }
 
-#[tokio::test]
-async fn overload_is_tried_again_and_reported_as_such_at_the_end() {
+#[tokio::test(start_paused = true)]
+async fn overload_is_retried_then_reported() {
     let world = World::new();
     let service = world.service(1, true);
     world.refuse_next(ProposeError::Overloaded);
@@ -163,7 +163,7 @@ async fn overload_is_tried_again_and_reported_as_such_at_the_end() {
     assert_eq!((error.code(), error.outcome()), ("overloaded", Outcome::NotApplied));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unknown_proposal_is_reported_and_not_repeated() {
     let world = World::new();
     let service = world.service(1, true);
@@ -173,8 +173,8 @@ async fn an_unknown_proposal_is_reported_and_not_repeated() {
     assert_eq!(world.proposals(), 0);
 }
 
-#[tokio::test]
-async fn a_group_that_does_not_own_the_slot_neither_writes_nor_reads() {
+#[tokio::test(start_paused = true)]
+async fn group_refuses_slots_that_it_does_not_own() {
     let world = World::new();
     let service = world.service(1, true);
     put(&service, 1_000).await.unwrap();
@@ -190,11 +190,11 @@ async fn a_group_that_does_not_own_the_slot_neither_writes_nor_reads() {
         world.own(10, 0, Slot::COUNT - 1);
         world.edit_catalog(|catalog| catalog.epoch = 10);
     };
-    let (wrote, ()) = tokio::join!(put(&service, 5_000), own_again);
-    assert!(is_put(&wrote.unwrap(), false));
+    let (written, ()) = tokio::join!(put(&service, 5_000), own_again);
+    assert!(is_put(&written.unwrap(), false));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stale_read_is_local_and_reports_its_age() {
     let world = World::new();
     let service = world.service(2, true);
@@ -209,8 +209,8 @@ async fn a_stale_read_is_local_and_reports_its_age() {
     assert_eq!(get(&outside, ReadMode::Stale, 1_000).await.unwrap().served_by, NodeId(2));
 }
 
-#[tokio::test]
-async fn a_client_that_disconnects_does_not_stop_its_write() {
+#[tokio::test(start_paused = true)]
+async fn client_disconnect_does_not_cancel_a_write() {
     let world = World::new();
     let service = world.service(1, true);
     {
@@ -225,8 +225,8 @@ async fn a_client_that_disconnects_does_not_stop_its_write() {
     assert!(got.row.is_some());
 }
 
-#[tokio::test]
-async fn bad_requests_are_refused_before_anything_is_proposed() {
+#[tokio::test(start_paused = true)]
+async fn invalid_requests_are_never_proposed() {
     let world = World::new();
     let service = world.service(1, true);
     let write = |namespace, key: usize, value: usize| {
@@ -247,8 +247,8 @@ async fn bad_requests_are_refused_before_anything_is_proposed() {
     assert_eq!(world.proposals(), 0);
 }
 
-#[tokio::test]
-async fn catalog_changes_reach_the_system_group_from_any_node() {
+#[tokio::test(start_paused = true)]
+async fn catalog_changes_are_forwarded_to_the_leader() {
     let world = World::new();
     let (_leader, service) = (world.service(1, true), world.service(2, true));
     let add = |id: u64, incarnation| {
@@ -266,8 +266,8 @@ async fn catalog_changes_reach_the_system_group_from_any_node() {
     assert!(remaining > 0, "the replaced node still holds groups");
 }
 
-#[tokio::test]
-async fn a_node_without_a_catalog_waits_for_it_and_reports_that() {
+#[tokio::test(start_paused = true)]
+async fn request_waits_for_the_first_catalog() {
     let world = World::new();
     let service = world.service(1, true);
     let catalog = world.catalog.send_replace(None);
@@ -277,7 +277,7 @@ async fn a_node_without_a_catalog_waits_for_it_and_reports_that() {
         tokio::time::sleep(Duration::from_millis(50)).await;
         world.catalog.send_replace(catalog);
     };
-    let (wrote, ()) = tokio::join!(put(&service, 10_000), publish);
-    assert!(wrote.is_ok());
+    let (written, ()) = tokio::join!(put(&service, 10_000), publish);
+    assert!(written.is_ok());
     assert_eq!(service.not_ready_reasons(), [] as [String; 0]);
 }

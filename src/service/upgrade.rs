@@ -41,7 +41,7 @@ impl Service {
         without: Option<NodeId>,
         context: Context,
     ) -> Result<u64, ServiceError> {
-        let catalog = &self.newest_map(&context).await?.catalog;
+        let catalog = &self.newest_routes(&context).await?.catalog;
         if catalog.format() >= CATALOG_FORMAT {
             return Ok(catalog.epoch);
         }

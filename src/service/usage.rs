@@ -21,7 +21,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::limits::{USAGE_ASKED_TICKS, USAGE_REST, USAGE_TICK};
+use crate::limits::{USAGE_PAUSE, USAGE_REQUESTED_TICKS, USAGE_TICK};
 use tetrarch_consensus::Groups;
 use tetrarch_consensus::maintenance::usage_reports::{self, GroupUsage};
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
@@ -31,26 +31,34 @@ use tetrarch_placement::Catalog;
 #[async_trait]
 pub trait UsageSource: Send + Sync + Debug + 'static {
     /// Returns the usage of the local replicas; of all namespaces when none is named.
-    fn here(&self, wanted: &[NamespaceId]) -> Vec<GroupUsage>;
+    fn local_usage(&self, namespaces: &[NamespaceId]) -> Vec<GroupUsage>;
     /// Requests the usage of the groups that a node leads.
-    async fn ask(&self, node: NodeId, wanted: &[NamespaceId]) -> Option<Vec<GroupUsage>>;
+    async fn remote_usage(
+        &self,
+        node: NodeId,
+        namespaces: &[NamespaceId],
+    ) -> Option<Vec<GroupUsage>>;
     /// Returns the other nodes.
-    fn others(&self) -> Vec<NodeId>;
+    fn other_nodes(&self) -> Vec<NodeId>;
     /// Returns the catalog, as far as this node knows it.
     fn catalog(&self) -> watch::Receiver<Option<Arc<Catalog>>>;
 }
 
 #[async_trait]
 impl UsageSource for Groups {
-    fn here(&self, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
-        usage_reports::here(self, wanted)
+    fn local_usage(&self, namespaces: &[NamespaceId]) -> Vec<GroupUsage> {
+        usage_reports::here(self, namespaces)
     }
 
-    async fn ask(&self, node: NodeId, wanted: &[NamespaceId]) -> Option<Vec<GroupUsage>> {
-        usage_reports::ask(self, node, wanted).await
+    async fn remote_usage(
+        &self,
+        node: NodeId,
+        namespaces: &[NamespaceId],
+    ) -> Option<Vec<GroupUsage>> {
+        usage_reports::ask(self, node, namespaces).await
     }
 
-    fn others(&self) -> Vec<NodeId> {
+    fn other_nodes(&self) -> Vec<NodeId> {
         self.door().other_members()
     }
 
@@ -68,9 +76,9 @@ pub struct Usage {
     known: Arc<watch::Sender<BTreeMap<NamespaceId, NamespaceSize>>>,
     /// The namespaces whose usage was requested, and the number of ticks for which it is still
     /// summed up.
-    asked: Arc<Mutex<BTreeMap<NamespaceId, u32>>>,
+    requested: Arc<Mutex<BTreeMap<NamespaceId, u32>>>,
     /// Notified when a caller waits for a first sum.
-    wanting: Arc<Notify>,
+    refresh_requested: Arc<Notify>,
 }
 
 impl Usage {
@@ -78,7 +86,7 @@ impl Usage {
     /// reported. The usage of a namespace that was not requested for a while is known a second
     /// after the request.
     pub fn of(&self, namespace: NamespaceId) -> Option<NamespaceSize> {
-        self.asked.lock().insert(namespace, USAGE_ASKED_TICKS);
+        self.requested.lock().insert(namespace, USAGE_REQUESTED_TICKS);
         self.known.borrow().get(&namespace).copied()
     }
 
@@ -91,21 +99,21 @@ impl Usage {
     /// them, unless a group has not reported. Cancel-safe.
     pub async fn known(&self, namespaces: &[NamespaceId], timeout: Duration) {
         let mut sums = self.known.subscribe();
-        self.asked.lock().extend(namespaces.iter().map(|id| (*id, USAGE_ASKED_TICKS)));
+        self.requested.lock().extend(namespaces.iter().map(|id| (*id, USAGE_REQUESTED_TICKS)));
         let are_known = |sums: &BTreeMap<NamespaceId, NamespaceSize>| {
             namespaces.iter().all(|namespace| sums.contains_key(namespace))
         };
         if are_known(&sums.borrow_and_update()) {
             return;
         }
-        self.wanting.notify_one();
+        self.refresh_requested.notify_one();
         // A namespace without a sum is then shown as unknown.
         drop(tokio::time::timeout(timeout, sums.wait_for(are_known)).await);
     }
 
     /// Counts one tick, and drops the namespaces whose usage was not requested lately.
     fn age(&self) {
-        self.asked.lock().retain(|_, remaining| {
+        self.requested.lock().retain(|_, remaining| {
             *remaining = remaining.saturating_sub(1);
             *remaining > 0
         });
@@ -114,28 +122,29 @@ impl Usage {
     /// Returns the namespaces to sum up: those with a quota, and those whose usage was requested
     /// lately.
     fn requested_namespaces(&self, catalog: &Catalog) -> Vec<NamespaceId> {
-        let asked = self.asked.lock();
+        let requested = self.requested.lock();
         let entries = catalog.namespaces.values();
-        let wanted = entries.filter(|entry| entry.quota.is_some() || asked.contains_key(&entry.id));
-        wanted.map(|entry| entry.id).collect()
+        let namespaces =
+            entries.filter(|entry| entry.quota.is_some() || requested.contains_key(&entry.id));
+        namespaces.map(|entry| entry.id).collect()
     }
 }
 
 /// Sums up the requested namespaces once. Takes as long as the slowest node may.
 async fn refresh(source: &dyn UsageSource, usage: &Usage) {
     let Some(catalog) = source.catalog().borrow().clone() else { return };
-    let wanted = usage.requested_namespaces(&catalog);
-    if wanted.is_empty() {
+    let namespaces = usage.requested_namespaces(&catalog);
+    if namespaces.is_empty() {
         usage.set(BTreeMap::new());
         return;
     }
     let mut reports = GroupReports::default();
-    reports.record_reports(source.here(&wanted));
+    reports.record_reports(source.local_usage(&namespaces));
     if reports.is_incomplete(&catalog) {
-        let nodes = source.others();
-        let asks = nodes.iter().map(|node| source.ask(*node, &wanted));
-        for answer in join_all(asks).await.into_iter().flatten() {
-            reports.record_reports(answer);
+        let nodes = source.other_nodes();
+        let requests = nodes.iter().map(|node| source.remote_usage(*node, &namespaces));
+        for response in join_all(requests).await.into_iter().flatten() {
+            reports.record_reports(response);
         }
     }
     if reports.is_incomplete(&catalog) {
@@ -145,7 +154,7 @@ async fn refresh(source: &dyn UsageSource, usage: &Usage) {
     }
     let sums = reports.sums();
     let of = |id: NamespaceId| (id, sums.get(&id).copied().unwrap_or_default());
-    usage.set(wanted.into_iter().map(of).collect());
+    usage.set(namespaces.into_iter().map(of).collect());
 }
 
 /// Refreshes the sums, for ever.
@@ -155,10 +164,10 @@ pub async fn run(source: Arc<dyn UsageSource>, usage: Usage) {
     loop {
         tokio::select! {
             _ = tick.tick() => usage.age(),
-            () = usage.wanting.notified() => {}
+            () = usage.refresh_requested.notified() => {}
         }
         refresh(&*source, &usage).await;
-        tokio::time::sleep(USAGE_REST).await;
+        tokio::time::sleep(USAGE_PAUSE).await;
     }
 }
 
@@ -202,23 +211,23 @@ mod tests {
     #[derive(Debug)]
     struct Fake {
         catalog: watch::Sender<Option<Arc<Catalog>>>,
-        here: Vec<GroupUsage>,
-        there: Mutex<Option<Vec<GroupUsage>>>,
-        asked: Mutex<Vec<NodeId>>,
+        local: Vec<GroupUsage>,
+        remote: Mutex<Option<Vec<GroupUsage>>>,
+        requested: Mutex<Vec<NodeId>>,
     }
 
     #[async_trait]
     impl UsageSource for Fake {
-        fn here(&self, _: &[NamespaceId]) -> Vec<GroupUsage> {
-            self.here.clone()
+        fn local_usage(&self, _: &[NamespaceId]) -> Vec<GroupUsage> {
+            self.local.clone()
         }
 
-        async fn ask(&self, node: NodeId, _: &[NamespaceId]) -> Option<Vec<GroupUsage>> {
-            self.asked.lock().push(node);
-            self.there.lock().clone()
+        async fn remote_usage(&self, node: NodeId, _: &[NamespaceId]) -> Option<Vec<GroupUsage>> {
+            self.requested.lock().push(node);
+            self.remote.lock().clone()
         }
 
-        fn others(&self) -> Vec<NodeId> {
+        fn other_nodes(&self) -> Vec<NodeId> {
             vec![NodeId(2)]
         }
 
@@ -234,7 +243,7 @@ mod tests {
         GroupUsage { group: GroupId(group), applied, namespaces }
     }
 
-    fn fake(here: Vec<GroupUsage>) -> Arc<Fake> {
+    fn fake(local: Vec<GroupUsage>) -> Arc<Fake> {
         let mut catalog = Catalog::unfounded();
         catalog.apply(&CatalogCommand::Found {
             cluster: ClusterId(1),
@@ -243,27 +252,27 @@ mod tests {
             replicas: 1,
         });
         let catalog = watch::Sender::new(Some(Arc::new(catalog)));
-        Arc::new(Fake { catalog, here, there: Mutex::default(), asked: Mutex::default() })
+        Arc::new(Fake { catalog, local, remote: Mutex::default(), requested: Mutex::default() })
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_node_that_hosts_every_group_sends_no_requests() {
         let source = fake(vec![report(1, 9, 100, 2), report(2, 9, 10, 1)]);
         let usage = Usage::default();
         assert_eq!(usage.of(DEFAULT), None);
         refresh(&*source, &usage).await;
         assert_eq!(usage.of(DEFAULT), Some((110, 3)));
-        assert!(source.asked.lock().is_empty());
+        assert!(source.requested.lock().is_empty());
     }
 
-    #[tokio::test]
-    async fn a_caller_without_a_sum_triggers_the_first_one_and_waits_for_a_limited_time() {
+    #[tokio::test(start_paused = true)]
+    async fn first_caller_triggers_a_refresh_and_waits() {
         let source = fake(vec![report(1, 9, 100, 2), report(2, 9, 10, 1)]);
         let usage = Usage::default();
         usage.known(&[DEFAULT], Duration::ZERO).await;
         assert_eq!(usage.of(DEFAULT), None, "nothing was summed up");
         let summing = async {
-            usage.wanting.notified().await;
+            usage.refresh_requested.notified().await;
             refresh(&*source, &usage).await;
         };
         tokio::join!(summing, usage.known(&[DEFAULT], Duration::MAX));
@@ -271,40 +280,43 @@ mod tests {
         usage.known(&[DEFAULT], Duration::MAX).await;
     }
 
-    #[tokio::test]
-    async fn a_partial_sum_is_not_published_and_the_newest_report_of_a_group_counts_once() {
+    #[tokio::test(start_paused = true)]
+    async fn usage_needs_the_newest_report_of_every_group() {
         let source = fake(vec![report(1, 9, 100, 2)]);
         let usage = Usage::default();
         usage.of(DEFAULT);
         refresh(&*source, &usage).await;
         assert_eq!(usage.of(DEFAULT), None, "group 2 has not reported");
-        *source.there.lock() = Some(vec![report(1, 8, 90, 1), report(2, 5, 1, 1)]);
+        *source.remote.lock() = Some(vec![report(1, 8, 90, 1), report(2, 5, 1, 1)]);
         refresh(&*source, &usage).await;
         assert_eq!(usage.of(DEFAULT), Some((101, 3)));
-        *source.there.lock() = None;
+        *source.remote.lock() = None;
         refresh(&*source, &usage).await;
         assert_eq!(usage.of(DEFAULT), None, "an old sum is not kept for ever");
     }
 
-    #[tokio::test]
-    async fn only_namespaces_with_a_quota_or_a_recent_request_are_summed_up() {
+    #[tokio::test(start_paused = true)]
+    async fn usage_is_summed_only_for_quota_or_on_request() {
         let source = fake(vec![report(1, 9, 100, 2)]);
         let usage = Usage::default();
         refresh(&*source, &usage).await;
-        assert!(source.asked.lock().is_empty(), "no usage was requested");
+        assert!(source.requested.lock().is_empty(), "no usage was requested");
         usage.of(DEFAULT);
-        for _ in 0..USAGE_ASKED_TICKS * 2 {
+        for _ in 0..USAGE_REQUESTED_TICKS * 2 {
             usage.age();
             refresh(&*source, &usage).await;
         }
-        let asked = u32::try_from(source.asked.lock().len()).unwrap();
-        assert!((1..=USAGE_ASKED_TICKS).contains(&asked), "{asked} times, and then no more");
-        source.asked.lock().clear();
+        let requested = u32::try_from(source.requested.lock().len()).unwrap();
+        assert!(
+            (1..=USAGE_REQUESTED_TICKS).contains(&requested),
+            "{requested} times, and then no more"
+        );
+        source.requested.lock().clear();
         source.catalog.send_modify(|catalog| {
             let catalog = Arc::make_mut(catalog.as_mut().unwrap());
             catalog.namespaces.get_mut("default").unwrap().quota = Some(5);
         });
         refresh(&*source, &usage).await;
-        assert_eq!(*source.asked.lock(), [NodeId(2)]);
+        assert_eq!(*source.requested.lock(), [NodeId(2)]);
     }
 }

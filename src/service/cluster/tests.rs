@@ -23,7 +23,7 @@ fn a_report_reads_back_as_written() {
 }
 
 #[test]
-fn of_two_reported_leaders_the_one_with_the_newer_term_counts() {
+fn leader_with_the_newer_term_wins() {
     let old = GroupStatus { term: 1, ..status(1, Some(NodeId(1)), Role::Leader) };
     let new = GroupStatus { term: 3, last: Some(9), ..status(1, Some(NodeId(2)), Role::Leader) };
     let reports = BTreeMap::from([(NodeId(1), report(vec![old])), (NodeId(2), report(vec![new]))]);
@@ -35,7 +35,7 @@ fn of_two_reported_leaders_the_one_with_the_newer_term_counts() {
 }
 
 #[test]
-fn lag_is_what_the_leader_knows_of_a_replica() {
+fn lag_prefers_the_leaders_view() {
     let replication = BTreeMap::from([(NodeId(1), 5), (NodeId(3), 2)]);
     let leader = GroupStatus { replication, ..status(1, Some(NodeId(1)), Role::Leader) };
     let behind = GroupStatus { last: Some(4), ..status(1, Some(NodeId(1)), Role::Follower) };
@@ -55,8 +55,8 @@ fn groups_without_a_report_are_shown_without_a_leader() {
     assert!(view.nodes.iter().all(|node| node.answered.is_none()));
 }
 
-#[tokio::test]
-async fn a_node_that_does_not_answer_is_shown_as_such() {
+#[tokio::test(start_paused = true)]
+async fn silent_node_is_shown_without_a_report() {
     let world = World::new();
     let service = world.service(1, true);
     drop((world.service(2, true), world.service(3, true)));

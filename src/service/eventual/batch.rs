@@ -64,25 +64,25 @@ impl EventualNamespace {
         let mut keys: BTreeSet<Bytes> = BTreeSet::new();
         for op in ops {
             if !keys.insert(op.key.clone()) {
-                results.extend(self.stage(std::mem::take(&mut stage), context).await);
+                results.extend(self.run_stage(std::mem::take(&mut stage), context).await);
                 keys = BTreeSet::from([op.key.clone()]);
             }
             stage.push(op);
         }
-        results.extend(self.stage(stage, context).await);
+        results.extend(self.run_stage(stage, context).await);
         results
     }
 
     /// Executes operations on different keys in parallel.
-    async fn stage(
+    async fn run_stage(
         &self,
         ops: Vec<EventualBatchOp>,
         context: &Context,
     ) -> Vec<Result<EventualBatchResult, ServiceError>> {
-        join_all(ops.into_iter().map(|op| self.one(op, context))).await
+        join_all(ops.into_iter().map(|op| self.run_op(op, context))).await
     }
 
-    async fn one(
+    async fn run_op(
         &self,
         op: EventualBatchOp,
         context: &Context,
@@ -92,15 +92,16 @@ impl EventualNamespace {
             EventualBatchStep::Get => {
                 self.get(&key, None, context).await.map(EventualBatchResult::Got)
             }
-            EventualBatchStep::Write(order, content) => {
-                let once = context.once.clone();
-                let once = once.map(|once| once.part("op", number).of_content(&content));
-                let context = Context { once, ..context.clone() };
-                let wrote = match order.ask {
-                    KeyChange::Delete => self.delete(key, order, &context).await?,
-                    _ => Some(self.write(key, order, &context).await?),
+            EventualBatchStep::Write(write, content) => {
+                let idempotency_key = context.once.clone();
+                let idempotency_key = idempotency_key
+                    .map(|idempotency_key| idempotency_key.part("op", number).of_content(&content));
+                let context = Context { once: idempotency_key, ..context.clone() };
+                let result = match write.ask {
+                    KeyChange::Delete => self.delete(key, write, &context).await?,
+                    _ => Some(self.write(key, write, &context).await?),
                 };
-                Ok(wrote.map_or(EventualBatchResult::Missing, EventualBatchResult::Wrote))
+                Ok(result.map_or(EventualBatchResult::Missing, EventualBatchResult::Wrote))
             }
         }
     }

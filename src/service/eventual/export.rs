@@ -51,23 +51,20 @@ impl EventualNamespace {
                 partially_applied: false,
             });
         };
-        self.may_take(false)?;
-        let taken = take(&exchange, self.cluster, as_new, pieces).await?;
+        self.check_importable(false)?;
+        let summary = take(&exchange, self.cluster, as_new, pieces).await?;
         // Operations that were imported after the namespace was closed may be missing from its
         // copy.
-        self.may_take(true).map(|()| taken)
+        self.check_importable(true).map(|()| summary)
     }
 
-    fn may_take(&self, partly: bool) -> Result<(), ImportError> {
+    fn check_importable(&self, partially_applied: bool) -> Result<(), ImportError> {
         let reason = match self.shard.replica_state().check_write() {
-            Err(refusal) => refusal.to_string(),
+            Err(rejection) => rejection.to_string(),
             Ok(()) if self.shard.access_mode() == AccessMode::ReadWrite => return Ok(()),
             Ok(()) => "the mode of the namespace is being switched".to_owned(),
         };
-        Err(ImportError {
-            why: ImportErrorKind::Stop(ShardStopped { reason }),
-            partially_applied: partly,
-        })
+        Err(ImportError { why: ImportErrorKind::Stop(ShardStopped { reason }), partially_applied })
     }
 
     /// Returns the id of this node.

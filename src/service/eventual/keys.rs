@@ -41,8 +41,8 @@ pub struct EventualWrite {
 }
 
 impl From<KeyChange> for EventualWrite {
-    fn from(ask: KeyChange) -> Self {
-        Self { ask, seen: None, show: false, ack: 1 }
+    fn from(change: KeyChange) -> Self {
+        Self { ask: change, seen: None, show: false, ack: 1 }
     }
 }
 
@@ -70,8 +70,8 @@ impl EventualNamespace {
         self.admit(key)?;
         self.reach(need, context).await?;
         let held = self.shard.get(key).await.map_err(read_failed)?;
-        let (shown, vector) = held.ok_or_else(too_many)?;
-        Ok(EventualRead { shown, vector })
+        let (view, vector) = held.ok_or_else(too_many)?;
+        Ok(EventualRead { shown: view, vector })
     }
 
     /// Writes a key. Dropping the future does not cancel the write.
@@ -82,30 +82,34 @@ impl EventualNamespace {
     pub async fn write(
         &self,
         key: Bytes,
-        order: EventualWrite,
+        write: EventualWrite,
         context: &Context,
     ) -> Result<EventualWriteResult, ServiceError> {
         self.admit(&key)?;
-        let seen = order.seen.map(|seen| self.own(seen)).transpose()?;
-        self.check_ack_count(order.ack)?;
+        let seen = write.seen.map(|seen| self.context_dots(seen)).transpose()?;
+        self.check_ack_count(write.ack)?;
         self.reach(None, context).await?;
         // Only the response to a PUT says whether it created the key.
-        let is_put = matches!(order.ask, KeyChange::Put { .. });
+        let is_put = matches!(write.ask, KeyChange::Put { .. });
         let new = (is_put && !self.shard.exists(&key).map_err(read_failed)?).then(|| key.clone());
         let request = WriteRequest {
             key,
-            ask: order.ask,
+            ask: write.ask,
             context: seen,
-            once: context.once.as_ref().map(|once| self.hashes(once)).transpose()?,
-            show: order.show,
+            once: context
+                .once
+                .as_ref()
+                .map(|idempotency_key| self.hashes(idempotency_key))
+                .transpose()?,
+            show: write.show,
             deadline: context.deadline,
         };
-        let wrote = self.shard.write(request).await.map_err(rejected)?;
-        self.acknowledged(&wrote, order.ack, context).await?;
+        let result = self.shard.write(request).await.map_err(rejected)?;
+        self.wait_for_acks(&result, write.ack, context).await?;
         // A set that was put without elements does not exist.
-        let is_there = |key: Bytes| self.shard.exists(&key).map_err(read_failed);
-        let created = new.map(is_there).transpose()?.unwrap_or(false);
-        Ok(EventualWriteResult { wrote, created })
+        let exists = |key: Bytes| self.shard.exists(&key).map_err(read_failed);
+        let created = new.map(exists).transpose()?.unwrap_or(false);
+        Ok(EventualWriteResult { wrote: result, created })
     }
 
     /// Deletes a key; returns `None` when it does not exist on this node and nothing was written.
@@ -118,7 +122,7 @@ impl EventualNamespace {
     pub async fn delete(
         &self,
         key: Bytes,
-        order: EventualWrite,
+        write: EventualWrite,
         context: &Context,
     ) -> Result<Option<EventualWriteResult>, ServiceError> {
         if context.once.is_none() {
@@ -128,11 +132,11 @@ impl EventualNamespace {
                 return Ok(None);
             }
         }
-        self.write(key, order, context).await.map(Some)
+        self.write(key, write, context).await.map(Some)
     }
 
     /// Returns the versions of a causal context, if it belongs to this namespace.
-    fn own(&self, seen: Seen) -> Result<Vec<Dot>, ServiceError> {
+    fn context_dots(&self, seen: Seen) -> Result<Vec<Dot>, ServiceError> {
         if seen.namespace == self.id {
             return Ok(seen.dots);
         }
@@ -151,8 +155,8 @@ impl EventualNamespace {
 
     /// Returns the hashes of an idempotency key as the shard remembers it; an earlier release kept
     /// its quotes.
-    fn hashes(&self, once: &IdempotencyKey) -> Result<(u64, u64), ServiceError> {
-        let IdempotencyKey { key, fingerprint, quoted } = once;
+    fn hashes(&self, idempotency_key: &IdempotencyKey) -> Result<(u64, u64), ServiceError> {
+        let IdempotencyKey { key, fingerprint, quoted } = idempotency_key;
         let (request, _) = fingerprint.split_at(8);
         let request = request.try_into().map(u64::from_le_bytes).unwrap_or_default();
         let quoted = quoted.as_ref().map(|quoted| xxh3_64(quoted));
@@ -165,17 +169,17 @@ impl EventualNamespace {
     }
 
     /// Waits until that many nodes have flushed the write.
-    async fn acknowledged(
+    async fn wait_for_acks(
         &self,
-        wrote: &ShardWriteResult,
+        result: &ShardWriteResult,
         ack: usize,
         context: &Context,
     ) -> Result<(), ServiceError> {
-        if ack <= 1 || self.shard.wait_for_acks(wrote.dot, ack, context.deadline).await {
+        if ack <= 1 || self.shard.wait_for_acks(result.dot, ack, context.deadline).await {
             return Ok(());
         }
-        let kind = ErrorKind::Unacknowledged { dot: wrote.dot, nodes: ack };
-        Err(ServiceError::from(kind).again(wrote.replayed))
+        let kind = ErrorKind::Unacknowledged { dot: result.dot, nodes: ack };
+        Err(ServiceError::from(kind).again(result.replayed))
     }
 }
 
@@ -195,7 +199,7 @@ pub(super) fn read_failed(error: ReadError) -> ServiceError {
 pub(super) fn rejected(error: WriteError) -> ServiceError {
     let reason = error.to_string();
     let kind = match error {
-        WriteError::Refused(refusal) => of_refusal(&refusal),
+        WriteError::Refused(rejection) => rejection_kind(&rejection),
         WriteError::OnceMismatch => ErrorKind::IdempotencyMismatch,
         WriteError::TooLarge { max, .. } => ErrorKind::TooLarge { limit: max },
         WriteError::Reader => ErrorKind::Rejected { code: "read_replica", reason },
@@ -212,9 +216,9 @@ pub(super) fn rejected(error: WriteError) -> ServiceError {
     kind.into()
 }
 
-fn of_refusal(refusal: &OpRejection) -> ErrorKind {
-    let reason = refusal.to_string();
-    match refusal {
+fn rejection_kind(rejection: &OpRejection) -> ErrorKind {
+    let reason = rejection.to_string();
+    match rejection {
         OpRejection::Unsupported { .. } => ErrorKind::ModeUnsupported { reason },
         OpRejection::TooLarge { limit, .. } => ErrorKind::TooLarge { limit: *limit },
         OpRejection::TooMany { .. } | OpRejection::Malformed { .. } => {

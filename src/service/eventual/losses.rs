@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::cursor::{ScanCursor, query_of};
+use crate::cursor::{ScanCursor, query_hash};
 use crate::error::{ErrorKind, ExpiredCursor, ServiceError};
 use crate::limits::SCAN_PAGE_BYTES_MAX;
 use crate::request::Context;
@@ -63,8 +63,8 @@ impl EventualNamespace {
         context: &Context,
     ) -> Result<LossPage, ServiceError> {
         self.reach(None, context).await?;
-        let question = query_of(&[b"conflicts", prefix]);
-        let from = cursor.map(|text| ScanCursor::decode(text, self.scope(), question));
+        let query = query_hash(&[b"conflicts", prefix]);
+        let from = cursor.map(|text| ScanCursor::decode(text, self.scope(), query));
         let from = from
             .transpose()
             .map_err(|error| ErrorKind::InvalidCursor { reason: error.to_string() })?;
@@ -73,7 +73,7 @@ impl EventualNamespace {
         let ConflictPage { records, next } = page;
         let next = next.map(|edge| {
             let scope = self.scope();
-            ScanCursor { scope, query: question, edge, view: None }.encode()
+            ScanCursor { scope, query, edge, view: None }.encode()
         });
         Ok(LossPage { records, next })
     }
@@ -86,23 +86,23 @@ impl EventualNamespace {
     /// Returns the cursor of a client that has received all losses before a position in the log of
     /// this node.
     pub fn losses_bookmark(&self, prefix: &Bytes, at: u64) -> String {
-        let (scope, query) = (self.scope(), self.question_of_log(prefix));
+        let (scope, query) = (self.scope(), self.log_query_hash(prefix));
         let edge = Bytes::copy_from_slice(&at.to_be_bytes());
         ScanCursor { scope, query, edge, view: None }.encode()
     }
 
     /// Returns the position of such a cursor, if it belongs to this node.
     pub fn losses_place(&self, prefix: &Bytes, cursor: &str) -> Option<u64> {
-        let query = self.question_of_log(prefix);
+        let query = self.log_query_hash(prefix);
         let cursor = ScanCursor::decode(cursor, self.scope(), query).ok()?;
         cursor.edge.first_chunk::<8>().map(|at| u64::from_be_bytes(*at))
     }
 
     /// Returns the hash of the query for losses in the log of this node: each log has an order of
     /// its own.
-    fn question_of_log(&self, prefix: &Bytes) -> u64 {
+    fn log_query_hash(&self, prefix: &Bytes) -> u64 {
         let Member { node, home } = self.shard.member();
-        query_of(&[b"conflicts of a log", prefix, &node.to_be_bytes(), &home.to_be_bytes()])
+        query_hash(&[b"conflicts of a log", prefix, &node.to_be_bytes(), &home.to_be_bytes()])
     }
 
     /// Returns the losses that were recorded on this node since a position, and the position from

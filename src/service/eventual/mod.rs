@@ -63,13 +63,13 @@ impl Service {
     ) -> Result<Option<EventualNamespace>, ServiceError> {
         let coordinator = &self.coordinator;
         let known = coordinator.routing_table();
-        let mode = known.as_ref().and_then(|map| Some(map.catalog.namespace(name)?.mode));
-        let map = match (known, mode) {
+        let mode = known.as_ref().and_then(|routes| Some(routes.catalog.namespace(name)?.mode));
+        let routes = match (known, mode) {
             (_, Some(Mode::Linearizable)) => return Ok(None),
-            (Some(map), Some(Mode::Eventual)) => map,
+            (Some(routes), Some(Mode::Eventual)) => routes,
             _ => coordinator.routing_table_with(name, context).boxed().await?,
         };
-        let entry = map.catalog.namespace(name).ok_or_else(no_catalog)?;
+        let entry = routes.catalog.namespace(name).ok_or_else(no_catalog)?;
         let (Mode::Eventual, Some(data_type)) = (entry.mode, entry.data_type) else {
             return Ok(None);
         };
@@ -82,7 +82,7 @@ impl Service {
             id: entry.id,
             data_type,
             limits: entry.limits,
-            cluster: map.catalog.cluster.0,
+            cluster: routes.catalog.cluster.0,
             shard,
         }))
     }

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::cursor::{CursorScope, ScanCursor, edge_within, query_of};
+use crate::cursor::{CursorScope, ScanCursor, edge_within, query_hash};
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::{BATCH_PORTION, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX};
 use crate::request::Context;
 use crate::scan::KeyRange;
-use crate::scan::delete::{error_to_report, partly};
+use crate::scan::delete::{error_to_report, partial_failure};
 use crate::scan::range::after;
 use tetrarch_eventual::KeyPageRequest;
 use tetrarch_model::end_of_prefix;
@@ -76,7 +76,7 @@ struct RemainingRange {
 
 impl RemainingRange {
     /// Removes all keys up to this one, and the key itself.
-    fn pass(&mut self, key: &Bytes) {
+    fn advance_past(&mut self, key: &Bytes) {
         if self.reverse {
             self.to = Some(key.clone());
         } else {
@@ -85,7 +85,7 @@ impl RemainingRange {
     }
 
     /// Removes all keys with the prefix; returns `false` when nothing remains.
-    fn pass_prefix(&mut self, prefix: &Bytes) -> bool {
+    fn advance_past_prefix(&mut self, prefix: &Bytes) -> bool {
         if self.reverse {
             self.to = Some(prefix.clone());
             return true;
@@ -99,7 +99,7 @@ impl RemainingRange {
         }
     }
 
-    fn holds(&self, key: &Bytes) -> bool {
+    fn contains(&self, key: &Bytes) -> bool {
         *key >= self.from && self.to.as_ref().is_none_or(|to| key < to)
     }
 
@@ -123,9 +123,9 @@ impl EventualNamespace {
         context: &Context,
     ) -> Result<EventualScanPage, ServiceError> {
         self.reach(scan.need.as_ref(), context).await?;
-        let mut rest = self.rest(scan, cursor)?;
-        let (items, more, vector) = self.items(scan, &mut rest, limit).await?;
-        let next = more.then(|| self.cursor(scan, &rest).encode());
+        let mut remaining = self.remaining_range(scan, cursor)?;
+        let (items, more, vector) = self.items(scan, &mut remaining, limit).await?;
+        let next = more.then(|| self.cursor(scan, &remaining).encode());
         Ok(EventualScanPage { items, next, vector })
     }
 
@@ -140,16 +140,16 @@ impl EventualNamespace {
         context: &Context,
     ) -> Result<(u64, Arc<Vector>), ServiceError> {
         self.reach(scan.need.as_ref(), context).await?;
-        let mut rest = self.rest(scan, None)?;
+        let mut remaining = self.remaining_range(scan, None)?;
         let first = self.shard.vector();
         let mut count = 0;
         loop {
-            let (items, more, _) = self.items(scan, &mut rest, SCAN_LIMIT_MAX).await?;
+            let (items, more, _) = self.items(scan, &mut remaining, SCAN_LIMIT_MAX).await?;
             count += items.len() as u64;
             if !more {
                 return Ok((count, first));
             }
-            self.in_time(context)?;
+            self.check_deadline(context)?;
         }
     }
 
@@ -165,31 +165,31 @@ impl EventualNamespace {
     ) -> Result<(u64, Arc<Vector>), ServiceError> {
         self.reach(None, context).await?;
         let scan = EventualScanRequest { range, ..EventualScanRequest::default() };
-        let mut rest = self.rest(&scan, None)?;
+        let mut remaining = self.remaining_range(&scan, None)?;
         let mut deleted = 0;
         loop {
-            let portion = self.items(&scan, &mut rest, BATCH_PORTION).await;
-            let (items, more, _) = portion.map_err(|error| partly(deleted, error))?;
+            let portion = self.items(&scan, &mut remaining, BATCH_PORTION).await;
+            let (items, more, _) = portion.map_err(|error| partial_failure(deleted, error))?;
             let writes = items.into_iter().filter_map(|item| match item {
                 EventualScanItem::Key { key, .. } => Some(key),
                 EventualScanItem::Folded { .. } => None,
             });
             let writes =
                 writes.map(|key| self.write(key, EventualWrite::from(KeyChange::Delete), context));
-            let wrote = futures_util::future::join_all(writes).await;
-            deleted += wrote.iter().filter(|wrote| wrote.is_ok()).count() as u64;
-            let errors = wrote.into_iter().filter_map(Result::err).collect();
+            let results = futures_util::future::join_all(writes).await;
+            deleted += results.iter().filter(|results| results.is_ok()).count() as u64;
+            let errors = results.into_iter().filter_map(Result::err).collect();
             if let Some(error) = error_to_report(errors) {
-                return Err(partly(deleted, error));
+                return Err(partial_failure(deleted, error));
             }
             if !more {
                 return Ok((deleted, self.shard.vector()));
             }
-            self.in_time(context).map_err(|error| partly(deleted, error))?;
+            self.check_deadline(context).map_err(|error| partial_failure(deleted, error))?;
         }
     }
 
-    fn in_time(&self, context: &Context) -> Result<(), ServiceError> {
+    fn check_deadline(&self, context: &Context) -> Result<(), ServiceError> {
         if self.coordinator.env.clock.now() < context.deadline {
             return Ok(());
         }
@@ -197,47 +197,47 @@ impl EventualNamespace {
         Err(ErrorKind::Unavailable { reason }.into())
     }
 
-    /// Returns at most `limit` items, and whether there are more; `rest` is then the part that
+    /// Returns at most `limit` items, and whether there are more; `remaining` is then the part that
     /// remains.
     async fn items(
         &self,
         scan: &EventualScanRequest,
-        rest: &mut RemainingRange,
+        remaining: &mut RemainingRange,
         limit: usize,
     ) -> Result<(Vec<EventualScanItem>, bool, Arc<Vector>), ServiceError> {
         let mut items = Vec::new();
         let mut vector = None;
         loop {
-            let ask = KeyPageRequest {
-                from: rest.from.clone(),
-                to: rest.to.clone(),
-                reverse: rest.reverse,
+            let request = KeyPageRequest {
+                from: remaining.from.clone(),
+                to: remaining.to.clone(),
+                reverse: remaining.reverse,
                 limit: limit - items.len(),
                 bytes_max: SCAN_PAGE_BYTES_MAX,
             };
-            let page = self.shard.page(ask).await.map_err(read_failed)?;
+            let page = self.shard.page(request).await.map_err(read_failed)?;
             let vector = Arc::clone(vector.get_or_insert(page.vector));
-            for (key, shown) in page.keys {
-                if !rest.holds(&key) {
+            for (key, view) in page.keys {
+                if !remaining.contains(&key) {
                     continue;
                 }
-                match folded(scan, &key) {
+                match common_prefix(scan, &key) {
                     Some(prefix) => {
-                        let has_more = rest.pass_prefix(&prefix);
+                        let has_more = remaining.advance_past_prefix(&prefix);
                         items.push(EventualScanItem::Folded { prefix });
                         if !has_more {
                             return Ok((items, false, vector));
                         }
                     }
                     None => {
-                        rest.pass(&key);
-                        items.push(EventualScanItem::Key { key, shown });
+                        remaining.advance_past(&key);
+                        items.push(EventualScanItem::Key { key, shown: view });
                     }
                 }
             }
             let Some(next) = page.next else { return Ok((items, false, vector)) };
-            if rest.holds(&next) {
-                rest.pass(&next);
+            if remaining.contains(&next) {
+                remaining.advance_past(&next);
             }
             // A page that the byte limit has ended is returned as it is; a scan that groups keys
             // continues.
@@ -247,30 +247,30 @@ impl EventualNamespace {
         }
     }
 
-    fn rest(
+    fn remaining_range(
         &self,
         scan: &EventualScanRequest,
         cursor: Option<&str>,
     ) -> Result<RemainingRange, ServiceError> {
         let (from, to) = scan.range.bounds();
-        let mut rest =
+        let mut remaining =
             RemainingRange { from: from.clone(), to: to.cloned(), reverse: scan.reverse };
         if let Some(text) = cursor {
             let cursor = ScanCursor::decode(text, self.scope(), query(scan));
             let cursor =
                 cursor.map_err(|error| ErrorKind::InvalidCursor { reason: error.to_string() })?;
-            let edge = edge_within(cursor.edge, &rest.from, rest.to.as_ref());
+            let edge = edge_within(cursor.edge, &remaining.from, remaining.to.as_ref());
             if scan.reverse {
-                rest.to = Some(edge);
+                remaining.to = Some(edge);
             } else {
-                rest.from = edge;
+                remaining.from = edge;
             }
         }
-        Ok(rest)
+        Ok(remaining)
     }
 
-    fn cursor(&self, scan: &EventualScanRequest, rest: &RemainingRange) -> ScanCursor {
-        ScanCursor { scope: self.scope(), query: query(scan), edge: rest.edge(), view: None }
+    fn cursor(&self, scan: &EventualScanRequest, remaining: &RemainingRange) -> ScanCursor {
+        ScanCursor { scope: self.scope(), query: query(scan), edge: remaining.edge(), view: None }
     }
 
     /// Returns the cluster and the namespace of valid cursors.
@@ -280,7 +280,7 @@ impl EventualNamespace {
 }
 
 /// Returns the common prefix that stands for a key, if the key has the delimiter.
-fn folded(scan: &EventualScanRequest, key: &Bytes) -> Option<Bytes> {
+fn common_prefix(scan: &EventualScanRequest, key: &Bytes) -> Option<Bytes> {
     let delimiter = scan.delimiter.as_ref()?;
     let behind = key.get(scan.prefix_bytes..)?;
     let at = behind.windows(delimiter.len()).position(|window| window == delimiter)?;
@@ -294,5 +294,5 @@ fn query(scan: &EventualScanRequest) -> u64 {
     let bound: &[u8] = to.map_or(&[], |to| to);
     let shape = [u8::from(scan.reverse), u8::from(to.is_some())];
     let skip = (scan.prefix_bytes as u64).to_be_bytes();
-    query_of(&[b"eventual", from, bound, &shape, &skip, &delimiter])
+    query_hash(&[b"eventual", from, bound, &shape, &skip, &delimiter])
 }

@@ -13,11 +13,11 @@ use crate::limits::{HEALTH_ELECTION_MAX, HEALTH_LAG_ENTRIES};
 
 /// Whether a group serves its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Service {
+pub(super) enum Availability {
     /// It has a leader.
     Served,
     /// It has lost its leader a moment ago, and elects another one.
-    Elects,
+    Electing,
     /// Enough voters run, but none leads.
     NoLeader,
     /// Too few voters run.
@@ -28,17 +28,17 @@ pub(super) enum Service {
 #[derive(Debug)]
 pub(super) struct Assessed<'a> {
     pub(super) info: &'a GroupInfo,
-    pub(super) service: Service,
+    pub(super) availability: Availability,
     /// The voters that run.
     pub(super) running: usize,
     /// How long it has had no leader, if this is known.
-    unled_ms: Option<u64>,
+    leaderless_ms: Option<u64>,
 }
 
 impl Assessed<'_> {
     /// Returns whether it serves no requests, and will not do so by itself.
     pub(super) fn is_stopped(&self) -> bool {
-        matches!(self.service, Service::NoLeader | Service::NoMajority)
+        matches!(self.availability, Availability::NoLeader | Availability::NoMajority)
     }
 
     /// Returns the number of voters that must run.
@@ -65,27 +65,27 @@ impl<'a> Assessment<'a> {
             };
             let count = info.voters.iter().filter(is_running).count();
             let confirmation = confirmation(info, &ages);
-            let service = if count * 2 <= info.voters.len() {
-                Service::NoMajority
+            let availability = if count * 2 <= info.voters.len() {
+                Availability::NoMajority
             } else if is_led(info, &running) {
-                Service::Served
-            } else if is_unled(facts, info, confirmation) {
-                Service::NoLeader
+                Availability::Served
+            } else if is_leaderless(facts, info, confirmation) {
+                Availability::NoLeader
             } else {
-                Service::Elects
+                Availability::Electing
             };
-            let unled_ms = match (service, confirmation) {
-                (Service::NoMajority, _) => majority_lost_ms(facts, info, count),
+            let leaderless_ms = match (availability, confirmation) {
+                (Availability::NoMajority, _) => majority_lost_ms(facts, info, count),
                 (_, Confirmation::Old(age)) => Some(age),
                 (_, Confirmation::Recent | Confirmation::Never) => None,
             };
-            Assessed { info, service, running: count, unled_ms }
+            Assessed { info, availability, running: count, leaderless_ms }
         };
         Self { groups: facts.view.groups.iter().map(assess).collect() }
     }
 
-    fn with(&self, service: Service) -> Vec<&Assessed<'a>> {
-        self.groups.iter().filter(|group| group.service == service).collect()
+    fn with(&self, availability: Availability) -> Vec<&Assessed<'a>> {
+        self.groups.iter().filter(|group| group.availability == availability).collect()
     }
 
     /// Returns how many slots are not served.
@@ -156,7 +156,7 @@ fn confirmation(info: &GroupInfo, ages: &Ages) -> Confirmation {
 }
 
 /// Returns whether a group without a leader has had none for longer than an election takes.
-fn is_unled(facts: &Facts, info: &GroupInfo, confirmation: Confirmation) -> bool {
+fn is_leaderless(facts: &Facts, info: &GroupInfo, confirmation: Confirmation) -> bool {
     let max = ms(HEALTH_ELECTION_MAX);
     match confirmation {
         Confirmation::Recent => false,
@@ -181,8 +181,8 @@ fn slots<'a, 'b: 'a>(groups: impl Iterator<Item = &'a Assessed<'b>>) -> u64 {
 
 pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
-    found.extend(no_majority(facts, &groups.with(Service::NoMajority)));
-    found.extend(no_leader(facts, &groups.with(Service::NoLeader)));
+    found.extend(no_majority(facts, &groups.with(Availability::NoMajority)));
+    found.extend(no_leader(facts, &groups.with(Availability::NoLeader)));
     found.extend(lagging(facts));
     found.extend(copying(facts));
     found
@@ -247,7 +247,7 @@ fn title(groups: &[&Assessed<'_>], lacks: &str) -> String {
 
 /// Returns when the first of these groups lost its leader.
 fn since(facts: &Facts, groups: &[&Assessed<'_>]) -> Option<u64> {
-    groups.iter().filter_map(|group| group.unled_ms).max().map(|age| facts.at(age))
+    groups.iter().filter_map(|group| group.leaderless_ms).max().map(|age| facts.at(age))
 }
 
 fn effect(facts: &Facts, groups: &[&Assessed<'_>]) -> String {

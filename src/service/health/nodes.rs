@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tetrarch_model::NodeId;
 use tetrarch_placement::NodeState;
 
-use super::groups::{Assessment, Service};
+use super::groups::{Assessment, Availability};
 use super::text::{count, names, nodes, unserved_keys};
 use super::{Facts, Problem, Severity, Subject};
 use crate::cluster::NodeInfo;
@@ -52,7 +52,7 @@ fn unreachable(facts: &Facts, groups: &Assessment<'_>, node: &NodeInfo) -> Probl
     let is_critical = held.iter().any(|group| group.is_stopped());
     let (remedy, command) = remedy(facts, node, is_critical);
     let mut effect = unserved_keys(groups.unserved_slots(), facts.has_eventual());
-    let elects = held.iter().filter(|group| group.service == Service::Elects).count();
+    let elects = held.iter().filter(|group| group.availability == Availability::Electing).count();
     if elects > 0 {
         let them = count(elects, "group");
         effect =

@@ -111,8 +111,8 @@ impl Coordinator {
     pub(crate) fn health_report(&self) -> HealthReport {
         let now = self.env.clock.now();
         let age = |since: Moment| ms(now.since(since));
-        let Some(map) = self.routing_table() else { return HealthReport::default() };
-        let others = map.catalog.present_nodes().map(|(node, _)| node);
+        let Some(routes) = self.routing_table() else { return HealthReport::default() };
+        let others = routes.catalog.present_nodes().map(|(node, _)| node);
         let lost = others.filter(|node| *node != self.node && !self.transport.is_connected(*node));
         let hosted = self.groups.statuses().into_iter().map(|status| status.group);
         let unconfirmed = hosted.filter_map(|group| {
@@ -121,7 +121,7 @@ impl Coordinator {
             (!is_recent).then(|| (group, age.map(ms)))
         });
         let (requests, other_requests) =
-            self.request_counts.report(&map.catalog, HEALTH_NAMESPACES_MAX);
+            self.request_counts.report(&routes.catalog, HEALTH_NAMESPACES_MAX);
         let mut eventual = self.shards.health();
         eventual.sort_unstable_by_key(|one| std::cmp::Reverse((one.is_diverged, one.lag_ops)));
         eventual.truncate(HEALTH_EVENTUAL_MAX);

@@ -148,7 +148,7 @@ fn a_healthy_cluster_has_no_problems() {
 }
 
 #[test]
-fn one_dead_node_of_three_stops_nothing_but_leaves_no_spare_copy() {
+fn one_dead_node_of_three_is_a_warning() {
     let mut facts = healthy();
     kill(&mut facts, 3, 60_000);
     elect(&mut facts, 1);
@@ -164,7 +164,7 @@ fn one_dead_node_of_three_stops_nothing_but_leaves_no_spare_copy() {
 }
 
 #[test]
-fn with_enough_other_nodes_a_dead_one_can_be_removed() {
+fn dead_node_is_removable_with_enough_others() {
     let mut facts = healthy();
     facts.view.nodes.push(node(4));
     kill(&mut facts, 3, 60_000);
@@ -173,7 +173,7 @@ fn with_enough_other_nodes_a_dead_one_can_be_removed() {
 }
 
 #[test]
-fn a_node_that_restarted_relies_on_what_the_others_know() {
+fn outage_start_uses_the_reports_of_all_nodes() {
     let mut facts = healthy();
     kill(&mut facts, 3, 60_000);
     elect(&mut facts, 1);
@@ -186,7 +186,7 @@ fn a_node_that_restarted_relies_on_what_the_others_know() {
 }
 
 #[test]
-fn groups_that_elect_a_leader_are_no_problem_of_their_own_for_some_seconds() {
+fn short_election_is_no_problem() {
     let mut facts = healthy();
     kill(&mut facts, 2, 1_500);
     for id in [1, 3] {
@@ -209,7 +209,7 @@ fn groups_that_elect_a_leader_are_no_problem_of_their_own_for_some_seconds() {
 }
 
 #[test]
-fn without_a_majority_the_nodes_are_named_that_bring_it_back() {
+fn lost_majority_names_the_nodes_to_start() {
     let mut facts = healthy();
     kill(&mut facts, 2, 60_000);
     kill(&mut facts, 3, 30_000);
@@ -226,7 +226,7 @@ fn without_a_majority_the_nodes_are_named_that_bring_it_back() {
 }
 
 #[test]
-fn a_node_that_others_reach_is_cut_off_and_not_dead() {
+fn node_that_others_reach_is_only_disconnected() {
     let mut facts = healthy();
     facts.view.nodes[2].answered = None;
     facts.reports.remove(&NodeId(3));
@@ -237,7 +237,7 @@ fn a_node_that_others_reach_is_cut_off_and_not_dead() {
 }
 
 #[test]
-fn a_connected_node_that_does_not_answer_is_slow_and_one_that_starts_is_connecting() {
+fn slow_and_starting_nodes_are_told_apart() {
     let mut facts = healthy();
     facts.view.nodes[2].answered = None;
     facts.reports.remove(&NodeId(3));
@@ -250,7 +250,7 @@ fn a_connected_node_that_does_not_answer_is_slow_and_one_that_starts_is_connecti
 }
 
 #[test]
-fn a_node_without_a_cluster_says_what_it_waits_for() {
+fn starting_node_reports_its_progress() {
     let mut facts = healthy();
     facts.progress = Some("it waits until all founding members are up".to_owned());
     assert_eq!((only(&facts).code, only(&facts).severity), ("node_starting", Severity::Warning));
@@ -276,7 +276,7 @@ fn replicas_that_lag_or_move_are_reported() {
 }
 
 #[test]
-fn releases_upgrades_clocks_and_the_number_of_nodes_are_checked() {
+fn releases_clocks_and_node_count_are_checked() {
     let mut facts = healthy();
     facts.view.nodes[1].answered = Some((DAY, "0.1.0".to_owned()));
     let problem = only(&facts);
@@ -345,7 +345,7 @@ fn disks_logs_and_certificates_are_checked() {
 }
 
 #[test]
-fn a_backup_must_exist_and_be_new() {
+fn late_or_missing_backup_is_reported() {
     let with = |last_success_ms, failure: Option<&str>| {
         let mut facts = healthy();
         for report in facts.reports.values_mut() {
@@ -397,7 +397,7 @@ fn quotas_and_eventual_namespaces_are_checked() {
 }
 
 #[test]
-fn a_report_reads_back_as_written_also_if_a_later_release_appends_to_it() {
+fn report_decodes_with_appended_fields() {
     let mut facts = healthy();
     let mut sent = report(&mut facts, 1).clone();
     sent.lost_nodes.push((NodeId(2), Some(5)));

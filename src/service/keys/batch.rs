@@ -22,7 +22,8 @@ use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::limits::{
-    BATCH_DOUBT_MAX, BATCH_ENTRY_BYTES_MAX, BATCH_ENTRY_OPS_MAX, BATCH_ONCE_MAX, BATCH_PORTION,
+    BATCH_ENTRY_BYTES_MAX, BATCH_ENTRY_OPS_MAX, BATCH_IDEMPOTENT_PARALLEL_MAX, BATCH_PORTION,
+    BATCH_UNCERTAIN_KEY_MAX,
 };
 use tetrarch_model::{
     Action, Command, GroupId, KeyOp, KeyReply, NamespaceId, NamespaceSpec, Reply, Request, Slot,
@@ -44,13 +45,13 @@ use crate::{Service, check_key};
 pub struct Batch {
     service: Service,
     namespace: String,
-    doubtful: Doubtful,
+    uncertain_keys: UncertainKeys,
 }
 
 /// Hashes of the keys with a write that may still take effect, and the moment after which it
 /// cannot. Their number is bounded, since a portion ends only after each of its writes has an
 /// outcome, even if that is unknown.
-type Doubtful = Arc<Mutex<BTreeMap<u64, Moment>>>;
+type UncertainKeys = Arc<Mutex<BTreeMap<u64, Moment>>>;
 
 impl Service {
     /// Creates a batch in a namespace.
@@ -58,7 +59,7 @@ impl Service {
         Batch {
             service: self.clone(),
             namespace: namespace.to_owned(),
-            doubtful: Doubtful::default(),
+            uncertain_keys: UncertainKeys::default(),
         }
     }
 }
@@ -82,6 +83,14 @@ impl IndexedOp {
 /// The position of an operation in the portion, with its result.
 type IndexedResult = (usize, BatchResult);
 
+/// The replies to the writes of one log entry.
+struct EntryResult {
+    group: GroupId,
+    index: u64,
+    replayed: bool,
+    replies: Vec<KeyReply>,
+}
+
 impl Batch {
     /// Executes a portion of at most [`BATCH_PORTION`] operations; returns the results in their
     /// order. Dropping the future does not cancel operations that were started.
@@ -91,23 +100,23 @@ impl Batch {
             let reason = format!("a portion has at most {BATCH_PORTION} operations");
             return vec![Err(ErrorKind::Invalid { reason }.into()); count];
         }
-        let map = match self
+        let routes = match self
             .service
             .coordinator
             .linearizable_routing_table(&self.namespace, &context)
             .await
         {
-            Ok(map) => map,
+            Ok(routes) => routes,
             Err(error) => return vec![Err(error); count],
         };
-        let entry = match map.namespace(&self.namespace) {
+        let entry = match routes.namespace(&self.namespace) {
             Ok(entry) => entry,
             Err(error) => return vec![Err(error); count],
         };
         let mut results: Vec<Option<BatchResult>> = vec![None; count];
         let mut groups: BTreeMap<GroupId, Vec<IndexedOp>> = BTreeMap::new();
         for (at, op) in ops.into_iter().enumerate() {
-            match group_of(&map, entry, &op.step.key) {
+            match group_of(&routes, entry, &op.step.key) {
                 Ok(group) => groups.entry(group).or_default().push(IndexedOp::new(at, op)),
                 Err(error) => {
                     if let Some(result) = results.get_mut(at) {
@@ -118,8 +127,8 @@ impl Batch {
         }
         let groups = groups.into_values().map(|ops| self.run_group(ops, &context));
         for (at, result) in join_all(groups).await.into_iter().flatten() {
-            if let Some(place) = results.get_mut(at) {
-                *place = Some(result);
+            if let Some(slot) = results.get_mut(at) {
+                *slot = Some(result);
             }
         }
         let lost =
@@ -134,33 +143,33 @@ impl Batch {
 
     /// Runs the operations of one group, one stage after the other.
     async fn run_group(&self, ops: Vec<IndexedOp>, context: &Context) -> Vec<IndexedResult> {
-        let mut settled = Vec::with_capacity(ops.len());
+        let mut results = Vec::with_capacity(ops.len());
         for mut stage in stages(ops) {
-            let held = self.take_doubtful(&mut stage);
-            settled.extend(held.into_iter().map(|op| (op.at, Err(after_doubt()))));
+            let held = self.take_blocked(&mut stage);
+            results.extend(held.into_iter().map(|op| (op.at, Err(blocked_by_unknown_outcome()))));
             let keys: Vec<(usize, u64)> = stage.iter().map(|op| (op.at, op.key_hash)).collect();
             let done = self.run_stage(stage, context).await;
             for (at, result) in &done {
                 let unknown = result.as_ref().is_err_and(|e| e.outcome() == Outcome::Unknown);
                 if unknown && let Some((_, key)) = keys.iter().find(|(known, _)| known == at) {
-                    let until = self.service.coordinator.env.clock.now() + BATCH_DOUBT_MAX;
-                    self.doubtful.lock().insert(*key, until);
+                    let until = self.service.coordinator.env.clock.now() + BATCH_UNCERTAIN_KEY_MAX;
+                    self.uncertain_keys.lock().insert(*key, until);
                 }
             }
-            settled.extend(done);
+            results.extend(done);
         }
-        settled
+        results
     }
 
     /// Removes and returns the operations on keys with a write that may still take effect.
-    fn take_doubtful(&self, stage: &mut Vec<IndexedOp>) -> Vec<IndexedOp> {
-        let mut doubtful = self.doubtful.lock();
-        if doubtful.is_empty() {
+    fn take_blocked(&self, stage: &mut Vec<IndexedOp>) -> Vec<IndexedOp> {
+        let mut uncertain_keys = self.uncertain_keys.lock();
+        if uncertain_keys.is_empty() {
             return Vec::new();
         }
         let now = self.service.coordinator.env.clock.now();
-        doubtful.retain(|_, until| *until > now);
-        stage.extract_if(.., |op| doubtful.contains_key(&op.key_hash)).collect()
+        uncertain_keys.retain(|_, until| *until > now);
+        stage.extract_if(.., |op| uncertain_keys.contains_key(&op.key_hash)).collect()
     }
 
     async fn run_stage(&self, stage: Vec<IndexedOp>, context: &Context) -> Vec<IndexedResult> {
@@ -180,9 +189,9 @@ impl Batch {
                 None => self.write_all(writes, context).await,
             }
         };
-        let (mut settled, read) = tokio::join!(writes, join_all(gets));
-        settled.extend(read);
-        settled
+        let (mut results, read) = tokio::join!(writes, join_all(gets));
+        results.extend(read);
+        results
     }
 
     async fn get(&self, at: usize, key: Bytes, context: &Context) -> IndexedResult {
@@ -202,115 +211,120 @@ impl Batch {
     async fn write_each(&self, writes: Vec<IndexedWrite>, context: &Context) -> Vec<IndexedResult> {
         let each = writes.into_iter().map(|write| async move {
             let mut context = context.clone();
-            context.once =
-                context.once.map(|once| once.part("op", write.number).of_content(&content(&write)));
-            let wrote =
+            context.once = context.once.map(|idempotency_key| {
+                idempotency_key.part("op", write.number).of_content(&content(&write))
+            });
+            let written =
                 self.service.write(&self.namespace, write.key, write.request, context).await;
-            let result = wrote.map(|wrote| BatchOpResult {
-                reply: wrote.reply,
-                group: wrote.group,
-                index: wrote.index,
-                replayed: wrote.replayed,
+            let result = written.map(|written| BatchOpResult {
+                reply: written.reply,
+                group: written.group,
+                index: written.index,
+                replayed: written.replayed,
             });
             (write.at, result)
         });
-        stream::iter(each).buffer_unordered(BATCH_ONCE_MAX).collect().await
+        stream::iter(each).buffer_unordered(BATCH_IDEMPOTENT_PARALLEL_MAX).collect().await
     }
 
     /// Writes all operations in one entry, except those that this node rejects, for a request
     /// without an idempotency key.
     async fn write_all(&self, writes: Vec<IndexedWrite>, context: &Context) -> Vec<IndexedResult> {
         let coordinator = &self.service.coordinator;
-        let map = match coordinator.linearizable_routing_table(&self.namespace, context).await {
-            Ok(map) => map,
+        let routes = match coordinator.linearizable_routing_table(&self.namespace, context).await {
+            Ok(routes) => routes,
             Err(error) => {
                 return writes.into_iter().map(|write| (write.at, Err(error.clone()))).collect();
             }
         };
-        let mut settled = Vec::with_capacity(writes.len());
+        let mut results = Vec::with_capacity(writes.len());
         let mut admitted = Vec::with_capacity(writes.len());
         let mut ops = Vec::with_capacity(writes.len());
         for write in writes {
-            match self.admit(&map, &write, context).await {
+            match self.check_write(&routes, &write, context).await {
                 Ok(op) => {
                     ops.push(op);
                     admitted.push(write);
                 }
-                Err(error) => settled.push((write.at, Err(error))),
+                Err(error) => results.push((write.at, Err(error))),
             }
         }
         if admitted.is_empty() {
-            return settled;
+            return results;
         }
-        match self.propose(&admitted, (map, ops), context).await {
-            Ok((group, index, replayed, replies)) => {
+        match self.propose(&admitted, routes, ops, context).await {
+            Ok(EntryResult { group, index, replayed, replies }) => {
                 for (write, reply) in admitted.iter().zip(replies) {
-                    let result = settle(&self.namespace, group, index, replayed, reply);
+                    let result = op_result(&self.namespace, group, index, replayed, reply);
                     let result = result.map_err(|error| coordinator.add_quota_usage(error));
-                    settled.push((write.at, result));
+                    results.push((write.at, result));
                 }
             }
             Err(error) => {
-                settled.extend(admitted.iter().map(|write| (write.at, Err(error.clone()))));
+                results.extend(admitted.iter().map(|write| (write.at, Err(error.clone()))));
             }
         }
-        settled
+        results
     }
 
     /// Returns a write as its group takes it, or why this node rejects it.
-    async fn admit(
+    async fn check_write(
         &self,
-        map: &RoutingTable,
+        routes: &RoutingTable,
         write: &IndexedWrite,
         context: &Context,
     ) -> Result<KeyOp, ServiceError> {
         let IndexedWrite { key, request, .. } = write;
-        self.service.check_remote_lease(map, &self.namespace, key, &request.op, context).await?;
-        Ok(self.service.coordinator.key_op(map, &self.namespace, key, request)?.1)
+        self.service.check_remote_lease(routes, &self.namespace, key, &request.op, context).await?;
+        Ok(self.service.coordinator.key_op(routes, &self.namespace, key, request)?.1)
     }
 
-    /// Proposes writes, of which `ops` are the operations by the catalog of `map`.
+    /// Proposes writes, of which `ops` are the operations by the catalog of `routes`.
     async fn propose(
         &self,
         writes: &[IndexedWrite],
-        (map, ops): (Arc<RoutingTable>, Vec<KeyOp>),
+        routes: Arc<RoutingTable>,
+        ops: Vec<KeyOp>,
         context: &Context,
-    ) -> Result<(GroupId, u64, bool, Vec<KeyReply>), ServiceError> {
+    ) -> Result<EntryResult, ServiceError> {
         let coordinator = &self.service.coordinator;
-        let planner = |map: &RoutingTable| {
+        let router = |routes: &RoutingTable| {
             let mut ops = Vec::with_capacity(writes.len());
             for write in writes {
-                ops.push(coordinator.key_op(map, &self.namespace, &write.key, &write.request)?.1);
+                ops.push(
+                    coordinator.key_op(routes, &self.namespace, &write.key, &write.request)?.1,
+                );
             }
-            self.route(map, ops)
+            self.route(routes, ops)
         };
-        let first = self.route(&map, ops).ok().map(|routed| (map, routed));
-        let answer = execute_routed(coordinator, context, &planner, first).await?.answer()?;
-        let ProposalResult { group, index, replayed, .. } = answer;
-        match answer.reply {
+        let first = self.route(&routes, ops).ok().map(|routed| (routes, routed));
+        let result =
+            execute_routed(coordinator, context, &router, first).await?.proposal_result()?;
+        let ProposalResult { group, index, replayed, .. } = result;
+        match result.reply {
             Reply::Many(replies) if replies.len() == writes.len() => {
-                Ok((group, index, replayed, replies))
+                Ok(EntryResult { group, index, replayed, replies })
             }
-            _ => Err(answer.unexpected()),
+            _ => Err(result.unexpected()),
         }
     }
 
-    fn route(&self, map: &RoutingTable, ops: Vec<KeyOp>) -> Result<RoutedRequest, ServiceError> {
+    fn route(&self, routes: &RoutingTable, ops: Vec<KeyOp>) -> Result<RoutedRequest, ServiceError> {
         let coordinator = &self.service.coordinator;
-        let entry = map.writable(&self.namespace)?;
+        let entry = routes.writable(&self.namespace)?;
         let slot = ops.first().map(|op| op.slot).ok_or_else(crate::no_catalog)?;
-        let action = Action::Many(coordinator.space_of(entry), ops);
-        coordinator.proposal(map, Target::Slot(slot), entry.id, action, None)
+        let action = Action::Many(coordinator.namespace_spec(entry), ops);
+        coordinator.proposal(routes, Target::Slot(slot), entry.id, action, None)
     }
 }
 
 fn group_of(
-    map: &RoutingTable,
+    routes: &RoutingTable,
     entry: &NamespaceEntry,
     key: &Bytes,
 ) -> Result<GroupId, ServiceError> {
     check_key(key, entry.limits)?;
-    map.group(slot_of(entry.id, entry.layout, key)).ok_or_else(crate::no_catalog)
+    routes.group(slot_of(entry.id, entry.layout, key)).ok_or_else(crate::no_catalog)
 }
 
 /// A write with its position in the portion and its number in the request.
@@ -323,7 +337,7 @@ struct IndexedWrite {
     earlier: Option<WriteOp>,
 }
 
-fn settle(
+fn op_result(
     namespace: &str,
     group: GroupId,
     index: u64,
@@ -335,7 +349,7 @@ fn settle(
     Ok(BatchOpResult { reply, group, index, replayed })
 }
 
-fn after_doubt() -> ServiceError {
+fn blocked_by_unknown_outcome() -> ServiceError {
     let reason = "not started: an earlier operation on the key has an unknown outcome".to_owned();
     ErrorKind::Unavailable { reason }.into()
 }
@@ -349,14 +363,14 @@ fn content(write: &IndexedWrite) -> Bytes {
         op: write.earlier.as_ref().unwrap_or(&write.request.op).clone(),
         give: write.request.give,
     };
-    let space = NamespaceSpec {
+    let spec = NamespaceSpec {
         id: NamespaceId(0),
         ordered: false,
         recorded: false,
         quota: None,
         value_bytes_max: 0,
     };
-    let request = Request { epoch: 0, at_ms: 0, once: None, action: Action::Key(space, op) };
+    let request = Request { epoch: 0, at_ms: 0, once: None, action: Action::Key(spec, op) };
     Command::Request(request).encode()
 }
 

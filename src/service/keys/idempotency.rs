@@ -15,7 +15,7 @@ use tetrarch_model::{Action, Command, NamespaceId, Request, ScopedIdempotencyKey
 use crate::error::{ErrorKind, ServiceError};
 use crate::request::IdempotencyKey;
 use crate::routing::forward::{GroupRequest, GroupResponse, RowRead, StalenessBound};
-use crate::routing::retry::{Earlier, RoutedRequest, execute_with_retry};
+use crate::routing::retry::{QuotedKeyRequest, RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
 use crate::{Context, Coordinator};
 
@@ -73,7 +73,7 @@ impl IdempotencyKey {
 impl Coordinator {
     /// Returns the key of the request, or a generated one: for commands whose result must be found
     /// again after a lost response.
-    pub(crate) fn once(&self, context: &Context) -> IdempotencyKey {
+    pub(crate) fn idempotency_key(&self, context: &Context) -> IdempotencyKey {
         context.once.clone().unwrap_or_else(|| {
             let mut key = vec![DERIVED];
             key.extend_from_slice(&self.env.rng.next().to_be_bytes());
@@ -86,55 +86,56 @@ impl Coordinator {
     /// be repeated.
     pub(crate) fn proposal(
         &self,
-        map: &RoutingTable,
+        routes: &RoutingTable,
         target: Target,
         scope: NamespaceId,
         action: Action,
-        once: Option<&IdempotencyKey>,
+        idempotency_key: Option<&IdempotencyKey>,
     ) -> Result<RoutedRequest, ServiceError> {
-        if let Some(once) = once {
-            once.check()?;
+        if let Some(idempotency_key) = idempotency_key {
+            idempotency_key.check()?;
         }
-        let named = |key: &Bytes, once: &IdempotencyKey| ScopedIdempotencyKey {
+        let named = |key: &Bytes, idempotency_key: &IdempotencyKey| ScopedIdempotencyKey {
             space: scope,
             key: key.clone(),
-            fingerprint: once.fingerprint,
+            fingerprint: idempotency_key.fingerprint,
         };
         let mut command = Command::Request(Request {
-            epoch: map.catalog.epoch,
+            epoch: routes.catalog.epoch,
             at_ms: self.env.clock.wall_ms(),
-            once: once.map(|once| named(&once.key, once)),
+            once: idempotency_key
+                .map(|idempotency_key| named(&idempotency_key.key, idempotency_key)),
             action,
         });
-        let work = GroupRequest::Propose(command.encode());
-        let earlier = once.and_then(|once| {
-            let quoted = once.quoted.as_ref()?;
+        let request = GroupRequest::Propose(command.encode());
+        let earlier = idempotency_key.and_then(|idempotency_key| {
+            let quoted = idempotency_key.quoted.as_ref()?;
             if let Command::Request(request) = &mut command {
-                request.once = Some(named(quoted, once));
+                request.once = Some(named(quoted, idempotency_key));
             }
-            let work = GroupRequest::Propose(command.encode());
-            Some(Box::new(Earlier { row: once_key(scope, quoted), work }))
+            let request = GroupRequest::Propose(command.encode());
+            Some(Box::new(QuotedKeyRequest { row: once_key(scope, quoted), request }))
         });
-        Ok(RoutedRequest { target, work, repeatable: once.is_some(), earlier })
+        Ok(RoutedRequest { target, request, repeatable: idempotency_key.is_some(), earlier })
     }
 
     /// Returns whether an earlier release has executed a request, and remembers it under its key in
     /// quotes.
-    pub(crate) async fn was_done(
+    pub(crate) async fn has_stored_result(
         &self,
         target: Target,
-        earlier: &Earlier,
+        earlier: &QuotedKeyRequest,
         context: &Context,
     ) -> Result<bool, ServiceError> {
         let slot = if let Target::Slot(slot) = target { slot } else { Slot::of_hash(0) };
-        let (key, freshness) = (&earlier.row, StalenessBound::Linearizable);
-        let planner = |_: &RoutingTable| {
-            let find = RowRead { slot, key: key.clone(), freshness, min_index: 0 };
-            Ok(RoutedRequest::read(target, GroupRequest::Read(find)))
+        let (key, staleness) = (&earlier.row, StalenessBound::Linearizable);
+        let router = |_: &RoutingTable| {
+            let row_read = RowRead { slot, key: key.clone(), staleness, min_index: 0 };
+            Ok(RoutedRequest::read(target, GroupRequest::Read(row_read)))
         };
         // Boxed, because the future is recursive.
-        let reached = Box::pin(execute_with_retry(self, context, &planner)).await?;
-        Ok(matches!(reached.done, GroupResponse::Read { row: Some(_), .. }))
+        let result = Box::pin(execute_with_retry(self, context, &router)).await?;
+        Ok(matches!(result.response, GroupResponse::Read { row: Some(_), .. }))
     }
 }
 
@@ -143,19 +144,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_differ_by_purpose_and_number_and_are_no_clients_keys() {
-        let once = IdempotencyKey::new(Bytes::from_static(b"abc"), [1; 16]);
-        let parts = [once.part("op", 1), once.part("op", 2), once.part("lease", 1)];
+    fn derived_keys_differ_by_purpose_and_number() {
+        let idempotency_key = IdempotencyKey::new(Bytes::from_static(b"abc"), [1; 16]);
+        let parts = [
+            idempotency_key.part("op", 1),
+            idempotency_key.part("op", 2),
+            idempotency_key.part("lease", 1),
+        ];
         for (n, part) in parts.iter().enumerate() {
             assert_eq!(part.key.first(), Some(&DERIVED));
             assert_eq!(parts.iter().filter(|other| other.key == part.key).count(), 1, "part {n}");
         }
-        assert_eq!(once.part("op", 1), parts[0].clone(), "equal at every node");
-        assert_ne!(once.clone().of_content(b"x"), once.clone().of_content(b"y"));
+        assert_eq!(idempotency_key.part("op", 1), parts[0].clone(), "equal at every node");
+        assert_ne!(
+            idempotency_key.clone().of_content(b"x"),
+            idempotency_key.clone().of_content(b"y")
+        );
     }
 
     #[test]
-    fn a_once_key_is_neither_empty_nor_too_long() {
+    fn idempotency_key_length_is_checked() {
         let check = |len| IdempotencyKey::new(vec![b'k'; len].into(), [0; 16]).check();
         assert_eq!([0, 1, 255, 256].map(|len| check(len).is_ok()), [false, true, true, false]);
     }

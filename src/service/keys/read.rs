@@ -15,7 +15,7 @@ use crate::error::ServiceError;
 use crate::request::{Context, ReadMode};
 use crate::response::ReadResult;
 use crate::routing::forward::{GroupRequest, GroupResponse, RowRead, StalenessBound};
-use crate::routing::read_index::read_here;
+use crate::routing::read_index::read_as_follower;
 use crate::routing::retry::{GroupResult, RoutedRequest, execute_routed};
 use crate::routing::route::{RoutingTable, Target};
 use crate::{Service, check_key, internal};
@@ -33,24 +33,24 @@ impl Service {
         read: ReadMode,
         context: Context,
     ) -> Result<ReadResult, ServiceError> {
-        let find_in = |map: &RoutingTable| {
-            let entry = map.namespace(namespace)?;
+        let row_read_for = |routes: &RoutingTable| {
+            let entry = routes.namespace(namespace)?;
             check_key(&key, entry.limits)?;
             let slot = slot_of(entry.id, entry.layout, &key);
-            let group = map.group(slot);
+            let group = routes.group(slot);
             Ok(RowRead {
                 slot,
                 key: data_key(entry.id, &key),
-                freshness: freshness(read),
+                staleness: staleness_bound(read),
                 min_index: group
                     .filter(|_| !planted::active(Bug::SessionIgnored))
                     .map_or(0, |group| context.session.of(group)),
             })
         };
-        let reached = self.find(&find_in, &context).await?;
-        let GroupResult { group, node: by, done, .. } = reached;
+        let result = self.read_row(&row_read_for, &context).await?;
+        let GroupResult { group, node: by, response, .. } = result;
         let leader = self.coordinator.groups.leader(group);
-        let GroupResponse::Read { index, row, age } = done else {
+        let GroupResponse::Read { index, row, age } = response else {
             return Err(internal(group, "a read got a response of another kind"));
         };
         let row = row
@@ -61,34 +61,35 @@ impl Service {
     }
 
     /// Reads a row, from the local replica if its state meets the requested consistency.
-    pub(crate) async fn find(
+    pub(crate) async fn read_row(
         &self,
-        find_in: &(dyn Fn(&RoutingTable) -> Result<RowRead, ServiceError> + Send + Sync),
+        row_read_for: &(dyn Fn(&RoutingTable) -> Result<RowRead, ServiceError> + Send + Sync),
         context: &Context,
     ) -> Result<GroupResult, ServiceError> {
         let coordinator = &self.coordinator;
-        let map = coordinator.wait_for_catalog(context).await?;
+        let routes = coordinator.wait_for_catalog(context).await?;
         // A newer catalog may contain a namespace that this one does not: the retry loop handles
         // that.
-        let find = find_in(&map).ok();
-        if let Some(find) = &find
-            && find.freshness == StalenessBound::Linearizable
+        let row_read = row_read_for(&routes).ok();
+        if let Some(row_read) = &row_read
+            && row_read.staleness == StalenessBound::Linearizable
             && coordinator.reads_by_followers()
-            && let Some(group) = map.group(find.slot)
-            && let Some(done) =
-                read_here(coordinator, group, map.catalog.epoch, find, context).await
+            && let Some(group) = routes.group(row_read.slot)
+            && let Some(response) =
+                read_as_follower(coordinator, group, routes.catalog.epoch, row_read, context).await
         {
-            return Ok(GroupResult { group, node: coordinator.node, done, reply: None });
+            return Ok(GroupResult { group, node: coordinator.node, response, reply: None });
         }
-        let routed =
-            |find: RowRead| RoutedRequest::read(Target::Slot(find.slot), GroupRequest::Read(find));
-        let planner = |map: &RoutingTable| find_in(map).map(routed);
-        let first = find.map(|find| (map, routed(find)));
-        execute_routed(coordinator, context, &planner, first).await
+        let routed = |row_read: RowRead| {
+            RoutedRequest::read(Target::Slot(row_read.slot), GroupRequest::Read(row_read))
+        };
+        let router = |routes: &RoutingTable| row_read_for(routes).map(routed);
+        let first = row_read.map(|row_read| (routes, routed(row_read)));
+        execute_routed(coordinator, context, &router, first).await
     }
 }
 
-fn freshness(read: ReadMode) -> StalenessBound {
+fn staleness_bound(read: ReadMode) -> StalenessBound {
     match read {
         ReadMode::Linearizable => StalenessBound::Linearizable,
         ReadMode::Stale | ReadMode::Session => StalenessBound::Stale,

@@ -8,8 +8,12 @@ use crate::error::ErrorKind;
 use crate::request::EntityTag;
 
 /// Returns the error for a rejection. `namespace` is the name for errors that concern a namespace.
-pub(crate) fn denied(namespace: &str, group: GroupId, denial: WriteRejection) -> ErrorKind {
-    match denial {
+pub(crate) fn rejection_kind(
+    namespace: &str,
+    group: GroupId,
+    rejection: WriteRejection,
+) -> ErrorKind {
+    match rejection {
         WriteRejection::Quota { used, limit } => {
             ErrorKind::Quota { name: namespace.to_owned(), used, limit }
         }
@@ -17,8 +21,8 @@ pub(crate) fn denied(namespace: &str, group: GroupId, denial: WriteRejection) ->
         WriteRejection::Patch { fault, reason } => {
             ErrorKind::Patch { conflict: fault == PatchError::Conflict, reason }
         }
-        denial @ WriteRejection::NotANumber { .. } => {
-            ErrorKind::Patch { conflict: true, reason: denial.to_string() }
+        rejection @ WriteRejection::NotANumber { .. } => {
+            ErrorKind::Patch { conflict: true, reason: rejection.to_string() }
         }
         WriteRejection::NoLease(id) => ErrorKind::NoLease { id },
         WriteRejection::Unmet { row_at, revision } => {
@@ -28,9 +32,9 @@ pub(crate) fn denied(namespace: &str, group: GroupId, denial: WriteRejection) ->
         WriteRejection::Invalid { reason } => ErrorKind::Invalid { reason },
         // The service checks this before it proposes, so only a limit that was lowered meanwhile
         // leads here.
-        denial @ (WriteRejection::TooLong { .. } | WriteRejection::DuplicateKey) => {
-            ErrorKind::Invalid { reason: denial.to_string() }
+        rejection @ (WriteRejection::TooLong { .. } | WriteRejection::DuplicateKey) => {
+            ErrorKind::Invalid { reason: rejection.to_string() }
         }
-        denial => ErrorKind::Rejected { code: denial.code(), reason: denial.to_string() },
+        rejection => ErrorKind::Rejected { code: rejection.code(), reason: rejection.to_string() },
     }
 }

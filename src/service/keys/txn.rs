@@ -12,7 +12,7 @@ use crate::limits::{TXN_BYTES_MAX, TXN_OPS_MAX};
 use tetrarch_model::{Action, Compare, GroupId, Reply, RowTest, Slot, Txn, TxnOp};
 use tetrarch_placement::{NamespaceEntry, slot_of};
 
-use super::rejection::denied;
+use super::rejection::rejection_kind;
 use super::write::{ProposalResult, op_bytes};
 use crate::error::{ErrorKind, ServiceError};
 use crate::request::{Comparison, Context, KeyStep, KeyTest, Step, TxnRequest};
@@ -36,30 +36,32 @@ impl Service {
         context: Context,
     ) -> Result<TxnResult, ServiceError> {
         check_bounds(&request)?;
-        let map = self.coordinator.linearizable_routing_table(namespace, &context).await?;
+        let routes = self.coordinator.linearizable_routing_table(namespace, &context).await?;
         for KeyStep { key, step } in request.then.iter().chain(&request.or_else) {
             if let Step::Write(write) = step {
-                self.check_remote_lease(&map, namespace, key, &write.op, &context).await?;
+                self.check_remote_lease(&routes, namespace, key, &write.op, &context).await?;
             }
         }
-        let planner = |map: &RoutingTable| {
-            let entry = map.writable(namespace)?;
-            let (group, slot) = one_group(map, entry, &request)?;
-            let txn = self.coordinator.txn_of(map, namespace, group, &request)?;
-            let action = Action::Txn(self.coordinator.space_of(entry), txn);
+        let router = |routes: &RoutingTable| {
+            let entry = routes.writable(namespace)?;
+            let (group, slot) = single_group(routes, entry, &request)?;
+            let txn = self.coordinator.txn_of(routes, namespace, group, &request)?;
+            let action = Action::Txn(self.coordinator.namespace_spec(entry), txn);
             self.coordinator.proposal(
-                map,
+                routes,
                 Target::Slot(slot),
                 entry.id,
                 action,
                 context.once.as_ref(),
             )
         };
-        let answer = execute_with_retry(&self.coordinator, &context, &planner).await?.answer()?;
-        let ProposalResult { group, by, index, replayed, .. } = answer;
-        let Reply::Txn(mut reply) = answer.reply else { return Err(answer.unexpected()) };
-        if let Some((op, denial)) = reply.failed.take() {
-            let error = ServiceError::from(denied(namespace, group, denial)).about(group, Some(by));
+        let result =
+            execute_with_retry(&self.coordinator, &context, &router).await?.proposal_result()?;
+        let ProposalResult { group, by, index, replayed, .. } = result;
+        let Reply::Txn(mut reply) = result.reply else { return Err(result.unexpected()) };
+        if let Some((op, rejection)) = reply.failed.take() {
+            let error = ServiceError::from(rejection_kind(namespace, group, rejection))
+                .about(group, Some(by));
             let error = self.coordinator.add_quota_usage(error).again(replayed);
             return Err(ServiceError { op: Some(op), ..error });
         }
@@ -70,16 +72,16 @@ impl Service {
 impl Coordinator {
     fn txn_of(
         &self,
-        map: &RoutingTable,
+        routes: &RoutingTable,
         namespace: &str,
         group: GroupId,
         request: &TxnRequest,
     ) -> Result<Txn, ServiceError> {
-        let entry = map.namespace(namespace)?;
+        let entry = routes.namespace(namespace)?;
         let slot = |key: &Bytes| slot_of(entry.id, entry.layout, key);
         let ops = |steps: &[KeyStep]| -> Result<Vec<TxnOp>, ServiceError> {
             let op = |(at, KeyStep { key, step }): (usize, &KeyStep)| match step {
-                Step::Write(write) => match self.key_op(map, namespace, key, write) {
+                Step::Write(write) => match self.key_op(routes, namespace, key, write) {
                     Ok((_, op)) => Ok(TxnOp::Write(op)),
                     Err(error) => Err(ServiceError { op: Some(at), ..error }),
                 },
@@ -87,10 +89,10 @@ impl Coordinator {
             };
             steps.iter().enumerate().map(op).collect()
         };
-        let compare = |Comparison { key, check }: &Comparison| Compare {
+        let compare = |Comparison { key, check: test }: &Comparison| Compare {
             slot: slot(key),
             key: key.clone(),
-            test: test_of(check, group),
+            test: test_of(test, group),
         };
         Ok(Txn {
             compare: request.compare.iter().map(compare).collect(),
@@ -100,8 +102,8 @@ impl Coordinator {
     }
 }
 
-fn test_of(check: &KeyTest, group: GroupId) -> RowTest {
-    match check {
+fn test_of(test: &KeyTest, group: GroupId) -> RowTest {
+    match test {
         KeyTest::Exists(exists) => RowTest::Exists(*exists),
         KeyTest::Tag(tag) => RowTest::Tag(tag.of_group(group)),
         KeyTest::Value(cmp, value) => RowTest::Value(*cmp, value.clone()),
@@ -117,24 +119,24 @@ fn keys(request: &TxnRequest) -> impl Iterator<Item = &Bytes> {
 }
 
 /// Returns the group of all keys, and a slot of it.
-fn one_group(
-    map: &RoutingTable,
+fn single_group(
+    routes: &RoutingTable,
     entry: &NamespaceEntry,
     request: &TxnRequest,
 ) -> Result<(GroupId, Slot), ServiceError> {
     let mut groups = BTreeSet::new();
-    let mut place = None;
+    let mut target = None;
     for key in keys(request) {
         check_key(key, entry.limits)?;
         let slot = slot_of(entry.id, entry.layout, key);
-        let group = map.group(slot).ok_or_else(crate::no_catalog)?;
+        let group = routes.group(slot).ok_or_else(crate::no_catalog)?;
         groups.insert(group);
-        place = Some((group, slot));
+        target = Some((group, slot));
     }
     if groups.len() > 1 {
         return Err(ErrorKind::CrossGroup { groups: groups.into_iter().collect() }.into());
     }
-    place.ok_or_else(|| ErrorKind::Invalid { reason: "the transaction has no key".into() }.into())
+    target.ok_or_else(|| ErrorKind::Invalid { reason: "the transaction has no key".into() }.into())
 }
 
 /// Rejects a transaction that exceeds the limits, whatever the catalog says.
@@ -158,11 +160,11 @@ fn check_bounds(request: &TxnRequest) -> Result<(), ServiceError> {
     if bytes > TXN_BYTES_MAX {
         return Err(ErrorKind::TooLarge { limit: TXN_BYTES_MAX as u64 }.into());
     }
-    written_once(&request.then)?;
-    written_once(&request.or_else)
+    check_no_duplicate_writes(&request.then)?;
+    check_no_duplicate_writes(&request.or_else)
 }
 
-fn written_once(steps: &[KeyStep]) -> Result<(), ServiceError> {
+fn check_no_duplicate_writes(steps: &[KeyStep]) -> Result<(), ServiceError> {
     let mut written = BTreeSet::new();
     for KeyStep { key, step } in steps {
         if matches!(step, Step::Write(_)) && !written.insert(key) {

@@ -13,9 +13,10 @@ use tetrarch_model::{
 };
 use tetrarch_placement::{NamespaceEntry, NamespaceLimits, slot_of};
 
-use super::rejection::denied;
+use super::rejection::rejection_kind;
 use crate::error::{ErrorKind, ServiceError};
-use crate::request::{Context, EntityTag, KeyRequest, space_of};
+use crate::locks::lease::NamespaceSlot;
+use crate::request::{Context, EntityTag, KeyRequest, namespace_spec};
 use crate::response::WriteResult;
 use crate::routing::forward::GroupResponse;
 use crate::routing::retry::{GroupResult, execute_with_retry};
@@ -34,9 +35,9 @@ pub(crate) struct ProposalResult {
 
 impl GroupResult {
     /// Returns the reply to a proposal; for a known idempotency key, that of the first execution.
-    pub(crate) fn answer(self) -> Result<ProposalResult, ServiceError> {
-        let Self { group, node: by, done, reply } = self;
-        let (GroupResponse::Applied { index, .. }, Some(reply)) = (done, reply) else {
+    pub(crate) fn proposal_result(self) -> Result<ProposalResult, ServiceError> {
+        let Self { group, node: by, response, reply } = self;
+        let (GroupResponse::Applied { index, .. }, Some(reply)) = (response, reply) else {
             return Err(internal(group, "a write got the response of a read"));
         };
         match reply {
@@ -70,17 +71,18 @@ impl Service {
         request: KeyRequest,
         context: Context,
     ) -> Result<WriteResult, ServiceError> {
-        let map = self.coordinator.linearizable_routing_table(namespace, &context).await?;
-        self.check_remote_lease(&map, namespace, &key, &request.op, &context).await?;
-        let planner = |map: &RoutingTable| {
-            let (entry, op) = self.coordinator.key_op(map, namespace, &key, &request)?;
+        let routes = self.coordinator.linearizable_routing_table(namespace, &context).await?;
+        self.check_remote_lease(&routes, namespace, &key, &request.op, &context).await?;
+        let router = |routes: &RoutingTable| {
+            let (entry, op) = self.coordinator.key_op(routes, namespace, &key, &request)?;
             let target = Target::Slot(op.slot);
-            let action = Action::Key(self.coordinator.space_of(entry), op);
-            self.coordinator.proposal(map, target, entry.id, action, context.once.as_ref())
+            let action = Action::Key(self.coordinator.namespace_spec(entry), op);
+            self.coordinator.proposal(routes, target, entry.id, action, context.once.as_ref())
         };
-        let answer = execute_with_retry(&self.coordinator, &context, &planner).await?.answer()?;
-        let ProposalResult { group, by, index, replayed, .. } = answer;
-        let Reply::Key(reply) = answer.reply else { return Err(answer.unexpected()) };
+        let result =
+            execute_with_retry(&self.coordinator, &context, &router).await?.proposal_result()?;
+        let ProposalResult { group, by, index, replayed, .. } = result;
+        let Reply::Key(reply) = result.reply else { return Err(result.unexpected()) };
         let reply = check_reply(namespace, group, reply).map_err(|error| {
             self.coordinator.add_quota_usage(error).about(group, Some(by)).again(replayed)
         })?;
@@ -91,17 +93,17 @@ impl Service {
     /// checked by the group itself, in the same entry.
     pub(crate) async fn check_remote_lease(
         &self,
-        map: &RoutingTable,
+        routes: &RoutingTable,
         namespace: &str,
         key: &Bytes,
         op: &WriteOp,
         context: &Context,
     ) -> Result<(), ServiceError> {
         let WriteOp::Put { attach: KeyExpiry::Lease(id), .. } = op else { return Ok(()) };
-        let entry = map.namespace(namespace)?;
+        let entry = routes.namespace(namespace)?;
         let slot = slot_of(entry.id, entry.layout, key);
-        let (space, once) = ((entry.id, slot), context.once.as_ref());
-        self.lives_elsewhere(map, *id, space, once, context).boxed().await
+        let target = NamespaceSlot { namespace: entry.id, slot };
+        self.check_lease_exists(routes, *id, target, context.once.as_ref(), context).boxed().await
     }
 }
 
@@ -109,16 +111,16 @@ impl Coordinator {
     /// Returns the write of a key as its group takes it, with the entry of the namespace.
     pub(crate) fn key_op<'a>(
         &self,
-        map: &'a RoutingTable,
+        routes: &'a RoutingTable,
         namespace: &str,
         key: &Bytes,
         request: &KeyRequest,
     ) -> Result<(&'a NamespaceEntry, KeyOp), ServiceError> {
-        let entry = map.writable(namespace)?;
+        let entry = routes.writable(namespace)?;
         check_key(key, entry.limits)?;
         check_op(&request.op, entry.limits)?;
         let slot = slot_of(entry.id, entry.layout, key);
-        let group = map.group(slot).ok_or_else(crate::no_catalog)?;
+        let group = routes.group(slot).ok_or_else(crate::no_catalog)?;
         let op = KeyOp {
             slot,
             key: key.clone(),
@@ -132,20 +134,20 @@ impl Coordinator {
     /// Returns the specification of a namespace that groups take in commands. A namespace that has
     /// reached its quota gets the quota 0, so that no group lets it grow: the group checks this,
     /// since it knows what a write replaces and what was executed before.
-    pub(crate) fn space_of(&self, entry: &NamespaceEntry) -> NamespaceSpec {
-        let space = space_of(entry);
+    pub(crate) fn namespace_spec(&self, entry: &NamespaceEntry) -> NamespaceSpec {
+        let spec = namespace_spec(entry);
         let used = || self.usage.of(entry.id).map_or(0, |(used, _keys)| used);
         match entry.quota {
-            Some(limit) if used() >= limit => NamespaceSpec { quota: Some(0), ..space },
-            _ => space,
+            Some(limit) if used() >= limit => NamespaceSpec { quota: Some(0), ..spec },
+            _ => spec,
         }
     }
 
     /// Adds the usage over all groups to a group's quota error.
     pub(crate) fn add_quota_usage(&self, error: ServiceError) -> ServiceError {
         let ErrorKind::Quota { name, used, .. } = &error.kind else { return error };
-        let map = self.routing_table();
-        let Some(entry) = map.as_ref().and_then(|map| map.catalog.namespace(name)) else {
+        let routes = self.routing_table();
+        let Some(entry) = routes.as_ref().and_then(|routes| routes.catalog.namespace(name)) else {
             return error;
         };
         let Some(limit) = entry.quota else { return error };
@@ -166,8 +168,8 @@ pub(crate) fn check_reply(
             let tag = row_at.map(|at| EntityTag { group, at });
             Err(ErrorKind::PreconditionFailed { tag, revision }.into())
         }
-        KeyReply::Rejected(denial) => Err(denied(namespace, group, denial).into()),
-        done => Ok(done),
+        KeyReply::Rejected(rejection) => Err(rejection_kind(namespace, group, rejection).into()),
+        reply => Ok(reply),
     }
 }
 

@@ -17,7 +17,7 @@ use tetrarch_placement::slot_of;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 
 use crate::error::{ErrorKind, ServiceError};
-use crate::keys::rejection::denied;
+use crate::keys::rejection::rejection_kind;
 use crate::keys::write::ProposalResult;
 use crate::request::{Context, IdempotencyKey};
 use crate::response::{LeaseGranted, LeaseRevoked, LeaseView};
@@ -28,6 +28,13 @@ use crate::{Service, ceil_ms, check_key, internal};
 
 /// Leases belong to no namespace: their idempotency keys share one scope.
 const SCOPE: NamespaceId = NamespaceId(0);
+
+/// The namespace and the slot of a key or a lock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NamespaceSlot {
+    pub(crate) namespace: NamespaceId,
+    pub(crate) slot: Slot,
+}
 
 impl Service {
     /// Creates a lease, owned by the group of `near` if that is given.
@@ -41,17 +48,18 @@ impl Service {
         near: Option<(&str, Bytes)>,
         context: Context,
     ) -> Result<LeaseGranted, ServiceError> {
-        let once = self.coordinator.once(&context);
+        let idempotency_key = self.coordinator.idempotency_key(&context);
         let slot = match near {
             Some((namespace, key)) => {
-                let map = self.coordinator.linearizable_routing_table(namespace, &context).await?;
-                let entry = map.namespace(namespace)?;
+                let routes =
+                    self.coordinator.linearizable_routing_table(namespace, &context).await?;
+                let entry = routes.namespace(namespace)?;
                 check_key(&key, entry.limits)?;
                 slot_of(entry.id, entry.layout, &key)
             }
-            None => Slot::of_hash(once.part("lease slot", 0).number()),
+            None => Slot::of_hash(idempotency_key.part("lease slot", 0).number()),
         };
-        self.grant(ttl, slot, &once.part("lease", 0), &context).await
+        self.grant(ttl, slot, &idempotency_key.part("lease", 0), &context).await
     }
 
     /// Creates a lease in a slot, with an id that derives from the idempotency key.
@@ -59,7 +67,7 @@ impl Service {
         &self,
         ttl: Duration,
         slot: Slot,
-        once: &IdempotencyKey,
+        idempotency_key: &IdempotencyKey,
         context: &Context,
     ) -> Result<LeaseGranted, ServiceError> {
         if !(LEASE_TTL_MIN..=LEASE_TTL_MAX).contains(&ttl) {
@@ -68,16 +76,16 @@ impl Service {
                 format!("the time to live of a lease is between {least} and {max} seconds");
             return Err(ErrorKind::Invalid { reason }.into());
         }
-        let id = LeaseId::new(slot, once.number());
+        let id = LeaseId::new(slot, idempotency_key.number());
         let op = LeaseOp::Grant { id, ttl_ms: ceil_ms(ttl) };
-        let answer = self.lease_op(id, op, Some(once), context).await?;
-        let (group, index) = (answer.group, answer.index);
-        match &answer.reply {
+        let result = self.lease_op(id, op, Some(idempotency_key), context).await?;
+        let (group, index) = (result.group, result.index);
+        match &result.reply {
             Reply::Lease(LeaseReply::Granted { id, ttl_ms, .. }) => {
                 let ttl = Duration::from_millis(*ttl_ms);
-                Ok(LeaseGranted { id: *id, ttl, group, index, replayed: answer.replayed })
+                Ok(LeaseGranted { id: *id, ttl, group, index, replayed: result.replayed })
             }
-            _ => Err(lease_error(id, answer)),
+            _ => Err(lease_error(id, result)),
         }
     }
 
@@ -92,14 +100,14 @@ impl Service {
         context: Context,
     ) -> Result<LeaseGranted, ServiceError> {
         // Its result is not stored: no client asks for it again, and it would displace others.
-        let answer = self.lease_op(id, LeaseOp::Renew { id }, None, &context).await?;
-        let (group, index) = (answer.group, answer.index);
-        match &answer.reply {
+        let result = self.lease_op(id, LeaseOp::Renew { id }, None, &context).await?;
+        let (group, index) = (result.group, result.index);
+        match &result.reply {
             Reply::Lease(LeaseReply::Renewed { ttl_ms, .. }) => {
                 let ttl = Duration::from_millis(*ttl_ms);
-                Ok(LeaseGranted { id, ttl, group, index, replayed: answer.replayed })
+                Ok(LeaseGranted { id, ttl, group, index, replayed: result.replayed })
             }
-            _ => Err(lease_error(id, answer)),
+            _ => Err(lease_error(id, result)),
         }
     }
 
@@ -113,14 +121,15 @@ impl Service {
         id: LeaseId,
         context: Context,
     ) -> Result<LeaseRevoked, ServiceError> {
-        let once = self.coordinator.once(&context);
-        let answer = self.lease_op(id, LeaseOp::Revoke { id }, Some(&once), &context).await?;
-        let (group, index) = (answer.group, answer.index);
-        match &answer.reply {
+        let idempotency_key = self.coordinator.idempotency_key(&context);
+        let result =
+            self.lease_op(id, LeaseOp::Revoke { id }, Some(&idempotency_key), &context).await?;
+        let (group, index) = (result.group, result.index);
+        match &result.reply {
             Reply::Lease(LeaseReply::Revoked { keys, .. }) => {
-                Ok(LeaseRevoked { keys: *keys, group, index, replayed: answer.replayed })
+                Ok(LeaseRevoked { keys: *keys, group, index, replayed: result.replayed })
             }
-            _ => Err(lease_error(id, answer)),
+            _ => Err(lease_error(id, result)),
         }
     }
 
@@ -134,12 +143,12 @@ impl Service {
         id: LeaseId,
         context: Context,
     ) -> Result<LeaseView, ServiceError> {
-        let planner = |_: &RoutingTable| {
+        let router = |_: &RoutingTable| {
             Ok(RoutedRequest::read(Target::Slot(id.slot()), GroupRequest::Lease(id)))
         };
-        let GroupResult { group, node: by, done, .. } =
-            execute_with_retry(&self.coordinator, &context, &planner).await?;
-        let GroupResponse::Lease { index, row, remaining } = done else {
+        let GroupResult { group, node: by, response, .. } =
+            execute_with_retry(&self.coordinator, &context, &router).await?;
+        let GroupResponse::Lease { index, row, remaining } = response else {
             return Err(internal(group, "a lease read got a response of another kind"));
         };
         let Some(row) = row else {
@@ -151,31 +160,33 @@ impl Service {
 
     /// Rejects a lease that has ended, if another group than that of the slot owns it: only the
     /// owner group knows. A request that was executed before passes: it gets its stored response.
-    pub(crate) async fn lives_elsewhere(
+    pub(crate) async fn check_lease_exists(
         &self,
-        map: &RoutingTable,
+        routes: &RoutingTable,
         id: LeaseId,
-        (space, slot): (NamespaceId, Slot),
-        once: Option<&IdempotencyKey>,
+        NamespaceSlot { namespace, slot }: NamespaceSlot,
+        idempotency_key: Option<&IdempotencyKey>,
         context: &Context,
     ) -> Result<(), ServiceError> {
-        if map.group(id.slot()) == map.group(slot) {
+        if routes.group(id.slot()) == routes.group(slot) {
             return Ok(());
         }
         let Err(error) = self.lease_get(id, context.clone()).await else { return Ok(()) };
-        let Some(once) = once.filter(|_| matches!(error.kind, ErrorKind::NoLease { .. })) else {
+        let Some(idempotency_key) =
+            idempotency_key.filter(|_| matches!(error.kind, ErrorKind::NoLease { .. }))
+        else {
             return Err(error);
         };
-        let key = once_key(space, &once.key);
-        let find_in = |_: &RoutingTable| {
+        let key = once_key(namespace, &idempotency_key.key);
+        let row_read_for = |_: &RoutingTable| {
             Ok(RowRead {
                 slot,
                 key: key.clone(),
-                freshness: StalenessBound::Linearizable,
+                staleness: StalenessBound::Linearizable,
                 min_index: 0,
             })
         };
-        match self.find(&find_in, context).await?.done {
+        match self.read_row(&row_read_for, context).await?.response {
             GroupResponse::Read { row: Some(_), .. } => Ok(()),
             _ => Err(error),
         }
@@ -185,27 +196,32 @@ impl Service {
         &self,
         id: LeaseId,
         op: LeaseOp,
-        once: Option<&IdempotencyKey>,
+        idempotency_key: Option<&IdempotencyKey>,
         context: &Context,
     ) -> Result<ProposalResult, ServiceError> {
         self.coordinator.wait_for_catalog(context).await?;
-        let planner = |map: &RoutingTable| {
+        let router = |routes: &RoutingTable| {
             let target = Target::Slot(id.slot());
-            let proposal =
-                self.coordinator.proposal(map, target, SCOPE, Action::Lease(op), once)?;
+            let proposal = self.coordinator.proposal(
+                routes,
+                target,
+                SCOPE,
+                Action::Lease(op),
+                idempotency_key,
+            )?;
             let repeatable = proposal.repeatable || matches!(op, LeaseOp::Renew { .. });
             Ok(RoutedRequest { repeatable, ..proposal })
         };
-        execute_with_retry(&self.coordinator, context, &planner).await?.answer()
+        execute_with_retry(&self.coordinator, context, &router).await?.proposal_result()
     }
 }
 
-fn lease_error(id: LeaseId, answer: ProposalResult) -> ServiceError {
-    let (group, by, replayed) = (answer.group, answer.by, answer.replayed);
-    let kind = match answer.reply {
+fn lease_error(id: LeaseId, result: ProposalResult) -> ServiceError {
+    let (group, by, replayed) = (result.group, result.by, result.replayed);
+    let kind = match result.reply {
         Reply::Lease(LeaseReply::Missing) => ErrorKind::NoLease { id },
-        Reply::Lease(LeaseReply::Denied(denial)) => denied("", group, denial),
-        _ => return answer.unexpected(),
+        Reply::Lease(LeaseReply::Denied(rejection)) => rejection_kind("", group, rejection),
+        _ => return result.unexpected(),
     };
     ServiceError::from(kind).about(group, Some(by)).again(replayed)
 }

@@ -17,14 +17,15 @@
 use bytes::Bytes;
 
 use tetrarch_model::{
-    Action, GroupId, HolderProof, LockOp, LockReply, LockRow, NamespaceId, Reply, Slot, lock_key,
+    Action, GroupId, HolderProof, LockOp, LockReply, LockRow, Reply, Slot, lock_key,
 };
 use tetrarch_placement::slot_of;
 
 use super::waiter::LockWaiter;
 use crate::error::{ErrorKind, ServiceError};
 use crate::keys::write::ProposalResult;
-use crate::request::{Context, IdempotencyKey, LockLifetime, LockRequest, space_of};
+use crate::locks::lease::NamespaceSlot;
+use crate::request::{Context, IdempotencyKey, LockLifetime, LockRequest, namespace_spec};
 use crate::response::{LockAcquired, LockView};
 use crate::routing::forward::{
     GroupRequest, GroupResponse, LockWaitRequest, RowRead, StalenessBound,
@@ -47,26 +48,31 @@ impl Service {
         request: LockRequest,
         context: Context,
     ) -> Result<LockAcquired, ServiceError> {
-        let map = self.coordinator.linearizable_routing_table(namespace, &context).await?;
-        let place = lock_slot(&map, namespace, &name)?;
-        let once = self.coordinator.once(&context);
+        let routes = self.coordinator.linearizable_routing_table(namespace, &context).await?;
+        let target = lock_slot(&routes, namespace, &name)?;
+        let idempotency_key = self.coordinator.idempotency_key(&context);
         let ttl = match request.life {
             LockLifetime::Lease(id) => {
-                let once = once.part("lock", 0);
-                self.lives_elsewhere(&map, id, place, Some(&once), &context).await?;
-                let line = LockWaiter::new(self.clone(), namespace, name, id, None);
-                return line.acquire(&request, &once, &context).await;
+                let idempotency_key = idempotency_key.part("lock", 0);
+                self.check_lease_exists(&routes, id, target, Some(&idempotency_key), &context)
+                    .await?;
+                let waiter = LockWaiter::new(self.clone(), namespace, name, id, None);
+                return waiter.acquire(&request, &idempotency_key, &context).await;
             }
             LockLifetime::Ttl(ttl) => ttl,
         };
         let mut tries = 0;
         loop {
-            let lease = once.part("lock lease", tries);
-            let granted = self.grant(ttl, place.1, &lease, &context).await?;
-            let made = Some(granted.ttl);
-            let line = LockWaiter::new(self.clone(), namespace, name.clone(), granted.id, made);
-            let error = match line.acquire(&request, &once.part("lock", tries), &context).await {
-                Ok(done) => return Ok(done),
+            let lease = idempotency_key.part("lock lease", tries);
+            let granted = self.grant(ttl, target.slot, &lease, &context).await?;
+            let own_lease_ttl = Some(granted.ttl);
+            let waiter =
+                LockWaiter::new(self.clone(), namespace, name.clone(), granted.id, own_lease_ttl);
+            let error = match waiter
+                .acquire(&request, &idempotency_key.part("lock", tries), &context)
+                .await
+            {
+                Ok(acquired) => return Ok(acquired),
                 Err(error) => error,
             };
             // The lease was created for this request, and ended while its group had no leader. Its
@@ -95,11 +101,11 @@ impl Service {
         by: HolderProof,
         context: Context,
     ) -> Result<LockView, ServiceError> {
-        let once = self.coordinator.once(&context);
+        let idempotency_key = self.coordinator.idempotency_key(&context);
         let op = |slot, name| LockOp::Release { slot, name, by };
-        let answer = self.lock_op(namespace, &name, &op, &once, &context).await?;
-        let (group, by, index, replayed) = (answer.group, answer.by, answer.index, answer.replayed);
-        match answer.reply {
+        let result = self.lock_op(namespace, &name, &op, &idempotency_key, &context).await?;
+        let (group, by, index, replayed) = (result.group, result.by, result.index, result.replayed);
+        match result.reply {
             Reply::Lock(LockReply::Released) => {
                 Ok(LockView { holder: None, queue: Vec::new(), group, index, replayed })
             }
@@ -107,7 +113,7 @@ impl Service {
                 let error = ServiceError::from(ErrorKind::LockNotHeld);
                 Err(error.about(group, Some(by)).again(replayed))
             }
-            _ => Err(answer.unexpected()),
+            _ => Err(result.unexpected()),
         }
     }
 
@@ -122,19 +128,19 @@ impl Service {
         name: Bytes,
         context: Context,
     ) -> Result<LockView, ServiceError> {
-        let find_in = |map: &RoutingTable| {
-            let (id, slot) = lock_slot(map, namespace, &name)?;
+        let row_read_for = |routes: &RoutingTable| {
+            let NamespaceSlot { namespace: id, slot } = lock_slot(routes, namespace, &name)?;
             let key = lock_key(id, &name);
-            Ok(RowRead { slot, key, freshness: StalenessBound::Linearizable, min_index: 0 })
+            Ok(RowRead { slot, key, staleness: StalenessBound::Linearizable, min_index: 0 })
         };
-        let GroupResult { group, done, .. } = self.find(&find_in, &context).await?;
-        let GroupResponse::Read { index, row, .. } = done else {
+        let GroupResult { group, response, .. } = self.read_row(&row_read_for, &context).await?;
+        let GroupResponse::Read { index, row, .. } = response else {
             return Err(internal(group, "a lock read got a response of another kind"));
         };
         let lock = row.as_ref().map(LockRow::decode).transpose();
         let lock = lock.map_err(|error| internal(group, &error.to_string()))?.unwrap_or_default();
-        let mut places = lock.queue.into_iter();
-        let (holder, queue) = (places.next(), places.collect());
+        let mut waiters = lock.queue.into_iter();
+        let (holder, queue) = (waiters.next(), waiters.collect());
         Ok(LockView { holder, queue, group, index, replayed: false })
     }
 
@@ -143,16 +149,17 @@ impl Service {
         namespace: &str,
         name: &Bytes,
         op: &(dyn Fn(Slot, Bytes) -> LockOp + Send + Sync),
-        once: &IdempotencyKey,
+        idempotency_key: &IdempotencyKey,
         context: &Context,
     ) -> Result<ProposalResult, ServiceError> {
         self.coordinator.wait_for_catalog(context).await?;
-        let planner = |map: &RoutingTable| {
-            let (id, slot) = lock_slot(map, namespace, name)?;
-            let action = Action::Lock(space_of(map.writable(namespace)?), op(slot, name.clone()));
-            self.coordinator.proposal(map, Target::Slot(slot), id, action, Some(once))
+        let router = |routes: &RoutingTable| {
+            let NamespaceSlot { namespace: id, slot } = lock_slot(routes, namespace, name)?;
+            let action =
+                Action::Lock(namespace_spec(routes.writable(namespace)?), op(slot, name.clone()));
+            self.coordinator.proposal(routes, Target::Slot(slot), id, action, Some(idempotency_key))
         };
-        execute_with_retry(&self.coordinator, context, &planner).await?.answer()
+        execute_with_retry(&self.coordinator, context, &router).await?.proposal_result()
     }
 
     /// Follows a queue entry until it is at the head, removed, or the deadline passes; returns the
@@ -161,17 +168,18 @@ impl Service {
         &self,
         namespace: &str,
         name: &Bytes,
-        (token, after): (u64, u64),
+        token: u64,
+        after: u64,
         context: &Context,
     ) -> Result<(LockRow, GroupId, u64), ServiceError> {
-        let planner = |map: &RoutingTable| {
-            let (id, slot) = lock_slot(map, namespace, name)?;
+        let router = |routes: &RoutingTable| {
+            let NamespaceSlot { namespace: id, slot } = lock_slot(routes, namespace, name)?;
             let wait = LockWaitRequest { slot, key: lock_key(id, name), token, min_index: after };
             Ok(RoutedRequest::read(Target::Slot(slot), GroupRequest::LockWait(wait)))
         };
-        let GroupResult { group, done, .. } =
-            execute_with_retry(&self.coordinator, context, &planner).await?;
-        let GroupResponse::Read { index, row, .. } = done else {
+        let GroupResult { group, response, .. } =
+            execute_with_retry(&self.coordinator, context, &router).await?;
+        let GroupResponse::Read { index, row, .. } = response else {
             return Err(internal(group, "a lock read got a response of another kind"));
         };
         let lock = row.as_ref().map(LockRow::decode).transpose();
@@ -181,11 +189,11 @@ impl Service {
 }
 
 fn lock_slot(
-    map: &RoutingTable,
+    routes: &RoutingTable,
     namespace: &str,
     name: &[u8],
-) -> Result<(NamespaceId, Slot), ServiceError> {
-    let entry = map.namespace(namespace)?;
+) -> Result<NamespaceSlot, ServiceError> {
+    let entry = routes.namespace(namespace)?;
     check_key(name, entry.limits)?;
-    Ok((entry.id, slot_of(entry.id, entry.layout, name)))
+    Ok(NamespaceSlot { namespace: entry.id, slot: slot_of(entry.id, entry.layout, name) })
 }

@@ -18,7 +18,7 @@ use tetrarch_runtime::Moment;
 
 use crate::Service;
 use crate::error::{ErrorKind, Outcome, ServiceError};
-use crate::keys::rejection::denied;
+use crate::keys::rejection::rejection_kind;
 use crate::keys::write::ProposalResult;
 use crate::request::{Context, IdempotencyKey, LockRequest};
 use crate::response::LockAcquired;
@@ -41,16 +41,16 @@ pub(crate) struct LockWaiter {
     name: Bytes,
     lease: LeaseId,
     /// The time to live of a lease that was created for this request.
-    made: Option<Duration>,
+    own_lease_ttl: Option<Duration>,
     /// Whether a queue entry or a lease may exist that must be removed.
-    stands: bool,
+    needs_cleanup: bool,
     /// Whether the client can repeat the request at another node.
     is_repeatable: bool,
 }
 
 impl Drop for LockWaiter {
     fn drop(&mut self) {
-        if self.stands {
+        if self.needs_cleanup {
             drop(self.dequeue(self.is_repeatable, LOCK_LEAVE_MAX));
         }
     }
@@ -62,17 +62,17 @@ impl LockWaiter {
         namespace: &str,
         name: Bytes,
         lease: LeaseId,
-        made: Option<Duration>,
+        own_lease_ttl: Option<Duration>,
     ) -> Self {
         let namespace = namespace.to_owned();
-        let stands = made.is_some();
-        Self { service, namespace, name, lease, made, stands, is_repeatable: false }
+        let needs_cleanup = own_lease_ttl.is_some();
+        Self { service, namespace, name, lease, own_lease_ttl, needs_cleanup, is_repeatable: false }
     }
 
     /// Returns the waiter as it is when the connection of a client breaks that can repeat its request.
     #[cfg(test)]
     pub(crate) fn abandoned(mut self) -> Self {
-        (self.stands, self.is_repeatable) = (true, true);
+        (self.needs_cleanup, self.is_repeatable) = (true, true);
         self
     }
 
@@ -80,26 +80,26 @@ impl LockWaiter {
     pub(crate) async fn acquire(
         mut self,
         request: &LockRequest,
-        once: &IdempotencyKey,
+        idempotency_key: &IdempotencyKey,
         context: &Context,
     ) -> Result<LockAcquired, ServiceError> {
         self.is_repeatable = context.once.is_some();
-        let result = self.enqueue_and_wait(request, once, context).await;
+        let result = self.enqueue_and_wait(request, idempotency_key, context).await;
         let error = match result {
-            Ok(done) => {
-                self.stands = false;
-                return Ok(done);
+            Ok(acquired) => {
+                self.needs_cleanup = false;
+                return Ok(acquired);
             }
             Err(error) => error,
         };
         let env = &self.service.coordinator.env;
         let is_repeated = error.outcome() == Outcome::Unknown || env.tasks.are_waits_ended();
         let is_kept = self.is_repeatable && is_repeated;
-        if !self.stands || is_kept {
-            self.stands = false;
+        if !self.needs_cleanup || is_kept {
+            self.needs_cleanup = false;
             return Err(error);
         }
-        self.stands = false;
+        self.needs_cleanup = false;
         // A client that is told to repeat its request may have the lock after that time.
         let time = if self.is_repeatable { LOCK_LEAVE_MARGIN } else { LOCK_LEAVE_MAX };
         let removed = tokio::time::timeout(LOCK_LEAVE_MARGIN, self.dequeue(false, time)).await;
@@ -113,7 +113,7 @@ impl LockWaiter {
     async fn enqueue_and_wait(
         &mut self,
         request: &LockRequest,
-        once: &IdempotencyKey,
+        idempotency_key: &IdempotencyKey,
         context: &Context,
     ) -> Result<LockAcquired, ServiceError> {
         let clock = &self.service.coordinator.env.clock;
@@ -126,23 +126,24 @@ impl LockWaiter {
             let owner = owner.clone();
             LockOp::Acquire { slot, name, lease, owner, queue }
         };
-        let answer = self.service.lock_op(&self.namespace, &self.name, &op, once, context).await;
+        let result =
+            self.service.lock_op(&self.namespace, &self.name, &op, idempotency_key, context).await;
         // An enqueue with an unknown outcome may have created an entry.
-        self.stands |= answer.as_ref().is_err_and(|e| e.outcome() == Outcome::Unknown);
-        let answer = answer?;
-        let (group, index, replayed) = (answer.group, answer.index, answer.replayed);
-        match entered(answer)? {
+        self.needs_cleanup |= result.as_ref().is_err_and(|e| e.outcome() == Outcome::Unknown);
+        let result = result?;
+        let (group, index, replayed) = (result.group, result.index, result.replayed);
+        match enqueue_result(result)? {
             // Returned also when the first execution was long ago and the lock is released: the
             // token identifies that acquisition.
-            EnqueueResult::Held { token } => Ok(self.done(token, group, index, replayed)),
+            EnqueueResult::Held { token } => Ok(self.acquired(token, group, index, replayed)),
             EnqueueResult::Waits { token } => {
-                self.stands = true;
+                self.needs_cleanup = true;
                 // One check takes a moment, also for requests that do not wait.
                 let moment = clock.now() + LOCK_LEAVE_MARGIN;
                 let until = until.max(moment.min(context.deadline));
-                let waited = self.wait((token, index), until, context).await;
+                let waited = self.wait(token, index, until, context).await;
                 match waited {
-                    Ok(done) => Ok(LockAcquired { replayed, ..done }),
+                    Ok(acquired) => Ok(LockAcquired { replayed, ..acquired }),
                     // The lock may have been held and released since: it is not acquired again.
                     Err(error) if replayed && matches!(error.kind, ErrorKind::NoLease { .. }) => {
                         Err(ServiceError { kind: ErrorKind::LockNotHeld, replayed, ..error })
@@ -156,29 +157,29 @@ impl LockWaiter {
     /// Follows the queue until the entry is at the head or removed, or the time is over.
     async fn wait(
         &self,
-        place: (u64, u64),
+        token: u64,
+        index: u64,
         until: Moment,
         context: &Context,
     ) -> Result<LockAcquired, ServiceError> {
         let env = &self.service.coordinator.env;
-        let token = place.0;
+
         let mut ahead = None;
-        let mut renew = self.made.map(|ttl| env.clock.now() + ttl / RENEWALS);
+        let mut renew = self.own_lease_ttl.map(|ttl| env.clock.now() + ttl / RENEWALS);
         loop {
             let deadline = renew.map_or(until, |renew| renew.min(until));
             let step = Context { deadline, ..context.clone() };
+            let follow = self.service.lock_follow(&self.namespace, &self.name, token, index, &step);
             let followed = tokio::select! {
-                followed = self.service.lock_follow(&self.namespace, &self.name, place, &step) => {
-                    followed
-                }
-                () = env.tasks.waits_ended() => return Err(self.node_stops(context)),
+                followed = follow => followed,
+                () = env.tasks.waits_ended() => return Err(self.stopping_error(context)),
             };
             let over = env.clock.now() >= until;
             match followed {
                 Ok((lock, group, index)) => match queue_position(&lock, token) {
-                    QueuePosition::Head => return Ok(self.done(token, group, index, false)),
+                    QueuePosition::Head => return Ok(self.acquired(token, group, index, false)),
                     QueuePosition::Gone => return Err(ErrorKind::NoLease { id: self.lease }.into()),
-                    QueuePosition::InLine => {
+                    QueuePosition::Queued => {
                         ahead = lock.queue.into_iter().next().map(|holder| (holder, group));
                         if over {
                             return Err(lock_held_error(ahead));
@@ -186,13 +187,13 @@ impl LockWaiter {
                     }
                 },
                 // The time is over, and the last requests brought no newer state of the queue.
-                Err(error) if over && is_passing(&error) && ahead.is_some() => {
+                Err(error) if over && is_transient(&error) && ahead.is_some() => {
                     return Err(lock_held_error(ahead));
                 }
-                Err(error) if over || !is_passing(&error) => return Err(error),
+                Err(error) if over || !is_transient(&error) => return Err(error),
                 Err(_) => {}
             }
-            if let Some(ttl) = self.made
+            if let Some(ttl) = self.own_lease_ttl
                 && renew.is_some_and(|renew| env.clock.now() >= renew)
             {
                 self.renew(ttl / RENEWALS, context).await?;
@@ -204,7 +205,7 @@ impl LockWaiter {
     /// Returns the error that sends the client to another node. A client that can repeat its
     /// request finds its queue entry again by the idempotency key, so the entry is kept until its
     /// lease ends; any other client's entry is removed.
-    fn node_stops(&self, context: &Context) -> ServiceError {
+    fn stopping_error(&self, context: &Context) -> ServiceError {
         let kind = if context.once.is_some() {
             let reason = "the node is stopping: repeat the request, with the same Idempotency-Key, at \
                 another node to keep the queue entry; otherwise the entry ends with its lease";
@@ -230,8 +231,8 @@ impl LockWaiter {
         }
     }
 
-    fn done(&self, token: u64, group: GroupId, index: u64, replayed: bool) -> LockAcquired {
-        LockAcquired { token, lease: self.lease, ttl: self.made, group, index, replayed }
+    fn acquired(&self, token: u64, group: GroupId, index: u64, replayed: bool) -> LockAcquired {
+        LockAcquired { token, lease: self.lease, ttl: self.own_lease_ttl, group, index, replayed }
     }
 
     /// Removes the queue entry in a separate task, which continues when no caller waits for it; the
@@ -240,7 +241,7 @@ impl LockWaiter {
         let (sender, removed) = oneshot::channel();
         let service = self.service.clone();
         let (namespace, name) = (self.namespace.clone(), self.name.clone());
-        let (lease, made) = (self.lease, self.made.is_some());
+        let (lease, owns_lease) = (self.lease, self.own_lease_ttl.is_some());
         let task = async move {
             let deadline = service.coordinator.env.clock.now() + time;
             let context = Context::new(deadline, "leave a lock queue");
@@ -250,7 +251,7 @@ impl LockWaiter {
                     return;
                 }
             }
-            let result = if made {
+            let result = if owns_lease {
                 // The queue entry ends with its lease, in one log entry.
                 service.lease_revoke(lease, context).await.map(drop)
             } else {
@@ -288,32 +289,32 @@ fn lock_held_error(ahead: Option<(LockPlace, GroupId)>) -> ServiceError {
 /// The position of a token in the queue.
 enum QueuePosition {
     Head,
-    InLine,
+    Queued,
     Gone,
 }
 
 fn queue_position(lock: &LockRow, token: u64) -> QueuePosition {
-    match lock.queue.iter().position(|place| place.token == token) {
+    match lock.queue.iter().position(|waiter| waiter.token == token) {
         Some(0) => QueuePosition::Head,
-        Some(_) => QueuePosition::InLine,
+        Some(_) => QueuePosition::Queued,
         None => QueuePosition::Gone,
     }
 }
 
 /// Returns whether the waiter may continue to follow the queue after this error.
-fn is_passing(error: &ServiceError) -> bool {
+fn is_transient(error: &ServiceError) -> bool {
     matches!(error.kind, ErrorKind::Unavailable { .. } | ErrorKind::Overloaded { .. })
 }
 
 /// Returns the result of an enqueue.
-fn entered(answer: ProposalResult) -> Result<EnqueueResult, ServiceError> {
-    let (group, by, replayed) = (answer.group, answer.by, answer.replayed);
-    let kind = match answer.reply {
+fn enqueue_result(result: ProposalResult) -> Result<EnqueueResult, ServiceError> {
+    let (group, by, replayed) = (result.group, result.by, result.replayed);
+    let kind = match result.reply {
         Reply::Lock(LockReply::Held { token }) => return Ok(EnqueueResult::Held { token }),
         Reply::Lock(LockReply::Queued { token, .. }) => return Ok(EnqueueResult::Waits { token }),
         Reply::Lock(LockReply::Busy { holder, .. }) => ErrorKind::LockBusy { holder: Some(holder) },
-        Reply::Lock(LockReply::Denied(denial)) => denied("", group, denial),
-        _ => return Err(answer.unexpected()),
+        Reply::Lock(LockReply::Denied(rejection)) => rejection_kind("", group, rejection),
+        _ => return Err(result.unexpected()),
     };
     Err(ServiceError::from(kind).about(group, Some(by)).again(replayed))
 }

@@ -31,7 +31,7 @@ pub(super) struct PlainValue {
 
 /// Returns the contents of an eventual key as one value; `None` when there are none.
 pub(super) fn to_plain_value(
-    shown: KeyView,
+    view: KeyView,
     siblings: Siblings,
 ) -> Result<Option<PlainValue>, String> {
     let typed = |value: Bytes, content_type: &str| PlainValue {
@@ -40,7 +40,7 @@ pub(super) fn to_plain_value(
     };
     let one =
         |sibling: Sibling| PlainValue { value: sibling.value, content_type: sibling.content_type };
-    Ok(match shown.what {
+    Ok(match view.what {
         KeyContent::Missing => None,
         KeyContent::Value(only) => Some(one(only)),
         KeyContent::Siblings(all) => {
@@ -95,24 +95,24 @@ impl SeedSettings {
         if row.lease.is_some() {
             return Err("it is attached to a lease, or has a time to live".to_owned());
         }
-        let ask = match self.data_type {
+        let change = match self.data_type {
             DataType::Counter => KeyChange::Add(number(&row.value)?),
             _ => KeyChange::Put { value: row.value, content_type: row.content_type },
         };
         let value_bytes_max = self.value_bytes_max;
-        let write = KeyWrite { key, ask, context: None, once: None, value_bytes_max };
+        let write = KeyWrite { key, ask: change, context: None, once: None, value_bytes_max };
         let vector = Vector([(self.actor, nth.saturating_sub(1))].into());
         let origin = OpOrigin { actor: self.actor, vector: &vector, witnessed: None };
-        let act = match local(self.data_type, &EmptyNamespace, origin, &write) {
-            Ok(act) => act,
-            Err(LocalError::Refused(refusal)) => return Err(refusal.to_string()),
+        let kind = match local(self.data_type, &EmptyNamespace, origin, &write) {
+            Ok(kind) => kind,
+            Err(LocalError::Refused(rejection)) => return Err(rejection.to_string()),
             Err(LocalError::View(never)) => match never {},
         };
-        if matches!(&act, OpKind::Write { changes, .. } if changes.is_empty()) {
+        if matches!(&kind, OpKind::Write { changes, .. } if changes.is_empty()) {
             return Err("an eventual namespace cannot hold an empty set".to_owned());
         }
         let dot = Dot { actor: self.actor, counter: nth };
-        let op = Op { dot, hlc: Hlc::at_ms(self.began_ms), act };
+        let op = Op { dot, hlc: Hlc::at_ms(self.began_ms), act: kind };
         let bytes = encode_op(&op).len();
         if bytes > SWITCH_OP_BYTES_MAX {
             return Err(format!(
@@ -150,10 +150,10 @@ pub(super) struct ContentDigest {
 
 impl ContentDigest {
     /// Adds a key.
-    pub(super) fn add(&mut self, key: &[u8], flat: &PlainValue) {
+    pub(super) fn add(&mut self, key: &[u8], plain: &PlainValue) {
         self.keys += 1;
-        let kind = flat.content_type.as_deref().unwrap_or_default();
-        for part in [key, &flat.value, kind.as_bytes()] {
+        let kind = plain.content_type.as_deref().unwrap_or_default();
+        for part in [key, &plain.value, kind.as_bytes()] {
             self.hash.update(&part.len().to_le_bytes());
             self.hash.update(part);
         }

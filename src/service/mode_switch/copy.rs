@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 
 use crate::error::ErrorKind;
 use crate::limits::SWITCH_ENTRY_KEYS;
-use crate::request::space_of;
+use crate::request::namespace_spec;
 use crate::routing::retry::{RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
 use crate::{Service, ServiceError, check_key, no_catalog};
@@ -34,7 +34,7 @@ use super::key_reader::{KeyReader, StoredKey};
 /// One run of the copy phase of a job.
 pub(super) struct CopyJob<'a> {
     pub(super) service: &'a Service,
-    pub(super) map: Arc<RoutingTable>,
+    pub(super) routes: Arc<RoutingTable>,
     pub(super) name: &'a str,
     pub(super) switch: &'a ModeSwitch,
     pub(super) from: &'a NamespaceEntry,
@@ -45,48 +45,48 @@ pub(super) struct CopyJob<'a> {
 impl CopyJob<'_> {
     /// Copies all keys, reads them back and compares. Returns their number.
     pub(super) async fn run(&self) -> Result<u64, JobError> {
-        let catalog = &*self.map.catalog;
-        let mut pages = KeyReader::of(self.service, catalog, (self.name, self.from)).await?;
-        let mut sum = ContentDigest::default();
+        let catalog = &*self.routes.catalog;
+        let mut pages = KeyReader::of(self.service, catalog, self.name, self.from).await?;
+        let mut digest = ContentDigest::default();
         loop {
             let page = pages.next(self.service).await?;
             if page.is_empty() {
                 break;
             }
             match self.switch.to.mode {
-                Mode::Linearizable => self.put(page, &mut sum).await?,
-                Mode::Eventual => self.seed(page, &mut sum).await?,
+                Mode::Linearizable => self.put(page, &mut digest).await?,
+                Mode::Eventual => self.seed(page, &mut digest).await?,
             }
-            (self.progress)(sum.keys);
+            (self.progress)(digest.keys);
         }
         let copied = self.read_back().await?;
-        if copied != sum.total() {
-            let (keys, found) = (sum.keys, copied.0);
+        if copied != digest.total() {
+            let (keys, found) = (digest.keys, copied.0);
             return Err(JobError::Wait(format!(
                 "the copy differs from the source: {found} of {keys} keys were read back"
             )));
         }
-        Ok(sum.keys)
+        Ok(digest.keys)
     }
 
     async fn read_back(&self) -> Result<(u64, u128), JobError> {
-        let catalog = &*self.map.catalog;
-        let mut pages = KeyReader::of(self.service, catalog, (self.name, &self.switch.to)).await?;
-        let mut sum = ContentDigest::default();
+        let catalog = &*self.routes.catalog;
+        let mut pages = KeyReader::of(self.service, catalog, self.name, &self.switch.to).await?;
+        let mut digest = ContentDigest::default();
         loop {
             let page = pages.next(self.service).await?;
             if page.is_empty() {
-                return Ok(sum.total());
+                return Ok(digest.total());
             }
-            for (key, found) in page {
-                match found {
+            for (key, stored) in page {
+                match stored {
                     StoredKey::Row(Row { value, content_type, .. }) => {
-                        sum.add(&key, &PlainValue { value, content_type });
+                        digest.add(&key, &PlainValue { value, content_type });
                     }
-                    StoredKey::Shown(shown) => {
-                        if let Some(flat) = blocked(&key, to_plain_value(shown, Siblings::Refuse))?
+                    StoredKey::View(view) => {
+                        if let Some(plain) = blocked(&key, to_plain_value(view, Siblings::Refuse))?
                         {
-                            sum.add(&key, &flat);
+                            digest.add(&key, &plain);
                         }
                     }
                 }
@@ -98,23 +98,23 @@ impl CopyJob<'_> {
     async fn put(
         &self,
         page: Vec<(Bytes, StoredKey)>,
-        sum: &mut ContentDigest,
+        digest: &mut ContentDigest,
     ) -> Result<(), JobError> {
         let mut groups: BTreeMap<GroupId, Vec<(Bytes, PlainValue)>> = BTreeMap::new();
-        for (key, found) in page {
-            let StoredKey::Shown(shown) = found else { continue };
-            let Some(flat) = blocked(&key, to_plain_value(shown, self.switch.siblings))? else {
+        for (key, stored) in page {
+            let StoredKey::View(view) = stored else { continue };
+            let Some(plain) = blocked(&key, to_plain_value(view, self.switch.siblings))? else {
                 continue;
             };
-            blocked(&key, fits(&self.switch.to, &key, &flat))?;
-            sum.add(&key, &flat);
+            blocked(&key, check_limits(&self.switch.to, &key, &plain))?;
+            digest.add(&key, &plain);
             let slot = slot_of(self.switch.to.id, self.switch.to.layout, &key);
-            let group = self.map.group(slot).ok_or_else(no_catalog)?;
-            groups.entry(group).or_default().push((key, flat));
+            let group = self.routes.group(slot).ok_or_else(no_catalog)?;
+            groups.entry(group).or_default().push((key, plain));
         }
         let groups = groups.into_values().map(|rows| async move {
             for rows in rows.chunks(SWITCH_ENTRY_KEYS) {
-                self.put_some(rows).await?;
+                self.put_entry(rows).await?;
             }
             Ok::<_, JobError>(())
         });
@@ -122,42 +122,46 @@ impl CopyJob<'_> {
     }
 
     /// Writes rows of one group in one log entry.
-    async fn put_some(&self, rows: &[(Bytes, PlainValue)]) -> Result<(), JobError> {
+    async fn put_entry(&self, rows: &[(Bytes, PlainValue)]) -> Result<(), JobError> {
         let coordinator = &self.service.coordinator;
-        let planner = |map: &RoutingTable| {
-            let to = self.copying_in(map)?;
-            let op = |(key, flat): &(Bytes, PlainValue)| KeyOp {
+        let router = |routes: &RoutingTable| {
+            let to = self.copy_target(routes)?;
+            let op = |(key, plain): &(Bytes, PlainValue)| KeyOp {
                 slot: slot_of(to.id, to.layout, key),
                 key: key.clone(),
                 require: Precondition::None,
                 op: WriteOp::Put {
-                    value: flat.value.clone(),
-                    content_type: flat.content_type.clone(),
+                    value: plain.value.clone(),
+                    content_type: plain.content_type.clone(),
                     attach: KeyExpiry::None,
                 },
                 give: ReturnRow::Nothing,
             };
             let ops: Vec<KeyOp> = rows.iter().map(op).collect();
             let slot = ops.first().map(|op| op.slot).ok_or_else(no_catalog)?;
-            let action = Action::Many(space_of(to), ops);
-            let plan = coordinator.proposal(map, Target::Slot(slot), to.id, action, None)?;
+            let action = Action::Many(namespace_spec(to), ops);
+            let routed = coordinator.proposal(routes, Target::Slot(slot), to.id, action, None)?;
             // Writing the same rows again has no further effect.
-            Ok(RoutedRequest { repeatable: true, ..plan })
+            Ok(RoutedRequest { repeatable: true, ..routed })
         };
-        let answer =
-            execute_with_retry(coordinator, &context(coordinator), &planner).await?.answer()?;
-        let Reply::Many(replies) = &answer.reply else { return Err(answer.unexpected().into()) };
+        let result = execute_with_retry(coordinator, &context(coordinator), &router)
+            .await?
+            .proposal_result()?;
+        let Reply::Many(replies) = &result.reply else { return Err(result.unexpected().into()) };
         for ((key, _), reply) in rows.iter().zip(replies) {
-            if let KeyReply::Rejected(denial) = reply {
-                blocked(key, Err(denial.to_string()))?;
+            if let KeyReply::Rejected(rejection) = reply {
+                blocked(key, Err(rejection.to_string()))?;
             }
         }
         Ok(())
     }
 
     /// Returns the target namespace, if by this catalog the job is still copying.
-    fn copying_in<'m>(&self, map: &'m RoutingTable) -> Result<&'m NamespaceEntry, ServiceError> {
-        let switch = map.catalog.namespace(self.name).and_then(NamespaceEntry::active_switch);
+    fn copy_target<'m>(
+        &self,
+        routes: &'m RoutingTable,
+    ) -> Result<&'m NamespaceEntry, ServiceError> {
+        let switch = routes.catalog.namespace(self.name).and_then(NamespaceEntry::active_switch);
         match switch {
             Some(switch)
                 if switch.job == self.switch.job && switch.phase == ModeSwitchPhase::Copying =>
@@ -175,21 +179,21 @@ impl CopyJob<'_> {
     async fn seed(
         &self,
         page: Vec<(Bytes, StoredKey)>,
-        sum: &mut ContentDigest,
+        digest: &mut ContentDigest,
     ) -> Result<(), JobError> {
         let to = &self.switch.to;
         let settings = self.seed_settings()?;
         let mut ops = Vec::with_capacity(page.len());
-        for (key, found) in page {
-            let StoredKey::Row(row) = found else { continue };
-            let op = blocked(&key, settings.op(sum.keys + 1, key.clone(), row))?;
-            let Some(flat) =
+        for (key, stored) in page {
+            let StoredKey::Row(row) = stored else { continue };
+            let op = blocked(&key, settings.op(digest.keys + 1, key.clone(), row))?;
+            let Some(plain) =
                 blocked(&key, to_plain_value(settings.key_view(&op), Siblings::Refuse))?
             else {
                 blocked(&key, Err("it would have no content".to_owned()))?;
                 continue;
             };
-            sum.add(&key, &flat);
+            digest.add(&key, &plain);
             ops.push(op);
         }
         let exchange = self.service.coordinator.shards.exchange(to.id);
@@ -203,7 +207,7 @@ impl CopyJob<'_> {
         let data_type =
             to.data_type.ok_or_else(|| JobError::wait("the new namespace has no data type"))?;
         Ok(SeedSettings {
-            actor: seed_actor(self.map.catalog.cluster, to.id),
+            actor: seed_actor(self.routes.catalog.cluster, to.id),
             data_type,
             value_bytes_max: to.limits.value_bytes_max,
             began_ms: self.switch.began_ms,
@@ -212,15 +216,19 @@ impl CopyJob<'_> {
 
     /// Returns the vector that every node of an eventual namespace must have after this many keys.
     pub(super) fn seed_vector(&self, keys: u64) -> Vector {
-        let actor = seed_actor(self.map.catalog.cluster, self.switch.to.id);
+        let actor = seed_actor(self.routes.catalog.cluster, self.switch.to.id);
         Vector((keys > 0).then_some((actor, keys)).into_iter().collect())
     }
 }
 
 /// Checks whether a key can be written to the linearizable namespace.
-pub(super) fn fits(to: &NamespaceEntry, key: &[u8], flat: &PlainValue) -> Result<(), String> {
+pub(super) fn check_limits(
+    to: &NamespaceEntry,
+    key: &[u8],
+    plain: &PlainValue,
+) -> Result<(), String> {
     check_key(key, to.limits).map_err(|error| error.to_string())?;
-    let (bytes, limit) = (flat.value.len() as u64, to.limits.value_bytes_max);
+    let (bytes, limit) = (plain.value.len() as u64, to.limits.value_bytes_max);
     if bytes > limit {
         return Err(format!("its value has {bytes} bytes, the limit is {limit}"));
     }

@@ -39,7 +39,7 @@ pub async fn run(service: Service) {
     loop {
         tokio::select! {
             _ = tick.tick() => {
-                let wanted = service.to_drive();
+                let wanted = service.jobs_to_drive();
                 if wanted.is_empty() {
                     // This node does not lead any more, or there is nothing to do. A running job
                     // would do no harm, but could not advance either.
@@ -62,8 +62,8 @@ pub async fn run(service: Service) {
 
 /// Advances a job as far as it can go now.
 async fn drive(service: Service, name: String, job: u64) -> u64 {
-    let driven = SwitchJob { service: &service, name: &name, job };
-    let reason = match driven.all().await {
+    let switch_job = SwitchJob { service: &service, name: &name, job };
+    let reason = match switch_job.run().await {
         Ok(()) => return job,
         Err(JobError::Wait(reason)) => reason,
         Err(JobError::Blocked(reason)) => {
@@ -72,7 +72,7 @@ async fn drive(service: Service, name: String, job: u64) -> u64 {
                 reason,
                 "a mode switch was stopped: it cannot be completed"
             );
-            match driven.step(ModeSwitchStep::Stop { reason }).await {
+            match switch_job.step(ModeSwitchStep::Stop { reason }).await {
                 Ok(_) | Err(JobError::Blocked(_)) => return job,
                 Err(JobError::Wait(reason)) => reason,
             }
@@ -85,15 +85,15 @@ async fn drive(service: Service, name: String, job: u64) -> u64 {
 
 impl Service {
     /// Returns the mode switches that this node has to drive.
-    fn to_drive(&self) -> Vec<(String, u64)> {
+    fn jobs_to_drive(&self) -> Vec<(String, u64)> {
         if self.coordinator.groups.leader(GroupId::SYSTEM) != Some(self.coordinator.node) {
             return Vec::new();
         }
-        let Some(map) = self.coordinator.routing_table() else { return Vec::new() };
+        let Some(routes) = self.coordinator.routing_table() else { return Vec::new() };
         let active = |(name, entry): (&String, &NamespaceEntry)| {
             entry.active_switch().map(|switch| (name.clone(), switch.job))
         };
-        map.catalog.namespaces.iter().filter_map(active).collect()
+        routes.catalog.namespaces.iter().filter_map(active).collect()
     }
 }
 
@@ -104,13 +104,13 @@ struct SwitchJob<'a> {
 }
 
 impl SwitchJob<'_> {
-    async fn all(&self) -> Result<(), JobError> {
+    async fn run(&self) -> Result<(), JobError> {
         let coordinator = &self.service.coordinator;
         loop {
-            let map = coordinator
+            let routes = coordinator
                 .routing_table()
                 .ok_or_else(|| JobError::wait("no catalog is known yet"))?;
-            let entry = map.catalog.namespace(self.name);
+            let entry = routes.catalog.namespace(self.name);
             let Some((from, switch)) =
                 entry.and_then(|entry| Some((entry, entry.active_switch()?)))
             else {
@@ -125,19 +125,25 @@ impl SwitchJob<'_> {
                     .note(self.job, |p| (p.keys, p.waits_for) = (keys, None));
             };
             let (name, service) = (self.name, self.service);
-            let copying =
-                CopyJob { service, map: Arc::clone(&map), name, switch, from, progress: &progress };
+            let copy_job = CopyJob {
+                service,
+                routes: Arc::clone(&routes),
+                name,
+                switch,
+                from,
+                progress: &progress,
+            };
             let epoch = match switch.phase {
                 ModeSwitchPhase::Sealing => switch.epoch,
                 _ => switch.job,
             };
             let sealed = switch.is_sealed();
-            Freeze { coordinator, catalog: &map.catalog, from, epoch, sealed }.close().await?;
+            Freeze { coordinator, catalog: &routes.catalog, from, epoch, sealed }.close().await?;
             let step = match switch.phase {
                 ModeSwitchPhase::Freezing => ModeSwitchStep::Copy,
-                ModeSwitchPhase::Copying => ModeSwitchStep::Seal { keys: copying.run().await? },
+                ModeSwitchPhase::Copying => ModeSwitchStep::Seal { keys: copy_job.run().await? },
                 ModeSwitchPhase::Sealing => {
-                    self.seal(&copying, switch).await?;
+                    self.seal(&copy_job, switch).await?;
                     ModeSwitchStep::Finish
                 }
                 ModeSwitchPhase::Done | ModeSwitchPhase::Stopped { .. } => return Ok(()),
@@ -154,7 +160,11 @@ impl SwitchJob<'_> {
                 // namespaces does it too.
                 drop(
                     coordinator
-                        .raise_epoch(groups_with_keys(&map.catalog), epoch, &context(coordinator))
+                        .raise_epoch(
+                            groups_with_keys(&routes.catalog),
+                            epoch,
+                            &context(coordinator),
+                        )
                         .await,
                 );
                 return Ok(());
@@ -164,15 +174,15 @@ impl SwitchJob<'_> {
 
     /// Fences the copy: after this no late copy changes anything, and every node has all copied
     /// keys.
-    async fn seal(&self, copying: &CopyJob<'_>, switch: &ModeSwitch) -> Result<(), JobError> {
-        let (coordinator, catalog) = (&self.service.coordinator, &*copying.map.catalog);
+    async fn seal(&self, copy_job: &CopyJob<'_>, switch: &ModeSwitch) -> Result<(), JobError> {
+        let (coordinator, catalog) = (&self.service.coordinator, &*copy_job.routes.catalog);
         match switch.to.mode {
             Mode::Linearizable => {
                 let groups = holders_of(catalog, &switch.to);
                 Ok(coordinator.raise_epoch(groups, switch.epoch, &context(coordinator)).await?)
             }
             Mode::Eventual => {
-                let vector = copying.seed_vector(switch.keys);
+                let vector = copy_job.seed_vector(switch.keys);
                 wait_for_all_nodes(coordinator, catalog, switch.to.id, &vector).await
             }
         }

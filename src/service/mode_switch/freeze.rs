@@ -49,9 +49,10 @@ impl Freeze<'_> {
             let context = context(coordinator);
             return Ok(coordinator.raise_epoch(holders_of(catalog, from), epoch, &context).await?);
         }
-        let asked = FreezeRequest::Close { namespace: from.id, epoch, sealed };
+        let request = FreezeRequest::Close { namespace: from.id, epoch, sealed };
         let vector =
-            ask_all_nodes(coordinator, catalog, &asked, "has not closed the namespace yet").await?;
+            call_all_nodes(coordinator, catalog, &request, "has not closed the namespace yet")
+                .await?;
         let shard = shard(coordinator, from.id)?;
         let deadline = coordinator.env.clock.now() + SWITCH_CALL_MAX;
         if shard.wait_for(&vector, deadline).await {
@@ -72,8 +73,8 @@ pub(super) async fn wait_for_all_nodes(
     namespace: NamespaceId,
     vector: &Vector,
 ) -> Result<(), JobError> {
-    let asked = FreezeRequest::Has { namespace, vector: vector.clone() };
-    ask_all_nodes(coordinator, catalog, &asked, "does not have the copy yet").await.map(drop)
+    let request = FreezeRequest::Has { namespace, vector: vector.clone() };
+    call_all_nodes(coordinator, catalog, &request, "does not have the copy yet").await.map(drop)
 }
 
 pub(super) fn context(coordinator: &Coordinator) -> Context {
@@ -88,50 +89,56 @@ pub(super) fn shard(coordinator: &Coordinator, namespace: NamespaceId) -> Result
 }
 
 /// Sends a request to every node of the cluster; returns the union of their vectors.
-async fn ask_all_nodes(
+async fn call_all_nodes(
     coordinator: &Coordinator,
     catalog: &Catalog,
-    asked: &FreezeRequest,
+    request: &FreezeRequest,
     lacks: &str,
 ) -> Result<Vector, JobError> {
-    let ask = |node: NodeId| async move {
+    let call_one = |node: NodeId| async move {
         let reply = if node == coordinator.node {
-            answer(coordinator, asked.clone()).await
+            handle_request(coordinator, request.clone()).await
         } else {
-            ask_node(coordinator, node, asked).await
+            call_node(coordinator, node, request).await
         };
         (node, reply)
     };
-    let nodes = catalog.present_nodes().map(|(node, _)| ask(node));
+    let nodes = catalog.present_nodes().map(|(node, _)| call_one(node));
     let (mut all, mut missing) = (Vector::default(), Vec::new());
     for (node, reply) in join_all(nodes).await {
         match reply {
             FreezeReply::Has(vector) => all.join(&vector),
-            FreezeReply::Not(reason) => missing.push(format!("node {node} {lacks}: {reason}")),
+            FreezeReply::Failed(reason) => missing.push(format!("node {node} {lacks}: {reason}")),
         }
     }
     if missing.is_empty() { Ok(all) } else { Err(JobError::Wait(missing.join("; "))) }
 }
 
-async fn ask_node(coordinator: &Coordinator, node: NodeId, asked: &FreezeRequest) -> FreezeReply {
+async fn call_node(
+    coordinator: &Coordinator,
+    node: NodeId,
+    request: &FreezeRequest,
+) -> FreezeReply {
     let timeout = SWITCH_CALL_MAX;
     let call =
-        coordinator.transport.call(node, MODE_SWITCH, Priority::Data, asked.encode(), timeout);
+        coordinator.transport.call(node, MODE_SWITCH, Priority::Data, request.encode(), timeout);
     match tokio::time::timeout(timeout, call).await {
-        Ok(Ok(bytes)) => {
-            FreezeReply::decode(&bytes).unwrap_or_else(|error| FreezeReply::Not(error.to_string()))
-        }
-        Ok(Err(error)) => FreezeReply::Not(error.to_string()),
-        Err(_elapsed) => FreezeReply::Not("no response".to_owned()),
+        Ok(Ok(bytes)) => FreezeReply::decode(&bytes)
+            .unwrap_or_else(|error| FreezeReply::Failed(error.to_string())),
+        Ok(Err(error)) => FreezeReply::Failed(error.to_string()),
+        Err(_elapsed) => FreezeReply::Failed("no response".to_owned()),
     }
 }
 
 /// Executes a request from the driver of a mode switch.
-pub(super) async fn answer(coordinator: &Coordinator, asked: FreezeRequest) -> FreezeReply {
+pub(super) async fn handle_request(
+    coordinator: &Coordinator,
+    request: FreezeRequest,
+) -> FreezeReply {
     // The timeout is shorter than that of the driver, so that the driver gets the reason.
     let timeout = SWITCH_CALL_MAX * 3 / 4;
     let reply = async {
-        match asked {
+        match request {
             FreezeRequest::Close { namespace, epoch, sealed } => {
                 close(coordinator, namespace, WriteFence { epoch, sealed }).await
             }
@@ -140,7 +147,7 @@ pub(super) async fn answer(coordinator: &Coordinator, asked: FreezeRequest) -> F
     };
     match tokio::time::timeout(timeout, reply).await {
         Ok(reply) => reply,
-        Err(_elapsed) => FreezeReply::Not("timed out".to_owned()),
+        Err(_elapsed) => FreezeReply::Failed("timed out".to_owned()),
     }
 }
 
@@ -154,7 +161,7 @@ async fn close(
     let mut changes = coordinator.shards.changed();
     while shard.settings().epoch < fence.epoch {
         if changes.changed().await.is_err() {
-            return FreezeReply::Not("the node is stopping".to_owned());
+            return FreezeReply::Failed("the node is stopping".to_owned());
         }
     }
     let closed = match shard.access_mode() {
@@ -163,11 +170,11 @@ async fn close(
         AccessMode::Closed => true,
     };
     if !closed {
-        return FreezeReply::Not("its catalog shows that the switch was stopped".to_owned());
+        return FreezeReply::Failed("its catalog shows that the switch was stopped".to_owned());
     }
     match shard.fence_writes(fence).await {
         Ok(()) => FreezeReply::Has((*shard.vector()).clone()),
-        Err(stop) => FreezeReply::Not(stop.to_string()),
+        Err(stop) => FreezeReply::Failed(stop.to_string()),
     }
 }
 

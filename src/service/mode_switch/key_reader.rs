@@ -23,7 +23,7 @@ use super::JobError;
 #[derive(Clone, Debug)]
 pub(super) enum StoredKey {
     /// The contents of an eventual key.
-    Shown(KeyView),
+    View(KeyView),
     /// The row of a linearizable key.
     Row(Row),
 }
@@ -41,7 +41,8 @@ impl KeyReader {
     pub(super) async fn of(
         service: &Service,
         catalog: &Catalog,
-        (name, entry): (&str, &NamespaceEntry),
+        name: &str,
+        entry: &NamespaceEntry,
     ) -> Result<Self, JobError> {
         let coordinator = &service.coordinator;
         if entry.mode == Mode::Eventual {
@@ -52,7 +53,7 @@ impl KeyReader {
         }
         // Each page shows the current rows: nothing changes, and a view could be trimmed before its
         // end.
-        let place =
+        let namespace =
             NamespaceGroups { recorded: false, ..NamespaceGroups::of_entry(catalog, name, entry) };
         let request = ScanRequest {
             show: RowFields::Rows,
@@ -60,8 +61,12 @@ impl KeyReader {
             ..Default::default()
         };
         let context = Context::new(coordinator.env.clock.now() + SWITCH_STEP_MAX, "switch");
-        let scan = Scan { queries: &service.query_context, place: &place, request: &request };
-        Ok(Self::Groups(Box::new(scan.begun(SWITCH_PAGE_KEYS, &context).await?)))
+        let scan = Scan {
+            query_context: &service.query_context,
+            namespace: &namespace,
+            request: &request,
+        };
+        Ok(Self::Groups(Box::new(scan.begin(SWITCH_PAGE_KEYS, &context).await?)))
     }
 
     /// Returns the next keys; empty at the end.
@@ -73,28 +78,26 @@ impl KeyReader {
             Self::Shard { shard, from } => {
                 // Pages that only have deleted keys are skipped.
                 while let Some(begin) = from.take() {
-                    let ask = KeyPageRequest {
+                    let page_request = KeyPageRequest {
                         from: begin,
                         to: None,
                         reverse: false,
                         limit: SWITCH_PAGE_KEYS,
                         bytes_max: SWITCH_PAGE_BYTES,
                     };
-                    let page = shard.page(ask).await;
+                    let page = shard.page(page_request).await;
                     let page = page.map_err(|error| JobError::Wait(error.to_string()))?;
                     *from = page.next.map(|last| after(&last));
                     if !page.keys.is_empty() {
                         let keys = page.keys.into_iter();
-                        return Ok(keys
-                            .map(|(key, shown)| (key, StoredKey::Shown(shown)))
-                            .collect());
+                        return Ok(keys.map(|(key, view)| (key, StoredKey::View(view))).collect());
                     }
                 }
                 Ok(Vec::new())
             }
-            Self::Groups(merger) => {
+            Self::Groups(merge) => {
                 let deadline = service.coordinator.env.clock.now() + SWITCH_STEP_MAX;
-                let taken = merger.take(SWITCH_PAGE_KEYS, SWITCH_PAGE_BYTES, deadline).await;
+                let taken = merge.take(SWITCH_PAGE_KEYS, SWITCH_PAGE_BYTES, deadline).await;
                 let mut found = Vec::new();
                 for merged in taken.map_err(scan_error)? {
                     if let Item::Key { key, row: Some(row), .. } = item(merged)? {

@@ -38,14 +38,14 @@ pub(super) enum FreezeReply {
     /// The request is done; the vector of the replica.
     Has(Vector),
     /// The request is not done; the reason.
-    Not(String),
+    Failed(String),
 }
 
 /// A request on the mode switch channel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum SwitchCall {
     /// A request of the driver to a node with a replica.
-    Asked(FreezeRequest),
+    Freeze(FreezeRequest),
     /// A request to the driver for the progress of a job.
     Progress(u64),
 }
@@ -54,7 +54,7 @@ const WHAT: &str = "mode switch message";
 
 impl FreezeRequest {
     pub(super) fn encode(&self) -> Bytes {
-        SwitchCall::Asked(self.clone()).encode()
+        SwitchCall::Freeze(self.clone()).encode()
     }
 }
 
@@ -82,10 +82,10 @@ mod tests {
 
     #[test]
     fn decoding_returns_what_was_encoded() {
-        let asked = FreezeRequest::Close { namespace: NamespaceId(3), epoch: 9, sealed: true };
-        let call = SwitchCall::Asked(asked.clone());
-        assert_eq!(SwitchCall::decode(&asked.encode()).unwrap(), call);
-        let reply = FreezeReply::Not("not yet".to_owned());
+        let request = FreezeRequest::Close { namespace: NamespaceId(3), epoch: 9, sealed: true };
+        let call = SwitchCall::Freeze(request.clone());
+        assert_eq!(SwitchCall::decode(&request.encode()).unwrap(), call);
+        let reply = FreezeReply::Failed("not yet".to_owned());
         assert_eq!(FreezeReply::decode(&reply.encode()).unwrap(), reply);
         assert!(FreezeReply::decode(&Bytes::from_static(&[9, 9])).is_err());
     }

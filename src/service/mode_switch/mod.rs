@@ -123,11 +123,11 @@ impl Service {
         to: ModeSwitchTarget,
         context: Context,
     ) -> Result<SwitchView, ServiceError> {
-        let survey = self.survey_switch(name, &to, &context).await?;
-        if let Some(first) = survey.named.first() {
+        let precheck = self.survey_switch(name, &to, &context).await?;
+        if let Some(first) = precheck.named.first() {
             let reason = format!(
                 "{} keys block the switch, the first is {:?}: {}; …/switch/check lists more",
-                survey.obstacles,
+                precheck.obstacles,
                 String::from_utf8_lossy(&first.key),
                 first.why
             );
@@ -148,8 +148,8 @@ impl Service {
         name: &str,
         context: Context,
     ) -> Result<SwitchView, ServiceError> {
-        let map = self.newest_map(&context).await?;
-        let entry = map.catalog.namespace(name);
+        let routes = self.newest_routes(&context).await?;
+        let entry = routes.catalog.namespace(name);
         let entry = entry.ok_or_else(|| ErrorKind::NamespaceNotFound { name: name.to_owned() })?;
         let switch = entry.switch.clone().ok_or_else(|| no_switch(name))?;
         let progress = if switch.is_active() { self.ask_driver(switch.job).await } else { None };
@@ -177,8 +177,8 @@ impl Service {
         name: &str,
         context: Context,
     ) -> Result<SwitchView, ServiceError> {
-        let map = self.newest_map(&context).await?;
-        let active = map.catalog.namespace(name).and_then(NamespaceEntry::active_switch);
+        let routes = self.newest_routes(&context).await?;
+        let active = routes.catalog.namespace(name).and_then(NamespaceEntry::active_switch);
         let job = active.map(|switch| switch.job).ok_or_else(|| no_switch(name))?;
         let step = ModeSwitchStep::Stop { reason: "it was cancelled".to_owned() };
         let command = CatalogCommand::StepSwitch { name: name.to_owned(), job, step };
@@ -196,8 +196,8 @@ impl Service {
         let body = SwitchCall::Progress(job).encode();
         let call =
             coordinator.transport.call(leader, MODE_SWITCH, Priority::Data, body, SWITCH_CALL_MAX);
-        let answer = tokio::time::timeout(SWITCH_CALL_MAX, call).await.ok()?.ok()?;
-        Progress::decode(&answer).ok()
+        let response = tokio::time::timeout(SWITCH_CALL_MAX, call).await.ok()?.ok()?;
+        Progress::decode(&response).ok()
     }
 
     /// Executes a request of another node.
@@ -207,7 +207,9 @@ impl Service {
     /// When the request cannot be decoded.
     pub(super) async fn handle_mode_switch(&self, body: &Bytes) -> Result<Bytes, Rejected> {
         match SwitchCall::decode(body).map_err(|error| Rejected::new(error.to_string()))? {
-            SwitchCall::Asked(asked) => Ok(freeze::answer(&self.coordinator, asked).await.encode()),
+            SwitchCall::Freeze(request) => {
+                Ok(freeze::handle_request(&self.coordinator, request).await.encode())
+            }
             SwitchCall::Progress(job) => {
                 Ok(self.coordinator.switch_progress.progress(job).encode())
             }

@@ -14,7 +14,7 @@ use tetrarch_placement::links::{connects_all, holders};
 use tetrarch_placement::{Mode, ModeSwitchTarget, NamespaceEntry};
 
 use super::convert::{SeedSettings, to_plain_value};
-use super::copy::fits;
+use super::copy::check_limits;
 use super::key_reader::{KeyReader, StoredKey};
 
 /// A key that blocks the switch.
@@ -51,53 +51,54 @@ impl Service {
         to: &ModeSwitchTarget,
         context: &Context,
     ) -> Result<Precheck, ServiceError> {
-        let map = self.newest_map(context).await?;
-        let entry = map.catalog.namespace(name);
+        let routes = self.newest_routes(context).await?;
+        let entry = routes.catalog.namespace(name);
         let entry = entry.ok_or_else(|| ErrorKind::NamespaceNotFound { name: name.to_owned() })?;
-        let mut survey = Precheck::default();
+        let mut precheck = Precheck::default();
         if entry.mode == to.mode || entry.active_switch().is_some() {
             // The catalog command itself returns the error for this case.
-            return Ok(survey);
+            return Ok(precheck);
         }
-        if to.mode == Mode::Eventual && !connects_all(&to.topology, &holders(&map.catalog.nodes)) {
+        if to.mode == Mode::Eventual && !connects_all(&to.topology, &holders(&routes.catalog.nodes))
+        {
             let reason = "the links of this topology do not bring the copied keys to all nodes at once: \
                 choose another topology for the switch, and change it when the switch is done";
             return Err(ErrorKind::Invalid { reason: reason.to_owned() }.into());
         }
         let clock = &self.coordinator.env.clock;
         let end = clock.now() + context.deadline.since(clock.now()) / 2;
-        let mut pages = KeyReader::of(self, &map.catalog, (name, entry)).await?;
+        let mut pages = KeyReader::of(self, &routes.catalog, name, entry).await?;
         while clock.now() < end {
             let page = pages.next(self).await?;
             if page.is_empty() {
-                survey.is_complete = true;
+                precheck.is_complete = true;
                 break;
             }
-            for (key, found) in page {
-                survey.keys += 1;
-                if let Err(why) = fit(entry, to, &key, found) {
-                    survey.obstacles += 1;
-                    if survey.named.len() < SWITCH_NAMED_MAX {
-                        survey.named.push(BlockedKey { key, why });
+            for (key, stored) in page {
+                precheck.keys += 1;
+                if let Err(why) = check_key_converts(entry, to, &key, stored) {
+                    precheck.obstacles += 1;
+                    if precheck.named.len() < SWITCH_NAMED_MAX {
+                        precheck.named.push(BlockedKey { key, why });
                     }
                 }
             }
         }
-        Ok(survey)
+        Ok(precheck)
     }
 }
 
 /// Checks whether a key can be converted to the new mode.
-fn fit(
+fn check_key_converts(
     from: &NamespaceEntry,
     to: &ModeSwitchTarget,
     key: &Bytes,
-    found: StoredKey,
+    stored: StoredKey,
 ) -> Result<(), String> {
-    match (found, to.mode, to.data_type) {
-        (StoredKey::Shown(shown), Mode::Linearizable, _) => {
-            match to_plain_value(shown, to.siblings)? {
-                Some(flat) => fits(from, key, &flat),
+    match (stored, to.mode, to.data_type) {
+        (StoredKey::View(view), Mode::Linearizable, _) => {
+            match to_plain_value(view, to.siblings)? {
+                Some(plain) => check_limits(from, key, &plain),
                 None => Ok(()),
             }
         }

@@ -42,9 +42,9 @@ pub(crate) struct PageQuery {
     /// The approximate number of bytes of the items; one item is returned at least.
     pub(crate) bytes_max: usize,
     /// The requested fields of each row.
-    pub(crate) show: RowFields,
+    pub(crate) fields: RowFields,
     /// The grouping of rows into items.
-    pub(crate) fold: Option<PrefixGrouping>,
+    pub(crate) grouping: Option<PrefixGrouping>,
 }
 
 /// The requested fields of each row.
@@ -91,16 +91,16 @@ pub(crate) enum ReplicaResponse {
     /// The read index.
     Index(u64),
     /// Rows.
-    Page(PageAnswer),
+    Page(PageResponse),
     /// Changes.
-    Changes(ChangesAnswer),
+    Changes(ChangesResponse),
     /// The reason why the replica does not execute the query.
-    Declined(ReplicaRejection),
+    Rejected(ReplicaRejection),
 }
 
 /// Rows of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PageAnswer {
+pub(crate) struct PageResponse {
     /// The index that they reflect.
     pub(crate) at: u64,
     /// The minimum epoch of the group: it rejects requests routed by an older catalog.
@@ -125,7 +125,7 @@ pub(crate) struct PageItem {
 
 /// Changes of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ChangesAnswer {
+pub(crate) struct ChangesResponse {
     /// The changes, of whole entries, in order.
     #[serde(with = "changes")]
     pub(crate) changes: Vec<Change>,
@@ -160,11 +160,11 @@ pub(crate) enum ReplicaRejection {
 pub(crate) struct ReplicaRequest {
     pub(crate) group: GroupId,
     pub(crate) timeout_ms: u64,
-    pub(crate) ask: ReplicaQuery,
+    pub(crate) query: ReplicaQuery,
 }
 
-const WHAT_ASKED: &str = "replica query";
-const WHAT_ANSWER: &str = "response to a replica query";
+const WHAT_REQUEST: &str = "replica query";
+const WHAT_RESPONSE: &str = "response to a replica query";
 
 impl ReplicaRequest {
     /// Encodes the request.
@@ -174,9 +174,9 @@ impl ReplicaRequest {
 
     /// Decodes a request.
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        let (asked, tail) = codec::open(WHAT_ASKED, bytes)?;
-        codec::no_tail(WHAT_ASKED, &tail)?;
-        Ok(asked)
+        let (request, tail) = codec::open(WHAT_REQUEST, bytes)?;
+        codec::no_tail(WHAT_REQUEST, &tail)?;
+        Ok(request)
     }
 }
 
@@ -188,9 +188,9 @@ impl ReplicaResponse {
 
     /// Decodes a response.
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        let (answer, tail) = codec::open(WHAT_ANSWER, bytes)?;
-        codec::no_tail(WHAT_ANSWER, &tail)?;
-        Ok(answer)
+        let (response, tail) = codec::open(WHAT_RESPONSE, bytes)?;
+        codec::no_tail(WHAT_RESPONSE, &tail)?;
+        Ok(response)
     }
 }
 
@@ -237,8 +237,8 @@ mod tests {
             at_least: 3,
             limit: 10,
             bytes_max: 100,
-            show: RowFields::Heads,
-            fold: Some(PrefixGrouping { skip: 9, delimiter: Bytes::from_static(b"/") }),
+            fields: RowFields::Heads,
+            grouping: Some(PrefixGrouping { skip: 9, delimiter: Bytes::from_static(b"/") }),
         };
         let changes = ChangesQuery {
             after: 9,
@@ -248,14 +248,14 @@ mod tests {
             at_least: 8,
             wait_ms: 5,
         };
-        for ask in [
+        for query in [
             ReplicaQuery::ReadIndex,
             ReplicaQuery::Page(page.clone()),
             ReplicaQuery::Count(page),
             ReplicaQuery::Changes(changes),
         ] {
-            let asked = ReplicaRequest { group: GroupId(4), timeout_ms: 12, ask };
-            assert_eq!(ReplicaRequest::decode(&asked.encode()), Ok(asked));
+            let request = ReplicaRequest { group: GroupId(4), timeout_ms: 12, query };
+            assert_eq!(ReplicaRequest::decode(&request.encode()), Ok(request));
         }
         let change = Change {
             index: 5,
@@ -267,24 +267,24 @@ mod tests {
         };
         let row = PageItem { key: key.clone(), row: Some(Bytes::new()) };
         let folded = PageItem { key: key.clone(), row: None };
-        for answer in [
+        for response in [
             ReplicaResponse::Index(8),
-            ReplicaResponse::Page(PageAnswer {
+            ReplicaResponse::Page(PageResponse {
                 at: 1,
                 epoch: 2,
                 items: vec![row, folded],
                 count: 3,
                 next: Some(key),
             }),
-            ReplicaResponse::Changes(ChangesAnswer {
+            ReplicaResponse::Changes(ChangesResponse {
                 changes: vec![change],
                 floor: 1,
                 upto: 5,
                 applied: 6,
             }),
-            ReplicaResponse::Declined(ReplicaRejection::Gone { floor: 3 }),
+            ReplicaResponse::Rejected(ReplicaRejection::Gone { floor: 3 }),
         ] {
-            assert_eq!(ReplicaResponse::decode(&answer.encode()), Ok(answer));
+            assert_eq!(ReplicaResponse::decode(&response.encode()), Ok(response));
         }
         assert!(ReplicaResponse::decode(&Bytes::from_static(&[1, 0xff])).is_err());
     }

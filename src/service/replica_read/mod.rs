@@ -28,7 +28,7 @@ pub use local_reader::LocalReader;
 pub use messages::RowFields;
 
 pub(super) use messages::{
-    ChangesAnswer, ChangesQuery, PageAnswer, PageItem, PageQuery, PrefixGrouping, ReplicaQuery,
+    ChangesQuery, ChangesResponse, PageItem, PageQuery, PageResponse, PrefixGrouping, ReplicaQuery,
     ReplicaResponse,
 };
 pub(super) use prefix_grouping::edge_after;
@@ -85,10 +85,10 @@ pub(super) fn scan_error(error: ReplicaReadError) -> ServiceError {
 pub(super) trait ReplicaReader: Send + Sync + Debug {
     /// Executes a query on a replica: the nearest, or another one when that one cannot.
     /// Cancel-safe.
-    async fn ask(
+    async fn query(
         &self,
         group: GroupId,
-        ask: ReplicaQuery,
+        query: ReplicaQuery,
         deadline: Moment,
     ) -> Result<ReplicaResponse, ReplicaReadError>;
 }
@@ -97,10 +97,10 @@ pub(super) trait ReplicaReader: Send + Sync + Debug {
 pub(super) async fn read_page(
     reader: &dyn ReplicaReader,
     group: GroupId,
-    ask: ReplicaQuery,
+    query: ReplicaQuery,
     deadline: Moment,
-) -> Result<PageAnswer, ReplicaReadError> {
-    match reader.ask(group, ask, deadline).await? {
+) -> Result<PageResponse, ReplicaReadError> {
+    match reader.query(group, query, deadline).await? {
         ReplicaResponse::Page(page) => Ok(page),
         other => Err(unexpected_response(group, &other)),
     }
@@ -110,10 +110,10 @@ pub(super) async fn read_page(
 pub(super) async fn read_changes(
     reader: &dyn ReplicaReader,
     group: GroupId,
-    ask: ChangesQuery,
+    query: ChangesQuery,
     deadline: Moment,
-) -> Result<ChangesAnswer, ReplicaReadError> {
-    match reader.ask(group, ReplicaQuery::Changes(ask), deadline).await? {
+) -> Result<ChangesResponse, ReplicaReadError> {
+    match reader.query(group, ReplicaQuery::Changes(query), deadline).await? {
         ReplicaResponse::Changes(changes) => Ok(changes),
         other => Err(unexpected_response(group, &other)),
     }
@@ -125,18 +125,18 @@ pub(super) async fn read_index(
     group: GroupId,
     deadline: Moment,
 ) -> Result<u64, ReplicaReadError> {
-    match reader.ask(group, ReplicaQuery::ReadIndex, deadline).await? {
+    match reader.query(group, ReplicaQuery::ReadIndex, deadline).await? {
         ReplicaResponse::Index(index) => Ok(index),
         other => Err(unexpected_response(group, &other)),
     }
 }
 
-fn unexpected_response(group: GroupId, answer: &ReplicaResponse) -> ReplicaReadError {
-    let kind = match answer {
+fn unexpected_response(group: GroupId, response: &ReplicaResponse) -> ReplicaReadError {
+    let kind = match response {
         ReplicaResponse::Index(_) => "an index",
         ReplicaResponse::Page(_) => "a page",
         ReplicaResponse::Changes(_) => "changes",
-        ReplicaResponse::Declined(_) => "a rejection",
+        ReplicaResponse::Rejected(_) => "a rejection",
     };
     ReplicaReadError::Broken { group, reason: format!("the response to the query was {kind}") }
 }

@@ -12,7 +12,7 @@ use tetrarch_placement::{Catalog, Layout, Mode, NamespaceEntry, slot_of};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NamespaceGroups {
     pub(crate) name: String,
-    pub(crate) namespace: NamespaceId,
+    pub(crate) id: NamespaceId,
     /// The groups, in the order of their ids.
     pub(crate) groups: Vec<GroupId>,
     /// Whether changes are recorded, so that views and watches are possible.
@@ -51,7 +51,7 @@ impl NamespaceGroups {
         };
         Self {
             name: name.to_owned(),
-            namespace: entry.id,
+            id: entry.id,
             groups,
             recorded: entry.history_ms > 0,
             recorded_since: entry.recorded_since,
@@ -61,8 +61,8 @@ impl NamespaceGroups {
     }
 
     pub(crate) fn scope(&self) -> CursorScope {
-        let (cluster, namespace) = (self.cluster, self.namespace);
-        CursorScope { cluster, namespace, recorded_since: self.recorded_since }
+        let (cluster, id) = (self.cluster, self.id);
+        CursorScope { cluster, namespace: id, recorded_since: self.recorded_since }
     }
 
     /// Returns whether the vector has exactly these groups.

@@ -11,7 +11,7 @@ use tetrarch_consensus::ReadError;
 use tetrarch_model::end_of_prefix;
 use tetrarch_storage::state::{HistoryTrimmed, Page, PageRows};
 
-use super::messages::{PageAnswer, PageItem, PageQuery, PrefixGrouping, RowFields};
+use super::messages::{PageItem, PageQuery, PageResponse, PrefixGrouping, RowFields};
 use crate::scan::range::after;
 
 /// The rows of the first read after a grouped item: most of them are discarded if its prefix is a
@@ -41,39 +41,39 @@ pub(crate) fn edge_after(item: &PageItem, reverse: bool) -> Option<Bytes> {
 
 /// Executes a query for a page.
 pub(super) fn page(
-    ask: &PageQuery,
+    query: &PageQuery,
     mut read: impl FnMut(Page) -> Result<Result<PageRows, HistoryTrimmed>, ReadError>,
-) -> Result<Result<PageAnswer, HistoryTrimmed>, ReadError> {
-    let mut filling = ReplicaPageBuilder::of(ask);
+) -> Result<Result<PageResponse, HistoryTrimmed>, ReadError> {
+    let mut builder = ReplicaPageBuilder::of(query);
     loop {
-        let rows = match read(filling.page())? {
+        let rows = match read(builder.page())? {
             Ok(rows) => rows,
             // The view was trimmed between two reads of a page of the current state: return the
             // items so far, or start over.
-            Err(_) if ask.at.is_none() && !filling.answer.items.is_empty() => {
-                return Ok(Ok(filling.stopped()));
+            Err(_) if query.at.is_none() && !builder.response.items.is_empty() => {
+                return Ok(Ok(builder.stopped()));
             }
-            Err(_) if ask.at.is_none() && filling.at.is_some() => {
-                filling = ReplicaPageBuilder::of(ask);
+            Err(_) if query.at.is_none() && builder.at.is_some() => {
+                builder = ReplicaPageBuilder::of(query);
                 continue;
             }
             Err(gone) => return Ok(Err(gone)),
         };
-        filling.at = Some(rows.at);
-        filling.answer.at = rows.at;
+        builder.at = Some(rows.at);
+        builder.response.at = rows.at;
         let ended = !rows.more;
-        if !filling.take(rows.rows) {
-            return Ok(Ok(filling.stopped()));
+        if !builder.take(rows.rows) {
+            return Ok(Ok(builder.stopped()));
         }
-        if ended || filling.is_past_the_end() {
-            return Ok(Ok(filling.answer));
+        if ended || builder.is_past_the_end() {
+            return Ok(Ok(builder.response));
         }
     }
 }
 
 struct ReplicaPageBuilder<'a> {
-    ask: &'a PageQuery,
-    answer: PageAnswer,
+    query: &'a PageQuery,
+    response: PageResponse,
     at: Option<u64>,
     bytes: usize,
     /// The start of the next read, or in reverse its end; `None` at the end of all keys.
@@ -82,12 +82,12 @@ struct ReplicaPageBuilder<'a> {
 }
 
 impl<'a> ReplicaPageBuilder<'a> {
-    fn of(ask: &'a PageQuery) -> Self {
-        let edge = if ask.reverse { &ask.to } else { &ask.from };
+    fn of(query: &'a PageQuery) -> Self {
+        let edge = if query.reverse { &query.to } else { &query.from };
         Self {
-            ask,
-            answer: PageAnswer::default(),
-            at: ask.at,
+            query,
+            response: PageResponse::default(),
+            at: query.at,
             bytes: 0,
             edge: Some(edge.clone()),
             step: ROWS_AFTER_FOLD,
@@ -96,20 +96,21 @@ impl<'a> ReplicaPageBuilder<'a> {
 
     fn page(&self) -> Page {
         let edge = self.edge.clone().unwrap_or_default();
-        let (from, to) = match self.ask.reverse {
-            true => (self.ask.from.clone(), edge),
-            false => (edge, self.ask.to.clone()),
+        let (from, to) = match self.query.reverse {
+            true => (self.query.from.clone(), edge),
+            false => (edge, self.query.to.clone()),
         };
         // One row more than fits shows whether there are more.
-        let remaining = self.ask.limit.saturating_sub(self.answer.items.len()).saturating_add(1);
+        let remaining =
+            self.query.limit.saturating_sub(self.response.items.len()).saturating_add(1);
         Page {
             from,
             to: Some(to),
-            reverse: self.ask.reverse,
+            reverse: self.query.reverse,
             at: self.at,
-            limit: if self.ask.fold.is_some() { remaining.min(self.step) } else { remaining },
-            bytes_max: self.ask.bytes_max.saturating_sub(self.bytes).max(1),
-            keys_only: self.ask.show == RowFields::Keys,
+            limit: if self.query.grouping.is_some() { remaining.min(self.step) } else { remaining },
+            bytes_max: self.query.bytes_max.saturating_sub(self.bytes).max(1),
+            keys_only: self.query.fields == RowFields::Keys,
         }
     }
 
@@ -117,41 +118,41 @@ impl<'a> ReplicaPageBuilder<'a> {
     fn take(&mut self, rows: Vec<(Bytes, Bytes)>) -> bool {
         let mut folded_any = false;
         for (key, row) in rows {
-            let folded = self.ask.fold.as_ref().and_then(|fold| fold.of(&key));
+            let folded = self.query.grouping.as_ref().and_then(|grouping| grouping.of(&key));
             let item = match folded {
                 Some(prefix) => {
                     folded_any = true;
-                    if self.answer.items.last().is_some_and(|last| last.key == prefix) {
+                    if self.response.items.last().is_some_and(|last| last.key == prefix) {
                         continue;
                     }
                     PageItem { key: prefix, row: None }
                 }
                 None => PageItem { key, row: Some(row) },
             };
-            let full = self.answer.items.len() >= self.ask.limit
-                || (self.bytes >= self.ask.bytes_max && !self.answer.items.is_empty());
+            let full = self.response.items.len() >= self.query.limit
+                || (self.bytes >= self.query.bytes_max && !self.response.items.is_empty());
             if full {
                 return false;
             }
             self.bytes += item.key.len() + item.row.as_ref().map_or(0, Bytes::len) + ITEM_OVERHEAD;
-            self.edge = edge_after(&item, self.ask.reverse);
-            self.answer.items.push(item);
+            self.edge = edge_after(&item, self.query.reverse);
+            self.response.items.push(item);
         }
         self.step = if folded_any { ROWS_AFTER_FOLD } else { self.step.saturating_mul(4) };
         true
     }
 
     fn is_past_the_end(&self) -> bool {
-        match (&self.edge, self.ask.reverse) {
+        match (&self.edge, self.query.reverse) {
             (None, _) => true,
-            (Some(edge), true) => *edge <= self.ask.from,
-            (Some(edge), false) => *edge >= self.ask.to,
+            (Some(edge), true) => *edge <= self.query.from,
+            (Some(edge), false) => *edge >= self.query.to,
         }
     }
 
-    fn stopped(mut self) -> PageAnswer {
-        self.answer.next = if self.is_past_the_end() { None } else { self.edge.take() };
-        self.answer
+    fn stopped(mut self) -> PageResponse {
+        self.response.next = if self.is_past_the_end() { None } else { self.edge.take() };
+        self.response
     }
 }
 
@@ -166,28 +167,29 @@ mod tests {
 
     type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-    /// Reads a page as the storage does; with `shy` it claims more often that more rows follow.
-    fn read(rows: &Rows, page: &Page, shy: bool) -> PageRows {
+    /// Reads a page as the storage does; with `reports_more_early` each full page claims that
+    /// more rows follow.
+    fn read(rows: &Rows, page: &Page, reports_more_early: bool) -> PageRows {
         let to = page.to.clone().unwrap();
         let range = rows.iter().filter(|(k, _)| k[..] >= page.from[..] && k[..] < to[..]);
         let mut all: Vec<_> = range.collect();
         if page.reverse {
             all.reverse();
         }
-        let more = all.len() > page.limit || shy && all.len() == page.limit;
+        let more = all.len() > page.limit || reports_more_early && all.len() == page.limit;
         let owned = |(k, v): (&Vec<u8>, &Vec<u8>)| (k.clone().into(), v.clone().into());
         let rows = all.into_iter().take(page.limit).map(owned).collect();
         PageRows { rows, at: page.at.unwrap_or(9), more }
     }
 
     /// Returns the items of the whole range, grouped one row after the other.
-    fn naive(rows: &Rows, ask: &PageQuery) -> Vec<PageItem> {
+    fn naive(rows: &Rows, query: &PageQuery) -> Vec<PageItem> {
         let mut items: Vec<PageItem> = Vec::new();
         let range: Vec<_> =
-            rows.iter().filter(|(k, _)| k[..] >= ask.from[..] && k[..] < ask.to[..]).collect();
+            rows.iter().filter(|(k, _)| k[..] >= query.from[..] && k[..] < query.to[..]).collect();
         for (key, value) in range {
             let key = Bytes::from(key.clone());
-            let item = match ask.fold.as_ref().and_then(|fold| fold.of(&key)) {
+            let item = match query.grouping.as_ref().and_then(|grouping| grouping.of(&key)) {
                 Some(prefix) => PageItem { key: prefix, row: None },
                 None => PageItem { key, row: Some(value.clone().into()) },
             };
@@ -195,7 +197,7 @@ mod tests {
                 items.push(item);
             }
         }
-        if ask.reverse {
+        if query.reverse {
             items.reverse();
         }
         items
@@ -207,27 +209,27 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pages_one_after_the_other_are_what_folding_row_by_row_gives(
+        fn pages_match_naive_grouping(
             keys in proptest::collection::btree_set(key(), 0..60),
             delimiter in proptest::option::of(proptest::sample::select(vec![&b"/"[..], b"a/", b"\xff"])),
             skip in 0usize..3, reverse: bool, limit in 1usize..6, bytes_max in 1usize..300,
-            shy: bool,
+            reports_more_early: bool,
         ) {
             let rows: Rows = keys.into_iter().map(|k| (k, vec![1; 7])).collect();
-            let fold = delimiter.map(|d| PrefixGrouping { skip, delimiter: Bytes::from_static(d) });
-            let mut ask = PageQuery {
+            let grouping = delimiter.map(|d| PrefixGrouping { skip, delimiter: Bytes::from_static(d) });
+            let mut query = PageQuery {
                 from: Bytes::from_static(b"/"), to: Bytes::from_static(b"\xff\xff"), reverse,
-                at: None, at_least: 0, limit, bytes_max, show: RowFields::Rows, fold,
+                at: None, at_least: 0, limit, bytes_max, fields: RowFields::Rows, grouping,
             };
-            let wanted = naive(&rows, &ask);
+            let wanted = naive(&rows, &query);
             let mut found = Vec::new();
             loop {
-                let answer = page(&ask, |page| Ok(Ok(read(&rows, &page, shy)))).unwrap().unwrap();
-                prop_assert!(answer.items.len() <= limit);
-                prop_assert!(!answer.items.is_empty() || answer.next.is_none());
-                found.extend(answer.items);
-                let Some(next) = answer.next else { break };
-                if reverse { ask.to = next } else { ask.from = next }
+                let response = page(&query, |page| Ok(Ok(read(&rows, &page, reports_more_early)))).unwrap().unwrap();
+                prop_assert!(response.items.len() <= limit);
+                prop_assert!(!response.items.is_empty() || response.next.is_none());
+                found.extend(response.items);
+                let Some(next) = response.next else { break };
+                if reverse { query.to = next } else { query.from = next }
             }
             // The bounds of the range may divide a prefix: its item then stands for the part in the
             // range.
@@ -236,11 +238,11 @@ mod tests {
     }
 
     #[test]
-    fn a_large_folded_prefix_is_passed_over_not_read() {
+    fn large_grouped_prefix_is_skipped() {
         let mut rows: Rows = (0..10_000u32).map(|n| (format!("a/{n}").into(), vec![])).collect();
         rows.insert(b"b".to_vec(), vec![]);
         let read_rows = Cell::new(0);
-        let ask = PageQuery {
+        let query = PageQuery {
             from: Bytes::new(),
             to: Bytes::from_static(b"z"),
             reverse: false,
@@ -248,22 +250,22 @@ mod tests {
             at_least: 0,
             limit: 100,
             bytes_max: 1 << 20,
-            show: RowFields::Keys,
-            fold: Some(PrefixGrouping { skip: 0, delimiter: Bytes::from_static(b"/") }),
+            fields: RowFields::Keys,
+            grouping: Some(PrefixGrouping { skip: 0, delimiter: Bytes::from_static(b"/") }),
         };
-        let answer = page(&ask, |page| {
+        let response = page(&query, |page| {
             let found = read(&rows, &page, false);
             read_rows.set(read_rows.get() + found.rows.len());
             Ok(Ok(found))
         });
-        let items = answer.unwrap().unwrap().items;
+        let items = response.unwrap().unwrap().items;
         assert_eq!(items.iter().map(|item| &item.key[..]).collect::<Vec<_>>(), [&b"a/"[..], b"b"]);
         assert!(read_rows.get() <= 2 * ROWS_AFTER_FOLD, "{} rows were read", read_rows.get());
     }
 
     #[test]
-    fn a_page_of_now_starts_over_when_the_history_is_trimmed_under_it() {
-        let ask = PageQuery {
+    fn page_without_a_view_restarts_after_a_trim() {
+        let query = PageQuery {
             from: Bytes::new(),
             to: Bytes::from_static(b"z"),
             reverse: false,
@@ -271,10 +273,10 @@ mod tests {
             at_least: 0,
             limit: 100,
             bytes_max: 1 << 20,
-            show: RowFields::Keys,
-            fold: None,
+            fields: RowFields::Keys,
+            grouping: None,
         };
-        let gone = page(&PageQuery { at: Some(3), ..ask.clone() }, |_| {
+        let gone = page(&PageQuery { at: Some(3), ..query.clone() }, |_| {
             Ok(Err(HistoryTrimmed { floor: 4 }))
         });
         assert_eq!(
@@ -283,7 +285,7 @@ mod tests {
             "a view is not replaced by another"
         );
         let mut reads = 0;
-        let answer = page(&ask, |page| {
+        let response = page(&query, |page| {
             reads += 1;
             Ok(match (reads, page.at) {
                 (1, None) => Ok(PageRows { rows: vec![], at: 5, more: true }),
@@ -292,6 +294,6 @@ mod tests {
                 other => unreachable!("{other:?}"),
             })
         });
-        assert_eq!(answer.unwrap().unwrap().at, 9);
+        assert_eq!(response.unwrap().unwrap().at, 9);
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use crate::limits::{
-    FORWARD_MARGIN, REPLICA_READ_ATTEMPT_MAX, REPLICA_READ_DOUBT_MAX, REPLICA_READ_RETRY,
+    FORWARD_MARGIN, REPLICA_READ_ATTEMPT_MAX, REPLICA_READ_RETRY, REPLICA_READ_TRIMMED_WAIT_MAX,
 };
 use crate::local_groups::LocalGroups;
 use tetrarch_consensus::rpc_channels::REPLICA_READ;
@@ -41,12 +41,12 @@ struct ReplicaPass {
 }
 
 impl RoutedReplicaReader {
-    fn order(&self, group: GroupId, ask: &ReplicaQuery, hint: Option<NodeId>) -> Vec<NodeId> {
+    fn order(&self, group: GroupId, query: &ReplicaQuery, hint: Option<NodeId>) -> Vec<NodeId> {
         let catalog = self.local_groups.catalog().borrow().clone();
         let Some(catalog) = catalog else { return Vec::new() };
         let Some(entry) = catalog.groups.get(&group) else { return Vec::new() };
         let mut order: Vec<NodeId> = Vec::new();
-        if matches!(ask, ReplicaQuery::ReadIndex) {
+        if matches!(query, ReplicaQuery::ReadIndex) {
             order.extend(hint.or_else(|| self.local_groups.leader(group)));
             order.push(entry.preferred);
         } else if self.local_groups.hosts(group) {
@@ -70,35 +70,39 @@ impl RoutedReplicaReader {
         &self,
         node: NodeId,
         group: GroupId,
-        ask: &ReplicaQuery,
+        query: &ReplicaQuery,
         timeout: Duration,
     ) -> ReplicaResponse {
         if node == self.node {
             let deadline = self.env.clock.now() + timeout;
-            return serve_query(&self.local_groups, &self.env, group, ask.clone(), deadline).await;
+            return serve_query(&self.local_groups, &self.env, group, query.clone(), deadline)
+                .await;
         }
         let inside = timeout.saturating_sub(FORWARD_MARGIN.min(timeout / 4));
         let timeout_ms = u64::try_from(inside.as_millis()).unwrap_or(u64::MAX);
-        let asked = ReplicaRequest { group, timeout_ms, ask: ask.clone() };
-        match self.transport.call(node, REPLICA_READ, Priority::Data, asked.encode(), timeout).await
+        let request = ReplicaRequest { group, timeout_ms, query: query.clone() };
+        match self
+            .transport
+            .call(node, REPLICA_READ, Priority::Data, request.encode(), timeout)
+            .await
         {
             Ok(bytes) => ReplicaResponse::decode(&bytes).unwrap_or_else(|error| {
-                ReplicaResponse::Declined(ReplicaRejection::Failed(error.to_string()))
+                ReplicaResponse::Rejected(ReplicaRejection::Failed(error.to_string()))
             }),
             Err(error) => {
-                ReplicaResponse::Declined(ReplicaRejection::Failed(format!("node {node}: {error}")))
+                ReplicaResponse::Rejected(ReplicaRejection::Failed(format!("node {node}: {error}")))
             }
         }
     }
 
-    fn left(&self, deadline: Moment) -> Duration {
+    fn remaining_time(&self, deadline: Moment) -> Duration {
         deadline.since(self.env.clock.now())
     }
 }
 
 impl ReplicaPass {
-    fn note(&mut self, node: NodeId, declined: ReplicaRejection) {
-        match declined {
+    fn note(&mut self, node: NodeId, rejection: ReplicaRejection) {
+        match rejection {
             ReplicaRejection::Gone { floor } => {
                 self.floor = Some(self.floor.map_or(floor, |known| known.min(floor)));
             }
@@ -117,13 +121,13 @@ impl ReplicaPass {
 
 #[async_trait]
 impl ReplicaReader for RoutedReplicaReader {
-    async fn ask(
+    async fn query(
         &self,
         group: GroupId,
-        ask: ReplicaQuery,
+        query: ReplicaQuery,
         deadline: Moment,
     ) -> Result<ReplicaResponse, ReplicaReadError> {
-        let waits = match &ask {
+        let waits = match &query {
             ReplicaQuery::Changes(changes) => Duration::from_millis(changes.wait_ms),
             ReplicaQuery::ReadIndex | ReplicaQuery::Page(_) | ReplicaQuery::Count(_) => {
                 Duration::ZERO
@@ -134,25 +138,26 @@ impl ReplicaReader for RoutedReplicaReader {
         let mut gone: Option<(u64, Moment)> = None;
         loop {
             let mut pass = ReplicaPass::default();
-            for node in self.order(group, &ask, hint) {
-                let remaining = self.left(deadline);
+            for node in self.order(group, &query, hint) {
+                let remaining = self.remaining_time(deadline);
                 if remaining.is_zero() {
                     break;
                 }
                 let timeout = remaining.min(REPLICA_READ_ATTEMPT_MAX + waits);
-                match self.attempt(node, group, &ask, timeout).await {
-                    ReplicaResponse::Declined(declined) => pass.note(node, declined),
-                    answer => return Ok(answer),
+                match self.attempt(node, group, &query, timeout).await {
+                    ReplicaResponse::Rejected(rejection) => pass.note(node, rejection),
+                    response => return Ok(response),
                 }
             }
-            let out_of_time = self.left(deadline).is_zero() || self.env.tasks.is_stopping();
+            let out_of_time =
+                self.remaining_time(deadline).is_zero() || self.env.tasks.is_stopping();
             let now = self.env.clock.now();
             if let Some(floor) = pass.floor {
                 gone = Some(gone.map_or((floor, now), |(known, at)| (known.min(floor), at)));
             }
             if let Some((floor, since)) = gone {
                 let all = pass.floor.is_some() && pass.reason.is_none();
-                if all || out_of_time || now.since(since) >= REPLICA_READ_DOUBT_MAX {
+                if all || out_of_time || now.since(since) >= REPLICA_READ_TRIMMED_WAIT_MAX {
                     return Err(ReplicaReadError::Gone { group, floor, all });
                 }
             }
@@ -162,7 +167,7 @@ impl ReplicaReader for RoutedReplicaReader {
             }
             // A leader that a replica has named is tried at once.
             if pass.hint.is_none() || pass.hint == hint {
-                tokio::time::sleep(REPLICA_READ_RETRY.min(self.left(deadline))).await;
+                tokio::time::sleep(REPLICA_READ_RETRY.min(self.remaining_time(deadline))).await;
             }
             hint = pass.hint;
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::limits::{
-    CHANGE_BUFFER_ANSWER_BYTES, COUNT_ROWS_MAX, REPLICA_READ_LAG_WAIT_MAX, SCAN_PAGE_BYTES_MAX,
+    CHANGE_BUFFER_RESPONSE_BYTES, COUNT_ROWS_MAX, REPLICA_READ_LAG_WAIT_MAX, SCAN_PAGE_BYTES_MAX,
 };
 use crate::local_groups::LocalGroups;
 use tetrarch_consensus::ReadError;
@@ -18,7 +18,7 @@ use tetrarch_runtime::{Env, Moment};
 use tetrarch_storage::state::HistoryTrimmed;
 
 use super::messages::{
-    ChangesAnswer, ChangesQuery, PageAnswer, PageQuery, ReplicaQuery, ReplicaRejection,
+    ChangesQuery, ChangesResponse, PageQuery, PageResponse, ReplicaQuery, ReplicaRejection,
     ReplicaResponse, RowFields,
 };
 use super::prefix_grouping::page;
@@ -28,61 +28,61 @@ pub(crate) async fn serve_query(
     groups: &Arc<dyn LocalGroups>,
     env: &Env,
     group: GroupId,
-    ask: ReplicaQuery,
+    query: ReplicaQuery,
     deadline: Moment,
 ) -> ReplicaResponse {
-    let answer = match ask {
+    let response = match query {
         ReplicaQuery::ReadIndex => {
-            groups.barrier(group, deadline).await.map(ReplicaResponse::Index).map_err(declined)
+            groups.barrier(group, deadline).await.map(ReplicaResponse::Index).map_err(rejection)
         }
-        ReplicaQuery::Page(ask) => {
-            rows(groups, env, group, ask, deadline, false).await.map(ReplicaResponse::Page)
+        ReplicaQuery::Page(query) => {
+            rows(groups, env, group, query, deadline, false).await.map(ReplicaResponse::Page)
         }
-        ReplicaQuery::Count(ask) => {
-            rows(groups, env, group, ask, deadline, true).await.map(ReplicaResponse::Page)
+        ReplicaQuery::Count(query) => {
+            rows(groups, env, group, query, deadline, true).await.map(ReplicaResponse::Page)
         }
-        ReplicaQuery::Changes(ask) => {
-            changes(groups, env, group, &ask, deadline).await.map(ReplicaResponse::Changes)
+        ReplicaQuery::Changes(query) => {
+            changes(groups, env, group, &query, deadline).await.map(ReplicaResponse::Changes)
         }
     };
-    answer.unwrap_or_else(ReplicaResponse::Declined)
+    response.unwrap_or_else(ReplicaResponse::Rejected)
 }
 
 async fn rows(
     groups: &Arc<dyn LocalGroups>,
     env: &Env,
     group: GroupId,
-    mut ask: PageQuery,
+    mut query: PageQuery,
     deadline: Moment,
     count: bool,
-) -> Result<PageAnswer, ReplicaRejection> {
+) -> Result<PageResponse, ReplicaRejection> {
     // The limit of another node is not trusted.
-    ask.bytes_max = ask.bytes_max.min(SCAN_PAGE_BYTES_MAX);
-    let needed = ask.at.unwrap_or(0).max(ask.at_least);
+    query.bytes_max = query.bytes_max.min(SCAN_PAGE_BYTES_MAX);
+    let needed = query.at.unwrap_or(0).max(query.at_least);
     let timeout = REPLICA_READ_LAG_WAIT_MAX.min(deadline.since(env.clock.now()));
     wait_applied(groups, group, needed, timeout).await?;
     let here = Arc::clone(groups);
     let mut found = env
         .tasks
-        .blocking(move || -> Result<Result<PageAnswer, HistoryTrimmed>, ReadError> {
+        .blocking(move || -> Result<Result<PageResponse, HistoryTrimmed>, ReadError> {
             if count {
-                ask.show = RowFields::Keys;
-                ask.limit = COUNT_ROWS_MAX;
-                ask.bytes_max = usize::MAX;
+                query.fields = RowFields::Keys;
+                query.limit = COUNT_ROWS_MAX;
+                query.bytes_max = usize::MAX;
             }
-            let mut found = page(&ask, |page| here.page(group, page))?;
-            if let Ok(answer) = &mut found {
-                answer.count = answer.items.len() as u64;
+            let mut found = page(&query, |page| here.page(group, page))?;
+            if let Ok(response) = &mut found {
+                response.count = response.items.len() as u64;
                 if count {
-                    answer.items.clear();
-                } else if ask.show == RowFields::Heads {
-                    strip_values(answer);
+                    response.items.clear();
+                } else if query.fields == RowFields::Heads {
+                    strip_values(response);
                 }
             }
             Ok(found)
         })
         .await
-        .map_err(declined)?
+        .map_err(rejection)?
         .map_err(|gone| ReplicaRejection::Gone { floor: gone.floor })?;
     // Read after the rows: a namespace that is deleted at this epoch may have lost some of them.
     found.epoch = epoch(groups, group)?;
@@ -90,8 +90,8 @@ async fn rows(
 }
 
 /// Removes the values of rows.
-fn strip_values(answer: &mut PageAnswer) {
-    for item in &mut answer.items {
+fn strip_values(response: &mut PageResponse) {
+    for item in &mut response.items {
         // A row that cannot be decoded is returned unchanged, and the requesting node reports it.
         if let Some(bytes) = &mut item.row
             && let Ok(row) = Row::decode(bytes)
@@ -102,7 +102,7 @@ fn strip_values(answer: &mut PageAnswer) {
 }
 
 fn epoch(groups: &Arc<dyn LocalGroups>, group: GroupId) -> Result<u64, ReplicaRejection> {
-    let owned = groups.get(group, OWNED_KEY).map_err(declined)?.value;
+    let owned = groups.get(group, OWNED_KEY).map_err(rejection)?.value;
     let ownership = owned.map(|bytes| Ownership::decode(&bytes)).transpose();
     let ownership = ownership.map_err(|error| ReplicaRejection::Failed(error.to_string()))?;
     Ok(ownership.unwrap_or_default().epoch)
@@ -112,27 +112,28 @@ async fn changes(
     groups: &Arc<dyn LocalGroups>,
     env: &Env,
     group: GroupId,
-    ask: &ChangesQuery,
+    query: &ChangesQuery,
     deadline: Moment,
-) -> Result<ChangesAnswer, ReplicaRejection> {
+) -> Result<ChangesResponse, ReplicaRejection> {
     let remaining = deadline.since(env.clock.now());
-    if ask.at_least > 0 {
-        wait_applied(groups, group, ask.at_least, REPLICA_READ_LAG_WAIT_MAX.min(remaining)).await?;
+    if query.at_least > 0 {
+        wait_applied(groups, group, query.at_least, REPLICA_READ_LAG_WAIT_MAX.min(remaining))
+            .await?;
     }
-    let timeout = Duration::from_millis(ask.wait_ms).min(remaining);
-    match wait_applied(groups, group, ask.after.saturating_add(1), timeout).await {
+    let timeout = Duration::from_millis(query.wait_ms).min(remaining);
+    match wait_applied(groups, group, query.after.saturating_add(1), timeout).await {
         // A response without changes is valid too.
         Ok(()) | Err(ReplicaRejection::Behind(_)) => {}
-        Err(declined) => return Err(declined),
+        Err(rejection) => return Err(rejection),
     }
-    let bytes_max = ask.bytes_max.min(CHANGE_BUFFER_ANSWER_BYTES);
-    let found = groups.changes(group, ask.after, (&ask.from, Some(&ask.to)), bytes_max);
+    let bytes_max = query.bytes_max.min(CHANGE_BUFFER_RESPONSE_BYTES);
+    let found = groups.changes(group, query.after, (&query.from, Some(&query.to)), bytes_max);
     let found =
-        found.map_err(declined)?.map_err(|gone| ReplicaRejection::Gone { floor: gone.floor })?;
-    if found.applied < ask.at_least {
+        found.map_err(rejection)?.map_err(|gone| ReplicaRejection::Gone { floor: gone.floor })?;
+    if found.applied < query.at_least {
         return Err(ReplicaRejection::Behind(found.applied));
     }
-    Ok(ChangesAnswer {
+    Ok(ChangesResponse {
         changes: found.changes,
         floor: found.floor,
         upto: found.upto,
@@ -162,7 +163,7 @@ async fn wait_applied(
     }
 }
 
-fn declined(error: ReadError) -> ReplicaRejection {
+fn rejection(error: ReadError) -> ReplicaRejection {
     match error {
         ReadError::NotHere => ReplicaRejection::NotHere,
         ReadError::NotLeader { leader } => ReplicaRejection::NotLeader(leader),

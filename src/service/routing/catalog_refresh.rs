@@ -27,11 +27,11 @@ pub(crate) struct CatalogRefresher {
     env: Env,
     local_groups: Arc<dyn LocalGroups>,
     reader: Arc<dyn ReplicaReader>,
-    asking: Mutex<()>,
+    refreshing: Mutex<()>,
     /// The number of read index requests that have begun.
-    begun: AtomicU64,
+    started: AtomicU64,
     /// The number of the newest request that was answered.
-    answered: AtomicU64,
+    completed: AtomicU64,
 }
 
 impl CatalogRefresher {
@@ -41,9 +41,9 @@ impl CatalogRefresher {
         groups: Arc<dyn LocalGroups>,
         reader: Arc<dyn ReplicaReader>,
     ) -> Self {
-        let asking = Mutex::new(());
-        let (begun, answered) = (AtomicU64::new(0), AtomicU64::new(0));
-        Self { env, local_groups: groups, reader, asking, begun, answered }
+        let refreshing = Mutex::new(());
+        let (started, completed) = (AtomicU64::new(0), AtomicU64::new(0));
+        Self { env, local_groups: groups, reader, refreshing, started, completed }
     }
 
     /// Returns the catalog with all changes that were acknowledged before the call. Cancel-safe.
@@ -52,18 +52,19 @@ impl CatalogRefresher {
     ///
     /// `Unavailable` when the system group does not respond in time.
     pub(crate) async fn catalog(&self, deadline: Moment) -> Result<Arc<Catalog>, ServiceError> {
-        let came = self.begun.load(Ordering::SeqCst);
+        let started_before = self.started.load(Ordering::SeqCst);
         let remaining = deadline.since(self.env.clock.now());
         let late = || unavailable("the system group did not confirm the newest catalog in time");
-        let turn =
-            tokio::time::timeout(remaining, self.asking.lock()).await.map_err(|_late| late())?;
+        let guard = tokio::time::timeout(remaining, self.refreshing.lock())
+            .await
+            .map_err(|_late| late())?;
         // Only a request that began after this call covers it.
-        if self.answered.load(Ordering::SeqCst) <= came {
-            let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+        if self.completed.load(Ordering::SeqCst) <= started_before {
+            let number = self.started.fetch_add(1, Ordering::SeqCst) + 1;
             self.refresh(deadline).await?;
-            self.answered.store(number, Ordering::SeqCst);
+            self.completed.store(number, Ordering::SeqCst);
         }
-        drop(turn);
+        drop(guard);
         let known = self.local_groups.catalog().borrow().clone();
         known.ok_or_else(|| unavailable("this node knows no catalog yet"))
     }

@@ -76,18 +76,18 @@ impl Coordinator {
         epoch: u64,
         context: &Context,
     ) -> Result<(), ServiceError> {
-        let planner = |map: &RoutingTable| {
-            let (_, entry) = map.place(Target::Group(group)).ok_or_else(no_catalog)?;
+        let router = |routes: &RoutingTable| {
+            let (_, entry) = routes.place(Target::Group(group)).ok_or_else(no_catalog)?;
             let command = Command::SetOwnership { ranges: entry.ranges.clone(), epoch };
-            let work = GroupRequest::Propose(command.encode());
+            let request = GroupRequest::Propose(command.encode());
             Ok(RoutedRequest {
                 target: Target::Group(group),
-                work,
+                request,
                 repeatable: true,
                 earlier: None,
             })
         };
-        match execute_with_retry(self, context, &planner).await {
+        match execute_with_retry(self, context, &router).await {
             Ok(_) => Ok(()),
             Err(error) => {
                 let reason = format!(

@@ -43,7 +43,7 @@ pub(crate) struct RowRead {
     /// The row's key.
     pub(crate) key: Bytes,
     /// The required consistency.
-    pub(crate) freshness: StalenessBound,
+    pub(crate) staleness: StalenessBound,
     /// The lowest index that the row may reflect, by the session of the client.
     pub(crate) min_index: u64,
 }
@@ -82,7 +82,7 @@ impl GroupRequest {
     /// Returns whether a replica that does not lead can execute the request.
     pub(crate) const fn is_local(&self) -> bool {
         match self {
-            Self::Read(find) => !matches!(find.freshness, StalenessBound::Linearizable),
+            Self::Read(row_read) => !matches!(row_read.staleness, StalenessBound::Linearizable),
             Self::LockWait(_) => true,
             Self::Propose(_) | Self::ReadIndex | Self::Lease(_) => false,
         }
@@ -101,7 +101,7 @@ pub(crate) struct Forwarded {
     /// rejected.
     pub(crate) hops: u8,
     pub(crate) request_id: String,
-    pub(crate) work: GroupRequest,
+    pub(crate) request: GroupRequest,
 }
 
 /// The response to an executed request.
@@ -175,30 +175,30 @@ struct RequestHeader {
     remaining_ms: u64,
     hops: u8,
     request_id: String,
-    work: WorkHeader,
+    request: GroupRequestHeader,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
-enum WorkHeader {
+enum GroupRequestHeader {
     Propose,
-    Read { slot: Slot, freshness: StalenessBound, at_least: u64 },
+    Read { slot: Slot, staleness: StalenessBound, at_least: u64 },
     ReadIndex,
     LockWait { slot: Slot, token: u64, after: u64 },
     Lease { id: u64 },
 }
 
 #[derive(Serialize, Deserialize)]
-enum AnswerHeader {
+enum ResponseHeader {
     Proposed { index: u64 },
     Found { index: u64, age_ms: Option<u64> },
     Missing { index: u64, age_ms: Option<u64> },
-    Declined(ForwardError),
+    Rejected(ForwardError),
     ReadIndex { index: u64 },
     Lease { index: u64, found: bool, remaining_ms: Option<u64> },
 }
 
 const WHAT_REQUEST: &str = "forwarded request";
-const WHAT_ANSWER: &str = "response to a forwarded request";
+const WHAT_RESPONSE: &str = "response to a forwarded request";
 
 /// Returns a duration in whole milliseconds, rounded up: a staleness bound must not shrink in
 /// transit.
@@ -208,7 +208,7 @@ pub fn ceil_ms(time: Duration) -> u64 {
 
 impl Forwarded {
     pub(crate) fn encode(&self) -> Bytes {
-        let (work, tail) = self.work.split();
+        let (request, tail) = self.request.split();
         let header = RequestHeader {
             group: self.group,
             epoch: self.epoch,
@@ -216,7 +216,7 @@ impl Forwarded {
             remaining_ms: u64::try_from(self.remaining.as_millis()).unwrap_or(u64::MAX),
             hops: self.hops,
             request_id: self.request_id.clone(),
-            work,
+            request,
         };
         codec::seal(&header, &[tail])
     }
@@ -229,35 +229,35 @@ impl Forwarded {
             remaining: Duration::from_millis(header.remaining_ms),
             hops: header.hops,
             request_id: header.request_id,
-            work: GroupRequest::join(header.work, tail)?,
+            request: GroupRequest::join(header.request, tail)?,
         })
     }
 }
 
 impl GroupRequest {
     /// Returns the header that postcard encodes, and the raw bytes that follow it.
-    fn split(&self) -> (WorkHeader, &[u8]) {
+    fn split(&self) -> (GroupRequestHeader, &[u8]) {
         match self {
-            Self::Propose(command) => (WorkHeader::Propose, command),
-            Self::Read(RowRead { slot, key, freshness, min_index: at_least }) => {
-                let (slot, freshness, at_least) = (*slot, *freshness, *at_least);
-                (WorkHeader::Read { slot, freshness, at_least }, key)
+            Self::Propose(command) => (GroupRequestHeader::Propose, command),
+            Self::Read(RowRead { slot, key, staleness, min_index: at_least }) => {
+                let (slot, staleness, at_least) = (*slot, *staleness, *at_least);
+                (GroupRequestHeader::Read { slot, staleness, at_least }, key)
             }
-            Self::ReadIndex => (WorkHeader::ReadIndex, &[]),
+            Self::ReadIndex => (GroupRequestHeader::ReadIndex, &[]),
             Self::LockWait(LockWaitRequest { slot, key, token, min_index: after }) => {
-                (WorkHeader::LockWait { slot: *slot, token: *token, after: *after }, key)
+                (GroupRequestHeader::LockWait { slot: *slot, token: *token, after: *after }, key)
             }
-            Self::Lease(id) => (WorkHeader::Lease { id: id.0 }, &[]),
+            Self::Lease(id) => (GroupRequestHeader::Lease { id: id.0 }, &[]),
         }
     }
 
-    fn join(header: WorkHeader, tail: Bytes) -> Result<Self, CodecError> {
-        let work = match header {
-            WorkHeader::Propose => return Ok(Self::Propose(tail)),
-            WorkHeader::Read { slot, freshness, at_least } => {
-                return Ok(Self::Read(RowRead { slot, key: tail, freshness, min_index: at_least }));
+    fn join(header: GroupRequestHeader, tail: Bytes) -> Result<Self, CodecError> {
+        let request = match header {
+            GroupRequestHeader::Propose => return Ok(Self::Propose(tail)),
+            GroupRequestHeader::Read { slot, staleness, at_least } => {
+                return Ok(Self::Read(RowRead { slot, key: tail, staleness, min_index: at_least }));
             }
-            WorkHeader::LockWait { slot, token, after } => {
+            GroupRequestHeader::LockWait { slot, token, after } => {
                 return Ok(Self::LockWait(LockWaitRequest {
                     slot,
                     key: tail,
@@ -265,66 +265,69 @@ impl GroupRequest {
                     min_index: after,
                 }));
             }
-            WorkHeader::ReadIndex => Self::ReadIndex,
-            WorkHeader::Lease { id } => Self::Lease(LeaseId(id)),
+            GroupRequestHeader::ReadIndex => Self::ReadIndex,
+            GroupRequestHeader::Lease { id } => Self::Lease(LeaseId(id)),
         };
         codec::no_tail(WHAT_REQUEST, &tail)?;
-        Ok(work)
+        Ok(request)
     }
 }
 
 /// Encodes a response.
-pub(crate) fn encode_answer(answer: &Result<GroupResponse, ForwardError>) -> Bytes {
-    let (header, tail): (_, &[u8]) = match answer {
+pub(crate) fn encode_response(response: &Result<GroupResponse, ForwardError>) -> Bytes {
+    let (header, tail): (_, &[u8]) = match response {
         Ok(GroupResponse::Applied { index, reply }) => {
-            (AnswerHeader::Proposed { index: *index }, reply)
+            (ResponseHeader::Proposed { index: *index }, reply)
         }
         Ok(GroupResponse::Read { index, row, age }) => {
             let (index, age_ms) = (*index, age.map(ceil_ms));
             match row {
-                Some(row) => (AnswerHeader::Found { index, age_ms }, row),
-                None => (AnswerHeader::Missing { index, age_ms }, &[]),
+                Some(row) => (ResponseHeader::Found { index, age_ms }, row),
+                None => (ResponseHeader::Missing { index, age_ms }, &[]),
             }
         }
-        Ok(GroupResponse::ReadIndex { index }) => (AnswerHeader::ReadIndex { index: *index }, &[]),
+        Ok(GroupResponse::ReadIndex { index }) => {
+            (ResponseHeader::ReadIndex { index: *index }, &[])
+        }
         Ok(GroupResponse::Lease { index, row, remaining }) => {
             let remaining_ms = remaining.map(ceil_ms);
-            let header = AnswerHeader::Lease { index: *index, found: row.is_some(), remaining_ms };
+            let header =
+                ResponseHeader::Lease { index: *index, found: row.is_some(), remaining_ms };
             (header, row.as_deref().unwrap_or_default())
         }
-        Err(decline) => (AnswerHeader::Declined(decline.clone()), &[]),
+        Err(rejection) => (ResponseHeader::Rejected(rejection.clone()), &[]),
     };
     codec::seal(&header, &[tail])
 }
 
 /// Decodes a response.
-pub(crate) fn decode_answer(
+pub(crate) fn decode_response(
     bytes: &Bytes,
 ) -> Result<Result<GroupResponse, ForwardError>, CodecError> {
-    let (header, tail) = codec::open(WHAT_ANSWER, bytes)?;
-    let answer = match header {
-        AnswerHeader::Proposed { index } => {
+    let (header, tail) = codec::open(WHAT_RESPONSE, bytes)?;
+    let response = match header {
+        ResponseHeader::Proposed { index } => {
             return Ok(Ok(GroupResponse::Applied { index, reply: tail }));
         }
-        AnswerHeader::Found { index, age_ms } => {
+        ResponseHeader::Found { index, age_ms } => {
             let age = age_ms.map(Duration::from_millis);
             return Ok(Ok(GroupResponse::Read { index, row: Some(tail), age }));
         }
-        AnswerHeader::Missing { index, age_ms } => {
+        ResponseHeader::Missing { index, age_ms } => {
             Ok(GroupResponse::Read { index, row: None, age: age_ms.map(Duration::from_millis) })
         }
-        AnswerHeader::Lease { index, found, remaining_ms } => {
+        ResponseHeader::Lease { index, found, remaining_ms } => {
             let remaining = remaining_ms.map(Duration::from_millis);
             if found {
                 return Ok(Ok(GroupResponse::Lease { index, row: Some(tail), remaining }));
             }
             Ok(GroupResponse::Lease { index, row: None, remaining })
         }
-        AnswerHeader::ReadIndex { index } => Ok(GroupResponse::ReadIndex { index }),
-        AnswerHeader::Declined(decline) => Err(decline),
+        ResponseHeader::ReadIndex { index } => Ok(GroupResponse::ReadIndex { index }),
+        ResponseHeader::Rejected(rejection) => Err(rejection),
     };
-    codec::no_tail(WHAT_ANSWER, &tail)?;
-    Ok(answer)
+    codec::no_tail(WHAT_RESPONSE, &tail)?;
+    Ok(response)
 }
 
 impl Coordinator {
@@ -332,18 +335,18 @@ impl Coordinator {
     pub(crate) async fn forward(
         &self,
         node: NodeId,
-        request: Bytes,
+        body: Bytes,
         timeout: Duration,
     ) -> Result<GroupResponse, ForwardError> {
-        let call = self.transport.call(node, FORWARD, Priority::Data, request, timeout).await;
-        let passed = match &call {
+        let call = self.transport.call(node, FORWARD, Priority::Data, body, timeout).await;
+        let outcome = match &call {
             Ok(_) => ForwardOutcome::Answered,
             Err(PeerError::NotSent { .. } | PeerError::Refused { .. }) => ForwardOutcome::NotSent,
             Err(PeerError::Unknown { .. }) => ForwardOutcome::Unknown,
         };
-        self.metrics.passed(passed);
+        self.metrics.count_forward(outcome);
         match call {
-            Ok(answer) => decode_answer(&answer)
+            Ok(response) => decode_response(&response)
                 .unwrap_or_else(|error| Err(ForwardError::Unknown { reason: error.to_string() })),
             Err(error @ (PeerError::NotSent { .. } | PeerError::Refused { .. })) => {
                 Err(ForwardError::Stopped { reason: format!("node {node}: {error}") })
@@ -359,18 +362,18 @@ impl Coordinator {
 mod tests {
     use super::*;
 
-    fn find(freshness: StalenessBound, at_least: u64) -> GroupRequest {
+    fn read_request(staleness: StalenessBound, at_least: u64) -> GroupRequest {
         let key = Bytes::from_static(b"key\0\xff");
-        GroupRequest::Read(RowRead { slot: Slot::of_hash(5), key, freshness, min_index: at_least })
+        GroupRequest::Read(RowRead { slot: Slot::of_hash(5), key, staleness, min_index: at_least })
     }
 
     #[test]
     fn requests_read_back_as_written() {
-        for work in [
+        for request in [
             GroupRequest::Propose(Bytes::from_static(b"command")),
-            find(StalenessBound::Linearizable, 0),
-            find(StalenessBound::BoundedStaleness(250), 9),
-            find(StalenessBound::Stale, u64::MAX),
+            read_request(StalenessBound::Linearizable, 0),
+            read_request(StalenessBound::BoundedStaleness(250), 9),
+            read_request(StalenessBound::Stale, u64::MAX),
             GroupRequest::ReadIndex,
             GroupRequest::LockWait(LockWaitRequest {
                 slot: Slot::of_hash(6),
@@ -380,22 +383,22 @@ mod tests {
             }),
             GroupRequest::Lease(LeaseId(1 << 60)),
         ] {
-            let request = Forwarded {
+            let forwarded = Forwarded {
                 group: GroupId(7),
                 epoch: 3,
                 remaining: Duration::from_millis(1_234),
                 hops: 1,
                 request_id: "r-1".into(),
-                work,
+                request,
             };
-            assert_eq!(Forwarded::decode(&request.encode()).unwrap(), request);
+            assert_eq!(Forwarded::decode(&forwarded.encode()).unwrap(), forwarded);
         }
     }
 
     #[test]
-    fn answers_read_back_as_written() {
+    fn responses_read_back_as_written() {
         let age = Some(Duration::from_millis(5));
-        for answer in [
+        for response in [
             Ok(GroupResponse::Applied { index: 9, reply: Bytes::from_static(b"r") }),
             Ok(GroupResponse::Read { index: 9, row: Some(Bytes::new()), age }),
             Ok(GroupResponse::Read { index: 9, row: None, age: None }),
@@ -408,7 +411,7 @@ mod tests {
             Err(ForwardError::NotOwner { epoch: 8 }),
             Err(ForwardError::Unknown { reason: "lost".into() }),
         ] {
-            assert_eq!(decode_answer(&encode_answer(&answer)).unwrap(), answer);
+            assert_eq!(decode_response(&encode_response(&response)).unwrap(), response);
         }
     }
 
@@ -419,10 +422,10 @@ mod tests {
     }
 
     #[test]
-    fn another_version_and_stumps_are_refused() {
+    fn unknown_version_and_truncation_are_refused() {
         for bytes in [&[][..], &[9, 1, 2], &[1, 0xff]] {
             let bytes = Bytes::copy_from_slice(bytes);
-            assert!(Forwarded::decode(&bytes).is_err() && decode_answer(&bytes).is_err());
+            assert!(Forwarded::decode(&bytes).is_err() && decode_response(&bytes).is_err());
         }
     }
 }

@@ -33,19 +33,20 @@ pub(crate) struct LocalExecution<'a> {
 
 /// Executes the request on this node. Cancel-safe: a dropped proposal continues by itself.
 pub(crate) async fn execute_local(
-    site: LocalExecution<'_>,
-    work: &GroupRequest,
+    execution: LocalExecution<'_>,
+    request: &GroupRequest,
 ) -> Result<GroupResponse, ForwardError> {
-    match work {
-        GroupRequest::Propose(command) => site.propose(command.clone()).await,
-        GroupRequest::Read(find) => site.read(find).await,
+    match request {
+        GroupRequest::Propose(command) => execution.propose(command.clone()).await,
+        GroupRequest::Read(row_read) => execution.read(row_read).await,
         GroupRequest::ReadIndex => {
-            let index = site.coordinator.groups.read_index(site.group, site.deadline).await;
-            Ok(GroupResponse::ReadIndex { index: index.map_err(read_decline)? })
+            let index =
+                execution.coordinator.groups.read_index(execution.group, execution.deadline).await;
+            Ok(GroupResponse::ReadIndex { index: index.map_err(read_rejection)? })
         }
         // Boxed, because they are rare, and would make the future of every request larger.
-        GroupRequest::LockWait(wait) => site.lock_wait(wait).boxed().await,
-        GroupRequest::Lease(id) => site.lease(*id).boxed().await,
+        GroupRequest::LockWait(wait) => execution.lock_wait(wait).boxed().await,
+        GroupRequest::Lease(id) => execution.lease(*id).boxed().await,
     }
 }
 
@@ -55,45 +56,47 @@ impl LocalExecution<'_> {
         // When the client disconnects, this future is dropped and the write is still executed.
         match coordinator.groups.propose(group, command, deadline).await {
             Ok((reply, index)) => Ok(GroupResponse::Applied { index, reply }),
-            Err(error) => Err(propose_decline(error)),
+            Err(error) => Err(propose_rejection(error)),
         }
     }
 
     async fn barrier(&self) -> Result<u64, ForwardError> {
-        self.coordinator.groups.barrier(self.group, self.deadline).await.map_err(read_decline)
+        self.coordinator.groups.barrier(self.group, self.deadline).await.map_err(read_rejection)
     }
 
-    async fn read(&self, find: &RowRead) -> Result<GroupResponse, ForwardError> {
-        if find.min_index > 0 {
-            self.wait_applied(find.min_index, SESSION_WAIT_MAX).await?;
+    async fn read(&self, row_read: &RowRead) -> Result<GroupResponse, ForwardError> {
+        if row_read.min_index > 0 {
+            self.wait_applied(row_read.min_index, SESSION_WAIT_MAX).await?;
         }
         let clock = &self.coordinator.env.clock;
         // The age is taken before the read, so the row is at least as new as the age says.
-        let aging = || (clock.now(), self.coordinator.groups.staleness(self.group));
-        match find.freshness {
+        let read_age = || (clock.now(), self.coordinator.groups.staleness(self.group));
+        match row_read.staleness {
             StalenessBound::Linearizable => {
                 self.barrier().await?;
-                self.row(find, None)
+                self.row(row_read, None)
             }
             StalenessBound::Stale => {
-                let (asked, age) = aging();
-                let done = self.row(find, age)?;
-                Ok(add_elapsed(done, clock.now().since(asked)))
+                let (started, age) = read_age();
+                let response = self.row(row_read, age)?;
+                Ok(add_elapsed(response, clock.now().since(started)))
             }
             StalenessBound::BoundedStaleness(bound_ms) => {
-                let (asked, age) = aging();
+                let (started, age) = read_age();
                 let bound = Duration::from_millis(bound_ms);
                 if age.is_some_and(|age| age <= bound) {
-                    let done = add_elapsed(self.row(find, age)?, clock.now().since(asked));
-                    if matches!(done, GroupResponse::Read { age: Some(age), .. } if age <= bound) {
-                        return Ok(done);
+                    let response =
+                        add_elapsed(self.row(row_read, age)?, clock.now().since(started));
+                    if matches!(response, GroupResponse::Read { age: Some(age), .. } if age <= bound)
+                    {
+                        return Ok(response);
                     }
                 }
                 if self.coordinator.groups.leader(self.group) != Some(self.coordinator.node) {
                     return Err(ForwardError::TooStale);
                 }
                 self.barrier().await?;
-                self.row(find, Some(Duration::ZERO))
+                self.row(row_read, Some(Duration::ZERO))
             }
         }
     }
@@ -101,13 +104,13 @@ impl LocalExecution<'_> {
     /// Returns the row as the local replica has it.
     pub(crate) fn row(
         &self,
-        find: &RowRead,
+        row_read: &RowRead,
         age: Option<Duration>,
     ) -> Result<GroupResponse, ForwardError> {
-        let row = self.coordinator.groups.get(self.group, &find.key).map_err(read_decline)?;
+        let row = self.coordinator.groups.get(self.group, &row_read.key).map_err(read_rejection)?;
         // Checked after the row was read: a group that has lost the slot since then has lost the
         // row with it.
-        self.check_ownership(find.slot)?;
+        self.check_ownership(row_read.slot)?;
         Ok(GroupResponse::Read { index: row.index, row: row.value, age })
     }
 
@@ -115,12 +118,12 @@ impl LocalExecution<'_> {
         if self.group == GroupId::SYSTEM || planted::active(Bug::OldEpochRoute) {
             return Ok(());
         }
-        let owned = self.coordinator.groups.get(self.group, OWNED_KEY).map_err(read_decline)?;
+        let owned = self.coordinator.groups.get(self.group, OWNED_KEY).map_err(read_rejection)?;
         let ownership = self
             .coordinator
             .ownership
             .of(self.group, owned.value)
-            .map_err(|error| broken(&error))?;
+            .map_err(|error| internal_error(&error))?;
         if self.epoch < ownership.epoch || !ownership.owns(slot) {
             return Err(ForwardError::NotOwner { epoch: ownership.epoch });
         }
@@ -133,7 +136,7 @@ impl LocalExecution<'_> {
         match self.coordinator.groups.wait_applied(self.group, index, until).await {
             Ok(()) => Ok(()),
             Err(ReadError::TimedOut) => Err(ForwardError::NotCaughtUp),
-            Err(error) => Err(read_decline(error)),
+            Err(error) => Err(read_rejection(error)),
         }
     }
 
@@ -141,34 +144,36 @@ impl LocalExecution<'_> {
         self.wait_applied(wait.min_index, LOCK_WAIT_STEP).await?;
         let clock = &self.coordinator.env.clock;
         let until = self.deadline.min(clock.now() + LOCK_WAIT_STEP);
-        let find = RowRead {
+        let row_read = RowRead {
             slot: wait.slot,
             key: wait.key.clone(),
-            freshness: StalenessBound::Stale,
+            staleness: StalenessBound::Stale,
             min_index: 0,
         };
         loop {
-            let done = self.row(&find, None)?;
-            let GroupResponse::Read { index, row, .. } = &done else {
+            let response = self.row(&row_read, None)?;
+            let GroupResponse::Read { index, row, .. } = &response else {
                 return Err(ForwardError::Internal {
                     reason: "a read returned a response of another kind".into(),
                 });
             };
-            let lock = row.as_ref().map(LockRow::decode).transpose().map_err(|e| broken(&e))?;
+            let lock =
+                row.as_ref().map(LockRow::decode).transpose().map_err(|e| internal_error(&e))?;
             if !is_waiting(lock.as_ref(), wait.token) || clock.now() >= until {
-                return Ok(done);
+                return Ok(response);
             }
             match self.coordinator.groups.wait_applied(self.group, index + 1, until).await {
                 // After the time limit the current state of the lock is returned.
                 Ok(()) | Err(ReadError::TimedOut) => {}
-                Err(error) => return Err(read_decline(error)),
+                Err(error) => return Err(read_rejection(error)),
             }
         }
     }
 
     async fn lease(&self, id: LeaseId) -> Result<GroupResponse, ForwardError> {
         self.barrier().await?;
-        let read = self.coordinator.groups.get(self.group, &lease_key(id)).map_err(read_decline)?;
+        let read =
+            self.coordinator.groups.get(self.group, &lease_key(id)).map_err(read_rejection)?;
         self.check_ownership(id.slot())?;
         let remaining = self.coordinator.groups.lease_remaining(self.group, id);
         Ok(GroupResponse::Lease { index: read.index, row: read.value, remaining })
@@ -177,11 +182,11 @@ impl LocalExecution<'_> {
 
 /// Returns whether the entry is in the lock queue, but not at its head.
 fn is_waiting(lock: Option<&LockRow>, token: u64) -> bool {
-    lock.is_some_and(|lock| lock.queue.iter().skip(1).any(|place| place.token == token))
+    lock.is_some_and(|lock| lock.queue.iter().skip(1).any(|waiter| waiter.token == token))
 }
 
-fn add_elapsed(done: GroupResponse, spent: Duration) -> GroupResponse {
-    match done {
+fn add_elapsed(response: GroupResponse, spent: Duration) -> GroupResponse {
+    match response {
         GroupResponse::Read { index, row, age } => {
             GroupResponse::Read { index, row, age: age.map(|age| age.saturating_add(spent)) }
         }
@@ -189,11 +194,11 @@ fn add_elapsed(done: GroupResponse, spent: Duration) -> GroupResponse {
     }
 }
 
-fn broken(error: &dyn std::fmt::Display) -> ForwardError {
+fn internal_error(error: &dyn std::fmt::Display) -> ForwardError {
     ForwardError::Internal { reason: error.to_string() }
 }
 
-fn propose_decline(error: ProposeError) -> ForwardError {
+fn propose_rejection(error: ProposeError) -> ForwardError {
     match error {
         ProposeError::NotHere => ForwardError::NotHere,
         ProposeError::NotLeader { leader } => ForwardError::NotLeader { leader },
@@ -204,7 +209,7 @@ fn propose_decline(error: ProposeError) -> ForwardError {
     }
 }
 
-pub(crate) fn read_decline(error: ReadError) -> ForwardError {
+pub(crate) fn read_rejection(error: ReadError) -> ForwardError {
     match error {
         ReadError::NotHere => ForwardError::NotHere,
         ReadError::NotLeader { leader } => ForwardError::NotLeader { leader },

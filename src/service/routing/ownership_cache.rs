@@ -53,7 +53,7 @@ mod tests {
     use tetrarch_model::{Slot, SlotRange};
 
     #[test]
-    fn a_changed_row_is_seen_and_an_unchanged_one_is_not_decoded_again() {
+    fn ownership_is_decoded_once_per_change() {
         let owned = OwnershipCache::default();
         let range = |first, last| SlotRange {
             first: Slot::new(first).unwrap(),

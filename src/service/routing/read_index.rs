@@ -35,7 +35,7 @@ pub(crate) struct ReadIndexBatcher {
 /// The waiting reads of one group.
 #[derive(Debug, Default)]
 struct Waiting {
-    answers: Vec<oneshot::Sender<Option<u64>>>,
+    senders: Vec<oneshot::Sender<Option<u64>>>,
     rounds: usize,
 }
 
@@ -45,51 +45,51 @@ impl ReadIndexBatcher {
     fn wait(&self, group: GroupId) -> Option<(oneshot::Receiver<Option<u64>>, bool)> {
         let mut groups = self.groups.lock();
         let waiting = groups.entry(group).or_default();
-        if waiting.answers.len() >= READ_INDEX_QUEUE_MAX {
+        if waiting.senders.len() >= READ_INDEX_QUEUE_MAX {
             return None;
         }
-        let (answer, answered) = oneshot::channel();
-        waiting.answers.push(answer);
+        let (sender, receiver) = oneshot::channel();
+        waiting.senders.push(sender);
         let begin = waiting.rounds < READ_INDEX_ROUNDS_MAX;
         waiting.rounds += usize::from(begin);
-        Some((answered, begin))
+        Some((receiver, begin))
     }
 
     /// Returns all reads that wait now, for one round; ends the round when there are none.
     fn take(&self, group: GroupId) -> Vec<oneshot::Sender<Option<u64>>> {
         let mut groups = self.groups.lock();
         let Some(waiting) = groups.get_mut(&group) else { return Vec::new() };
-        let answers = std::mem::take(&mut waiting.answers);
-        if answers.is_empty() {
+        let senders = std::mem::take(&mut waiting.senders);
+        if senders.is_empty() {
             waiting.rounds -= 1;
             if waiting.rounds == 0 {
                 groups.remove(&group);
             }
         }
-        answers
+        senders
     }
 }
 
 /// Executes a linearizable read on the local replica, if there is one that follows and keeps up.
 /// `None`: forward the read to the leader. Cancel-safe.
-pub(crate) async fn read_here(
+pub(crate) async fn read_as_follower(
     coordinator: &Arc<Coordinator>,
     group: GroupId,
     epoch: u64,
-    find: &RowRead,
+    row_read: &RowRead,
     context: &Context,
 ) -> Option<GroupResponse> {
-    let site = LocalExecution { coordinator, group, epoch, deadline: context.deadline };
+    let execution = LocalExecution { coordinator, group, epoch, deadline: context.deadline };
     if planted::active(Bug::StaleRead) {
-        return site.row(find, None).ok();
+        return execution.row(row_read, None).ok();
     }
     coordinator.groups.leader(group).filter(|leader| *leader != coordinator.node)?;
-    let index = ask(coordinator, group, context.deadline).await?;
+    let index = request_index(coordinator, group, context.deadline).await?;
     let until = context.deadline.min(coordinator.env.clock.now() + FOLLOWER_LAG_WAIT_MAX);
     if !planted::active(Bug::FollowerReadUnapplied) {
-        coordinator.groups.wait_applied(group, index.max(find.min_index), until).await.ok()?;
+        coordinator.groups.wait_applied(group, index.max(row_read.min_index), until).await.ok()?;
     }
-    site.row(find, None).ok()
+    execution.row(row_read, None).ok()
 }
 
 impl Coordinator {
@@ -98,11 +98,11 @@ impl Coordinator {
     pub(super) fn near_reader(
         &self,
         catalog: &Catalog,
-        work: &GroupRequest,
+        request: &GroupRequest,
         group: GroupId,
     ) -> Option<NodeId> {
         let zone = catalog.zone(self.node);
-        let is_read = matches!(work, GroupRequest::Read(_)) && self.reads_by_followers();
+        let is_read = matches!(request, GroupRequest::Read(_)) && self.reads_by_followers();
         let is_near =
             |node: &NodeId| catalog.zone(*node) == zone && self.transport.is_connected(*node);
         let replicas = catalog.groups.get(&group).filter(|_| is_read && !zone.is_empty())?;
@@ -111,44 +111,48 @@ impl Coordinator {
 }
 
 /// Returns the read index of the leader, from a request that all waiting reads of the group share.
-async fn ask(coordinator: &Arc<Coordinator>, group: GroupId, deadline: Moment) -> Option<u64> {
-    let (answered, begin) = coordinator.read_index.wait(group)?;
+async fn request_index(
+    coordinator: &Arc<Coordinator>,
+    group: GroupId,
+    deadline: Moment,
+) -> Option<u64> {
+    let (receiver, begin) = coordinator.read_index.wait(group)?;
     if begin {
         // A separate task: the read that began the round may be dropped before the others.
         let coordinator = Arc::clone(coordinator);
-        coordinator.env.tasks.clone().spawn("read index", rounds(coordinator, group));
+        coordinator.env.tasks.clone().spawn("read index", run_rounds(coordinator, group));
     }
     let remaining = deadline.since(coordinator.env.clock.now());
-    tokio::time::timeout(remaining, answered).await.ok()?.ok()?
+    tokio::time::timeout(remaining, receiver).await.ok()?.ok()?
 }
 
 /// Requests read indexes until no read waits.
-async fn rounds(coordinator: Arc<Coordinator>, group: GroupId) {
+async fn run_rounds(coordinator: Arc<Coordinator>, group: GroupId) {
     loop {
-        let answers = coordinator.read_index.take(group);
-        if answers.is_empty() {
+        let senders = coordinator.read_index.take(group);
+        if senders.is_empty() {
             return;
         }
-        let index = round(&coordinator, group).await;
-        for answer in answers {
-            if answer.send(index).is_err() {
+        let index = run_round(&coordinator, group).await;
+        for sender in senders {
+            if sender.send(index).is_err() {
                 tracing::trace!(%group, "a read ended before its read index arrived");
             }
         }
     }
 }
 
-async fn round(coordinator: &Coordinator, group: GroupId) -> Option<u64> {
+async fn run_round(coordinator: &Coordinator, group: GroupId) -> Option<u64> {
     let leader = coordinator.groups.leader(group)?;
-    let request = Forwarded {
+    let forwarded = Forwarded {
         group,
         epoch: 0,
         remaining: READ_INDEX_WAIT_MAX.saturating_sub(FORWARD_MARGIN),
         hops: 1,
         request_id: "".into(),
-        work: GroupRequest::ReadIndex,
+        request: GroupRequest::ReadIndex,
     };
-    match coordinator.forward(leader, request.encode(), READ_INDEX_WAIT_MAX).await {
+    match coordinator.forward(leader, forwarded.encode(), READ_INDEX_WAIT_MAX).await {
         Ok(GroupResponse::ReadIndex { index }) => Some(index),
         Ok(_) | Err(_) => None,
     }
@@ -159,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_that_come_together_share_a_round_and_a_later_one_does_not() {
+    fn concurrent_reads_share_a_round() {
         let reads = ReadIndexBatcher::default();
         let group = GroupId(1);
         let (_a, begins) = reads.wait(group).unwrap();

@@ -23,10 +23,11 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use crate::limits::{
-    FORWARD_MARGIN, IDEMPOTENCY_ATTEMPT_MAX, READ_ATTEMPT_MAX, RETRY_TICK_FIRST, RETRY_TICK_MAX,
+    FORWARD_MARGIN, IDEMPOTENCY_ATTEMPT_MAX, READ_ATTEMPT_MAX, RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX,
 };
 use tetrarch_model::{GroupId, NodeId, Reply};
 use tetrarch_placement::Catalog;
+use tetrarch_runtime::Backoff;
 
 use super::forward::{
     ForwardError, Forwarded, GroupRequest, GroupResponse, StalenessBound, describe,
@@ -41,7 +42,7 @@ use crate::{Context, Coordinator};
 pub(crate) struct GroupResult {
     pub(crate) group: GroupId,
     pub(crate) node: NodeId,
-    pub(crate) done: GroupResponse,
+    pub(crate) response: GroupResponse,
     /// The decoded reply, if the request was a proposal.
     pub(crate) reply: Option<Reply>,
 }
@@ -50,26 +51,26 @@ pub(crate) struct GroupResult {
 #[derive(Debug)]
 pub(crate) struct RoutedRequest {
     pub(crate) target: Target,
-    pub(crate) work: GroupRequest,
+    pub(crate) request: GroupRequest,
     /// Whether a write may be proposed again although it may have been executed: it has an
     /// idempotency key.
     pub(crate) repeatable: bool,
     /// The request as an earlier release would have encoded it, where that differs.
-    pub(crate) earlier: Option<Box<Earlier>>,
+    pub(crate) earlier: Option<Box<QuotedKeyRequest>>,
 }
 
 /// A write under the idempotency key by which an earlier release remembers it.
 #[derive(Debug)]
-pub(crate) struct Earlier {
+pub(crate) struct QuotedKeyRequest {
     /// The row of the remembered result.
     pub(crate) row: Bytes,
-    pub(crate) work: GroupRequest,
+    pub(crate) request: GroupRequest,
 }
 
 impl RoutedRequest {
     /// Creates a request that is not a write.
-    pub(crate) fn read(target: Target, work: GroupRequest) -> Self {
-        Self { target, work, repeatable: false, earlier: None }
+    pub(crate) fn read(target: Target, request: GroupRequest) -> Self {
+        Self { target, request, repeatable: false, earlier: None }
     }
 }
 
@@ -93,10 +94,10 @@ enum AttemptResult {
 /// The state of one request between its attempts.
 struct RetryLoop<'a> {
     coordinator: &'a Coordinator,
-    planner: RequestRouter<'a>,
+    router: RequestRouter<'a>,
     context: &'a Context,
     rotation: ReplicaRotation,
-    retry_delay: Duration,
+    backoff: Backoff,
     /// The known leader when the round began; a change ends the wait.
     leader_seen: Option<NodeId>,
     epoch_seen: u64,
@@ -113,24 +114,24 @@ struct RetryLoop<'a> {
 pub(crate) async fn execute_with_retry(
     coordinator: &Coordinator,
     context: &Context,
-    planner: RequestRouter<'_>,
+    router: RequestRouter<'_>,
 ) -> Result<GroupResult, ServiceError> {
-    execute_routed(coordinator, context, planner, None).await
+    execute_routed(coordinator, context, router, None).await
 }
 
-/// Executes a request that is already routed by one catalog; `planner` routes it by newer ones.
+/// Executes a request that is already routed by one catalog; `router` routes it by newer ones.
 pub(crate) async fn execute_routed(
     coordinator: &Coordinator,
     context: &Context,
-    planner: RequestRouter<'_>,
+    router: RequestRouter<'_>,
     mut first: Option<Routed>,
 ) -> Result<GroupResult, ServiceError> {
-    let mut pursuit = RetryLoop {
+    let mut retries = RetryLoop {
         coordinator,
-        planner,
+        router,
         context,
         rotation: ReplicaRotation::default(),
-        retry_delay: RETRY_TICK_FIRST,
+        backoff: Backoff::new(RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX),
         leader_seen: None,
         epoch_seen: 0,
         last: None,
@@ -138,31 +139,31 @@ pub(crate) async fn execute_routed(
         writes: false,
         session_index: 0,
     };
-    let result = pursuit.run(&mut first).await;
-    result.map_err(|error| pursuit.mark_uncertain(error))
+    let result = retries.run(&mut first).await;
+    result.map_err(|error| retries.mark_uncertain(error))
 }
 
 impl RetryLoop<'_> {
-    async fn run(&mut self, routed: &mut Option<Routed>) -> Result<GroupResult, ServiceError> {
+    async fn run(&mut self, current: &mut Option<Routed>) -> Result<GroupResult, ServiceError> {
         loop {
             let Some(newest) = self.coordinator.routing_table() else {
                 self.wait(None).await?;
                 continue;
             };
-            let is_current = |(map, _): &Routed| map.catalog.epoch == newest.catalog.epoch;
-            if !routed.as_ref().is_some_and(is_current) {
+            let is_current = |(routes, _): &Routed| routes.catalog.epoch == newest.catalog.epoch;
+            if !current.as_ref().is_some_and(is_current) {
                 self.rotation = ReplicaRotation::default();
-                if let Some(asking) = self.route(newest, routed) {
-                    *routed = asking.await?;
+                if let Some(routing) = self.route(newest, current) {
+                    *current = routing.await?;
                 }
             }
-            let Some((map, plan)) = routed else { continue };
-            self.writes = plan.work.is_write();
-            if let GroupRequest::Read(find) = &plan.work {
-                self.session_index = find.min_index;
+            let Some((routes, routed)) = current else { continue };
+            self.writes = routed.request.is_write();
+            if let GroupRequest::Read(row_read) = &routed.request {
+                self.session_index = row_read.min_index;
             }
-            if let Some(reached) = self.step(map, plan).await? {
-                return Ok(reached);
+            if let Some(result) = self.step(routes, routed).await? {
+                return Ok(result);
             }
         }
     }
@@ -171,71 +172,74 @@ impl RetryLoop<'_> {
     /// that; its result is `None` when there is a newer catalog to try.
     fn route(
         &self,
-        map: Arc<RoutingTable>,
-        routed: &mut Option<Routed>,
+        routes: Arc<RoutingTable>,
+        current: &mut Option<Routed>,
     ) -> Option<BoxFuture<'_, Result<Option<Routed>, ServiceError>>> {
-        match (self.planner)(&map) {
-            Ok(plan) if plan.earlier.is_none() => {
-                *routed = Some((map, plan));
+        match (self.router)(&routes) {
+            Ok(routed) if routed.earlier.is_none() => {
+                *current = Some((routes, routed));
                 None
             }
-            Ok(plan) => Some(Box::pin(async move {
-                let plan = self.as_remembered(plan).await?;
-                Ok(Some((map, plan)))
+            Ok(routed) => Some(Box::pin(async move {
+                let routed = self.choose_key_form(routed).await?;
+                Ok(Some((routes, routed)))
             })),
             Err(error) => Some(Box::pin(async move {
-                self.confirm_missing_namespace(&map, error).await?;
+                self.confirm_missing_namespace(&routes, error).await?;
                 Ok(None)
             })),
         }
     }
 
     /// Returns the request under the idempotency key by which its first execution is remembered.
-    async fn as_remembered(&self, mut plan: RoutedRequest) -> Result<RoutedRequest, ServiceError> {
-        if let Some(earlier) = plan.earlier.take()
-            && self.coordinator.was_done(plan.target, &earlier, self.context).await?
+    async fn choose_key_form(
+        &self,
+        mut routed: RoutedRequest,
+    ) -> Result<RoutedRequest, ServiceError> {
+        if let Some(earlier) = routed.earlier.take()
+            && self.coordinator.has_stored_result(routed.target, &earlier, self.context).await?
         {
-            plan.work = earlier.work;
+            routed.request = earlier.request;
         }
-        Ok(plan)
+        Ok(routed)
     }
 
     /// Succeeds when a newer catalog may contain the namespace that this one lacks; otherwise the
     /// error is final.
     async fn confirm_missing_namespace(
         &self,
-        map: &RoutingTable,
+        routes: &RoutingTable,
         error: ServiceError,
     ) -> Result<(), ServiceError> {
         if !error.is_unknown_namespace() {
             return Err(error);
         }
         let newest = self.coordinator.catalog_refresher.catalog(self.context.deadline).await?;
-        if newest.epoch > map.catalog.epoch { Ok(()) } else { Err(error) }
+        if newest.epoch > routes.catalog.epoch { Ok(()) } else { Err(error) }
     }
 
     /// Tries the next node, or waits for the next round when there is none.
     async fn step(
         &mut self,
-        map: &RoutingTable,
-        plan: &RoutedRequest,
+        routes: &RoutingTable,
+        routed: &RoutedRequest,
     ) -> Result<Option<GroupResult>, ServiceError> {
-        self.epoch_seen = map.catalog.epoch;
-        let Some((group, entry)) = map.place(plan.target) else {
+        self.epoch_seen = routes.catalog.epoch;
+        let Some((group, entry)) = routes.place(routed.target) else {
             self.wait(None).await?;
             return Ok(None);
         };
         if self.rotation.is_fresh() {
-            self.begin_round(&plan.work, group).await?;
+            self.begin_round(&routed.request, group).await?;
         }
         // A fresh round has just looked the leader up.
         let leader = match self.rotation.is_fresh() {
             true => self.leader_seen,
             false => self.coordinator.groups.leader(group),
         };
-        let Some(node) = self.rotation.next(self.likely_node(map, plan, group, leader), entry)
+        let Some(node) = self.rotation.next(self.likely_node(routes, routed, group, leader), entry)
         else {
-            self.end_round(plan, group)?;
+            self.end_round(routed, group)?;
             self.wait(Some(group)).await?;
             self.rotation = ReplicaRotation::default();
             return Ok(None);
@@ -244,20 +248,20 @@ impl RetryLoop<'_> {
         if remaining.is_zero() {
             return Err(self.deadline_error(Some(group)));
         }
-        let decline = match self.attempt(node, group, plan, remaining).await {
-            AttemptResult::Done(done, reply) => {
-                return Ok(Some(GroupResult { group, node, done, reply }));
+        let rejection = match self.attempt(node, group, routed, remaining).await {
+            AttemptResult::Done(response, reply) => {
+                return Ok(Some(GroupResult { group, node, response, reply }));
             }
             AttemptResult::Final(kind) => {
                 let leader = self.coordinator.groups.leader(group);
-                let node = self.likely_node(map, plan, group, leader);
+                let node = self.likely_node(routes, routed, group, leader);
                 return Err(ServiceError::from(kind).about(group, node));
             }
-            AttemptResult::Next(decline) => decline,
+            AttemptResult::Next(rejection) => rejection,
         };
         // Other replicas would reject the request too: the catalog of this node is too old.
-        let newer = matches!(decline, ForwardError::NotOwner { .. });
-        self.record_rejection(node, decline);
+        let newer = matches!(rejection, ForwardError::NotOwner { .. });
+        self.record_rejection(node, rejection);
         if newer {
             self.wait(Some(group)).await?;
             self.rotation = ReplicaRotation::default();
@@ -268,35 +272,35 @@ impl RetryLoop<'_> {
     /// Returns the node that is most likely to execute the request, as far as this node knows.
     fn likely_node(
         &self,
-        map: &RoutingTable,
-        plan: &RoutedRequest,
+        routes: &RoutingTable,
+        routed: &RoutedRequest,
         group: GroupId,
         leader: Option<NodeId>,
     ) -> Option<NodeId> {
         let here = self.coordinator.node;
         let replica = || {
-            let entry = map.catalog.groups.get(&group);
+            let entry = routes.catalog.groups.get(&group);
             // The replica of a reader may only just be receiving its rows; then its age is unknown.
             let is_read = || self.coordinator.groups.staleness(group).is_some();
             entry.is_some_and(|entry| entry.replicas.contains(&here))
-                || (map.catalog.is_reader(here) && is_read())
+                || (routes.catalog.is_reader(here) && is_read())
         };
-        if plan.work.is_local() && self.rotation.is_fresh() && replica() {
+        if routed.request.is_local() && self.rotation.is_fresh() && replica() {
             return Some(here);
         }
-        let near = || self.coordinator.near_reader(&map.catalog, &plan.work, group);
+        let near = || self.coordinator.near_reader(&routes.catalog, &routed.request, group);
         if self.rotation.is_fresh() { near().or(leader) } else { leader }
     }
 
     /// Records the known leader, and waits for a running election before other nodes are tried.
     async fn begin_round(
         &mut self,
-        work: &GroupRequest,
+        request: &GroupRequest,
         group: GroupId,
     ) -> Result<(), ServiceError> {
         self.leader_seen = self.coordinator.groups.leader(group);
         let hosts = || self.coordinator.groups.watch_leader(group).is_some();
-        if self.leader_seen.is_none() && !work.is_local() && hosts() {
+        if self.leader_seen.is_none() && !request.is_local() && hosts() {
             self.wait(Some(group)).await?;
             self.leader_seen = self.coordinator.groups.leader(group);
         }
@@ -305,9 +309,9 @@ impl RetryLoop<'_> {
 
     /// Fails at once when no replica can keep the staleness bound: the client decides what to do
     /// next.
-    fn end_round(&self, plan: &RoutedRequest, group: GroupId) -> Result<(), ServiceError> {
-        let GroupRequest::Read(find) = &plan.work else { return Ok(()) };
-        let StalenessBound::BoundedStaleness(bound_ms) = find.freshness else { return Ok(()) };
+    fn end_round(&self, routed: &RoutedRequest, group: GroupId) -> Result<(), ServiceError> {
+        let GroupRequest::Read(row_read) = &routed.request else { return Ok(()) };
+        let StalenessBound::BoundedStaleness(bound_ms) = row_read.staleness else { return Ok(()) };
         if self.last != Some(ForwardError::TooStale) {
             return Ok(());
         }
@@ -320,44 +324,44 @@ impl RetryLoop<'_> {
         &self,
         node: NodeId,
         group: GroupId,
-        plan: &RoutedRequest,
+        routed: &RoutedRequest,
         remaining: Duration,
     ) -> AttemptResult {
         let mut timeout = remaining;
-        if !plan.work.is_write() && !matches!(plan.work, GroupRequest::LockWait(_)) {
+        if !routed.request.is_write() && !matches!(routed.request, GroupRequest::LockWait(_)) {
             // A leader that hangs must not use up the time in which another node could serve the
             // read.
             timeout = timeout.min(READ_ATTEMPT_MAX);
-        } else if plan.repeatable {
+        } else if routed.repeatable {
             timeout = timeout.min(IDEMPOTENCY_ATTEMPT_MAX);
         }
         let (coordinator, epoch) = (self.coordinator, self.epoch_seen);
         if node == coordinator.node {
             // The local node detects its own failures; but the wait for a proposal that may be
             // repeated is limited too.
-            let deadline = match plan.repeatable {
+            let deadline = match routed.repeatable {
                 true => coordinator.env.clock.now() + timeout,
                 false => self.context.deadline,
             };
-            let site = LocalExecution { coordinator, group, epoch, deadline };
-            return self.classify(plan, execute_local(site, &plan.work).await);
+            let execution = LocalExecution { coordinator, group, epoch, deadline };
+            return self.classify(routed, execute_local(execution, &routed.request).await);
         }
-        let request = Forwarded {
+        let forwarded = Forwarded {
             group,
             epoch,
             remaining: timeout.saturating_sub(FORWARD_MARGIN.min(timeout / 4)),
             hops: 1,
             request_id: self.context.request_id.to_string(),
-            work: plan.work.clone(),
+            request: routed.request.clone(),
         }
         .encode();
-        self.classify(plan, coordinator.forward(node, request, timeout).await)
+        self.classify(routed, coordinator.forward(node, forwarded, timeout).await)
     }
 
     /// Classifies a response: done, final, or to be retried.
     fn classify(
         &self,
-        plan: &RoutedRequest,
+        routed: &RoutedRequest,
         result: Result<GroupResponse, ForwardError>,
     ) -> AttemptResult {
         match result {
@@ -372,30 +376,32 @@ impl RetryLoop<'_> {
                     AttemptResult::Final(ErrorKind::Internal { reason: error.to_string() })
                 }
             },
-            Ok(done) => AttemptResult::Done(done, None),
-            Err(ForwardError::Unknown { reason }) if plan.work.is_write() && !plan.repeatable => {
+            Ok(response) => AttemptResult::Done(response, None),
+            Err(ForwardError::Unknown { reason })
+                if routed.request.is_write() && !routed.repeatable =>
+            {
                 AttemptResult::Final(ErrorKind::OutcomeUnknown { reason })
             }
             Err(ForwardError::Internal { reason }) => {
                 AttemptResult::Final(ErrorKind::Internal { reason })
             }
-            Err(decline) => AttemptResult::Next(decline),
+            Err(rejection) => AttemptResult::Next(rejection),
         }
     }
 
-    fn record_rejection(&mut self, node: NodeId, decline: ForwardError) {
-        tracing::debug!(%node, ?decline, "declined");
-        let hint = match &decline {
+    fn record_rejection(&mut self, node: NodeId, rejection: ForwardError) {
+        tracing::debug!(%node, decline = ?rejection, "declined");
+        let hint = match &rejection {
             ForwardError::NotLeader { leader } => *leader,
             _ => None,
         };
-        if let ForwardError::Unknown { reason } = &decline {
+        if let ForwardError::Unknown { reason } = &rejection {
             self.uncertain = Some(reason.clone());
         }
-        self.rotation.declined(node, hint);
+        self.rotation.record_rejection(node, hint);
         // If the leader is overloaded, the rejections of the other nodes explain nothing.
         if self.last != Some(ForwardError::Overloaded) {
-            self.last = Some(decline);
+            self.last = Some(rejection);
         }
     }
 
@@ -438,9 +444,7 @@ impl RetryLoop<'_> {
                 let reason = "the node is stopping".to_owned();
                 return Err(ErrorKind::Unavailable { reason }.into());
             }
-            () = tokio::time::sleep(self.retry_delay.min(remaining)) => {
-                self.retry_delay = (self.retry_delay * 2).min(RETRY_TICK_MAX);
-            }
+            () = tokio::time::sleep(self.backoff.pause().min(remaining)) => self.backoff.grow(),
         }
         Ok(())
     }

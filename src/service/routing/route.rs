@@ -103,7 +103,7 @@ impl ReplicaRotation {
     }
 
     /// Records that the node rejected the request, with the leader that it named, if any.
-    pub(crate) fn declined(&mut self, node: NodeId, hint: Option<NodeId>) {
+    pub(crate) fn record_rejection(&mut self, node: NodeId, hint: Option<NodeId>) {
         self.tried.push(node);
         self.hint = hint.or(self.hint);
     }
@@ -128,29 +128,33 @@ mod tests {
         }
     }
 
-    fn order(mut round: ReplicaRotation, known: Option<u64>, entry: &GroupEntry) -> Vec<u64> {
+    fn order(mut rotation: ReplicaRotation, known: Option<u64>, entry: &GroupEntry) -> Vec<u64> {
         let mut order = Vec::new();
-        while let Some(node) = round.next(known.map(NodeId), entry) {
+        while let Some(node) = rotation.next(known.map(NodeId), entry) {
             order.push(node.0);
-            round.declined(node, None);
+            rotation.record_rejection(node, None);
         }
         order
     }
 
     #[test]
-    fn the_known_leader_is_asked_first_then_the_preferred_then_the_rest() {
+    fn rotation_tries_leader_then_preferred_then_rest() {
         let entry = entry(&[1, 2, 3], 2);
         assert_eq!(order(ReplicaRotation::default(), Some(3), &entry), [3, 2, 1]);
         assert_eq!(order(ReplicaRotation::default(), None, &entry), [2, 1, 3]);
     }
 
     #[test]
-    fn a_leader_hint_has_priority_but_no_node_is_tried_twice() {
+    fn rotation_follows_hints_without_repeats() {
         let entry = entry(&[1, 2, 3], 2);
-        let mut round = ReplicaRotation::default();
-        round.declined(NodeId(2), Some(NodeId(9)));
-        assert_eq!(round.next(Some(NodeId(1)), &entry), Some(NodeId(9)));
-        round.declined(NodeId(9), Some(NodeId(2)));
-        assert_eq!(round.next(Some(NodeId(1)), &entry), Some(NodeId(1)), "node 2 was tried before");
+        let mut rotation = ReplicaRotation::default();
+        rotation.record_rejection(NodeId(2), Some(NodeId(9)));
+        assert_eq!(rotation.next(Some(NodeId(1)), &entry), Some(NodeId(9)));
+        rotation.record_rejection(NodeId(9), Some(NodeId(2)));
+        assert_eq!(
+            rotation.next(Some(NodeId(1)), &entry),
+            Some(NodeId(1)),
+            "node 2 was tried before"
+        );
     }
 }

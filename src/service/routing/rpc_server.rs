@@ -13,10 +13,10 @@ use tetrarch_model::NodeId;
 use tetrarch_peer::Rejected;
 
 use super::forward::{
-    ForwardError, Forwarded, GroupRequest, GroupResponse, StalenessBound, encode_answer,
+    ForwardError, Forwarded, GroupRequest, GroupResponse, StalenessBound, encode_response,
 };
 use super::local::{LocalExecution, execute_local};
-use super::read_index::read_here;
+use super::read_index::read_as_follower;
 use crate::replica_read::messages::ReplicaRequest;
 use crate::replica_read::serve::serve_query;
 use crate::{Context, Service};
@@ -39,48 +39,54 @@ impl ServiceRpcServer {
 
     /// Executes a forwarded request. Cancel-safe: a dropped proposal continues by itself.
     pub async fn handle(&self, from: NodeId, body: Bytes) -> Result<Bytes, Rejected> {
-        let request = Forwarded::decode(&body).map_err(|error| Rejected::new(error.to_string()))?;
+        let forwarded =
+            Forwarded::decode(&body).map_err(|error| Rejected::new(error.to_string()))?;
         let span = tracing::debug_span!(
             "forwarded",
             node = %self.service.coordinator.node,
             %from,
-            group = %request.group,
-            request_id = request.request_id.as_str(),
+            group = %forwarded.group,
+            request_id = forwarded.request_id.as_str(),
         );
-        if request.work.is_write() {
-            self.service.coordinator.groups.count_forwarded(request.group, from);
+        if forwarded.request.is_write() {
+            self.service.coordinator.groups.count_forwarded(forwarded.group, from);
         }
-        let answer = self.execute(request).instrument(span).await;
-        Ok(encode_answer(&answer))
+        let response = self.execute(forwarded).instrument(span).await;
+        Ok(encode_response(&response))
     }
 
-    async fn execute(&self, request: Forwarded) -> Result<GroupResponse, ForwardError> {
-        if request.hops > HOPS_MAX {
-            let reason = format!("forwarded {} times", request.hops);
+    async fn execute(&self, forwarded: Forwarded) -> Result<GroupResponse, ForwardError> {
+        if forwarded.hops > HOPS_MAX {
+            let reason = format!("forwarded {} times", forwarded.hops);
             return Err(ForwardError::Malformed { reason });
         }
         let coordinator = &self.service.coordinator;
-        let deadline = coordinator.env.clock.now() + request.remaining;
-        let site =
-            LocalExecution { coordinator, group: request.group, epoch: request.epoch, deadline };
-        if let GroupRequest::Read(find) = &request.work
-            && find.freshness == StalenessBound::Linearizable
-            && coordinator.groups.leader(request.group) != Some(coordinator.node)
+        let deadline = coordinator.env.clock.now() + forwarded.remaining;
+        let execution = LocalExecution {
+            coordinator,
+            group: forwarded.group,
+            epoch: forwarded.epoch,
+            deadline,
+        };
+        if let GroupRequest::Read(row_read) = &forwarded.request
+            && row_read.staleness == StalenessBound::Linearizable
+            && coordinator.groups.leader(forwarded.group) != Some(coordinator.node)
         {
-            let context = Context::new(deadline, request.request_id.as_str());
-            let read = read_here(coordinator, request.group, request.epoch, find, &context);
-            if let Some(done) = read.await {
-                return Ok(done);
+            let context = Context::new(deadline, forwarded.request_id.as_str());
+            let read =
+                read_as_follower(coordinator, forwarded.group, forwarded.epoch, row_read, &context);
+            if let Some(response) = read.await {
+                return Ok(response);
             }
         }
-        let is_write = request.work.is_write();
+        let is_write = forwarded.request.is_write();
         match tokio::time::timeout(
-            request.remaining + 2 * PROPOSAL_GRACE,
-            execute_local(site, &request.work),
+            forwarded.remaining + 2 * PROPOSAL_GRACE,
+            execute_local(execution, &forwarded.request),
         )
         .await
         {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(_) if is_write => {
                 Err(ForwardError::Unknown { reason: "no response before the deadline".into() })
             }
@@ -94,14 +100,19 @@ impl ServiceRpcServer {
     ///
     /// When the request cannot be decoded.
     pub async fn replica_read(&self, body: Bytes) -> Result<Bytes, Rejected> {
-        let asked =
+        let request =
             ReplicaRequest::decode(&body).map_err(|error| Rejected::new(error.to_string()))?;
         let coordinator = &self.service.coordinator;
-        let timeout = Duration::from_millis(asked.timeout_ms);
+        let timeout = Duration::from_millis(request.timeout_ms);
         let deadline = coordinator.env.clock.now() + timeout;
-        let work =
-            serve_query(&coordinator.groups, &coordinator.env, asked.group, asked.ask, deadline);
-        Ok(work.await.encode())
+        let response = serve_query(
+            &coordinator.groups,
+            &coordinator.env,
+            request.group,
+            request.query,
+            deadline,
+        );
+        Ok(response.await.encode())
     }
 
     /// Serves a request about a mode switch. Cancel-safe.

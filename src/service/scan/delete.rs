@@ -22,7 +22,7 @@ pub(crate) fn error_to_report(errors: Vec<ServiceError>) -> Option<ServiceError>
 }
 
 /// Returns the error for a partial deletion, which must not read as if nothing had been done.
-pub(crate) fn partly(deleted: u64, error: ServiceError) -> ServiceError {
+pub(crate) fn partial_failure(deleted: u64, error: ServiceError) -> ServiceError {
     if deleted == 0 {
         return error;
     }
@@ -47,45 +47,45 @@ impl Service {
     /// When some keys were not deleted; the error says how many are.
     pub async fn delete_range(
         &self,
-        namespace: &str,
+        name: &str,
         range: KeyRange,
         context: Context,
     ) -> Result<RangeDeleted, ServiceError> {
         let mut deleted = RangeDeleted { keys: 0, seen: Session::default() };
-        match self.delete_all(namespace, range, context, &mut deleted).await {
+        match self.delete_all(name, range, context, &mut deleted).await {
             Ok(()) => Ok(deleted),
-            Err(error) => Err(partly(deleted.keys, error)),
+            Err(error) => Err(partial_failure(deleted.keys, error)),
         }
     }
 
     async fn delete_all(
         &self,
-        namespace: &str,
+        name: &str,
         range: KeyRange,
         context: Context,
         deleted: &mut RangeDeleted,
     ) -> Result<(), ServiceError> {
-        let mut place = self.query_context.place(namespace, context.deadline).await?;
+        let mut namespace = self.query_context.namespace_groups(name, context.deadline).await?;
         let request = ScanRequest {
             range,
             show: RowFields::Keys,
             read: ReadMode::Linearizable,
             ..ScanRequest::default()
         };
-        let begun = async |place: &NamespaceGroups| {
-            Scan { queries: &self.query_context, place, request: &request }
-                .begun(BATCH_PORTION, &context)
+        let begin = async |namespace: &NamespaceGroups| {
+            Scan { query_context: &self.query_context, namespace, request: &request }
+                .begin(BATCH_PORTION, &context)
                 .await
         };
-        let mut merger = begun(&place).await?;
-        let batch = self.batch(namespace);
+        let mut merge = begin(&namespace).await?;
+        let batch = self.batch(name);
         loop {
             let deadline = context.deadline;
-            let taken = merger.take(BATCH_PORTION, SCAN_PAGE_BYTES_MAX, deadline).await;
+            let taken = merge.take(BATCH_PORTION, SCAN_PAGE_BYTES_MAX, deadline).await;
             let taken = taken.map_err(scan_error)?;
-            if !self.query_context.is_still(&place, merger.epoch(), deadline).await? {
-                place = self.query_context.place(namespace, deadline).await?;
-                merger = begun(&place).await?;
+            if !self.query_context.is_current(&namespace, merge.epoch(), deadline).await? {
+                namespace = self.query_context.namespace_groups(name, deadline).await?;
+                merge = begin(&namespace).await?;
                 continue;
             }
             if taken.is_empty() {
@@ -102,11 +102,12 @@ impl Service {
                 }
             }
             let mut errors = Vec::new();
-            for done in batch.run(ops, context.clone()).await {
-                match done {
-                    Ok(done) => {
-                        deleted.seen.note(done.group, done.index);
-                        let existed = matches!(done.reply, KeyReply::Deleted { existed: true, .. });
+            for result in batch.run(ops, context.clone()).await {
+                match result {
+                    Ok(result) => {
+                        deleted.seen.note(result.group, result.index);
+                        let existed =
+                            matches!(result.reply, KeyReply::Deleted { existed: true, .. });
                         deleted.keys += u64::from(existed);
                     }
                     Err(error) => errors.push(error),

@@ -18,8 +18,8 @@ use crate::limits::{
     SCAN_BUFFER_BYTES, SCAN_CHUNK_BYTES_MIN, SCAN_CHUNK_ROWS_MAX, SCAN_PARALLEL_MAX,
 };
 use crate::replica_read::{
-    PageAnswer, PageItem, PageQuery, PrefixGrouping, ReplicaQuery, ReplicaReadError, ReplicaReader,
-    RowFields, edge_after, read_page,
+    PageItem, PageQuery, PageResponse, PrefixGrouping, ReplicaQuery, ReplicaReadError,
+    ReplicaReader, RowFields, edge_after, read_page,
 };
 use tetrarch_model::GroupId;
 use tetrarch_runtime::Moment;
@@ -35,9 +35,9 @@ pub(crate) struct MergePlan {
     /// Whether the order is descending.
     pub(crate) reverse: bool,
     /// The requested fields of each row.
-    pub(crate) show: RowFields,
+    pub(crate) fields: RowFields,
     /// The grouping of rows into items.
-    pub(crate) fold: Option<PrefixGrouping>,
+    pub(crate) grouping: Option<PrefixGrouping>,
     /// Whether the later pages of a group have the same index as its first.
     pub(crate) views: bool,
     /// The approximate number of requested items, over all groups.
@@ -204,20 +204,24 @@ impl MergeScan {
         while !self.is_ready() {
             let low: Vec<usize> =
                 (0..self.cursors.len()).filter(|n| self.needs_refill(*n)).collect();
-            let asks: Vec<_> = low.into_iter().filter_map(|n| self.ask(n)).collect();
+            let queries: Vec<_> = low.into_iter().filter_map(|n| self.page_query(n)).collect();
             let reader = &self.reader;
-            let mut answers = futures_util::stream::iter(asks)
-                .map(|(n, group, ask)| async move {
-                    (n, read_page(reader.as_ref(), group, ReplicaQuery::Page(ask), deadline).await)
+            let mut responses = futures_util::stream::iter(queries)
+                .map(|(n, group, query)| async move {
+                    (
+                        n,
+                        read_page(reader.as_ref(), group, ReplicaQuery::Page(query), deadline)
+                            .await,
+                    )
                 })
                 .buffer_unordered(SCAN_PARALLEL_MAX);
             let mut found = Vec::new();
-            while let Some((n, answer)) = answers.next().await {
-                found.push((n, answer?));
+            while let Some((n, response)) = responses.next().await {
+                found.push((n, response?));
             }
-            drop(answers);
-            for (n, answer) in found {
-                self.queue(n, answer);
+            drop(responses);
+            for (n, response) in found {
+                self.queue(n, response);
             }
         }
         Ok(())
@@ -228,14 +232,14 @@ impl MergeScan {
         cursor.next.is_some() && cursor.queue.len() <= cursor.last_page / 2
     }
 
-    fn ask(&self, n: usize) -> Option<(usize, GroupId, PageQuery)> {
+    fn page_query(&self, n: usize) -> Option<(usize, GroupId, PageQuery)> {
         let cursor = self.cursors.get(n)?;
         let edge = cursor.next.clone()?;
         let (from, to) = match self.plan.reverse {
             true => (self.plan.from.clone(), edge),
             false => (edge, self.plan.to.clone()),
         };
-        let ask = PageQuery {
+        let query = PageQuery {
             from,
             to,
             reverse: self.plan.reverse,
@@ -243,25 +247,25 @@ impl MergeScan {
             at_least: cursor.at_least,
             limit: cursor.chunk,
             bytes_max: self.chunk_bytes,
-            show: self.plan.show,
-            fold: self.plan.fold.clone(),
+            fields: self.plan.fields,
+            grouping: self.plan.grouping.clone(),
         };
-        Some((n, cursor.group, ask))
+        Some((n, cursor.group, query))
     }
 
-    fn queue(&mut self, n: usize, answer: PageAnswer) {
+    fn queue(&mut self, n: usize, response: PageResponse) {
         let Some(cursor) = self.cursors.get_mut(n) else { return };
-        self.epoch = self.epoch.max(answer.epoch);
+        self.epoch = self.epoch.max(response.epoch);
         if self.plan.views {
-            cursor.at = Some(answer.at);
+            cursor.at = Some(response.at);
         } else {
-            cursor.at_least = answer.at;
+            cursor.at_least = response.at;
         }
-        cursor.next = answer.next;
-        cursor.last_page = answer.items.len();
+        cursor.next = response.next;
+        cursor.last_page = response.items.len();
         cursor.chunk = cursor.chunk.saturating_mul(2).min(SCAN_CHUNK_ROWS_MAX);
         let was_empty = cursor.queue.is_empty();
-        cursor.queue.extend(answer.items);
+        cursor.queue.extend(response.items);
         if was_empty {
             self.update_heap(n);
         }

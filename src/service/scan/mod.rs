@@ -28,7 +28,7 @@ use crate::limits::{SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, SC
 use tetrarch_model::{GroupId, Row, split_data_key};
 use tetrarch_runtime::Moment;
 
-use super::cursor::{ScanCursor, Vector, edge_within, query_of};
+use super::cursor::{ScanCursor, Vector, edge_within, query_hash};
 use super::error::{ErrorKind, ServiceError};
 use super::query_context::QueryContext;
 use super::replica_read::namespace_groups::NamespaceGroups;
@@ -109,7 +109,7 @@ impl Service {
     /// `InvalidCursor`, `CursorGone`, or the error of a group. Scans have no effect.
     pub async fn scan(
         &self,
-        namespace: &str,
+        name: &str,
         request: ScanRequest,
         limit: usize,
         cursor: Option<&str>,
@@ -117,14 +117,18 @@ impl Service {
     ) -> Result<ScanPage, ServiceError> {
         let limit = limit.clamp(1, SCAN_LIMIT_MAX);
         loop {
-            let place = self.query_context.place(namespace, context.deadline).await?;
-            let scan = Scan { queries: &self.query_context, place: &place, request: &request };
-            let mut merger = match cursor {
-                Some(text) => scan.resumed(text, limit)?,
-                None => scan.begun(limit, &context).await?,
+            let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
+            let scan = Scan {
+                query_context: &self.query_context,
+                namespace: &namespace,
+                request: &request,
             };
-            let page = scan.page(&mut merger, limit, context.deadline).await?;
-            if self.query_context.is_still(&place, merger.epoch(), context.deadline).await? {
+            let mut merge = match cursor {
+                Some(text) => scan.resume(text, limit)?,
+                None => scan.begin(limit, &context).await?,
+            };
+            let page = scan.page(&mut merge, limit, context.deadline).await?;
+            if self.query_context.is_current(&namespace, merge.epoch(), context.deadline).await? {
                 return Ok(page);
             }
         }
@@ -138,18 +142,22 @@ impl Service {
     /// When the first portion fails.
     pub async fn scan_stream(
         &self,
-        namespace: &str,
+        name: &str,
         request: ScanRequest,
         context: Context,
     ) -> Result<ScanStream, ServiceError> {
         loop {
-            let place = self.query_context.place(namespace, context.deadline).await?;
-            let scan = Scan { queries: &self.query_context, place: &place, request: &request };
-            let merger = scan.begun(usize::MAX, &context).await?;
-            let queries = Arc::clone(&self.query_context);
-            let mut stream = ScanStream { queries, place, merger, ready: None };
-            let first = stream.taken(context.deadline).await?;
-            if stream.is_still(context.deadline).await? {
+            let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
+            let scan = Scan {
+                query_context: &self.query_context,
+                namespace: &namespace,
+                request: &request,
+            };
+            let merge = scan.begin(usize::MAX, &context).await?;
+            let query_context = Arc::clone(&self.query_context);
+            let mut stream = ScanStream { query_context, namespace, merge, ready: None };
+            let first = stream.take_items(context.deadline).await?;
+            if stream.is_current(context.deadline).await? {
                 stream.ready = Some(first);
                 return Ok(stream);
             }
@@ -163,20 +171,24 @@ impl Service {
     /// The errors of [`Service::scan`].
     pub async fn count(
         &self,
-        namespace: &str,
+        name: &str,
         request: ScanRequest,
         context: Context,
     ) -> Result<CountResult, ServiceError> {
         let request = ScanRequest { show: RowFields::Keys, ..request };
         loop {
-            let place = self.query_context.place(namespace, context.deadline).await?;
-            let scan = Scan { queries: &self.query_context, place: &place, request: &request };
+            let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
+            let scan = Scan {
+                query_context: &self.query_context,
+                namespace: &namespace,
+                request: &request,
+            };
             let (counted, epoch) = if request.delimiter.is_some() {
                 scan.count_items(&context).await?
             } else {
                 scan.count_rows(&context).await?
             };
-            if self.query_context.is_still(&place, epoch, context.deadline).await? {
+            if self.query_context.is_current(&namespace, epoch, context.deadline).await? {
                 return Ok(counted);
             }
         }
@@ -186,9 +198,9 @@ impl Service {
 /// A scan that returns all items, portion by portion.
 #[derive(Debug)]
 pub struct ScanStream {
-    queries: Arc<QueryContext>,
-    place: NamespaceGroups,
-    merger: MergeScan,
+    query_context: Arc<QueryContext>,
+    namespace: NamespaceGroups,
+    merge: MergeScan,
     ready: Option<Vec<Item>>,
 }
 
@@ -202,27 +214,27 @@ impl ScanStream {
         if let Some(ready) = self.ready.take() {
             return Ok(ready);
         }
-        let deadline = self.queries.env.clock.now() + SCAN_CHUNK_WAIT_MAX;
-        let portion = self.taken(deadline).await?;
+        let deadline = self.query_context.env.clock.now() + SCAN_CHUNK_WAIT_MAX;
+        let portion = self.take_items(deadline).await?;
         // The rows of a deleted namespace are purged while it is read: their end is not the end of
         // the scan.
-        if self.is_still(deadline).await? {
+        if self.is_current(deadline).await? {
             return Ok(portion);
         }
-        Err(ErrorKind::NamespaceNotFound { name: self.place.name.clone() }.into())
+        Err(ErrorKind::NamespaceNotFound { name: self.namespace.name.clone() }.into())
     }
 
     /// The index of each group.
     pub fn view(&self) -> Session {
-        self.merger.view().into_iter().collect()
+        self.merge.view().into_iter().collect()
     }
 
-    async fn is_still(&self, deadline: Moment) -> Result<bool, ServiceError> {
-        self.queries.is_still(&self.place, self.merger.epoch(), deadline).await
+    async fn is_current(&self, deadline: Moment) -> Result<bool, ServiceError> {
+        self.query_context.is_current(&self.namespace, self.merge.epoch(), deadline).await
     }
 
-    async fn taken(&mut self, deadline: Moment) -> Result<Vec<Item>, ServiceError> {
-        let taken = self.merger.take(SCAN_LIMIT_MAX, STREAM_PORTION_BYTES, deadline).await;
+    async fn take_items(&mut self, deadline: Moment) -> Result<Vec<Item>, ServiceError> {
+        let taken = self.merge.take(SCAN_LIMIT_MAX, STREAM_PORTION_BYTES, deadline).await;
         taken.map_err(scan_error)?.into_iter().map(item).collect()
     }
 }
@@ -232,39 +244,39 @@ const STREAM_PORTION_BYTES: usize = 256 * 1024;
 
 /// One scan of one namespace.
 pub(super) struct Scan<'a> {
-    pub(super) queries: &'a QueryContext,
-    pub(super) place: &'a NamespaceGroups,
+    pub(super) query_context: &'a QueryContext,
+    pub(super) namespace: &'a NamespaceGroups,
     pub(super) request: &'a ScanRequest,
 }
 
 impl Scan<'_> {
     fn plan(&self, hint: usize) -> MergePlan {
-        let (from, to) = self.request.range.row_bounds(self.place.namespace);
-        let key_at = tetrarch_model::data_key(self.place.namespace, b"").len();
+        let (from, to) = self.request.range.row_bounds(self.namespace.id);
+        let key_at = tetrarch_model::data_key(self.namespace.id, b"").len();
         let skip = key_at + self.request.prefix_bytes;
         let delimiter = self.request.delimiter.clone();
         MergePlan {
             from,
             to,
             reverse: self.request.reverse,
-            show: self.request.show,
-            fold: delimiter.map(|delimiter| PrefixGrouping { skip, delimiter }),
-            views: self.place.recorded,
+            fields: self.request.show,
+            grouping: delimiter.map(|delimiter| PrefixGrouping { skip, delimiter }),
+            views: self.namespace.recorded,
             hint,
         }
     }
 
     async fn page(
         &self,
-        merger: &mut MergeScan,
+        merge: &mut MergeScan,
         limit: usize,
         deadline: Moment,
     ) -> Result<ScanPage, ServiceError> {
-        let items = merger.take(limit, SCAN_PAGE_BYTES_MAX, deadline).await.map_err(scan_error)?;
-        let more = merger.has_more(deadline).await.map_err(scan_error)?;
+        let items = merge.take(limit, SCAN_PAGE_BYTES_MAX, deadline).await.map_err(scan_error)?;
+        let more = merge.has_more(deadline).await.map_err(scan_error)?;
         let reverse = self.request.reverse;
         let edge = items.last().filter(|_| more).and_then(|last| edge_of(last, reverse));
-        let view = merger.view();
+        let view = merge.view();
         let next = edge.map(|edge| self.cursor(edge, &view).encode());
         let items = items.into_iter().map(item).collect::<Result<_, _>>()?;
         Ok(ScanPage { items, next, view: view.into_iter().collect() })
@@ -273,47 +285,52 @@ impl Scan<'_> {
     /// Returns the hash of the query.
     pub(super) fn query(&self) -> u64 {
         let plan = self.plan(0);
-        let (skip, delimiter) =
-            plan.fold.map_or((0, Bytes::new()), |fold| (fold.skip as u64, fold.delimiter));
+        let (skip, delimiter) = plan
+            .grouping
+            .map_or((0, Bytes::new()), |grouping| (grouping.skip as u64, grouping.delimiter));
         let reverse = [u8::from(plan.reverse)];
-        query_of(&[&plan.from, &plan.to, &reverse, &skip.to_be_bytes(), &delimiter])
+        query_hash(&[&plan.from, &plan.to, &reverse, &skip.to_be_bytes(), &delimiter])
     }
 
     /// Starts the scan at its first key.
-    pub(super) async fn begun(
+    pub(super) async fn begin(
         &self,
         hint: usize,
         context: &Context,
     ) -> Result<MergeScan, ServiceError> {
-        let least = self.least(context).await?;
-        Ok(MergeScan::new(Arc::clone(&self.queries.reader), self.plan(hint), ScanStart::Now(least)))
+        let min_indexes = self.min_indexes(context).await?;
+        Ok(MergeScan::new(
+            Arc::clone(&self.query_context.reader),
+            self.plan(hint),
+            ScanStart::Now(min_indexes),
+        ))
     }
 
     /// Continues the scan from a row key.
-    pub(super) fn continued(&self, edge: Bytes, start: ScanStart, hint: usize) -> MergeScan {
+    pub(super) fn continue_at(&self, edge: Bytes, start: ScanStart, hint: usize) -> MergeScan {
         let mut plan = self.plan(hint);
         let edge = edge_within(edge, &plan.from, Some(&plan.to));
         *(if plan.reverse { &mut plan.to } else { &mut plan.from }) = edge;
-        MergeScan::new(Arc::clone(&self.queries.reader), plan, start)
+        MergeScan::new(Arc::clone(&self.query_context.reader), plan, start)
     }
 
-    fn resumed(&self, text: &str, hint: usize) -> Result<MergeScan, ServiceError> {
-        let cursor = ScanCursor::decode(text, self.place.scope(), self.query())
+    fn resume(&self, text: &str, hint: usize) -> Result<MergeScan, ServiceError> {
+        let cursor = ScanCursor::decode(text, self.namespace.scope(), self.query())
             .map_err(|error| ErrorKind::InvalidCursor { reason: error.to_string() })?;
         let gone = |reason: &str| {
             let reason = reason.to_owned();
             ErrorKind::CursorGone { gone: super::error::ExpiredCursor::View, reason, restart: None }
         };
-        let same = cursor.scope.recorded_since == self.place.recorded_since;
-        match (&cursor.view, self.place.recorded) {
+        let same = cursor.scope.recorded_since == self.namespace.recorded_since;
+        match (&cursor.view, self.namespace.recorded) {
             (Some(view), true) if same => {
-                let view = view.vector().filter(|view| self.place.covers(view));
+                let view = view.vector().filter(|view| self.namespace.covers(view));
                 let view = view.ok_or_else(|| gone("the groups of the namespace have changed"))?;
-                Ok(self.continued(cursor.edge, ScanStart::View(view), hint))
+                Ok(self.continue_at(cursor.edge, ScanStart::View(view), hint))
             }
             (None, false) => {
-                let least = self.place.groups.iter().map(|group| (*group, 0)).collect();
-                Ok(self.continued(cursor.edge, ScanStart::Now(least), hint))
+                let min_indexes = self.namespace.groups.iter().map(|group| (*group, 0)).collect();
+                Ok(self.continue_at(cursor.edge, ScanStart::Now(min_indexes), hint))
             }
             _ => {
                 Err(gone("the namespace's history was enabled or disabled since the first page")
@@ -324,56 +341,56 @@ impl Scan<'_> {
 
     fn cursor(&self, edge: Bytes, view: &Vector) -> ScanCursor {
         ScanCursor {
-            scope: self.place.scope(),
+            scope: self.namespace.scope(),
             query: self.query(),
             edge,
-            view: self.place.recorded.then(|| view.into()),
+            view: self.namespace.recorded.then(|| view.into()),
         }
     }
 
     /// Returns for each group the index that its first page must reflect.
-    async fn least(&self, context: &Context) -> Result<Vector, ServiceError> {
+    async fn min_indexes(&self, context: &Context) -> Result<Vector, ServiceError> {
         let seen = |group: GroupId| context.session.of(group);
-        let groups = self.place.groups.iter().copied();
+        let groups = self.namespace.groups.iter().copied();
         match self.request.read {
             ReadMode::Linearizable => {}
             _ => return Ok(groups.map(|group| (group, seen(group))).collect()),
         }
-        let reader = &self.queries.reader;
-        let mut asked = futures_util::stream::iter(groups)
+        let reader = &self.query_context.reader;
+        let mut responses = futures_util::stream::iter(groups)
             .map(|group| async move {
                 (group, read_index(reader.as_ref(), group, context.deadline).await)
             })
             .buffer_unordered(4 * SCAN_PARALLEL_MAX);
-        let mut least = Vector::new();
-        while let Some((group, index)) = asked.next().await {
-            least.insert(group, index.map_err(scan_error)?.max(seen(group)));
+        let mut min_indexes = Vector::new();
+        while let Some((group, index)) = responses.next().await {
+            min_indexes.insert(group, index.map_err(scan_error)?.max(seen(group)));
         }
-        Ok(least)
+        Ok(min_indexes)
     }
 
     /// Counts items; returns the newest epoch in the responses too.
     async fn count_items(&self, context: &Context) -> Result<(CountResult, u64), ServiceError> {
-        let mut merger = self.begun(usize::MAX, context).await?;
+        let mut merge = self.begin(usize::MAX, context).await?;
         let mut count = 0;
         loop {
-            let taken = merger.take(SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, context.deadline).await;
+            let taken = merge.take(SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, context.deadline).await;
             let taken = taken.map_err(scan_error)?;
             if taken.is_empty() {
                 break;
             }
             count += taken.len() as u64;
         }
-        Ok((CountResult { count, view: merger.view().into_iter().collect() }, merger.epoch()))
+        Ok((CountResult { count, view: merge.view().into_iter().collect() }, merge.epoch()))
     }
 
     /// Counts rows at their replicas; returns the newest epoch in the responses too.
     async fn count_rows(&self, context: &Context) -> Result<(CountResult, u64), ServiceError> {
-        let least = self.least(context).await?;
+        let min_indexes = self.min_indexes(context).await?;
         let plan = self.plan(0);
-        let views = self.place.recorded;
-        let counts = least.into_iter().map(|(group, at_least)| {
-            let ask = PageQuery {
+        let views = self.namespace.recorded;
+        let counts = min_indexes.into_iter().map(|(group, at_least)| {
+            let query = PageQuery {
                 from: plan.from.clone(),
                 to: plan.to.clone(),
                 reverse: false,
@@ -381,15 +398,15 @@ impl Scan<'_> {
                 at_least,
                 limit: 0,
                 bytes_max: 0,
-                show: RowFields::Keys,
-                fold: None,
+                fields: RowFields::Keys,
+                grouping: None,
             };
-            count_group(self.queries.reader.as_ref(), group, ask, views, context.deadline)
+            count_group(self.query_context.reader.as_ref(), group, query, views, context.deadline)
         });
         let mut counts = futures_util::stream::iter(counts).buffer_unordered(SCAN_PARALLEL_MAX);
         let (mut count, mut epoch, mut view) = (0, 0, Session::default());
         while let Some(counted) = counts.next().await {
-            let (group, rows, at, newest) = counted.map_err(scan_error)?;
+            let GroupCount { group, rows, at, epoch: newest } = counted.map_err(scan_error)?;
             count += rows;
             epoch = epoch.max(newest);
             view.note(group, at);
@@ -398,24 +415,37 @@ impl Scan<'_> {
     }
 }
 
+/// The number of rows that one group has in a range.
+struct GroupCount {
+    group: GroupId,
+    rows: u64,
+    /// The index at which the last page was read.
+    at: u64,
+    /// The minimum epoch of the group.
+    epoch: u64,
+}
+
 async fn count_group(
     reader: &dyn ReplicaReader,
     group: GroupId,
-    mut ask: PageQuery,
+    mut query: PageQuery,
     views: bool,
     deadline: Moment,
-) -> Result<(GroupId, u64, u64, u64), ReplicaReadError> {
+) -> Result<GroupCount, ReplicaReadError> {
     let mut count = 0;
     loop {
-        let answer = read_page(reader, group, ReplicaQuery::Count(ask.clone()), deadline).await?;
-        count += answer.count;
+        let response =
+            read_page(reader, group, ReplicaQuery::Count(query.clone()), deadline).await?;
+        count += response.count;
         if views {
-            ask.at = Some(answer.at);
+            query.at = Some(response.at);
         } else {
-            ask.at_least = answer.at;
+            query.at_least = response.at;
         }
-        let Some(next) = answer.next else { return Ok((group, count, answer.at, answer.epoch)) };
-        ask.from = next;
+        let Some(next) = response.next else {
+            return Ok(GroupCount { group, rows: count, at: response.at, epoch: response.epoch });
+        };
+        query.from = next;
     }
 }
 

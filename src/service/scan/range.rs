@@ -87,7 +87,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_range_holds_exactly_what_its_parts_say(
+        fn range_is_the_intersection_of_prefix_and_bounds(
             prefix in short(), start in short(), end in proptest::option::of(short()),
             key in short(), namespace: u64,
         ) {
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_alone_is_what_its_keys_share() {
+    fn shared_prefix_follows_from_the_bounds() {
         assert_eq!(KeyRange::new(b"a/", b"", None).shared_prefix(), "a/");
         assert_eq!(KeyRange::new(b"", b"abc", Some(b"abx")).shared_prefix(), "ab");
         assert!(KeyRange::new(b"b", b"", Some(b"a")).is_empty());

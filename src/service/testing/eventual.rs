@@ -4,7 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{FakeLocalGroups, FakeTransport, Service, ServiceMetrics, ServiceParts, World};
+use super::{
+    FakeLocalGroups, FakeTransport, Service, ServiceMetrics, ServiceParts, World, test_env,
+};
 use tetrarch_eventual::{EventualRpcServer, Shards, ShardsConfig, StreamMetrics, Streams};
 use tetrarch_model::NodeId;
 use tetrarch_peer::memory::AcceptAllPeers;
@@ -19,12 +21,13 @@ use tetrarch_storage::state::{State, StateMetrics, StateOptions};
 impl World {
     /// Creates the service of a node with replicas of both modes.
     pub fn service_of_both(self: &Arc<Self>, node: u64, network: &MemoryNetwork) -> Service {
-        let (env, node) = (Env::tokio(), NodeId(node));
+        let (env, node) = (test_env(), NodeId(node));
         let (shards, streams) = self.shards(node, network, &env);
+        let local_groups = FakeLocalGroups::new(self, node, true, &env);
         let service = Service::new(ServiceParts {
             env,
             node,
-            local_groups: Arc::new(FakeLocalGroups { node, hosts: true, world: Arc::clone(self) }),
+            local_groups,
             eventual: Arc::new((shards, streams)),
             transport: Arc::new(FakeTransport { world: Arc::clone(self), node }),
             metrics: ServiceMetrics::new(&Metrics::default()),
@@ -42,7 +45,8 @@ impl World {
         env: &Env,
     ) -> (Arc<Shards>, Arc<Streams>) {
         let (metrics, disk) = (Metrics::default(), Arc::new(SimDisk::new()));
-        let options = LogOptions { inline: true, ..LogOptions::default() };
+        // Small segments, since the log fills its first one when it is opened.
+        let options = LogOptions { segment_bytes: 4 << 20, inline: true, ..LogOptions::default() };
         let log_metrics = LogMetrics::new(&metrics);
         let log = Log::open(disk.clone(), PathBuf::from("log"), options, env, log_metrics).unwrap();
         let (options, state_metrics) = (StateOptions::default(), StateMetrics::new(&metrics));

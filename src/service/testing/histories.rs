@@ -83,12 +83,13 @@ impl LocalReader for FakeLocalGroups {
         &self,
         group: GroupId,
         after: u64,
-        (from, to): (&[u8], Option<&[u8]>),
+        within: (&[u8], Option<&[u8]>),
         _: usize,
     ) -> Result<Result<Changes, HistoryTrimmed>, ReadError> {
         if !self.hosts {
             return Err(ReadError::NotHere);
         }
+        let (from, to) = within;
         let applied = self.applied_here();
         let state = self.world.state.lock();
         if after < state.floor {

@@ -17,11 +17,11 @@ use tetrarch_storage::Effect;
 use tetrarch_storage::state::Change;
 
 /// The rows of all groups.
-pub(super) type RowsOfAll = BTreeMap<(GroupId, Bytes), Bytes>;
+pub(super) type AllRows = BTreeMap<(GroupId, Bytes), Bytes>;
 
 /// The state of a group before the entry at `index`.
 pub(super) struct Group<'a> {
-    pub(super) rows: &'a mut RowsOfAll,
+    pub(super) rows: &'a mut AllRows,
     pub(super) history: &'a mut Vec<(GroupId, Change)>,
     pub(super) id: GroupId,
     pub(super) index: u64,
@@ -33,9 +33,11 @@ impl Group<'_> {
         let mut metadata = MetadataCache::default();
         let outcome = match command {
             Command::Catalog(bytes) => change(catalog, bytes),
-            Command::Request(Request { once, action: Action::Catalog(bytes), .. }) => {
-                self.change_once(&mut metadata, (once.as_ref(), bytes), catalog)
-            }
+            Command::Request(Request {
+                once: idempotency_key,
+                action: Action::Catalog(bytes),
+                ..
+            }) => self.change_idempotently(&mut metadata, idempotency_key.as_ref(), bytes, catalog),
             _ => model::apply(&mut metadata, self, self.index, command).unwrap(),
         };
         self.put(outcome.effects);
@@ -43,18 +45,19 @@ impl Group<'_> {
         outcome.reply
     }
 
-    fn change_once(
+    fn change_idempotently(
         &self,
         metadata: &mut MetadataCache,
-        (once, bytes): (Option<&ScopedIdempotencyKey>, &Bytes),
+        idempotency_key: Option<&ScopedIdempotencyKey>,
+        bytes: &Bytes,
         catalog: &mut Catalog,
     ) -> Outcome {
-        let Some(once) = once else { return change(catalog, bytes) };
-        if let Some(reply) = model::idempotency::lookup(self, once).unwrap() {
+        let Some(idempotency_key) = idempotency_key else { return change(catalog, bytes) };
+        if let Some(reply) = model::idempotency::lookup(self, idempotency_key).unwrap() {
             return Outcome { reply, effects: Vec::new(), leases: Vec::new() };
         }
         let reply = change(catalog, bytes).reply;
-        model::idempotency::store(metadata, self, self.index, once, reply).unwrap()
+        model::idempotency::store(metadata, self, self.index, idempotency_key, reply).unwrap()
     }
 
     fn put(&mut self, effects: Vec<Effect>) {

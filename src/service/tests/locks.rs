@@ -1,12 +1,13 @@
 //! Tests of leases and locks: queues, waiting, giving up.
 
 use super::*;
+use crate::limits::LOCK_LEAVE_MAX;
 use crate::locks::waiter::LockWaiter;
 use tetrarch_model::{HolderProof, LeaseId};
 
 const TTL: Duration = Duration::from_secs(10);
 
-fn asks(owner: &str, wait_ms: u64) -> LockRequest {
+fn lock_request(owner: &str, wait_ms: u64) -> LockRequest {
     let wait = Duration::from_millis(wait_ms);
     LockRequest { life: LockLifetime::Ttl(TTL), owner: owner.into(), wait }
 }
@@ -16,7 +17,7 @@ async fn acquire(service: &Service, request: LockRequest) -> Result<LockAcquired
     service.lock_acquire("default", Bytes::from_static(b"l"), request, context).await
 }
 
-async fn look(service: &Service) -> LockView {
+async fn lock_view(service: &Service) -> LockView {
     let context = within(service, 1_000);
     service.lock_get("default", Bytes::from_static(b"l"), context).await.unwrap()
 }
@@ -28,61 +29,61 @@ async fn release(service: &Service, token: u64) -> Result<LockView, ServiceError
 
 /// Waits until the lock queue has this many waiters.
 async fn wait_for_queue(service: &Service, waiting: usize) {
-    while look(service).await.queue.len() != waiting {
+    while lock_view(service).await.queue.len() != waiting {
         tokio::task::yield_now().await;
     }
 }
 
-#[tokio::test]
-async fn a_lock_goes_from_one_to_the_next_with_a_larger_token() {
+#[tokio::test(start_paused = true)]
+async fn lock_handover_increases_the_token() {
     let world = World::new();
     let (leader, follower) = (world.service(1, true), world.service(2, true));
-    let first = acquire(&leader, asks("one", 0)).await.unwrap();
+    let first = acquire(&leader, lock_request("one", 0)).await.unwrap();
     let hand_over = async {
         wait_for_queue(&leader, 1).await;
         release(&leader, first.token).await.unwrap();
     };
-    let (second, ()) = tokio::join!(acquire(&follower, asks("two", 5_000)), hand_over);
+    let (second, ()) = tokio::join!(acquire(&follower, lock_request("two", 5_000)), hand_over);
     let second = second.unwrap();
     assert!(second.token > first.token);
-    let view = look(&leader).await;
+    let view = lock_view(&leader).await;
     assert_eq!(view.holder.unwrap().owner, "two");
     assert_eq!(release(&leader, first.token).await.unwrap_err().code(), "lock_not_held");
 }
 
-#[tokio::test]
-async fn a_node_without_replicas_waits_through_another_one() {
+#[tokio::test(start_paused = true)]
+async fn node_without_replicas_waits_for_a_lock() {
     let world = World::new();
     let (leader, outside) = (world.service(1, true), world.service(9, false));
-    let first = acquire(&leader, asks("one", 0)).await.unwrap();
+    let first = acquire(&leader, lock_request("one", 0)).await.unwrap();
     let hand_over = async {
         wait_for_queue(&leader, 1).await;
         release(&leader, first.token).await.unwrap();
     };
-    let (second, ()) = tokio::join!(acquire(&outside, asks("two", 5_000)), hand_over);
+    let (second, ()) = tokio::join!(acquire(&outside, lock_request("two", 5_000)), hand_over);
     assert!(second.unwrap().token > first.token);
 }
 
-#[tokio::test]
-async fn a_refused_lock_request_returns_the_holder_and_leaves_no_queue_place() {
+#[tokio::test(start_paused = true)]
+async fn refused_acquire_names_holder_and_leaves_queue() {
     let world = World::new();
     let service = world.service(1, true);
-    let held = acquire(&service, asks("one", 0)).await.unwrap();
+    let held = acquire(&service, lock_request("one", 0)).await.unwrap();
     for wait in [0, 100] {
-        let error = acquire(&service, asks("two", wait)).await.unwrap_err();
+        let error = acquire(&service, lock_request("two", wait)).await.unwrap_err();
         let ErrorKind::LockBusy { holder: Some(holder) } = &error.kind else { panic!("{error}") };
         assert_eq!((holder.owner.as_str(), error.outcome()), ("one", Outcome::NotApplied));
-        assert!(look(&service).await.queue.is_empty(), "the queue entry was removed");
+        assert!(lock_view(&service).await.queue.is_empty(), "the queue entry was removed");
     }
-    assert_eq!(look(&service).await.holder.unwrap().token, held.token);
+    assert_eq!(lock_view(&service).await.holder.unwrap().token, held.token);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_that_disconnects_leaves_the_lock_queue() {
     let world = World::new();
     let service = world.service(1, true);
-    let _held = acquire(&service, asks("one", 0)).await.unwrap();
-    let mut waiting = Box::pin(acquire(&service, asks("two", 5_000)));
+    let _held = acquire(&service, lock_request("one", 0)).await.unwrap();
+    let mut waiting = Box::pin(acquire(&service, lock_request("two", 5_000)));
     tokio::select! {
         result = &mut waiting => panic!("{result:?}"),
         () = wait_for_queue(&service, 1) => {}
@@ -91,26 +92,26 @@ async fn a_client_that_disconnects_leaves_the_lock_queue() {
     wait_for_queue(&service, 0).await;
 }
 
-#[tokio::test]
-async fn an_enqueue_whose_response_is_lost_has_one_place_in_the_queue() {
+#[tokio::test(start_paused = true)]
+async fn enqueue_with_a_lost_response_is_queued_once() {
     let world = World::new();
     let service = world.service(1, true);
     let granted = service.lease_grant(TTL, None, within(&service, 1_000)).await.unwrap();
     world.lose_next(1);
-    let request = LockRequest { life: LockLifetime::Lease(granted.id), ..asks("one", 0) };
+    let request = LockRequest { life: LockLifetime::Lease(granted.id), ..lock_request("one", 0) };
     let done = acquire(&service, request).await.unwrap();
-    let view = look(&service).await;
+    let view = lock_view(&service).await;
     assert_eq!((view.holder.unwrap().token, view.queue.len()), (done.token, 0));
 }
 
-#[tokio::test]
-async fn a_lease_exists_until_it_is_revoked_and_is_found_by_its_idempotency_key() {
+#[tokio::test(start_paused = true)]
+async fn lease_grant_is_idempotent_and_revocable() {
     let world = World::new();
     let service = world.service(1, true);
     let key = Bytes::from_static(b"lease-1");
-    let once = Some(IdempotencyKey::new(key, [0; 16]));
+    let idempotency_key = Some(IdempotencyKey::new(key, [0; 16]));
     let grant = || {
-        let context = Context { once: once.clone(), ..within(&service, 1_000) };
+        let context = Context { once: idempotency_key.clone(), ..within(&service, 1_000) };
         service.lease_grant(TTL, None, context)
     };
     let granted = grant().await.unwrap();
@@ -123,8 +124,8 @@ async fn a_lease_exists_until_it_is_revoked_and_is_found_by_its_idempotency_key(
     assert_eq!(error.code(), "lease_not_found");
 }
 
-#[tokio::test]
-async fn only_an_existing_lease_can_be_attached_whichever_group_owns_it() {
+#[tokio::test(start_paused = true)]
+async fn attached_lease_must_exist_in_any_group() {
     let world = World::new();
     let service = world.service(1, true);
     let granted = service.lease_grant(TTL, None, within(&service, 1_000)).await.unwrap();
@@ -142,39 +143,40 @@ async fn only_an_existing_lease_can_be_attached_whichever_group_owns_it() {
     }
 }
 
-#[tokio::test]
-async fn a_repeated_request_for_a_released_lock_does_not_acquire_it_again() {
+#[tokio::test(start_paused = true)]
+async fn replayed_acquire_does_not_retake_the_lock() {
     let world = World::new();
     let service = world.service(1, true);
     let key = Bytes::from_static(b"lock-1");
     let context = || {
-        let once = Some(IdempotencyKey::new(key.clone(), [0; 16]));
-        Context { once, ..within(&service, 2_000) }
+        let idempotency_key = Some(IdempotencyKey::new(key.clone(), [0; 16]));
+        Context { once: idempotency_key, ..within(&service, 2_000) }
     };
-    let ask =
-        || service.lock_acquire("default", Bytes::from_static(b"l"), asks("one", 0), context());
-    let first = ask().await.unwrap();
-    let held = ask().await.unwrap();
+    let send_acquire = || {
+        service.lock_acquire("default", Bytes::from_static(b"l"), lock_request("one", 0), context())
+    };
+    let first = send_acquire().await.unwrap();
+    let held = send_acquire().await.unwrap();
     assert!(!first.replayed && held.replayed && held.token == first.token);
     release(&service, first.token).await.unwrap();
     service.lease_revoke(first.lease, within(&service, 1_000)).await.unwrap();
-    let late = ask().await.unwrap();
+    let late = send_acquire().await.unwrap();
     assert!(late.replayed && late.token == first.token, "the first response");
-    assert_eq!(look(&service).await.holder, None, "the lock is free");
+    assert_eq!(lock_view(&service).await.holder, None, "the lock is free");
 }
 
-#[tokio::test]
-async fn a_stopping_node_ends_lock_waits_and_keeps_the_places_of_repeatable_requests() {
+#[tokio::test(start_paused = true)]
+async fn node_stop_keeps_only_idempotent_waiters() {
     let world = World::new();
     let (leader, outside) = (world.service(1, true), world.service(2, true));
-    let first = acquire(&leader, asks("one", 0)).await.unwrap();
-    let once = Some(IdempotencyKey::new(Bytes::from_static(b"lock-2"), [0; 16]));
+    let first = acquire(&leader, lock_request("one", 0)).await.unwrap();
+    let idempotency_key = Some(IdempotencyKey::new(Bytes::from_static(b"lock-2"), [0; 16]));
     let repeat = |service: &Service| {
-        let context = Context { once: once.clone(), ..within(service, 10_000) };
+        let context = Context { once: idempotency_key.clone(), ..within(service, 10_000) };
         let service = service.clone();
         async move {
             let name = Bytes::from_static(b"l");
-            service.lock_acquire("default", name, asks("two", 9_000), context).await
+            service.lock_acquire("default", name, lock_request("two", 9_000), context).await
         }
     };
     let stop = async {
@@ -182,44 +184,45 @@ async fn a_stopping_node_ends_lock_waits_and_keeps_the_places_of_repeatable_requ
         outside.env().tasks.end_waits();
     };
     let (kept, remaining, ()) =
-        tokio::join!(repeat(&outside), acquire(&outside, asks("three", 9_000)), stop);
+        tokio::join!(repeat(&outside), acquire(&outside, lock_request("three", 9_000)), stop);
     let (kept, remaining) = (kept.unwrap_err(), remaining.unwrap_err());
     assert_eq!((kept.code(), kept.outcome()), ("undetermined", Outcome::Unknown));
     assert_eq!((remaining.code(), remaining.outcome()), ("unavailable", Outcome::NotApplied));
     wait_for_queue(&leader, 1).await;
     let (second, released) = tokio::join!(repeat(&leader), release(&leader, first.token));
     released.unwrap();
-    assert_eq!(look(&leader).await.holder.unwrap().token, second.unwrap().token);
+    assert_eq!(lock_view(&leader).await.holder.unwrap().token, second.unwrap().token);
 }
 
-#[tokio::test]
-async fn a_lock_that_a_repeated_request_has_got_is_not_released_by_the_first_try() {
+#[tokio::test(start_paused = true)]
+async fn abandoned_attempt_does_not_release_the_lock() {
     let world = World::new();
     let service = world.service(1, true);
     let granted = service.lease_grant(TTL, None, within(&service, 1_000)).await.unwrap();
-    let once = Some(IdempotencyKey::new(Bytes::from_static(b"lock-3"), [0; 16]));
-    let ask = |ms: u64| {
-        let context = Context { once: once.clone(), ..within(&service, ms) };
-        let request = LockRequest { life: LockLifetime::Lease(granted.id), ..asks("one", 0) };
+    let idempotency_key = Some(IdempotencyKey::new(Bytes::from_static(b"lock-3"), [0; 16]));
+    let send_acquire = |ms: u64| {
+        let context = Context { once: idempotency_key.clone(), ..within(&service, ms) };
+        let request =
+            LockRequest { life: LockLifetime::Lease(granted.id), ..lock_request("one", 0) };
         service.lock_acquire("default", Bytes::from_static(b"l"), request, context)
     };
     world.lose_next(u64::MAX);
-    assert_eq!(ask(1_000).await.unwrap_err().outcome(), Outcome::Unknown);
+    assert_eq!(send_acquire(1_000).await.unwrap_err().outcome(), Outcome::Unknown);
     world.lose_next(0);
-    let held = ask(10_000).await.unwrap();
-    // A release that the first try had begun would end by then.
-    tokio::time::sleep(Duration::from_millis(50)).await;
-    assert_eq!(look(&service).await.holder.unwrap().token, held.token);
+    let held = send_acquire(10_000).await.unwrap();
+    // The clock is paused: a release that the first try had begun has ended after this time.
+    tokio::time::sleep(LOCK_LEAVE_MAX).await;
+    assert_eq!(lock_view(&service).await.holder.unwrap().token, held.token);
 
     // A connection that breaks does not end it either, if the client has the lock by then.
     let waiter = LockWaiter::new(service.clone(), "default", "l".into(), granted.id, None);
     drop(waiter.abandoned());
-    tokio::time::sleep(Duration::from_millis(50)).await;
-    assert_eq!(look(&service).await.holder.unwrap().token, held.token);
+    tokio::time::sleep(LOCK_LEAVE_MAX).await;
+    assert_eq!(lock_view(&service).await.holder.unwrap().token, held.token);
 }
 
-#[tokio::test]
-async fn a_renewal_whose_response_is_lost_is_made_again_and_leaves_no_result_behind() {
+#[tokio::test(start_paused = true)]
+async fn renewal_with_a_lost_response_is_repeated() {
     let world = World::new();
     let service = world.service(1, true);
     let granted = service.lease_grant(TTL, None, within(&service, 1_000)).await.unwrap();

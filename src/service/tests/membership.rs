@@ -12,23 +12,23 @@ use tetrarch_placement::{CatalogCommand, Layout, Mode, NamespaceLimits, NodeStat
 
 const NAME: &str = "visits";
 
-async fn space(service: &Service) -> EventualNamespace {
+async fn namespace(service: &Service) -> EventualNamespace {
     service.eventual(NAME, &within(service, 5_000)).await.unwrap().expect("it is eventual")
 }
 
 async fn add(service: &Service) -> Result<(), ServiceError> {
-    let order = EventualWrite::from(KeyChange::Add(1));
-    let wrote = space(service).await.write("k".into(), order, &within(service, 5_000)).await;
-    wrote.map(drop)
+    let write = EventualWrite::from(KeyChange::Add(1));
+    let written = namespace(service).await.write("k".into(), write, &within(service, 5_000)).await;
+    written.map(drop)
 }
 
 async fn sum(service: &Service) -> Result<KeyContent, ServiceError> {
-    let held = space(service).await.get(&"k".into(), None, &within(service, 5_000)).await;
+    let held = namespace(service).await.get(&"k".into(), None, &within(service, 5_000)).await;
     held.map(|held| held.shown.what)
 }
 
 /// Asserts that the client may ask another node, and is told why.
-fn is_sent_elsewhere<T>(result: Result<T, ServiceError>) {
+fn assert_ask_another_node<T>(result: Result<T, ServiceError>) {
     let error = result.err().expect("it is refused");
     assert_eq!((error.code(), error.outcome()), ("unavailable", Outcome::NotApplied), "{error}");
     assert!(error.to_string().contains("ask another node"), "{error}");
@@ -43,8 +43,8 @@ async fn until<F: Future<Output = bool>>(what: &str, mut is_so: impl FnMut() -> 
     assert!(tokio::time::timeout(Duration::from_secs(60), wait).await.is_ok(), "timed out: {what}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_sends_clients_elsewhere_until_it_has_joined_and_when_it_leaves() {
+#[tokio::test(start_paused = true)]
+async fn joining_and_leaving_nodes_refuse_clients() {
     let (world, network) = (World::new(), MemoryNetwork::new(7));
     let members = [1, 2, 3].map(|node| world.service_of_both(node, &network));
     let request = NamespaceRequest {
@@ -75,12 +75,14 @@ async fn a_node_sends_clients_elsewhere_until_it_has_joined_and_when_it_leaves()
         drop(catalog.apply(&CatalogCommand::AddNode { node, address, incarnation }));
     });
     let joined = world.service_of_both(4, &network);
-    is_sent_elsewhere(sum(&joined).await);
-    is_sent_elsewhere(add(&joined).await);
-    let (of_joined, context) = (space(&joined).await, within(&joined, 5_000));
-    is_sent_elsewhere(of_joined.scan(&EventualScanRequest::default(), 10, None, &context).await);
-    is_sent_elsewhere(of_joined.give_copy(NAME, Vector::default()).await);
-    is_sent_elsewhere(of_joined.totals(&Bytes::new(), &context).await);
+    assert_ask_another_node(sum(&joined).await);
+    assert_ask_another_node(add(&joined).await);
+    let (of_joined, context) = (namespace(&joined).await, within(&joined, 5_000));
+    assert_ask_another_node(
+        of_joined.scan(&EventualScanRequest::default(), 10, None, &context).await,
+    );
+    assert_ask_another_node(of_joined.give_copy(NAME, Vector::default()).await);
+    assert_ask_another_node(of_joined.totals(&Bytes::new(), &context).await);
     let readiness = joined.readiness();
     assert!(!readiness.eventual);
     let reason = readiness.obstacles.last().unwrap();
@@ -96,7 +98,7 @@ async fn a_node_sends_clients_elsewhere_until_it_has_joined_and_when_it_leaves()
         catalog.nodes.get_mut(&node).unwrap().state = NodeState::Leaving;
     });
     until("it knows that it leaves", || async { !joined.readiness().eventual }).await;
-    is_sent_elsewhere(add(&joined).await);
+    assert_ask_another_node(add(&joined).await);
     assert_eq!(sum(&joined).await.unwrap(), KeyContent::Text("2".to_owned()));
     until("the others have its write", || async {
         sum(&members[1]).await.unwrap() == KeyContent::Text("2".to_owned())
@@ -108,8 +110,8 @@ fn copies(replicas: u64) -> SettingsChange {
     SettingsChange { replicas: Some(replicas), ..SettingsChange::default() }
 }
 
-#[tokio::test]
-async fn a_change_of_the_settings_is_seen_at_every_node_once_it_is_acknowledged() {
+#[tokio::test(start_paused = true)]
+async fn acknowledged_settings_are_visible_everywhere() {
     let world = World::new();
     let (leader, other) = (world.service(1, true), world.service(2, true));
     let late = async || {

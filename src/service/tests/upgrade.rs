@@ -16,8 +16,8 @@ fn half_way() -> PendingUpgrade {
     }
 }
 
-#[tokio::test]
-async fn a_change_that_an_older_node_cannot_read_is_refused_until_the_upgrade_is_finalized() {
+#[tokio::test(start_paused = true)]
+async fn new_format_change_needs_a_finalized_upgrade() {
     let world = World::new();
     let service = world.service(1, true);
     let copies = || SettingsChange { replicas: Some(2), ..SettingsChange::default() };
@@ -30,8 +30,8 @@ async fn a_change_that_an_older_node_cannot_read_is_refused_until_the_upgrade_is
     service.change_settings(copies(), within(&service, 5_000)).await.unwrap();
 }
 
-#[tokio::test]
-async fn an_upgrade_is_finalized_once_and_only_if_no_node_is_older() {
+#[tokio::test(start_paused = true)]
+async fn finalize_is_idempotent_and_needs_no_older_node() {
     let world = World::new();
     let (_leader, service) = (world.service(1, true), world.service(2, true));
     let finalize = async |without: Option<u64>| {

@@ -61,7 +61,8 @@ impl ChangeBuffer {
     pub(super) fn read(
         &self,
         after: u64,
-        (from, to): (&[u8], &[u8]),
+        from: &[u8],
+        to: &[u8],
         bytes_max: usize,
     ) -> Result<Changes, HistoryTrimmed> {
         if after < self.floor {
@@ -77,15 +78,15 @@ impl ChangeBuffer {
             let next_entry = found.last().is_some_and(|last| last.index < change.index);
             if next_entry && bytes >= bytes_max {
                 let up_to = change.index - 1;
-                return Ok(self.answer(found, up_to));
+                return Ok(self.to_changes(found, up_to));
             }
             bytes += cost(change);
             found.push(change.clone());
         }
-        Ok(self.answer(found, self.upto.max(after)))
+        Ok(self.to_changes(found, self.upto.max(after)))
     }
 
-    fn answer(&self, changes: Vec<Change>, up_to: u64) -> Changes {
+    fn to_changes(&self, changes: Vec<Change>, up_to: u64) -> Changes {
         Changes { changes, floor: self.floor, upto: up_to, applied: self.upto }
     }
 }
@@ -100,27 +101,27 @@ mod tests {
     }
 
     fn read(
-        mirror: &ChangeBuffer,
+        buffer: &ChangeBuffer,
         after: u64,
         bytes: usize,
     ) -> Result<(Vec<(u64, u32)>, u64), u64> {
-        let found = mirror.read(after, (b"", b"z"), bytes).map_err(|gone| gone.floor)?;
+        let found = buffer.read(after, b"", b"z", bytes).map_err(|gone| gone.floor)?;
         Ok((found.changes.iter().map(|c| (c.index, c.seq)).collect(), found.upto))
     }
 
     #[test]
-    fn what_is_dropped_is_gone_by_whole_entries_and_an_entry_is_never_split() {
-        let mut mirror = ChangeBuffer::default();
-        mirror.restart(10);
-        mirror.extend(vec![change(11, 0, 1), change(11, 1, 1), change(13, 0, 1)], 15);
-        assert_eq!(read(&mirror, 9, 1), Err(10));
-        assert_eq!(read(&mirror, 10, 1), Ok((vec![(11, 0), (11, 1)], 12)));
-        assert_eq!(read(&mirror, 12, 1), Ok((vec![(13, 0)], 15)));
-        assert_eq!(read(&mirror, 20, 1), Ok((vec![], 20)));
-        mirror.extend(vec![change(13, 0, 1), change(16, 0, CHANGE_BUFFER_BYTES_MAX / 2)], 16);
-        assert_eq!(read(&mirror, 13, 1), Ok((vec![(16, 0)], 16)), "13 is not taken twice");
-        mirror.extend(vec![change(17, 0, CHANGE_BUFFER_BYTES_MAX / 2)], 18);
-        assert_eq!(read(&mirror, 15, 1), Err(16), "the changes up to 16 are dropped");
-        assert_eq!(read(&mirror, 16, 1), Ok((vec![(17, 0)], 18)));
+    fn buffer_drops_and_returns_whole_entries() {
+        let mut buffer = ChangeBuffer::default();
+        buffer.restart(10);
+        buffer.extend(vec![change(11, 0, 1), change(11, 1, 1), change(13, 0, 1)], 15);
+        assert_eq!(read(&buffer, 9, 1), Err(10));
+        assert_eq!(read(&buffer, 10, 1), Ok((vec![(11, 0), (11, 1)], 12)));
+        assert_eq!(read(&buffer, 12, 1), Ok((vec![(13, 0)], 15)));
+        assert_eq!(read(&buffer, 20, 1), Ok((vec![], 20)));
+        buffer.extend(vec![change(13, 0, 1), change(16, 0, CHANGE_BUFFER_BYTES_MAX / 2)], 16);
+        assert_eq!(read(&buffer, 13, 1), Ok((vec![(16, 0)], 16)), "13 is not taken twice");
+        buffer.extend(vec![change(17, 0, CHANGE_BUFFER_BYTES_MAX / 2)], 18);
+        assert_eq!(read(&buffer, 15, 1), Err(16), "the changes up to 16 are dropped");
+        assert_eq!(read(&buffer, 16, 1), Ok((vec![(17, 0)], 18)));
     }
 }

@@ -28,11 +28,11 @@ pub(super) struct ChangeNotifier {
 
 impl ChangeNotifier {
     /// Records that these entries may concern the watch.
-    pub(super) fn notify(&self, group: GroupId, span: EntryRange) {
+    pub(super) fn notify(&self, group: GroupId, entries: EntryRange) {
         let mut dirty = self.dirty.lock();
-        let known = dirty.entry(group).or_insert(span);
-        known.first = known.first.min(span.first);
-        known.last = known.last.max(span.last);
+        let known = dirty.entry(group).or_insert(entries);
+        known.first = known.first.min(entries.first);
+        known.last = known.last.max(entries.last);
         drop(dirty);
         self.notify.notify_one();
     }
@@ -42,9 +42,9 @@ impl ChangeNotifier {
     pub(super) fn take(&self, last: GroupId) -> Option<(GroupId, EntryRange)> {
         let mut dirty = self.dirty.lock();
         let next = dirty.range((Bound::Excluded(last), Bound::Unbounded)).next();
-        let (group, span) = next.or_else(|| dirty.iter().next()).map(|(g, s)| (*g, *s))?;
+        let (group, entries) = next.or_else(|| dirty.iter().next()).map(|(g, s)| (*g, *s))?;
         dirty.remove(&group);
-        Some((group, span))
+        Some((group, entries))
     }
 
     /// Returns whether there are no notifications.
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_take_turns_and_spans_grow() {
+    fn groups_take_turns_and_entry_ranges_merge() {
         let notifier = ChangeNotifier::default();
         for (group, first, last) in [(1, 5, 6), (2, 7, 7), (1, 9, 9), (1, 4, 5)] {
             notifier.notify(GroupId(group), EntryRange { first, last });

@@ -12,10 +12,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::limits::{
-    CHANGE_BUFFER_ANSWER_BYTES, CHANGE_BUFFER_LINGER, CHANGE_BUFFER_WAIT, REPLICA_READ_RETRY,
+    CHANGE_BUFFER_LINGER, CHANGE_BUFFER_RESPONSE_BYTES, CHANGE_BUFFER_WAIT, REPLICA_READ_RETRY,
     WATCH_DISPATCH_BYTES, WATCH_SEEK_MAX,
 };
-use crate::replica_read::{ChangesAnswer, ChangesQuery, ReplicaReadError, read_changes};
+use crate::replica_read::{ChangesQuery, ChangesResponse, ReplicaReadError, read_changes};
 use crate::scan::KeyRange;
 use tetrarch_model::NamespaceId;
 use tetrarch_runtime::Moment;
@@ -103,17 +103,17 @@ fn notify_watches(hub: &WatchHub, followed: &FollowedGroup, changes: &[Change], 
 }
 
 fn notify_all_watches(hub: &WatchHub, followed: &FollowedGroup, position: u64, floor: u64) {
-    let span = EntryRange { first: position.saturating_add(1), last: floor };
-    hub.index.read().notify_all(followed.group, span);
+    let entries = EntryRange { first: position.saturating_add(1), last: floor };
+    hub.index.read().notify_all(followed.group, entries);
     followed.publish(floor);
 }
 
 /// Requests the next changes from another node's replica, a step at a time.
 async fn follow_remote(hub: &WatchHub, followed: &FollowedGroup) {
     let found = match followed.reached() {
-        Some(position) => ask(hub, followed, position, CHANGE_BUFFER_WAIT).await,
+        Some(position) => fetch_changes(hub, followed, position, CHANGE_BUFFER_WAIT).await,
         // Nothing follows the greatest index, so the response only has the applied index.
-        None => ask(hub, followed, u64::MAX - 1, Duration::ZERO).await,
+        None => fetch_changes(hub, followed, u64::MAX - 1, Duration::ZERO).await,
     };
     match (found, followed.reached()) {
         (Ok(found), None) => {
@@ -144,21 +144,21 @@ async fn follow_remote(hub: &WatchHub, followed: &FollowedGroup) {
     }
 }
 
-async fn ask(
+async fn fetch_changes(
     hub: &WatchHub,
     followed: &FollowedGroup,
     after: u64,
     wait: Duration,
-) -> Result<ChangesAnswer, ReplicaReadError> {
+) -> Result<ChangesResponse, ReplicaReadError> {
     let (from, to) = all_rows();
-    let ask = ChangesQuery {
+    let query = ChangesQuery {
         after,
         from,
         to,
-        bytes_max: CHANGE_BUFFER_ANSWER_BYTES,
+        bytes_max: CHANGE_BUFFER_RESPONSE_BYTES,
         at_least: 0,
         wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
     };
     let deadline = hub.env.clock.now() + wait + WATCH_SEEK_MAX;
-    read_changes(hub.reader.as_ref(), followed.group, ask, deadline).await
+    read_changes(hub.reader.as_ref(), followed.group, query, deadline).await
 }

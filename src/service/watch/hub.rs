@@ -22,7 +22,7 @@ use crate::cursor::Vector;
 use crate::limits::{WATCH_BOOKMARK_EVERY, WATCH_TICK_PHASES, WATCHES_MAX};
 use crate::local_groups::LocalGroups;
 use crate::replica_read::namespace_groups::NamespaceGroups;
-use crate::replica_read::{ChangesAnswer, ReplicaReader};
+use crate::replica_read::{ChangesResponse, ReplicaReader};
 use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::{Env, Moment};
@@ -71,11 +71,11 @@ pub(super) struct IdleBookmark {
 
 impl IdleBookmark {
     /// Returns the cursor of an idle watch of this namespace.
-    pub(super) fn text(&self, place: &NamespaceGroups) -> Arc<str> {
+    pub(super) fn text(&self, namespace: &NamespaceGroups) -> Arc<str> {
         let mut texts = self.texts.lock();
-        let text = texts.entry(place.namespace).or_insert_with(|| {
+        let text = texts.entry(namespace.id).or_insert_with(|| {
             let position = Position::at((*self.vector).clone());
-            position.cursor(place).encode().into()
+            position.cursor(namespace).encode().into()
         });
         Arc::clone(text)
     }
@@ -94,7 +94,7 @@ impl FollowedGroup {
     }
 
     /// Buffers the changes from another node's replica.
-    pub(super) fn take(&self, found: &ChangesAnswer, position: u64) {
+    pub(super) fn take(&self, found: &ChangesResponse, position: u64) {
         let mut buffer = self.buffer.lock();
         if buffer.is_behind(position) {
             // The group was followed at the local replica until now.
@@ -135,7 +135,7 @@ impl WatchHub {
     }
 
     /// Registers a watch; `None` when there are too many.
-    pub(super) fn admit(self: &Arc<Self>) -> Option<WatchRegistration> {
+    pub(super) fn register(self: &Arc<Self>) -> Option<WatchRegistration> {
         let more = |count| (count < WATCHES_MAX).then_some(count + 1);
         self.count.fetch_update(Ordering::SeqCst, Ordering::SeqCst, more).ok()?;
         self.start_ticking();
@@ -155,7 +155,8 @@ impl WatchHub {
         &self,
         group: GroupId,
         after: u64,
-        (from, to): (&[u8], &[u8]),
+        from: &[u8],
+        to: &[u8],
         bytes_max: usize,
     ) -> Result<Changes, HistoryTrimmed> {
         if self.local_groups.hosts(group)
@@ -165,7 +166,7 @@ impl WatchHub {
         }
         let followed = self.groups.lock().get(&group).cloned();
         let unknown = Err(HistoryTrimmed { floor: u64::MAX });
-        followed.map_or(unknown, |group| group.buffer.lock().read(after, (from, to), bytes_max))
+        followed.map_or(unknown, |group| group.buffer.lock().read(after, from, to, bytes_max))
     }
 
     fn start_ticking(self: &Arc<Self>) {

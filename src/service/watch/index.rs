@@ -78,24 +78,24 @@ impl WatchIndex {
             for length in prefixes.lengths.keys() {
                 let Some(prefix) = key.get(..*length) else { break };
                 if prefixes.watches.contains_key(prefix) {
-                    let span = EntryRange { first: change.index, last: change.index };
-                    hit.entry((namespace, prefix)).or_insert(span).last = change.index;
+                    let entries = EntryRange { first: change.index, last: change.index };
+                    hit.entry((namespace, prefix)).or_insert(entries).last = change.index;
                 }
             }
         }
-        for ((namespace, prefix), span) in hit {
+        for ((namespace, prefix), entries) in hit {
             let watches = self.namespaces.get(&namespace).and_then(|p| p.watches.get(prefix));
             for notifier in watches.into_iter().flat_map(BTreeMap::values) {
-                notifier.notify(group, span);
+                notifier.notify(group, entries);
             }
         }
     }
 
     /// Notifies all watches.
-    pub(super) fn notify_all(&self, group: GroupId, span: EntryRange) {
+    pub(super) fn notify_all(&self, group: GroupId, entries: EntryRange) {
         let all = self.namespaces.values().flat_map(|prefixes| prefixes.watches.values());
         for notifier in all.flat_map(BTreeMap::values) {
-            notifier.notify(group, span);
+            notifier.notify(group, entries);
         }
     }
 }
@@ -118,7 +118,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn exactly_the_watches_with_a_prefix_of_the_key_are_notified(
+        fn only_watches_with_a_matching_prefix_are_notified(
             watches in proptest::collection::vec((1u64..3, text()), 0..12),
             gone in proptest::collection::vec(any::<bool>(), 12),
             namespace in 1u64..3, key in text(),

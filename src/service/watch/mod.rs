@@ -83,59 +83,67 @@ impl Service {
     /// or the reason why a group cannot be followed.
     pub async fn watch(
         &self,
-        namespace: &str,
+        name: &str,
         request: WatchRequest,
         context: Context,
     ) -> Result<Watch, ServiceError> {
-        let place = self.place_by_floors(namespace, &context).await?;
-        if !place.recorded {
-            return Err(ErrorKind::HistoryOff { name: namespace.to_owned() }.into());
+        let namespace = self.groups_at_min_epoch(name, &context).await?;
+        if !namespace.recorded {
+            return Err(ErrorKind::HistoryOff { name: name.to_owned() }.into());
         }
         let hub = &self.query_context.hub;
         if hub.closing.is_cancelled() {
             return Err(ErrorKind::Unavailable { reason: "the node is stopping".into() }.into());
         }
-        let mut admitted = hub.admit().ok_or(ErrorKind::TooManyWatches { limit: WATCHES_MAX })?;
-        let now = admitted.follow(&place.groups, context.deadline).await.map_err(|group| {
-            let reason = format!("group {group} cannot be followed now");
-            ServiceError::from(ErrorKind::Unavailable { reason }).about(group, None)
-        })?;
-        let begin =
-            WatchStart { service: self, place: &place, request: &request, context: &context };
-        let (position, initial) = begin.position(now).await?;
+        let mut registration =
+            hub.register().ok_or(ErrorKind::TooManyWatches { limit: WATCHES_MAX })?;
+        let now =
+            registration.follow(&namespace.groups, context.deadline).await.map_err(|group| {
+                let reason = format!("group {group} cannot be followed now");
+                ServiceError::from(ErrorKind::Unavailable { reason }).about(group, None)
+            })?;
+        let start = WatchStart {
+            service: self,
+            namespace: &namespace,
+            request: &request,
+            context: &context,
+        };
+        let (position, initial) = start.position(now).await?;
         if initial.is_none() {
-            begin.check_kept(&admitted, &position).await?;
+            start.check_history_kept(&registration, &position).await?;
         }
-        Ok(enlist(admitted, place, request, position, initial))
+        Ok(start_watch(registration, namespace, request, position, initial))
     }
 
     /// Returns the groups of the namespace, by a catalog that is at least as new as the minimum
     /// epochs at the local replicas.
-    async fn place_by_floors(
+    async fn groups_at_min_epoch(
         &self,
-        namespace: &str,
+        name: &str,
         context: &Context,
     ) -> Result<NamespaceGroups, ServiceError> {
         loop {
-            let place = self.query_context.place(namespace, context.deadline).await?;
-            let floors = place.groups.iter().map(|group| self.coordinator.min_epoch(*group));
+            let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
+            let floors = namespace.groups.iter().map(|group| self.coordinator.min_epoch(*group));
             let floor = floors.max().unwrap_or(0);
-            if self.query_context.is_still(&place, floor, context.deadline).await? {
-                self.recorded_by_all(&place, context).await?;
-                return Ok(place);
+            if self.query_context.is_current(&namespace, floor, context.deadline).await? {
+                self.wait_for_history_enabled(&namespace, context).await?;
+                return Ok(namespace);
             }
         }
     }
 
     /// Makes every group reject requests that were routed before the history was enabled: a node
     /// with an older catalog would not have its writes recorded.
-    async fn recorded_by_all(
+    async fn wait_for_history_enabled(
         &self,
-        place: &NamespaceGroups,
+        namespace: &NamespaceGroups,
         context: &Context,
     ) -> Result<(), ServiceError> {
-        let raised =
-            self.coordinator.raise_epoch(place.groups.clone(), place.recorded_since, context).await;
+        let raised = self
+            .coordinator
+            .raise_epoch(namespace.groups.clone(), namespace.recorded_since, context)
+            .await;
         raised.map_err(|error| {
             let reason = format!("the history is still being enabled: {error}");
             ServiceError { kind: ErrorKind::Unavailable { reason }, ..error }
@@ -150,22 +158,27 @@ impl Service {
 }
 
 /// Adds the watch to the index: from here on it is notified of changes.
-fn enlist(
-    admitted: WatchRegistration,
-    place: NamespaceGroups,
+fn start_watch(
+    registration: WatchRegistration,
+    namespace: NamespaceGroups,
     request: WatchRequest,
     position: Position,
     initial: Option<MergeScan>,
 ) -> Watch {
     let notifier = Arc::new(ChangeNotifier::default());
     let prefix = request.range.shared_prefix();
-    admitted.hub.index.write().add(place.namespace, &prefix, admitted.id, Arc::clone(&notifier));
+    registration.hub.index.write().add(
+        namespace.id,
+        &prefix,
+        registration.id,
+        Arc::clone(&notifier),
+    );
     let watch = Watch {
-        bounds: request.range.row_bounds(place.namespace),
+        bounds: request.range.row_bounds(namespace.id),
         filter: Filter { range: request.range, kinds: request.kinds, previous: request.previous },
-        ticks: admitted.hub.ticks(admitted.id),
-        admitted,
-        place,
+        ticks: registration.hub.ticks(registration.id),
+        registration,
+        namespace,
         notifier,
         position,
         initial,
@@ -183,7 +196,7 @@ fn enlist(
 /// A watch that is being started.
 struct WatchStart<'a> {
     service: &'a Service,
-    place: &'a NamespaceGroups,
+    namespace: &'a NamespaceGroups,
     request: &'a WatchRequest,
     context: &'a Context,
 }
@@ -195,16 +208,16 @@ impl WatchStart<'_> {
             Since::Now | Since::Start => None,
         };
         if let Some((cursor, position)) = cursor {
-            let merger = self.resumed_initial(&cursor, &position)?;
-            return Ok((position, merger));
+            let merge = self.resume_initial_scan(&cursor, &position)?;
+            return Ok((position, merge));
         }
         if self.request.initial {
             if self.request.since == Since::Start {
                 let reason = "initial=1 starts with the current keys, not with the oldest changes";
                 return Err(ErrorKind::Invalid { reason: reason.into() }.into());
             }
-            let (position, merger) = self.begun_initial().await?;
-            return Ok((position, Some(merger)));
+            let (position, merge) = self.begin_initial_scan().await?;
+            return Ok((position, Some(merge)));
         }
         if self.request.since == Since::Start {
             return Ok((Position::at(self.floors(&now).await?), None));
@@ -216,16 +229,16 @@ impl WatchStart<'_> {
 
     fn cursor(&self, text: &str, now: &Vector) -> Result<(WatchCursor, Position), ServiceError> {
         let invalid = |reason: String| ErrorKind::InvalidCursor { reason };
-        let cursor = WatchCursor::decode(text, self.place.scope())
+        let cursor = WatchCursor::decode(text, self.namespace.scope())
             .map_err(|error| invalid(error.to_string()))?;
-        if cursor.scope.recorded_since != self.place.recorded_since {
+        if cursor.scope.recorded_since != self.namespace.recorded_since {
             let reason = "the history was disabled and enabled since the cursor".to_owned();
-            let restart = Some(Position::at(now.clone()).cursor(self.place).encode());
+            let restart = Some(Position::at(now.clone()).cursor(self.namespace).encode());
             return Err(
                 ErrorKind::CursorGone { gone: ExpiredCursor::History, reason, restart }.into()
             );
         }
-        let position = Position::of(&cursor, self.place).ok_or_else(|| {
+        let position = Position::of(&cursor, self.namespace).ok_or_else(|| {
             invalid("the cursor is not valid for this request: it has other groups".into())
         })?;
         Ok((cursor, position))
@@ -243,51 +256,52 @@ impl WatchStart<'_> {
     }
 
     /// Returns the scan for the rest of an initial state that was not delivered completely.
-    fn resumed_initial(
+    fn resume_initial_scan(
         &self,
         cursor: &WatchCursor,
         position: &Position,
     ) -> Result<Option<MergeScan>, ServiceError> {
         let Some((query, edge)) = &cursor.initial else { return Ok(None) };
         let request = self.scan();
-        let queries = &self.service.query_context;
-        let scan = Scan { queries, place: self.place, request: &request };
+        let query_context = &self.service.query_context;
+        let scan = Scan { query_context, namespace: self.namespace, request: &request };
         if scan.query() != *query {
             let reason = "the cursor belongs to an initial state of other keys".into();
             return Err(ErrorKind::InvalidCursor { reason }.into());
         }
         let of = |group: &GroupId| (*group, position.of_group(*group));
-        let view = self.place.groups.iter().map(of).collect();
-        Ok(Some(scan.continued(edge.clone(), ScanStart::View(view), usize::MAX)))
+        let view = self.namespace.groups.iter().map(of).collect();
+        Ok(Some(scan.continue_at(edge.clone(), ScanStart::View(view), usize::MAX)))
     }
 
-    async fn begun_initial(&self) -> Result<(Position, MergeScan), ServiceError> {
+    async fn begin_initial_scan(&self) -> Result<(Position, MergeScan), ServiceError> {
         let request = self.scan();
-        let queries = &self.service.query_context;
-        let scan = Scan { queries, place: self.place, request: &request };
-        let mut merger = scan.begun(usize::MAX, self.context).await?;
+        let query_context = &self.service.query_context;
+        let scan = Scan { query_context, namespace: self.namespace, request: &request };
+        let mut merge = scan.begin(usize::MAX, self.context).await?;
         // This reads from every group, which determines the view.
         let deadline = self.context.deadline;
-        merger.has_more(deadline).await.map_err(scan_error)?;
-        if !self.service.query_context.is_still(self.place, merger.epoch(), deadline).await? {
+        merge.has_more(deadline).await.map_err(scan_error)?;
+        if !self.service.query_context.is_current(self.namespace, merge.epoch(), deadline).await? {
             // The namespace was looked up a moment ago and has been replaced: a repeated request
             // finds the new one.
-            return Err(ErrorKind::NamespaceNotFound { name: self.place.name.clone() }.into());
+            return Err(ErrorKind::NamespaceNotFound { name: self.namespace.name.clone() }.into());
         }
-        let mut position = Position::at(merger.view());
-        let from = self.request.range.row_bounds(self.place.namespace).0;
+        let mut position = Position::at(merge.view());
+        let from = self.request.range.row_bounds(self.namespace.id).0;
         position.initial = Some((scan.query(), from));
-        Ok((position, merger))
+        Ok((position, merge))
     }
 
     /// Returns for each group the oldest position after which all changes are retained.
     async fn floors(&self, now: &Vector) -> Result<Vector, ServiceError> {
-        let queries = &self.service.query_context;
+        let query_context = &self.service.query_context;
         let mut floors = Vector::new();
         for (group, now) in now {
-            let ask = self.ask(0);
+            let query = self.changes_query(0);
             let found =
-                read_changes(queries.reader.as_ref(), *group, ask, self.context.deadline).await;
+                read_changes(query_context.reader.as_ref(), *group, query, self.context.deadline)
+                    .await;
             let floor = match found {
                 Ok(found) => found.floor,
                 Err(ReplicaReadError::Gone { floor, .. }) => floor.min(*now),
@@ -300,27 +314,27 @@ impl WatchStart<'_> {
 
     /// Succeeds if some replica has the next changes of each group; otherwise the error has a
     /// cursor that continues after the gap.
-    async fn check_kept(
+    async fn check_history_kept(
         &self,
-        admitted: &WatchRegistration,
+        registration: &WatchRegistration,
         position: &Position,
     ) -> Result<(), ServiceError> {
-        let queries = &self.service.query_context;
+        let query_context = &self.service.query_context;
         let mut restart = position.clone();
         let mut lost = None;
-        let (from, to) = self.request.range.row_bounds(self.place.namespace);
-        let missing = self.place.groups.iter().copied().filter(|group| {
+        let (from, to) = self.request.range.row_bounds(self.namespace.id);
+        let missing = self.namespace.groups.iter().copied().filter(|group| {
             let after = position.of_group(*group);
-            admitted.hub.read(*group, after, (&from, &to), 1).is_err()
+            registration.hub.read(*group, after, &from, &to, 1).is_err()
         });
-        let mut asked = futures_util::stream::iter(missing)
+        let mut responses = futures_util::stream::iter(missing)
             .map(|group| {
-                let ask = self.ask(position.of_group(group));
-                let reader = queries.reader.as_ref();
-                async move { read_changes(reader, group, ask, self.context.deadline).await }
+                let query = self.changes_query(position.of_group(group));
+                let reader = query_context.reader.as_ref();
+                async move { read_changes(reader, group, query, self.context.deadline).await }
             })
             .buffer_unordered(SCAN_PARALLEL_MAX);
-        while let Some(found) = asked.next().await {
+        while let Some(found) = responses.next().await {
             match found {
                 Ok(_) => {}
                 Err(error @ ReplicaReadError::Gone { group, floor, .. }) => {
@@ -331,13 +345,13 @@ impl WatchStart<'_> {
             }
         }
         let Some((group, reason)) = lost else { return Ok(()) };
-        let restart = Some(restart.cursor(self.place).encode());
+        let restart = Some(restart.cursor(self.namespace).encode());
         let kind = ErrorKind::CursorGone { gone: ExpiredCursor::History, reason, restart };
         Err(ServiceError::from(kind).about(group, None))
     }
 
-    fn ask(&self, after: u64) -> ChangesQuery {
-        let (from, to) = self.request.range.row_bounds(self.place.namespace);
+    fn changes_query(&self, after: u64) -> ChangesQuery {
+        let (from, to) = self.request.range.row_bounds(self.namespace.id);
         ChangesQuery { after, from, to, bytes_max: 1, at_least: 0, wait_ms: 0 }
     }
 }

@@ -40,8 +40,8 @@ impl Position {
     }
 
     /// Returns the position of a cursor; `None` when it is damaged or has other groups.
-    pub(super) fn of(cursor: &WatchCursor, place: &NamespaceGroups) -> Option<Self> {
-        let vector = cursor.at.vector().filter(|vector| place.covers(vector))?;
+    pub(super) fn of(cursor: &WatchCursor, namespace: &NamespaceGroups) -> Option<Self> {
+        let vector = cursor.at.vector().filter(|vector| namespace.covers(vector))?;
         let mut position = Self::at(vector);
         for (group, index, seq) in &cursor.parts {
             if position.of_group(*group) >= *index {
@@ -100,12 +100,12 @@ impl Position {
     }
 
     /// Returns the cursor of this position.
-    pub(super) fn cursor(&self, place: &NamespaceGroups) -> WatchCursor {
+    pub(super) fn cursor(&self, namespace: &NamespaceGroups) -> WatchCursor {
         let vector: Vector =
-            place.groups.iter().map(|group| (*group, self.of_group(*group))).collect();
+            namespace.groups.iter().map(|group| (*group, self.of_group(*group))).collect();
         let parts = self.parts.iter().map(|(group, (index, seq))| (*group, *index, *seq));
         WatchCursor {
-            scope: place.scope(),
+            scope: namespace.scope(),
             at: DeltaEncodedVector::from(&vector),
             parts: parts.collect(),
             initial: self.initial.clone(),

@@ -79,7 +79,8 @@ type Seen = BTreeMap<GroupId, Vec<(u64, u32, Bytes)>>;
 async fn follow(
     service: &Service,
     cursor: &mut Since,
-    (timeout, mut remaining): (Duration, u8),
+    timeout: Duration,
+    mut remaining: u8,
     seen: &mut Seen,
 ) {
     let mut watch =
@@ -88,8 +89,8 @@ async fn follow(
     while let Ok(event) = tokio::time::timeout_at(end, watch.next()).await {
         match event.expect("nothing ends the watch") {
             WatchEvent::Change(change) => {
-                let shown = (change.index, change.seq, change.key);
-                seen.entry(change.group).or_default().push(shown);
+                let item = (change.index, change.seq, change.key);
+                seen.entry(change.group).or_default().push(item);
                 *cursor = Since::Cursor(change.cursor.to_string());
             }
             WatchEvent::Bookmark { cursor: text } => *cursor = Since::Cursor(text.to_string()),
@@ -105,11 +106,9 @@ async fn follow(
     *cursor = Since::Cursor(watch.cursor().to_string());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_change_is_seen_once_and_in_order_whichever_node_the_watch_resumes_at() {
-    let seed = std::env::var("WATCH_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seed = seed.unwrap_or_else(|| tetrarch_runtime::Rng::from_entropy().next());
-    println!("replay with WATCH_SEED={seed}");
+#[tokio::test(start_paused = true)]
+async fn resumed_watch_sees_each_change_once_in_order() {
+    let seed = tetrarch_testkit::seed();
     let mut rng = fastrand::Rng::with_seed(seed);
     let world = World::new();
     // The third node has no replicas: it follows the others' through change buffers.
@@ -126,12 +125,16 @@ async fn every_change_is_seen_once_and_in_order_whichever_node_the_watch_resumes
         }
         let (cursor, seen) = &mut watchers[rng.usize(0..3)];
         let service = &services[rng.usize(0..3)];
-        let cut = (Duration::from_millis(rng.u64(0..25)), rng.u8(1..30));
-        follow(service, cursor, cut, seen).await;
+        let (timeout, events_max) = (Duration::from_millis(rng.u64(0..25)), rng.u8(1..30));
+        follow(service, cursor, timeout, events_max, seen).await;
     }
     world.release(2);
-    let groups =
-        services[0].query_context.place("default", Moment(u64::MAX / 2)).await.unwrap().groups;
+    let groups = services[0]
+        .query_context
+        .namespace_groups("default", Moment(u64::MAX / 2))
+        .await
+        .unwrap()
+        .groups;
     let wanted: Seen = groups
         .into_iter()
         .map(|group| {
@@ -147,15 +150,15 @@ async fn every_change_is_seen_once_and_in_order_whichever_node_the_watch_resumes
     for (cursor, seen) in &mut watchers {
         while count(seen) < count(&wanted) {
             let service = &services[rng.usize(0..3)];
-            let cut = (Duration::from_millis(100), rng.u8(1..60));
-            follow(service, cursor, cut, seen).await;
+            let (timeout, events_max) = (Duration::from_millis(100), rng.u8(1..60));
+            follow(service, cursor, timeout, events_max, seen).await;
         }
         assert_eq!(*seen, wanted, "seed {seed}");
     }
 }
 
-#[tokio::test]
-async fn a_watch_at_a_replica_behind_the_hub_gets_the_changes_in_between() {
+#[tokio::test(start_paused = true)]
+async fn watch_at_a_lagging_replica_has_no_gap() {
     let world = World::new();
     let services = [world.service(1, true), world.service(2, true)];
     set(&services[0], "k", "0").await;
@@ -169,7 +172,7 @@ async fn a_watch_at_a_replica_behind_the_hub_gets_the_changes_in_between() {
     }
     // The hub has received its position from another node, as while the local replica is being
     // opened.
-    for followed in &first.admitted.groups {
+    for followed in &first.registration.groups {
         followed.publish(world.index());
     }
     let mut second = services[1].watch("default", request("k", cursor), context()).await.unwrap();
@@ -180,8 +183,8 @@ async fn a_watch_at_a_replica_behind_the_hub_gets_the_changes_in_between() {
     }
 }
 
-#[tokio::test]
-async fn the_initial_state_is_followed_by_exactly_the_changes_after_it() {
+#[tokio::test(start_paused = true)]
+async fn initial_state_is_followed_by_later_changes() {
     let world = World::new();
     let service = world.service(1, true);
     for n in 0..20 {
@@ -221,8 +224,8 @@ async fn the_initial_state_is_followed_by_exactly_the_changes_after_it() {
     }
 }
 
-#[tokio::test]
-async fn a_trimmed_history_is_an_error_with_a_cursor_to_restart_from() {
+#[tokio::test(start_paused = true)]
+async fn trimmed_history_returns_a_restart_cursor() {
     let world = World::new();
     let service = world.service(1, true);
     let _others = [world.service(2, true), world.service(3, true)];
@@ -252,8 +255,8 @@ async fn a_trimmed_history_is_an_error_with_a_cursor_to_restart_from() {
     assert!(watch.next().await.is_none());
 }
 
-#[tokio::test]
-async fn watches_get_bookmarks_and_end_with_the_node_or_the_namespace() {
+#[tokio::test(start_paused = true)]
+async fn watch_gets_bookmarks_and_an_end_reason() {
     let world = World::new();
     let service = world.service(1, true);
     let begin = || service.watch("default", request("x", Since::Now), context());

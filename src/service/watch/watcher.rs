@@ -20,7 +20,7 @@ use crate::limits::{
     WATCH_READ_BYTES, WATCH_SEEK_MAX,
 };
 use crate::replica_read::namespace_groups::NamespaceGroups;
-use crate::replica_read::{ChangesAnswer, ChangesQuery, ReplicaReadError, read_changes};
+use crate::replica_read::{ChangesQuery, ChangesResponse, ReplicaReadError, read_changes};
 use crate::scan::merge::{MergeScan, edge_of};
 use crate::scan::{Item, KeyRange, item};
 use tetrarch_model::{GroupId, Row, split_data_key};
@@ -44,8 +44,8 @@ pub(super) struct Filter {
 /// A watch. Dropping it ends it.
 #[derive(Debug)]
 pub struct Watch {
-    pub(super) admitted: WatchRegistration,
-    pub(super) place: NamespaceGroups,
+    pub(super) registration: WatchRegistration,
+    pub(super) namespace: NamespaceGroups,
     pub(super) filter: Filter,
     pub(super) bounds: (Bytes, Bytes),
     pub(super) notifier: Arc<ChangeNotifier>,
@@ -67,7 +67,7 @@ pub struct Watch {
 #[derive(Debug)]
 pub(super) struct Queued {
     event: Watched,
-    done: QueuedKind,
+    kind: QueuedKind,
 }
 
 #[derive(Debug)]
@@ -84,8 +84,8 @@ enum QueuedKind {
 impl Drop for Watch {
     fn drop(&mut self) {
         let prefix = self.filter.range.shared_prefix();
-        let mut index = self.admitted.hub.index.write();
-        index.remove(self.place.namespace, &prefix, self.admitted.id);
+        let mut index = self.registration.hub.index.write();
+        index.remove(self.namespace.id, &prefix, self.registration.id);
     }
 }
 
@@ -97,7 +97,7 @@ impl Watch {
             if self.ended {
                 return None;
             }
-            let hub = Arc::clone(&self.admitted.hub);
+            let hub = Arc::clone(&self.registration.hub);
             if hub.closing.is_cancelled() || hub.env.tasks.is_stopping() {
                 return Some(self.end(EndReason::NodeStopping));
             }
@@ -105,7 +105,7 @@ impl Watch {
                 return Some(self.advance_cursor());
             }
             if let Some(queued) = self.queue.pop_front() {
-                return Some(self.shown(queued));
+                return Some(self.deliver(queued));
             }
             if let Some((group, up_to)) = self.read.take() {
                 self.position.reach(group, up_to);
@@ -116,9 +116,9 @@ impl Watch {
                 }
                 continue;
             }
-            if let Some((group, span)) = self.notifier.take(self.last_group) {
+            if let Some((group, entries)) = self.notifier.take(self.last_group) {
                 self.last_group = group;
-                if let Some(reason) = self.read_changes(&hub, group, span).await {
+                if let Some(reason) = self.read_changes(&hub, group, entries).await {
                     return Some(self.end(reason));
                 }
                 continue;
@@ -134,7 +134,7 @@ impl Watch {
 
     /// Returns the cursor after all events that were returned.
     pub fn cursor(&self) -> Arc<str> {
-        self.position.cursor(&self.place).encode().into()
+        self.position.cursor(&self.namespace).encode().into()
     }
 
     fn end(&mut self, reason: EndReason) -> WatchEvent {
@@ -147,18 +147,18 @@ impl Watch {
         let tick = self.ticks.borrow_and_update().clone();
         let Some(tick) = tick else { return WatchEvent::Bookmark { cursor: self.cursor() } };
         if let Some(catalog) = &tick.catalog
-            && catalog.epoch > self.place.epoch
+            && catalog.epoch > self.namespace.epoch
         {
-            match NamespaceGroups::of(catalog, &self.place.name) {
-                Ok(now) if now.namespace != self.place.namespace => {
+            match NamespaceGroups::of(catalog, &self.namespace.name) {
+                Ok(now) if now.id != self.namespace.id => {
                     return self.end(EndReason::NamespaceDeleted);
                 }
                 // This holds even if the history is enabled again: the changes in between are
                 // missing.
-                Ok(now) if !now.recorded || now.recorded_since != self.place.recorded_since => {
+                Ok(now) if !now.recorded || now.recorded_since != self.namespace.recorded_since => {
                     return self.end(EndReason::HistoryOff);
                 }
-                Ok(now) => self.place.epoch = now.epoch,
+                Ok(now) => self.namespace.epoch = now.epoch,
                 Err(_) => return self.end(EndReason::NamespaceDeleted),
             }
         }
@@ -166,14 +166,14 @@ impl Watch {
         // all changes up to the tick are delivered.
         let idle = self.queue.is_empty() && self.read.is_none() && self.notifier.is_empty();
         if idle && self.position.adopt(&tick.vector) {
-            return WatchEvent::Bookmark { cursor: tick.text(&self.place) };
+            return WatchEvent::Bookmark { cursor: tick.text(&self.namespace) };
         }
         WatchEvent::Bookmark { cursor: self.cursor() }
     }
 
-    fn shown(&mut self, queued: Queued) -> WatchEvent {
-        let Queued { mut event, done } = queued;
-        match done {
+    fn deliver(&mut self, queued: Queued) -> WatchEvent {
+        let Queued { mut event, kind } = queued;
+        match kind {
             QueuedKind::Initial { edge } => {
                 if let Some((_, position)) = &mut self.position.initial {
                     *position = edge;
@@ -191,10 +191,10 @@ impl Watch {
     }
 
     async fn read_initial(&mut self) -> Option<WatchEvent> {
-        let clock = Arc::clone(&self.admitted.hub.env.clock);
+        let clock = Arc::clone(&self.registration.hub.env.clock);
         let deadline = clock.now() + SCAN_CHUNK_WAIT_MAX;
-        let merger = self.initial.as_mut()?;
-        let taken = merger.take(SCAN_LIMIT_MAX, WATCH_READ_BYTES, deadline).await;
+        let merge = self.initial.as_mut()?;
+        let taken = merge.take(SCAN_LIMIT_MAX, WATCH_READ_BYTES, deadline).await;
         let taken = match taken {
             Ok(taken) => taken,
             Err(error) => return Some(self.end(reason_of(&error))),
@@ -221,7 +221,7 @@ impl Watch {
                 initial: true,
                 cursor: Arc::from(""),
             };
-            self.queue.push_back(Queued { event, done: QueuedKind::Initial { edge } });
+            self.queue.push_back(Queued { event, kind: QueuedKind::Initial { edge } });
         }
         None
     }
@@ -230,7 +230,7 @@ impl Watch {
     /// must be in the index already: the hub has notified only other watches of the entries before
     /// that, and the local replica may be behind the hub, as after a restart.
     pub(super) fn mark_all_groups(&self) {
-        for followed in &self.admitted.groups {
+        for followed in &self.registration.groups {
             let first = self.position.of_group(followed.group).saturating_add(1);
             let last = followed.reached().unwrap_or(0);
             self.notifier.notify(followed.group, EntryRange { first, last });
@@ -242,20 +242,21 @@ impl Watch {
         &mut self,
         hub: &WatchHub,
         group: GroupId,
-        span: EntryRange,
+        entries: EntryRange,
     ) -> Option<EndReason> {
-        let after = self.position.of_group(group).max(span.first.saturating_sub(1));
+        let after = self.position.of_group(group).max(entries.first.saturating_sub(1));
         let (from, to) = self.bounds.clone();
-        let here = hub.read(group, after, (&from, &to), WATCH_READ_BYTES);
-        let (changes, up_to, applied) = match here {
-            Ok(found) if found.applied >= span.last || found.upto > after => {
+        let local = hub.read(group, after, &from, &to, WATCH_READ_BYTES);
+        let (changes, up_to, applied) = match local {
+            Ok(found) if found.applied >= entries.last || found.upto > after => {
                 (found.changes, found.upto, found.applied)
             }
             // The local history is trimmed, or the local replica lags behind the notification.
-            Ok(_) | Err(HistoryTrimmed { .. }) => match self.seek(hub, group, after, span).await {
+            Ok(_) | Err(HistoryTrimmed { .. }) => match self.seek(hub, group, after, entries).await
+            {
                 Ok(found) => (found.changes, found.upto, found.applied),
                 Err(None) => {
-                    self.notifier.notify(group, span);
+                    self.notifier.notify(group, entries);
                     tokio::time::sleep(REPLICA_READ_RETRY).await;
                     return None;
                 }
@@ -263,14 +264,14 @@ impl Watch {
             },
         };
         self.seeking_since = None;
-        if changes.is_empty() && up_to <= after && after < applied.max(span.last) {
+        if changes.is_empty() && up_to <= after && after < applied.max(entries.last) {
             // The local replica does not advance now: other groups get their turn before it is read
             // again.
             tokio::time::sleep(REPLICA_READ_RETRY).await;
         }
         // The read covers the entries of the notification; the remaining ones are recorded again.
-        if up_to < applied.max(span.last) {
-            let rest = EntryRange { first: up_to.saturating_add(1), last: span.last };
+        if up_to < applied.max(entries.last) {
+            let rest = EntryRange { first: up_to.saturating_add(1), last: entries.last };
             self.notifier.notify(group, rest);
         }
         if !self.queue_changes(group, changes) {
@@ -287,21 +288,21 @@ impl Watch {
         hub: &WatchHub,
         group: GroupId,
         after: u64,
-        span: EntryRange,
-    ) -> Result<ChangesAnswer, Option<EndReason>> {
+        entries: EntryRange,
+    ) -> Result<ChangesResponse, Option<EndReason>> {
         let now = hub.env.clock.now();
         let since = *self.seeking_since.get_or_insert(now);
-        let ask = ChangesQuery {
+        let query = ChangesQuery {
             after,
             from: self.bounds.0.clone(),
             to: self.bounds.1.clone(),
             bytes_max: WATCH_READ_BYTES,
-            at_least: span.last,
+            at_least: entries.last,
             wait_ms: 0,
         };
         // The timeout is short, so that the client gets its bookmarks meanwhile.
         let deadline = now + WATCH_BOOKMARK_EVERY;
-        let found = read_changes(hub.reader.as_ref(), group, ask, deadline).await;
+        let found = read_changes(hub.reader.as_ref(), group, query, deadline).await;
         found.map_err(|error| match error {
             ReplicaReadError::Gone { all: false, .. } | ReplicaReadError::Unavailable { .. }
                 if hub.env.clock.now().since(since) < WATCH_SEEK_MAX =>
@@ -323,10 +324,10 @@ impl Watch {
             if let Some(last) = self.queue.back_mut()
                 && last.event.index == change.index
             {
-                last.done = QueuedKind::Change { last_of_entry: false };
+                last.kind = QueuedKind::Change { last_of_entry: false };
             }
             self.queue
-                .push_back(Queued { event, done: QueuedKind::Change { last_of_entry: true } });
+                .push_back(Queued { event, kind: QueuedKind::Change { last_of_entry: true } });
         }
         true
     }
@@ -336,7 +337,7 @@ impl Watch {
     fn event(&self, group: GroupId, change: &Change) -> Option<Option<Watched>> {
         let Some((namespace, key)) = split_data_key(&change.key) else { return Some(None) };
         let Some(kind) = Kind::of(change.note) else { return Some(None) };
-        if namespace != self.place.namespace
+        if namespace != self.namespace.id
             || !self.filter.range.contains(key)
             || !self.filter.kinds.contains(kind)
         {

@@ -11,23 +11,26 @@ fn ops(keys: &[&str]) -> Vec<IndexedOp> {
     keys.iter().enumerate().map(op).collect()
 }
 
-fn cut(keys: &[&str]) -> Vec<Vec<usize>> {
-    let places = |stage: Vec<IndexedOp>| stage.into_iter().map(|op| op.at).collect();
-    stages(ops(keys)).into_iter().map(places).collect()
+fn stage_indexes(keys: &[&str]) -> Vec<Vec<usize>> {
+    let indexes = |stage: Vec<IndexedOp>| stage.into_iter().map(|op| op.at).collect();
+    stages(ops(keys)).into_iter().map(indexes).collect()
 }
 
 #[test]
-fn no_key_is_twice_in_a_stage_and_its_operations_keep_their_order() {
-    assert_eq!(cut(&["a", "b", "a", "c", "a", "b"]), [vec![0, 1, 3], vec![2, 5], vec![4]]);
-    assert!(cut(&[]).is_empty());
+fn stages_have_unique_keys_in_order() {
+    assert_eq!(
+        stage_indexes(&["a", "b", "a", "c", "a", "b"]),
+        [vec![0, 1, 3], vec![2, 5], vec![4]]
+    );
+    assert!(stage_indexes(&[]).is_empty());
 }
 
 #[test]
-fn a_stage_is_bounded_and_the_order_of_a_key_survives_full_stages() {
+fn full_stages_keep_the_order_of_a_key() {
     let keys: Vec<String> = (0..BATCH_ENTRY_OPS_MAX * 2).map(|n| n.to_string()).collect();
     let mut keys: Vec<&str> = keys.iter().map(String::as_str).collect();
     keys.push("0");
-    let stages = cut(&keys);
+    let stages = stage_indexes(&keys);
     assert!(stages.iter().all(|stage| stage.len() <= BATCH_ENTRY_OPS_MAX));
     let stage_of = |at| stages.iter().position(|stage| stage.contains(&at)).unwrap();
     assert!(stage_of(keys.len() - 1) > stage_of(0));
@@ -35,7 +38,7 @@ fn a_stage_is_bounded_and_the_order_of_a_key_survives_full_stages() {
 }
 
 #[test]
-fn the_content_of_an_operation_tells_operations_apart() {
+fn different_operations_have_different_content() {
     let write = |key: &'static str, value: &'static str| IndexedWrite {
         at: 0,
         number: 0,

@@ -23,7 +23,7 @@ fn row(value: &str, content_type: Option<&str>) -> Row {
 }
 
 /// Converts a value to an eventual key and back.
-fn there(data_type: DataType, value: &str) -> Result<(String, Option<String>), String> {
+fn round_trip(data_type: DataType, value: &str) -> Result<(String, Option<String>), String> {
     let settings = SeedSettings { data_type, ..SETTINGS };
     let op = settings.op(1, Bytes::from_static(b"k"), row(value, Some("text/x")))?;
     let back = to_plain_value(settings.key_view(&op), Siblings::Refuse)?.expect("the key is there");
@@ -32,27 +32,27 @@ fn there(data_type: DataType, value: &str) -> Result<(String, Option<String>), S
 }
 
 #[test]
-fn values_of_each_type_come_back_as_they_went() {
+fn values_of_each_type_round_trip() {
     let typed = |kind: &str| Some(kind.to_owned());
     for data_type in [DataType::Lww, DataType::Mv] {
         assert_eq!(
-            there(data_type, "any\u{0}thing").unwrap(),
+            round_trip(data_type, "any\u{0}thing").unwrap(),
             ("any\u{0}thing".to_owned(), typed("text/x"))
         );
     }
     for number in ["0", "-7", "9223372036854775807"] {
-        let back = there(DataType::Counter, number).unwrap();
+        let back = round_trip(DataType::Counter, number).unwrap();
         assert_eq!(back, (number.to_owned(), typed("text/plain")));
     }
-    let back = there(DataType::Set, r#"["b","a","b"]"#).unwrap();
+    let back = round_trip(DataType::Set, r#"["b","a","b"]"#).unwrap();
     assert_eq!(back, (r#"["a","b"]"#.to_owned(), typed("application/json")));
-    let back = there(DataType::Map, r#"{ "b": {"c":[1, null]}, "a": 1.50 }"#).unwrap();
+    let back = round_trip(DataType::Map, r#"{ "b": {"c":[1, null]}, "a": 1.50 }"#).unwrap();
     assert_eq!(back, (r#"{"a":1.50,"b":{"c":[1,null]}}"#.to_owned(), typed("application/json")));
-    assert_eq!(there(DataType::Map, "{}").unwrap().0, "{}");
+    assert_eq!(round_trip(DataType::Map, "{}").unwrap().0, "{}");
 }
 
 #[test]
-fn what_does_not_fit_is_named_and_not_bent() {
+fn unconvertible_values_are_refused() {
     for (data_type, value) in [
         (DataType::Counter, "1.5"),
         (DataType::Counter, "9223372036854775808"),
@@ -63,14 +63,14 @@ fn what_does_not_fit_is_named_and_not_bent() {
         (DataType::Map, "[1]"),
         (DataType::Map, "{"),
     ] {
-        assert!(there(data_type, value).is_err(), "{data_type:?}: {value}");
+        assert!(round_trip(data_type, value).is_err(), "{data_type:?}: {value}");
     }
     let leased = Row { lease: Some(tetrarch_model::LeaseId(4)), ..row("v", None) };
     assert!(SETTINGS.op(1, Bytes::from_static(b"k"), leased).is_err());
 }
 
 #[test]
-fn unresolved_siblings_stand_in_the_way_unless_the_latest_is_asked_for() {
+fn siblings_are_refused_unless_latest_is_chosen() {
     let sibling = |ms: u64, value: &'static str| Sibling {
         dot: Dot { actor: SETTINGS.actor, counter: ms },
         hlc: Hlc::at_ms(ms),
@@ -78,13 +78,11 @@ fn unresolved_siblings_stand_in_the_way_unless_the_latest_is_asked_for() {
         content_type: None,
     };
     let what = KeyContent::Siblings(vec![sibling(9, "late"), sibling(3, "early")]);
-    let shown = KeyView { what, context: Vec::new(), partial: false, latest: None };
+    let view = KeyView { what, context: Vec::new(), partial: false, latest: None };
     assert!(
-        to_plain_value(shown.clone(), Siblings::Refuse)
-            .unwrap_err()
-            .contains("2 concurrent values")
+        to_plain_value(view.clone(), Siblings::Refuse).unwrap_err().contains("2 concurrent values")
     );
-    assert_eq!(to_plain_value(shown, Siblings::Latest).unwrap().unwrap().value, "late");
+    assert_eq!(to_plain_value(view, Siblings::Latest).unwrap().unwrap().value, "late");
 }
 
 #[test]
@@ -97,17 +95,17 @@ fn the_same_rows_give_the_same_seed_operations() {
 }
 
 #[test]
-fn sums_tell_contents_apart() {
-    let sum = |rows: &[(&str, &str, Option<&str>)]| {
-        let mut sum = ContentDigest::default();
+fn digests_differ_for_different_contents() {
+    let digest = |rows: &[(&str, &str, Option<&str>)]| {
+        let mut digest = ContentDigest::default();
         for (key, value, kind) in rows {
             let Row { value, content_type, .. } = row(value, *kind);
-            sum.add(key.as_bytes(), &PlainValue { value, content_type });
+            digest.add(key.as_bytes(), &PlainValue { value, content_type });
         }
-        sum.total()
+        digest.total()
     };
-    assert_eq!(sum(&[("a", "b", None)]), sum(&[("a", "b", None)]));
+    assert_eq!(digest(&[("a", "b", None)]), digest(&[("a", "b", None)]));
     for other in [("ab", "", None), ("a", "b", Some("c")), ("a", "c", None)] {
-        assert_ne!(sum(&[("a", "b", None)]), sum(&[other]), "{other:?}");
+        assert_ne!(digest(&[("a", "b", None)]), digest(&[other]), "{other:?}");
     }
 }

@@ -12,7 +12,7 @@ use tetrarch_placement::{Layout, Mode, NamespaceLimits, Topology};
 
 const NAME: &str = "jobs";
 
-fn wanted(layout: Layout) -> NamespaceRequest {
+fn namespace_request(layout: Layout) -> NamespaceRequest {
     NamespaceRequest {
         name: NAME.into(),
         mode: Mode::Linearizable,
@@ -26,7 +26,8 @@ fn wanted(layout: Layout) -> NamespaceRequest {
 }
 
 async fn create(service: &Service, layout: Layout) {
-    let made = service.create_namespace(wanted(layout), within(service, 2_000)).await.unwrap();
+    let made =
+        service.create_namespace(namespace_request(layout), within(service, 2_000)).await.unwrap();
     assert!(made.created);
 }
 
@@ -45,25 +46,25 @@ async fn row_in(service: &Service, key: &str) -> Option<tetrarch_model::Row> {
     service.get(NAME, key, ReadMode::Linearizable, context).await.unwrap().row
 }
 
-async fn counted(service: &Service) -> u64 {
+async fn count_keys(service: &Service) -> u64 {
     let request = ScanRequest::default();
     service.count(NAME, request, within(service, 5_000)).await.unwrap().count
 }
 
-async fn listed(service: &Service) -> usize {
+async fn scan_keys(service: &Service) -> usize {
     let context = within(service, 5_000);
     let page = service.scan(NAME, ScanRequest::default(), 100, None, context).await;
     page.unwrap().items.len()
 }
 
 /// Lets a node catch up after a moment.
-async fn late(world: &World, node: u64) {
+async fn release_later(world: &World, node: u64) {
     tokio::time::sleep(Duration::from_millis(150)).await;
     world.release(node);
 }
 
-#[tokio::test]
-async fn a_write_through_an_old_catalog_reaches_the_namespace_that_was_created_again() {
+#[tokio::test(start_paused = true)]
+async fn write_by_old_catalog_reaches_recreated_namespace() {
     for (old, new) in [(Layout::Spread, Layout::Spread), (Layout::Ordered, Layout::Spread)] {
         let world = World::new();
         let (leader, other) = (world.service(1, true), world.service(2, true));
@@ -74,33 +75,33 @@ async fn a_write_through_an_old_catalog_reaches_the_namespace_that_was_created_a
         create(&leader, new).await;
         let keys = ["a", "b", "c", "d"];
         let puts = futures_util::future::join_all(keys.map(|key| put_in(&other, key)));
-        let (wrote, ()) = tokio::join!(puts, late(&world, 2));
-        for (key, wrote) in keys.iter().zip(wrote) {
-            wrote.unwrap();
+        let (written, ()) = tokio::join!(puts, release_later(&world, 2));
+        for (key, written) in keys.iter().zip(written) {
+            written.unwrap();
             assert!(row_in(&leader, key).await.is_some(), "{key} was acknowledged and is lost");
         }
     }
 }
 
-#[tokio::test]
-async fn an_acknowledged_write_never_goes_to_a_deleted_namespace() {
+#[tokio::test(start_paused = true)]
+async fn write_never_goes_to_a_deleted_namespace() {
     let world = World::new();
     let (leader, other) = (world.service(1, true), world.service(2, true));
     create(&leader, Layout::Spread).await;
     world.hold(2);
     remove(&leader).await.unwrap();
-    let (wrote, ()) = tokio::join!(put_in(&other, "k"), late(&world, 2));
-    let error = wrote.unwrap_err();
+    let (written, ()) = tokio::join!(put_in(&other, "k"), release_later(&world, 2));
+    let error = written.unwrap_err();
     assert_eq!((error.code(), error.outcome()), ("namespace_not_found", Outcome::NotApplied));
     world.hold(2);
     create(&leader, Layout::Spread).await;
-    let (wrote, ()) = tokio::join!(put_in(&other, "k"), late(&world, 2));
-    wrote.unwrap();
+    let (written, ()) = tokio::join!(put_in(&other, "k"), release_later(&world, 2));
+    written.unwrap();
     assert!(row_in(&leader, "k").await.is_some());
 }
 
-#[tokio::test]
-async fn no_linearizable_read_shows_what_a_deleted_namespace_held() {
+#[tokio::test(start_paused = true)]
+async fn read_never_shows_a_deleted_namespace() {
     let world = World::new();
     let (leader, other) = (world.service(1, true), world.service(2, true));
     create(&leader, Layout::Spread).await;
@@ -111,13 +112,13 @@ async fn no_linearizable_read_shows_what_a_deleted_namespace_held() {
     remove(&leader).await.unwrap();
     create(&leader, Layout::Spread).await;
     put_in(&leader, "new").await.unwrap();
-    let reads = async { tokio::join!(row_in(&other, "a"), counted(&other), listed(&other)) };
-    let ((row, count, keys), ()) = tokio::join!(reads, late(&world, 2));
+    let reads = async { tokio::join!(row_in(&other, "a"), count_keys(&other), scan_keys(&other)) };
+    let ((row, count, keys), ()) = tokio::join!(reads, release_later(&world, 2));
     assert_eq!((row, count, keys), (None, 1, 1));
 }
 
-#[tokio::test]
-async fn a_node_requests_the_newest_catalog_before_it_reports_a_missing_namespace() {
+#[tokio::test(start_paused = true)]
+async fn unknown_namespace_refreshes_the_catalog() {
     let world = World::new();
     let (leader, other) = (world.service(1, true), world.service(2, true));
     world.hold(2);
@@ -144,24 +145,25 @@ async fn a_node_requests_the_newest_catalog_before_it_reports_a_missing_namespac
         other.watch(NAME, request, within(&other, 5_000)).await
     };
     let described = other.namespace(NAME, within(&other, 5_000));
-    let asked = async {
+    let requests = async {
         tokio::join!(
             put_in(&other, "k"),
             row_in(&other, "none"),
-            listed(&other),
+            scan_keys(&other),
             batch,
             lock,
             watch,
             described
         )
     };
-    let ((wrote, row, _, batch, lock, watch, described), ()) = tokio::join!(asked, late(&world, 2));
-    assert!(wrote.is_ok() && row.is_none() && batch.iter().all(Result::is_ok));
+    let ((written, row, _, batch, lock, watch, described), ()) =
+        tokio::join!(requests, release_later(&world, 2));
+    assert!(written.is_ok() && row.is_none() && batch.iter().all(Result::is_ok));
     assert!(lock.is_ok() && watch.is_ok() && described.is_ok());
 }
 
-#[tokio::test]
-async fn requests_for_missing_namespaces_share_catalog_requests() {
+#[tokio::test(start_paused = true)]
+async fn concurrent_catalog_refreshes_are_shared() {
     let world = World::new();
     let (leader, other) = (world.service(1, true), world.service(2, true));
     // The response takes a while: this node has not applied the required entries.
@@ -172,7 +174,7 @@ async fn requests_for_missing_namespaces_share_catalog_requests() {
         async move { other.get("nope", Bytes::from_static(b"k"), ReadMode::Stale, context).await }
     });
     let reads = futures_util::future::join_all(reads);
-    let (reads, ()) = tokio::join!(reads, late(&world, 2));
+    let (reads, ()) = tokio::join!(reads, release_later(&world, 2));
     for got in reads {
         assert_eq!(got.unwrap_err().code(), "namespace_not_found");
     }
@@ -183,8 +185,8 @@ async fn requests_for_missing_namespaces_share_catalog_requests() {
     );
 }
 
-#[tokio::test]
-async fn a_deletion_that_a_group_cannot_apply_is_unknown_and_delays_no_other_group() {
+#[tokio::test(start_paused = true)]
+async fn stalled_deletion_is_unknown_and_blocks_no_group() {
     let world = World::new();
     let service = world.service(1, true);
     create(&service, Layout::Spread).await;
@@ -197,34 +199,42 @@ async fn a_deletion_that_a_group_cannot_apply_is_unknown_and_delays_no_other_gro
         let key = Bytes::from(away.unwrap());
         service.write("default", key, value("v").into(), within(&service, 900)).await
     };
-    let (gone, wrote) = tokio::join!(remove(&service), elsewhere);
+    let (gone, written) = tokio::join!(remove(&service), elsewhere);
     let error = gone.unwrap_err();
     assert_eq!((error.code(), error.outcome()), ("undetermined", Outcome::Unknown));
-    assert!(wrote.is_ok());
+    assert!(written.is_ok());
     world.silence(None);
     create(&service, Layout::Spread).await;
     put_in(&service, "k").await.unwrap();
     assert!(row_in(&service, "k").await.is_some());
 }
 
-fn once(service: &Service, key: &'static str, print: u8) -> Context {
+fn idempotent_context(service: &Service, key: &'static str, fingerprint: u8) -> Context {
     let key = Bytes::from_static(key.as_bytes());
-    Context { once: Some(IdempotencyKey::new(key, [print; 16])), ..within(service, 2_000) }
+    Context { once: Some(IdempotencyKey::new(key, [fingerprint; 16])), ..within(service, 2_000) }
 }
 
-#[tokio::test]
-async fn a_repeated_change_of_a_namespace_gets_its_first_answer_and_changes_nothing() {
+#[tokio::test(start_paused = true)]
+async fn repeated_namespace_change_is_replayed() {
     let world = World::new();
     let (leader, other) = (world.service(1, true), world.service(2, true));
-    let make = || leader.create_namespace(wanted(Layout::Ordered), once(&leader, "make", 1));
+    let make = || {
+        leader.create_namespace(
+            namespace_request(Layout::Ordered),
+            idempotent_context(&leader, "make", 1),
+        )
+    };
     let first = make().await.unwrap();
-    let again = other.create_namespace(wanted(Layout::Ordered), once(&other, "make", 1));
+    let again = other.create_namespace(
+        namespace_request(Layout::Ordered),
+        idempotent_context(&other, "make", 1),
+    );
     let again = again.await.unwrap();
     assert!(first.created && !first.replayed && again.created && again.replayed);
     assert_eq!(first.view.id, again.view.id);
     let quota = |quota, key| {
         let change = NamespaceChange { quota: Some(Some(quota)), ..NamespaceChange::default() };
-        leader.change_namespace(NAME, change, once(&leader, key, 2))
+        leader.change_namespace(NAME, change, idempotent_context(&leader, key, 2))
     };
     quota(5_000, "one").await.unwrap();
     quota(6_000, "two").await.unwrap();
@@ -232,26 +242,34 @@ async fn a_repeated_change_of_a_namespace_gets_its_first_answer_and_changes_noth
     assert!(repeated.replayed && repeated.view.quota == Some(5_000), "as it was then");
     let now = leader.namespace(NAME, within(&leader, 1_000)).await.unwrap();
     assert_eq!(now.quota, Some(6_000));
-    let gone = leader.delete_namespace(NAME, once(&leader, "gone", 3)).await.unwrap();
+    let gone = leader.delete_namespace(NAME, idempotent_context(&leader, "gone", 3)).await.unwrap();
     create(&leader, Layout::Spread).await;
     put_in(&leader, "k").await.unwrap();
-    let late = other.delete_namespace(NAME, once(&other, "gone", 3)).await.unwrap();
+    let late = other.delete_namespace(NAME, idempotent_context(&other, "gone", 3)).await.unwrap();
     assert!(!gone.replayed && late.replayed && late.epoch == gone.epoch);
     assert!(row_in(&leader, "k").await.is_some(), "the new namespace keeps its keys");
     let late = make().await.unwrap();
     assert!(late.replayed && late.view.id == first.view.id, "also when that one is gone");
-    let other = leader.delete_namespace("default", once(&leader, "gone", 4)).await.unwrap_err();
+    let other = leader
+        .delete_namespace("default", idempotent_context(&leader, "gone", 4))
+        .await
+        .unwrap_err();
     assert_eq!(other.code(), "idempotency_mismatch");
 }
 
-#[tokio::test]
-async fn a_refusal_is_repeated_as_a_first_answer() {
+#[tokio::test(start_paused = true)]
+async fn rejection_is_replayed() {
     let world = World::new();
     let service = world.service(1, true);
     let refused = |key| {
         let require = Condition::Exists;
         let request = KeyRequest { require, ..KeyRequest::from(value("v")) };
-        service.write("default", Bytes::from_static(b"k"), request, once(&service, key, 1))
+        service.write(
+            "default",
+            Bytes::from_static(b"k"),
+            request,
+            idempotent_context(&service, key, 1),
+        )
     };
     let first = refused("a").await.unwrap_err();
     put(&service, 1_000).await.unwrap();
@@ -267,7 +285,7 @@ struct OneKeyInEachGroup(watch::Receiver<Option<Arc<Catalog>>>);
 
 #[async_trait]
 impl UsageSource for OneKeyInEachGroup {
-    fn here(&self, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
+    fn local_usage(&self, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
         let catalog = self.0.borrow().clone().unwrap();
         let namespaces: Vec<_> = wanted.iter().map(|namespace| (*namespace, 10, 1)).collect();
         let data = catalog.groups.keys().filter(|group| **group != GroupId::SYSTEM);
@@ -278,11 +296,11 @@ impl UsageSource for OneKeyInEachGroup {
         data.map(report).collect()
     }
 
-    async fn ask(&self, _: NodeId, _: &[NamespaceId]) -> Option<Vec<GroupUsage>> {
+    async fn remote_usage(&self, _: NodeId, _: &[NamespaceId]) -> Option<Vec<GroupUsage>> {
         None
     }
 
-    fn others(&self) -> Vec<NodeId> {
+    fn other_nodes(&self) -> Vec<NodeId> {
         Vec::new()
     }
 
@@ -291,8 +309,8 @@ impl UsageSource for OneKeyInEachGroup {
     }
 }
 
-#[tokio::test]
-async fn the_first_description_of_a_namespace_without_a_quota_has_its_usage() {
+#[tokio::test(start_paused = true)]
+async fn first_namespace_description_has_its_usage() {
     let world = World::new();
     let service = world.service(1, true);
     let source = Arc::new(OneKeyInEachGroup(world.catalog.subscribe()));
@@ -310,8 +328,8 @@ async fn the_first_description_of_a_namespace_without_a_quota_has_its_usage() {
     }
 }
 
-#[tokio::test]
-async fn a_full_namespace_still_repeats_its_first_answers() {
+#[tokio::test(start_paused = true)]
+async fn full_namespace_still_replays_results() {
     let world = World::new();
     let service = world.service(1, true);
     let write = |key, text| {
@@ -319,7 +337,7 @@ async fn a_full_namespace_still_repeats_its_first_answers() {
             "default",
             Bytes::from_static(b"k"),
             value(text).into(),
-            once(&service, key, 1),
+            idempotent_context(&service, key, 1),
         )
     };
     write("a", "v").await.unwrap();
@@ -331,17 +349,19 @@ async fn a_full_namespace_still_repeats_its_first_answers() {
     assert!(write("a", "v").await.unwrap().replayed);
     assert_eq!(write("b", "longer").await.unwrap_err().code(), "quota_exceeded");
     service.usage().set([(id, (10, 1))].into());
-    let wrote = write("b", "longer").await.unwrap();
-    assert!(!wrote.replayed, "a quota rejection is not remembered");
+    let written = write("b", "longer").await.unwrap();
+    assert!(!written.replayed, "a quota rejection is not remembered");
 }
 
-#[tokio::test]
-async fn a_forged_cursor_leads_to_no_key_outside_the_range_of_its_request() {
+#[tokio::test(start_paused = true)]
+async fn forged_cursor_stays_in_its_range() {
     for history in [0, 300] {
         let world = World::new();
         let service = world.service(1, true);
-        let request =
-            NamespaceRequest { history: Duration::from_secs(history), ..wanted(Layout::Spread) };
+        let request = NamespaceRequest {
+            history: Duration::from_secs(history),
+            ..namespace_request(Layout::Spread)
+        };
         service.create_namespace(request, within(&service, 2_000)).await.unwrap();
         for key in ["a", "b1", "b2", "c"] {
             put_in(&service, key).await.unwrap();
@@ -365,8 +385,8 @@ async fn a_forged_cursor_leads_to_no_key_outside_the_range_of_its_request() {
     }
 }
 
-#[tokio::test]
-async fn a_cursor_from_before_its_history_was_off_is_gone() {
+#[tokio::test(start_paused = true)]
+async fn cursors_expire_when_history_is_disabled() {
     let world = World::new();
     let service = world.service(1, true);
     create(&service, Layout::Spread).await;

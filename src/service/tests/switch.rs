@@ -37,10 +37,14 @@ fn phase(world: &World) -> ModeSwitchPhase {
 }
 
 /// Drives the mode switches of a node until the phase is as required.
-async fn driven(world: &World, service: &Service, is_there: impl Fn(&ModeSwitchPhase) -> bool) {
+async fn drive_until(
+    world: &World,
+    service: &Service,
+    is_reached: impl Fn(&ModeSwitchPhase) -> bool,
+) {
     let reached = async {
         let mut catalog = world.catalog.subscribe();
-        while !is_there(&phase(world)) {
+        while !is_reached(&phase(world)) {
             catalog.changed().await.unwrap();
         }
     };
@@ -50,8 +54,8 @@ async fn driven(world: &World, service: &Service, is_there: impl Fn(&ModeSwitchP
     }
 }
 
-#[tokio::test]
-async fn writes_are_refused_while_reads_go_on_and_all_is_as_before_when_it_is_cancelled() {
+#[tokio::test(start_paused = true)]
+async fn switch_refuses_writes_until_cancelled() {
     let world = World::new();
     let (leader, other) = (world.service(1, true), world.service(2, true));
     put_number(&leader, "k").await.unwrap();
@@ -74,22 +78,22 @@ async fn writes_are_refused_while_reads_go_on_and_all_is_as_before_when_it_is_ca
     assert_eq!(none.code(), "no_switch");
 }
 
-#[tokio::test]
-async fn no_write_through_an_old_catalog_is_accepted_once_copying_has_begun() {
+#[tokio::test(start_paused = true)]
+async fn copy_phase_refuses_writes_by_an_old_catalog() {
     let world = World::new();
     let (leader, other) = (world.service(1, true), world.service(2, true));
     put_number(&leader, "before").await.unwrap();
     world.hold(2);
     begin(&leader).await.unwrap();
-    driven(&world, &leader, |phase| *phase == ModeSwitchPhase::Copying).await;
+    drive_until(&world, &leader, |phase| *phase == ModeSwitchPhase::Copying).await;
     // The node does not know of the switch, and forwards its write to the leader.
     let write = put_number(&other, "late");
     let late = async {
         tokio::time::sleep(Duration::from_millis(150)).await;
         world.release(2);
     };
-    let (wrote, ()) = tokio::join!(write, late);
-    assert_eq!(wrote.unwrap_err().code(), "switching");
+    let (written, ()) = tokio::join!(write, late);
+    assert_eq!(written.unwrap_err().code(), "switching");
     let found = leader
         .get(NAME, Bytes::from_static(b"late"), ReadMode::Linearizable, within(&leader, 1_000))
         .await
@@ -97,22 +101,22 @@ async fn no_write_through_an_old_catalog_is_accepted_once_copying_has_begun() {
     assert_eq!(found.row, None, "a rejected write took effect");
 }
 
-#[tokio::test]
-async fn keys_that_cannot_be_converted_are_named_before_anything_is_done() {
+#[tokio::test(start_paused = true)]
+async fn precheck_names_unconvertible_keys() {
     let world = World::new();
     let service = world.service(1, true);
     put_number(&service, "one").await.unwrap();
     put(&service, 1_000).await.unwrap();
-    let survey =
+    let precheck =
         service.survey_switch(NAME, &to_counter(), &within(&service, 5_000)).await.unwrap();
-    assert_eq!((survey.keys, survey.obstacles, survey.is_complete), (2, 1, true));
-    assert_eq!(survey.named[0].key, "k");
+    assert_eq!((precheck.keys, precheck.obstacles, precheck.is_complete), (2, 1, true));
+    assert_eq!(precheck.named[0].key, "k");
     let refused = begin(&service).await.unwrap_err();
     assert_eq!((refused.code(), refused.outcome()), ("switch_blocked", Outcome::NotApplied));
     put_number(&service, "one").await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_switch_stops_at_a_key_that_cannot_be_converted() {
     let world = World::new();
     let service = world.service(1, true);
@@ -131,7 +135,7 @@ async fn a_switch_stops_at_a_key_that_cannot_be_converted() {
         to: to_counter(),
     };
     service.step_switch(NAME, &command, &context).await.unwrap();
-    driven(&world, &service, |phase| matches!(phase, ModeSwitchPhase::Stopped { .. })).await;
+    drive_until(&world, &service, |phase| matches!(phase, ModeSwitchPhase::Stopped { .. })).await;
     let ModeSwitchPhase::Stopped { reason } = phase(&world) else {
         unreachable!("it was waited for")
     };

@@ -16,8 +16,8 @@ fn numbered(steps: Vec<KeyStep>) -> Vec<BatchOp> {
     (0..).zip(steps).map(|(number, step)| BatchOp::new(number, step)).collect()
 }
 
-#[tokio::test]
-async fn a_txn_over_groups_is_refused_with_the_groups_and_a_tag_is_the_remedy() {
+#[tokio::test(start_paused = true)]
+async fn txn_across_groups_is_refused() {
     let world = World::new();
     let service = world.service(1, true);
     let txn = |keys: [&str; 2]| {
@@ -36,7 +36,7 @@ async fn a_txn_over_groups_is_refused_with_the_groups_and_a_tag_is_the_remedy() 
     assert_eq!(world.proposals(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_txn_compares_and_takes_one_of_its_branches() {
     let world = World::new();
     let service = world.service(1, true);
@@ -55,8 +55,8 @@ async fn a_txn_compares_and_takes_one_of_its_branches() {
     assert_eq!((row.value.as_ref(), row.write_index), (&b"new"[..], first.index));
 }
 
-#[tokio::test]
-async fn a_txn_that_is_too_large_is_refused_unproposed() {
+#[tokio::test(start_paused = true)]
+async fn oversized_txn_is_never_proposed() {
     let world = World::new();
     let service = world.service(1, true);
     let then = (0..200).map(|n| write(&format!("{n}{{t}}"), "v")).collect();
@@ -65,13 +65,13 @@ async fn a_txn_that_is_too_large_is_refused_unproposed() {
     assert_eq!((error.code(), world.proposals()), ("invalid", 0));
 }
 
-#[tokio::test]
-async fn a_failed_precondition_returns_the_current_entity_tag() {
+#[tokio::test(start_paused = true)]
+async fn failed_precondition_returns_the_entity_tag() {
     let world = World::new();
     let service = world.service(1, true);
-    let wrote = put(&service, 1_000).await.unwrap();
-    let mine = EntityTag { group: wrote.group, at: wrote.index };
-    let others = EntityTag { group: GroupId(wrote.group.0 + 1), ..mine };
+    let written = put(&service, 1_000).await.unwrap();
+    let mine = EntityTag { group: written.group, at: written.index };
+    let others = EntityTag { group: GroupId(written.group.0 + 1), ..mine };
     let on = |tag| {
         let require = Condition::Any(vec![tag]);
         let request = KeyRequest { require, ..KeyRequest::from(value("w")) };
@@ -86,8 +86,8 @@ async fn a_failed_precondition_returns_the_current_entity_tag() {
     assert!(is_put(&on(mine).await.unwrap(), false));
 }
 
-#[tokio::test]
-async fn a_batch_does_the_operations_of_a_key_in_their_order() {
+#[tokio::test(start_paused = true)]
+async fn batch_keeps_the_order_of_each_key() {
     let world = World::new();
     let service = world.service(1, true);
     let ops = numbered(vec![
@@ -108,8 +108,8 @@ async fn a_batch_does_the_operations_of_a_key_in_their_order() {
     assert_eq!((row.value.as_ref(), row.version), (&b"three"[..], 3));
 }
 
-#[tokio::test]
-async fn the_loss_of_one_entry_leaves_the_others_and_holds_back_what_follows_on_its_keys() {
+#[tokio::test(start_paused = true)]
+async fn lost_batch_entry_blocks_only_its_keys() {
     for are_apart in [false, true] {
         lose_one_entry(are_apart).await;
     }
@@ -142,8 +142,8 @@ async fn lose_one_entry(are_apart: bool) {
     }
 }
 
-#[tokio::test]
-async fn a_batch_routed_by_an_old_catalog_waits_for_the_new_one_and_is_routed_again() {
+#[tokio::test(start_paused = true)]
+async fn batch_is_rerouted_after_a_catalog_change() {
     let world = World::new();
     let service = world.service(1, true);
     let batch = service.batch("default");
@@ -172,14 +172,14 @@ async fn a_batch_routed_by_an_old_catalog_waits_for_the_new_one_and_is_routed_ag
     }
 }
 
-#[tokio::test]
-async fn a_batch_that_is_repeated_with_its_once_key_has_one_effect() {
+#[tokio::test(start_paused = true)]
+async fn idempotent_batch_applies_once() {
     let world = World::new();
     let service = world.service(1, true);
     let run = |ops: Vec<BatchOp>| {
         let key = Bytes::from_static(b"batch-1");
-        let once = Some(IdempotencyKey::new(key, [3; 16]));
-        let context = Context { once, ..within(&service, 2_000) };
+        let idempotency_key = Some(IdempotencyKey::new(key, [3; 16]));
+        let context = Context { once: idempotency_key, ..within(&service, 2_000) };
         let batch = service.batch("default");
         async move { batch.run(ops, context).await }
     };
@@ -197,8 +197,8 @@ async fn a_batch_that_is_repeated_with_its_once_key_has_one_effect() {
     assert_eq!((row.value.as_ref(), row.version), (&b"two"[..], 2));
 }
 
-#[tokio::test]
-async fn a_full_namespace_refuses_growth_and_lets_deletes_pass() {
+#[tokio::test(start_paused = true)]
+async fn full_namespace_refuses_only_growth() {
     let world = World::new();
     let service = world.service(1, true);
     put(&service, 1_000).await.unwrap();
@@ -224,8 +224,8 @@ async fn a_full_namespace_refuses_growth_and_lets_deletes_pass() {
     assert!(service.write("default", Bytes::from_static(b"k"), delete, context).await.is_ok());
 }
 
-#[tokio::test]
-async fn namespaces_are_made_changed_and_deleted_and_known_here_at_once() {
+#[tokio::test(start_paused = true)]
+async fn namespace_changes_are_visible_at_once() {
     let world = World::new();
     let (_leader, service) = (world.service(1, true), world.service(2, true));
     let request = NamespaceRequest {
@@ -254,8 +254,8 @@ async fn namespaces_are_made_changed_and_deleted_and_known_here_at_once() {
     assert_eq!(service.namespaces(context()).await.unwrap().len(), 1);
 }
 
-#[tokio::test]
-async fn a_deletion_that_fails_half_way_says_so() {
+#[tokio::test(start_paused = true)]
+async fn partial_range_deletion_is_reported() {
     let world = World::new();
     let service = world.service(1, true);
     let mut groups = std::collections::BTreeSet::new();

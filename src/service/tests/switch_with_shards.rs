@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tokio::sync::watch;
+
 use super::*;
 use crate::cursor::ScanCursor;
 use crate::eventual::{EventualScanItem, EventualScanRequest, EventualWrite};
@@ -17,6 +19,9 @@ use tetrarch_placement::{
 const NAME: &str = "visits";
 
 const KEYS: u64 = 300;
+
+/// Not a multiple of the number of writers, so that they do not all finish with this write.
+const WRITES_BEFORE_SWITCH: u64 = 31;
 
 /// Creates a cluster with a namespace.
 async fn cluster(data_type: Option<DataType>) -> (Arc<World>, [Service; 3]) {
@@ -54,21 +59,24 @@ fn to(mode: Mode, data_type: Option<DataType>) -> ModeSwitchTarget {
     }
 }
 
-#[tokio::test]
-async fn a_forged_cursor_of_an_eventual_namespace_stays_in_its_range() {
+#[tokio::test(start_paused = true)]
+async fn forged_eventual_cursor_stays_in_its_range() {
     let (_world, services) = cluster(Some(DataType::Counter)).await;
     let context = within(&services[0], 10_000);
-    let space = services[0].eventual(NAME, &context).await.unwrap().expect("it is eventual");
+    let namespace = services[0].eventual(NAME, &context).await.unwrap().expect("it is eventual");
     for key in ["a", "b1", "b2", "c"] {
-        space.write(key.into(), EventualWrite::from(KeyChange::Add(1)), &context).await.unwrap();
+        namespace
+            .write(key.into(), EventualWrite::from(KeyChange::Add(1)), &context)
+            .await
+            .unwrap();
     }
     for reverse in [false, true] {
         let range = KeyRange::new(b"b", b"", None);
         let scan = EventualScanRequest { range, reverse, ..EventualScanRequest::default() };
-        let genuine = space.scan(&scan, 1, None, &context).await.unwrap().next.unwrap();
+        let genuine = namespace.scan(&scan, 1, None, &context).await.unwrap().next.unwrap();
         for edge in [&b""[..], &[u8::MAX; 20]] {
             let forged = ScanCursor::forged(&genuine, Bytes::copy_from_slice(edge));
-            let page = space.scan(&scan, 10, Some(&forged), &context).await.unwrap();
+            let page = namespace.scan(&scan, 10, Some(&forged), &context).await.unwrap();
             let is_inside = |item: &EventualScanItem| matches!(item, EventualScanItem::Key { key, .. } if key.starts_with(b"b"));
             assert!(page.items.iter().all(is_inside), "{:?}", page.items);
         }
@@ -78,12 +86,12 @@ async fn a_forged_cursor_of_an_eventual_namespace_stays_in_its_range() {
 /// Switches the mode: node 1 drives until it copies, then node 2 continues while node 1 is late.
 async fn switch(world: &World, services: &[Service; 3], to: ModeSwitchTarget) {
     services[2].switch_namespace(NAME, to, within(&services[2], 20_000)).await.unwrap();
-    let reached = async |is_there: &dyn Fn(&ModeSwitchPhase) -> bool| {
+    let reached = async |is_reached: &dyn Fn(&ModeSwitchPhase) -> bool| {
         let mut catalog = world.catalog.subscribe();
         let there = catalog.wait_for(|catalog| {
             let entry = catalog.as_ref().and_then(|catalog| catalog.namespace(NAME));
             let switch = entry.and_then(|entry| entry.switch.as_ref());
-            switch.is_some_and(|switch| is_there(&switch.phase))
+            switch.is_some_and(|switch| is_reached(&switch.phase))
         });
         drop(there.await.unwrap());
     };
@@ -103,33 +111,51 @@ async fn switch(world: &World, services: &[Service; 3], to: ModeSwitchTarget) {
     }
 }
 
-/// Adds until the mode switch rejects the writes; returns how much was acknowledged.
-async fn add(service: &Service) -> u64 {
+/// Adds until the mode switch rejects the writes, and counts the acknowledged ones in `total`.
+async fn add(service: &Service, total: &watch::Sender<u64>) {
     let mut acked = 0;
     loop {
         let context = within(service, 5_000);
         // Otherwise the switch is complete, or about to be.
-        let Ok(Some(space)) = service.eventual(NAME, &context).await else { return acked };
+        let Ok(Some(namespace)) = service.eventual(NAME, &context).await else { return };
         let key = Bytes::from(format!("c{}", acked % 5));
-        match space.write(key, EventualWrite::from(KeyChange::Add(1)), &context).await {
-            Ok(_) => acked += 1,
+        match namespace.write(key, EventualWrite::from(KeyChange::Add(1)), &context).await {
+            Ok(_) => {
+                acked += 1;
+                total.send_modify(|total| *total += 1);
+            }
             Err(error) => {
                 assert_eq!(error.outcome(), Outcome::NotApplied, "{error}");
                 if error.code() == "switching" {
-                    return acked;
+                    return;
                 }
             }
         }
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn counters_become_linearizable_without_loss_during_writes_and_a_change_of_driver() {
+#[tokio::test(start_paused = true)]
+async fn switch_to_linearizable_loses_no_racing_write() {
+    for yields in [0, 1, 2, 8] {
+        switch_during_writes(yields).await;
+    }
+}
+
+/// Begins the switch `yields` turns of the scheduler after an acknowledgement, so that it meets the
+/// next writes at different steps.
+async fn switch_during_writes(yields: u32) {
     let (world, services) = cluster(Some(DataType::Counter)).await;
-    let writers = services.iter().map(add);
-    let switched = switch(&world, &services, to(Mode::Linearizable, None));
-    let (acked, ()) = tokio::join!(futures_util::future::join_all(writers), switched);
-    let (mut sum, acked) = (0, acked.iter().sum::<u64>());
+    let (total, mut acked) = watch::channel(0);
+    let writers = services.iter().map(|service| add(service, &total));
+    let switched = async {
+        drop(acked.wait_for(|acked| *acked >= WRITES_BEFORE_SWITCH).await.unwrap());
+        for _ in 0..yields {
+            tokio::task::yield_now().await;
+        }
+        switch(&world, &services, to(Mode::Linearizable, None)).await;
+    };
+    tokio::join!(futures_util::future::join_all(writers), switched);
+    let (mut sum, acked) = (0, *total.borrow());
     for key in ["c0", "c1", "c2", "c3", "c4"] {
         let key = Bytes::from_static(key.as_bytes());
         let context = within(&services[2], 5_000);
@@ -138,7 +164,7 @@ async fn counters_become_linearizable_without_loss_during_writes_and_a_change_of
         sum += text.map_or(0, |text| text.parse::<u64>().unwrap());
     }
     assert_eq!(sum, acked, "every acknowledged write, once");
-    assert!(acked > 0, "there were writes before the freeze");
+    assert!(acked > WRITES_BEFORE_SWITCH, "writes were in flight when the switch began");
     let written = services[0].write(
         NAME,
         Bytes::from_static(b"c0"),
@@ -148,8 +174,8 @@ async fn counters_become_linearizable_without_loss_during_writes_and_a_change_of
     assert!(written.await.is_ok(), "the linearizable namespace accepts writes");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn counters_become_eventual_once_although_two_nodes_copy_them() {
+#[tokio::test(start_paused = true)]
+async fn switch_to_eventual_copies_counters_once() {
     let (world, services) = cluster(None).await;
     let mut expected = BTreeMap::new();
     for number in 0..KEYS {
@@ -163,12 +189,12 @@ async fn counters_become_eventual_once_although_two_nodes_copy_them() {
     switch(&world, &services, to(Mode::Eventual, Some(DataType::Counter))).await;
     for service in &services {
         let context = within(service, 5_000);
-        let space = service.eventual(NAME, &context).await.unwrap().expect("it is eventual");
+        let namespace = service.eventual(NAME, &context).await.unwrap().expect("it is eventual");
         for (key, value) in &expected {
-            let held = space.get(key, None, &context).await.unwrap();
+            let held = namespace.get(key, None, &context).await.unwrap();
             assert_eq!(held.shown.what, KeyContent::Text(value.clone()), "{key:?}");
         }
-        let missing = space.get(&Bytes::from_static(b"other"), None, &context).await.unwrap();
+        let missing = namespace.get(&Bytes::from_static(b"other"), None, &context).await.unwrap();
         assert_eq!(missing.shown.what, KeyContent::Missing);
     }
 }
