@@ -207,7 +207,7 @@ pub enum ErrorKind {
     #[error("{reason}")]
     Rejected {
         /// The machine-readable reason.
-        code: &'static str,
+        code: ErrorCode,
         /// The reason as text.
         reason: String,
     },
@@ -378,10 +378,7 @@ impl ServiceError {
             ErrorKind::Patch { conflict: false, .. } => ErrorCode::PatchInvalid,
             ErrorKind::HistoryOff { .. } => ErrorCode::WatchOff,
             ErrorKind::TooManyWatches { .. } => ErrorCode::TooManyWatches,
-            ErrorKind::Rejected { code, .. } => {
-                let row = ErrorCode::ALL.iter().find(|row| row.as_str() == *code);
-                row.copied().unwrap_or(ErrorCode::Refused)
-            }
+            ErrorKind::Rejected { code, .. } => *code,
             ErrorKind::Unavailable { .. } => ErrorCode::Unavailable,
             ErrorKind::Overloaded { .. } => ErrorCode::Overloaded,
             ErrorKind::OutcomeUnknown { .. } => ErrorCode::Undetermined,

@@ -5,7 +5,7 @@
 
 use tetrarch_model::{GroupId, NodeId};
 
-use super::{Coordinator, Service};
+use super::{Coordinator, ErrorCode, Service};
 
 impl Coordinator {
     /// Returns a sentence that names the unreachable voters and the remedy.
@@ -22,8 +22,8 @@ impl Coordinator {
 impl Service {
     /// Returns the text to add to an error with this code, if the cause is that this node reaches
     /// no majority of the group: the missing voters, and the remedy.
-    pub fn missing_majority(&self, code: &str, group: Option<GroupId>) -> Option<String> {
-        let group = group.filter(|_| matches!(code, "unavailable" | "undetermined"))?;
+    pub fn missing_majority(&self, code: ErrorCode, group: Option<GroupId>) -> Option<String> {
+        let group = group.filter(|_| matches!(code, ErrorCode::Unavailable | ErrorCode::Undetermined))?;
         let coordinator = &self.coordinator;
         let routes = coordinator.routing_table()?;
         let voters = &routes.catalog.groups.get(&group)?.replicas;

@@ -136,7 +136,7 @@ impl HttpError {
     /// Returns the detail. It names the missing voters if that is why a group could not decide.
     fn full_detail(&self, state: &ApiState) -> String {
         let detail = self.public_detail();
-        match state.service.missing_majority(self.code.as_str(), self.kv_headers.group) {
+        match state.service.missing_majority(self.code, self.kv_headers.group) {
             Some(missing) => format!("{detail}; {missing}"),
             None => detail,
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::error::{ErrorKind, ServiceError};
+use crate::error::{ErrorCode, ErrorKind, ServiceError};
 use crate::request::{Context, IdempotencyKey};
 use tetrarch_eventual::limits::KEY_CELLS_MAX;
 use tetrarch_eventual::{ReadError, ShardWriteResult, WriteError, WriteRequest};
@@ -202,9 +202,9 @@ pub(super) fn rejected(error: WriteError) -> ServiceError {
         WriteError::Refused(rejection) => rejection_kind(&rejection),
         WriteError::OnceMismatch => ErrorKind::IdempotencyMismatch,
         WriteError::TooLarge { max, .. } => ErrorKind::TooLarge { limit: max },
-        WriteError::Reader => ErrorKind::Rejected { code: "read_replica", reason },
+        WriteError::Reader => ErrorKind::Rejected { code: ErrorCode::ReadReplica, reason },
         WriteError::Switching => ErrorKind::Switching,
-        WriteError::Restore { .. } => ErrorKind::Rejected { code: "nothing_to_restore", reason },
+        WriteError::Restore { .. } => ErrorKind::Rejected { code: ErrorCode::NothingToRestore, reason },
         WriteError::Overloaded => ErrorKind::Overloaded { reason },
         WriteError::Receiving
         | WriteError::Unlinked
@@ -225,7 +225,7 @@ fn rejection_kind(rejection: &OpRejection) -> ErrorKind {
             ErrorKind::Patch { conflict: false, reason }
         }
         OpRejection::TooManySiblings { .. } | OpRejection::SiblingsTooLarge { .. } => {
-            ErrorKind::Rejected { code: "too_many_siblings", reason }
+            ErrorKind::Rejected { code: ErrorCode::TooManySiblings, reason }
         }
         OpRejection::Incomplete => ErrorKind::Unavailable { reason },
         OpRejection::Overflow | OpRejection::Holds { .. } => {

@@ -138,7 +138,7 @@ impl Batch {
 
     /// Calls [`Service::missing_majority`] for the error of an operation.
     pub fn missing_majority(&self, error: &ServiceError) -> Option<String> {
-        self.service.missing_majority(error.code(), error.group)
+        self.service.missing_majority(error.error_code(), error.group)
     }
 
     /// Runs the operations of one group, one stage after the other.

@@ -4,7 +4,7 @@
 
 use tetrarch_model::{GroupId, PatchError, WriteRejection};
 
-use crate::error::ErrorKind;
+use crate::error::{ErrorCode, ErrorKind};
 use crate::request::EntityTag;
 
 /// Returns the error for a rejection. `namespace` is the name for errors that concern a namespace.
@@ -35,6 +35,9 @@ pub(crate) fn rejection_kind(
         rejection @ (WriteRejection::TooLong { .. } | WriteRejection::DuplicateKey) => {
             ErrorKind::Invalid { reason: rejection.to_string() }
         }
-        rejection => ErrorKind::Rejected { code: rejection.code(), reason: rejection.to_string() },
+        WriteRejection::LeaseExists { .. } => { ErrorKind::Rejected { code: ErrorCode::LeaseExists, reason: rejection.to_string() } }
+WriteRejection::TooManyKeys { .. } => { ErrorKind::Rejected { code: ErrorCode::LeaseKeysExceeded, reason: rejection.to_string() } }
+WriteRejection::TooManyLeases { .. } => { ErrorKind::Rejected { code: ErrorCode::LeasesExceeded, reason: rejection.to_string() } }
+WriteRejection::LockQueueFull { .. } => { ErrorKind::Rejected { code: ErrorCode::LockQueueFull, reason: rejection.to_string() } }
     }
 }

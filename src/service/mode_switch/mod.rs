@@ -35,7 +35,7 @@ use tetrarch_placement::{
     CatalogCommand, ModeSwitch, ModeSwitchPhase, ModeSwitchStep, ModeSwitchTarget, NamespaceEntry,
 };
 
-use super::error::{ErrorKind, ServiceError};
+use super::error::{ErrorCode, ErrorKind, ServiceError};
 use super::{Context, Service};
 
 pub use precheck::{BlockedKey, Precheck};
@@ -131,7 +131,7 @@ impl Service {
                 String::from_utf8_lossy(&first.key),
                 first.why
             );
-            return Err(ErrorKind::Rejected { code: "switch_blocked", reason }.into());
+            return Err(ErrorKind::Rejected { code: ErrorCode::SwitchBlocked, reason }.into());
         }
         let command = CatalogCommand::SwitchNamespace { name: name.to_owned(), to };
         self.step_switch(name, &command, &context).await?;
