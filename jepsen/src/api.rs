@@ -6,6 +6,7 @@
 //! again that the node reports not to have begun. Relies on: reqwest; on none of the server's code.
 
 mod batch;
+mod batch_results;
 mod repeats;
 mod variations;
 
@@ -19,10 +20,10 @@ use serde_json::Value as Json;
 pub use repeats::Again;
 pub use variations::{Variations, VariationsCount};
 
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::LogPosition;
 use crate::http_client::{Credentials, HttpClient};
 use crate::node_urls::NodeUrls;
-use crate::workload::{Completion, OperationOutcome};
 
 /// The time limit for establishing a connection.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);

@@ -22,9 +22,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::api::Api;
+use crate::checker::coverage::FinalReads;
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::{Event, Kind, Process, Recorder, Value};
 use crate::pacing::{Pacing, Readers};
-use crate::workload::{ClientId, Completion, OperationOutcome, Task, Workload};
+use crate::workload::{ClientId, Task, Workload};
 
 /// One thread in so many chooses a random node for each operation.
 const ROAMS: u64 = 4;
@@ -56,15 +58,6 @@ pub struct OperationCounts {
     pub fail: AtomicU64,
     /// Operations that ended `info`.
     pub info: AtomicU64,
-}
-
-/// The results of the final tasks.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FinalReads {
-    /// The number of final tasks.
-    pub wanted: u64,
-    /// The number of final tasks that ended `ok`.
-    pub ok: u64,
 }
 
 /// The settings of the clients.

@@ -14,6 +14,7 @@ pub mod checker;
 pub mod cli;
 pub mod clock;
 pub mod cluster;
+pub mod completion;
 pub mod generator;
 pub mod history;
 pub mod http_client;

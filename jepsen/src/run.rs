@@ -22,7 +22,7 @@ pub use options::{RunError, Target, TestOptions};
 
 use crate::api::{Api, Variations, VariationsCount};
 use crate::checker::access::AccessFindings;
-use crate::checker::coverage::{Evidence, coverage};
+use crate::checker::coverage::{Evidence, FinalReads, coverage};
 use crate::checker::moves::Moves;
 use crate::checker::recovery::RecoveryProbes;
 use crate::checker::repeats::Repeats;
@@ -31,7 +31,7 @@ use crate::checker::voters::Voters;
 use crate::checker::{Budget, Checker, logs, replicas};
 use crate::clock::Clock;
 use crate::cluster::{Cluster, ClusterError, ClusterOptions};
-use crate::generator::{Clients, FinalReads, LoadOptions};
+use crate::generator::{Clients, LoadOptions};
 use crate::history::{History, Recorder};
 use crate::nemesis::{self, Deadline, FaultEffect, Plan};
 use crate::pacing::Pacing;

@@ -17,7 +17,7 @@ use fastrand::Rng;
 use parking_lot::Mutex;
 use reqwest::Method;
 
-use super::{Api, Outcome, Reply, Request, batch};
+use super::{Api, Outcome, Reply, Request, batch_results};
 use crate::clock::Clock;
 use crate::history::{Event, Kind, Process, REPEAT, Recorder, Value};
 
@@ -208,7 +208,7 @@ impl Repeats {
         }
         let mut reply = api.send_plainly(node, entry.request.clone()).await;
         if let Some(line) = entry.line {
-            let Some(result) = batch::results(&reply).remove(&line) else { return };
+            let Some(result) = batch_results::results(&reply).remove(&line) else { return };
             reply = result;
         }
         if is_decided(&reply) {

@@ -14,7 +14,6 @@ use serde_json::json;
 
 use crate::api::VariationsCount;
 use crate::checker::verdict::{Validity, Verdict};
-use crate::generator::FinalReads;
 use crate::history::{History, Kind};
 use crate::nemesis::{MOVING, SLOW};
 use crate::report::{Outcome, Window, windows};
@@ -30,6 +29,15 @@ const OPTIONAL: u64 = 20;
 const NOTES: &[&str] = &["heal", "link-delay", SILENCE];
 /// The event while which clients start no operations.
 const SILENCE: &str = "silence";
+
+/// The results of the final tasks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FinalReads {
+    /// The number of final tasks.
+    pub wanted: u64,
+    /// The number of final tasks that ended `ok`.
+    pub ok: u64,
+}
 
 /// What the check needs besides the history.
 #[derive(Clone, Debug, Default)]

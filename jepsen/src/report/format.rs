@@ -5,11 +5,21 @@
 
 use std::collections::BTreeSet;
 
+use crate::checker::verdict::Validity;
 use crate::history::{Kind, Operation, Value};
 
 /// The maximum length of a value in a label or table, in characters; the history has the complete
 /// value.
 const VALUE_CHARS_MAX: usize = 60;
+
+/// Returns the name of a verdict.
+pub(super) fn verdict_name(validity: Validity) -> &'static str {
+    match validity {
+        Validity::Valid => "valid",
+        Validity::Unknown => "unknown",
+        Validity::Invalid => "invalid",
+    }
+}
 
 /// Formats a duration.
 pub(super) fn duration(nanos: u64) -> String {

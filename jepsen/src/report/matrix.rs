@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
 
-use super::page::{document, word};
+use super::format::verdict_name;
+use super::page::document;
 use super::sections::href;
 use super::{RunSummary, format};
 use crate::checker::verdict::Validity;
@@ -102,8 +103,8 @@ pub fn html(runs: &[RunSummary]) -> String {
     let grid = Grid::of(runs);
     let worst = validity(runs);
     let body = html! {
-        header class={ "banner " (word(worst)) } {
-            h1 { (super::sections::mark(worst)) (super::sections::capital(word(worst))) }
+        header class={ "banner " (verdict_name(worst)) } {
+            h1 { (super::sections::mark(worst)) (super::sections::capital(verdict_name(worst))) }
             p.reason { (sentence(runs)) }
         }
         h2 { "Workloads and faults" }
@@ -118,14 +119,14 @@ pub fn html(runs: &[RunSummary]) -> String {
         } }
         (reasons_html(runs))
     };
-    document(&format!("{} · all tests", word(worst)), &body)
+    document(&format!("{} · all tests", verdict_name(worst)), &body)
 }
 
 fn cell_html(cell: Option<&Cell<'_>>) -> Markup {
     let Some(cell) = cell else { return html! { td.cell.empty { "–" } } };
-    let inner = html! { b { (word(cell.worst.validity)) } @for figure in cell.figures().split(", ") { span { (figure) } } };
+    let inner = html! { b { (verdict_name(cell.worst.validity)) } @for figure in cell.figures().split(", ") { span { (figure) } } };
     html! {
-        td class={ "cell " (word(cell.worst.validity)) } title=(cell.worst.reason) {
+        td class={ "cell " (verdict_name(cell.worst.validity)) } title=(cell.worst.reason) {
             @if cell.worst.dir.is_empty() { div { (inner) } }
             @else { a href={ "./" (href(&cell.worst.dir)) "/index.html" } { (inner) } }
         }
@@ -141,7 +142,7 @@ fn reasons_html(runs: &[RunSummary]) -> Markup {
             @for run in doubtful {
                 div.card {
                     div.checker {
-                        span class={ "chip " (word(run.validity)) } { (word(run.validity)) }
+                        span class={ "chip " (verdict_name(run.validity)) } { (verdict_name(run.validity)) }
                         b {
                             @if run.dir.is_empty() { (run.name()) }
                             @else { a href={ "./" (href(&run.dir)) "/index.html" } { (run.name()) } }
@@ -170,7 +171,7 @@ pub fn markdown(runs: &[RunSummary]) -> String {
         text.push_str(&format!("| {} |", plain(workload)));
         for nemesis in &grid.nemeses {
             let cell = grid.cell(workload, nemesis).map_or("–".to_owned(), |cell| {
-                let verdict = word(cell.worst.validity);
+                let verdict = verdict_name(cell.worst.validity);
                 let strong = if cell.worst.validity == Validity::Valid {
                     verdict.to_owned()
                 } else {
@@ -189,7 +190,7 @@ pub fn markdown(runs: &[RunSummary]) -> String {
             "* {}, seed {}: **{}**: {}\n",
             plain(&run.name()),
             run.seed,
-            word(run.validity),
+            verdict_name(run.validity),
             plain(&run.reason)
         ));
     }
@@ -215,7 +216,11 @@ pub fn terminal(runs: &[RunSummary], colours: bool) -> comfy_table::Table {
         for nemesis in &grid.nemeses {
             let cell = grid.cell(workload, nemesis);
             let text = cell.map_or("–".to_owned(), |cell| {
-                format!("{}\n{}", word(cell.worst.validity), cell.figures().replace(", ", "\n"))
+                format!(
+                    "{}\n{}",
+                    verdict_name(cell.worst.validity),
+                    cell.figures().replace(", ", "\n")
+                )
             });
             let color = cell.map(|cell| match cell.worst.validity {
                 Validity::Valid => Color::Green,

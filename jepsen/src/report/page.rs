@@ -9,7 +9,7 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use super::faults::{self, ImpactMeter};
 use super::plots::{self, Series};
 use super::{format, sections};
-use crate::checker::verdict::{Validity, Verdict};
+use crate::checker::verdict::Verdict;
 use crate::history::History;
 use crate::report::RunSummary;
 
@@ -29,7 +29,7 @@ pub(super) fn page(
     let operations = history.operations();
     let series = Series::of(history);
     let meter = ImpactMeter::new(history, &windows);
-    let title = format!("{} · {}", word(summary.validity), summary.name());
+    let title = format!("{} · {}", format::verdict_name(summary.validity), summary.name());
     let body = html! {
         (sections::banner(summary))
         (sections::why(verdicts))
@@ -58,15 +58,6 @@ pub(super) fn document(title: &str, body: &Markup) -> String {
         }
     };
     markup.into_string()
-}
-
-/// Returns the word for a verdict.
-pub(super) fn word(validity: Validity) -> &'static str {
-    match validity {
-        Validity::Valid => "valid",
-        Validity::Unknown => "unknown",
-        Validity::Invalid => "invalid",
-    }
 }
 
 fn over_time(series: &Series, windows: &[faults::Window]) -> io::Result<Markup> {

@@ -9,8 +9,7 @@ use maud::{Markup, PreEscaped, html};
 use serde_json::Value as Json;
 
 use super::faults::{ImpactMeter, Outcome, Window};
-use super::format;
-use super::page::word;
+use super::format::{self, verdict_name};
 use super::timeline::{self, TimelineView};
 use crate::checker::verdict::{Anomaly, Validity, Verdict};
 use crate::history::{Event, Kind, Operation};
@@ -28,8 +27,8 @@ const FIGURES_MAX: usize = 40;
 pub(super) fn banner(summary: &RunSummary) -> Markup {
     let minutes = format::duration(nanos(summary.seconds));
     html! {
-        header class={ "banner " (word(summary.validity)) } {
-            h1 { (mark(summary.validity)) (capital(word(summary.validity))) }
+        header class={ "banner " (verdict_name(summary.validity)) } {
+            h1 { (mark(summary.validity)) (capital(verdict_name(summary.validity))) }
             p.reason { (summary.reason) }
             p.facts {
                 b { (summary.name()) }
@@ -81,7 +80,7 @@ pub(super) fn why(verdicts: &[Verdict]) -> Markup {
         @for verdict in ordered {
             div.card {
                 div.checker {
-                    span class={ "chip " (word(verdict.validity)) } { (word(verdict.validity)) }
+                    span class={ "chip " (verdict_name(verdict.validity)) } { (verdict_name(verdict.validity)) }
                     b { (verdict.checker) }
                     span { (verdict.reason) }
                 }

@@ -20,8 +20,9 @@ use super::requests;
 use crate::api::{Again, Api, ApiError, Outcome, Reply};
 use crate::checker::Checker;
 use crate::checker::cycles::Cycles;
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
-use crate::workload::{ClientId, Completion, OperationOutcome, Task, Workload};
+use crate::workload::{ClientId, Task, Workload};
 
 /// The number of tags in use; each tag determines a group.
 const TAGS: i64 = 32;

@@ -22,13 +22,12 @@ pub mod terms;
 pub(crate) mod test_namespace;
 pub mod watch;
 
-use std::collections::BTreeMap;
-
 use async_trait::async_trait;
 
 use crate::api::{Again, Api, ApiError};
 use crate::checker::Checker;
-use crate::history::{LogPosition, Value};
+use crate::completion::{Completion, OperationOutcome};
+use crate::history::Value;
 use crate::pacing::Readers;
 
 /// The next operation of a client.
@@ -47,32 +46,6 @@ pub struct ClientId {
     pub thread: u64,
     /// The process of the thread.
     pub process: u64,
-}
-
-/// How an operation ended.
-#[derive(Clone, Debug, PartialEq)]
-pub enum OperationOutcome {
-    /// It took effect.
-    Ok,
-    /// It certainly had no effect; with the error code.
-    Fail(String),
-    /// It is unknown whether it took effect; with the reason.
-    Info(String),
-}
-
-/// The result of an operation.
-#[derive(Clone, Debug)]
-pub struct Completion {
-    /// How it ended.
-    pub ending: OperationOutcome,
-    /// The result, in the form that the checkers expect.
-    pub value: Value,
-    /// The node that received the request.
-    pub node: Option<u32>,
-    /// The log position that the response reflects.
-    pub log_position: Option<LogPosition>,
-    /// Further values for the checkers of this workload.
-    pub extra: BTreeMap<String, Value>,
 }
 
 /// A workload.

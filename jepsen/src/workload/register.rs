@@ -23,9 +23,10 @@ use super::requests;
 use crate::api::{Again, Api, ApiError, Outcome, Reply, Request};
 use crate::checker::Checker;
 use crate::checker::linear::Linear;
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 use crate::pacing::Readers;
-use crate::workload::{ClientId, Completion, OperationOutcome, Task, Workload};
+use crate::workload::{ClientId, Task, Workload};
 use race::{Races, Step};
 
 /// The number of threads that share keys (a band). With more than ten, the search for a

@@ -5,10 +5,11 @@
 
 use reqwest::Method;
 
+use super::Task;
 use super::test_namespace::{TestNamespace, harmless};
-use super::{Completion, OperationOutcome, Task};
 use crate::api::{Reply, Request};
 use crate::checker::anomalies::int;
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 
 /// Returns the path of a register's key.

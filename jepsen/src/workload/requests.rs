@@ -9,7 +9,7 @@ use reqwest::Method;
 use serde_json::{Value as Json, json};
 
 use crate::api::{Api, ApiError, Outcome, Reply, Request};
-use crate::workload::{Completion, OperationOutcome};
+use crate::completion::{Completion, OperationOutcome};
 
 /// How often a step of the preparation is tried, and the pause between tries.
 const TRIES: u32 = 40;

@@ -18,8 +18,9 @@ use super::requests;
 use crate::api::{Again, Api, ApiError};
 use crate::checker::verdict::{Anomaly, Verdict};
 use crate::checker::{Budget, Checker};
+use crate::completion::Completion;
 use crate::history::{Event, History, Kind, Value};
-use crate::workload::{ClientId, Completion, Task, Workload};
+use crate::workload::{ClientId, Task, Workload};
 
 /// The number of texts in use at a time.
 const ACTIVE: i64 = 16;

@@ -24,10 +24,11 @@ use serde_json::Value as Json;
 use crate::api::{Api, ApiError, Outcome, Request};
 use crate::checker::verdict::{Anomaly, Verdict};
 use crate::checker::{Budget, Checker};
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::{Event, History, Kind, Value};
 use crate::nemesis::MOVING;
 use crate::report::{self, windows};
-use crate::workload::{ClientId, Completion, OperationOutcome, Task, Workload};
+use crate::workload::{ClientId, Task, Workload};
 
 /// The number of keys that are written, so that every group has writes.
 const KEYS: i64 = 64;

@@ -11,8 +11,9 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::json;
 
-use super::{Completion, OperationOutcome, Task};
+use super::Task;
 use crate::api::{Api, ApiError, Request};
+use crate::completion::{Completion, OperationOutcome};
 
 /// The number of tries before the preparation fails.
 const TRIES: u32 = 150;

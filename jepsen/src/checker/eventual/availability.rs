@@ -10,10 +10,10 @@
 //! of nodes without a majority, are reported beside those before (`cut_off`), but not checked:
 //! other programs use the machine too.
 
-use serde_json::{Value as Json, json};
+use serde_json::json;
 
 use super::lost_disks::nodes;
-use super::partition_latency::CutOff;
+use super::partition_latency::{CutOff, latencies};
 use crate::checker::anomalies::{Findings, ended, extra, extra_number, shows};
 use crate::checker::verdict::Verdict;
 use crate::checker::{Budget, Checker};
@@ -165,18 +165,6 @@ fn refused(operation: &Operation<'_>, is_cut: bool, findings: &mut Findings) {
         operation.invoke.f, operation.invoke.value
     );
     findings.add("unavailable", words, shows([operation]));
-}
-
-pub(super) fn latencies(times: &mut [u64]) -> Json {
-    times.sort_unstable();
-    let at = |of: usize| {
-        let place = (times.len() * of / 1000).min(times.len().saturating_sub(1));
-        times.get(place).map(|nanos| nanos / 1000)
-    };
-    json!({
-        "operations": times.len(), "median_us": at(500), "p99_us": at(990),
-        "slowest_us": times.last().map(|nanos| nanos / 1000),
-    })
 }
 
 #[cfg(test)]

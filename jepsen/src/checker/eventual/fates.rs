@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::json;
 
 use super::causality::{Key, keys};
-use super::loss_model;
+use super::loss_model::{self, percent};
 use super::lost_disks::LostDisks;
 use crate::checker::anomalies::{Findings, at, number, shows, text};
 use crate::checker::verdict::Verdict;
@@ -122,12 +122,6 @@ fn wide(count: usize) -> u64 {
 
 fn text_of(event: &Event) -> Option<i64> {
     at(&event.value, 2).as_int()
-}
-
-/// Returns a percentage with two decimals.
-pub(super) fn percent(part: u64, whole: u64) -> f64 {
-    let of = |count: u64| u32::try_from(count).map_or(f64::MAX, f64::from);
-    (10_000.0 * of(part) / of(whole.max(1))).round() / 100.0
 }
 
 impl<'a> FinalState<'a> {

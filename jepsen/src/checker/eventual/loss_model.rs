@@ -25,7 +25,6 @@ use std::collections::BTreeMap;
 use serde_json::{Value as Json, json};
 
 use super::causality::Key;
-use super::fates::percent;
 use crate::checker::anomalies::extra;
 use crate::history::{History, Value};
 
@@ -153,6 +152,12 @@ fn median(keys: &BTreeMap<i64, Key<'_>>) -> u64 {
         .collect();
     took.sort_unstable();
     took.get(took.len() / 2).copied().unwrap_or(0)
+}
+
+/// Returns a percentage with two decimals.
+pub(super) fn percent(part: u64, whole: u64) -> f64 {
+    let of = |count: u64| u32::try_from(count).map_or(f64::MAX, f64::from);
+    (10_000.0 * of(part) / of(whole.max(1))).round() / 100.0
 }
 
 #[cfg(test)]

@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value as Json, json};
 
-use super::availability::latencies;
 use crate::checker::anomalies::ended;
 use crate::history::{Operation, Value};
 use crate::report::Window;
@@ -114,6 +113,18 @@ fn alone(value: &Value) -> Vec<u32> {
     let nodes = usize::try_from(cut_off.keys().last().copied().unwrap_or(0)).unwrap_or(0);
     let small = |cut_off: &BTreeSet<u32>| nodes.saturating_sub(cut_off.len()) <= nodes / 2;
     cut_off.iter().filter(|(_, cut_off)| small(cut_off)).map(|(node, _)| *node).collect()
+}
+
+pub(super) fn latencies(times: &mut [u64]) -> Json {
+    times.sort_unstable();
+    let at = |of: usize| {
+        let place = (times.len() * of / 1000).min(times.len().saturating_sub(1));
+        times.get(place).map(|nanos| nanos / 1000)
+    };
+    json!({
+        "operations": times.len(), "median_us": at(500), "p99_us": at(990),
+        "slowest_us": times.last().map(|nanos| nanos / 1000),
+    })
 }
 
 #[cfg(test)]

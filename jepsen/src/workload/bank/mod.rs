@@ -18,9 +18,10 @@ use serde_json::{Value as Json, json};
 use super::requests;
 use crate::api::{Again, Api, ApiError, Outcome, Reply};
 use crate::checker::Checker;
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 use crate::workload::bank::check::BankChecker;
-use crate::workload::{ClientId, Completion, OperationOutcome, Task, Workload};
+use crate::workload::{ClientId, Task, Workload};
 
 /// The number of banks.
 const BANKS: i64 = 4;

@@ -22,9 +22,10 @@ use serde_json::json;
 use super::requests;
 use crate::api::{Again, Api, ApiError, Outcome, Request};
 use crate::checker::Checker;
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 use crate::workload::counter::check::CounterChecker;
-use crate::workload::{ClientId, Completion, OperationOutcome, Task, Workload};
+use crate::workload::{ClientId, Task, Workload};
 
 /// The number of counters.
 const COUNTERS: i64 = 8;

@@ -20,9 +20,10 @@ use crate::api::{Again, Api, ApiError, Request};
 use crate::checker::Checker;
 use crate::checker::anomalies::{at, text};
 use crate::checker::eventual::{Agreement, Availability, Written};
+use crate::completion::Completion;
 use crate::history::Value;
 use crate::workload::test_namespace::foreign;
-use crate::workload::{ClientId, Completion, Task, Workload};
+use crate::workload::{ClientId, Task, Workload};
 
 /// The types, each with its own namespace.
 const TYPES: &[&str] = &["lww", "mv", "counter", "set", "map"];

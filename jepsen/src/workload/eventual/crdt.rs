@@ -21,9 +21,10 @@ use crate::api::{Again, Api, ApiError};
 use crate::checker::Checker;
 use crate::checker::anomalies::at;
 use crate::checker::eventual::{Agreement, Availability, Merging};
+use crate::completion::Completion;
 use crate::history::Value;
 use crate::workload::test_namespace::foreign;
-use crate::workload::{ClientId, Completion, Task, Workload};
+use crate::workload::{ClientId, Task, Workload};
 
 /// The types, each with its own namespace.
 const TYPES: &[&str] = &["counter", "set", "map"];

@@ -15,9 +15,10 @@ use tokio::time::Instant;
 
 use crate::api::{Api, ApiError, Outcome, Reply, Request};
 use crate::checker::anomalies::int;
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
+use crate::workload::requests;
 use crate::workload::test_namespace::{PAUSE, repeat_until_ok};
-use crate::workload::{Completion, OperationOutcome, requests};
 
 /// The time limit for connected nodes to become equal.
 const EQUAL_WITHIN: Duration = Duration::from_secs(60);

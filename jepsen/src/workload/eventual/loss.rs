@@ -35,9 +35,10 @@ use crate::api::{Again, Api, ApiError, Outcome, Reply, Request};
 use crate::checker::Checker;
 use crate::checker::anomalies::{at, int, number, text};
 use crate::checker::eventual::{Agreement, Availability, FateChecker};
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 use crate::workload::test_namespace::{PAUSE, foreign};
-use crate::workload::{ClientId, Completion, OperationOutcome, Task, Workload, requests};
+use crate::workload::{ClientId, Task, Workload, requests};
 
 const TYPE: &str = "lww";
 /// The number of keys, from the most to the least written.

@@ -24,9 +24,10 @@ use crate::api::{Again, Api, ApiError, Reply};
 use crate::checker::Checker;
 use crate::checker::anomalies::{at, int};
 use crate::checker::eventual::{Agreement, Availability, Deletions};
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 use crate::workload::test_namespace::foreign;
-use crate::workload::{ClientId, Completion, OperationOutcome, Task, Workload, requests};
+use crate::workload::{ClientId, Task, Workload, requests};
 
 /// The types, each with its own namespace.
 const TYPES: &[&str] = &["lww", "mv", "set", "map"];

@@ -22,9 +22,10 @@ use super::requests;
 use crate::api::{Again, Api, ApiError, Outcome};
 use crate::checker::Checker;
 use crate::clock::Clock;
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 use crate::workload::idempotency::check::IdempotencyChecker;
-use crate::workload::{ClientId, Completion, OperationOutcome, Task, Workload};
+use crate::workload::{ClientId, Task, Workload};
 
 /// The number of texts in use at a time.
 const ACTIVE: i64 = 16;

@@ -22,11 +22,12 @@ use reqwest::Method;
 use serde_json::{Value as Json, json};
 
 use super::test_namespace::{PAUSE, TestNamespace, foreign, harmless};
-use super::{ClientId, Completion, OperationOutcome, Task, Workload};
+use super::{ClientId, Task, Workload};
 use crate::api::{Api, ApiError, Reply, Request};
 use crate::checker::Checker;
 use crate::checker::anomalies::text;
 use crate::clock::Clock;
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 
 /// The time to live of the leases.

@@ -21,10 +21,11 @@ use reqwest::Method;
 use serde_json::{Value as Json, json};
 
 use super::test_namespace::{TestNamespace, foreign, harmless, repeat_until_ok};
-use super::{ClientId, Completion, OperationOutcome, Task, Workload};
+use super::{ClientId, Task, Workload};
 use crate::api::{Api, ApiError, Reply, Request};
 use crate::checker::Checker;
 use crate::checker::anomalies::{at, int, number};
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 
 /// The number of locks.

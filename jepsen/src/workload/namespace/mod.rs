@@ -20,10 +20,11 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::test_namespace::{foreign, harmless};
-use super::{ClientId, Completion, OperationOutcome, Task, Workload};
+use super::{ClientId, Task, Workload};
 use crate::api::{Again, Api, ApiError, Request};
 use crate::checker::Checker;
 use crate::checker::anomalies::text;
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 
 /// The number of threads that create and delete namespaces; each has one name at a time.

@@ -21,11 +21,12 @@ use reqwest::Method;
 use serde_json::{Value as Json, json};
 
 use super::test_namespace::{TestNamespace, foreign, harmless};
-use super::{ClientId, Completion, OperationOutcome, Task, Workload};
+use super::{ClientId, Task, Workload};
 use crate::api::{Api, ApiError, Reply, Request};
 use crate::checker::Checker;
 use crate::checker::anomalies::{int, place_of};
 use crate::clock::Clock;
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 
 /// The number of tags in both namespaces.

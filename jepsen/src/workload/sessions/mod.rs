@@ -16,10 +16,11 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 
 use super::test_namespace::{TestNamespace, foreign};
-use super::{ClientId, Completion, Task, Workload, register_requests};
+use super::{ClientId, Task, Workload, register_requests};
 use crate::api::{Api, ApiError};
 use crate::checker::Checker;
 use crate::checker::anomalies::int;
+use crate::completion::Completion;
 use crate::history::Value;
 
 /// The number of registers, over many groups.

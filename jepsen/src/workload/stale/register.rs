@@ -12,10 +12,11 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 
 use super::super::test_namespace::{TestNamespace, foreign};
-use super::super::{ClientId, Completion, Task, Workload, register_requests};
+use super::super::{ClientId, Task, Workload, register_requests};
 use crate::api::{Api, ApiError};
 use crate::checker::Checker;
 use crate::checker::linear::Linear;
+use crate::completion::Completion;
 use crate::history::Value;
 
 /// The number of threads that share keys (a band).

@@ -11,10 +11,10 @@ use reqwest::Method;
 use serde_json::Value as Json;
 
 use super::super::test_namespace::TestNamespace;
-use super::super::{Completion, OperationOutcome};
 use crate::api::Api;
 use crate::checker::anomalies::int;
 use crate::clock::Clock;
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 
 /// How long a connection of a test lasts.

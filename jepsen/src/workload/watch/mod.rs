@@ -25,9 +25,10 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::test_namespace::{PAUSE, TestNamespace, foreign};
-use super::{ClientId, Completion, OperationOutcome, Task, Workload};
+use super::{ClientId, Task, Workload};
 use crate::api::{Api, ApiError, Reply, Request};
 use crate::checker::Checker;
+use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 use follow::Watcher;
 
