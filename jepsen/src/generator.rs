@@ -210,7 +210,7 @@ impl Clients {
                 () = sleep_until(next) => {
                     let now = Instant::now();
                     if now >= until {
-                        self.shared.is_over.store(true, Ordering::Relaxed);
+                        self.stop();
                         return Ok(());
                     }
                     self.start_operation(Turn::Usual);
@@ -218,6 +218,11 @@ impl Clients {
                 }
             }
         }
+    }
+
+    /// Lets no process start a further operation after its open one.
+    pub fn stop(&self) {
+        self.shared.is_over.store(true, Ordering::Relaxed);
     }
 
     /// Returns the average time between two operations.

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 pub use options::{RunError, Target, TestOptions};
 
@@ -31,9 +32,9 @@ use crate::checker::voters::Voters;
 use crate::checker::{Budget, Checker, logs, replicas};
 use crate::clock::Clock;
 use crate::cluster::{Cluster, ClusterError, ClusterOptions};
-use crate::generator::{Clients, LoadOptions};
+use crate::generator::{Clients, Crashed, LoadOptions};
 use crate::history::{History, Recorder};
-use crate::nemesis::{self, Deadline, FaultEffect, Plan};
+use crate::nemesis::{self, Deadline, FaultEffect, Goal, Plan, Timing};
 use crate::pacing::Pacing;
 use crate::progress::Progress;
 use crate::report::{self, LogFinding, RunSummary};
@@ -95,7 +96,7 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
         RunDirectory::create(&options.store, &options.workload, &options.nemesis, options.seed)?;
     progress.set_phase("starting the cluster");
     let cluster = start(options, &plan, workload.as_ref(), &store).await?;
-    let seen = perform(options, &plan, &workload, (&store, &cluster), progress).await;
+    let seen = perform(options, &plan, &workload, &store, &cluster, progress).await;
     progress.set_phase("stopping the cluster");
     cluster.stop().await;
     let logs = store.keep_logs(&cluster.log_files())?;
@@ -117,21 +118,13 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
         findings = searched.anomalies.iter().filter_map(finding).collect();
         verdicts.push(searched);
     }
-    verdicts.push(coverage(
-        &history,
-        &Evidence {
-            nemesis: options.nemesis.clone(),
-            faults: plan.names(),
-            leader_changes: seen.moves.leader_changes(),
-            moves: seen.moves.count(),
-            nodes: cluster.nodes().len(),
-            last: seen.last,
-            needed: workload.needed(),
-            missing: cluster.missing().to_vec(),
-            variations: seen.variations,
-            http2_responses: seen.http2_responses,
-        },
-    ));
+    let evidence = Evidence {
+        last: seen.last,
+        variations: seen.variations,
+        http2_responses: seen.http2_responses,
+        ..evidence(options, &plan, workload.as_ref(), &cluster, &seen.moves)
+    };
+    verdicts.push(coverage(&history, &evidence));
     verdicts.extend(seen.moves.verdict());
     let summary = summary(options, &cluster, &store, findings).await;
     let mut summary = summary.counted(&history).judged(&verdicts);
@@ -143,6 +136,27 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
         store.tidy()?;
     }
     Ok(Finished { dir: store.dir().to_owned(), summary, verdicts })
+}
+
+/// Returns what the check of coverage needs, as far as it is known while the clients work.
+fn evidence(
+    options: &TestOptions,
+    plan: &Plan,
+    workload: &dyn Workload,
+    cluster: &Cluster,
+    moves: &Moves,
+) -> Evidence {
+    Evidence {
+        nemesis: options.nemesis.clone(),
+        faults: plan.names(),
+        leader_changes: moves.leader_changes(),
+        moves: moves.count(),
+        nodes: cluster.nodes().len(),
+        needed: workload.needed(),
+        ok_during_faults: options.until_ok.unwrap_or(0),
+        missing: cluster.missing().to_vec(),
+        ..Evidence::default()
+    }
 }
 
 /// Returns the summary of the run, without counts and verdicts.
@@ -231,7 +245,8 @@ async fn perform(
     options: &TestOptions,
     plan: &Plan,
     workload: &Arc<dyn Workload>,
-    (store, cluster): (&RunDirectory, &Arc<Cluster>),
+    store: &RunDirectory,
+    cluster: &Arc<Cluster>,
     progress: &Progress,
 ) -> Result<RunObservations, RunError> {
     progress.set_phase("preparing");
@@ -263,26 +278,19 @@ async fn perform(
     progress.watch(Arc::clone(&recorder));
     let observer = observer::observe(Arc::clone(cluster))?;
     let (own_seed, mut own) = (rng.u64(..), rng.fork());
-    let until = Instant::now() + options.time_limit;
-    let deadline = Deadline::after(options.time_limit);
-    let breaking = plan.run(cluster, &recorder, &mut own, options.interval, deadline);
-    let repeating = repeat(&clients_api, &pacing, (options.rate, own_seed));
-    let (worked, healed) = tokio::join!(
-        async {
-            tokio::select! {
-                worked = clients.work(until) => worked,
-                never = repeating => match never {},
-            }
-        },
-        breaking
-    );
-    worked?;
+    let is_covered = |history: &History| {
+        let evidence = evidence(options, &plan, workload.as_ref(), cluster, &observer.moves());
+        coverage(history, &evidence).validity == Validity::Valid && workload.may_end(history)
+    };
+    let repeating = repeat(&clients_api, &pacing, options.rate, own_seed);
+    let inject = async |timing: &Timing<'_>| plan.run(cluster, &recorder, &mut own, timing).await;
+    let healed = work_under_faults(options, &mut clients, repeating, inject, &is_covered).await?;
     clients_api.variations().into_iter().for_each(Variations::end);
     progress.set_phase("healing");
     let healed = if healed.is_ok() { cluster.heal().await } else { healed };
     clients.drain(DRAIN).await?;
     progress.set_phase("waiting until every group works again");
-    let recovery = recovery(healed, &probes, (&api, options.recovery), &mut rng).await;
+    let recovery = recovery(healed, &probes, &api, options.recovery, &mut rng).await;
     progress.set_phase("doing the final reads");
     let last = clients.last().await?;
     progress.set_phase("comparing replicas");
@@ -301,6 +309,41 @@ async fn perform(
         access,
         compared,
     })
+}
+
+/// Runs clients, repeats and nemesis at the same time, until the time limit or, with `--until-ok`,
+/// until the run is covered. Returns the result of the nemesis.
+async fn work_under_faults<T>(
+    options: &TestOptions,
+    clients: &mut Clients,
+    repeating: impl Future<Output = std::convert::Infallible>,
+    inject: impl AsyncFnOnce(&Timing<'_>) -> T,
+    is_covered: Goal<'_>,
+) -> Result<T, Crashed> {
+    let covered = CancellationToken::new();
+    let goal: Goal<'_> = &|history| {
+        if is_covered(history) {
+            covered.cancel();
+        }
+        covered.is_cancelled()
+    };
+    let until = Instant::now() + options.time_limit;
+    let timing = Timing {
+        interval: options.interval,
+        until: Deadline::after(options.time_limit),
+        goal: options.until_ok.map(|_| goal),
+    };
+    let working = async {
+        let worked = tokio::select! {
+            worked = clients.work(until) => worked,
+            never = repeating => match never {},
+            () = covered.cancelled() => Ok(()),
+        };
+        clients.stop();
+        worked
+    };
+    let (worked, injected) = tokio::join!(working, inject(&timing));
+    worked.map(|()| injected)
 }
 
 /// Compares the voters and the replicas with what they should be, in a cluster of the run's own.
@@ -346,7 +389,8 @@ fn record_link_delay(target: &Target, recorder: &Recorder) {
 async fn recovery(
     healed: Result<(), ClusterError>,
     probes: &RecoveryProbes,
-    (api, within): (&Api, Duration),
+    api: &Api,
+    within: Duration,
     rng: &mut fastrand::Rng,
 ) -> Verdict {
     let Err(error) = healed else { return probes.check(api, within, rng).await };
@@ -373,10 +417,10 @@ fn variations(
 }
 
 /// Repeats writes for as long as the clients work.
-async fn repeat(api: &Api, pacing: &Pacing, pace: (f64, u64)) -> std::convert::Infallible {
+async fn repeat(api: &Api, pacing: &Pacing, rate: f64, seed: u64) -> std::convert::Infallible {
     if let Some(variations) = api.variations() {
         variations.begin();
-        variations.repeat(api, pacing, pace).await;
+        variations.repeat(api, pacing, rate, seed).await;
     }
     std::future::pending().await
 }

@@ -258,6 +258,7 @@ impl SelfTest {
                 secure: self.secure,
             },
             time_limit: Duration::from_secs(row.seconds),
+            until_ok: None,
             concurrency: CONCURRENCY,
             rate: f64::from(row.rate),
             seed,

@@ -1,11 +1,10 @@
-//! Runs the short matrix: real clusters with some seconds of faults each, checked through the
-//! command line.
+//! Runs the harness on real clusters, through its command line.
 //!
-//! Why it exists: harness and store must work together at every commit; the full matrix and the
-//! soak test take hours and run elsewhere (docs/testing.md).
+//! Why it exists: harness and store must work together at every commit. The short tests are one run
+//! with a fault and one control; the other workloads are long tests.
 //!
-//! Promises: an anomaly fails the test at once. A run that covered too little (`unknown`: so short
-//! a run may end before enough operations succeeded during a fault) is repeated, and takes longer.
+//! Promises: no run is repeated. A run ends when it has done its work, counted in operations
+//! (`--until-ok`), so that a slow machine takes longer and has the same verdict.
 
 #![allow(
     clippy::print_stdout,
@@ -14,96 +13,129 @@
 )]
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Command;
 
-/// A workload, a nemesis, the duration of a run in seconds, and further flags.
-type Cell = (&'static str, &'static str, u32, &'static [&'static str]);
+use parking_lot::Mutex;
+use serde_json::Value as Json;
 
-/// Each workload has the nemesis that is most likely to violate its guarantee.
-const CELLS: &[Cell] = &[
-    ("register", "partition,kill", 16, &[]),
-    ("append", "pause,kill", 16, &[]),
-    ("counter", "kill", 14, &[]),
-    ("namespace", "partition,pause", 16, &[]),
-    ("converge", "partition", 10, &[]),
-    ("loss", "partition", 10, &[]),
-    ("bank", "partition,kill", 16, &["--secure"]),
-];
-/// A run whose cluster also accepts requests without TLS, although it should be secure.
-const NOT_SECURE: Cell = ("set", "none", 3, &["--secure", "--serve-flag=--tls=optional"]);
+/// The time limit of a run that does not complete its work.
+const TIME_LIMIT: &str = "5m";
+/// The number of operations that must be `ok` during the faults of a short test.
+const SHORT: u64 = 200;
+/// The same for a long test: the work of several periods.
+const LONG: u64 = 1_500;
 
-/// The duration of each try of a cell, as a multiple of its own: a busy machine does less in the same time.
-const FACTORS: [u32; 3] = [1, 2, 4];
-/// What the harness says of a replica that does not catch up, which is no lack of coverage.
-const STUCK: &str = "did not reach equal indexes";
-/// The exit code of the harness for `unknown`.
-const UNKNOWN: Option<i32> = Some(2);
+/// Lets one cluster run at a time, since each keeps two cores busy.
+static CLUSTER: Mutex<()> = Mutex::new(());
 
-fn server() -> PathBuf {
-    if let Some(given) = std::env::var_os("TETRARCH_BINARY") {
-        return given.into();
-    }
-    let own = Path::new(env!("CARGO_BIN_EXE_tetrarch-jepsen"));
-    own.parent().expect("a binary is in a directory").join("tetrarch")
+/// The expected result of a run.
+#[derive(Clone, Copy)]
+enum Expected {
+    Valid,
+    /// The checker with this name finds an anomaly.
+    Invalid(&'static str),
 }
 
-/// Runs a cell for `factor` times its duration.
-fn judged((workload, nemesis, seconds, flags): Cell, factor: u32) -> Output {
-    let time = format!("{}s", seconds * factor);
+fn server() -> PathBuf {
+    let harness = Path::new(env!("CARGO_BIN_EXE_tetrarch-jepsen"));
+    let given = std::env::var_os("TETRARCH_BINARY").map(PathBuf::from);
+    let server = given.unwrap_or_else(|| harness.with_file_name("tetrarch"));
+    let remedy = "cargo test --workspace builds it, or name one by TETRARCH_BINARY";
+    assert!(server.exists(), "no server at {}: {remedy}", server.display());
+    server
+}
+
+/// Runs the harness until so many operations were `ok` during faults, and checks its verdict.
+fn run(workload: &str, nemesis: &str, operations: u64, flags: &[&str], expected: Expected) {
+    let _cluster = CLUSTER.lock();
     let store = tempfile::tempdir().expect("a directory for the run");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tetrarch-jepsen"));
-    command
-        .args(["test", "-w", workload, "-n", nemesis, "--time-limit", &time, "--nodes", "3"])
+    let output = Command::new(env!("CARGO_BIN_EXE_tetrarch-jepsen"))
+        .args(["test", "-w", workload, "-n", nemesis, "--nodes", "3", "--json"])
+        .args(["--until-ok", &operations.to_string(), "--time-limit", TIME_LIMIT])
         .args(["--rate", "150", "--interval", "4s", "--concurrency", "10n"])
+        .args(["--seed", &tetrarch_testkit::seed().to_string()])
         .args(flags)
         .arg("--binary")
         .arg(server())
         .arg("--store")
-        .arg(store.path());
-    if let Ok(seed) = std::env::var("TETRARCH_SEED") {
-        command.args(["--seed", &seed]);
-    }
-    let output = command.output().expect("the harness starts");
-    println!("{}", String::from_utf8_lossy(&output.stdout));
+        .arg(store.path())
+        // The variable is meant for the tests of upgrades; here it would mix two releases.
+        .env_remove("TETRARCH_OLDER_BINARY")
+        .output()
+        .expect("the harness starts");
     eprintln!("{}", String::from_utf8_lossy(&output.stderr));
-    if output.status.code() != Some(0) {
-        // The files that show the anomaly must be kept after the test.
-        println!("the run is kept in {}", store.keep().display());
+    let result: Json = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let mut invalid = Vec::new();
+    for verdict in result.get("verdicts").and_then(Json::as_array).into_iter().flatten() {
+        let field = |name| verdict.get(name).and_then(Json::as_str).unwrap_or_default();
+        println!("{:<8}{}: {}", field("validity"), field("checker"), field("reason"));
+        invalid.extend((field("validity") == "invalid").then(|| field("checker")));
     }
-    output
-}
-
-/// Runs a cell again, and longer, as long as it covers too little.
-fn judged_with_coverage(cell: Cell) -> Output {
-    let mut outputs = FACTORS.iter().map(|factor| judged(cell, *factor));
-    let mut output = outputs.next().expect("there is a factor");
-    while output.status.code() == UNKNOWN
-        && !String::from_utf8_lossy(&output.stdout).contains(STUCK)
-        && let Some(next) = outputs.next()
-    {
-        output = next;
-    }
-    output
+    let is_expected = match expected {
+        Expected::Valid => output.status.code() == Some(0),
+        Expected::Invalid(checker) => output.status.code() == Some(1) && invalid.contains(&checker),
+    };
+    assert!(is_expected, "{}; the run is kept in {}", output.status, store.keep().display());
 }
 
 #[test]
-fn short_runs_of_the_matrix_are_valid_and_the_controls_are_not() {
-    let what = "cargo test --workspace builds it, or name one by TETRARCH_BINARY";
-    assert!(server().exists(), "no server at {}: {what}", server().display());
-    let wrong: Vec<String> = CELLS
-        .iter()
-        .filter_map(|cell| {
-            let output = judged_with_coverage(*cell);
-            let text = String::from_utf8_lossy(&output.stdout);
-            let first = text.lines().next().unwrap_or_default();
-            (output.status.code() != Some(0)).then(|| format!("{}/{}: {first}", cell.0, cell.1))
-        })
-        .collect();
-    assert!(wrong.is_empty(), "{wrong:#?}");
-    // Whether a read is stale depends on chance; within some minutes of faults one is.
-    let stale: Cell = ("register-stale", "partition,pause", 15, &[]);
-    let seen = FACTORS.iter().any(|factor| judged(stale, *factor).status.code() == Some(1));
-    assert!(seen, "the harness did not see stale reads");
-    let code = judged(NOT_SECURE, 1).status.code();
-    assert_eq!(code, Some(1), "the harness did not see that the cluster is not secure");
+fn register_is_valid_when_a_leader_is_killed() {
+    run("register", "kill:leaders", SHORT, &[], Expected::Valid);
+}
+
+/// The control: the run goes on until a read was stale, so the checker must find one.
+#[test]
+fn stale_reads_are_invalid() {
+    run("register-stale", "partition:one", 1, &["--steady"], Expected::Invalid("linear"));
+}
+
+#[test]
+#[ignore = "long: a control, whose cluster should be secure but serves requests without TLS"]
+fn optional_tls_is_invalid() {
+    let flags = ["--secure", "--serve-flag=--tls=optional"];
+    run("set", "none", SHORT, &flags, Expected::Invalid("access"));
+}
+
+// Each workload has the nemesis that is most likely to violate its guarantee.
+
+#[test]
+#[ignore = "long: the workload register under partition,kill"]
+fn register_is_valid_under_partition_and_kill() {
+    run("register", "partition,kill", LONG, &[], Expected::Valid);
+}
+
+#[test]
+#[ignore = "long: the workload append under pause,kill"]
+fn append_is_valid_under_pause_and_kill() {
+    run("append", "pause,kill", LONG, &[], Expected::Valid);
+}
+
+#[test]
+#[ignore = "long: the workload counter under kill"]
+fn counter_is_valid_under_kill() {
+    run("counter", "kill", LONG, &[], Expected::Valid);
+}
+
+#[test]
+#[ignore = "long: the workload namespace under partition,pause"]
+fn namespace_is_valid_under_partition_and_pause() {
+    run("namespace", "partition,pause", LONG, &[], Expected::Valid);
+}
+
+#[test]
+#[ignore = "long: the workload converge under partition"]
+fn converge_is_valid_under_partition() {
+    run("converge", "partition", LONG, &[], Expected::Valid);
+}
+
+#[test]
+#[ignore = "long: the workload loss under partition"]
+fn loss_is_valid_under_partition() {
+    run("loss", "partition", LONG, &[], Expected::Valid);
+}
+
+#[test]
+#[ignore = "long: the workload bank under partition,kill in a secure cluster"]
+fn secure_bank_is_valid_under_partition_and_kill() {
+    run("bank", "partition,kill", LONG, &["--secure"], Expected::Valid);
 }

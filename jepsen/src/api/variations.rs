@@ -114,7 +114,7 @@ impl Variations {
 
     /// Repeats writes until it is dropped, except while clients are paused. `rate` is the rate of
     /// the clients.
-    pub async fn repeat(&self, api: &Api, pacing: &Pacing, (rate, seed): (f64, u64)) {
+    pub async fn repeat(&self, api: &Api, pacing: &Pacing, rate: f64, seed: u64) {
         let rate = if rate > 0.0 { rate / ONE_IN } else { UNBOUNDED };
         let mean = Duration::from_secs_f64(f64::from(AT_ONCE) / rate);
         let large = large_values(api, pacing, Rng::with_seed(seed));

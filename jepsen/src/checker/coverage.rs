@@ -56,6 +56,8 @@ pub struct Evidence {
     pub last: FinalReads,
     /// How many operations of each kind must have succeeded.
     pub needed: Vec<(&'static str, u64)>,
+    /// How many operations must have succeeded during faults; in a run without faults, at any time.
+    pub ok_during_faults: u64,
     /// Faults that this machine cannot inject, with the reason.
     pub missing: Vec<String>,
     /// Counters of what clients did besides plain requests.
@@ -99,20 +101,14 @@ pub fn coverage(history: &History, evidence: &Evidence) -> Verdict {
             gaps.push(format!("no operation :{f} was ok while a fault was in force"));
         }
     }
-    let deposing = LEADER_CHANGING.iter().any(|name| installed.contains_key(name));
-    if deposing && evidence.leader_changes == 0 && evidence.nodes > 1 {
-        gaps.push("no group changed its leader".to_owned());
+    let has_faults = !evidence.faults.is_empty();
+    let count: u64 = ok.values().map(|(all, within)| if has_faults { within } else { all }).sum();
+    if count < evidence.ok_during_faults {
+        let (least, when) = (evidence.ok_during_faults, has_faults.then_some(" during faults"));
+        let when = when.unwrap_or_default();
+        gaps.push(format!("only {count} of at least {least} operations were ok{when}"));
     }
-    if evidence.moves == 0 && MOVING.iter().any(|name| installed.contains_key(name)) {
-        gaps.push("no replica moved to another node".to_owned());
-    }
-    if evidence.http2_responses == Some(0) {
-        gaps.push("no response came over HTTP/2".to_owned());
-    }
-    if evidence.last.ok < evidence.last.wanted {
-        let FinalReads { ok, wanted } = evidence.last;
-        gaps.push(format!("{ok} of {wanted} final reads were ok"));
-    }
+    check_observations(evidence, &installed, &mut gaps);
     let by_f: BTreeMap<&str, _> = ok
         .iter()
         .map(|(f, (all, within))| (*f, json!({"ok": all, "while_broken": within})))
@@ -130,6 +126,28 @@ pub fn coverage(history: &History, evidence: &Evidence) -> Verdict {
     };
     debug_assert!(verdict.validity != Validity::Invalid, "coverage refutes nothing");
     verdict.with_figures(figures)
+}
+
+/// Checks what the run observed besides the history.
+fn check_observations(
+    evidence: &Evidence,
+    installed: &BTreeMap<&str, u64>,
+    gaps: &mut Vec<String>,
+) {
+    let deposing = LEADER_CHANGING.iter().any(|name| installed.contains_key(name));
+    if deposing && evidence.leader_changes == 0 && evidence.nodes > 1 {
+        gaps.push("no group changed its leader".to_owned());
+    }
+    if evidence.moves == 0 && MOVING.iter().any(|name| installed.contains_key(name)) {
+        gaps.push("no replica moved to another node".to_owned());
+    }
+    if evidence.http2_responses == Some(0) {
+        gaps.push("no response came over HTTP/2".to_owned());
+    }
+    if evidence.last.ok < evidence.last.wanted {
+        let FinalReads { ok, wanted } = evidence.last;
+        gaps.push(format!("{ok} of {wanted} final reads were ok"));
+    }
 }
 
 fn summary_sentence(installed: &BTreeMap<&str, u64>, evidence: &Evidence) -> String {
@@ -254,9 +272,7 @@ mod tests {
             nodes: 3,
             last: FinalReads { wanted: 1, ok: last },
             needed: vec![("read", 1)],
-            missing: Vec::new(),
-            variations: VariationsCount::default(),
-            http2_responses: None,
+            ..Evidence::default()
         };
         coverage(&script.history(), &evidence)
     }
@@ -287,6 +303,23 @@ mod tests {
             json!({ "kill": 1 }),
             "slow was not asked for"
         );
+    }
+
+    #[test]
+    fn only_operations_during_faults_count_as_work() {
+        let mut script = Script::default();
+        nemesis(&mut script, "start-partition", "installed");
+        script.operation("read", 1, Kind::Ok, 1);
+        script.operation("read", 1, Kind::Fail, 1);
+        nemesis(&mut script, "stop-partition", "installed");
+        script.operation("read", 1, Kind::Ok, 1);
+        let is_valid = |faults: &[&str], ok_during_faults| {
+            let faults = faults.iter().map(ToString::to_string).collect();
+            let evidence = Evidence { faults, ok_during_faults, ..Evidence::default() };
+            coverage(&script.history(), &evidence).validity == Validity::Valid
+        };
+        assert!(is_valid(&["partition"], 1) && !is_valid(&["partition"], 2));
+        assert!(is_valid(&[], 2) && !is_valid(&[], 3), "without faults, all operations count");
     }
 
     #[test]

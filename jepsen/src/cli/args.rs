@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use tetrarch_units::parse_duration;
 
 use crate::checker::Budget;
 use crate::cluster::Backend;
@@ -50,11 +51,15 @@ pub(super) struct RunArgs {
     #[arg(long, value_enum, default_value = "proxy")]
     backend: BackendName,
     /// Constant one-way delay of every link between two nodes
-    #[arg(long, default_value = "0s", value_parser = duration)]
+    #[arg(long, default_value = "0s", value_parser = parse_duration)]
     link_delay: Duration,
     /// How long clients and nemesis run
-    #[arg(long, default_value = "60s", value_parser = duration)]
+    #[arg(long, default_value = "60s", value_parser = parse_duration)]
     time_limit: Duration,
+    /// End the run when so many operations were ok during faults and its coverage is sufficient;
+    /// --time-limit is then an upper limit
+    #[arg(long, value_name = "OPERATIONS")]
+    until_ok: Option<u64>,
     /// Number of client threads, or `10n` for ten for each node
     #[arg(long, default_value = "10n", value_parser = concurrency)]
     concurrency: Concurrency,
@@ -68,16 +73,16 @@ pub(super) struct RunArgs {
     #[arg(long, default_value = "store")]
     store: PathBuf,
     /// Time limit of a request at the server
-    #[arg(long, default_value = "5s", value_parser = duration)]
+    #[arg(long, default_value = "5s", value_parser = parse_duration)]
     request_timeout: Duration,
     /// Length of a period of the nemesis
-    #[arg(long, default_value = "5s", value_parser = duration)]
+    #[arg(long, default_value = "5s", value_parser = parse_duration)]
     interval: Duration,
     /// Time within which every group must work again after all faults are healed
-    #[arg(long, default_value = "60s", value_parser = duration)]
+    #[arg(long, default_value = "60s", value_parser = parse_duration)]
     recovery: Duration,
     /// Time limit of a checker
-    #[arg(long, default_value = "120s", value_parser = duration)]
+    #[arg(long, default_value = "120s", value_parser = parse_duration)]
     check_time: Duration,
     /// A flag for `tetrarch serve`, such as --serve-flag=--groups=8
     #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
@@ -137,6 +142,7 @@ impl RunArgs {
             nemesis: nemesis.to_owned(),
             target,
             time_limit: self.time_limit,
+            until_ok: self.until_ok,
             concurrency: self.concurrency.of(nodes).max(1),
             rate: self.rate,
             seed,
@@ -189,22 +195,6 @@ fn absolute(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
 
-/// Parses `500ms`, `1.5s`, `2m`, `1h`, or seconds.
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let split = text.find(|letter: char| letter.is_ascii_alphabetic()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let seconds = match unit {
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3_600.0,
-        _ => return Err(format!("{unit:?} is no unit of time: ms, s, m, h")),
-    };
-    let number: f64 =
-        number.parse().map_err(|error| format!("{text:?} is no duration such as 90s: {error}"))?;
-    Duration::try_from_secs_f64(number * seconds).map_err(|error| error.to_string())
-}
-
 fn concurrency(text: &str) -> Result<Concurrency, String> {
     let (number, per_node) = match text.strip_suffix('n') {
         Some(number) => (number, true),
@@ -234,17 +224,30 @@ fn pair(text: &str) -> Result<(String, String), String> {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        run: RunArgs,
+    }
 
     #[test]
     fn durations_have_units() {
-        assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(duration("1.5s"), Ok(Duration::from_millis(1_500)));
-        assert_eq!(duration("2m"), Ok(Duration::from_secs(120)));
-        assert_eq!(duration("7"), Ok(Duration::from_secs(7)));
-        assert!(duration("7 parsecs").is_err());
-        assert!(duration("-7s").is_err());
-        assert!(duration("").is_err());
+        let time_limit = |text: &str| {
+            let command = Command::try_parse_from(["test", &format!("--time-limit={text}")]);
+            command.ok().map(|command| command.run.time_limit)
+        };
+        let cases =
+            [("500ms", 500), ("1.5s", 1_500), ("2m", 120_000), ("7", 7_000), ("1h30m", 5_400_000)];
+        for (text, ms) in cases {
+            assert_eq!(time_limit(text), Some(Duration::from_millis(ms)), "{text}");
+        }
+        for text in ["7 parsecs", "-7s", ""] {
+            assert_eq!(time_limit(text), None, "{text}");
+        }
     }
 
     #[test]

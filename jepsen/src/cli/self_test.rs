@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
+use tetrarch_units::parse_duration;
 
-use super::args::duration;
 use super::print;
 use crate::checker::verdict::Validity;
 use crate::cluster::Backend;
@@ -26,7 +26,7 @@ pub(super) struct SelfTestArgs {
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     only: Vec<String>,
     /// Time limit for finding each bug, including starts of clusters and checks
-    #[arg(long, default_value = "180s", value_parser = duration)]
+    #[arg(long, default_value = "180s", value_parser = parse_duration)]
     time_limit: Duration,
     /// Number of nodes of each cluster
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=7))]

@@ -13,6 +13,8 @@ mod inject;
 mod membership;
 mod network;
 mod node;
+#[cfg(test)]
+mod prerequisites;
 mod process;
 mod release;
 mod secure_files;
@@ -56,7 +58,7 @@ pub enum Backend {
 /// Why a cluster could not be started, or a fault not injected.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// This machine or this user cannot do it; the test is skipped, with the reason in its result.
+    /// This machine or this user cannot do it; with the reason.
     #[error("not possible here: {0}")]
     Unavailable(String),
     /// The cluster did not work as it must.

@@ -178,16 +178,15 @@ mod tests {
     use std::process::Command;
 
     use super::*;
+    use crate::cluster::prerequisites::has_compiler;
     use crate::cluster::tools::{FAULT, compiled};
 
     async fn shim(dir: &Path) -> Option<Shim> {
-        match compiled(FAULT, dir).await {
-            Ok(library) => Some(Shim::make(&library, &dir.join("control"), dir).unwrap()),
-            Err(why) => {
-                println!("skipped: {why}");
-                None
-            }
+        if !has_compiler().await {
+            return None;
         }
+        let library = compiled(FAULT, dir).await.unwrap();
+        Some(Shim::make(&library, &dir.join("control"), dir).unwrap())
     }
 
     fn run(shim: &Shim, words: &[&str]) -> (bool, String) {

@@ -1,10 +1,8 @@
-//! Tests faults and recovery of a real cluster, some seconds for each kind of fault.
+//! Tests that faults take effect on a real cluster, and that the cluster recovers.
 //!
-//! Relies on the server's binary beside the test's own, as `cargo test --workspace` builds it, or
-//! `TETRARCH_BINARY`. Tests that this machine does not support (no binary, no root, no C compiler)
-//! are skipped with a message.
+//! The short tests need neither root nor a C compiler. The tests of the nemesis are long tests: each
+//! runs a plan until its faults were in force. Relies on: [`prerequisites`].
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
@@ -15,37 +13,25 @@ use crate::checker::access::AccessProbes;
 use crate::checker::verdict::Validity;
 use crate::clock::Clock;
 use crate::history::{History, Process, Recorder, Value};
-use crate::nemesis::{Deadline, Plan, parse};
+use crate::nemesis::{Deadline, Goal, Timing, parse};
 
 /// Far longer than two elections.
 const SOON: Duration = Duration::from_secs(60);
-/// The length of a period of a plan.
+/// The length of the first period of a plan.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// How often a plan is repeated at most until its faults were enough.
-const ROUNDS_MAX: usize = 5;
+/// The time limit for a plan whose faults do not take effect.
+const TIME_LIMIT: Duration = Duration::from_secs(300);
 
 /// The maximum number of concurrent clusters: each has three busy processes.
-static ROOM: Semaphore = Semaphore::const_new(3);
+static CLUSTERS: Semaphore = Semaphore::const_new(3);
 
-/// Returns the path of the server, if it exists.
-fn server() -> Option<PathBuf> {
-    let given = std::env::var_os("TETRARCH_BINARY").map(PathBuf::from);
-    let beside = || Some(std::env::current_exe().ok()?.ancestors().nth(2)?.join("tetrarch"));
-    let binary = std::path::absolute(given.or_else(beside)?).ok()?;
-    binary.exists().then_some(binary)
-}
-
-/// Starts a cluster that supports a plan; `None` with a message if that is not possible.
-async fn cluster(dir: &tempfile::TempDir, backend: Backend, plan: &Plan) -> Option<Arc<Cluster>> {
-    started(options(dir, backend, plan)?).await
-}
-
-fn options(dir: &tempfile::TempDir, backend: Backend, plan: &Plan) -> Option<ClusterOptions> {
-    let Some(binary) = server() else {
-        println!("skipped: there is no server; cargo test --workspace builds one");
-        return None;
-    };
-    Some(ClusterOptions {
+/// Returns the options of a cluster that supports a plan; `None` if a prerequisite is missing.
+async fn options(dir: &tempfile::TempDir, backend: Backend, spec: &str) -> Option<ClusterOptions> {
+    let (binary, needs) = (prerequisites::server()?, parse(spec).unwrap().needs());
+    let is_supported = (!needs.own_disks || prerequisites::has_disks().await)
+        && (!needs.shim || prerequisites::has_compiler().await)
+        && (backend == Backend::Proxy || prerequisites::has_namespaces().await);
+    is_supported.then(|| ClusterOptions {
         binary,
         older_binary: None,
         nodes: 3,
@@ -54,28 +40,19 @@ fn options(dir: &tempfile::TempDir, backend: Backend, plan: &Plan) -> Option<Clu
         flags: vec!["--groups".into(), "4".into()],
         environment: Vec::new(),
         link_delay: Duration::ZERO,
-        own_disks: plan.needs().own_disks,
-        shim: plan.needs().shim,
+        own_disks: needs.own_disks,
+        shim: needs.shim,
         shim_if_possible: false,
-        grows: plan.needs().more_nodes,
+        grows: needs.more_nodes,
         secure: false,
     })
 }
 
-async fn started(options: ClusterOptions) -> Option<Arc<Cluster>> {
-    match Cluster::start(options).await {
-        Ok(cluster) if cluster.missing().is_empty() => Some(cluster),
-        Ok(cluster) => {
-            println!("skipped: {:?}", cluster.missing());
-            cluster.stop().await;
-            None
-        }
-        Err(ClusterError::Unavailable(why)) => {
-            println!("skipped: {why}");
-            None
-        }
-        Err(error) => panic!("{error}"),
-    }
+/// Starts a cluster, which must have all that its options ask for.
+async fn start_cluster(options: ClusterOptions) -> Arc<Cluster> {
+    let cluster = Cluster::start(options).await.unwrap_or_else(|error| panic!("{error}"));
+    assert!(cluster.missing().is_empty(), "the setup failed: {:?}", cluster.missing());
+    cluster
 }
 
 async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
@@ -89,11 +66,10 @@ async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_cut_off_leads_nothing_until_it_is_healed() {
-    let _room = ROOM.acquire().await.unwrap();
+    let _permit = CLUSTERS.acquire().await.unwrap();
     let dir = tempfile::TempDir::with_prefix("jepsen-").unwrap();
-    let Some(cluster) = cluster(&dir, Backend::Proxy, &parse("none").unwrap()).await else {
-        return;
-    };
+    let Some(options) = options(&dir, Backend::Proxy, "none").await else { return };
+    let cluster = start_cluster(options).await;
     eventually("node 2 leads", async || {
         cluster.leaders().await.values().any(|leader| *leader == 2)
     })
@@ -124,10 +100,10 @@ async fn a_node_that_is_cut_off_leads_nothing_until_it_is_healed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_nodes_of_a_secure_cluster_require_tls_and_a_token() {
-    let _room = ROOM.acquire().await.unwrap();
+    let _permit = CLUSTERS.acquire().await.unwrap();
     let dir = tempfile::TempDir::with_prefix("jepsen-").unwrap();
-    let Some(options) = options(&dir, Backend::Proxy, &parse("join").unwrap()) else { return };
-    let Some(cluster) = started(ClusterOptions { secure: true, ..options }).await else { return };
+    let Some(options) = options(&dir, Backend::Proxy, "join").await else { return };
+    let cluster = start_cluster(ClusterOptions { secure: true, ..options }).await;
     let new = cluster.add_node().await.unwrap();
     assert_eq!(cluster.nodes(), [1, 2, 3, new]);
     let credentials = cluster.credentials().unwrap();
@@ -137,42 +113,32 @@ async fn all_nodes_of_a_secure_cluster_require_tls_and_a_token() {
     cluster.stop().await;
 }
 
-/// Runs a plan on a cluster of three nodes under a low load, and returns the events of the nemesis;
-/// `None` if that is not possible. The plan is repeated until its faults were enough: on a busy machine a
-/// change of the members, for example, may not end within its time.
-async fn ran(
-    backend: Backend,
-    spec: &str,
-    (seed, seconds): (u64, u64),
-    is_enough: impl Fn(&History) -> bool,
-) -> Option<History> {
-    let _room = ROOM.acquire().await.unwrap();
+/// Runs a plan on three nodes under a low load until each of these events was `installed` as often
+/// as it is listed, and checks that the cluster is healed then.
+async fn run_plan(backend: Backend, spec: &str, events: &[&str]) {
+    let _permit = CLUSTERS.acquire().await.unwrap();
     let dir = tempfile::TempDir::with_prefix("jepsen-").unwrap();
-    let plan = parse(spec).unwrap();
-    let cluster = cluster(&dir, backend, &plan).await?;
+    let Some(options) = options(&dir, backend, spec).await else { return };
+    let (plan, cluster) = (parse(spec).unwrap(), start_cluster(options).await);
     let recorder = Recorder::new(Clock::default());
-    let mut rng = fastrand::Rng::with_seed(seed);
-    let mut history = recorder.snapshot();
-    for rounds in 1..=ROUNDS_MAX {
-        let until = Deadline::after(Duration::from_secs(seconds));
-        let ran = tokio::select! {
-            ran = plan.run(&cluster, &recorder, &mut rng, INTERVAL, until) => ran,
-            () = load(cluster.urls().all().into_values().collect()) => Ok(()),
-        };
-        history = recorder.snapshot();
-        if let Err(error) = ran {
-            print(&history);
-            panic!("{error}; logs are in {}", dir.keep().display());
-        }
-        assert_eq!(installed(&history, "heal"), rounds);
-        if is_enough(&history) {
-            break;
-        }
-    }
+    let mut rng = fastrand::Rng::with_seed(tetrarch_testkit::seed());
+    let listed = |f: &str| events.iter().filter(|event| **event == f).count();
+    let goal: Goal<'_> = &|history| events.iter().all(|f| installed(history, f) >= listed(f));
+    let timing =
+        Timing { interval: INTERVAL, until: Deadline::after(TIME_LIMIT), goal: Some(goal) };
+    let healed = tokio::select! {
+        healed = plan.run(&cluster, &recorder, &mut rng, &timing) => healed,
+        () = load(cluster.urls().all().into_values().collect()) => Ok(()),
+    };
+    let history = recorder.take();
     print(&history);
+    if let Err(error) = healed {
+        panic!("{error}; logs are in {}", dir.keep().display());
+    }
     cluster.stop().await;
-    assert!(is_enough(&history), "{ROUNDS_MAX} rounds had too few faults");
-    Some(history)
+    assert!(goal(&history), "not all of {events:?} took effect within {TIME_LIMIT:?}");
+    assert_eq!(installed(&history, "heal"), 1);
+    assert!(history.events.iter().all(|event| event.process == Process::Nemesis));
 }
 
 fn print(history: &History) {
@@ -204,55 +170,76 @@ fn installed(history: &History, f: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plan_ends_healed_and_says_what_it_did() {
-    let spec = "partition,kill,pause,packet,restarts,transfer";
-    let is_enough = |history: &History| {
-        spec.split(',').map(|f| installed(history, &format!("start-{f}"))).sum::<usize>() >= 2
-    };
-    let Some(history) = ran(Backend::Proxy, spec, (3, 8), is_enough).await else { return };
-    assert!(history.events.iter().all(|event| event.process == Process::Nemesis));
-}
-
-/// Reports whether a fault took effect.
-fn has(f: &'static str) -> impl Fn(&History) -> bool {
-    move |history| installed(history, f) >= 1
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn power_cuts_lose_what_was_not_synced_and_the_cluster_comes_back() {
-    ran(Backend::Proxy, "power:all,power:one", (4, 4), has("power")).await;
+#[ignore = "long: combines faults of links and processes"]
+async fn combined_faults_end_healed() {
+    let events = [
+        "start-partition",
+        "start-kill",
+        "start-pause",
+        "start-packet",
+        "start-restarts",
+        "start-transfer",
+    ];
+    run_plan(Backend::Proxy, "partition,kill,pause,packet,restarts,transfer", &events).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn disks_and_clocks_fail_and_the_cluster_comes_back() {
-    let spec = "disk:sync-error,disk:slow-sync,clock:5s";
-    ran(Backend::Proxy, spec, (5, 6), has("start-disk")).await;
+#[ignore = "long: cuts the power of nodes; needs root"]
+async fn cluster_recovers_from_power_cuts() {
+    let events = ["power", "power"];
+    run_plan(Backend::Proxy, "power:all,power:one", &events).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn threads_of_nodes_stand_still_for_moments() {
-    ran(Backend::Proxy, "slow:all", (7, 2), has("start-slow")).await;
+#[ignore = "long: lets syncs fail and moves clocks; needs root"]
+async fn cluster_recovers_from_disk_and_clock_faults() {
+    let events = ["start-disk", "start-disk", "start-clock"];
+    run_plan(Backend::Proxy, "disk:sync-error,disk:slow-sync,clock:5s", &events).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_node_is_replaced() {
-    ran(Backend::Proxy, "files:flip", (6, 4), has("start-files")).await;
+#[ignore = "long: stalls threads of all nodes"]
+async fn cluster_recovers_from_stalled_threads() {
+    let events = ["start-slow"];
+    run_plan(Backend::Proxy, "slow:all", &events).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_disk_is_gone_is_replaced() {
-    ran(Backend::Proxy, "replace:lost", (9, 2), has("replace")).await;
+#[ignore = "long: flips a bit in a file of a node"]
+async fn damaged_node_is_replaced() {
+    let events = ["start-files"];
+    run_plan(Backend::Proxy, "files:flip", &events).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_join_and_leave_and_are_replaced_while_they_run() {
-    let members = |history: &History| has("start-join")(history) && has("start-leave")(history);
-    ran(Backend::Proxy, "join,leave", (12, 12), members).await;
-    ran(Backend::Proxy, "replace:living", (12, 12), has("start-replace")).await;
+#[ignore = "long: replaces a node that lost its disk"]
+async fn node_without_disk_is_replaced() {
+    let events = ["replace"];
+    run_plan(Backend::Proxy, "replace:lost", &events).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn packets_are_lost_repeated_and_reordered_between_namespaces() {
-    let spec = "partition:one,packet:reorder,packet:duplicate,packet:loss";
-    ran(Backend::Namespaces, spec, (8, 8), has("start-packet")).await;
+#[ignore = "long: adds and removes a node"]
+async fn nodes_join_and_leave() {
+    let events = ["start-join", "start-leave"];
+    run_plan(Backend::Proxy, "join,leave", &events).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: replaces a node that runs"]
+async fn running_node_is_replaced() {
+    let events = ["start-replace"];
+    run_plan(Backend::Proxy, "replace:living", &events).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: drops, duplicates and reorders packets; needs root"]
+async fn cluster_recovers_from_packet_faults() {
+    let events = ["start-partition", "start-packet", "start-packet", "start-packet"];
+    run_plan(
+        Backend::Namespaces,
+        "partition:one,packet:reorder,packet:duplicate,packet:loss",
+        &events,
+    )
+    .await;
 }

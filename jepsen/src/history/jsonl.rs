@@ -129,6 +129,7 @@ enum Who {
     Nemesis(&'static str),
 }
 
+#[serde_with::skip_serializing_none]
 #[derive(Serialize)]
 struct Line<'a> {
     index: u64,
@@ -138,13 +139,9 @@ struct Line<'a> {
     process: Who,
     f: &'a str,
     value: Content<'a>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     group: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     log_index: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<&'a str>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     extra: BTreeMap<&'a str, Out<'a>>,

@@ -33,7 +33,7 @@ use crate::history::{Event, Kind, Process, Value};
 
 pub use membership::MOVING;
 pub use registry::{FaultKind, FaultRequirements, faults, parse};
-pub use schedule::{Plan, SLOW};
+pub use schedule::{Goal, Plan, SLOW, Timing};
 pub use upgrade::UPGRADE;
 
 /// The outcome of injecting a fault.

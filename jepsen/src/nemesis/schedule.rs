@@ -9,6 +9,9 @@
 //! quiesced groups. In another third, and before the first period, threads of leaders stall now and
 //! then, or disks and links are slow. Bursts of clients arrive before a fault, while it is in
 //! force, and just before it ends.
+//!
+//! A plan with a [`Goal`] ends after the period in which the goal is reached. Its periods become
+//! longer, so that a slow machine also completes elections and operations within one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +26,7 @@ use super::membership::{JOIN, MOVING};
 use super::slow::{LATENCY, Slow};
 use super::{Deadline, Fault, FaultEffect, FaultKind, FaultRequirements};
 use crate::cluster::{Cluster, ClusterError};
-use crate::history::{Recorder, Value};
+use crate::history::{History, Recorder, Value};
 use crate::pacing::{Pacing, Readers};
 
 /// One period in so many has no faults.
@@ -46,6 +49,9 @@ const BEFORE_END: Duration = Duration::from_millis(400);
 /// The number of bursts before the end of a fault.
 const COMES: u32 = 4;
 
+/// How many times longer than the first period the periods of a plan with a goal become at most.
+const GROWTH_MAX: u32 = 8;
+
 /// The fault that also occurs when the plan does not name it.
 pub const SLOW: &str = "slow";
 /// The variant of many faults that affects the node that leads most groups.
@@ -65,6 +71,38 @@ pub struct Plan {
     /// The pacing of the clients. Without it, clients have an even rate and nodes are not slowed
     /// down.
     pacing: Option<Arc<Pacing>>,
+}
+
+/// Returns whether the history so far is enough.
+pub type Goal<'a> = &'a (dyn Fn(&History) -> bool + Sync);
+
+/// The length of the periods of a plan, and its end.
+pub struct Timing<'a> {
+    /// The approximate length of a period.
+    pub interval: Duration,
+    /// The latest end.
+    pub until: Deadline,
+    /// The condition that ends the plan before its deadline; it is checked after each period.
+    pub goal: Option<Goal<'a>>,
+}
+
+impl std::fmt::Debug for Timing<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut fields = f.debug_struct("Timing");
+        fields.field("interval", &self.interval).field("until", &self.until).finish_non_exhaustive()
+    }
+}
+
+impl Timing<'_> {
+    /// Returns the length of a period: with a goal, each one adds a quarter of the first.
+    fn interval_of(&self, number: usize) -> Duration {
+        let quarters = self.goal.map_or(0, |_| u32::try_from(number).unwrap_or(u32::MAX));
+        self.interval + self.interval / 4 * quarters.min(4 * (GROWTH_MAX - 1))
+    }
+
+    fn is_over(&self, recorder: &Recorder) -> bool {
+        self.until.left().is_none() || self.goal.is_some_and(|goal| goal(&recorder.snapshot()))
+    }
 }
 
 /// What happens in a period besides the faults of the plan.
@@ -115,8 +153,7 @@ impl Plan {
         self.packages.is_empty()
     }
 
-    /// Injects faults until the deadline, in periods of about `interval`, records them, and heals
-    /// the cluster.
+    /// Injects faults until the deadline or the goal, records them, and heals the cluster.
     ///
     /// # Errors
     ///
@@ -126,24 +163,24 @@ impl Plan {
         cluster: &Cluster,
         recorder: &Recorder,
         rng: &mut Rng,
-        interval: Duration,
-        until: Deadline,
+        timing: &Timing<'_>,
     ) -> Result<(), ClusterError> {
+        let (interval, until) = (timing.interval, &timing.until);
         let pacing = self.pacing.as_deref();
         // The clients get some time to start.
-        rest(&until, interval / if pacing.is_some() { 4 } else { 2 }).await;
+        rest(until, interval / if pacing.is_some() { 4 } else { 2 }).await;
         let seen = Mutex::<SeenFaults>::default();
-        let period =
-            |interval| Period { cluster, recorder, pacing, interval, until: &until, seen: &seen };
+        let period = |interval| Period { cluster, recorder, pacing, interval, until, seen: &seen };
         if pacing.is_some() {
             period(interval / 2).run(self.slow_leaders(), &mut rng.fork()).await;
         }
         let turn = rng.usize(..CUSTOMS.len());
         for (number, custom) in CUSTOMS.into_iter().cycle().skip(turn).enumerate() {
             // Even a short run has one period, however late this process gets the processor.
-            if number > 0 && until.left().is_none() {
+            if number > 0 && timing.is_over(recorder) {
                 break;
             }
+            let interval = timing.interval_of(number);
             let calm = rng.u8(..CALM_ONE_IN) == 0;
             let missing = self.missing(&seen.lock().in_force);
             let untried = self.missing(&seen.lock().tried);
@@ -169,13 +206,13 @@ impl Plan {
             if let Some(pacing) = silence {
                 pacing.hold();
                 recorder.record(FaultEffect::installed(Value::Nil).event("start-silence"));
-                rest(&until, SILENCE).await;
+                rest(until, SILENCE).await;
             }
             // An election takes longer in such a period.
             let interval = interval + if custom == Custom::Slowness { interval / 2 } else { SOON };
             let interval = if faults.is_empty() && silence.is_some() { SOON } else { interval };
             period(interval).run(faults, &mut own).await;
-            rest(&until, interval / 4).await;
+            rest(until, interval / 4).await;
         }
         let healed = cluster.heal().await;
         if !self.is_empty() {
@@ -374,6 +411,27 @@ impl Period<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn periods_grow_only_with_a_goal() {
+        let (interval, until) = (Duration::from_secs(4), Deadline::after(Duration::MAX));
+        let seconds = |timing: &Timing<'_>| [0, 1, 4, 99].map(|n| timing.interval_of(n).as_secs());
+        let timing = Timing { interval, until, goal: None };
+        assert_eq!(seconds(&timing), [4; 4]);
+        assert_eq!(seconds(&Timing { goal: Some(&|_| false), ..timing }), [4, 5, 8, 32]);
+    }
+
+    #[test]
+    fn goal_or_deadline_ends_the_plan() {
+        let (interval, until) = (Duration::from_secs(4), Deadline::after(Duration::MAX));
+        let timing = Timing { interval, until, goal: Some(&|history| !history.events.is_empty()) };
+        let recorder = Recorder::new(crate::clock::Clock::default());
+        assert!(!timing.is_over(&recorder));
+        recorder.record(FaultEffect::installed(Value::Nil).event("start-kill"));
+        assert!(timing.is_over(&recorder));
+        let late = Timing { interval, until: Deadline::after(Duration::ZERO), goal: None };
+        assert!(late.is_over(&recorder));
+    }
 
     #[test]
     fn slow_nodes_come_first_then_what_is_missing_and_nothing_is_slow_in_a_silence() {

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -22,7 +23,8 @@ const EVERY: Duration = Duration::from_millis(500);
 /// A task that observes the cluster.
 pub(super) struct Observer {
     stop: oneshot::Sender<()>,
-    looking: JoinHandle<Moves>,
+    looking: JoinHandle<()>,
+    moves: Arc<Mutex<Moves>>,
     /// `None` if the cluster is not secure.
     access: Option<AccessProbes>,
 }
@@ -33,26 +35,34 @@ pub(super) fn observe(cluster: Arc<Cluster>) -> Result<Observer, RunError> {
     let failed = |error| RunError::Cluster(format!("the HTTP client cannot be created: {error}"));
     let access = access.transpose().map_err(failed)?;
     let (stop, mut stopped) = oneshot::channel();
+    let moves = Arc::new(Mutex::new(Moves::default()));
+    let shared = Arc::clone(&moves);
     let looking = tokio::spawn(async move {
-        let mut moves = Moves::default();
         loop {
             cluster.follow_changes().await;
-            moves.look(cluster.groups().await);
+            let groups = cluster.groups().await;
+            shared.lock().look(groups);
             let ended = tokio::time::timeout(EVERY, &mut stopped).await;
             if ended.is_ok() {
-                return moves;
+                return;
             }
         }
     });
-    Ok(Observer { stop, looking, access })
+    Ok(Observer { stop, looking, moves, access })
 }
 
 impl Observer {
+    /// Returns what was seen so far.
+    pub(super) fn moves(&self) -> parking_lot::MutexGuard<'_, Moves> {
+        self.moves.lock()
+    }
+
     /// Stops, and returns what was seen, also of the access to a secure cluster. It is empty when
     /// observing failed, which makes a run that needs it `unknown`.
     pub(super) async fn stop(self) -> (Moves, Option<AccessFindings>) {
         drop(self.stop);
-        let moves = self.looking.await.unwrap_or_default();
+        let moves = self.looking.await.map(|()| std::mem::take(&mut *self.moves.lock()));
+        let moves = moves.unwrap_or_default();
         let access = match self.access {
             Some(probes) => Some(probes.stop().await),
             None => None,

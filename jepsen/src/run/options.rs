@@ -56,6 +56,9 @@ pub struct TestOptions {
     pub target: Target,
     /// How long clients and nemesis run.
     pub time_limit: Duration,
+    /// How many operations must be `ok` during faults. The run ends before its time limit when it
+    /// has them and its coverage is sufficient.
+    pub until_ok: Option<u64>,
     /// The number of client threads.
     pub concurrency: u64,
     /// Operations per second; 0 for as many as the clients can.
@@ -168,6 +171,7 @@ impl TestOptions {
             self.request_timeout.as_secs_f64(),
             self.recovery.as_secs_f64()
         ));
+        words.extend(self.until_ok.map(|count| format!("--until-ok {count}")));
         if self.steady {
             words.push("--steady".to_owned());
         }
@@ -223,6 +227,7 @@ mod tests {
                 secure: true,
             },
             time_limit: Duration::from_millis(1_500),
+            until_ok: Some(300),
             concurrency: 20,
             rate: 500.0,
             seed: 7,
@@ -240,7 +245,7 @@ mod tests {
             "tetrarch-jepsen test -w register -n partition,kill --binary target/release/tetrarch \
              --older-binary old/tetrarch --nodes 5 --backend proxy --link-delay 0.04s --serve-flag=--groups=8 --serve-env A=b \
              --secure --time-limit 1.5s --concurrency 20 --rate 500 --seed 7 --interval 5s --request-timeout 5s --recovery 60s \
-             --steady --http2"
+             --until-ok 300 --steady --http2"
         );
     }
 }

@@ -1,8 +1,7 @@
 //! The cases of the self-test: for each planted bug, the test that must find it.
 //!
 //! Why it exists: a bug that has an effect only on a lagging follower, or only after a power
-//! failure, needs a test that causes that. `docs/testing.md` contains the table with the time that
-//! each case took.
+//! failure, needs a test that causes that.
 //!
 //! Promises: every planted bug of the server is listed here, except the two of quiesced groups
 //! (`quiet-…`), which violate no guarantee to clients and which the server's own tests find. The

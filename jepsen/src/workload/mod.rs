@@ -27,7 +27,7 @@ use async_trait::async_trait;
 use crate::api::{Again, Api, ApiError};
 use crate::checker::Checker;
 use crate::completion::{Completion, OperationOutcome};
-use crate::history::Value;
+use crate::history::{History, Value};
 use crate::pacing::Readers;
 
 /// The next operation of a client.
@@ -114,6 +114,12 @@ pub trait Workload: Send + Sync {
 
     /// Returns how many operations of each kind (`f`) must have been `ok`.
     fn needed(&self) -> Vec<(&'static str, u64)>;
+
+    /// Returns whether a run with `--until-ok` may end with this history, if its coverage is
+    /// sufficient.
+    fn may_end(&self, _history: &History) -> bool {
+        true
+    }
 }
 
 /// Creates all workloads, in the order in which tables show them.

@@ -4,9 +4,12 @@
 //! Why it exists: a checker that never finds an anomaly proves nothing. During a partition or a
 //! pause some of these reads are stale; if this workload passes, the harness has a bug. Promises:
 //! the history has the same form as that of `register`, and nothing in it says that the reads may
-//! be stale.
+//! be stale. A run with `--until-ok` goes on until it has a stale read, which is recognized without
+//! the checker.
 //!
 //! Operations: `write [key value]`, `read [key nil]` -> `[key value]`.
+
+use std::collections::HashMap;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -17,7 +20,7 @@ use crate::api::{Api, ApiError};
 use crate::checker::Checker;
 use crate::checker::linear::Linear;
 use crate::completion::Completion;
-use crate::history::Value;
+use crate::history::{History, Kind, Value};
 
 /// The number of threads that share keys (a band).
 const BAND: u64 = 10;
@@ -85,5 +88,79 @@ impl Workload for RegisterStale {
 
     fn needed(&self) -> Vec<(&'static str, u64)> {
         vec![("write", 10), ("read", 30)]
+    }
+
+    fn may_end(&self, history: &History) -> bool {
+        has_stale_read(history)
+    }
+}
+
+/// Returns whether a read returned a value that was overwritten before the read began: by a write
+/// that began after the write of this value had ended. No value is written twice.
+fn has_stale_read(history: &History) -> bool {
+    let (mut writes, mut reads) = (HashMap::<_, Vec<_>>::new(), Vec::new());
+    for operation in history.operations() {
+        let Some(end) = operation.complete.filter(|event| event.kind == Kind::Ok) else { continue };
+        let Some((key, value)) = end.value.as_keyed() else { continue };
+        match end.f.as_str() {
+            "write" => {
+                writes.entry(key).or_default().push((value, operation.invoke.index..end.index))
+            }
+            _ => reads.push((key, value, operation.invoke.index)),
+        }
+    }
+    reads.into_iter().any(|(key, value, read_start)| {
+        let writes = writes.get(key).map_or(&[][..], Vec::as_slice);
+        let written = match writes.iter().find(|(written, _)| *written == value) {
+            Some((_, span)) => span.end,
+            None if *value == Value::Nil => 0,
+            // A write with an unknown outcome may take effect at any time.
+            None => return false,
+        };
+        writes.iter().any(|(_, span)| written <= span.start && span.end < read_start)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checker::Budget;
+    use crate::checker::verdict::Validity;
+    use crate::history::test_script::Script;
+
+    /// Reads a key after writes of 1, 2, … with these outcomes; returns whether the read is stale.
+    fn is_stale(writes: &[Kind], read: Option<i64>) -> bool {
+        let mut script = Script::default();
+        for (kind, value) in writes.iter().zip(1_i64..) {
+            script.operation("write", Value::keyed(7, value), *kind, Value::keyed(7, value));
+        }
+        script.operation("read", Value::keyed(7, Value::Nil), Kind::Ok, Value::keyed(7, read));
+        let history = script.history();
+        let is_invalid = Linear.check(&history, Budget::default()).validity == Validity::Invalid;
+        assert_eq!(has_stale_read(&history), is_invalid, "{writes:?} {read:?}");
+        is_invalid
+    }
+
+    #[test]
+    fn read_of_overwritten_value_is_stale() {
+        assert!(is_stale(&[Kind::Ok], None) && is_stale(&[Kind::Ok, Kind::Ok], Some(1)));
+        assert!(!is_stale(&[], None) && !is_stale(&[Kind::Ok, Kind::Ok], Some(2)));
+    }
+
+    #[test]
+    fn unknown_write_makes_no_read_stale() {
+        assert!(!is_stale(&[Kind::Ok, Kind::Info], Some(1)));
+        assert!(!is_stale(&[Kind::Info, Kind::Ok], Some(1)));
+    }
+
+    #[test]
+    fn concurrent_writes_make_no_read_stale() {
+        let mut script = Script::default();
+        for (process, kind) in [(1, Kind::Invoke), (2, Kind::Invoke), (1, Kind::Ok), (2, Kind::Ok)]
+        {
+            script.event(process, kind, "write", Value::keyed(7, i64::try_from(process).unwrap()));
+        }
+        script.operation("read", Value::keyed(7, Value::Nil), Kind::Ok, Value::keyed(7, 1));
+        assert!(!has_stale_read(&script.history()));
     }
 }

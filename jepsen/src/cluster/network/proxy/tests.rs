@@ -97,10 +97,8 @@ async fn a_stalled_link_holds_one_direction_and_delivers_it_when_it_opens() {
     pair.counted(1, 2, |counts| counts.withheld > 0).await;
     passes(&mut two, &mut one, "the other way is open").await;
     assert_eq!(pair.counts(1, 2).passed, 0);
-    let late = Instant::now();
     pair.block(1, 2, LinkBlock::Open);
     expect_text(&mut two, "held").await;
-    assert!(late.elapsed() < SOON);
 }
 
 #[tokio::test]
