@@ -30,7 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         since = now;
         writeln!(out, "{what}: {}.{:03} s", seconds / 1000, seconds % 1000)
     };
-    let mut history = made_up(operations, keys);
+    let mut history = synthetic(operations, keys);
     lap("making it up", &mut out)?;
     let mut edn = Vec::new();
     history.write_edn(&mut edn)?;
@@ -63,7 +63,7 @@ struct Running {
     index: u64,
 }
 
-fn made_up(operations: usize, keys: usize) -> History {
+fn synthetic(operations: usize, keys: usize) -> History {
     let mut rng = fastrand::Rng::with_seed(7);
     let per_key = operations.div_ceil(keys);
     let mut states: Vec<(Option<i64>, u64)> = vec![(None, 0); keys + 8];

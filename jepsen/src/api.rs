@@ -17,7 +17,7 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::Value as Json;
 
-pub use repeats::Again;
+pub use repeats::RepeatPolicy;
 pub use variations::{Variations, VariationsCount};
 
 use crate::completion::{Completion, OperationOutcome};
@@ -84,7 +84,7 @@ impl Request {
     }
 
     /// Returns its idempotency key.
-    fn once(&self) -> Option<&str> {
+    fn idempotency_key(&self) -> Option<&str> {
         let mut headers = self.headers.iter();
         headers.find(|(name, _)| *name == "idempotency-key").map(|(_, text)| text.as_str())
     }
@@ -146,13 +146,13 @@ impl Reply {
     /// read.
     pub fn completion(&self) -> Completion {
         let error = self.error.clone().unwrap_or_default();
-        let ending = match self.outcome {
+        let outcome = match self.outcome {
             Outcome::Applied => OperationOutcome::Ok,
             Outcome::NotApplied => OperationOutcome::Fail(error),
             Outcome::Unknown => OperationOutcome::Info(error),
         };
         Completion {
-            ending,
+            outcome,
             value: crate::history::Value::Nil,
             node: Some(self.node),
             log_position: self.log_position(),
@@ -352,7 +352,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_servers_own_word_makes_a_failure_certain() {
+    fn only_not_applied_makes_a_failure_certain() {
         let reply = |status, body: &str| classify(1, status, BTreeMap::new(), body.into());
         let refused = r#"{"outcome":"not_applied","code":"unavailable"}"#;
         assert_eq!(reply(503, refused).outcome, Outcome::NotApplied);

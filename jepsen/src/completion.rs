@@ -19,7 +19,7 @@ pub enum OperationOutcome {
 #[derive(Clone, Debug)]
 pub struct Completion {
     /// How it ended.
-    pub ending: OperationOutcome,
+    pub outcome: OperationOutcome,
     /// The result, in the form that the checkers expect.
     pub value: Value,
     /// The node that received the request.

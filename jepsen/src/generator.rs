@@ -29,18 +29,18 @@ use crate::pacing::{Pacing, Readers};
 use crate::workload::{ClientId, Task, Workload};
 
 /// One thread in so many chooses a random node for each operation.
-const ROAMS: u64 = 4;
+const RANDOM_NODE_ONE_IN: u64 = 4;
 /// After one error in so many, on average, a thread moves to another node.
-const MOVES: u32 = 3;
+const SWITCH_ONE_IN: u32 = 3;
 /// Operations that are late by more than this are skipped: a burst afterwards would exceed the
 /// rate.
 const LATE: Duration = Duration::from_secs(1);
 /// One thread in so many is reserved for bursts: the other threads may all be waiting for a lost
 /// node then.
-const KEPT_ONE_IN: usize = 3;
+const RESERVED_ONE_IN: usize = 3;
 /// How often a final task is tried, and the pause between tries.
-const LAST_TRIES: u32 = 8;
-const LAST_PAUSE: Duration = Duration::from_millis(500);
+const FINAL_TRIES: u32 = 8;
+const FINAL_PAUSE: Duration = Duration::from_millis(500);
 
 /// The error when a client panicked: no result of the run can be trusted.
 #[derive(Debug, thiserror::Error)]
@@ -98,14 +98,14 @@ enum Turn {
 struct ClientThread {
     process: u64,
     /// The index of its node in the list of nodes; beyond its end, the list begins again.
-    place: usize,
+    node_index: usize,
     open: Arc<Mutex<Option<Task>>>,
 }
 
 /// A finished operation.
 struct Done {
     thread: u64,
-    ending: OperationOutcome,
+    outcome: OperationOutcome,
     /// How many further operations the process had started directly before it.
     others: u32,
 }
@@ -113,18 +113,18 @@ struct Done {
 /// The clients of a run.
 pub struct Clients {
     shared: Arc<Shared>,
-    pace: LoadOptions,
+    options: LoadOptions,
     rng: fastrand::Rng,
     threads: BTreeMap<u64, ClientThread>,
     free: Vec<u64>,
     /// How many threads are reserved for bursts.
-    kept: usize,
+    reserved: usize,
     busy: JoinSet<Done>,
 }
 
 impl std::fmt::Debug for Clients {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Clients").field("pace", &self.pace).field("free", &self.free).finish()
+        f.debug_struct("Clients").field("pace", &self.options).field("free", &self.free).finish()
     }
 }
 
@@ -135,41 +135,44 @@ impl Clients {
         api: Arc<Api>,
         recorder: Arc<Recorder>,
         counts: Arc<OperationCounts>,
-        pace: LoadOptions,
+        options: LoadOptions,
     ) -> Self {
         let nodes = api.nodes().len();
-        let place = |thread: u64| home_node(thread, nodes);
-        let threads = (0..pace.concurrency)
+        let threads = (0..options.concurrency)
             .map(|thread| {
                 (
                     thread,
-                    ClientThread { process: thread, place: place(thread), open: Arc::default() },
+                    ClientThread {
+                        process: thread,
+                        node_index: home_node(thread, nodes),
+                        open: Arc::default(),
+                    },
                 )
             })
             .collect();
         Self {
-            rng: fastrand::Rng::with_seed(pace.seed),
-            free: (0..pace.concurrency).collect(),
+            rng: fastrand::Rng::with_seed(options.seed),
+            free: (0..options.concurrency).collect(),
             threads,
-            kept: 0,
+            reserved: 0,
             busy: JoinSet::new(),
             shared: Arc::new(Shared {
                 workload,
                 api,
                 recorder,
                 counts,
-                processes: AtomicU64::new(pace.concurrency),
+                processes: AtomicU64::new(options.concurrency),
                 pacing: Arc::default(),
                 is_over: AtomicBool::new(false),
             }),
-            pace,
+            options,
         }
     }
 
     /// Lets another task pause the clients and start bursts.
     #[must_use]
     pub fn with_pacing(mut self, pacing: Arc<Pacing>) -> Self {
-        self.kept = self.threads.len() / KEPT_ONE_IN;
+        self.reserved = self.threads.len() / RESERVED_ONE_IN;
         // The state is not shared before the first operation.
         if let Some(shared) = Arc::get_mut(&mut self.shared) {
             shared.pacing = pacing;
@@ -189,7 +192,7 @@ impl Clients {
         loop {
             let state = self.shared.pacing.now();
             // Without a free thread, only the end of an operation can come next.
-            let is_full = self.free.len() <= self.kept;
+            let is_full = self.free.len() <= self.reserved;
             let next = if is_full || state.is_paused { until } else { arrival.min(until) };
             tokio::select! {
                 Some(done) = self.busy.join_next(), if !self.busy.is_empty() => {
@@ -227,16 +230,16 @@ impl Clients {
 
     /// Returns the average time between two operations.
     fn mean(&self) -> Duration {
-        let rate = self.pace.rate;
+        let rate = self.options.rate;
         if rate > 0.0 { Duration::from_secs_f64(rate.recip()) } else { Duration::ZERO }
     }
 
     /// Returns a random time until the next operation, on average [`Self::mean`].
     fn gap(&mut self) -> Duration {
-        if self.pace.rate <= 0.0 {
+        if self.options.rate <= 0.0 {
             return Duration::ZERO;
         }
-        Duration::from_secs_f64(2.0 * self.rng.f64() / self.pace.rate)
+        Duration::from_secs_f64(2.0 * self.rng.f64() / self.options.rate)
     }
 
     /// Starts an operation on a free thread, if the workload has one.
@@ -270,12 +273,12 @@ impl Clients {
     }
 
     fn node_of(&mut self, thread: u64) -> u32 {
-        if thread % ROAMS == ROAMS - 1 {
+        if thread % RANDOM_NODE_ONE_IN == RANDOM_NODE_ONE_IN - 1 {
             return self.any_node();
         }
-        let place = self.threads.get(&thread).map_or(0, |state| state.place);
+        let node_index = self.threads.get(&thread).map_or(0, |state| state.node_index);
         let nodes = self.shared.api.nodes();
-        nodes.get(place % nodes.len().max(1)).copied().unwrap_or(1)
+        nodes.get(node_index % nodes.len().max(1)).copied().unwrap_or(1)
     }
 
     fn any_node(&mut self) -> u32 {
@@ -291,14 +294,14 @@ impl Clients {
             Err(error) if error.is_cancelled() => return Ok(0),
             Err(error) => return Err(Crashed(error.to_string())),
         };
-        let moves = done.ending != OperationOutcome::Ok && self.rng.u32(..MOVES) == 0;
-        let place = self.rng.usize(..self.shared.api.nodes().len().max(1));
+        let moves = done.outcome != OperationOutcome::Ok && self.rng.u32(..SWITCH_ONE_IN) == 0;
+        let node_index = self.rng.usize(..self.shared.api.nodes().len().max(1));
         if let Some(state) = self.threads.get_mut(&done.thread) {
-            if let OperationOutcome::Info(_) = done.ending {
+            if let OperationOutcome::Info(_) = done.outcome {
                 state.process = self.shared.new_process();
             }
             if moves {
-                state.place = place;
+                state.node_index = node_index;
             }
         }
         self.free.push(done.thread);
@@ -325,7 +328,7 @@ impl Clients {
         for (thread, state) in &mut self.threads {
             let Some(task) = state.open.lock().take() else { continue };
             let completion = Completion {
-                ending: OperationOutcome::Info("abandoned".into()),
+                outcome: OperationOutcome::Info("abandoned".into()),
                 value: Value::Nil,
                 node: None,
                 log_position: None,
@@ -345,16 +348,16 @@ impl Clients {
     /// # Errors
     ///
     /// When a client panicked.
-    pub async fn last(&mut self) -> Result<FinalReads, Crashed> {
+    pub async fn final_reads(&mut self) -> Result<FinalReads, Crashed> {
         let mut queues: BTreeMap<u64, Vec<Task>> = BTreeMap::new();
-        for (thread, task) in self.shared.workload.last(self.pace.concurrency) {
+        for (thread, task) in self.shared.workload.final_tasks(self.options.concurrency) {
             queues.entry(thread).or_default().push(task);
         }
         let nodes = self.shared.api.nodes();
-        let mut last = FinalReads::default();
+        let mut reads = FinalReads::default();
         let mut threads = JoinSet::new();
         for (thread, tasks) in queues {
-            last.wanted += u64::try_from(tasks.len()).unwrap_or(u64::MAX);
+            reads.wanted += u64::try_from(tasks.len()).unwrap_or(u64::MAX);
             let process = self.shared.new_process();
             let node = nodes.get(home_node(thread, nodes.len())).copied().unwrap_or(1);
             let shared = Arc::clone(&self.shared);
@@ -368,9 +371,9 @@ impl Clients {
             });
         }
         while let Some(done) = threads.join_next().await {
-            last.ok += done.map_err(|error| Crashed(error.to_string()))?;
+            reads.ok += done.map_err(|error| Crashed(error.to_string()))?;
         }
-        Ok(last)
+        Ok(reads)
     }
 }
 
@@ -395,25 +398,25 @@ impl Shared {
     ) -> Done {
         let mut others = 0;
         loop {
-            let ending = self.perform(client, node, &task, false).await;
+            let outcome = self.perform(client, node, &task, false).await;
             // This task cannot be cancelled between the completion and this line.
             *open.lock() = None;
             let is_over = self.is_over.load(Ordering::Relaxed) || self.pacing.now().is_paused;
-            let next = match ending {
+            let next = match outcome {
                 OperationOutcome::Info(_) => None,
                 _ if is_over => None,
-                _ => self.workload.then(client, &task, &ending),
+                _ => self.workload.then(client, &task, &outcome),
             };
-            let Some(next) = next else { return Done { thread: client.thread, ending, others } };
+            let Some(next) = next else { return Done { thread: client.thread, outcome, others } };
             *open.lock() = Some(next.clone());
             (task, others) = (next, others + 1);
         }
     }
 
     async fn until_ok(&self, client: &mut ClientId, node: u32, task: &Task) -> bool {
-        for turn in 0..LAST_TRIES {
+        for turn in 0..FINAL_TRIES {
             if turn > 0 {
-                sleep(LAST_PAUSE).await;
+                sleep(FINAL_PAUSE).await;
             }
             match self.perform(*client, node, task, true).await {
                 OperationOutcome::Ok => return true,
@@ -430,23 +433,23 @@ impl Shared {
         client: ClientId,
         node: u32,
         task: &Task,
-        is_last: bool,
+        is_final: bool,
     ) -> OperationOutcome {
         let mut invoke = event(client, Kind::Invoke, task);
-        if is_last {
+        if is_final {
             invoke.extra.insert("final".into(), true.into());
         }
         self.recorder.record(invoke);
         self.counts.begun.fetch_add(1, Ordering::Relaxed);
         let completion = self.workload.invoke(&self.api, node, client, task).await;
-        let ending = completion.ending.clone();
-        self.complete(client, task, completion, is_last);
-        ending
+        let outcome = completion.outcome.clone();
+        self.complete(client, task, completion, is_final);
+        outcome
     }
 
-    fn complete(&self, client: ClientId, task: &Task, completion: Completion, is_last: bool) {
+    fn complete(&self, client: ClientId, task: &Task, completion: Completion, is_final: bool) {
         let mut event = event(client, Kind::Ok, task);
-        let counter = match completion.ending {
+        let counter = match completion.outcome {
             OperationOutcome::Ok => {
                 // An operation that may not have taken effect keeps the value of its invocation.
                 event.value = completion.value;
@@ -467,7 +470,7 @@ impl Shared {
         counter.fetch_add(1, Ordering::Relaxed);
         event.node = completion.node;
         event.extra = completion.extra;
-        if is_last {
+        if is_final {
             event.extra.insert("final".into(), true.into());
         }
         self.recorder.record(event);

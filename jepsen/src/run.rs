@@ -63,7 +63,7 @@ pub struct Finished {
 /// What the run observed, including the history.
 struct RunObservations {
     history: History,
-    last: FinalReads,
+    final_reads: FinalReads,
     moves: Moves,
     variations: VariationsCount,
     /// The number of responses over HTTP/2, if the clients had to use it.
@@ -92,17 +92,17 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
             "faults cannot be injected into an attached cluster: use -n none".into(),
         ));
     }
-    let store =
+    let run_dir =
         RunDirectory::create(&options.store, &options.workload, &options.nemesis, options.seed)?;
     progress.set_phase("starting the cluster");
-    let cluster = start(options, &plan, workload.as_ref(), &store).await?;
-    let seen = perform(options, &plan, &workload, &store, &cluster, progress).await;
+    let cluster = start(options, &plan, workload.as_ref(), &run_dir).await?;
+    let seen = perform(options, &plan, &workload, &run_dir, &cluster, progress).await;
     progress.set_phase("stopping the cluster");
     cluster.stop().await;
-    let logs = store.keep_logs(&cluster.log_files())?;
+    let logs = run_dir.keep_logs(&cluster.log_files())?;
     let seen = seen?;
     progress.set_phase("writing the history");
-    store.keep_history(&seen.history)?;
+    run_dir.keep_history(&seen.history)?;
     progress.set_phase("checking the history");
     let history = Arc::new(seen.history);
     let mut checkers = workload.checkers();
@@ -119,23 +119,23 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
         verdicts.push(searched);
     }
     let evidence = Evidence {
-        last: seen.last,
+        final_reads: seen.final_reads,
         variations: seen.variations,
         http2_responses: seen.http2_responses,
         ..evidence(options, &plan, workload.as_ref(), &cluster, &seen.moves)
     };
     verdicts.push(coverage(&history, &evidence));
     verdicts.extend(seen.moves.verdict());
-    let summary = summary(options, &cluster, &store, findings).await;
+    let summary = summary(options, &cluster, &run_dir, findings).await;
     let mut summary = summary.counted(&history).judged(&verdicts);
-    store.keep_results(&summary, &verdicts)?;
-    summary.files = store.files();
-    store.keep_results(&summary, &verdicts)?;
-    report::write(store.dir(), &summary, &history, &verdicts)?;
+    run_dir.keep_results(&summary, &verdicts)?;
+    summary.files = run_dir.files();
+    run_dir.keep_results(&summary, &verdicts)?;
+    report::write(run_dir.dir(), &summary, &history, &verdicts)?;
     if !options.keep_data && summary.validity != Validity::Invalid {
-        store.tidy()?;
+        run_dir.tidy()?;
     }
-    Ok(Finished { dir: store.dir().to_owned(), summary, verdicts })
+    Ok(Finished { dir: run_dir.dir().to_owned(), summary, verdicts })
 }
 
 /// Returns what the check of coverage needs, as far as it is known while the clients work.
@@ -163,7 +163,7 @@ fn evidence(
 async fn summary(
     options: &TestOptions,
     cluster: &Cluster,
-    store: &RunDirectory,
+    run_dir: &RunDirectory,
     findings: Vec<LogFinding>,
 ) -> RunSummary {
     RunSummary {
@@ -174,12 +174,12 @@ async fn summary(
         version: options.version().await,
         nodes: options.target.nodes(),
         backend: cluster.backend().to_owned(),
-        started: store.started(),
+        started: run_dir.started(),
         rate: options.rate,
         concurrency: options.concurrency,
         findings,
         replay: options.replay(),
-        dir: store.name().to_owned(),
+        dir: run_dir.name().to_owned(),
         ..RunSummary::default()
     }
 }
@@ -188,7 +188,7 @@ async fn start(
     options: &TestOptions,
     plan: &Plan,
     workload: &dyn Workload,
-    store: &RunDirectory,
+    run_dir: &RunDirectory,
 ) -> Result<Arc<Cluster>, RunError> {
     match &options.target {
         Target::Attach(urls) => Ok(Cluster::attach(urls).await?),
@@ -202,7 +202,7 @@ async fn start(
             environment,
             secure,
         } => {
-            let needs = plan.needs();
+            let requirements = plan.requirements();
             let mut flags: Vec<String> =
                 workload.serve_flags().into_iter().chain(flags.iter().cloned()).collect();
             let is_given = flags.iter().any(|flag| flag.starts_with("--groups"))
@@ -214,17 +214,17 @@ async fn start(
                 binary: binary.clone(),
                 older_binary: older_binary.clone(),
                 nodes: *nodes,
-                dir: store.cluster_dir(),
+                dir: run_dir.cluster_dir(),
                 backend: *backend,
                 flags,
                 environment: small_logs(options.steady)
                     .chain(environment.iter().cloned())
                     .collect(),
                 link_delay: *link_delay,
-                own_disks: needs.own_disks,
-                shim: needs.shim,
+                own_disks: requirements.own_disks,
+                shim: requirements.shim,
                 shim_if_possible: !options.steady,
-                grows: needs.more_nodes,
+                grows: requirements.more_nodes,
                 secure: *secure,
             })
             .await?)
@@ -245,12 +245,12 @@ async fn perform(
     options: &TestOptions,
     plan: &Plan,
     workload: &Arc<dyn Workload>,
-    store: &RunDirectory,
+    run_dir: &RunDirectory,
     cluster: &Arc<Cluster>,
     progress: &Progress,
 ) -> Result<RunObservations, RunError> {
     progress.set_phase("preparing");
-    let tag = store.started().replace([':', '-'], "").to_lowercase();
+    let tag = run_dir.started().replace([':', '-'], "").to_lowercase();
     let api = Api::new(cluster.urls(), options.request_timeout)?;
     let api = api.with_credentials(cluster.credentials());
     let api = Arc::new(api.named(format!("{tag}-{}", options.seed)));
@@ -265,11 +265,11 @@ async fn perform(
     let variations = variations(options, workload.as_ref(), rng.u64(..), &recorder);
     let clients_api = Arc::new(clients_api(options, &api, variations).await?);
     let (rate, concurrency, seed) = (options.rate, options.concurrency, rng.fork().get_seed());
-    let pace = LoadOptions { rate, concurrency, seed };
+    let load = LoadOptions { rate, concurrency, seed };
     let (owned, counts) = (Arc::clone(workload), progress.reset_counts());
     let pacing = Arc::new(Pacing::default());
     let mut clients =
-        Clients::new(owned, Arc::clone(&clients_api), Arc::clone(&recorder), counts, pace);
+        Clients::new(owned, Arc::clone(&clients_api), Arc::clone(&recorder), counts, load);
     let mut plan = plan.clone();
     if !options.steady {
         plan = plan.with_pacing(Arc::clone(&pacing));
@@ -292,7 +292,7 @@ async fn perform(
     progress.set_phase("waiting until every group works again");
     let recovery = recovery(healed, &probes, &api, options.recovery, &mut rng).await;
     progress.set_phase("doing the final reads");
-    let last = clients.last().await?;
+    let final_reads = clients.final_reads().await?;
     progress.set_phase("comparing replicas");
     let compared = compared(&options.target, &voters, &api).await;
     let (moves, access) = observer.stop().await;
@@ -301,7 +301,7 @@ async fn perform(
     let variations = clients_api.variations().map(Variations::count).unwrap_or_default();
     Ok(RunObservations {
         history: recorder.take(),
-        last,
+        final_reads,
         moves,
         variations,
         http2_responses: options.http2.then(|| clients_api.http2_responses()),
@@ -409,8 +409,8 @@ fn variations(
     if options.steady {
         return None;
     }
-    let (again, has_batches) = (workload.again(), workload.has_batches());
-    let variations = Variations::new(again, has_batches, seed, Arc::clone(recorder));
+    let (policy, has_batches) = (workload.repeat_policy(), workload.has_batches());
+    let variations = Variations::new(policy, has_batches, seed, Arc::clone(recorder));
     // On an attached cluster, only the workload's own namespace is used.
     let is_ours = matches!(options.target, Target::Start { .. });
     Some(if is_ours { variations.with_large_values() } else { variations })

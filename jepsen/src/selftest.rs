@@ -149,14 +149,14 @@ pub async fn check_binary(binary: &Path) -> Result<(), SelfTestError> {
 ///
 /// When there is no bug with one of the names.
 pub fn chosen(only: &[String]) -> Result<Vec<SelfTestCase>, SelfTestError> {
-    let known = || cases::ROWS.iter().map(|row| row.bug).collect::<Vec<_>>().join(", ");
+    let known = || cases::CASES.iter().map(|case| case.bug).collect::<Vec<_>>().join(", ");
     for name in only {
-        if !cases::ROWS.iter().any(|row| row.bug == name) {
+        if !cases::CASES.iter().any(|case| case.bug == name) {
             return Err(SelfTestError::Unknown(name.clone(), known()));
         }
     }
-    let wanted = |row: &&SelfTestCase| only.is_empty() || only.iter().any(|name| name == row.bug);
-    Ok(cases::ROWS.iter().filter(wanted).copied().collect())
+    let wanted = |case: &&SelfTestCase| only.is_empty() || only.iter().any(|name| name == case.bug);
+    Ok(cases::CASES.iter().filter(wanted).copied().collect())
 }
 
 impl SelfTest {
@@ -168,38 +168,39 @@ impl SelfTest {
     pub async fn run(
         &self,
         progress: &Progress,
-        mut tell: impl FnMut(&CaseResult),
+        mut report: impl FnMut(&CaseResult),
     ) -> Result<Vec<CaseResult>, SelfTestError> {
         check_binary(&self.binary).await?;
-        let rows = chosen(&self.only)?;
+        let selected = chosen(&self.only)?;
         let mut trials: Vec<(SelfTestCase, Validity)> =
-            rows.iter().map(|row| (*row, Validity::Invalid)).collect();
+            selected.iter().map(|case| (*case, Validity::Invalid)).collect();
         if self.controls {
-            trials.extend(cases::controls(&rows).into_iter().map(|row| (row, Validity::Valid)));
+            trials
+                .extend(cases::controls(&selected).into_iter().map(|case| (case, Validity::Valid)));
             trials.push((cases::WEAK_READS, Validity::Invalid));
         }
-        let mut lines = Vec::new();
-        for (row, expected) in trials {
-            let line = self.search(&row, expected, progress).await;
-            tell(&line);
-            lines.push(line);
+        let mut results = Vec::new();
+        for (case, expected) in trials {
+            let result = self.search(&case, expected, progress).await;
+            report(&result);
+            results.push(result);
         }
-        Ok(lines)
+        Ok(results)
     }
 
     /// Repeats a case until it has the expected verdict or its time is over.
     async fn search(
         &self,
-        row: &SelfTestCase,
+        case: &SelfTestCase,
         expected: Validity,
         progress: &Progress,
     ) -> CaseResult {
         let began = Instant::now();
-        let mut line = CaseResult {
-            bug: row.bug.into(),
-            what: row.what.into(),
-            workload: row.workload.into(),
-            nemesis: row.nemesis.into(),
+        let mut result = CaseResult {
+            bug: case.bug.into(),
+            what: case.what.into(),
+            workload: case.workload.into(),
+            nemesis: case.nemesis.into(),
             expected,
             said: None,
             tries: 0,
@@ -211,60 +212,60 @@ impl SelfTest {
         };
         let mut tested = 0.0;
         loop {
-            let seed = self.seed.wrapping_add(u64::from(line.tries));
-            line.tries += 1;
-            match run::run(&self.options(row, seed), progress).await {
+            let seed = self.seed.wrapping_add(u64::from(result.tries));
+            result.tries += 1;
+            match run::run(&self.options(case, seed), progress).await {
                 Ok(finished) => {
-                    line.take(&finished);
+                    result.take(&finished);
                     let at = anomaly_time(&finished);
                     #[allow(clippy::cast_precision_loss, reason = "seconds of a test are few")]
-                    let whole = row.seconds as f64;
-                    if line.said == Some(Validity::Invalid) {
-                        line.found_after = Some(tested + at.unwrap_or(whole));
+                    let whole = case.seconds as f64;
+                    if result.said == Some(Validity::Invalid) {
+                        result.found_after = Some(tested + at.unwrap_or(whole));
                     }
                     tested += whole;
                 }
                 Err(error) => {
-                    line.said = None;
-                    line.reason = error.to_string();
+                    result.said = None;
+                    result.reason = error.to_string();
                 }
             }
-            line.took = began.elapsed().as_secs_f64();
+            result.took = began.elapsed().as_secs_f64();
             // A control that found an anomaly is final: it must not be repeated until it finds
             // none.
-            let is_final = line.is_passed() || line.said == Some(Validity::Invalid);
+            let is_final = result.is_passed() || result.said == Some(Validity::Invalid);
             if is_final || began.elapsed() >= self.time_limit {
-                return line;
+                return result;
             }
         }
     }
 
-    fn options(&self, row: &SelfTestCase, seed: u64) -> TestOptions {
-        let environment = match row.bug {
+    fn options(&self, case: &SelfTestCase, seed: u64) -> TestOptions {
+        let environment = match case.bug {
             "" => Vec::new(),
             bug => vec![(SETTING.to_owned(), bug.to_owned())],
         };
         TestOptions {
-            workload: row.workload.to_owned(),
-            nemesis: row.nemesis.to_owned(),
+            workload: case.workload.to_owned(),
+            nemesis: case.nemesis.to_owned(),
             target: Target::Start {
                 binary: self.binary.clone(),
                 older_binary: None,
                 nodes: self.nodes,
                 backend: self.backend,
                 link_delay: Duration::ZERO,
-                flags: row.flags.iter().map(|flag| (*flag).to_owned()).collect(),
+                flags: case.flags.iter().map(|flag| (*flag).to_owned()).collect(),
                 environment,
                 secure: self.secure,
             },
-            time_limit: Duration::from_secs(row.seconds),
+            time_limit: Duration::from_secs(case.seconds),
             until_ok: None,
             concurrency: CONCURRENCY,
-            rate: f64::from(row.rate),
+            rate: f64::from(case.rate),
             seed,
             store: self.store.clone(),
             request_timeout: REQUEST_TIMEOUT,
-            interval: Duration::from_secs(row.interval),
+            interval: Duration::from_secs(case.interval),
             recovery: RECOVERY,
             budget: Budget::default(),
             keep_data: false,
@@ -308,8 +309,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_is_none_is_refused_with_those_that_are() {
-        assert_eq!(chosen(&[]).unwrap().len(), cases::ROWS.len());
+    fn unknown_bug_is_refused_with_the_known_names() {
+        assert_eq!(chosen(&[]).unwrap().len(), cases::CASES.len());
         assert_eq!(chosen(&["stale-read".into()]).unwrap().len(), 1);
         let error = chosen(&["nonsense".into()]).unwrap_err().to_string();
         assert!(error.contains("nonsense") && error.contains("apply-twice"), "{error}");

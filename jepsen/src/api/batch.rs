@@ -24,6 +24,12 @@ const GATHERED: Duration = Duration::from_millis(2);
 /// One key in so many is used through batches.
 const KEYS: u32 = 4;
 
+/// An operation as a line of a batch.
+pub(super) struct BatchLine {
+    space: String,
+    line: Json,
+}
+
 /// An operation that waits until its batch is sent.
 struct Waiting {
     line: Json,
@@ -55,7 +61,7 @@ pub(super) fn is_chosen(path: &str) -> bool {
 
 /// Returns the namespace and the batch line that are equivalent to a request on a key, if there are
 /// any.
-pub(super) fn line(request: &Request) -> Option<(String, Json)> {
+pub(super) fn line(request: &Request) -> Option<BatchLine> {
     let (space, key) = request.path.strip_prefix("/v1/ns/")?.split_once("/keys/")?;
     if key.contains('?') {
         return None;
@@ -80,7 +86,7 @@ pub(super) fn line(request: &Request) -> Option<(String, Json)> {
             _ => return None,
         }
     }
-    Some((space.to_owned(), line))
+    Some(BatchLine { space: space.to_owned(), line })
 }
 
 impl Batches {
@@ -88,32 +94,33 @@ impl Batches {
     /// moment.
     pub(super) async fn send(
         &self,
-        (api, repeats): (&Api, &Repeats),
+        api: &Api,
+        repeats: &Repeats,
         node: u32,
-        (space, line): (String, Json),
+        BatchLine { space, line }: BatchLine,
         request: Request,
     ) -> Reply {
         self.sent.fetch_add(1, Ordering::Relaxed);
         let (answer, answered) = oneshot::channel();
         // An operation with its own idempotency key forms a batch alone: its repeats must have the
         // same line.
-        let own = request.once().map(str::to_owned);
+        let own = request.idempotency_key().map(str::to_owned);
         let waiting = Waiting { line, request, answer };
         if own.is_some() {
-            leave((api, repeats), node, &space, (vec![waiting], own)).await;
+            send_batch(api, repeats, node, &space, vec![waiting], own).await;
         } else {
-            let place = (node, space);
+            let target = (node, space);
             let is_first = {
                 let mut open = self.open.lock();
-                let gathered = open.entry(place.clone()).or_default();
+                let gathered = open.entry(target.clone()).or_default();
                 gathered.push(waiting);
                 gathered.len() == 1
             };
             if is_first {
                 tokio::time::sleep(GATHERED).await;
-                let gathered = self.open.lock().remove(&place).unwrap_or_default();
-                let once = if repeats.one_in(2) { repeats.fresh(api) } else { None };
-                leave((api, repeats), node, &place.1, (gathered, once)).await;
+                let gathered = self.open.lock().remove(&target).unwrap_or_default();
+                let idempotency_key = if repeats.one_in(2) { repeats.fresh(api) } else { None };
+                send_batch(api, repeats, node, &target.1, gathered, idempotency_key).await;
             }
         }
         answered.await.unwrap_or_else(|_| Reply::lost(node, "connection-lost"))
@@ -121,23 +128,25 @@ impl Batches {
 }
 
 /// Sends a batch and distributes its results.
-async fn leave(
-    (api, repeats): (&Api, &Repeats),
+async fn send_batch(
+    api: &Api,
+    repeats: &Repeats,
     node: u32,
     space: &str,
-    (gathered, once): (Vec<Waiting>, Option<String>),
+    gathered: Vec<Waiting>,
+    idempotency_key: Option<String>,
 ) {
     let lines: Vec<String> = gathered.iter().map(|waiting| format!("{}\n", waiting.line)).collect();
     let mut batch = Request::new(Method::POST, format!("/v1/ns/{space}/batch"))
         .header("content-type", "application/x-ndjson")
         .body(lines.concat());
-    if let Some(once) = &once {
-        batch = batch.header("idempotency-key", once.clone());
+    if let Some(idempotency_key) = &idempotency_key {
+        batch = batch.header("idempotency-key", idempotency_key.clone());
     }
     let whole = api.send_plainly(node, batch.clone()).await;
     let mut results = results(&whole);
-    for (place, Waiting { request, answer, .. }) in gathered.into_iter().enumerate() {
-        let mut reply = match results.remove(&place) {
+    for (index, Waiting { request, answer, .. }) in gathered.into_iter().enumerate() {
+        let mut reply = match results.remove(&index) {
             Some(reply) => reply,
             None if whole.outcome == Outcome::Applied => Reply::lost(node, "no-result"),
             None => whole.clone(),
@@ -147,10 +156,15 @@ async fn leave(
             // The ETag contains the index at which the value was written, not the one at which it
             // was read.
             reply.headers.remove("kv-index");
-        } else if let Some(once) = once.as_ref().filter(|_| whole.outcome == Outcome::Applied) {
+        } else if let Some(idempotency_key) =
+            idempotency_key.as_ref().filter(|_| whole.outcome == Outcome::Applied)
+        {
             if is_decided(&reply) {
-                let kept =
-                    repeats.kept(format!("{once}/{}", place + 1), batch.clone(), Some(place));
+                let kept = repeats.kept(
+                    format!("{idempotency_key}/{}", index + 1),
+                    batch.clone(),
+                    Some(index),
+                );
                 reply = repeats.ended(&kept, reply);
             } else {
                 // A repeat of another line sends the whole batch again, and with it this write.
@@ -166,8 +180,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_on_a_key_has_a_line_and_its_result_a_reply() {
-        let sent = |request: Request| line(&request).map(|(space, line)| (space, line.to_string()));
+    fn requests_convert_to_lines_and_back() {
+        let sent = |request: Request| {
+            line(&request).map(|BatchLine { space, line }| (space, line.to_string()))
+        };
         let put = Request::new(Method::PUT, "/v1/ns/a/keys/%7Bx%7D1").header("if-match", "\"3-4\"");
         let expected = r#"{"if_match":"\"3-4\"","put":"{x}1","value":"7"}"#;
         assert_eq!(sent(put.body("7")), Some(("a".to_owned(), expected.to_owned())));

@@ -35,7 +35,7 @@ const DECIDED: &[&str] = &["key_not_found", "precondition_failed", "patch_confli
 
 /// The writes of a workload that may be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Again {
+pub enum RepeatPolicy {
     /// None.
     Never,
     /// Writes that were answered: the repeat changes nothing.
@@ -47,7 +47,7 @@ pub enum Again {
 /// A write with its idempotency key.
 #[derive(Debug)]
 pub(super) struct Kept {
-    once: String,
+    idempotency_key: String,
     request: Request,
     /// Its line, if it was part of a batch.
     line: Option<usize>,
@@ -58,7 +58,7 @@ pub(super) struct Kept {
 #[derive(Debug, Default)]
 struct State {
     /// How often it was repeated.
-    again: u32,
+    repeat_count: u32,
     /// Whether it must not be repeated any more.
     is_closed: bool,
     first: Option<Value>,
@@ -67,7 +67,7 @@ struct State {
 /// The writes that can be repeated.
 #[derive(Debug)]
 pub(super) struct Repeats {
-    which: Again,
+    policy: RepeatPolicy,
     rng: Mutex<Rng>,
     made: AtomicU64,
     kept: Mutex<VecDeque<Arc<Kept>>>,
@@ -76,9 +76,9 @@ pub(super) struct Repeats {
 }
 
 impl Repeats {
-    pub(super) fn new(which: Again, seed: u64, recorder: Arc<Recorder>) -> Self {
+    pub(super) fn new(policy: RepeatPolicy, seed: u64, recorder: Arc<Recorder>) -> Self {
         Self {
-            which,
+            policy,
             rng: Mutex::new(Rng::with_seed(seed)),
             made: AtomicU64::new(0),
             kept: Mutex::default(),
@@ -95,34 +95,39 @@ impl Repeats {
     /// Returns a new idempotency key; `None` if nothing is to be repeated.
     pub(super) fn fresh(&self, api: &Api) -> Option<String> {
         let made = || self.made.fetch_add(1, Ordering::Relaxed);
-        (self.which != Again::Never).then(|| api.unique_name(&format!("again-{}", made())))
+        (self.policy != RepeatPolicy::Never).then(|| api.unique_name(&format!("again-{}", made())))
     }
 
     /// Adds an idempotency key to every other request, and stores such a request for repeats.
     pub(super) fn begin(&self, api: &Api, request: Request) -> (Request, Option<Arc<Kept>>) {
-        if self.which == Again::Never || !can_repeat(&request) {
+        if self.policy == RepeatPolicy::Never || !can_repeat(&request) {
             return (request, None);
         }
-        let own = request.once().map(str::to_owned);
-        let (once, request) = match own {
-            Some(once) => (once, request),
+        let own = request.idempotency_key().map(str::to_owned);
+        let (idempotency_key, request) = match own {
+            Some(idempotency_key) => (idempotency_key, request),
             None if self.one_in(2) => return (request, None),
             None => {
-                let Some(once) = self.fresh(api) else { return (request, None) };
-                (once.clone(), request.header("idempotency-key", once))
+                let Some(idempotency_key) = self.fresh(api) else { return (request, None) };
+                (idempotency_key.clone(), request.header("idempotency-key", idempotency_key))
             }
         };
-        let kept = self.kept(once, request.clone(), None);
-        if self.which == Again::Always {
+        let kept = self.kept(idempotency_key, request.clone(), None);
+        if self.policy == RepeatPolicy::Always {
             self.keep(Arc::clone(&kept));
         }
         (request, Some(kept))
     }
 
     /// Stores a write for repeats.
-    pub(super) fn kept(&self, once: String, request: Request, line: Option<usize>) -> Arc<Kept> {
+    pub(super) fn kept(
+        &self,
+        idempotency_key: String,
+        request: Request,
+        line: Option<usize>,
+    ) -> Arc<Kept> {
         let (since, state) = (self.clock.now(), Mutex::default());
-        Arc::new(Kept { once, request, line, since, state })
+        Arc::new(Kept { idempotency_key, request, line, since, state })
     }
 
     fn keep(&self, entry: Arc<Kept>) {
@@ -141,7 +146,7 @@ impl Repeats {
         {
             let mut state = entry.state.lock();
             if reply.outcome == Outcome::NotApplied && !is_decided {
-                match state.again {
+                match state.repeat_count {
                     0 => state.is_closed = true,
                     _ => reply.outcome = Outcome::Unknown,
                 }
@@ -149,7 +154,7 @@ impl Repeats {
         }
         if is_decided {
             self.compare(entry, &reply);
-            if self.which == Again::Answered || entry.line.is_some() {
+            if self.policy == RepeatPolicy::Answered || entry.line.is_some() {
                 self.keep(Arc::clone(entry));
             }
         }
@@ -164,13 +169,13 @@ impl Repeats {
             state.first.replace(answer.clone()).inspect(|first| state.first = Some(first.clone()))
         };
         let Some(first) = first else { return };
-        let word = |text: &str| Value::Keyword(text.to_owned());
+        let keyword = |text: &str| Value::Keyword(text.to_owned());
         let path = format!("{} {}", entry.request.method, entry.request.path);
         let value = Value::Map(vec![
-            (word("key"), entry.once.clone().into()),
-            (word("request"), path.into()),
-            (word("first"), first),
-            (word("again"), answer),
+            (keyword("key"), entry.idempotency_key.clone().into()),
+            (keyword("request"), path.into()),
+            (keyword("first"), first),
+            (keyword("again"), answer),
         ]);
         self.recorder.record(Event {
             index: 0,
@@ -187,7 +192,7 @@ impl Repeats {
     }
 
     /// Repeats one of the stored writes at a random node.
-    pub(super) async fn again(&self, api: &Api) {
+    pub(super) async fn repeat_one(&self, api: &Api) {
         let nodes = api.nodes();
         let drawn = {
             let (kept, mut rng) = (self.kept.lock(), self.rng.lock());
@@ -204,7 +209,7 @@ impl Repeats {
             if state.is_closed {
                 return;
             }
-            state.again += 1;
+            state.repeat_count += 1;
         }
         let mut reply = api.send_plainly(node, entry.request.clone()).await;
         if let Some(line) = entry.line {
@@ -254,9 +259,9 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_that_no_group_decided_ends_repeats_or_is_unknown_when_there_was_one() {
+    fn undecided_refusal_ends_repeats_or_is_unknown() {
         let recorder = Arc::new(Recorder::new(Clock::default()));
-        let repeats = Repeats::new(Again::Always, 1, Arc::clone(&recorder));
+        let repeats = Repeats::new(RepeatPolicy::Always, 1, Arc::clone(&recorder));
         let write = || repeats.kept("k".into(), Request::new(Method::PUT, "/v1/ns/a/keys/k"), None);
         let unavailable = || reply(503, Outcome::NotApplied, Some("unavailable"));
 
@@ -265,7 +270,7 @@ mod tests {
         assert!(quiet.state.lock().is_closed, "what failed must not be done later");
 
         let repeated = write();
-        repeated.state.lock().again = 1;
+        repeated.state.lock().repeat_count = 1;
         assert_eq!(repeats.ended(&repeated, unavailable()).outcome, Outcome::Unknown);
         assert!(!repeated.state.lock().is_closed);
 
@@ -279,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn only_writes_of_keys_and_transactions_are_repeated() {
+    fn only_writes_and_transactions_are_repeated() {
         let can = |method, path: &str| can_repeat(&Request::new(method, path));
         assert!(can(Method::DELETE, "/v1/ns/a/keys/k") && can(Method::POST, "/v1/ns/a/txn"));
         assert!(!can(Method::GET, "/v1/ns/a/keys/k") && !can(Method::POST, "/v1/leases"));

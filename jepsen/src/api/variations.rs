@@ -15,7 +15,7 @@ use reqwest::Method;
 use tokio::time::sleep;
 
 use super::batch::{self, Batches};
-use super::repeats::{Again, Repeats};
+use super::repeats::{RepeatPolicy, Repeats};
 use super::{Api, Reply, Request};
 use crate::history::Recorder;
 use crate::pacing::Pacing;
@@ -41,7 +41,7 @@ pub struct Variations {
     /// `None` for workloads that need what batch results do not contain.
     batches: Option<Batches>,
     has_large_values: bool,
-    again: AtomicU64,
+    repeat_count: AtomicU64,
 }
 
 /// Counters of the variations.
@@ -55,13 +55,18 @@ pub struct VariationsCount {
 
 impl Variations {
     /// Creates variations that begin later. The results of repeats are recorded.
-    pub fn new(again: Again, has_batches: bool, seed: u64, recorder: Arc<Recorder>) -> Self {
+    pub fn new(
+        policy: RepeatPolicy,
+        has_batches: bool,
+        seed: u64,
+        recorder: Arc<Recorder>,
+    ) -> Self {
         Self {
             is_on: AtomicBool::new(false),
-            repeats: Repeats::new(again, seed, recorder),
+            repeats: Repeats::new(policy, seed, recorder),
             batches: has_batches.then(Batches::default),
             has_large_values: false,
-            again: AtomicU64::new(0),
+            repeat_count: AtomicU64::new(0),
         }
     }
 
@@ -84,7 +89,7 @@ impl Variations {
     /// Returns the counters.
     pub fn count(&self) -> VariationsCount {
         VariationsCount {
-            repeats: self.again.load(Ordering::Relaxed),
+            repeats: self.repeat_count.load(Ordering::Relaxed),
             batched: self.batches.as_ref().map_or(0, |it| it.sent.load(Ordering::Relaxed)),
         }
     }
@@ -96,10 +101,10 @@ impl Variations {
         // An operation with its own idempotency key always goes through a batch if its key is used
         // by batches: otherwise a repeat would be a different request.
         if let Some(batches) = self.batches.as_ref().filter(|_| batch::is_chosen(&request.path))
-            && (request.once().is_some() || !self.repeats.one_in(3))
-            && let Some(place) = batch::line(&request)
+            && (request.idempotency_key().is_some() || !self.repeats.one_in(3))
+            && let Some(line) = batch::line(&request)
         {
-            return batches.send((api, &self.repeats), node, place, request).await;
+            return batches.send(api, &self.repeats, node, line, request).await;
         }
         if request.method == Method::GET {
             return api.send_plainly(node, request).await;
@@ -123,8 +128,8 @@ impl Variations {
             loop {
                 sleep(mean.mul_f64(2.0 * rng.f64())).await;
                 if !pacing.now().is_paused {
-                    self.repeats.again(api).await;
-                    self.again.fetch_add(1, Ordering::Relaxed);
+                    self.repeats.repeat_one(api).await;
+                    self.repeat_count.fetch_add(1, Ordering::Relaxed);
                 }
             }
         });

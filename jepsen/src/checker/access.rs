@@ -93,7 +93,7 @@ impl AccessProbes {
 }
 
 /// Sends one request; `None` without a response.
-async fn probe(node: u32, url: &str, (lack, http): &(Lack, HttpClient)) -> Option<ProbeResponse> {
+async fn probe(node: u32, url: &str, lack: Lack, http: &HttpClient) -> Option<ProbeResponse> {
     let url = match lack {
         Lack::Tls => url.replacen("https://", "http://", 1),
         Lack::Token => url.to_owned(),
@@ -103,7 +103,7 @@ async fn probe(node: u32, url: &str, (lack, http): &(Lack, HttpClient)) -> Optio
     let status = response.status().as_u16();
     let problem: Json = response.json().await.unwrap_or_default();
     let code = problem.get("code").and_then(Json::as_str).unwrap_or_default().to_owned();
-    Some(ProbeResponse { node, lack: *lack, status, code })
+    Some(ProbeResponse { node, lack, status, code })
 }
 
 /// What the responses have shown so far.
@@ -122,9 +122,9 @@ impl AccessFindings {
     async fn probe(&mut self, nodes: &NodeUrls, clients: &[(Lack, HttpClient)]) {
         let urls = nodes.all();
         self.nodes = urls.keys().copied().collect();
-        let requests = urls
-            .iter()
-            .flat_map(|(node, url)| clients.iter().map(move |client| probe(*node, url, client)));
+        let requests = urls.iter().flat_map(|(node, url)| {
+            clients.iter().map(move |(lack, http)| probe(*node, url, *lack, http))
+        });
         for response in join_all(requests).await.into_iter().flatten() {
             self.add(&response);
         }

@@ -79,18 +79,18 @@ impl Findings {
 }
 
 /// Returns an item of a list, or nil.
-pub(crate) fn at(value: &Value, place: usize) -> &Value {
-    value.as_list().and_then(|items| items.get(place)).unwrap_or(&NIL)
+pub(crate) fn at(value: &Value, index: usize) -> &Value {
+    value.as_list().and_then(|items| items.get(index)).unwrap_or(&NIL)
 }
 
 /// Returns an item of a list as a number that is not negative.
-pub(crate) fn number(value: &Value, place: usize) -> Option<u64> {
-    u64::try_from(at(value, place).as_int()?).ok()
+pub(crate) fn number(value: &Value, index: usize) -> Option<u64> {
+    u64::try_from(at(value, index).as_int()?).ok()
 }
 
 /// Returns an item of a list as text.
-pub(crate) fn text(value: &Value, place: usize) -> Option<&str> {
-    at(value, place).as_text()
+pub(crate) fn text(value: &Value, index: usize) -> Option<&str> {
+    at(value, index).as_text()
 }
 
 /// Converts a number for the history, whose numbers are signed.
@@ -123,7 +123,7 @@ pub(crate) fn shows<'a>(
 }
 
 /// Returns group and index of an ETag, which is `"<group>-<index>"`.
-pub(crate) fn place_of(etag: &str) -> Option<(u64, u64)> {
+pub(crate) fn etag_position(etag: &str) -> Option<(u64, u64)> {
     let (group, index) = etag.trim_matches('"').split_once('-')?;
     Some((group.parse().ok()?, index.parse().ok()?))
 }
@@ -146,14 +146,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_judged_is_not_a_pass() {
+    fn no_checked_operation_is_not_valid() {
         let verdict = Findings::default().verdict("x", 0, "fine", json!({}));
         assert_eq!(verdict.validity, Validity::Unknown);
     }
 
     #[test]
-    fn an_etag_says_where_a_write_stands() {
-        assert_eq!(place_of("\"21-3\""), Some((21, 3)));
-        assert_eq!(place_of("x"), None);
+    fn etag_contains_the_log_position() {
+        assert_eq!(etag_position("\"21-3\""), Some((21, 3)));
+        assert_eq!(etag_position("x"), None);
     }
 }

@@ -53,7 +53,7 @@ pub struct Evidence {
     /// The number of nodes.
     pub nodes: usize,
     /// The results of the final tasks.
-    pub last: FinalReads,
+    pub final_reads: FinalReads,
     /// How many operations of each kind must have succeeded.
     pub needed: Vec<(&'static str, u64)>,
     /// How many operations must have succeeded during faults; in a run without faults, at any time.
@@ -89,7 +89,7 @@ pub fn coverage(history: &History, evidence: &Evidence) -> Verdict {
         counts.1 += u64::from(is_within(&spans, event.time));
     }
     let mut gaps = Vec::new();
-    faults_bit(evidence, &windows, &installed, &mut gaps);
+    check_faults(evidence, &windows, &installed, &mut gaps);
     let all_begun: u64 = begun.values().sum();
     for (f, least) in &evidence.needed {
         // Rare operations may miss every fault by chance; final reads always do.
@@ -117,7 +117,7 @@ pub fn coverage(history: &History, evidence: &Evidence) -> Verdict {
         "faults_installed": installed, "faults_skipped": counted(&windows, Outcome::Skipped),
         "faults_failed": counted(&windows, Outcome::Failed), "operations": by_f,
         "leader_changes": evidence.leader_changes, "moves": evidence.moves, "missing": evidence.missing,
-        "final_reads": evidence.last.ok, "load": load, "http2_responses": evidence.http2_responses,
+        "final_reads": evidence.final_reads.ok, "load": load, "http2_responses": evidence.http2_responses,
     });
     let verdict = if gaps.is_empty() {
         Verdict::valid(NAME, summary_sentence(&installed, evidence))
@@ -144,8 +144,8 @@ fn check_observations(
     if evidence.http2_responses == Some(0) {
         gaps.push("no response came over HTTP/2".to_owned());
     }
-    if evidence.last.ok < evidence.last.wanted {
-        let FinalReads { ok, wanted } = evidence.last;
+    if evidence.final_reads.ok < evidence.final_reads.wanted {
+        let FinalReads { ok, wanted } = evidence.final_reads;
         gaps.push(format!("{ok} of {wanted} final reads were ok"));
     }
 }
@@ -196,7 +196,7 @@ fn load(windows: &[Window], evidence: &Evidence) -> serde_json::Value {
 }
 
 /// Checks that each named fault was in force; of `all`, one is enough.
-fn faults_bit(
+fn check_faults(
     evidence: &Evidence,
     windows: &[Window],
     installed: &BTreeMap<&str, u64>,
@@ -241,7 +241,7 @@ fn spans(windows: &[Window]) -> Vec<(u64, u64)> {
 
 fn is_within(spans: &[(u64, u64)], time: u64) -> bool {
     let after = spans.partition_point(|(begin, _)| *begin <= time);
-    after.checked_sub(1).and_then(|place| spans.get(place)).is_some_and(|(_, end)| time <= *end)
+    after.checked_sub(1).and_then(|index| spans.get(index)).is_some_and(|(_, end)| time <= *end)
 }
 
 #[cfg(test)]
@@ -270,7 +270,7 @@ mod tests {
             leader_changes: changes,
             moves: 0,
             nodes: 3,
-            last: FinalReads { wanted: 1, ok: last },
+            final_reads: FinalReads { wanted: 1, ok: last },
             needed: vec![("read", 1)],
             ..Evidence::default()
         };
@@ -278,14 +278,14 @@ mod tests {
     }
 
     #[test]
-    fn a_run_counts_when_faults_bit_and_something_was_done_meanwhile() {
+    fn faults_with_operations_are_covered() {
         let good = run("installed", true, 2, 1);
         assert_eq!(good.validity, Validity::Valid, "{}", good.reason);
         assert_eq!(good.figures["operations"]["read"]["while_broken"], 1);
     }
 
     #[test]
-    fn a_fault_that_comes_into_a_silence_is_counted() {
+    fn fault_during_a_pause_is_counted() {
         let mut script = Script::default();
         for (f, effect) in [
             ("start-silence", "installed"),
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_over_http2_needs_a_response_over_http2() {
+    fn http2_run_needs_an_http2_response() {
         for (responses, is_valid) in [(None, true), (Some(1), true), (Some(0), false)] {
             let evidence = Evidence { http2_responses: responses, ..Evidence::default() };
             let verdict = coverage(&Script::default().history(), &evidence);
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_joined_must_have_got_a_replica() {
+    fn join_needs_a_moved_replica() {
         let mut script = Script::default();
         nemesis(&mut script, "start-join", "installed");
         for (moves, is_valid) in [(0, false), (2, true)] {

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quiet_log_is_fine() {
+    fn log_without_errors_is_valid() {
         let verdict =
             of("2026-11-21T15:00:00Z  INFO ready\n2026-11-21T15:00:01Z  WARN slow error=timeout\n");
         assert_eq!(verdict.validity, Validity::Valid, "{verdict:?}");
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_allowed_is_counted_and_a_panic_never_is() {
+    fn allowed_errors_are_counted_but_no_panics() {
         let verdict = of("ERROR the log is poisoned reason=\"write failed\"\n");
         assert_eq!(verdict.validity, Validity::Valid, "{verdict:?}");
         assert_eq!(verdict.figures["allowed"], 1);
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_file_is_allowed_only_where_files_were_damaged() {
+    fn refused_file_is_allowed_only_after_damage() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("1.log");
         let line =
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_is_not_there_is_not_a_pass() {
+    fn missing_log_is_not_valid() {
         let verdict = search(&[(1, PathBuf::from("/nowhere/1.log"))], false);
         assert_eq!(verdict.validity, Validity::Unknown);
     }

@@ -34,7 +34,7 @@ pub struct Moves {
 
 impl Moves {
     /// Compares the groups with the last look.
-    pub fn look(&mut self, groups: BTreeMap<u64, GroupState>) {
+    pub fn observe(&mut self, groups: BTreeMap<u64, GroupState>) {
         let mut suspects = BTreeSet::new();
         for (group, mut state) in groups {
             let before = self.before.remove(&group).unwrap_or_default();
@@ -115,14 +115,14 @@ mod tests {
     use crate::checker::verdict::Validity;
 
     /// Looks at one group; `voters` are nodes with the index of their last entry.
-    fn look(moves: &mut Moves, leader: u32, committed: u64, voters: &[(u64, Option<u64>)]) {
+    fn observe(moves: &mut Moves, leader: u32, committed: u64, voters: &[(u64, Option<u64>)]) {
         let state = GroupState {
             leader: Some(leader),
             voters: voters.iter().map(|(node, _)| *node).collect(),
             committed,
             last: voters.iter().copied().collect(),
         };
-        moves.look(BTreeMap::from([(1, state)]));
+        moves.observe(BTreeMap::from([(1, state)]));
     }
 
     fn kinds(moves: &Moves) -> Vec<&str> {
@@ -130,14 +130,14 @@ mod tests {
     }
 
     #[test]
-    fn changes_count_between_two_looks() {
+    fn changes_are_counted_between_observations() {
         let mut moves = Moves::default();
-        look(&mut moves, 1, 900, &[(1, Some(900)), (2, Some(900))]);
+        observe(&mut moves, 1, 900, &[(1, Some(900)), (2, Some(900))]);
         assert!((moves.leader_changes(), moves.count()) == (0, 0));
-        moves.look(BTreeMap::from([(1, GroupState::default())]));
+        moves.observe(BTreeMap::from([(1, GroupState::default())]));
         assert!((moves.leader_changes(), moves.count()) == (0, 0), "an election knows nothing");
-        look(&mut moves, 2, 901, &[(1, Some(901)), (2, Some(901)), (3, Some(700))]);
-        look(&mut moves, 2, 902, &[(2, Some(902)), (3, Some(902))]);
+        observe(&mut moves, 2, 901, &[(1, Some(901)), (2, Some(901)), (3, Some(700))]);
+        observe(&mut moves, 2, 902, &[(2, Some(902)), (3, Some(902))]);
         assert_eq!((moves.leader_changes(), moves.count()), (1, 1));
         assert_eq!(moves.verdict().unwrap().validity, Validity::Valid);
         assert!(Moves::default().verdict().is_none());
@@ -146,22 +146,22 @@ mod tests {
     #[test]
     fn a_vote_before_the_data_is_an_anomaly() {
         let mut moves = Moves::default();
-        look(&mut moves, 1, 900, &[(1, Some(900)), (2, Some(900))]);
-        look(&mut moves, 1, 910, &[(1, Some(910)), (3, Some(12))]);
+        observe(&mut moves, 1, 900, &[(1, Some(900)), (2, Some(900))]);
+        observe(&mut moves, 1, 910, &[(1, Some(910)), (3, Some(12))]);
         assert_eq!(kinds(&moves), ["early-vote"]);
-        look(&mut moves, 1, 920, &[(1, Some(920)), (3, Some(800)), (4, Some(500))]);
+        observe(&mut moves, 1, 920, &[(1, Some(920)), (3, Some(800)), (4, Some(500))]);
         assert_eq!(kinds(&moves), ["early-vote"], "it has nearly all entries");
-        look(&mut moves, 1, 20, &[(1, Some(20)), (3, Some(20)), (5, Some(0))]);
+        observe(&mut moves, 1, 20, &[(1, Some(20)), (3, Some(20)), (5, Some(0))]);
         assert_eq!(kinds(&moves), ["early-vote"; 2], "it has none");
         assert_eq!(moves.verdict().unwrap().validity, Validity::Invalid);
     }
 
     #[test]
-    fn a_voter_without_a_replica_is_an_anomaly_if_it_stays_so() {
+    fn lasting_voter_without_replica_is_an_anomaly() {
         let mut moves = Moves::default();
-        look(&mut moves, 1, 5, &[(1, Some(5)), (2, None)]);
+        observe(&mut moves, 1, 5, &[(1, Some(5)), (2, None)]);
         assert!(kinds(&moves).is_empty(), "it may have lost its vote meanwhile");
-        look(&mut moves, 1, 5, &[(1, Some(5)), (2, None)]);
+        observe(&mut moves, 1, 5, &[(1, Some(5)), (2, None)]);
         assert_eq!(kinds(&moves), ["voter-without-replica"]);
     }
 }

@@ -100,7 +100,7 @@ impl RecoveryProbes {
                 let mut why = "it was not tried".to_owned();
                 while began.elapsed() < bound {
                     let at = |rng: &mut fastrand::Rng| rng.choice(&nodes).copied().unwrap_or(1);
-                    match self.once(api, key, (at(&mut rng), at(&mut rng))).await {
+                    match self.probe(api, key, at(&mut rng), at(&mut rng)).await {
                         Ok(()) => return (*group, Ok(began.elapsed())),
                         Err(error) => why = error,
                     }
@@ -115,7 +115,7 @@ impl RecoveryProbes {
         verdict(found, bound)
     }
 
-    async fn once(&self, api: &Api, key: &str, (writer, reader): (u32, u32)) -> Result<(), String> {
+    async fn probe(&self, api: &Api, key: &str, writer: u32, reader: u32) -> Result<(), String> {
         let path = format!("/v1/ns/{}/keys/{key}", self.space);
         let put = Request::new(Method::PUT, path.clone()).body("recovered");
         let reply = api.send(writer, put).await;

@@ -83,9 +83,9 @@ mod tests {
         let answer = |(etag, replayed): (&str, bool)| {
             Value::list([200.into(), etag.into(), "7".into(), replayed.into()])
         };
-        let word = |text: &str| Value::Keyword(text.to_owned());
+        let keyword = |text: &str| Value::Keyword(text.to_owned());
         let value =
-            Value::Map(vec![(word("first"), answer(first)), (word("again"), answer(again))]);
+            Value::Map(vec![(keyword("first"), answer(first)), (keyword("again"), answer(again))]);
         let mut script = Script::default();
         script.event(0, Kind::Info, REPEAT, value).process = Process::Nemesis;
         let verdict = Repeats.check(&script.history(), Budget::default());
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_is_answered_as_the_first_time_and_says_that_it_is_one() {
+    fn repeat_gets_the_first_response_as_replayed() {
         assert!(kinds(("3-4", false), ("3-4", true)).is_empty());
         assert!(kinds(("3-4", true), ("3-4", false)).is_empty(), "the first one was answered last");
         assert_eq!(kinds(("3-4", false), ("3-9", true)), ["second-result"]);

@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_binary_without_digests_is_judged_by_its_keys_and_says_so() {
+    fn binary_without_digests_is_compared_by_keys() {
         let never = Comparison::Never("this binary has no digest".into());
         let verdict = verdict(never, Comparison::Equal(3));
         assert_eq!(verdict.validity, Validity::Valid);
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_that_never_come_to_rest_are_not_a_pass() {
+    fn replicas_that_never_converge_are_not_valid() {
         let verdict = verdict(Comparison::NotYet("group 3".into()), Comparison::Equal(3));
         assert_eq!(verdict.validity, Validity::Unknown);
     }

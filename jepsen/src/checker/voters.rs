@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_lacks_a_voter_after_a_replacement_is_an_anomaly() {
+    fn group_that_lacks_a_voter_is_an_anomaly() {
         let before = voters("active", &[&[1, 2, 3], &[1, 2, 3]], &Json::Null);
         let replaced = voters("removed", &[&[2, 3, 4], &[2, 3, 4]], &Json::Null);
         assert_eq!(before.lacking(&replaced), []);
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_have_as_many_voters_as_nodes_and_settings_allow() {
+    fn voter_count_follows_nodes_and_settings() {
         let rest = || json!({ "changes": [], "changes_left": 0, "waits_for": null });
         let before = voters("active", &[&[1, 2], &[1, 2]], &rest());
         let grown = voters("active", &[&[1, 2, 3], &[2, 3, 4]], &rest());

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use super::anomalies::{Findings, extra, extra_number, place_of, shows};
+use super::anomalies::{Findings, etag_position, extra, extra_number, shows};
 use crate::history::{History, Kind, Operation};
 
 /// A write `[key value]`, with its index if it was answered.
@@ -74,7 +74,7 @@ impl<'a> Order<'a> {
     fn read(key: i64, operation: Operation<'a>) -> Option<Read<'a>> {
         let complete = operation.complete?;
         let value = complete.value.as_keyed().and_then(|(_, value)| value.as_int());
-        let etag = extra(complete, "etag").as_text().and_then(place_of);
+        let etag = extra(complete, "etag").as_text().and_then(etag_position);
         Some(Read {
             key,
             value,

@@ -175,7 +175,7 @@ mod tests {
         {:process 1 :type :ok :f :read :value nil}";
 
     #[test]
-    fn the_verdict_and_its_reason_come_first_and_the_exit_code_says_it() {
+    fn verdict_comes_first_and_sets_the_exit_code() {
         let (code, text) = run(STALE, None, false);
         assert_eq!(code, 1);
         assert!(
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_judged_is_no_pass() {
+    fn unreadable_history_is_not_valid() {
         assert_eq!(run("7", None, false).0, 3);
         assert_eq!(run("", None, false).0, 3);
         assert_eq!(run(STALE, Some("dance"), false).0, 3);

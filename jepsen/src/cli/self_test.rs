@@ -66,26 +66,26 @@ pub(super) async fn self_test(args: SelfTestArgs) -> Result<Validity, String> {
         secure: args.secure,
     };
     let progress = Progress::new(!args.json);
-    let lines = test.run(&progress, |line| print::complain(result_line(line))).await;
+    let results = test.run(&progress, |result| print::complain(result_line(result))).await;
     progress.done();
-    let lines = lines.map_err(|error| error.to_string())?;
+    let results = results.map_err(|error| error.to_string())?;
     if let Some(path) = &args.markdown {
-        std::fs::write(path, table::markdown(&lines))
+        std::fs::write(path, table::markdown(&results))
             .map_err(|error| format!("{}: {error}", path.display()))?;
     }
-    let passed = lines.iter().all(CaseResult::is_passed);
+    let passed = results.iter().all(CaseResult::is_passed);
     if args.json {
-        print::line(json!({ "passed": passed, "lines": lines }));
+        print::line(json!({ "passed": passed, "lines": results }));
     } else {
-        print::line(table::text(&lines));
+        print::line(table::text(&results));
     }
     Ok(if passed { Validity::Valid } else { Validity::Invalid })
 }
 
 /// Returns the result of a case in one line.
-fn result_line(line: &CaseResult) -> String {
-    let mark = if line.is_passed() { "ok" } else { "MISSED" };
-    let name = if line.bug.is_empty() { &line.what } else { &line.bug };
-    let CaseResult { workload, nemesis, checker, reason, .. } = line;
+fn result_line(result: &CaseResult) -> String {
+    let mark = if result.is_passed() { "ok" } else { "MISSED" };
+    let name = if result.bug.is_empty() { &result.what } else { &result.bug };
+    let CaseResult { workload, nemesis, checker, reason, .. } = result;
     format!("{mark:<6} {name:<28} {workload} under {nemesis}: {checker}: {reason}")
 }

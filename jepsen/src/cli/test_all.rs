@@ -106,7 +106,7 @@ pub(super) async fn test_all(args: TestAllArgs) -> Result<Validity, String> {
         }
     }
     found.show(args.run.json);
-    found.ending()
+    found.validity()
 }
 
 fn nemeses(args: &TestAllArgs) -> Vec<String> {
@@ -178,7 +178,7 @@ impl Found {
     }
 
     /// The worst result: an anomaly, then a failure of the harness, then an unknown verdict.
-    fn ending(&self) -> Result<Validity, String> {
+    fn validity(&self) -> Result<Validity, String> {
         let worst = matrix::validity(&self.runs);
         let failed = self.without.iter().filter(|cell| !cell.skipped).count();
         if worst != Validity::Invalid && failed > 0 {
@@ -198,15 +198,15 @@ mod tests {
     }
 
     #[test]
-    fn an_anomaly_weighs_more_than_a_run_that_failed() {
+    fn anomaly_outranks_a_failed_run() {
         let mut good = found(Validity::Valid);
         good.lacks("bank", "namespaces", "root is needed".into(), true);
-        assert_eq!(good.ending(), Ok(Validity::Valid));
+        assert_eq!(good.validity(), Ok(Validity::Valid));
         good.lacks("bank", "kill", "the cluster did not start".into(), false);
-        assert!(good.ending().is_err());
+        assert!(good.validity().is_err());
         let mut bad = found(Validity::Invalid);
         bad.lacks("bank", "kill", "the cluster did not start".into(), false);
-        assert_eq!(bad.ending(), Ok(Validity::Invalid));
+        assert_eq!(bad.validity(), Ok(Validity::Invalid));
         assert!(bad.markdown().contains("bank under kill: failed"));
     }
 }

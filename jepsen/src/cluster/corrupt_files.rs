@@ -23,7 +23,7 @@ const JUDGED_WITHIN: Duration = Duration::from_secs(15);
 /// cluster heals.
 const REPLACED_WITHIN: Duration = Duration::from_secs(30);
 /// How often the node is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum length of a torn end.
 const TORN_MAX: u64 = 64 * 1024;
 
@@ -110,7 +110,7 @@ impl Cluster {
                     self.test_node(node).await?.damage = None;
                     return Ok(None);
                 }
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         let why = match timeout(JUDGED_WITHIN, judged).await {
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damage_is_done_where_something_was_written() {
+    fn damage_affects_written_bytes() {
         let dir = tempfile::TempDir::new().unwrap();
         fs::create_dir_all(dir.path().join("log")).unwrap();
         fs::create_dir_all(dir.path().join("checkpoints/g3")).unwrap();

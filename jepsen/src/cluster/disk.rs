@@ -102,10 +102,10 @@ impl Disk {
                 Err(error) => return Err(error.to_string()),
             }
         }
-        if self.room() < 16 * BLOCK {
+        if self.free_bytes() < 16 * BLOCK {
             return Ok(());
         }
-        Err(format!("{} bytes are still free", self.room()))
+        Err(format!("{} bytes are still free", self.free_bytes()))
     }
 
     /// Frees the space again.
@@ -117,7 +117,7 @@ impl Disk {
         }
     }
 
-    fn room(&self) -> u64 {
+    fn free_bytes(&self) -> u64 {
         rustix::fs::statvfs(&self.at).map_or(0, |stat| stat.f_bavail * stat.f_frsize)
     }
 }

@@ -20,7 +20,7 @@ use super::{ClockFault, Cluster, ClusterError, DiskFault, StallFault};
 /// The time limit from the end of all faults to a ready cluster.
 const HEALED_WITHIN: Duration = Duration::from_secs(180);
 /// How often the nodes are asked.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a node that ends by itself is started again before the run fails.
 const STARTS_MAX: u32 = 6;
 /// The messages of a node that, according to `docs/operations.md`, must be replaced.
@@ -104,7 +104,7 @@ impl Cluster {
                     (None, None, Some(node)) => self.finish_leaving(*node).await?,
                 }
             }
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         for (_, test_node) in self.test_nodes() {
             test_node.lock().await.damage = None;
@@ -189,7 +189,7 @@ impl Cluster {
                         "node {node} is not replaced: {why}"
                     )));
                 }
-                Err(ChangeError::Unknown(_)) => sleep(ASK_EVERY).await,
+                Err(ChangeError::Unknown(_)) => sleep(POLL_INTERVAL).await,
             }
         }
         // The cluster waits for a lost node half a minute longer, in case that it still has writes of
@@ -197,7 +197,7 @@ impl Cluster {
         self.until(&url, |view| view.moves_left == 0 && is_now(view, &["replaced", "removed"]))
             .await;
         while self.status_client.ready(&url).await.is_err() {
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         test_node.lock().await.replaces = None;
         Ok(())
@@ -212,7 +212,7 @@ impl Cluster {
             {
                 return;
             }
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -18,7 +18,7 @@ use super::{
 /// The time limit for a node to stop by itself; it aborts before that.
 const STOPPED_WITHIN: Duration = Duration::from_secs(60);
 /// How often the counters are read.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why a fault was not injected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -332,7 +332,7 @@ impl Cluster {
     }
 
     /// Waits, within a time limit, until the counters of one of the links fulfil the condition.
-    pub async fn links_show(
+    pub async fn wait_for_link_counts(
         &self,
         links: &[(u32, u32)],
         within: Duration,
@@ -346,7 +346,7 @@ impl Cluster {
                         return;
                     }
                 }
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         timeout(within, seen).await.is_ok()

@@ -30,7 +30,7 @@ const MOVING_WITHIN: Duration = Duration::from_secs(30);
 /// The time limit for a removed node to end by itself.
 const ENDED_WITHIN: Duration = Duration::from_secs(20);
 /// How often the nodes are asked.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The last message of a node that was removed.
 const REMOVED: &str = "removed from the cluster";
 /// The rate at which nodes copy replicas slowly, in bytes a second: the lowest that can be set.
@@ -77,20 +77,20 @@ impl Cluster {
         }
         let failed = |error: ClusterError| InjectError::Failed(error.to_string());
         let own = self.namespaces.lock().as_ref().map(|own| start::own_namespace(own, number));
-        let network = (&self.tasks, &self.links);
-        let place = start::place(&growth.options, network, own, number).await.map_err(failed)?;
+        let address = start::node_address(&growth.options, &self.tasks, &self.links, own, number);
+        let address = address.await.map_err(failed)?;
         let entry = ClusterEntry::Join(members.join(","));
-        let mut test_node = TestNode::new(number, place, entry, &growth.node_command);
+        let mut test_node = TestNode::new(number, address, entry, &growth.node_command);
         // What this machine does not support was already missing for the founding members.
         drop(start::add_disk_and_shim(&mut test_node, &growth.options).await);
         test_node.joins = true;
         let began = test_node.wipe().and(test_node.start().await);
         began.map_err(|error| InjectError::Failed(format!("node {number}: {error}")))?;
-        self.take_in(test_node);
+        self.register_node(test_node);
         let joined = async {
             while self.urls.url(number).is_none() {
                 self.follow_changes().await;
-                sleep(ASK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         match timeout(JOINED_WITHIN, joined).await {
@@ -268,7 +268,7 @@ impl Cluster {
                     }
                     reason = placement.and_then(|placement| placement.waits_for.clone());
                 }
-                sleep(ASK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         if timeout(MOVING_WITHIN, moving).await.is_ok() {
@@ -359,7 +359,7 @@ impl Cluster {
                 test_node.start().await.map_err(ClusterError::io(what))?;
             }
             drop(test_node);
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -374,7 +374,7 @@ impl Cluster {
                     Err(ChangeError::Unknown(_)) => {}
                 }
             }
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -398,7 +398,7 @@ impl Cluster {
     }
 
     /// Adds a node to those that belong to the cluster.
-    pub(super) fn take_in(&self, test_node: TestNode) {
+    pub(super) fn register_node(&self, test_node: TestNode) {
         let number = test_node.number;
         self.logs.lock().push((number, test_node.log.clone()));
         self.test_nodes.write().insert(number, Arc::new(Mutex::new(test_node)));
@@ -437,7 +437,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_moves_only_to_an_active_node_that_has_none() {
+    fn replica_moves_to_an_active_node_without_one() {
         let view: View = serde_json::from_value(json!({
             "moves_left": 0,
             "nodes": [

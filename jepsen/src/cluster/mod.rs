@@ -167,7 +167,7 @@ impl Cluster {
     ///
     /// When this machine does not support the options, or the cluster does not become ready.
     pub async fn start(options: ClusterOptions) -> Result<Arc<Self>, ClusterError> {
-        start::found(options).await.map(Arc::new)
+        start::bootstrap(options).await.map(Arc::new)
     }
 
     /// Connects to a running cluster. No faults can be injected into it.

@@ -81,21 +81,21 @@ impl TestNode {
     /// Creates a node without a process.
     pub(super) fn new(
         number: u32,
-        place: NodeAddress,
+        address: NodeAddress,
         entry: ClusterEntry,
         node_command: &Arc<NodeCommand>,
     ) -> Self {
         Self {
             number,
             server: u64::from(number),
-            listen: place.listen,
-            advertise: place.advertise,
-            source: place.source,
-            inside: place.inside,
+            listen: address.listen,
+            advertise: address.advertise,
+            source: address.source,
+            inside: address.inside,
             entry,
             node_command: Arc::clone(node_command),
-            data: place.data,
-            log: place.log,
+            data: address.data,
+            log: address.log,
             log_from: 0,
             process: None,
             disk: None,
@@ -262,7 +262,7 @@ mod tests {
             environment: vec![("TETRARCH_X".into(), "1".into())],
             secure: None,
         };
-        let place = NodeAddress {
+        let address = NodeAddress {
             listen: "127.0.1.2:7000".parse().unwrap(),
             advertise: "127.0.2.2:7000".into(),
             source: "127.0.1.2".parse().unwrap(),
@@ -270,7 +270,7 @@ mod tests {
             data: "data".into(),
             log: "log".into(),
         };
-        TestNode::new(2, place, entry, &Arc::new(node_command))
+        TestNode::new(2, address, entry, &Arc::new(node_command))
     }
 
     #[test]

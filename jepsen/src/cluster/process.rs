@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::oneshot;
 
 /// How often a process is checked while its end is awaited.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The time limit for a killed process to end; one that waits for a broken file system takes long.
 const GONE_WITHIN: Duration = Duration::from_secs(30);
 /// The time limit for a paused process to stop.
@@ -88,7 +88,7 @@ impl Process {
         let pid = self.child.id();
         let stopped = async {
             while state(pid).is_some_and(|state| state != 'T') {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         drop(tokio::time::timeout(STOPPED_WITHIN, stopped).await);
@@ -120,7 +120,7 @@ impl Process {
                 if let Some(status) = self.ended() {
                     return status;
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::time::timeout(within, ended).await.ok()
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_paused_process_stands_still_and_a_killed_one_is_gone() {
+    async fn process_can_be_paused_resumed_and_killed() {
         let mut process = Process::start(sleeper()).await.unwrap();
         assert!(process.pause().await);
         process.resume();

@@ -10,7 +10,7 @@ use super::{Cluster, InjectError};
 /// ready.
 const READY_WITHIN: Duration = Duration::from_secs(10);
 /// How often that is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Cluster {
     /// Stops a node, starts it again with the other release, and waits until it is ready.
@@ -31,7 +31,7 @@ impl Cluster {
         self.start_node(node).await?;
         let ready = async {
             while self.status_client.ready(&url).await.is_err() {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         drop(timeout(READY_WITHIN, ready).await);

@@ -148,7 +148,7 @@ impl Shim {
     }
 
     pub(super) fn counts(&self) -> ShimCounts {
-        let get = |word| self.get(word).unwrap_or(0);
+        let get = |field| self.get(field).unwrap_or(0);
         ShimCounts {
             syncs_failed: get(ShimField::SyncsFailed),
             syncs_delayed: get(ShimField::SyncsDelayed),
@@ -158,19 +158,19 @@ impl Shim {
         }
     }
 
-    fn set(&self, word: ShimField, value: i64) -> io::Result<()> {
-        self.file.write_all_at(&value.to_le_bytes(), place(word))
+    fn set(&self, field: ShimField, value: i64) -> io::Result<()> {
+        self.file.write_all_at(&value.to_le_bytes(), offset(field))
     }
 
-    fn get(&self, word: ShimField) -> io::Result<i64> {
+    fn get(&self, field: ShimField) -> io::Result<i64> {
         let mut bytes = [0; 8];
-        self.file.read_exact_at(&mut bytes, place(word))?;
+        self.file.read_exact_at(&mut bytes, offset(field))?;
         Ok(i64::from_le_bytes(bytes))
     }
 }
 
-fn place(word: ShimField) -> u64 {
-    word as u64 * 8
+fn offset(field: ShimField) -> u64 {
+    field as u64 * 8
 }
 
 #[cfg(test)]
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_thread_that_wakes_another_stands_still() {
+    async fn thread_stalls_after_waking_another() {
         let dir = tempfile::TempDir::new().unwrap();
         let Some(shim) = shim(dir.path()).await else { return };
         shim.set_stalls(StallFault { time: Duration::from_millis(1), ppm: 1_000_000 }).unwrap();
@@ -234,9 +234,9 @@ mod tests {
             let to = format!("of={}", path.display());
             run(&shim, &["dd", "if=/dev/zero", &to, "bs=4096", "count=1", how]).0
         };
-        let once =
+        let one_failure =
             DiskFault { sync_fails_ppm: 1_000_000, sync_fails_left: 1, ..DiskFault::default() };
-        shim.set_disk(once).unwrap();
+        shim.set_disk(one_failure).unwrap();
         assert!(write(&outside, "conv=fsync"));
         assert!(!write(&inside, "conv=fsync"));
         assert!(write(&inside, "conv=fdatasync"), "it fails once");

@@ -41,9 +41,9 @@ const PORT_TAKEN: &str = "cannot listen on";
 /// The time limit for a cluster to become ready and to distribute its leaders.
 const UP_WITHIN: Duration = Duration::from_secs(90);
 /// How often that is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(super) async fn found(options: ClusterOptions) -> Result<Cluster, ClusterError> {
+pub(super) async fn bootstrap(options: ClusterOptions) -> Result<Cluster, ClusterError> {
     if !(1..=NODES_MAX).contains(&options.nodes) {
         let nodes = options.nodes;
         return Err(ClusterError::Broken(format!("{nodes} nodes: give 1 to {NODES_MAX}")));
@@ -68,7 +68,7 @@ pub(super) async fn found(options: ClusterOptions) -> Result<Cluster, ClusterErr
         let cluster = make_nodes(&options, &node_command).await?;
         match wait_until_ready(&cluster).await? {
             None => {
-                spread(&cluster).await?;
+                wait_for_preferred_leaders(&cluster).await?;
                 return Ok(cluster);
             }
             Some(node) if tries == STARTS_MAX => {
@@ -92,18 +92,20 @@ async fn make_nodes(
         Backend::Namespaces => options.nodes + NAMESPACES_SPARE,
     };
     let (tasks, links) = (TaskSet::default(), Links::of_length(last, options.link_delay));
-    let mut places = BTreeMap::new();
+    let mut addresses = BTreeMap::new();
     let namespaces = match options.backend {
         Backend::Proxy => None,
         Backend::Namespaces => Some(Namespaces::build(&options.dir, &tasks, &links, last).await?),
     };
     for number in 1..=options.nodes {
         let own = namespaces.as_ref().map(|namespaces| own_namespace(namespaces, number));
-        let place = place(options, (&tasks, &links), own, number).await?;
-        places.insert(number, place);
+        let address = node_address(options, &tasks, &links, own, number).await?;
+        addresses.insert(number, address);
     }
-    let founders: Vec<String> =
-        places.iter().map(|(number, place)| format!("{number}={}", place.advertise)).collect();
+    let founders: Vec<String> = addresses
+        .iter()
+        .map(|(number, address)| format!("{number}={}", address.advertise))
+        .collect();
     let entry = ClusterEntry::Found(founders.join(","));
     let mut cluster = Cluster {
         backend: match options.backend {
@@ -126,8 +128,8 @@ async fn make_nodes(
         missing: Vec::new(),
         namespaces: parking_lot::Mutex::new(namespaces),
     };
-    for (number, place) in places {
-        let mut test_node = TestNode::new(number, place, entry.clone(), node_command);
+    for (number, address) in addresses {
+        let mut test_node = TestNode::new(number, address, entry.clone(), node_command);
         test_node.is_older = options.older_binary.is_some() && number <= options.nodes.div_ceil(2);
         let missing = add_disk_and_shim(&mut test_node, options).await;
         // What is missing is the same for all nodes.
@@ -138,7 +140,7 @@ async fn make_nodes(
         }
         test_node.wipe().map_err(ClusterError::io("cannot empty a data directory"))?;
         cluster.urls.add(number, test_node.url());
-        cluster.take_in(test_node);
+        cluster.register_node(test_node);
     }
     Ok(cluster)
 }
@@ -190,9 +192,10 @@ pub(super) fn own_namespace(namespaces: &Namespaces, number: u32) -> (Ipv4Addr, 
 }
 
 /// Returns the address of a node: behind its proxy, or in its namespace.
-pub(super) async fn place(
+pub(super) async fn node_address(
     options: &ClusterOptions,
-    network: (&TaskSet, &Links),
+    tasks: &TaskSet,
+    links: &Links,
     namespace: Option<(Ipv4Addr, Vec<String>)>,
     number: u32,
 ) -> Result<NodeAddress, ClusterError> {
@@ -200,7 +203,7 @@ pub(super) async fn place(
         Some((own, inside)) => (own, own, NAMESPACE_PORT, inside),
         None => {
             let own = proxy::own_address(number);
-            let port = behind_proxy(network, number).await?;
+            let port = behind_proxy(tasks, links, number).await?;
             (own, proxy::proxy_address(number), port, Vec::new())
         }
     };
@@ -215,10 +218,7 @@ pub(super) async fn place(
 }
 
 /// Starts the proxy of a node and returns the port of both.
-async fn behind_proxy(
-    (tasks, links): (&TaskSet, &Links),
-    number: u32,
-) -> Result<u16, ClusterError> {
+async fn behind_proxy(tasks: &TaskSet, links: &Links, number: u32) -> Result<u16, ClusterError> {
     let mut tried = Err(io::Error::other("no port was tried"));
     for _ in 0..STARTS_MAX {
         let Some(port) = free_port(proxy::own_address(number)) else { continue };
@@ -263,7 +263,7 @@ async fn wait_until_ready(cluster: &Cluster) -> Result<Option<u32>, ClusterError
             if !waiting {
                 return Ok(None);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     let late = || ClusterError::Broken(format!("the cluster was not ready within {UP_WITHIN:?}"));
@@ -271,7 +271,7 @@ async fn wait_until_ready(cluster: &Cluster) -> Result<Option<u32>, ClusterError
 }
 
 /// Waits until every group is led by its preferred leader.
-async fn spread(cluster: &Cluster) -> Result<(), ClusterError> {
+async fn wait_for_preferred_leaders(cluster: &Cluster) -> Result<(), ClusterError> {
     let home = async {
         loop {
             let views = cluster.views().await;
@@ -281,7 +281,7 @@ async fn spread(cluster: &Cluster) -> Result<(), ClusterError> {
             if views.len() == cluster.nodes().len() && views.iter().all(is_home) {
                 return;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     let late = |_| {

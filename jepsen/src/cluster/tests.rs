@@ -27,9 +27,9 @@ static CLUSTERS: Semaphore = Semaphore::const_new(3);
 
 /// Returns the options of a cluster that supports a plan; `None` if a prerequisite is missing.
 async fn options(dir: &tempfile::TempDir, backend: Backend, spec: &str) -> Option<ClusterOptions> {
-    let (binary, needs) = (prerequisites::server()?, parse(spec).unwrap().needs());
-    let is_supported = (!needs.own_disks || prerequisites::has_disks().await)
-        && (!needs.shim || prerequisites::has_compiler().await)
+    let (binary, requirements) = (prerequisites::server()?, parse(spec).unwrap().requirements());
+    let is_supported = (!requirements.own_disks || prerequisites::has_disks().await)
+        && (!requirements.shim || prerequisites::has_compiler().await)
         && (backend == Backend::Proxy || prerequisites::has_namespaces().await);
     is_supported.then(|| ClusterOptions {
         binary,
@@ -40,10 +40,10 @@ async fn options(dir: &tempfile::TempDir, backend: Backend, spec: &str) -> Optio
         flags: vec!["--groups".into(), "4".into()],
         environment: Vec::new(),
         link_delay: Duration::ZERO,
-        own_disks: needs.own_disks,
-        shim: needs.shim,
+        own_disks: requirements.own_disks,
+        shim: requirements.shim,
         shim_if_possible: false,
-        grows: needs.more_nodes,
+        grows: requirements.more_nodes,
         secure: false,
     })
 }
@@ -65,7 +65,7 @@ async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_cut_off_leads_nothing_until_it_is_healed() {
+async fn isolated_node_leads_nothing_until_healed() {
     let _permit = CLUSTERS.acquire().await.unwrap();
     let dir = tempfile::TempDir::with_prefix("jepsen-").unwrap();
     let Some(options) = options(&dir, Backend::Proxy, "none").await else { return };
@@ -99,7 +99,7 @@ async fn a_node_that_is_cut_off_leads_nothing_until_it_is_healed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_nodes_of_a_secure_cluster_require_tls_and_a_token() {
+async fn secure_cluster_requires_tls_and_a_token() {
     let _permit = CLUSTERS.acquire().await.unwrap();
     let dir = tempfile::TempDir::with_prefix("jepsen-").unwrap();
     let Some(options) = options(&dir, Backend::Proxy, "join").await else { return };

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_tool_that_fails_is_quoted() {
+    async fn error_quotes_the_failed_tool() {
         let error = tool("ls", &["/no/such/place"]).await.unwrap_err();
         assert!(error.starts_with("ls: ") && error.contains("/no/such/place"), "{error}");
         assert!(tool("no-such-tool-at-all", &[]).await.is_err());

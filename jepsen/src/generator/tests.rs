@@ -30,17 +30,17 @@ impl Workload for Scripted {
 
     async fn invoke(&self, _: &Api, node: u32, _: ClientId, task: &Task) -> Completion {
         tokio::task::yield_now().await;
-        let ending = match task.f.as_str() {
+        let outcome = match task.f.as_str() {
             "ok" => OperationOutcome::Ok,
             "fail" => OperationOutcome::Fail("refused".into()),
             "info" => OperationOutcome::Info("timeout".into()),
             _ => std::future::pending().await,
         };
-        let value = if ending == OperationOutcome::Ok { 2.into() } else { Value::Nil };
-        Completion { ending, value, node: Some(node), log_position: None, extra: BTreeMap::new() }
+        let value = if outcome == OperationOutcome::Ok { 2.into() } else { Value::Nil };
+        Completion { outcome, value, node: Some(node), log_position: None, extra: BTreeMap::new() }
     }
 
-    fn last(&self, threads: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, threads: u64) -> Vec<(u64, Task)> {
         let task = |f: &str| Task { f: f.into(), value: Value::Nil };
         vec![(0, task("ok")), (threads - 1, task("ok")), (0, task("fail"))]
     }
@@ -58,17 +58,17 @@ async fn history(seed: u64) -> (History, FinalReads) {
     let nodes = (1..=3).map(|node| (node, format!("http://127.0.0.1:{node}"))).collect();
     let api = Arc::new(Api::new(nodes, Duration::from_secs(1)).unwrap());
     let recorder = Arc::new(Recorder::new(Clock::default()));
-    let pace = LoadOptions { rate: 1_000.0, concurrency: 50, seed };
+    let options = LoadOptions { rate: 1_000.0, concurrency: 50, seed };
     let mut clients =
-        Clients::new(Arc::new(Scripted), api, Arc::clone(&recorder), Arc::default(), pace);
+        Clients::new(Arc::new(Scripted), api, Arc::clone(&recorder), Arc::default(), options);
     clients.work(Instant::now() + Duration::from_millis(400)).await.unwrap();
     clients.drain(Duration::from_secs(1)).await.unwrap();
-    let last = clients.last().await.unwrap();
+    let last = clients.final_reads().await.unwrap();
     (recorder.snapshot(), last)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_process_has_one_operation_open_and_none_after_info() {
+async fn process_has_one_open_operation_at_most() {
     let (history, last) = history(3).await;
     assert!(history.events.len() > 100, "{}", history.events.len());
     assert_eq!(last, FinalReads { wanted: 3, ok: 2 });
@@ -93,7 +93,7 @@ async fn a_process_has_one_operation_open_and_none_after_info() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_seed_repeats_what_is_asked() {
+async fn same_seed_gives_the_same_operations() {
     let asked = |history: &History| -> Vec<String> {
         let invokes = history.events.iter().filter(|event| event.kind == Kind::Invoke);
         invokes.map(|event| event.f.clone()).take(50).collect()
@@ -133,11 +133,11 @@ impl Workload for Followed {
 
     async fn invoke(&self, _: &Api, node: u32, _: ClientId, _: &Task) -> Completion {
         sleep(self.takes).await;
-        let (ending, value) = (OperationOutcome::Ok, Value::Nil);
-        Completion { ending, value, node: Some(node), log_position: None, extra: BTreeMap::new() }
+        let (outcome, value) = (OperationOutcome::Ok, Value::Nil);
+        Completion { outcome, value, node: Some(node), log_position: None, extra: BTreeMap::new() }
     }
 
-    fn last(&self, _: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, _: u64) -> Vec<(u64, Task)> {
         Vec::new()
     }
 
@@ -155,9 +155,9 @@ fn followed(takes: Duration) -> (Clients, Arc<Recorder>, Arc<Pacing>) {
     let nodes = (1..=3).map(|node| (node, format!("http://127.0.0.1:{node}"))).collect();
     let api = Arc::new(Api::new(nodes, Duration::from_secs(1)).unwrap());
     let (recorder, pacing) = (Arc::new(Recorder::new(Clock::default())), Arc::<Pacing>::default());
-    let pace = LoadOptions { rate: 100.0, concurrency: 40, seed: 5 };
+    let options = LoadOptions { rate: 100.0, concurrency: 40, seed: 5 };
     let workload = Arc::new(Followed { takes });
-    let clients = Clients::new(workload, api, Arc::clone(&recorder), Arc::default(), pace)
+    let clients = Clients::new(workload, api, Arc::clone(&recorder), Arc::default(), options)
         .with_pacing(Arc::clone(&pacing));
     (clients, recorder, pacing)
 }
@@ -169,7 +169,7 @@ fn begun(recorder: &Recorder, f: &str) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_third_of_the_clients_can_come_at_once_when_all_others_wait() {
+async fn reserved_clients_burst_while_others_wait() {
     let (mut clients, recorder, pacing) = followed(Duration::from_secs(3_600));
     let reading = async {
         sleep(Duration::from_secs(10)).await;

@@ -70,8 +70,8 @@ pub fn put_event(text: &mut String, event: &Event) {
     }
     if !event.extra.is_empty() {
         text.push_str(", :extra {");
-        for (place, (name, value)) in event.extra.iter().enumerate() {
-            text.push_str(if place == 0 { ":" } else { ", :" });
+        for (position, (name, value)) in event.extra.iter().enumerate() {
+            text.push_str(if position == 0 { ":" } else { ", :" });
             text.push_str(name);
             text.push(' ');
             put_value(text, value);
@@ -86,8 +86,8 @@ fn put_value(text: &mut String, value: &Value) {
         Value::Text(inner) => put_text(text, inner),
         Value::List(items) => {
             text.push('[');
-            for (place, item) in items.iter().enumerate() {
-                if place > 0 {
+            for (position, item) in items.iter().enumerate() {
+                if position > 0 {
                     text.push(' ');
                 }
                 put_value(text, item);
@@ -96,8 +96,8 @@ fn put_value(text: &mut String, value: &Value) {
         }
         Value::Map(pairs) => {
             text.push('{');
-            for (place, (key, item)) in pairs.iter().enumerate() {
-                if place > 0 {
+            for (position, (key, item)) in pairs.iter().enumerate() {
+                if position > 0 {
                     text.push_str(", ");
                 }
                 put_value(text, key);
@@ -136,20 +136,20 @@ struct Reader<R> {
 
 impl<R: Read> Reader<R> {
     /// Returns the next event, in a vector of events or not.
-    fn event(&mut self, place: usize) -> Result<Option<Event>, ReadError> {
+    fn event(&mut self, position: usize) -> Result<Option<Event>, ReadError> {
         loop {
             match self.scanner.token()? {
                 Token::End => return Ok(None),
                 // The brackets of a file that is one vector, list or set of events are ignored.
                 Token::Open(b'[' | b'(') | Token::Close(b']' | b')') | Token::Tag => {}
                 Token::Discard => drop(self.value()?),
-                Token::Open(_) => return self.map_of_event(place).map(Some),
+                Token::Open(_) => return self.map_of_event(position).map(Some),
                 other => return Err(self.scanner.wrong(format!("{other} where an event is due"))),
             }
         }
     }
 
-    fn map_of_event(&mut self, place: usize) -> Result<Event, ReadError> {
+    fn map_of_event(&mut self, position: usize) -> Result<Event, ReadError> {
         let mut parts = Parts::default();
         loop {
             match self.scanner.token()? {
@@ -166,7 +166,7 @@ impl<R: Read> Reader<R> {
             }
         }
         let line = self.scanner.line();
-        parts.event(place).map_err(|why| ReadError::Malformed { line, why })
+        parts.event(position).map_err(|why| ReadError::Malformed { line, why })
     }
 
     /// Returns the next value.
@@ -291,13 +291,13 @@ impl Parts {
         }
     }
 
-    /// Returns the event; `place` is its position in the file.
-    pub(super) fn event(self, place: usize) -> Result<Event, String> {
+    /// Returns the event; `position` counts the events of the file.
+    pub(super) fn event(self, position: usize) -> Result<Event, String> {
         let kind = self.kind.ok_or("an event without a type of invoke, ok, fail or info")?;
-        let place = u64::try_from(place).unwrap_or(u64::MAX);
+        let default_index = u64::try_from(position).unwrap_or(u64::MAX);
         let position = self.group.zip(self.log_index);
         Ok(Event {
-            index: self.index.unwrap_or(place),
+            index: self.index.unwrap_or(default_index),
             time: self.time.unwrap_or(0),
             kind,
             process: self.process.ok_or("an event without a process")?,

@@ -105,9 +105,9 @@ impl Serialize for Micro<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         let Value::List(items) = self.0 else { return Out(self.0).serialize(out) };
         let mut list = out.serialize_seq(Some(items.len()))?;
-        for (place, item) in items.iter().enumerate() {
+        for (position, item) in items.iter().enumerate() {
             match item {
-                Value::Keyword(word) if place == 0 => list.serialize_element(word)?,
+                Value::Keyword(word) if position == 0 => list.serialize_element(word)?,
                 item => list.serialize_element(&Out(item))?,
             }
         }
@@ -236,8 +236,8 @@ impl<'de> Visitor<'de> for ValueVisitor {
 struct Fields(Parts);
 
 impl Fields {
-    fn event(self, place: usize) -> Result<Event, String> {
-        let mut event = self.0.event(place)?;
+    fn event(self, position: usize) -> Result<Event, String> {
+        let mut event = self.0.event(position)?;
         if event.f == "txn"
             && let Value::List(micros) = &mut event.value
         {

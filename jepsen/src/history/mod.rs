@@ -179,8 +179,8 @@ impl History {
             if event.kind == Kind::Invoke {
                 open.insert(event.process, operations.len());
                 operations.push(Operation { invoke: event, complete: None });
-            } else if let Some(place) = open.remove(&event.process)
-                && let Some(operation) = operations.get_mut(place)
+            } else if let Some(position) = open.remove(&event.process)
+                && let Some(operation) = operations.get_mut(position)
             {
                 operation.complete = Some(event);
             }

@@ -67,7 +67,7 @@ impl HistoryBuilder {
         process: u64,
         f: &str,
         value: Value,
-        done: BuiltOperation,
+        operation: BuiltOperation,
     ) -> &mut Self {
         let event = |time: u64, kind, value| Event {
             index: 0,
@@ -82,11 +82,11 @@ impl HistoryBuilder {
             extra: BTreeMap::new(),
         };
         self.events.push(event(from, Kind::Invoke, value));
-        let mut complete = event(to, done.kind, done.value);
+        let mut complete = event(to, operation.kind, operation.value);
         complete.node = Some(1);
-        complete.log_position = done.log_position;
-        complete.error = done.error;
-        complete.extra = done.extra;
+        complete.log_position = operation.log_position;
+        complete.error = operation.error;
+        complete.extra = operation.extra;
         self.events.push(complete);
         self
     }

@@ -113,15 +113,15 @@ impl fmt::Display for Value {
             Self::Keyword(word) => write!(f, ":{word}"),
             Self::List(items) => {
                 f.write_str("[")?;
-                for (place, item) in items.iter().enumerate() {
-                    write!(f, "{}{item}", if place == 0 { "" } else { " " })?;
+                for (index, item) in items.iter().enumerate() {
+                    write!(f, "{}{item}", if index == 0 { "" } else { " " })?;
                 }
                 f.write_str("]")
             }
             Self::Map(pairs) => {
                 f.write_str("{")?;
-                for (place, (key, value)) in pairs.iter().enumerate() {
-                    write!(f, "{}{key} {value}", if place == 0 { "" } else { ", " })?;
+                for (index, (key, value)) in pairs.iter().enumerate() {
+                    write!(f, "{}{key} {value}", if index == 0 { "" } else { ", " })?;
                 }
                 f.write_str("}")
             }

@@ -9,7 +9,7 @@ use fastrand::Rng;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::{Fault, FaultEffect, map, nodes, targets, word};
+use super::{Fault, FaultEffect, keyword, map, nodes, targets};
 use crate::cluster::{ClockFault, Cluster, InjectError};
 use crate::history::Value;
 
@@ -20,9 +20,9 @@ pub(super) const VARIANTS: &[&str] = &["jump", "strobe", "drift", "5s", "1h"];
 
 /// How long to wait until a node reads the wrong time. A node under load reads the time far more
 /// often.
-const BITES_WITHIN: Duration = Duration::from_secs(5);
+const EFFECT_WITHIN: Duration = Duration::from_secs(5);
 /// How often the counters are read.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Jumps are at most two to the power of this in milliseconds: about nine minutes.
 const JUMP_BITS: u32 = 19;
 
@@ -57,7 +57,7 @@ impl Fault for Clock {
             results.push((*node, cluster.set_clock(*node, fault(kind, rng)).await));
         }
         self.wrong = results.iter().filter(|(_, r)| r.is_ok()).map(|(node, _)| *node).collect();
-        self.value = map([("kind", word(kind)), ("nodes", nodes(&self.wrong))]);
+        self.value = map([("kind", keyword(kind)), ("nodes", nodes(&self.wrong))]);
         if self.wrong.is_empty() {
             return FaultEffect::of_nodes(results);
         }
@@ -69,10 +69,10 @@ impl Fault for Clock {
                 if moved > before {
                     return;
                 }
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        if timeout(BITES_WITHIN, seen).await.is_ok() {
+        if timeout(EFFECT_WITHIN, seen).await.is_ok() {
             return FaultEffect::installed(self.value.clone());
         }
         let value = self.value.clone();
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clocks_are_off_by_exactly_what_a_plan_names_ahead_and_behind() {
+    fn named_offsets_are_exact_in_both_directions() {
         let mut rng = Rng::with_seed(1);
         for (kind, size) in [("5s", 5_000), ("1h", 3_600_000)] {
             let offsets: std::collections::BTreeSet<i64> =

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use fastrand::Rng;
 use tokio::time::{sleep, timeout};
 
-use super::{Fault, FaultEffect, map, nodes, targets, word};
+use super::{Fault, FaultEffect, keyword, map, nodes, targets};
 use crate::cluster::{Cluster, DAMAGES, DiskFault, InjectError, ShimCounts};
 use crate::history::Value;
 
@@ -20,9 +20,9 @@ pub(super) const DISKS: &[&str] = &["full", "sync-error", "sync-flaky", "slow-sy
 pub(super) const POWERS: &[&str] = &["one", "minority", "majority", "all", "leaders"];
 
 /// How long to wait until a fault takes effect. A cluster under load syncs far more often.
-const BITES_WITHIN: Duration = Duration::from_secs(5);
+const EFFECT_WITHIN: Duration = Duration::from_secs(5);
 /// How often the counters are read.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The fault of a disk that fails, is slow or is full.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl Fault for Disk {
         let kind = targets::variant(self.fixed, DISKS, rng);
         let variant = if rng.bool() { "leaders" } else { "one" };
         let node = targets::targets(cluster, variant, rng).await.first().copied().unwrap_or(0);
-        self.value = map([("kind", word(kind)), ("node", i64::from(node).into())]);
+        self.value = map([("kind", keyword(kind)), ("node", i64::from(node).into())]);
         let value = self.value.clone();
         if !cluster.is_awake(node).await {
             return FaultEffect::skipped(value, format!("node {node} does not run"));
@@ -75,10 +75,10 @@ impl Fault for Disk {
         };
         let seen = async {
             while !has_effect(cluster.shim_counts(node).await) {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        if timeout(BITES_WITHIN, seen).await.is_ok() {
+        if timeout(EFFECT_WITHIN, seen).await.is_ok() {
             return FaultEffect::installed(value);
         }
         drop(self.end(cluster).await);
@@ -172,7 +172,7 @@ impl Fault for Files {
                 self.node = Some(node);
                 FaultEffect::installed(map([
                     ("node", i64::from(node).into()),
-                    ("kind", word(damage.kind)),
+                    ("kind", keyword(damage.kind)),
                     ("file", damage.file.into()),
                     ("offset", i64::try_from(damage.offset).unwrap_or(i64::MAX).into()),
                 ]))

@@ -12,7 +12,7 @@ use fastrand::Rng;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::{Fault, FaultEffect, map, nodes, targets, word};
+use super::{Fault, FaultEffect, keyword, map, nodes, targets};
 use crate::cluster::{Cluster, InjectError, ReplicaMove};
 use crate::history::Value;
 
@@ -47,7 +47,7 @@ fn node_value(node: u32) -> Value {
 /// Returns the value for the end of a change: the node, and whether the change is complete.
 fn end_value(node: u32, is_complete: bool) -> Value {
     let then = if is_complete { "complete" } else { "continues" };
-    map([("node", i64::from(node).into()), ("then", word(then))])
+    map([("node", i64::from(node).into()), ("then", keyword(then))])
 }
 
 /// The change that a new node joins and gets its share of the replicas.
@@ -157,8 +157,8 @@ impl Fault for Move {
 fn move_value(replica: ReplicaMove, then: Option<&str>) -> Value {
     let number = |number: u64| Value::from(i64::try_from(number).unwrap_or(i64::MAX));
     let ReplicaMove { group, from, to } = replica;
-    let places = [("group", number(group)), ("from", number(from)), ("to", number(to))];
-    map(places.into_iter().chain(then.map(|then| ("then", word(then)))))
+    let fields = [("group", number(group)), ("from", number(from)), ("to", number(to))];
+    map(fields.into_iter().chain(then.map(|then| ("then", keyword(then)))))
 }
 
 /// The change that a node is replaced by one with a new id: a node that lost its disk, or one that

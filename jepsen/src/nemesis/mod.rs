@@ -96,12 +96,12 @@ impl FaultEffect {
 
     /// Returns the event that records the result.
     pub fn event(&self, f: impl Into<String>) -> Event {
-        let (word, why) = match &self.outcome {
+        let (name, why) = match &self.outcome {
             Outcome::Installed => ("installed", None),
             Outcome::Skipped(why) => ("skipped", Some(why)),
             Outcome::Failed(why) => ("failed", Some(why)),
         };
-        let mut extra = BTreeMap::from([("effect".to_owned(), Value::Keyword(word.to_owned()))]);
+        let mut extra = BTreeMap::from([("effect".to_owned(), Value::Keyword(name.to_owned()))]);
         if let Some(why) = why {
             extra.insert("why".to_owned(), Value::Text(why.clone()));
         }
@@ -172,13 +172,13 @@ impl Deadline {
 }
 
 /// Creates a keyword.
-fn word(text: &str) -> Value {
+fn keyword(text: &str) -> Value {
     Value::Keyword(text.to_owned())
 }
 
 /// Creates a map with keywords as keys.
 fn map(pairs: impl IntoIterator<Item = (&'static str, Value)>) -> Value {
-    Value::Map(pairs.into_iter().map(|(name, value)| (word(name), value)).collect())
+    Value::Map(pairs.into_iter().map(|(name, value)| (keyword(name), value)).collect())
 }
 
 /// Creates a list of node numbers.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use fastrand::Rng;
 
-use super::{Fault, FaultEffect, map, nodes, targets, word};
+use super::{Fault, FaultEffect, keyword, map, nodes, targets};
 use crate::cluster::{Cluster, LinkShape};
 use crate::history::Value;
 
@@ -17,7 +17,7 @@ pub(super) const VARIANTS: &[&str] =
     &["delay", "jitter", "loss", "bandwidth", "everything", "duplicate", "reorder"];
 
 /// How long to wait until a fault takes effect. Nodes send heartbeats far more often.
-const BITES_WITHIN: Duration = Duration::from_secs(4);
+const EFFECT_WITHIN: Duration = Duration::from_secs(4);
 
 /// The fault of bad links.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl Fault for Packet {
         let whose = rng.u8(..3);
         self.links = links(&all, whose);
         self.value = map([
-            ("kind", word(variant)),
+            ("kind", keyword(variant)),
             ("nodes", if whose == 0 { nodes(&all) } else { nodes(all.get(..1).unwrap_or(&[])) }),
             ("one-way", (whose == 2).into()),
             ("delay-ms", millis(shape.delay)),
@@ -64,7 +64,10 @@ impl Fault for Packet {
         for (from, to) in &self.links {
             cluster.set_shape(*from, *to, shape);
         }
-        if cluster.links_show(&self.links, BITES_WITHIN, |a, b| b.treated > a.treated).await {
+        if cluster
+            .wait_for_link_counts(&self.links, EFFECT_WITHIN, |a, b| b.treated > a.treated)
+            .await
+        {
             return FaultEffect::installed(self.value.clone());
         }
         drop(self.end(cluster).await);
@@ -127,14 +130,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bad_links_are_all_or_of_one_node_or_one() {
+    fn fault_affects_all_links_one_node_or_one_link() {
         assert_eq!(links(&[2, 1, 3], 0).len(), 6);
         assert_eq!(links(&[2, 1, 3], 1), [(2, 1), (2, 3), (1, 2), (3, 2)]);
         assert_eq!(links(&[2, 1, 3], 2), [(2, 1)]);
     }
 
     #[test]
-    fn every_variant_treats_something() {
+    fn every_variant_affects_packets() {
         for variant in VARIANTS {
             assert!(!shape(variant, 1, &mut Rng::with_seed(1)).is_plain(), "{variant}");
         }

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use fastrand::Rng;
 use tokio::time::sleep;
 
-use super::{Fault, FaultEffect, map, nodes, targets, word};
+use super::{Fault, FaultEffect, keyword, map, nodes, targets};
 use crate::cluster::{Cluster, LinkBlock};
 use crate::history::Value;
 
@@ -26,7 +26,7 @@ pub(super) const VARIANTS: &[&str] = &[
 /// The time within which data in flight arrives after a link was blocked.
 const SETTLED: Duration = Duration::from_millis(100);
 /// How long to wait until a partition takes effect. Connected nodes send heartbeats far more often.
-const BITES_WITHIN: Duration = Duration::from_secs(4);
+const EFFECT_WITHIN: Duration = Duration::from_secs(4);
 /// How long a flapping link stays in one state.
 const FLAP: std::ops::Range<u64> = 100..1500;
 
@@ -60,8 +60,8 @@ impl Partition {
         };
         let cut = senders.into_iter().map(|from| (Value::from(i64::from(from)), receivers(from)));
         map([
-            ("shape", word(self.shape)),
-            ("block", word(if self.block == LinkBlock::Cut { "cut" } else { "stall" })),
+            ("shape", keyword(self.shape)),
+            ("block", keyword(if self.block == LinkBlock::Cut { "cut" } else { "stall" })),
             ("cut", Value::Map(cut.collect())),
         ])
     }
@@ -72,7 +72,9 @@ impl Partition {
         let links: Vec<(u32, u32)> = self.cuts.iter().copied().collect();
         let passed = || links.iter().map(|(from, to)| cluster.link_counts(*from, *to).passed);
         let before: Vec<u64> = passed().collect();
-        let held = cluster.links_show(&links, BITES_WITHIN, |a, b| b.withheld > a.withheld).await;
+        let held = cluster
+            .wait_for_link_counts(&links, EFFECT_WITHIN, |a, b| b.withheld > a.withheld)
+            .await;
         if !passed().eq(before.iter().copied()) {
             return Err("a cut link delivered data".to_owned());
         }
@@ -96,7 +98,7 @@ impl Fault for Partition {
         self.block = if rng.u8(..4) == 0 { LinkBlock::Cut } else { LinkBlock::Stall };
         let all = targets::shuffled(cluster, rng);
         if all.len() < 2 {
-            return FaultEffect::skipped(word(self.shape), "a single node cannot be isolated");
+            return FaultEffect::skipped(keyword(self.shape), "a single node cannot be isolated");
         }
         let before = cluster.leaders().await;
         self.cuts = match self.shape {
@@ -108,7 +110,7 @@ impl Fault for Partition {
         };
         self.block_all(cluster, self.block);
         if self.shape == "elected" {
-            let old = self.cuts.first().map(|_| aim_of(&self.cuts));
+            let old = self.cuts.first().map(|_| isolated_node(&self.cuts));
             let new = match old {
                 Some(old) => targets::elected(cluster, &before, old).await,
                 None => None,
@@ -172,7 +174,7 @@ impl Fault for Partition {
 }
 
 /// Returns the node that all cuts have in common, if a single node is isolated.
-fn aim_of(cuts: &Cuts) -> u32 {
+fn isolated_node(cuts: &Cuts) -> u32 {
     let nodes: BTreeSet<u32> = cuts.iter().flat_map(|(from, to)| [*from, *to]).collect();
     let in_all = |node: &u32| cuts.iter().all(|(from, to)| from == node || to == node);
     nodes.into_iter().find(in_all).unwrap_or(0)
@@ -230,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn shapes_cut_what_they_say() {
+    fn each_shape_cuts_its_links() {
         let five = [3, 1, 5, 2, 4];
         assert_eq!(sees(&cuts("one", &five), &five, 3), [3]);
         assert_eq!(sees(&cuts("one", &five), &five, 1), [1, 5, 2, 4]);
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_that_is_cut_off_is_known_by_its_cuts() {
-        assert_eq!(aim_of(&apart(&[4], &[1, 2, 3, 4])), 4);
+    fn isolated_node_is_derived_from_the_cuts() {
+        assert_eq!(isolated_node(&apart(&[4], &[1, 2, 3, 4])), 4);
     }
 }

@@ -31,7 +31,7 @@ pub struct FaultKind {
     /// A description in one line.
     pub what: &'static str,
     /// The required options of the cluster.
-    pub needs: FaultRequirements,
+    pub requirements: FaultRequirements,
     /// The variants; if the plan names none, one is chosen at random each time.
     pub variants: &'static [&'static str],
     make: fn(Option<&'static str>) -> Box<dyn Fault>,
@@ -52,112 +52,112 @@ static FAULTS: &[FaultKind] = &[
     FaultKind {
         name: "partition",
         what: "cuts links between nodes: one node, halves, bridge, ring, one way, flapping, leaders",
-        needs: NOTHING,
+        requirements: NOTHING,
         variants: partition::VARIANTS,
         make: |variant| Box::new(Partition::new(variant)),
     },
     FaultKind {
         name: "packet",
         what: "delays, drops, duplicates and reorders packets, limits the bandwidth",
-        needs: NOTHING,
+        requirements: NOTHING,
         variants: packet::VARIANTS,
         make: |variant| Box::new(Packet::new(variant)),
     },
     FaultKind {
         name: "kill",
         what: "kill -9 of one node, a minority, a majority, all, leaders, one just elected",
-        needs: NOTHING,
+        requirements: NOTHING,
         variants: processes::KILLS,
         make: |variant| Box::new(Kill::new(variant)),
     },
     FaultKind {
         name: "pause",
         what: "pauses nodes (SIGSTOP) for longer than an election takes",
-        needs: NOTHING,
+        requirements: NOTHING,
         variants: processes::PAUSES,
         make: |variant| Box::new(Pause::new(variant)),
     },
     FaultKind {
         name: "slow",
         what: "stalls single threads of nodes, or loads all processors",
-        needs: FaultRequirements { shim: true, ..NOTHING },
+        requirements: FaultRequirements { shim: true, ..NOTHING },
         variants: slow::VARIANTS,
         make: |variant| Box::new(Slow::new(variant)),
     },
     FaultKind {
         name: "restarts",
         what: "kills and starts one node repeatedly",
-        needs: NOTHING,
+        requirements: NOTHING,
         variants: processes::RESTARTS,
         make: |variant| Box::new(Restarts::new(variant)),
     },
     FaultKind {
         name: "transfer",
         what: "stops a node as planned: it transfers its leaders, which return after its start",
-        needs: NOTHING,
+        requirements: NOTHING,
         variants: processes::TRANSFERS,
         make: |variant| Box::new(Transfer::new(variant)),
     },
     FaultKind {
         name: UPGRADE,
         what: "changes the release of one node, of leaders, or of all, one after the other, and back",
-        needs: NOTHING,
+        requirements: NOTHING,
         variants: UPGRADES,
         make: |variant| Box::new(Upgrade::new(variant)),
     },
     FaultKind {
         name: "clock",
         what: "lets wall clocks jump, oscillate and drift, differently on each node",
-        needs: FaultRequirements { shim: true, ..NOTHING },
+        requirements: FaultRequirements { shim: true, ..NOTHING },
         variants: clocks::VARIANTS,
         make: |variant| Box::new(Clock::new(variant)),
     },
     FaultKind {
         name: "disk",
         what: "fills a disk, or makes its syncs and writes fail or slow",
-        needs: FaultRequirements { shim: true, own_disks: true, ..NOTHING },
+        requirements: FaultRequirements { shim: true, own_disks: true, ..NOTHING },
         variants: disks::DISKS,
         make: |variant| Box::new(Disk::new(variant)),
     },
     FaultKind {
         name: "power",
         what: "cuts the power of one node, some or all: unsynced data is lost",
-        needs: FaultRequirements { own_disks: true, ..NOTHING },
+        requirements: FaultRequirements { own_disks: true, ..NOTHING },
         variants: disks::POWERS,
         make: |variant| Box::new(Power::new(variant)),
     },
     FaultKind {
         name: "files",
         what: "truncates or tears a file of one stopped node, or flips a bit",
-        needs: NOTHING,
+        requirements: NOTHING,
         variants: DAMAGES,
         make: |variant| Box::new(Files::new(variant)),
     },
     FaultKind {
         name: "replace",
         what: "replaces a node by a new one: a node that lost its disk, or one that runs",
-        needs: MORE_NODES,
+        requirements: MORE_NODES,
         variants: membership::REPLACEMENTS,
         make: |variant| Box::new(Replace::new(variant)),
     },
     FaultKind {
         name: "join",
         what: "lets a new node join, which gets its share of the replicas",
-        needs: MORE_NODES,
+        requirements: MORE_NODES,
         variants: membership::JOINS,
         make: |variant| Box::new(Join::new(variant)),
     },
     FaultKind {
         name: "leave",
         what: "removes a node that runs from the cluster",
-        needs: NOTHING,
+        requirements: NOTHING,
         variants: membership::LEAVES,
         make: |variant| Box::new(Leave::new(variant)),
     },
     FaultKind {
         name: "move",
         what: "moves a replica of a random group to another node",
-        needs: NOTHING,
+        requirements: NOTHING,
         variants: &[],
         make: |_| Box::new(Move::default()),
     },
@@ -174,23 +174,24 @@ pub fn faults() -> &'static [FaultKind] {
 ///
 /// A message that says what is wrong and what is allowed.
 pub fn parse(spec: &str) -> Result<Plan, String> {
-    let mut packages: Vec<PlannedFault> = Vec::new();
+    let mut planned_faults: Vec<PlannedFault> = Vec::new();
     for part in spec.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         match part {
             "none" => {}
             "all" => {
-                packages.extend(FAULTS.iter().map(|kind| PlannedFault { kind, variant: None }));
+                planned_faults
+                    .extend(FAULTS.iter().map(|kind| PlannedFault { kind, variant: None }));
             }
-            named => packages.push(package(named)?),
+            named => planned_faults.push(parse_fault(named)?),
         }
     }
     if spec.trim().is_empty() {
         return Err(format!("no nemesis is named; give none, all, or some of {}", names()));
     }
-    Ok(Plan::new(packages))
+    Ok(Plan::new(planned_faults))
 }
 
-fn package(text: &str) -> Result<PlannedFault, String> {
+fn parse_fault(text: &str) -> Result<PlannedFault, String> {
     let (name, variant) = match text.split_once(':') {
         Some((name, variant)) => (name, Some(variant)),
         None => (text, None),

@@ -30,7 +30,7 @@ use crate::history::{History, Recorder, Value};
 use crate::pacing::{Pacing, Readers};
 
 /// One period in so many has no faults.
-const CALM_ONE_IN: u8 = 4;
+const FAULTLESS_ONE_IN: u8 = 4;
 /// The maximum number of concurrent faults: more of them mostly prevent each other.
 const TOGETHER_MAX: usize = 4;
 /// The part of a period over which its faults begin.
@@ -38,16 +38,16 @@ const BEGIN_WITHIN: u32 = 4;
 /// How long clients pause before a fault: groups quiesce after 2 s without requests.
 const SILENCE: Duration = Duration::from_millis(3_600);
 /// How long the pause continues if no fault follows.
-const SOON: Duration = Duration::from_millis(100);
+const PAUSE_AFTER: Duration = Duration::from_millis(100);
 /// The maximum time for which the pause continues during the faults, in milliseconds.
-const SILENT_ON: u64 = 1_000;
+const PAUSE_OVERLAP_MS: u64 = 1_000;
 /// How long before a fault a burst of clients starts, in milliseconds.
-const UNDER_WAY: std::ops::Range<u64> = 50..600;
+const BURST_LEAD_MS: std::ops::Range<u64> = 50..600;
 /// How long before the end of a fault bursts of clients start: a paused leader finds their reads
 /// when it continues, and the other nodes have accepted writes meanwhile.
 const BEFORE_END: Duration = Duration::from_millis(400);
 /// The number of bursts before the end of a fault.
-const COMES: u32 = 4;
+const BURSTS_BEFORE_END: u32 = 4;
 
 /// How many times longer than the first period the periods of a plan with a goal become at most.
 const GROWTH_MAX: u32 = 8;
@@ -67,7 +67,7 @@ pub(super) struct PlannedFault {
 /// The faults to inject.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    packages: Vec<PlannedFault>,
+    planned_faults: Vec<PlannedFault>,
     /// The pacing of the clients. Without it, clients have an even rate and nodes are not slowed
     /// down.
     pacing: Option<Arc<Pacing>>,
@@ -107,21 +107,22 @@ impl Timing<'_> {
 
 /// What happens in a period besides the faults of the plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Custom {
+enum LoadPattern {
     /// Clients pause before the faults.
-    Silence,
+    Paused,
     /// Threads of leaders stall now and then, or disks and links are slow.
-    Slowness,
+    SlowNodes,
     /// Nothing.
-    Evenness,
+    Steady,
 }
 
 /// The periods go through these in turn, from a random one on.
-const CUSTOMS: [Custom; 3] = [Custom::Slowness, Custom::Silence, Custom::Evenness];
+const LOAD_PATTERNS: [LoadPattern; 3] =
+    [LoadPattern::SlowNodes, LoadPattern::Paused, LoadPattern::Steady];
 
 impl Plan {
-    pub(super) fn new(packages: Vec<PlannedFault>) -> Self {
-        Self { packages, pacing: None }
+    pub(super) fn new(planned_faults: Vec<PlannedFault>) -> Self {
+        Self { planned_faults, pacing: None }
     }
 
     /// Sets the pacing of the clients, which the plan controls.
@@ -131,26 +132,32 @@ impl Plan {
     }
 
     /// Returns the options that the cluster needs for all faults of the plan.
-    pub fn needs(&self) -> FaultRequirements {
+    pub fn requirements(&self) -> FaultRequirements {
         FaultRequirements {
-            own_disks: self.packages.iter().any(|package| package.kind.needs.own_disks),
-            shim: self.packages.iter().any(|package| package.kind.needs.shim),
-            more_nodes: self.packages.iter().any(|package| package.kind.needs.more_nodes),
+            own_disks: self
+                .planned_faults
+                .iter()
+                .any(|planned| planned.kind.requirements.own_disks),
+            shim: self.planned_faults.iter().any(|planned| planned.kind.requirements.shim),
+            more_nodes: self
+                .planned_faults
+                .iter()
+                .any(|planned| planned.kind.requirements.more_nodes),
         }
     }
 
     /// Returns the names of the faults, as in the plan's text.
     pub fn names(&self) -> Vec<String> {
-        let name = |package: &PlannedFault| match package.variant {
-            None => package.kind.name.to_owned(),
-            Some(variant) => format!("{}:{variant}", package.kind.name),
+        let name = |planned: &PlannedFault| match planned.variant {
+            None => planned.kind.name.to_owned(),
+            Some(variant) => format!("{}:{variant}", planned.kind.name),
         };
-        self.packages.iter().map(name).collect()
+        self.planned_faults.iter().map(name).collect()
     }
 
     /// Returns whether the plan has no faults.
     pub fn is_empty(&self) -> bool {
-        self.packages.is_empty()
+        self.planned_faults.is_empty()
     }
 
     /// Injects faults until the deadline or the goal, records them, and heals the cluster.
@@ -168,51 +175,54 @@ impl Plan {
         let (interval, until) = (timing.interval, &timing.until);
         let pacing = self.pacing.as_deref();
         // The clients get some time to start.
-        rest(until, interval / if pacing.is_some() { 4 } else { 2 }).await;
+        sleep_within(until, interval / if pacing.is_some() { 4 } else { 2 }).await;
         let seen = Mutex::<SeenFaults>::default();
         let period = |interval| Period { cluster, recorder, pacing, interval, until, seen: &seen };
         if pacing.is_some() {
             period(interval / 2).run(self.slow_leaders(), &mut rng.fork()).await;
         }
-        let turn = rng.usize(..CUSTOMS.len());
-        for (number, custom) in CUSTOMS.into_iter().cycle().skip(turn).enumerate() {
+        let turn = rng.usize(..LOAD_PATTERNS.len());
+        for (number, pattern) in LOAD_PATTERNS.into_iter().cycle().skip(turn).enumerate() {
             // Even a short run has one period, however late this process gets the processor.
             if number > 0 && timing.is_over(recorder) {
                 break;
             }
             let interval = timing.interval_of(number);
-            let calm = rng.u8(..CALM_ONE_IN) == 0;
+            let is_faultless = rng.u8(..FAULTLESS_ONE_IN) == 0;
             let missing = self.missing(&seen.lock().in_force);
             let untried = self.missing(&seen.lock().tried);
             // Few faults begin in a silence, and clients may return only after them. A short run may
             // end after this period.
-            let custom = match self.fitting(custom) {
-                Custom::Silence if !untried.is_empty() => Custom::Evenness,
-                custom => custom,
+            let pattern = match self.supported(pattern) {
+                LoadPattern::Paused if !untried.is_empty() => LoadPattern::Steady,
+                pattern => pattern,
             };
-            let mut faults = self.choose(rng, &missing, custom);
+            let mut faults = self.choose(rng, &missing, pattern);
             let mut own = rng.fork();
             // A short run must not consist of periods without faults.
-            if calm && missing.is_empty() {
+            if is_faultless && missing.is_empty() {
                 faults.clear();
             }
-            if custom == Custom::Slowness && faults.iter().all(|fault| fault.name() != SLOW) {
-                let asked = self.packages.iter().find(|package| package.kind.name == SLOW);
+            if pattern == LoadPattern::SlowNodes && faults.iter().all(|fault| fault.name() != SLOW)
+            {
+                let asked = self.planned_faults.iter().find(|planned| planned.kind.name == SLOW);
                 let any = if faults.is_empty() { LEADERS } else { LATENCY };
-                let variant = asked.and_then(|package| package.variant).unwrap_or(any);
+                let variant = asked.and_then(|planned| planned.variant).unwrap_or(any);
                 faults.insert(0, Box::new(Slow::new(Some(variant))));
             }
-            let silence = pacing.filter(|_| custom == Custom::Silence);
+            let silence = pacing.filter(|_| pattern == LoadPattern::Paused);
             if let Some(pacing) = silence {
                 pacing.hold();
                 recorder.record(FaultEffect::installed(Value::Nil).event("start-silence"));
-                rest(until, SILENCE).await;
+                sleep_within(until, SILENCE).await;
             }
             // An election takes longer in such a period.
-            let interval = interval + if custom == Custom::Slowness { interval / 2 } else { SOON };
-            let interval = if faults.is_empty() && silence.is_some() { SOON } else { interval };
+            let interval = interval
+                + if pattern == LoadPattern::SlowNodes { interval / 2 } else { PAUSE_AFTER };
+            let interval =
+                if faults.is_empty() && silence.is_some() { PAUSE_AFTER } else { interval };
             period(interval).run(faults, &mut own).await;
-            rest(until, interval / 4).await;
+            sleep_within(until, interval / 4).await;
         }
         let healed = cluster.heal().await;
         if !self.is_empty() {
@@ -232,21 +242,21 @@ impl Plan {
     }
 
     /// Returns what happens in a period, as far as the cluster supports it.
-    fn fitting(&self, custom: Custom) -> Custom {
+    fn supported(&self, pattern: LoadPattern) -> LoadPattern {
         // Threads of quiesced nodes do not run, and hence cannot stall.
-        let is_slow = |package: &PlannedFault| package.kind.name == SLOW;
-        match custom {
-            _ if self.pacing.is_none() => Custom::Evenness,
-            Custom::Silence if !self.is_empty() && self.packages.iter().all(is_slow) => {
-                Custom::Slowness
+        let is_slow = |planned: &PlannedFault| planned.kind.name == SLOW;
+        match pattern {
+            _ if self.pacing.is_none() => LoadPattern::Steady,
+            LoadPattern::Paused if !self.is_empty() && self.planned_faults.iter().all(is_slow) => {
+                LoadPattern::SlowNodes
             }
-            custom => custom,
+            pattern => pattern,
         }
     }
 
     /// Returns the kinds of faults that are not among those.
     fn missing(&self, seen: &BTreeSet<&'static str>) -> BTreeSet<&'static str> {
-        let names = self.packages.iter().map(|package| package.kind.name);
+        let names = self.planned_faults.iter().map(|planned| planned.kind.name);
         names.filter(|name| !seen.contains(name)).collect()
     }
 
@@ -257,36 +267,37 @@ impl Plan {
         &self,
         rng: &mut Rng,
         missing: &BTreeSet<&'static str>,
-        custom: Custom,
+        pattern: LoadPattern,
     ) -> Vec<Box<dyn Fault>> {
-        let mut packages = self.packages.clone();
-        rng.shuffle(&mut packages);
+        let mut planned_faults = self.planned_faults.clone();
+        rng.shuffle(&mut planned_faults);
         let is_idle =
-            |package: &PlannedFault| custom == Custom::Silence && package.kind.name == SLOW;
-        packages.sort_by_key(|package| (is_idle(package), !missing.contains(package.kind.name)));
+            |planned: &PlannedFault| pattern == LoadPattern::Paused && planned.kind.name == SLOW;
+        planned_faults
+            .sort_by_key(|planned| (is_idle(planned), !missing.contains(planned.kind.name)));
         let together = rng.usize(1..=TOGETHER_MAX).max(missing.len()).min(TOGETHER_MAX);
         // One fault, so that quiesced groups can react to it; with several, too few nodes are left.
-        packages.truncate(if custom == Custom::Silence { 1 } else { together });
+        planned_faults.truncate(if pattern == LoadPattern::Paused { 1 } else { together });
         // Slow nodes have more requests in flight when another fault begins. The faults after a
         // change of the nodes meet replicas that move.
-        packages.sort_by_key(|package| match package.kind.name {
+        planned_faults.sort_by_key(|planned| match planned.kind.name {
             SLOW => 0,
             // A node can leave only if enough others are left.
             JOIN => 1,
             name if MOVING.contains(&name) => 2,
             _ => 3,
         });
-        let make = |package: &PlannedFault| {
-            let is_aimed = custom != Custom::Evenness || missing.contains(package.kind.name);
-            let mut variants = package.kind.variants.iter().copied();
+        let make = |planned: &PlannedFault| {
+            let is_aimed = pattern != LoadPattern::Steady || missing.contains(planned.kind.name);
+            let mut variants = planned.kind.variants.iter().copied();
             let leaders = variants.find(|variant| is_aimed && *variant == LEADERS);
-            package.kind.make(package.variant.or(leaders))
+            planned.kind.make(planned.variant.or(leaders))
         };
-        packages.iter().map(make).collect()
+        planned_faults.iter().map(make).collect()
     }
 }
 
-async fn rest(until: &Deadline, time: Duration) {
+async fn sleep_within(until: &Deadline, time: Duration) {
     if let Some(left) = until.left() {
         sleep(left.min(time)).await;
     }
@@ -315,10 +326,10 @@ impl Period<'_> {
         let paused_node = lasting.iter().find_map(|(fault, _)| fault.paused_node());
         // Clients continue during the faults, or at the moment at which these end. A paused node
         // must miss writes: otherwise it has no stale state to return.
-        let (on, comes_back) = (rng.u64(..SILENT_ON), rng.u8(..3) > 0);
-        if (comes_back || paused_node.is_some()) && self.is_silent() {
-            rest(&ends, Duration::from_millis(on)).await;
-            self.speak();
+        let (on, resumes) = (rng.u64(..PAUSE_OVERLAP_MS), rng.u8(..3) > 0);
+        if (resumes || paused_node.is_some()) && self.are_clients_paused() {
+            sleep_within(&ends, Duration::from_millis(on)).await;
+            self.resume_clients();
         }
         let pacing = self.pacing.filter(|_| !lasting.is_empty());
         if let Some(left) = ends.left() {
@@ -330,12 +341,12 @@ impl Period<'_> {
             };
             let asking = async {
                 sleep(left.saturating_sub(BEFORE_END)).await;
-                for _ in 0..COMES {
+                for _ in 0..BURSTS_BEFORE_END {
                     pacing.into_iter().for_each(|pacing| match paused_node {
                         Some(node) => pacing.read(Readers::At(node)),
                         None => pacing.burst(),
                     });
-                    sleep(BEFORE_END / COMES).await;
+                    sleep(BEFORE_END / BURSTS_BEFORE_END).await;
                 }
             };
             drop(timeout(left, async { tokio::join!(keeping, asking) }).await);
@@ -344,7 +355,7 @@ impl Period<'_> {
             let effect = fault.end(self.cluster).await;
             self.recorder.record(effect.event(format!("stop-{}", fault.name())));
         }
-        self.speak();
+        self.resume_clients();
     }
 
     /// Returns the end of a period that begins now.
@@ -365,16 +376,16 @@ impl Period<'_> {
             let pause = rng.u64(..apart.max(1));
             let mut own = rng.fork();
             if !lasting.is_empty() {
-                rest(&ends, Duration::from_millis(pause)).await;
+                sleep_within(&ends, Duration::from_millis(pause)).await;
             }
             // A burst of requests is in flight when the fault begins, and another one follows
             // directly after.
-            if let Some(pacing) = self.pacing.filter(|_| !self.is_silent()) {
+            if let Some(pacing) = self.pacing.filter(|_| !self.are_clients_paused()) {
                 pacing.burst();
-                sleep(Duration::from_millis(own.u64(UNDER_WAY))).await;
+                sleep(Duration::from_millis(own.u64(BURST_LEAD_MS))).await;
             }
             let effect = fault.begin(self.cluster, &mut own).await;
-            let is_there = effect.is_installed();
+            let is_installed = effect.is_installed();
             let is_over = fault.is_one_shot();
             let name = fault.name();
             // It takes some seconds until replicas move; only then does the period begin.
@@ -384,24 +395,24 @@ impl Period<'_> {
             let f = if is_over { name.to_owned() } else { format!("start-{name}") };
             self.recorder.record(effect.event(f));
             self.seen.lock().tried.insert(name);
-            if is_there {
+            if is_installed {
                 self.seen.lock().in_force.insert(name);
                 self.pacing.into_iter().for_each(|pacing| pacing.read(Readers::Everywhere));
             }
-            if is_there && !is_over {
+            if is_installed && !is_over {
                 lasting.push((fault, own));
             }
         }
         (lasting, ends)
     }
 
-    fn is_silent(&self) -> bool {
+    fn are_clients_paused(&self) -> bool {
         self.pacing.is_some_and(|pacing| pacing.now().is_paused)
     }
 
     /// Ends the pause of the clients, if there is one.
-    fn speak(&self) {
-        if let Some(pacing) = self.pacing.filter(|_| self.is_silent()) {
+    fn resume_clients(&self) {
+        if let Some(pacing) = self.pacing.filter(|_| self.are_clients_paused()) {
             self.recorder.record(FaultEffect::installed(Value::Nil).event("stop-silence"));
             pacing.resume();
         }
@@ -434,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_nodes_come_first_then_what_is_missing_and_nothing_is_slow_in_a_silence() {
+    fn slow_and_missing_faults_are_chosen_first() {
         let plan = crate::nemesis::parse("partition,kill,pause,slow").unwrap();
         let names = |faults: Vec<Box<dyn Fault>>| -> Vec<&str> {
             faults.iter().map(|fault| fault.name()).collect()
@@ -442,11 +453,11 @@ mod tests {
         for seed in 0..100 {
             let mut rng = Rng::with_seed(seed);
             let missing = BTreeSet::from(["pause"]);
-            let chosen = names(plan.choose(&mut rng, &missing, Custom::Evenness));
+            let chosen = names(plan.choose(&mut rng, &missing, LoadPattern::Steady));
             let others = chosen.strip_prefix(&[SLOW]).unwrap_or(&chosen);
             assert_eq!(others.first(), Some(&"pause"), "seed {seed}");
             assert!(!others.contains(&SLOW), "seed {seed}: {chosen:?}");
-            let silent = names(plan.choose(&mut rng, &BTreeSet::new(), Custom::Silence));
+            let silent = names(plan.choose(&mut rng, &BTreeSet::new(), LoadPattern::Paused));
             assert!(silent.len() == 1 && silent != [SLOW], "seed {seed}: {silent:?}");
         }
     }

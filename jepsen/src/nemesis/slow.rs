@@ -15,7 +15,7 @@ use fastrand::Rng;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::{Fault, FaultEffect, SLOW, map, nodes, targets, word};
+use super::{Fault, FaultEffect, SLOW, keyword, map, nodes, targets};
 use crate::cluster::{Cluster, DiskFault, InjectError, LinkShape, StallFault};
 use crate::history::Value;
 
@@ -42,9 +42,9 @@ const SHORT_STALLS: std::ops::Range<u64> = 20..120;
 /// stall now and then.
 const CHANCES: [i64; 4] = [2_000, 10_000, 50_000, 250_000];
 /// How long to wait for a stall with each of these values.
-const BITES_WITHIN: Duration = Duration::from_millis(500);
+const EFFECT_WITHIN: Duration = Duration::from_millis(500);
 /// How often the counters are read.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The fault of late processors.
 #[derive(Debug)]
@@ -65,10 +65,10 @@ impl Slow {
     async fn has_effect(&self, cluster: &Cluster, before: i64) -> bool {
         let seen = async {
             while delays(cluster, &self.nodes).await <= before {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(BITES_WITHIN, seen).await.is_ok()
+        timeout(EFFECT_WITHIN, seen).await.is_ok()
     }
 }
 
@@ -104,7 +104,7 @@ impl Fault for Slow {
         let link =
             LinkShape { delay: Duration::from_millis(rng.u64(MESSAGES)), ..LinkShape::default() };
         if kind == "machine" {
-            self.value = map([("kind", word(kind))]);
+            self.value = map([("kind", keyword(kind))]);
             return match Load::begin() {
                 Ok(load) => {
                     self.load = Some(load);
@@ -122,14 +122,14 @@ impl Fault for Slow {
             .collect();
         if targets.is_empty() {
             return FaultEffect::skipped(
-                map([("kind", word(kind))]),
+                map([("kind", keyword(kind))]),
                 "no selected node is running",
             );
         }
         let before = delays(cluster, &targets).await;
         let millis = i64::try_from(if kind == LATENCY { late } else { still }).unwrap_or(i64::MAX);
         self.value = map([
-            ("kind", word(kind)),
+            ("kind", keyword(kind)),
             ("nodes", nodes(&targets)),
             ("milliseconds", millis.into()),
         ]);

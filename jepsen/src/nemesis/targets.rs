@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 /// The time limit for a new leader; about three elections at the usual heartbeat.
 const ELECTED_WITHIN: Duration = Duration::from_secs(8);
 /// How often the leaders are requested.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns a random item.
 pub(super) fn one_of<'a, T>(items: &'a [T], rng: &mut Rng) -> Option<&'a T> {
@@ -42,10 +42,10 @@ pub(super) fn shuffled(cluster: &Cluster, rng: &mut Rng) -> Vec<u32> {
 
 /// Returns the nodes that a word selects: `one`, `minority`, `majority`, `all`, or `leaders`, which
 /// selects only the node that leads most groups.
-pub(super) async fn targets(cluster: &Cluster, word: &str, rng: &mut Rng) -> Vec<u32> {
+pub(super) async fn targets(cluster: &Cluster, variant: &str, rng: &mut Rng) -> Vec<u32> {
     let mut nodes = shuffled(cluster, rng);
     let some = rng.usize(1..=minority(nodes.len()).max(1));
-    let count = match word {
+    let count = match variant {
         "all" => nodes.len(),
         "majority" => nodes.len() - minority(nodes.len()),
         "minority" => some,
@@ -84,7 +84,7 @@ pub(super) async fn elected(
             if let Some(successor) = successors.into_iter().find(|leader| *leader != old) {
                 return successor;
             }
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
     timeout(ELECTED_WITHIN, seen).await.ok()

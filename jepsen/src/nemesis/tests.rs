@@ -23,7 +23,7 @@ fn every_kind_makes_a_fault_of_its_own_name() {
 }
 
 #[test]
-fn one_node_that_was_hit_makes_it_installed() {
+fn fault_on_one_node_counts_as_installed() {
     let skipped = |node| (node, Err(InjectError::Skipped(format!("node {node} is dead"))));
     let effect = FaultEffect::of_nodes(vec![skipped(1), (2, Ok(()))]);
     assert_eq!(effect, FaultEffect::installed(nodes(&[2])));
@@ -33,7 +33,7 @@ fn one_node_that_was_hit_makes_it_installed() {
 }
 
 #[test]
-fn an_event_says_whether_the_fault_was_there() {
+fn event_records_the_outcome_of_the_fault() {
     let event = FaultEffect::failed(nodes(&[1]), "it lives").event("start-kill");
     assert_eq!((event.f.as_str(), event.kind), ("start-kill", Kind::Info));
     assert_eq!(event.process, Process::Nemesis);

@@ -113,7 +113,7 @@ pub fn windows(history: &History) -> Vec<Window> {
     windows
 }
 
-fn window(name: &str, event: &Event, once: bool) -> Window {
+fn window(name: &str, event: &Event, is_instant: bool) -> Window {
     let (outcome, why) = outcome_of(event);
     Window {
         name: name.to_owned(),
@@ -121,7 +121,7 @@ fn window(name: &str, event: &Event, once: bool) -> Window {
         begin: event.time,
         end: event.time,
         // A fault without effect has no duration either.
-        ended: once || outcome != Outcome::Installed,
+        ended: is_instant || outcome != Outcome::Installed,
         outcome,
         why,
         events: vec![event.index],

@@ -75,8 +75,8 @@ fn three_digits(number: f64) -> String {
 pub(super) fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -105,7 +105,7 @@ pub(super) fn value(value: &Value) -> String {
 }
 
 /// Returns how an operation ended.
-pub(super) fn ending(operation: &Operation<'_>) -> &'static str {
+pub(super) fn outcome(operation: &Operation<'_>) -> &'static str {
     match operation.kind() {
         Kind::Ok => "ok",
         Kind::Fail => "fail",
@@ -208,8 +208,8 @@ pub(super) fn details(operation: &Operation<'_>) -> String {
         None => text.push_str("\nno completion in the history: it may take effect at any time"),
         Some(complete) => {
             let took = duration(complete.time.saturating_sub(invoke.time));
-            let ending = ending(operation);
-            text.push_str(&format!("\n{ending} after {took} (event {})", complete.index));
+            let outcome = outcome(operation);
+            text.push_str(&format!("\n{outcome} after {took} (event {})", complete.index));
             if let Some(node) = complete.node {
                 text.push_str(&format!("\nat node {node}"));
             }

@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn one_value_is_every_quantile_and_none_has_none() {
+    fn quantiles_of_one_value_and_of_none() {
         let quantiles = Quantiles::of(vec![2_500_000]).unwrap();
         assert_eq!((quantiles.p50_ms, quantiles.max_ms), (2.5, 2.5));
         assert_eq!(Quantiles::of(Vec::new()), None);

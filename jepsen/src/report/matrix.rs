@@ -184,8 +184,8 @@ pub fn markdown(runs: &[RunSummary]) -> String {
         text.push('\n');
     }
     let doubtful = runs.iter().filter(|run| run.validity != Validity::Valid);
-    for (place, run) in doubtful.enumerate() {
-        text.push_str(if place == 0 { "\n" } else { "" });
+    for (index, run) in doubtful.enumerate() {
+        text.push_str(if index == 0 { "\n" } else { "" });
         text.push_str(&format!(
             "* {}, seed {}: **{}**: {}\n",
             plain(&run.name()),

@@ -74,7 +74,7 @@ fn over_time(series: &Series, windows: &[faults::Window]) -> io::Result<Markup> 
         div.card {
             p { b { "Latency of every operation" } span.soft { " · by the time of its completion, logarithmic" } }
             p {
-                @for ink in plots::ENDINGS { span.key { i class=(ink.class) {} (ink.name) } }
+                @for ink in plots::OUTCOMES { span.key { i class=(ink.class) {} (ink.name) } }
                 @if has_effect { span.key { i.shaded {} "a fault in force" } }
             }
             (plots::points(series, windows)?)
@@ -86,7 +86,7 @@ fn over_time(series: &Series, windows: &[faults::Window]) -> io::Result<Markup> 
         }
         div.card {
             p { b { "Operations per second" } span.soft { " · by how they ended, per " (per) } }
-            p { @for ink in plots::ENDINGS { span.key { i class={ "line " (ink.class) } {} (ink.name) } } }
+            p { @for ink in plots::OUTCOMES { span.key { i class={ "line " (ink.class) } {} (ink.name) } } }
             (plots::rates(series, windows)?)
         }
     })

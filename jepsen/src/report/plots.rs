@@ -53,7 +53,7 @@ const OK: PlotStyle = PlotStyle { name: "ok", class: "ok", color: RGBColor(2, 0,
 const FAIL: PlotStyle = PlotStyle { name: "fail", class: "fail", color: RGBColor(2, 0, 2) };
 const INFO: PlotStyle = PlotStyle { name: "info", class: "info", color: RGBColor(2, 0, 3) };
 /// The outcomes of operations, in the order in which they are drawn.
-pub(super) const ENDINGS: [PlotStyle; 3] = [OK, FAIL, INFO];
+pub(super) const OUTCOMES: [PlotStyle; 3] = [OK, FAIL, INFO];
 
 /// The lines of the latency plot.
 pub(super) const QUANTILES: [PlotStyle; 4] = [
@@ -140,9 +140,9 @@ pub(super) fn points(series: &Series, windows: &[Window]) -> io::Result<Markup> 
     plot(series, windows, scale.log_scale(), format::milliseconds, |chart| {
         let mut cells: BTreeMap<(usize, i32, i32), u32> = BTreeMap::new();
         for (time, took, kind) in &series.points {
-            let place = chart.backend_coord(&(seconds(*time), *took as f64 / 1e6));
-            let ink = ENDINGS.iter().position(|ink| ink.name == name(*kind)).unwrap_or(0);
-            *cells.entry((ink, place.0 / CELL, place.1 / CELL)).or_default() += 1;
+            let pixel = chart.backend_coord(&(seconds(*time), *took as f64 / 1e6));
+            let ink = OUTCOMES.iter().position(|ink| ink.name == name(*kind)).unwrap_or(0);
+            *cells.entry((ink, pixel.0 / CELL, pixel.1 / CELL)).or_default() += 1;
         }
         Ok(dots(&cells))
     })
@@ -172,7 +172,7 @@ fn dots(cells: &BTreeMap<(usize, i32, i32), u32>) -> String {
     }
     let markup = html! {
         @for ((ink, density), path) in &paths {
-            path class={ "dot d" (density) " " (ENDINGS.get(*ink).map_or("", |ink| ink.class)) } d=(path) {}
+            path class={ "dot d" (density) " " (OUTCOMES.get(*ink).map_or("", |ink| ink.class)) } d=(path) {}
         }
     };
     markup.into_string()
@@ -193,19 +193,19 @@ pub(super) fn quantiles(series: &Series, windows: &[Window]) -> io::Result<Marku
     let whole = series.whole_buckets();
     let lines: Vec<(u64, [f64; 4])> = buckets
         .into_iter()
-        .filter(|(place, _)| *place < whole)
-        .filter_map(|(place, took)| {
+        .filter(|(index, _)| *index < whole)
+        .filter_map(|(index, took)| {
             let q = super::latency::Quantiles::of(took)?;
-            Some((place, [q.p50_ms, q.p95_ms, q.p99_ms, q.max_ms]))
+            Some((index, [q.p50_ms, q.p95_ms, q.p99_ms, q.max_ms]))
         })
         .collect();
     let ok = series.points.iter().filter(|point| point.2 == Kind::Ok).map(|point| point.1);
     let scale = latency_scale(ok);
     plot(series, windows, scale.log_scale(), format::milliseconds, |chart| {
-        for (place, ink) in QUANTILES.iter().enumerate().rev() {
+        for (index, ink) in QUANTILES.iter().enumerate().rev() {
             let values = lines
                 .iter()
-                .filter_map(|(bucket, values)| Some((*bucket, values.get(place)?.max(1e-3))));
+                .filter_map(|(bucket, values)| Some((*bucket, values.get(index)?.max(1e-3))));
             for piece in pieces(values, series) {
                 chart.draw_series(LineSeries::new(piece, ink.color.stroke_width(2)))?;
             }
@@ -228,10 +228,10 @@ pub(super) fn rates(series: &Series, windows: &[Window]) -> io::Result<Markup> {
     let per_second = 1e9 / series.bucket as f64;
     let most = counts.values().max().copied().unwrap_or(1) as f64 * per_second * 1.05;
     plot(series, windows, 0.0..most, thousands, |chart| {
-        for ink in ENDINGS.iter().filter(|ink| counts.keys().any(|(name, _)| *name == ink.name)) {
-            let line = (0..whole).map(|place| {
-                let count = counts.get(&(ink.name, place)).copied().unwrap_or(0);
-                (middle(place, series), count as f64 * per_second)
+        for ink in OUTCOMES.iter().filter(|ink| counts.keys().any(|(name, _)| *name == ink.name)) {
+            let line = (0..whole).map(|index| {
+                let count = counts.get(&(ink.name, index)).copied().unwrap_or(0);
+                (middle(index, series), count as f64 * per_second)
             });
             chart.draw_series(LineSeries::new(line, ink.color.stroke_width(2)))?;
         }
@@ -239,21 +239,21 @@ pub(super) fn rates(series: &Series, windows: &[Window]) -> io::Result<Markup> {
     })
 }
 
-fn middle(place: u64, series: &Series) -> f64 {
-    seconds((place * series.bucket + series.bucket / 2).min(series.end))
+fn middle(index: u64, series: &Series) -> f64 {
+    seconds((index * series.bucket + series.bucket / 2).min(series.end))
 }
 
 /// Splits a line where values are missing.
 fn pieces(values: impl Iterator<Item = (u64, f64)>, series: &Series) -> Vec<Vec<(f64, f64)>> {
     let mut pieces: Vec<Vec<(f64, f64)>> = Vec::new();
     let mut before = None;
-    for (place, value) in values {
-        let point = (middle(place, series), value);
+    for (index, value) in values {
+        let point = (middle(index, series), value);
         match pieces.last_mut() {
-            Some(piece) if before == place.checked_sub(1) => piece.push(point),
+            Some(piece) if before == index.checked_sub(1) => piece.push(point),
             _ => pieces.push(vec![point]),
         }
-        before = Some(place);
+        before = Some(index);
     }
     // A single point would be an invisible line without length.
     let width = seconds(series.bucket) / 2.0;
@@ -395,12 +395,12 @@ fn bands(series: &Series, windows: &[Window]) -> Vec<(f64, String)> {
             _ => bands.push((window.begin, window.end, vec![&window.name])),
         }
     }
-    let places: Vec<f64> = bands.iter().map(|band| across(band.0, series.end)).collect();
+    let offsets: Vec<f64> = bands.iter().map(|band| across(band.0, series.end)).collect();
     let mut free = 0.0;
     let mut labels = Vec::new();
-    for (place, (_, _, names)) in bands.iter().enumerate() {
-        let from = places.get(place).copied().unwrap_or(0.0);
-        let until = places.get(place + 1).copied().unwrap_or(f64::from(WIDTH));
+    for (index, (_, _, names)) in bands.iter().enumerate() {
+        let from = offsets.get(index).copied().unwrap_or(0.0);
+        let until = offsets.get(index + 1).copied().unwrap_or(f64::from(WIDTH));
         let whole = names.join(" + ");
         let room = ((until - from) / CHAR).floor();
         let fits = |text: &str| text.chars().count() as f64 <= room;

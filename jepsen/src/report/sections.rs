@@ -143,14 +143,14 @@ pub(super) fn anomalies(
         @if !all.is_empty() {
             h2 { (if all.len() == 1 { "The anomaly" } else { "The anomalies" }) }
         }
-        @for (place, (checker, anomaly)) in all.iter().take(ANOMALIES_MAX).enumerate() {
+        @for (anomaly_number, (checker, anomaly)) in all.iter().take(ANOMALIES_MAX).enumerate() {
             section.card {
                 div.checker {
                     span.chip.invalid { (anomaly.kind) }
                     span.soft { "found by " (checker) }
                 }
-                p { (linked(&anomaly.words, place, anomaly)) }
-                @if place < PICTURES_MAX { (scene(place, anomaly, operations, windows)) }
+                p { (linked(&anomaly.words, anomaly_number, anomaly)) }
+                @if anomaly_number < PICTURES_MAX { (timeline_figure(anomaly_number, anomaly, operations, windows)) }
             }
         }
         @if left_out > 0 { p.soft { (left_out) " more are in results.json." } }
@@ -158,14 +158,14 @@ pub(super) fn anomalies(
 }
 
 /// Escapes the text, and links each `#12` that is an event of this anomaly to its row.
-fn linked(text: &str, place: usize, anomaly: &Anomaly) -> Markup {
+fn linked(text: &str, anomaly_number: usize, anomaly: &Anomaly) -> Markup {
     let mut pieces = text.split('#');
     html! {
         (pieces.next().unwrap_or_default())
         @for piece in pieces {
             @let digits: String = piece.chars().take_while(char::is_ascii_digit).collect();
             @if digits.parse().is_ok_and(|index: u64| anomaly.events.contains(&index)) {
-                a href={ "#a" (place) "-" (digits) } { "#" (digits) }
+                a href={ "#a" (anomaly_number) "-" (digits) } { "#" (digits) }
                 (piece.strip_prefix(&digits).unwrap_or_default())
             } @else {
                 "#" (piece)
@@ -174,43 +174,43 @@ fn linked(text: &str, place: usize, anomaly: &Anomaly) -> Markup {
     }
 }
 
-fn scene(
-    place: usize,
+fn timeline_figure(
+    anomaly_number: usize,
     anomaly: &Anomaly,
     operations: &[Operation<'_>],
     windows: &[Window],
 ) -> Markup {
-    let Some(scene) = TimelineView::of(anomaly, operations, windows) else {
+    let Some(view) = TimelineView::of(anomaly, operations, windows) else {
         return html! { p.soft { "None of its events is an operation of this history: there is nothing to draw." } };
     };
-    let keys: Vec<String> = scene.keys.iter().take(8).map(|key| format::value(key)).collect();
+    let keys: Vec<String> = view.keys.iter().take(8).map(|key| format::value(key)).collect();
     html! {
         p.small.soft {
             @if !keys.is_empty() {
                 (if keys.len() == 1 { "Key " } else { "Keys " }) (keys.join(", "))
-                @if scene.keys.len() > keys.len() { " and others" }
+                @if view.keys.len() > keys.len() { " and others" }
                 ". "
             }
             "Each bar goes from invocation to completion. The order of their ends is exact; distances are stretched so that labels fit. Hover for details."
         }
         p {
-            @for ending in ["ok", "fail", "info"] { span.key { i class=(ending) {} (meaning(ending)) } }
+            @for outcome in ["ok", "fail", "info"] { span.key { i class=(outcome) {} (meaning(outcome)) } }
             span.key { i.box {} "strong outline: part of the anomaly" }
-            @if !scene.windows.is_empty() { span.key { i.shaded {} "a fault in force" } }
+            @if !view.windows.is_empty() { span.key { i.shaded {} "a fault in force" } }
         }
-        (timeline::picture(&scene))
-        @if scene.near_left_out + scene.far_left_out > 0 {
+        (timeline::picture(&view))
+        @if view.near_left_out + view.far_left_out > 0 {
             p.small.soft {
-                @if scene.near_left_out > 0 { (format::count(size(scene.near_left_out))) " further operations of the anomaly are not drawn. " }
-                @if scene.far_left_out > 0 { (format::count(size(scene.far_left_out))) " further operations around it are not drawn." }
+                @if view.near_left_out > 0 { (format::count(size(view.near_left_out))) " further operations of the anomaly are not drawn. " }
+                @if view.far_left_out > 0 { (format::count(size(view.far_left_out))) " further operations around it are not drawn." }
             }
         }
-        (in_words(place, &scene))
+        (event_table(anomaly_number, &view))
     }
 }
 
-fn meaning(ending: &str) -> &'static str {
-    match ending {
+fn meaning(outcome: &str) -> &'static str {
+    match outcome {
         "ok" => "ok: took effect",
         "fail" => "fail ✗: certainly did not",
         _ => "info ?: unknown; may take effect at any later time",
@@ -221,17 +221,17 @@ fn size(number: usize) -> u64 {
     u64::try_from(number).unwrap_or(u64::MAX)
 }
 
-fn in_words(place: usize, scene: &TimelineView<'_>) -> Markup {
+fn event_table(anomaly_number: usize, view: &TimelineView<'_>) -> Markup {
     html! {
         div.wide { table {
             tr { th { "events" } th { "process" } th { "operation" } th { "ending" } th { "node" } th { "group, index" } th.n { "asked at" } th.n { "took" } }
-            @for operation in &scene.near {
+            @for operation in &view.near {
                 @let complete = operation.complete;
                 @let took = complete.map(|event| event.time.saturating_sub(operation.invoke.time));
-                tr id={ "a" (place) "-" (operation.invoke.index) } {
+                tr id={ "a" (anomaly_number) "-" (operation.invoke.index) } {
                     td.mono {
                         "#" (operation.invoke.index)
-                        @if let Some(event) = complete { "–" span id={ "a" (place) "-" (event.index) } { "#" (event.index) } }
+                        @if let Some(event) = complete { "–" span id={ "a" (anomaly_number) "-" (event.index) } { "#" (event.index) } }
                     }
                     td { (timeline::name(operation.invoke.process).replace("process ", "")) }
                     td.text { (format::label(operation)) }
@@ -247,10 +247,10 @@ fn in_words(place: usize, scene: &TimelineView<'_>) -> Markup {
 }
 
 fn ended(operation: &Operation<'_>) -> Markup {
-    let ending = format::ending(operation);
+    let outcome = format::outcome(operation);
     let error = operation.complete.and_then(|event| event.error.as_deref());
     html! {
-        b class={ "ending-" (ending) } { (ending) }
+        b class={ "ending-" (outcome) } { (outcome) }
         @if let Some(error) = error { " " (format::shortened(error, 60)) }
     }
 }
@@ -264,11 +264,11 @@ pub(super) fn operations(summary: &RunSummary, operations: &[Operation<'_>]) -> 
         @else { div.card.wide { table {
             tr { th { "operation" } th { "ending" } th.n { "count" } th.n { "share" } th.n { "median" } th.n { "95 of 100" } th.n { "99 of 100" } th.n { "999 of 1,000" } th.n { "longest" } }
             @for operation in &summary.operations {
-                @let endings: Vec<(&str, &Ended)> = [("ok", &operation.ok), ("fail", &operation.fail), ("info", &operation.info)].into_iter().filter(|(_, ended)| ended.count > 0).collect();
-                @for (row, (ending, ended)) in endings.iter().enumerate() {
-                    tr class=[(row + 1 < endings.len()).then_some("shared")] {
+                @let outcomes: Vec<(&str, &Ended)> = [("ok", &operation.ok), ("fail", &operation.fail), ("info", &operation.info)].into_iter().filter(|(_, ended)| ended.count > 0).collect();
+                @for (row, (outcome, ended)) in outcomes.iter().enumerate() {
+                    tr class=[(row + 1 < outcomes.len()).then_some("shared")] {
                         td { @if row == 0 { b { (operation.f) } } }
-                        td { b class={ "ending-" (ending) } { (ending) } }
+                        td { b class={ "ending-" (outcome) } { (outcome) } }
                         td.n { (format::count(ended.count)) }
                         td.n { (share(ended.count, operation.count())) }
                         (latencies(ended))
@@ -322,7 +322,7 @@ fn errors<'a>(operations: &[Operation<'a>]) -> Vec<(ErrorOf<'a>, u64)> {
             Some(event) if event.kind == Kind::Ok => continue,
             Some(event) => event.error.as_deref().unwrap_or("no error given"),
         };
-        *counts.entry((format::ending(operation), error, &operation.invoke.f)).or_default() += 1;
+        *counts.entry((format::outcome(operation), error, &operation.invoke.f)).or_default() += 1;
     }
     let mut counts: Vec<(ErrorOf<'a>, u64)> = counts.into_iter().collect();
     counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
@@ -429,8 +429,8 @@ pub(super) fn run(summary: &RunSummary) -> Markup {
         @if !summary.replay.is_empty() { h3 { "Repeat this run" } pre { (summary.replay) } }
         @if !summary.files.is_empty() {
             h3 { "Files" }
-            p { @for (place, file) in summary.files.iter().enumerate() {
-                @if place > 0 { (PreEscaped(" &middot; ")) }
+            p { @for (index, file) in summary.files.iter().enumerate() {
+                @if index > 0 { (PreEscaped(" &middot; ")) }
                 a href={ "./" (href(file)) } { (file) }
             } }
         }

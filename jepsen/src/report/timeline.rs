@@ -129,7 +129,7 @@ fn distance(operation: &Operation<'_>, from: u64, to: u64) -> u64 {
 
 /// The horizontal position of each event, and the shortened pauses.
 struct Axis {
-    places: BTreeMap<u64, f64>,
+    offsets: BTreeMap<u64, f64>,
     /// Index, time and position of each event, in order.
     ends: Vec<(u64, u64, f64)>,
     cuts: Vec<(f64, u64)>,
@@ -137,12 +137,12 @@ struct Axis {
 }
 
 impl Axis {
-    fn of(scene: &TimelineView<'_>) -> Self {
+    fn of(view: &TimelineView<'_>) -> Self {
         let mut times: BTreeMap<u64, u64> = BTreeMap::new();
         let mut opens: BTreeMap<u64, (u64, f64)> = BTreeMap::new();
         let mut rights: Vec<(u64, f64)> = Vec::new();
-        for (operation, _) in scene.all() {
-            let need = width_of(&text_of(operation, scene));
+        for (operation, _) in view.all() {
+            let need = width_of(&text_of(operation, view));
             times.insert(operation.invoke.index, operation.invoke.time);
             rights.push((operation.invoke.index, need));
             if let Some(complete) = operation.complete {
@@ -152,44 +152,44 @@ impl Axis {
         }
         let usual = usual_wait(&times);
         let mut axis =
-            Self { places: BTreeMap::new(), ends: Vec::new(), cuts: Vec::new(), width: 0.0 };
+            Self { offsets: BTreeMap::new(), ends: Vec::new(), cuts: Vec::new(), width: 0.0 };
         let mut before: Option<(u64, f64)> = None;
         for (index, time) in times {
-            let mut place = 12.0;
+            let mut x = 12.0;
             if let Some((previous, at)) = before {
                 let wait = time.saturating_sub(previous);
                 if wait > usual.saturating_mul(CUT_FACTOR) {
                     axis.cuts.push((at + CUT / 2.0, wait));
-                    place = at + CUT;
+                    x = at + CUT;
                 } else {
                     let ratio = wait as f64 / usual as f64;
-                    place = at + STEP + (ratio.ln_1p() * 14.0).min(STRETCH);
+                    x = at + STEP + (ratio.ln_1p() * 14.0).min(STRETCH);
                 }
             }
             // A bar is at least as long as its label.
             if let Some((invoke, need)) = opens.get(&index)
-                && let Some(from) = axis.places.get(invoke)
+                && let Some(from) = axis.offsets.get(invoke)
             {
-                place = place.max(from + need);
+                x = x.max(from + need);
             }
-            axis.places.insert(index, place);
-            axis.ends.push((index, time, place));
-            before = Some((time, place));
+            axis.offsets.insert(index, x);
+            axis.ends.push((index, time, x));
+            before = Some((time, x));
         }
-        let right = before.map_or(0.0, |(_, place)| place);
-        let open = rights.iter().filter_map(|(index, need)| Some(axis.places.get(index)? + need));
+        let right = before.map_or(0.0, |(_, x)| x);
+        let open = rights.iter().filter_map(|(index, need)| Some(axis.offsets.get(index)? + need));
         axis.width = open.fold(right, f64::max) + 40.0;
         axis
     }
 
-    fn place(&self, index: u64) -> f64 {
-        self.places.get(&index).copied().unwrap_or(0.0)
+    fn x_of(&self, index: u64) -> f64 {
+        self.offsets.get(&index).copied().unwrap_or(0.0)
     }
 
     /// Returns the position of a time between the events.
     fn at(&self, time: u64) -> f64 {
         let after = self.ends.partition_point(|(_, t, _)| *t < time);
-        let left = after.checked_sub(1).and_then(|place| self.ends.get(place));
+        let left = after.checked_sub(1).and_then(|before| self.ends.get(before));
         match (left, self.ends.get(after)) {
             (Some((_, t0, x0)), Some((_, t1, x1))) => {
                 x0 + (x1 - x0) * (time - t0) as f64 / (t1 - t0).max(1) as f64
@@ -210,7 +210,7 @@ fn usual_wait(times: &BTreeMap<u64, u64>) -> u64 {
     waits.get(waits.len() / 2).copied().unwrap_or(1).max(1_000_000)
 }
 
-fn text_of(operation: &Operation<'_>, scene: &TimelineView<'_>) -> String {
+fn text_of(operation: &Operation<'_>, view: &TimelineView<'_>) -> String {
     let label = format::label(operation);
     let text = match operation.kind() {
         Kind::Ok => label,
@@ -218,7 +218,7 @@ fn text_of(operation: &Operation<'_>, scene: &TimelineView<'_>) -> String {
         Kind::Info | Kind::Invoke => format!("{label} ?"),
     };
     // A single key is named above the picture; on every bar it would leave no space for the values.
-    let one = scene.keys.iter().next().filter(|_| scene.keys.len() == 1);
+    let one = view.keys.iter().next().filter(|_| view.keys.len() == 1);
     let f = &operation.invoke.f;
     let short = one
         .map(|key| format!("{f} {}", format::value(key)))
@@ -231,15 +231,15 @@ fn width_of(text: &str) -> f64 {
 }
 
 /// Draws the picture: the names of the processes stay, the rest scrolls.
-pub(super) fn picture(scene: &TimelineView<'_>) -> Markup {
-    let axis = Axis::of(scene);
+pub(super) fn picture(view: &TimelineView<'_>) -> Markup {
+    let axis = Axis::of(view);
     // Processes of the anomaly first, in the order of their operations.
     let mut rows: BTreeMap<Process, usize> = BTreeMap::new();
-    for (operation, _) in scene.all() {
+    for (operation, _) in view.all() {
         let next = rows.len();
         rows.entry(operation.invoke.process).or_insert(next);
     }
-    let head = if scene.windows.is_empty() { HEAD } else { HEAD + 18.0 };
+    let head = if view.windows.is_empty() { HEAD } else { HEAD + 18.0 };
     let top = |row: usize| head + row as f64 * ROW;
     let height = top(rows.len()) + FOOT;
     let longest = rows.keys().map(|process| name(*process).chars().count()).max().unwrap_or(0);
@@ -252,14 +252,14 @@ pub(super) fn picture(scene: &TimelineView<'_>) -> Markup {
             }
             div {
                 svg width=(tenths(axis.width)) height=(tenths(height)) role="img" {
-                    (shades(scene, &axis, height))
+                    (shades(view, &axis, height))
                     @for row in rows.values() {
                         @let y = tenths(top(*row) + ROW / 2.0);
                         line.row x1="0" x2=(tenths(axis.width)) y1=(y) y2=(y) {}
                     }
-                    (ticks(scene, &axis, height))
-                    @for (operation, near) in scene.all() {
-                        (bar(operation, near, scene, &axis, top(rows.get(&operation.invoke.process).copied().unwrap_or(0))))
+                    (ticks(view, &axis, height))
+                    @for (operation, near) in view.all() {
+                        (bar(operation, near, view, &axis, top(rows.get(&operation.invoke.process).copied().unwrap_or(0))))
                     }
                 }
             }
@@ -278,19 +278,19 @@ pub(super) fn name(process: Process) -> String {
 fn bar(
     operation: &Operation<'_>,
     near: bool,
-    scene: &TimelineView<'_>,
+    view: &TimelineView<'_>,
     axis: &Axis,
     top: f64,
 ) -> Markup {
-    let from = axis.place(operation.invoke.index);
-    let text = text_of(operation, scene);
+    let from = axis.x_of(operation.invoke.index);
+    let text = text_of(operation, view);
     let open = operation.kind() == Kind::Info;
     // An operation with an unknown outcome has no end: its bar is as long as its label, and
     // continues as a dashed line.
-    let known = operation.complete.map_or(from, |event| axis.place(event.index));
+    let known = operation.complete.map_or(from, |event| axis.x_of(event.index));
     let to = known.max(from + width_of(&text));
     let y = top + (ROW - BAR) / 2.0;
-    let class = format!("op {} {}", format::ending(operation), if near { "near" } else { "far" });
+    let class = format!("op {} {}", format::outcome(operation), if near { "near" } else { "far" });
     html! {
         g class=(class) {
             title { (format::details(operation)) }
@@ -304,9 +304,9 @@ fn bar(
 }
 
 /// Draws the times of the anomaly's invocations and completions, as far as there is space.
-fn ticks(scene: &TimelineView<'_>, axis: &Axis, height: f64) -> Markup {
+fn ticks(view: &TimelineView<'_>, axis: &Axis, height: f64) -> Markup {
     let mut marked: BTreeSet<u64> = BTreeSet::new();
-    for operation in &scene.near {
+    for operation in &view.near {
         marked.insert(operation.invoke.index);
         marked.extend(operation.complete.map(|event| event.index));
     }
@@ -340,10 +340,10 @@ fn ticks(scene: &TimelineView<'_>, axis: &Axis, height: f64) -> Markup {
     }
 }
 
-fn shades(scene: &TimelineView<'_>, axis: &Axis, height: f64) -> Markup {
+fn shades(view: &TimelineView<'_>, axis: &Axis, height: f64) -> Markup {
     let mut free = f64::MIN;
     let mut named: Vec<(f64, f64, &Window, Option<String>)> = Vec::new();
-    for window in &scene.windows {
+    for window in &view.windows {
         let from = axis.at(window.begin);
         let label = format::shortened(&window.name, LABEL_CHARS_MAX);
         let room = from >= free;

@@ -23,7 +23,7 @@ const EVERY: Duration = Duration::from_millis(500);
 /// A task that observes the cluster.
 pub(super) struct Observer {
     stop: oneshot::Sender<()>,
-    looking: JoinHandle<()>,
+    observing: JoinHandle<()>,
     moves: Arc<Mutex<Moves>>,
     /// `None` if the cluster is not secure.
     access: Option<AccessProbes>,
@@ -37,18 +37,18 @@ pub(super) fn observe(cluster: Arc<Cluster>) -> Result<Observer, RunError> {
     let (stop, mut stopped) = oneshot::channel();
     let moves = Arc::new(Mutex::new(Moves::default()));
     let shared = Arc::clone(&moves);
-    let looking = tokio::spawn(async move {
+    let observing = tokio::spawn(async move {
         loop {
             cluster.follow_changes().await;
             let groups = cluster.groups().await;
-            shared.lock().look(groups);
+            shared.lock().observe(groups);
             let ended = tokio::time::timeout(EVERY, &mut stopped).await;
             if ended.is_ok() {
                 return;
             }
         }
     });
-    Ok(Observer { stop, looking, moves, access })
+    Ok(Observer { stop, observing, moves, access })
 }
 
 impl Observer {
@@ -61,7 +61,7 @@ impl Observer {
     /// observing failed, which makes a run that needs it `unknown`.
     pub(super) async fn stop(self) -> (Moves, Option<AccessFindings>) {
         drop(self.stop);
-        let moves = self.looking.await.map(|()| std::mem::take(&mut *self.moves.lock()));
+        let moves = self.observing.await.map(|()| std::mem::take(&mut *self.moves.lock()));
         let moves = moves.unwrap_or_default();
         let access = match self.access {
             Some(probes) => Some(probes.stop().await),

@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_says_how_to_do_it_again() {
+    fn replay_command_has_all_options() {
         let options = TestOptions {
             workload: "register".into(),
             nemesis: "partition,kill".into(),

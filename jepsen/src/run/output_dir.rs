@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn days_have_their_dates() {
+    fn day_numbers_convert_to_dates() {
         let stamp = |seconds| stamp(Duration::from_secs(seconds), true);
         assert_eq!(stamp(0), "1970-01-01T00:00:00Z");
         assert_eq!(stamp(951_782_399), "2000-02-28T23:59:59Z");

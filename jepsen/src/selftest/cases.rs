@@ -83,7 +83,7 @@ const ONE_GROUP: &[&str] = &["--groups", "1"];
 const MANY_GROUPS: &[&str] = &["--groups", "8"];
 
 /// Every bug, with the test that must find it.
-pub const ROWS: &[SelfTestCase] = &[
+pub const CASES: &[SelfTestCase] = &[
     SelfTestCase::new("stale-read", "linearizable reads are answered from the node's own copy"),
     SelfTestCase::new(
         "follower-read-unapplied",
@@ -256,10 +256,10 @@ pub const WEAK_READS: SelfTestCase = SelfTestCase {
 };
 
 /// Returns each different test of the cases without its bug: it must find nothing.
-pub fn controls(rows: &[SelfTestCase]) -> Vec<SelfTestCase> {
+pub fn controls(cases: &[SelfTestCase]) -> Vec<SelfTestCase> {
     let mut controls: Vec<SelfTestCase> = Vec::new();
-    for row in rows {
-        let control = row.control();
+    for case in cases {
+        let control = case.control();
         let is_same = |known: &SelfTestCase| {
             (known.workload, known.nemesis) == (control.workload, control.nemesis)
         };
@@ -277,16 +277,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_bug_has_one_row_and_each_different_test_one_control() {
-        let bugs: BTreeSet<&str> = ROWS.iter().map(|row| row.bug).collect();
-        assert_eq!(bugs.len(), ROWS.len());
-        assert!(ROWS.len() >= 20 && !bugs.contains(""));
-        let controls = controls(ROWS);
-        assert!(controls.len() < ROWS.len());
-        assert!(controls.iter().all(|row| row.bug.is_empty()));
-        for row in ROWS {
+    fn each_bug_has_one_case_and_each_test_a_control() {
+        let bugs: BTreeSet<&str> = CASES.iter().map(|case| case.bug).collect();
+        assert_eq!(bugs.len(), CASES.len());
+        assert!(CASES.len() >= 20 && !bugs.contains(""));
+        let controls = controls(CASES);
+        assert!(controls.len() < CASES.len());
+        assert!(controls.iter().all(|case| case.bug.is_empty()));
+        for case in CASES {
             let same = |known: &&SelfTestCase| {
-                (known.workload, known.nemesis) == (row.workload, row.nemesis)
+                (known.workload, known.nemesis) == (case.workload, case.nemesis)
             };
             assert_eq!(controls.iter().filter(same).count(), 1);
         }

@@ -9,24 +9,24 @@ use crate::checker::verdict::Validity;
 const HEAD: [&str; 7] =
     ["bug", "workload", "nemesis", "verdict", "found by", "found after", "in all"];
 
-fn cells(line: &CaseResult) -> [String; 7] {
-    let verdict = match (line.said, line.is_passed()) {
+fn cells(result: &CaseResult) -> [String; 7] {
+    let verdict = match (result.said, result.is_passed()) {
         (None, _) => "no verdict".to_owned(),
         (Some(validity), true) => word(validity).to_owned(),
-        (Some(validity), false) => format!("{} (not {})", word(validity), word(line.expected)),
+        (Some(validity), false) => format!("{} (not {})", word(validity), word(result.expected)),
     };
-    let bug = if line.bug.is_empty() { format!("({})", line.what) } else { line.bug.clone() };
-    let found = match (line.said, line.checker.as_str()) {
+    let bug = if result.bug.is_empty() { format!("({})", result.what) } else { result.bug.clone() };
+    let found = match (result.said, result.checker.as_str()) {
         (Some(Validity::Valid), _) => String::new(),
-        (_, "") => line.reason.clone(),
-        (_, checker) => format!("{checker}: {}", line.reason),
+        (_, "") => result.reason.clone(),
+        (_, checker) => format!("{checker}: {}", result.reason),
     };
-    let after = line.found_after.map(|seconds| format!("{seconds:.1} s")).unwrap_or_default();
-    let took = match line.tries {
-        1 => format!("{:.0} s", line.took),
-        tries => format!("{:.0} s, {tries} tries", line.took),
+    let after = result.found_after.map(|seconds| format!("{seconds:.1} s")).unwrap_or_default();
+    let took = match result.tries {
+        1 => format!("{:.0} s", result.took),
+        tries => format!("{:.0} s, {tries} tries", result.took),
     };
-    [bug, line.workload.clone(), line.nemesis.clone(), verdict, found, after, took]
+    [bug, result.workload.clone(), result.nemesis.clone(), verdict, found, after, took]
 }
 
 fn word(validity: Validity) -> &'static str {
@@ -38,27 +38,27 @@ fn word(validity: Validity) -> &'static str {
 }
 
 /// Returns the table for the terminal.
-pub fn text(lines: &[CaseResult]) -> String {
+pub fn text(results: &[CaseResult]) -> String {
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED);
     table.set_content_arrangement(ContentArrangement::Dynamic);
     table.set_header(HEAD);
-    for line in lines {
-        table.add_row(cells(line));
+    for result in results {
+        table.add_row(cells(result));
     }
     table.to_string()
 }
 
 /// Returns the table for the documentation.
-pub fn markdown(lines: &[CaseResult]) -> String {
+pub fn markdown(results: &[CaseResult]) -> String {
     let row = |cells: &[String]| {
         let cells: Vec<String> = cells.iter().map(|cell| cell.replace('|', "\\|")).collect();
         format!("| {} |\n", cells.join(" | "))
     };
     let mut text = row(&HEAD.map(str::to_owned));
     text.push_str(&format!("|{}\n", "---|".repeat(HEAD.len())));
-    for line in lines {
-        text.push_str(&row(&cells(line)));
+    for result in results {
+        text.push_str(&row(&cells(result)));
     }
     text
 }
@@ -67,7 +67,7 @@ pub fn markdown(lines: &[CaseResult]) -> String {
 mod tests {
     use super::*;
 
-    fn line(verdict: Option<Validity>) -> CaseResult {
+    fn result(verdict: Option<Validity>) -> CaseResult {
         CaseResult {
             bug: "stale-read".into(),
             what: String::new(),
@@ -85,13 +85,13 @@ mod tests {
     }
 
     #[test]
-    fn a_line_says_what_was_found_and_when_and_what_should_have_been() {
-        let found = markdown(&[line(Some(Validity::Invalid))]);
+    fn row_shows_finding_time_and_expectation() {
+        let found = markdown(&[result(Some(Validity::Invalid))]);
         assert!(
             found.contains("| invalid | linear: stale \\| read | 1.2 s | 31 s, 2 tries |"),
             "{found}"
         );
-        let missed = text(&[line(Some(Validity::Valid)), line(None)]);
+        let missed = text(&[result(Some(Validity::Valid)), result(None)]);
         assert!(missed.contains("valid (not") && missed.contains("no verdict"), "{missed}");
     }
 }

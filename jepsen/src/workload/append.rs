@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 
 use super::requests;
-use crate::api::{Again, Api, ApiError, Outcome, Reply};
+use crate::api::{Api, ApiError, Outcome, RepeatPolicy, Reply};
 use crate::checker::Checker;
 use crate::checker::cycles::Cycles;
 use crate::completion::{Completion, OperationOutcome};
@@ -92,8 +92,8 @@ impl State {
         let keys = self.tags.entry(tag).or_insert_with(|| (0..KEYS).map(|_| make()).collect());
         let mut ops: Vec<Op> = Vec::new();
         for _ in 0..rng.usize(1..=OPS) {
-            let place = rng.usize(..keys.len());
-            let key = keys.get_mut(place).expect("the place is below the length");
+            let index = rng.usize(..keys.len());
+            let key = keys.get_mut(index).expect("the index is below the length");
             let again = ops.iter().any(|op| op.key == key.key && op.append.is_some());
             if rng.bool() || again {
                 ops.push(Op { key: key.key, append: None });
@@ -127,8 +127,8 @@ impl Workload for Append {
         })
     }
 
-    fn again(&self) -> Again {
-        Again::Always
+    fn repeat_policy(&self) -> RepeatPolicy {
+        RepeatPolicy::Always
     }
 
     async fn invoke(&self, api: &Api, node: u32, client: ClientId, task: &Task) -> Completion {
@@ -144,7 +144,7 @@ impl Workload for Append {
         }
     }
 
-    fn last(&self, threads: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, threads: u64) -> Vec<(u64, Task)> {
         let state = self.state.lock();
         let read = |key: &Key| Op { key: key.key, append: None }.value(Value::Nil);
         let tags = state.tags.iter().map(|(tag, keys)| {
@@ -217,10 +217,10 @@ async fn step_by_step(api: &Api, node: u32, ops: &[Op]) -> Completion {
     let reply = api.send(node, requests::txn(&space, &json!({"if": tests, "then": puts}))).await;
     let mut completion = Completion { value: Value::list(results), ..reply.completion() };
     completion.extra.insert("how".into(), "read-then-write".into());
-    if completion.ending != OperationOutcome::Ok {
+    if completion.outcome != OperationOutcome::Ok {
         completion.value = Value::list(ops.iter().map(|op| op.value(Value::Nil)));
     } else if reply.json().get("succeeded") != Some(&Json::Bool(true)) {
-        completion.ending = OperationOutcome::Fail("changed-meanwhile".into());
+        completion.outcome = OperationOutcome::Fail("changed-meanwhile".into());
         completion.log_position = None;
     }
     completion
@@ -256,7 +256,7 @@ fn lists(reply: &Reply, wanted: usize) -> Option<Vec<(Vec<i64>, Option<String>)>
 /// Returns the completion for a successful response that cannot be parsed: its outcome is unknown.
 fn strange(completion: Completion) -> Completion {
     Completion {
-        ending: OperationOutcome::Info("unreadable-answer".into()),
+        outcome: OperationOutcome::Info("unreadable-answer".into()),
         log_position: None,
         ..completion
     }
@@ -269,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_appended_once_and_keys_of_a_transaction_share_a_tag() {
+    fn values_are_unique_and_keys_share_a_tag() {
         let workload = Append::default();
         let mut rng = fastrand::Rng::with_seed(7);
         let mut appended = BTreeSet::new();

@@ -1,7 +1,7 @@
 //! Workloads: the operations of the clients, and the checkers of their histories.
 //!
 //! A workload chooses the next operation (`next`), executes it (`invoke`), reads the final state
-//! after all faults (`last`), and names its checkers. It does not check anything itself.
+//! after all faults (`final_tasks`), and names its checkers. It does not check anything itself.
 
 pub mod append;
 pub mod bank;
@@ -24,7 +24,7 @@ pub mod watch;
 
 use async_trait::async_trait;
 
-use crate::api::{Again, Api, ApiError};
+use crate::api::{Api, ApiError, RepeatPolicy};
 use crate::checker::Checker;
 use crate::completion::{Completion, OperationOutcome};
 use crate::history::{History, Value};
@@ -84,14 +84,14 @@ pub trait Workload: Send + Sync {
 
     /// Returns the task that the same process executes directly after one that ended so; `None` if
     /// any task may follow.
-    fn then(&self, _asker: ClientId, _task: &Task, _ending: &OperationOutcome) -> Option<Task> {
+    fn then(&self, _client: ClientId, _task: &Task, _outcome: &OperationOutcome) -> Option<Task> {
         None
     }
 
     /// Returns which of its writes may be repeated, under an idempotency key, without its
     /// knowledge.
-    fn again(&self) -> Again {
-        Again::Answered
+    fn repeat_policy(&self) -> RepeatPolicy {
+        RepeatPolicy::Answered
     }
 
     /// Returns whether some of its keys may be used through batches. Batch results have neither a
@@ -107,7 +107,7 @@ pub trait Workload: Send + Sync {
     /// Returns the tasks that are executed after all faults, one after the other for each thread;
     /// their completions must all be `ok`, or the run is `unknown`. `threads` is the number of
     /// client threads.
-    fn last(&self, threads: u64) -> Vec<(u64, Task)>;
+    fn final_tasks(&self, threads: u64) -> Vec<(u64, Task)>;
 
     /// Returns its checkers.
     fn checkers(&self) -> Vec<Box<dyn Checker>>;

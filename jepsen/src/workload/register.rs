@@ -20,7 +20,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::requests;
-use crate::api::{Again, Api, ApiError, Outcome, Reply, Request};
+use crate::api::{Api, ApiError, Outcome, RepeatPolicy, Reply, Request};
 use crate::checker::Checker;
 use crate::checker::linear::Linear;
 use crate::completion::{Completion, OperationOutcome};
@@ -35,7 +35,7 @@ const BAND: u64 = 10;
 /// The number of keys that a band uses at a time.
 const ACTIVE: usize = 16;
 /// The number of most recently written keys that a burst of reads covers.
-const OF_LATE: usize = 24;
+const RECENT_KEYS: usize = 24;
 /// After the loss of a leader, every other read is of one of so many newest of them: the next
 /// leader may not know yet that they are committed.
 const NEWEST: usize = 3;
@@ -82,8 +82,8 @@ impl State {
             Slot { key: *next_key, ops: 0, fresh: 0 }
         };
         let keys = self.bands.entry(band).or_insert_with(|| (0..ACTIVE).map(|_| make()).collect());
-        let place = rng.usize(..keys.len());
-        let register = keys.get_mut(place).expect("the place is below the length");
+        let index = rng.usize(..keys.len());
+        let register = keys.get_mut(index).expect("the index is below the length");
         if register.ops >= KEY_OPS {
             self.seen.remove(&register.key);
             *register = make();
@@ -96,8 +96,8 @@ impl State {
     /// Replaces a key of the band by a new one, which all its threads use at once.
     fn race(&mut self, band: u64, ops: u32, rng: &mut fastrand::Rng) {
         let Some(keys) = self.bands.get_mut(&band) else { return };
-        let place = rng.usize(..keys.len());
-        if let Some(register) = keys.get_mut(place) {
+        let index = rng.usize(..keys.len());
+        if let Some(register) = keys.get_mut(index) {
             self.next_key += 1;
             self.seen.remove(&register.key);
             *register = Slot { key: self.next_key, ops: 0, fresh: 0 };
@@ -177,7 +177,7 @@ impl Workload for Register {
     ) -> Option<Task> {
         let mut state = self.state.lock();
         let written = state.written.len().max(1);
-        let place = match readers {
+        let index = match readers {
             Readers::At(_) => {
                 state.reads += 1;
                 state.reads % written
@@ -185,12 +185,12 @@ impl Workload for Register {
             Readers::Everywhere if rng.bool() => rng.usize(..written.min(NEWEST)),
             Readers::Everywhere => rng.usize(..written.min(NEWER)),
         };
-        let key = state.written.iter().rev().nth(place).copied()?;
+        let key = state.written.iter().rev().nth(index).copied()?;
         state.races.stays(client.thread);
         Some(read_task(key))
     }
 
-    fn then(&self, client: ClientId, task: &Task, ending: &OperationOutcome) -> Option<Task> {
+    fn then(&self, client: ClientId, task: &Task, outcome: &OperationOutcome) -> Option<Task> {
         let mut state = self.state.lock();
         let band = client.thread / BAND;
         let key = task.value.as_keyed().and_then(|(key, _)| key.as_int());
@@ -199,14 +199,14 @@ impl Workload for Register {
         }
         // Immediate refusals by a lost node would use up the race before there is a new leader.
         let is_led = key.is_some_and(|key| state.races.is_led(key));
-        if *ending != OperationOutcome::Ok && (task.f == "write" || !is_led) {
+        if *outcome != OperationOutcome::Ok && (task.f == "write" || !is_led) {
             return None;
         }
         state.races.next(band, client.thread).map(step_task)
     }
 
-    fn again(&self) -> Again {
-        Again::Always
+    fn repeat_policy(&self) -> RepeatPolicy {
+        RepeatPolicy::Always
     }
 
     fn has_batches(&self) -> bool {
@@ -219,14 +219,14 @@ impl Workload for Register {
         };
         let number = key.as_int().unwrap_or_default();
         let node = match task.f.as_str() {
-            "read" => self.state.lock().races.place(client.thread, number, &api.nodes()),
+            "read" => self.state.lock().races.read_node(client.thread, number, &api.nodes()),
             _ => None,
         }
         .unwrap_or(node);
         let path = requests::key(&api.unique_name("register"), &format!("r{number}"));
         let mut completion = match (task.f.as_str(), argument.as_list()) {
             ("read", _) => read(api, node, path).await,
-            ("cas", Some([old, new])) => cas(api, node, path, (old, new)).await,
+            ("cas", Some([old, new])) => cas(api, node, path, old, new).await,
             _ if *argument == Value::Nil => {
                 let reply = api.send(node, Request::new(Method::DELETE, path)).await;
                 answered(&reply, Value::Nil)
@@ -245,13 +245,13 @@ impl Workload for Register {
             ("cas", Some([_, new])) => new.as_int(),
             _ => argument.as_int(),
         };
-        if let (OperationOutcome::Ok, Some(value)) = (&completion.ending, written) {
+        if let (OperationOutcome::Ok, Some(value)) = (&completion.outcome, written) {
             self.saw(number, value);
             if task.f != "read" {
                 let mut state = self.state.lock();
                 state.written.retain(|key| *key != number);
                 state.written.push_back(number);
-                let old = state.written.len().saturating_sub(OF_LATE);
+                let old = state.written.len().saturating_sub(RECENT_KEYS);
                 state.written.drain(..old);
             }
         }
@@ -259,11 +259,11 @@ impl Workload for Register {
         completion
     }
 
-    fn last(&self, threads: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, threads: u64) -> Vec<(u64, Task)> {
         let state = self.state.lock();
         let keys = state.bands.iter().flat_map(|(band, keys)| {
-            keys.iter().enumerate().map(move |(place, register)| {
-                let within = u64::try_from(place).unwrap_or_default() % BAND;
+            keys.iter().enumerate().map(move |(index, register)| {
+                let within = u64::try_from(index).unwrap_or_default() % BAND;
                 ((band * BAND + within) % threads.max(1), register.key)
             })
         });
@@ -288,7 +288,7 @@ async fn read(api: &Api, node: u32, path: String) -> Completion {
     requests::harmless(answered(&reply, value))
 }
 
-async fn cas(api: &Api, node: u32, path: String, (old, new): (&Value, &Value)) -> Completion {
+async fn cas(api: &Api, node: u32, path: String, old: &Value, new: &Value) -> Completion {
     let reply = api.send(node, Request::new(Method::GET, path.clone())).await;
     // Nothing was written yet.
     if reply.outcome != Outcome::Applied {
@@ -301,7 +301,7 @@ async fn cas(api: &Api, node: u32, path: String, (old, new): (&Value, &Value)) -
     let put = Request::new(Method::PUT, path).header("if-match", etag).body(new.to_string());
     let mut completion =
         answered(&api.send(node, put).await, Value::list([old.clone(), new.clone()]));
-    if completion.ending != OperationOutcome::Ok {
+    if completion.outcome != OperationOutcome::Ok {
         completion.log_position = None;
     }
     completion
@@ -312,10 +312,10 @@ fn answered(reply: &Reply, value: Value) -> Completion {
     let mut completion = reply.completion();
     completion.value = value;
     if requests::absent(reply) {
-        completion.ending = OperationOutcome::Ok;
+        completion.outcome = OperationOutcome::Ok;
         completion.value = Value::Nil;
     }
-    if completion.ending == OperationOutcome::Ok
+    if completion.outcome == OperationOutcome::Ok
         && let Some(etag) = reply.header("etag")
     {
         completion.extra.insert("etag".into(), etag.trim_matches('"').into());
@@ -330,7 +330,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_race_outlasts_the_refusals_of_a_lost_node() {
+    fn race_continues_after_refusals_of_a_lost_node() {
         let workload = Register::default();
         let mut rng = fastrand::Rng::with_seed(1);
         let writer = ClientId { thread: 2, process: 2 };
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn many_that_read_at_one_node_read_each_key_that_was_written_of_late() {
+    fn burst_at_one_node_reads_each_recent_key() {
         let workload = Register::default();
         workload.state.lock().written = (1..=5).collect();
         let mut rng = fastrand::Rng::with_seed(1);
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_gives_way_and_never_sees_a_value_twice() {
+    fn keys_rotate_and_values_are_unique() {
         let workload = Register::default();
         let mut rng = fastrand::Rng::with_seed(1);
         let mut written = BTreeSet::new();

@@ -13,14 +13,14 @@ use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 
 /// Returns the path of a register's key.
-pub(crate) fn path(place: &TestNamespace, task: &Task) -> Option<String> {
+pub(crate) fn path(namespace: &TestNamespace, task: &Task) -> Option<String> {
     let (key, _) = task.value.as_keyed()?;
-    Some(place.key(&format!("r{}", key.as_int()?)))
+    Some(namespace.key(&format!("r{}", key.as_int()?)))
 }
 
 /// Returns the request for `write [key value]`, or for a `read` with these parameters.
-pub(crate) fn request(place: &TestNamespace, task: &Task, read: &str) -> Option<Request> {
-    let path = path(place, task)?;
+pub(crate) fn request(namespace: &TestNamespace, task: &Task, read: &str) -> Option<Request> {
+    let path = path(namespace, task)?;
     let (_, value) = task.value.as_keyed()?;
     Some(match value.as_int() {
         Some(value) if task.f == "write" => Request::new(Method::PUT, path).body(value.to_string()),
@@ -34,8 +34,8 @@ pub(crate) fn completion(task: &Task, reply: &Reply) -> Completion {
     let mut completion = reply.completion();
     completion.value = task.value.clone();
     let absent = reply.error.as_deref() == Some("key_not_found");
-    if task.f == "read" && (completion.ending == OperationOutcome::Ok || absent) {
-        completion.ending = OperationOutcome::Ok;
+    if task.f == "read" && (completion.outcome == OperationOutcome::Ok || absent) {
+        completion.outcome = OperationOutcome::Ok;
         let key = task.value.as_keyed().map(|(key, _)| key.clone()).unwrap_or_default();
         let value = if absent { None } else { reply.text().parse::<i64>().ok() };
         completion.value = Value::keyed(key, value);

@@ -16,11 +16,11 @@ const TRIES: u32 = 40;
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// Creates a namespace, and waits until each node knows it.
-pub(super) async fn namespace(api: &Api, name: &str, mut wishes: Json) -> Result<(), ApiError> {
-    if let Some(wishes) = wishes.as_object_mut() {
-        wishes.insert("name".into(), json!(name));
+pub(super) async fn namespace(api: &Api, name: &str, mut settings: Json) -> Result<(), ApiError> {
+    if let Some(settings) = settings.as_object_mut() {
+        settings.insert("name".into(), json!(name));
     }
-    let text = wishes.to_string();
+    let text = settings.to_string();
     for node in api.nodes() {
         let request = || {
             Request::new(Method::POST, "/v1/namespaces")
@@ -138,9 +138,9 @@ pub(super) fn txn(space: &str, body: &Json) -> Request {
 /// Converts the completion of a read: one without a response had no effect, so it is a `fail`,
 /// after which the process can continue.
 pub(super) fn harmless(completion: Completion) -> Completion {
-    match completion.ending {
+    match completion.outcome {
         OperationOutcome::Info(why) => {
-            Completion { ending: OperationOutcome::Fail(why), ..completion }
+            Completion { outcome: OperationOutcome::Fail(why), ..completion }
         }
         _ => completion,
     }
@@ -149,7 +149,7 @@ pub(super) fn harmless(completion: Completion) -> Completion {
 /// Returns a certain failure for a reason of the workload itself.
 pub(super) fn refused(node: u32, why: &str) -> Completion {
     Completion {
-        ending: OperationOutcome::Fail(why.to_owned()),
+        outcome: OperationOutcome::Fail(why.to_owned()),
         value: crate::history::Value::Nil,
         node: Some(node),
         log_position: None,

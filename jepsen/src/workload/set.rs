@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use super::requests;
-use crate::api::{Again, Api, ApiError};
+use crate::api::{Api, ApiError, RepeatPolicy};
 use crate::checker::verdict::{Anomaly, Verdict};
 use crate::checker::{Budget, Checker};
 use crate::completion::Completion;
@@ -52,8 +52,8 @@ impl Workload for Set {
         Some(Task { f: "add".into(), value: (*next).into() })
     }
 
-    fn again(&self) -> Again {
-        Again::Always
+    fn repeat_policy(&self) -> RepeatPolicy {
+        RepeatPolicy::Always
     }
 
     fn has_batches(&self) -> bool {
@@ -71,7 +71,7 @@ impl Workload for Set {
         Completion { value: element.into(), ..api.send(node, append).await.completion() }
     }
 
-    fn last(&self, threads: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, threads: u64) -> Vec<(u64, Task)> {
         let read = || Task { f: "read".into(), value: Value::Nil };
         (0..threads.min(READERS)).map(|thread| (thread, read())).collect()
     }
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn each_way_to_be_wrong_has_its_name() {
+    fn each_violation_has_its_anomaly() {
         let adds = [(1, Kind::Ok), (2, Kind::Info), (3, Kind::Fail), (4, Kind::Info)];
         assert_eq!(verdict(&adds, &[1, 2]).validity, Validity::Valid);
         assert_eq!(verdict(&adds, &[1, 2]).figures["recovered"], 1);

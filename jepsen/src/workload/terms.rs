@@ -33,7 +33,7 @@ use crate::workload::{ClientId, Task, Workload};
 /// The number of keys that are written, so that every group has writes.
 const KEYS: i64 = 64;
 /// The number of readings below which a run is `unknown`.
-const LOOKS_NEEDED: u64 = 50;
+const READINGS_NEEDED: u64 = 50;
 /// The maximum number of anomalies in the verdict.
 const SHOWN: usize = 4;
 
@@ -74,14 +74,14 @@ impl Workload for Terms {
             done.value = own_terms(&reply.json(), node);
         } else {
             // A reading changes nothing: a failed one certainly had no effect.
-            done.ending = OperationOutcome::Fail(reply.error.unwrap_or_default());
+            done.outcome = OperationOutcome::Fail(reply.error.unwrap_or_default());
         }
         done
     }
 
-    fn last(&self, threads: u64) -> Vec<(u64, Task)> {
-        let look = Task { f: "observe".into(), value: Value::Nil };
-        (0..threads).map(|thread| (thread, look.clone())).collect()
+    fn final_tasks(&self, threads: u64) -> Vec<(u64, Task)> {
+        let reading = Task { f: "observe".into(), value: Value::Nil };
+        (0..threads).map(|thread| (thread, reading.clone())).collect()
     }
 
     fn checkers(&self) -> Vec<Box<dyn Checker>> {
@@ -89,7 +89,7 @@ impl Workload for Terms {
     }
 
     fn needed(&self) -> Vec<(&'static str, u64)> {
-        vec![("observe", LOOKS_NEEDED), ("write", LOOKS_NEEDED)]
+        vec![("observe", READINGS_NEEDED), ("write", READINGS_NEEDED)]
     }
 }
 
@@ -135,7 +135,7 @@ impl Checker for TermsNeverFall {
             window.outcome != report::Outcome::Skipped && MOVING.contains(&window.name.as_str())
         });
         let until = moves.map(|window| window.begin).min().unwrap_or(u64::MAX);
-        let looks = operations.iter().filter_map(|operation| {
+        let readings = operations.iter().filter_map(|operation| {
             let is_counted = |event: &&Event| event.kind == Kind::Ok && event.time < until;
             let done = operation.complete.filter(is_counted)?;
             let (Value::Map(terms), Some(node)) = (&done.value, done.node) else { return None };
@@ -146,12 +146,12 @@ impl Checker for TermsNeverFall {
                 terms,
             })
         });
-        let mut looks: Vec<TermReading<'_>> = looks.collect();
-        if looks.is_empty() {
+        let mut readings: Vec<TermReading<'_>> = readings.collect();
+        if readings.is_empty() {
             return Verdict::unknown(self.name(), "no node was looked at before replicas moved");
         }
-        let anomalies = falls(&mut looks);
-        let figures = serde_json::json!({ "looks": looks.len(), "falls": anomalies.len() });
+        let anomalies = falls(&mut readings);
+        let figures = serde_json::json!({ "looks": readings.len(), "falls": anomalies.len() });
         let verdict = if anomalies.is_empty() {
             Verdict::valid(self.name(), "no replica's term ever fell")
         } else {
@@ -163,18 +163,18 @@ impl Checker for TermsNeverFall {
 }
 
 /// Returns the cases in which a later reading has a lower term.
-fn falls(looks: &mut [TermReading<'_>]) -> Vec<Anomaly> {
-    let mut ends: Vec<usize> = (0..looks.len()).collect();
-    ends.sort_by_key(|at| looks.get(*at).map(|look| look.done.index));
+fn falls(readings: &mut [TermReading<'_>]) -> Vec<Anomaly> {
+    let mut ends: Vec<usize> = (0..readings.len()).collect();
+    ends.sort_by_key(|at| readings.get(*at).map(|reading| reading.done.index));
     let mut ended = ends.into_iter().peekable();
     // The newest term of each replica among the readings that have ended, and the event of that
     // reading.
     let mut highest: BTreeMap<(u32, i64), (i64, u64)> = BTreeMap::new();
     let mut anomalies = Vec::new();
-    for look in looks.iter() {
+    for reading in readings.iter() {
         while let Some(earlier) = ended
-            .next_if(|at| looks.get(*at).is_some_and(|other| other.done.index < look.began))
-            .and_then(|at| looks.get(at))
+            .next_if(|at| readings.get(*at).is_some_and(|other| other.done.index < reading.began))
+            .and_then(|at| readings.get(at))
         {
             for (group, term) in numbers(earlier) {
                 let known = highest.entry((earlier.node, group)).or_insert((term, 0));
@@ -183,17 +183,17 @@ fn falls(looks: &mut [TermReading<'_>]) -> Vec<Anomaly> {
                 }
             }
         }
-        for (group, term) in numbers(look) {
-            let Some((before, seen)) = highest.get(&(look.node, group)) else { continue };
+        for (group, term) in numbers(reading) {
+            let Some((before, seen)) = highest.get(&(reading.node, group)) else { continue };
             if term < *before {
                 anomalies.push(Anomaly {
                     kind: "term-fell".into(),
                     words: format!(
                         "node {} reported term {before} of group {group} (event {seen}), and \
                          a smaller term {term} later (event {}): it has lost its votes in between",
-                        look.node, look.done.index
+                        reading.node, reading.done.index
                     ),
-                    events: vec![*seen, look.began, look.done.index],
+                    events: vec![*seen, reading.began, reading.done.index],
                 });
             }
         }
@@ -201,8 +201,8 @@ fn falls(looks: &mut [TermReading<'_>]) -> Vec<Anomaly> {
     anomalies
 }
 
-fn numbers<'a>(look: &'a TermReading<'_>) -> impl Iterator<Item = (i64, i64)> + 'a {
-    look.terms.iter().filter_map(|(group, term)| Some((group.as_int()?, term.as_int()?)))
+fn numbers<'a>(reading: &'a TermReading<'_>) -> impl Iterator<Item = (i64, i64)> + 'a {
+    reading.terms.iter().filter_map(|(group, term)| Some((group.as_int()?, term.as_int()?)))
 }
 
 #[cfg(test)]
@@ -233,26 +233,27 @@ mod tests {
     }
 
     #[test]
-    fn a_term_that_falls_from_one_look_to_the_next_is_an_anomaly() {
-        let look = |at, terms: &[(i64, i64)]| {
+    fn decreasing_term_is_an_anomaly() {
+        let reading = |at, terms: &[(i64, i64)]| {
             [event(at, Kind::Invoke, 1, &[]), event(at + 1, Kind::Ok, 1, terms)]
         };
-        let events = [look(0, &[(1, 5), (2, 9)]), look(2, &[(1, 6)]), look(4, &[(1, 5), (2, 9)])];
+        let events =
+            [reading(0, &[(1, 5), (2, 9)]), reading(2, &[(1, 6)]), reading(4, &[(1, 5), (2, 9)])];
         let verdict = judged(events.into_iter().flatten().collect());
         assert_eq!(verdict.validity, Validity::Invalid);
         assert_eq!(verdict.anomalies[0].events, [3, 4, 5]);
-        let rising = [look(0, &[(1, 5)]), look(2, &[(1, 5)]), look(4, &[(1, 7)])];
+        let rising = [reading(0, &[(1, 5)]), reading(2, &[(1, 5)]), reading(4, &[(1, 7)])];
         assert_eq!(judged(rising.into_iter().flatten().collect()).validity, Validity::Valid);
         assert_eq!(judged(Vec::new()).validity, Validity::Unknown);
         let mut moved = event(2, Kind::Info, 0, &[]);
         (moved.process, moved.f) = (Process::Nemesis, "start-join".into());
-        let [first, second] = [look(0, &[(1, 5)]), look(3, &[(1, 4)])];
+        let [first, second] = [reading(0, &[(1, 5)]), reading(3, &[(1, 4)])];
         let events = first.into_iter().chain([moved]).chain(second).collect();
         assert_eq!(judged(events).validity, Validity::Valid, "the replica may be a new one");
     }
 
     #[test]
-    fn looks_that_overlap_say_nothing_about_each_other() {
+    fn overlapping_readings_are_not_compared() {
         let events = vec![
             event(0, Kind::Invoke, 1, &[]),
             event(1, Kind::Invoke, 2, &[]),
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_asked_node_says_of_itself_is_taken() {
+    fn only_the_nodes_own_terms_are_taken() {
         let view = serde_json::json!({"groups": [{"id": 3, "replicas": [
             {"node": 1, "term": 4}, {"node": 2, "term": 5}, {"node": 2, "term": null}]}]});
         assert_eq!(own_terms(&view, 2), Value::Map(vec![(Value::Int(3), Value::Int(5))]));

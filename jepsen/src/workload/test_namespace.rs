@@ -63,8 +63,8 @@ impl TestNamespace {
 /// Converts the completion of a request that changes nothing: without a response it certainly had
 /// no effect.
 pub(crate) fn harmless(mut completion: Completion) -> Completion {
-    if let OperationOutcome::Info(why) = completion.ending {
-        completion.ending = OperationOutcome::Fail(why);
+    if let OperationOutcome::Info(why) = completion.outcome {
+        completion.outcome = OperationOutcome::Fail(why);
     }
     completion
 }
@@ -72,7 +72,7 @@ pub(crate) fn harmless(mut completion: Completion) -> Completion {
 /// Returns the completion of a task that does not belong to the workload.
 pub(crate) fn foreign(node: u32, task: &Task) -> Completion {
     Completion {
-        ending: OperationOutcome::Fail("not a task of this workload".into()),
+        outcome: OperationOutcome::Fail("not a task of this workload".into()),
         value: task.value.clone(),
         node: Some(node),
         log_position: None,
@@ -83,12 +83,12 @@ pub(crate) fn foreign(node: u32, task: &Task) -> Completion {
 /// Creates a namespace with this name and layout.
 async fn make(api: &Api, name: &str, layout: &str) -> Result<(), ApiError> {
     let body = json!({ "name": name, "layout": layout });
-    let once = format!("make-{name}");
+    let idempotency_key = format!("make-{name}");
     let nodes = api.nodes();
     repeat_until_ok(api, "making a namespace", |turn| {
         let node = nodes.get(turn % nodes.len().max(1)).copied().unwrap_or(1);
         let request = Request::new(Method::POST, "/v1/namespaces")
-            .header("idempotency-key", once.clone())
+            .header("idempotency-key", idempotency_key.clone())
             .body(body.to_string());
         (node, request)
     })

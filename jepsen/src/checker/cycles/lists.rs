@@ -88,13 +88,13 @@ impl List<'_> {
             if long.list.starts_with(&short.list) {
                 return None;
             }
-            let place =
+            let index =
                 short.list.iter().zip(&long.list).take_while(|(one, two)| one == two).count();
             let show = |read: &Read<'_>| {
-                read.list.get(place).map_or_else(String::new, ToString::to_string)
+                read.list.get(index).map_or_else(String::new, ToString::to_string)
             };
             let words = format!(
-                "key {key} was read in two orders: at place {place} {} found {} and {} found {}",
+                "key {key} was read in two orders: at place {index} {} found {} and {} found {}",
                 short.txn.named(),
                 show(short),
                 long.txn.named(),
@@ -108,15 +108,15 @@ impl List<'_> {
     /// this, because the order is within the transaction.
     fn disordered(&self, key: &Value) -> Option<Anomaly> {
         let longest = self.reads.iter().max_by_key(|read| read.list.len())?;
-        let places: HashMap<&Value, usize> =
-            longest.list.iter().enumerate().map(|(place, element)| (*element, place)).collect();
+        let indexes: HashMap<&Value, usize> =
+            longest.list.iter().enumerate().map(|(index, element)| (*element, index)).collect();
         self.appends.windows(2).find_map(|pair| {
             let [first, second] = pair else { return None };
             if !std::ptr::eq(first.txn, second.txn) {
                 return None;
             }
-            let place = *places.get(second.element)?;
-            if places.get(first.element).is_some_and(|before| before + 1 == place) {
+            let index = *indexes.get(second.element)?;
+            if indexes.get(first.element).is_some_and(|before| before + 1 == index) {
                 return None;
             }
             let words = format!(
@@ -146,8 +146,8 @@ impl List<'_> {
     /// Finds an element that was certainly appended, and that a later read does not contain.
     fn lost(&self, key: &Value) -> Option<Anomaly> {
         let longest = self.reads.iter().max_by_key(|read| read.list.len())?;
-        let places: HashMap<&Value, usize> =
-            longest.list.iter().enumerate().map(|(place, element)| (*element, place)).collect();
+        let indexes: HashMap<&Value, usize> =
+            longest.list.iter().enumerate().map(|(index, element)| (*element, index)).collect();
         // For each read, the shortest list among it and all reads that began after it.
         let mut shortest: Vec<&Read<'_>> = Vec::with_capacity(self.reads.len());
         for read in self.reads.iter().rev() {
@@ -159,12 +159,12 @@ impl List<'_> {
         done.filter_map(|append| {
             let from = self.reads.partition_point(|read| read.txn.call < append.txn.ret);
             let read = shortest.get(from)?;
-            let place = places.get(append.element);
-            if place.is_some_and(|place| *place < read.list.len()) {
+            let index = indexes.get(append.element);
+            if index.is_some_and(|index| *index < read.list.len()) {
                 return None;
             }
             let element = append.element;
-            let (kind, fate) = match place {
+            let (kind, fate) = match index {
                 None => ("lost-element", "no read ever found it"),
                 Some(_) => ("stale-read", "others found it"),
             };

@@ -100,7 +100,7 @@ fn converted(
     by_index: &std::collections::HashMap<u64, usize>,
     found: &adya::Anomaly,
 ) -> Anomaly {
-    let txn = |index: &u64| by_index.get(index).and_then(|place| txns.all.get(*place));
+    let txn = |index: &u64| by_index.get(index).and_then(|position| txns.all.get(*position));
     let involved: Vec<(&u64, &Txn)> =
         found.ops.iter().filter_map(|index| Some((index, txn(index)?))).collect();
     let mut events: Vec<u64> = involved.iter().flat_map(|(_, txn)| txn.events()).collect();

@@ -46,7 +46,7 @@ fn valid(txns: &[Txn<'_>]) {
 }
 
 #[test]
-fn what_happened_one_after_the_other_is_fine() {
+fn serial_history_is_valid() {
     valid(&[
         (0, 0, 1, "ok", "[[:append 1 1] [:append 2 2]]"),
         (1, 2, 3, "ok", "[[:r 1 [1]] [:append 1 3]]"),
@@ -55,7 +55,7 @@ fn what_happened_one_after_the_other_is_fine() {
 }
 
 #[test]
-fn transactions_that_overwrite_each_other_are_a_g0() {
+fn write_cycle_is_g0() {
     let words = invalid(
         &[
             (0, 0, 10, "ok", "[[:append 1 1] [:append 2 2]]"),
@@ -68,12 +68,12 @@ fn transactions_that_overwrite_each_other_are_a_g0() {
 }
 
 #[test]
-fn reading_what_failed_is_a_g1a() {
+fn aborted_read_is_g1a() {
     invalid(&[(0, 0, 1, "fail", "[[:append 1 1]]"), (1, 2, 3, "ok", "[[:r 1 [1]]]")], "G1a");
 }
 
 #[test]
-fn reading_between_two_appends_of_one_transaction_is_a_g1b() {
+fn intermediate_read_is_g1b() {
     invalid(
         &[
             (0, 0, 4, "ok", "[[:append 1 1] [:append 1 2]]"),
@@ -85,7 +85,7 @@ fn reading_between_two_appends_of_one_transaction_is_a_g1b() {
 }
 
 #[test]
-fn transactions_that_read_from_each_other_are_a_g1c() {
+fn read_cycle_is_g1c() {
     invalid(
         &[
             (0, 0, 10, "ok", "[[:append 1 1] [:r 2 [2]]]"),
@@ -96,7 +96,7 @@ fn transactions_that_read_from_each_other_are_a_g1c() {
 }
 
 #[test]
-fn seeing_one_half_of_a_transaction_is_a_g_single() {
+fn read_skew_is_g_single() {
     invalid(
         &[
             (0, 0, 10, "ok", "[[:append 1 1] [:append 2 2]]"),
@@ -120,7 +120,7 @@ fn write_skew_is_a_g2() {
 }
 
 #[test]
-fn missing_what_was_done_before_is_an_anomaly_of_real_time() {
+fn missed_earlier_write_violates_real_time() {
     let txns = [
         (0, 0, 1, "ok", "[[:append 1 1]]"),
         (1, 2, 3, "ok", "[[:r 1 nil]]"),
@@ -134,7 +134,7 @@ fn missing_what_was_done_before_is_an_anomaly_of_real_time() {
 }
 
 #[test]
-fn lists_that_cannot_be_of_one_history_are_named() {
+fn incompatible_lists_are_reported() {
     let one = (0, 0, 1, "ok", "[[:append 1 1]]");
     let two = (0, 2, 9, "ok", "[[:append 1 2]]");
     invalid(&[one, two, (1, 10, 11, "ok", "[[:r 1 [1 2 1]]]")], "duplicate-elements");
@@ -147,7 +147,7 @@ fn lists_that_cannot_be_of_one_history_are_named() {
 }
 
 #[test]
-fn what_was_never_answered_may_have_happened_or_not() {
+fn unanswered_transaction_may_take_effect() {
     for kind in ["info", "open"] {
         let first = (0, 0, 1, kind, "[[:append 1 1]]");
         valid(&[first, (1, 2, 3, "ok", "[[:r 1 nil]]"), (1, 4, 5, "ok", "[[:append 1 2]]")]);
@@ -156,7 +156,7 @@ fn what_was_never_answered_may_have_happened_or_not() {
 }
 
 #[test]
-fn what_is_no_list_append_is_not_passed() {
+fn other_workload_is_not_valid() {
     let verdict = |edn: &str| {
         let history = History::read_edn(edn.as_bytes()).unwrap();
         Cycles.check(&history, Budget::default()).validity

@@ -76,7 +76,7 @@ impl Txns {
         let mut all: Vec<Txn> = Vec::new();
         let mut open: HashMap<u64, usize> = HashMap::new();
         let mut appended: BTreeSet<(Value, Value)> = BTreeSet::new();
-        for (place, event) in history.events.iter().enumerate() {
+        for (position, event) in history.events.iter().enumerate() {
             let Process::Client(process) = event.process else { continue };
             if event.f != "txn" {
                 return Err(format!("{:?} is no transaction (event {})", event.f, event.index));
@@ -94,10 +94,19 @@ impl Txns {
                 let (invoke, times) = (event.index, (event.time, event.time));
                 let (ret, kind) = (usize::MAX, Kind::Info);
                 let complete = None;
-                all.push(Txn { invoke, complete, call: place, ret, kind, process, times, micros });
+                all.push(Txn {
+                    invoke,
+                    complete,
+                    call: position,
+                    ret,
+                    kind,
+                    process,
+                    times,
+                    micros,
+                });
             } else if let Some(txn) = open.remove(&process).and_then(|at| all.get_mut(at)) {
                 txn.complete = Some(event.index);
-                txn.ret = place;
+                txn.ret = position;
                 txn.kind = event.kind;
                 txn.times.1 = event.time;
                 if event.kind == Kind::Ok {
@@ -124,20 +133,20 @@ impl Txns {
         let mut by_index = HashMap::new();
         let mut ops: Vec<((bool, usize), Op)> = Vec::with_capacity(self.all.len() * 2);
         let mut beyond = self.all.iter().flat_map(Txn::events).max().unwrap_or(0);
-        for (place, txn) in self.all.iter().enumerate() {
+        for (position, txn) in self.all.iter().enumerate() {
             let mut value = Vec::with_capacity(txn.micros.len());
             for micro in &txn.micros {
                 value.push(mop(&mut interner, micro)?);
             }
             // Each transaction gets its own process, so that a process that continues after `info`
             // causes no error.
-            let process = i64::try_from(place).ok();
+            let process = i64::try_from(position).ok();
             let time = |nanoseconds: u64| i64::try_from(nanoseconds).ok();
             let index = txn.complete.unwrap_or_else(|| {
                 beyond += 1;
                 beyond
             });
-            by_index.insert(index, place);
+            by_index.insert(index, position);
             let asked = Op {
                 index: txn.invoke,
                 kind: OpType::Invoke,
@@ -154,7 +163,7 @@ impl Txns {
             ops.push(((false, txn.call), asked));
             ops.push(((txn.complete.is_none(), txn.ret.min(usize::MAX - 1)), done));
         }
-        ops.sort_by_key(|(place, _)| *place);
+        ops.sort_by_key(|(position, _)| *position);
         let ops = ops.into_iter().map(|(_, op)| op).collect();
         Ok((adya::History::from_ops(ops, interner), by_index))
     }

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_only_lost_its_links_must_answer() {
+    fn isolated_node_must_answer() {
         let good = verdict("partition", Kind::Ok, "");
         assert_eq!(good.validity, Validity::Valid);
         assert_eq!(good.figures["links_broken"]["operations"], 1);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_node_need_not_and_nobody_must_take_a_hundred_siblings() {
+    fn kills_and_too_many_siblings_are_excused() {
         assert_eq!(verdict("kill", Kind::Info, "connection-lost").validity, Validity::Valid);
         assert_eq!(verdict("partition", Kind::Fail, "too_many_siblings").validity, Validity::Valid);
     }
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_node_that_leaves_need_not_answer_from_then_on() {
+    fn only_the_leaving_node_is_excused() {
         for (at_node, found) in [(1, Validity::Valid), (2, Validity::Invalid)] {
             let mut script = Script::default();
             script.operation("read", 1, Kind::Ok, 1);
@@ -236,14 +236,14 @@ mod tests {
     }
 
     #[test]
-    fn of_a_wrong_clock_only_refused_writes_are_expected() {
+    fn wrong_clock_excuses_only_refused_writes() {
         assert_eq!(verdict("clock", Kind::Fail, "unavailable").validity, Validity::Valid);
         assert_eq!(verdict("clock", Kind::Fail, "overloaded").validity, Validity::Invalid);
         assert_eq!(verdict("clock", Kind::Info, "timeout").validity, Validity::Invalid);
     }
 
     #[test]
-    fn a_run_in_which_nothing_was_answered_during_a_partition_says_so() {
+    fn partition_without_responses_is_unknown() {
         let mut script = Script::default();
         script.operation("read", 1, Kind::Ok, 1);
         fault(&mut script, "start-partition");

@@ -234,9 +234,9 @@ impl<'a> Key<'a> {
 
     /// Records the receipt of the write of a value, which may have had no response itself.
     fn name(&mut self, value: i64, receipt: Option<&'a str>) -> Option<usize> {
-        let place = self.values.get(&value).copied()?;
-        self.writes.get_mut(place)?.receipt.get_or_insert(receipt?);
-        Some(place)
+        let index = self.values.get(&value).copied()?;
+        self.writes.get_mut(index)?.receipt.get_or_insert(receipt?);
+        Some(index)
     }
 
     fn find_parents(&mut self) {
@@ -255,51 +255,51 @@ impl<'a> Key<'a> {
 
     fn find_rivals(&mut self, observations: &[Observation]) {
         let mut steps: Vec<(u64, TimelineEvent)> = Vec::new();
-        for (place, write) in self.writes.iter().enumerate() {
+        for (index, write) in self.writes.iter().enumerate() {
             let after = |name| {
                 let micros = write.operation.complete.and_then(|event| extra_number(event, name));
                 let nanos = micros.unwrap_or(0).saturating_mul(1000);
                 write.operation.invoke.time.saturating_add(nanos)
             };
-            steps.push((after("sent-us"), TimelineEvent::Begins(place)));
-            steps.push((after("waited-us"), TimelineEvent::Looks(place)));
+            steps.push((after("sent-us"), TimelineEvent::Begins(index)));
+            steps.push((after("waited-us"), TimelineEvent::Looks(index)));
             // A write without a response may be applied at any later time.
             let is_over = write.kind == Kind::Ok;
             let ends = if is_over { ended(&write.operation) } else { u64::MAX };
-            steps.push((ends, TimelineEvent::Ends(place)));
+            steps.push((ends, TimelineEvent::Ends(index)));
         }
         let showed = observations.iter().enumerate();
-        steps.extend(showed.map(|(place, seen)| (seen.time, TimelineEvent::Showed(place))));
+        steps.extend(showed.map(|(index, seen)| (seen.time, TimelineEvent::Showed(index))));
         steps.sort_unstable();
         let mut unseen = UnseenWrites::default();
         for (_, step) in steps {
             match step {
-                TimelineEvent::Begins(place) => {
-                    unseen.begin(place);
+                TimelineEvent::Begins(index) => {
+                    unseen.begin(index);
                     for other in &unseen.open {
-                        self.add_rival(*other, place);
+                        self.add_rival(*other, index);
                     }
                 }
-                TimelineEvent::Looks(place) => {
-                    let Some(write) = self.writes.get(place) else { continue };
+                TimelineEvent::Looks(index) => {
+                    let Some(write) = self.writes.get(index) else { continue };
                     let node = node_of(write);
                     if let Some(shown) = write.shown {
                         unseen.know(node, shown, &self.writes);
                     }
                     for rival in unseen.at(node).clone() {
-                        self.add_rival(place, rival);
+                        self.add_rival(index, rival);
                     }
-                    unseen.open.insert(place);
+                    unseen.open.insert(index);
                 }
-                TimelineEvent::Ends(place) => {
-                    unseen.open.remove(&place);
-                    if let Some(write) = self.writes.get(place).filter(|w| w.kind == Kind::Ok) {
-                        unseen.know(node_of(write), place, &self.writes);
+                TimelineEvent::Ends(index) => {
+                    unseen.open.remove(&index);
+                    if let Some(write) = self.writes.get(index).filter(|w| w.kind == Kind::Ok) {
+                        unseen.know(node_of(write), index, &self.writes);
                     }
                 }
-                TimelineEvent::Showed(place) => {
+                TimelineEvent::Showed(index) => {
                     if let Some(Observation { node, shown: Some(shown), .. }) =
-                        observations.get(place)
+                        observations.get(index)
                     {
                         unseen.know(Some(*node), *shown, &self.writes);
                     }
@@ -329,15 +329,15 @@ impl Key<'_> {
     }
 
     /// Adds a rival, unless it is from the same node, whose writers take turns.
-    fn add_rival(&mut self, place: usize, rival: usize) {
+    fn add_rival(&mut self, index: usize, rival: usize) {
         let takes_turns = |rival: &Write<'_>, write: &Write<'_>| {
             rival.kind == Kind::Ok && node_of(rival) == node_of(write)
         };
-        let is_rival = match (self.writes.get(rival), self.writes.get(place)) {
-            (Some(other), Some(write)) => rival != place && !takes_turns(other, write),
+        let is_rival = match (self.writes.get(rival), self.writes.get(index)) {
+            (Some(other), Some(write)) => rival != index && !takes_turns(other, write),
             _ => false,
         };
-        if let (true, Some(write)) = (is_rival, self.writes.get_mut(place)) {
+        if let (true, Some(write)) = (is_rival, self.writes.get_mut(index)) {
             write.rivals.insert(rival);
         }
     }
@@ -357,10 +357,10 @@ struct UnseenWrites {
 }
 
 impl UnseenWrites {
-    fn begin(&mut self, place: usize) {
-        self.begun.insert(place);
+    fn begin(&mut self, index: usize) {
+        self.begun.insert(index);
         for unseen in self.nodes.values_mut() {
-            unseen.insert(place);
+            unseen.insert(index);
         }
     }
 
@@ -372,16 +372,16 @@ impl UnseenWrites {
     }
 
     /// Records that a node has this write, and hence everything on which it builds.
-    fn know(&mut self, node: Option<u32>, place: usize, writes: &[Write<'_>]) {
+    fn know(&mut self, node: Option<u32>, index: usize, writes: &[Write<'_>]) {
         let Some(node) = node else { return };
         let unseen = self.nodes.entry(node).or_insert_with(|| self.begun.clone());
-        let mut next = Some(place);
-        while let Some(place) = next {
+        let mut next = Some(index);
+        while let Some(index) = next {
             // The ancestors of a known write were already handled.
-            if !unseen.remove(&place) {
+            if !unseen.remove(&index) {
                 return;
             }
-            next = writes.get(place).and_then(|write| write.shown);
+            next = writes.get(index).and_then(|write| write.shown);
         }
     }
 }

@@ -48,14 +48,14 @@ impl Checker for Agreement {
                     spaces.entry(data_type).or_default().push(rows);
                 }
                 "state" | "items" => {
-                    let place = (event.f.as_str(), text(&event.value, 1).unwrap_or_default());
-                    contents.entry(place).or_default().push(event);
+                    let key = (event.f.as_str(), text(&event.value, 1).unwrap_or_default());
+                    contents.entry(key).or_default().push(event);
                 }
                 _ => {}
             }
         }
-        for (place, nodes) in &contents {
-            compared += same_contents(*place, nodes, &mut findings);
+        for ((f, data_type), nodes) in &contents {
+            compared += same_contents(f, data_type, nodes, &mut findings);
         }
         for (space, nodes) in &spaces {
             compared += compare(space, nodes, &mut findings);
@@ -121,7 +121,7 @@ fn rows<'a>(event: &'a Event, findings: &mut Findings) -> Rows<'a> {
 }
 
 /// Compares the contents of all nodes with those of the first; returns the number of comparisons.
-fn same_contents((f, data_type): (&str, &str), nodes: &[&Event], findings: &mut Findings) -> u64 {
+fn same_contents(f: &str, data_type: &str, nodes: &[&Event], findings: &mut Findings) -> u64 {
     let Some((first, others)) = nodes.split_first() else { return 0 };
     for other in others.iter().filter(|other| at(&other.value, 2) != at(&first.value, 2)) {
         let words = format!(
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn each_way_not_to_agree_has_its_name() {
+    fn each_disagreement_has_its_anomaly() {
         let same = [("200 x", "k1"), ("200 x", "k1")];
         let good = verdict("converged", ["a", "a"], same);
         assert_eq!(good.validity, Validity::Valid, "{}", good.reason);
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_without_an_end_is_not_a_pass() {
+    fn run_without_final_reads_is_not_valid() {
         let verdict = Agreement.check(&History::default(), Budget::default());
         assert_eq!(verdict.validity, Validity::Unknown);
     }

@@ -63,7 +63,7 @@ impl Checker for Deletions {
             }
         }
         let [whole, cut] = [2, 3]
-            .map(|place| syncs.iter().filter_map(|event| number(&event.value, place)).sum::<u64>());
+            .map(|index| syncs.iter().filter_map(|event| number(&event.value, index)).sum::<u64>());
         let fine = format!(
             "{deleted} deletions of {} items hold at all nodes; {whole} state syncs ended and {cut} were \
              cut since the nodes' last starts",
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_deleted_stays_away_and_what_was_not_stays() {
+    fn only_deleted_items_are_absent() {
         let none: [&str; 0] = [];
         let mut script = Script::default();
         op(&mut script, "create", "lww", 7, 1);
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_that_had_not_seen_it_or_got_no_answer_proves_nothing() {
+    fn concurrent_or_unknown_deletion_proves_nothing() {
         for (shown, kind) in [(&[][..], Kind::Ok), (&[7][..], Kind::Info)] {
             let mut script = Script::default();
             op(&mut script, "create", "mv", 7, 1);
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn an_element_is_gone_when_every_insertion_was_taken() {
+    fn element_is_gone_after_all_its_removals() {
         let mut script = Script::default();
         op(&mut script, "create", "set", 7, 1);
         delete(&mut script, "set", &[-1], Kind::Ok, 2);
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_does_not_show_again_what_it_deleted() {
+    fn node_must_not_return_what_it_deleted() {
         let mut script = Script::default();
         op(&mut script, "create", "map", 7, 1);
         delete(&mut script, "map", &[7], Kind::Ok, 2);

@@ -38,7 +38,7 @@ pub struct FateChecker;
 /// The fate of a write at a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Fate<'a> {
-    word: &'a str,
+    status: &'a str,
     by: Option<&'a str>,
     is_final: bool,
 }
@@ -66,31 +66,31 @@ impl Checker for FateChecker {
     fn check(&self, history: &History, _: Budget) -> Verdict {
         let lost_disks = LostDisks::of(history);
         let keys = keys(history, &lost_disks);
-        let end = gather(history);
+        let state = gather(history);
         let mut findings = Findings::default();
         let mut bounds = Bounds::default();
         for (key, record) in &keys {
-            one_current(*key, record, &end, &mut findings);
-            for place in 0..record.writes.len() {
-                accounted(*key, record, place, &end, &mut findings);
+            one_current(*key, record, &state, &mut findings);
+            for index in 0..record.writes.len() {
+                accounted(*key, record, index, &state, &mut findings);
             }
             bounds.add(
                 record,
-                |receipt| end.reported(*key, receipt).map(|fate| (fate.word, fate.by)),
-                end.current(*key),
-                &end.recorded(),
+                |receipt| state.reported(*key, receipt).map(|fate| (fate.status, fate.by)),
+                state.current(*key),
+                &state.recorded(),
             );
         }
-        conflicts(&keys, &end, &mut findings);
-        totals(&end, &bounds, &mut findings);
-        restored(&end, &mut findings);
+        conflicts(&keys, &state, &mut findings);
+        totals(&state, &bounds, &mut findings);
+        restored(&state, &mut findings);
         let writes = keys.values().flat_map(|key| &key.writes);
         let count = |wanted: fn(&super::causality::Write<'_>) -> bool| {
             writes.clone().filter(|write| wanted(write)).count()
         };
         let acknowledged = count(|write| write.kind == Kind::Ok);
-        let direct = end.conflicts.first().map_or(0, |(_, lost)| lost.len());
-        let effective = end.totals.first().and_then(|event| number(&event.value, 3));
+        let direct = state.conflicts.first().map_or(0, |(_, lost)| lost.len());
+        let effective = state.totals.first().and_then(|event| number(&event.value, 3));
         let figures = json!({
             "acknowledged": acknowledged, "unknown": count(|write| write.kind == Kind::Info),
             "uncertain": count(|write| write.kind == Kind::Ok && !write.is_certain()),
@@ -99,7 +99,7 @@ impl Checker for FateChecker {
             "direct_percent": percent(wide(direct), wide(acknowledged)),
             "effective_percent": percent(effective.unwrap_or(0), wide(acknowledged)),
             "model": loss_model::of(history, &keys),
-            "restored": end.restored.iter().filter(|event| text_of(event).is_some()).count(),
+            "restored": state.restored.iter().filter(|event| text_of(event).is_some()).count(),
         });
         let own = if bounds.least == bounds.most {
             "exactly as computed from the history".to_owned()
@@ -111,7 +111,7 @@ impl Checker for FateChecker {
              {} have no effect, {own}",
             effective.unwrap_or(0)
         );
-        let judged = end.fates.len().min(end.totals.len()).min(end.conflicts.len());
+        let judged = state.fates.len().min(state.totals.len()).min(state.conflicts.len());
         findings.verdict(self.name(), u64::try_from(judged).unwrap_or(0), fine, figures)
     }
 }
@@ -131,7 +131,7 @@ impl<'a> FinalState<'a> {
     }
 
     fn fate<'s>(&'s self, key: i64, receipt: &'s str) -> Option<&'s str> {
-        self.reported(key, receipt).map(|fate| fate.word)
+        self.reported(key, receipt).map(|fate| fate.status)
     }
 
     fn current(&self, key: i64) -> Option<&'a str> {
@@ -146,22 +146,22 @@ impl<'a> FinalState<'a> {
 }
 
 fn gather(history: &History) -> FinalState<'_> {
-    let mut end = FinalState::default();
+    let mut state = FinalState::default();
     for event in history.events.iter().filter(|event| event.kind == Kind::Ok) {
         let node = || number(&event.value, 0).unwrap_or_default();
         let key = || at(&event.value, 1).as_int().unwrap_or_default();
         match event.f.as_str() {
             "fates" => {
                 for report in at(&event.value, 2).as_list().unwrap_or_default() {
-                    let (Some(receipt), Some(word)) = (text(report, 0), text(report, 1)) else {
+                    let (Some(receipt), Some(status)) = (text(report, 0), text(report, 1)) else {
                         continue;
                     };
                     let is_final = *at(report, 3) == Value::Bool(true);
-                    let fate = Fate { word, by: text(report, 2), is_final };
-                    end.fates.entry((key(), receipt)).or_default().push((node(), fate));
+                    let fate = Fate { status, by: text(report, 2), is_final };
+                    state.fates.entry((key(), receipt)).or_default().push((node(), fate));
                 }
             }
-            "shown" => end.shown.entry(key()).or_default().push((node(), text(&event.value, 2))),
+            "shown" => state.shown.entry(key()).or_default().push((node(), text(&event.value, 2))),
             "conflicts" => {
                 let lost = at(&event.value, 2).as_list().unwrap_or_default().iter();
                 let lost = lost.filter_map(|lost| {
@@ -169,20 +169,20 @@ fn gather(history: &History) -> FinalState<'_> {
                     let value = text(lost, 2).and_then(|value| value.parse().ok());
                     Some((text(lost, 0)?, (key, value, text(lost, 3))))
                 });
-                end.conflicts.push((event, lost.collect()));
+                state.conflicts.push((event, lost.collect()));
             }
-            "totals" => end.totals.push(event),
-            "restore" => end.restored.push(event),
+            "totals" => state.totals.push(event),
+            "restore" => state.restored.push(event),
             _ => {}
         }
     }
-    end
+    state
 }
 
 /// Checks that one write of a key is current, and that all nodes return it.
-fn one_current(key: i64, record: &Key<'_>, end: &FinalState<'_>, findings: &mut Findings) {
+fn one_current(key: i64, record: &Key<'_>, state: &FinalState<'_>, findings: &mut Findings) {
     let shown: BTreeSet<Option<&str>> =
-        end.shown.get(&key).into_iter().flatten().map(|(_, receipt)| *receipt).collect();
+        state.shown.get(&key).into_iter().flatten().map(|(_, receipt)| *receipt).collect();
     let acknowledged = record.writes.iter().any(|write| write.kind == Kind::Ok);
     if shown.len() > 1 {
         findings.add(
@@ -193,15 +193,15 @@ fn one_current(key: i64, record: &Key<'_>, end: &FinalState<'_>, findings: &mut 
     } else if acknowledged && !shown.is_empty() && shown.contains(&None) {
         findings.add("lost-key", format!("key {key} was written, never deleted, and is gone"), []);
     }
-    let current = end.current(key);
+    let current = state.current(key);
     for write in &record.writes {
         let Some(receipt) = write.receipt else { continue };
-        let is_current = end.fate(key, receipt) == Some("current");
+        let is_current = state.fate(key, receipt) == Some("current");
         if is_current && current != Some(receipt) {
             let words = format!("{receipt} of key {key} is current, but reads return {current:?}");
             findings.add("current-and-not-shown", words, shows([&write.operation]));
         }
-        let fate = end.fate(key, receipt).filter(|_| current == Some(receipt));
+        let fate = state.fate(key, receipt).filter(|_| current == Some(receipt));
         if let Some(fate) = fate.filter(|fate| *fate != "current") {
             let words =
                 format!("{receipt} of key {key} is returned by reads, but its fate is {fate}");
@@ -214,14 +214,14 @@ fn one_current(key: i64, record: &Key<'_>, end: &FinalState<'_>, findings: &mut 
 fn accounted(
     key: i64,
     record: &Key<'_>,
-    place: usize,
-    end: &FinalState<'_>,
+    index: usize,
+    state: &FinalState<'_>,
     findings: &mut Findings,
 ) {
-    let Some(write) = record.writes.get(place) else { return };
-    let Some(fates) = write.receipt.and_then(|receipt| end.fates.get(&(key, receipt))) else {
+    let Some(write) = record.writes.get(index) else { return };
+    let Some(fates) = write.receipt.and_then(|receipt| state.fates.get(&(key, receipt))) else {
         // Without any final report, nothing can be compared.
-        if write.kind == Kind::Ok && !end.fates.is_empty() {
+        if write.kind == Kind::Ok && !state.fates.is_empty() {
             let words = format!(
                 "write {} of key {key} was acknowledged, but no node reported its fate",
                 write.value
@@ -248,13 +248,13 @@ fn accounted(
     let seen_by = |certain: bool| {
         record.writes.iter().find(|later| {
             if certain {
-                later.is_certain() && later.shown == Some(place)
+                later.is_certain() && later.shown == Some(index)
             } else {
-                later.may_have_seen(place)
+                later.may_have_seen(index)
             }
         })
     };
-    match first.word {
+    match first.status {
         "current" if seen_by(true).is_some() => {
             report("replaced-and-current", "is current, and a later write replaced it".into());
         }
@@ -277,7 +277,7 @@ fn accounted(
                 let words =
                     format!("is called lost, but the writer of {} had read it", later.value);
                 report("seen-and-lost", words);
-            } else if winner == Some(place) || (winner.is_none() && !unnamed) {
+            } else if winner == Some(index) || (winner.is_none() && !unnamed) {
                 report("lost-to-nobody", format!("is lost to {by}, which is no write of this key"));
             } else if !first.is_final {
                 report("never-final", "is lost, but not finally".into());
@@ -291,15 +291,15 @@ fn accounted(
 }
 
 /// Checks that the recorded losses are the lost writes, at each node.
-fn conflicts(keys: &BTreeMap<i64, Key<'_>>, end: &FinalState<'_>, findings: &mut Findings) {
+fn conflicts(keys: &BTreeMap<i64, Key<'_>>, state: &FinalState<'_>, findings: &mut Findings) {
     let mut lost: BTreeMap<&str, (i64, Option<&str>)> = BTreeMap::new();
-    for ((key, receipt), fates) in &end.fates {
-        if let Some((_, fate)) = fates.first().filter(|(_, fate)| fate.word == "lost") {
+    for ((key, receipt), fates) in &state.fates {
+        if let Some((_, fate)) = fates.first().filter(|(_, fate)| fate.status == "lost") {
             lost.insert(receipt, (*key, fate.by));
         }
     }
-    let first = end.conflicts.first().map(|(_, recorded)| recorded);
-    for (event, recorded) in &end.conflicts {
+    let first = state.conflicts.first().map(|(_, recorded)| recorded);
+    for (event, recorded) in &state.conflicts {
         let node = number(&event.value, 0).unwrap_or_default();
         if first != Some(recorded) {
             let words = format!("node {node} has recorded other conflicts than another node");
@@ -345,15 +345,15 @@ fn conflicts(keys: &BTreeMap<i64, Key<'_>>, end: &FinalState<'_>, findings: &mut
 }
 
 /// Checks the totals against the history.
-fn totals(end: &FinalState<'_>, bounds: &Bounds, findings: &mut Findings) {
-    for event in &end.totals {
+fn totals(state: &FinalState<'_>, bounds: &Bounds, findings: &mut Findings) {
+    for event in &state.totals {
         let node = number(&event.value, 0).unwrap_or_default();
-        let [lost, effective, pending] = [2, 3, 4].map(|place| number(&event.value, place));
+        let [lost, effective, pending] = [2, 3, 4].map(|index| number(&event.value, index));
         if pending != Some(0) {
             let words = format!("node {node} still has {pending:?} losses that are not final");
             findings.add("never-final", words, [event.index]);
         }
-        let own = end
+        let own = state
             .conflicts
             .iter()
             .find(|(other, _)| number(&other.value, 0) == Some(node))
@@ -375,8 +375,8 @@ fn totals(end: &FinalState<'_>, bounds: &Bounds, findings: &mut Findings) {
 }
 
 /// Checks that a restored value is returned, at its node at once and at all nodes at the end.
-fn restored(end: &FinalState<'_>, findings: &mut Findings) {
-    for event in &end.restored {
+fn restored(state: &FinalState<'_>, findings: &mut Findings) {
+    for event in &state.restored {
         let Some(value) = text_of(event) else { continue };
         for seen in at(&event.value, 3).as_list().unwrap_or_default() {
             if at(seen, 1).as_int() != Some(value) {

@@ -46,11 +46,11 @@ pub(super) fn predicted(mut writes: Vec<(u64, u32)>, delay: u64) -> Predicted {
     let mut last: BTreeMap<u32, usize> = BTreeMap::new();
     let mut parents: Vec<Option<usize>> = Vec::new();
     let mut has_child = vec![false; writes.len()];
-    for (place, (time, node)) in writes.iter().enumerate() {
+    for (index, (time, node)) in writes.iter().enumerate() {
         let received =
             time.checked_sub(delay).map_or(0, |then| times.partition_point(|t| *t <= then));
-        let newest = received.min(place).checked_sub(1);
-        let parent = newest.max(last.insert(*node, place));
+        let newest = received.min(index).checked_sub(1);
+        let parent = newest.max(last.insert(*node, index));
         if let Some(is_parent) = parent.and_then(|parent| has_child.get_mut(parent)) {
             *is_parent = true;
         }
@@ -58,9 +58,9 @@ pub(super) fn predicted(mut writes: Vec<(u64, u32)>, delay: u64) -> Predicted {
     }
     let mut next = writes.len().checked_sub(1);
     let mut chain = 0;
-    while let Some(place) = next {
+    while let Some(index) = next {
         chain += 1;
-        next = parents.get(place).copied().flatten();
+        next = parents.get(index).copied().flatten();
     }
     let leaves = has_child.iter().filter(|is_parent| !**is_parent).count();
     let count = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
@@ -75,7 +75,8 @@ pub(super) fn predicted(mut writes: Vec<(u64, u32)>, delay: u64) -> Predicted {
 /// `rates` has the number of writes of each node.
 pub(super) fn drawn(
     rates: &BTreeMap<u32, u64>,
-    (length, delay): (u64, u64),
+    length: u64,
+    delay: u64,
     rounds: u64,
     rng: &mut fastrand::Rng,
 ) -> Predicted {
@@ -129,7 +130,7 @@ pub(super) fn of(history: &History, keys: &BTreeMap<i64, Key<'_>>) -> Json {
         }
         flushed.add(predicted(writes.clone(), delay + flushes));
         by_writes.add(predicted(writes, delay));
-        by_rates.add(drawn(&rates, (length, delay), ROUNDS, &mut rng));
+        by_rates.add(drawn(&rates, length, delay, ROUNDS, &mut rng));
     }
     let as_json = |found: Predicted| {
         let share = |part| percent(part, found.writes);
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fork_loses_its_shorter_memory() {
+    fn fork_loses_its_shorter_branch() {
         assert_eq!(of(&[], 5), (0, 0));
         assert_eq!(of(&[(1, 1), (2, 2), (3, 1)], 0), (0, 0));
         // Node 2 has not received the first write when it writes, and wins.
@@ -183,11 +184,11 @@ mod tests {
     }
 
     #[test]
-    fn chance_loses_about_as_much_as_the_formula_says() {
+    fn random_losses_match_the_formula() {
         let rates = BTreeMap::from([(1, 100), (2, 100), (3, 100)]);
         let mut rng = fastrand::Rng::with_seed(7);
         // 100 writes of each node in 100 s, and 0.1 s of delay: about 18 % are concurrent with another.
-        let found = drawn(&rates, (100_000, 100), 50, &mut rng);
+        let found = drawn(&rates, 100_000, 100, 50, &mut rng);
         assert!((20..45).contains(&found.direct), "{found:?}");
         assert!(found.effective >= found.direct);
     }

@@ -71,7 +71,7 @@ mod tests {
     use crate::history::test_script::Script;
 
     #[test]
-    fn only_what_a_lost_disk_had_acknowledged_is_doubted() {
+    fn only_writes_on_a_lost_disk_are_uncertain() {
         let mut script = Script::default();
         script.operation("add", 1, Kind::Ok, 1).node = Some(1);
         script.operation("add", 2, Kind::Ok, 2).node = Some(2);

@@ -72,7 +72,7 @@ impl Checker for Merging {
             }
         }
         for event in done.totals.iter().filter(|_| lost_disks.is_empty()) {
-            let count = |place| number(&event.value, place);
+            let count = |index| number(&event.value, index);
             if (count(2), count(3)) != (Some(0), Some(0)) {
                 let words = format!(
                     "each field has only one writer at one node, but writes were lost: {}",

@@ -71,8 +71,8 @@ impl CutOff {
         let side = |name: &str, sides: &Sides| {
             let [before, cut] = [&sides.before, &sides.cut].map(|times| {
                 let at = |permille: usize| {
-                    let place = (times.len() * permille / 1000).min(times.len().saturating_sub(1));
-                    let micros = times.get(place).map_or(0, |nanos| nanos / 1000);
+                    let index = (times.len() * permille / 1000).min(times.len().saturating_sub(1));
+                    let micros = times.get(index).map_or(0, |nanos| nanos / 1000);
                     format!("{}.{} ms", micros / 1000, micros % 1000 / 100)
                 };
                 format!("{} (p99 {})", at(500), at(990))
@@ -118,8 +118,8 @@ fn alone(value: &Value) -> Vec<u32> {
 pub(super) fn latencies(times: &mut [u64]) -> Json {
     times.sort_unstable();
     let at = |of: usize| {
-        let place = (times.len() * of / 1000).min(times.len().saturating_sub(1));
-        times.get(place).map(|nanos| nanos / 1000)
+        let index = (times.len() * of / 1000).min(times.len().saturating_sub(1));
+        times.get(index).map(|nanos| nanos / 1000)
     };
     json!({
         "operations": times.len(), "median_us": at(500), "p99_us": at(990),
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn each_side_has_the_operations_of_its_time() {
+    fn latencies_are_split_at_the_partition() {
         let mut script = Script::default();
         script.operation("read", 1, Kind::Ok, 1);
         let value = cut(&[("1", &[2, 3]), ("2", &[1]), ("3", &[1])]);

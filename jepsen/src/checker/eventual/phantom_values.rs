@@ -28,8 +28,8 @@ impl Checker for Written {
         for operation in operations.iter().filter(|operation| operation.invoke.f == "write") {
             let value = &operation.invoke.value;
             if let Some(number) = at(value, 2).as_int() {
-                let place = (at(value, 0), at(value, 1), number);
-                tried.insert(place, (operation.invoke, operation.kind()));
+                let key = (at(value, 0), at(value, 1), number);
+                tried.insert(key, (operation.invoke, operation.kind()));
             }
         }
         let mut findings = Findings::default();
@@ -42,12 +42,12 @@ impl Checker for Written {
                 continue;
             }
             judged += 1;
-            let place = (at(&read.value, 0), at(&read.value, 1));
+            let key = (at(&read.value, 0), at(&read.value, 1));
             for number in at(&read.value, 2).as_list().unwrap_or_default() {
                 let Some(number) = number.as_int() else { continue };
                 let node = read.node.unwrap_or_default();
-                let shown = format!("{} {} shows {number} at node {node}", place.0, place.1);
-                match tried.get(&(place.0, place.1, number)) {
+                let shown = format!("{} {} shows {number} at node {node}", key.0, key.1);
+                match tried.get(&(key.0, key.1, number)) {
                     None => findings.add(
                         "unwritten-value",
                         format!("{shown}, which was never written there"),
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_written_there_before_may_be_shown() {
+    fn reads_return_only_written_values() {
         assert_eq!(verdict(7).validity, Validity::Valid);
         for (shown, kind) in [
             (8, "refused-value"),

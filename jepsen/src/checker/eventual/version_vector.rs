@@ -56,9 +56,9 @@ impl VersionVector {
         let mut rest = body.iter();
         let mut number = || {
             let mut number = 0_u64;
-            for place in (0..u64::BITS).step_by(usize::try_from(BITS).ok()?) {
+            for shift in (0..u64::BITS).step_by(usize::try_from(BITS).ok()?) {
                 let byte = *rest.next()?;
-                number |= u64::from(byte & 0x7f) << place;
+                number |= u64::from(byte & 0x7f) << shift;
                 if byte & 0x80 == 0 {
                     return Some(number);
                 }
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_none_is_not_read() {
+    fn malformed_vectors_are_rejected() {
         for text in
             ["", "AQ", "not/base64", "AgEB_KnbtgaX-ofYBgGKfnsjo-fHfg", "AQ8B_KnbtgaX-ofYBgGKfns"]
         {

@@ -22,7 +22,7 @@ pub(super) fn anomaly(history: &History, register: &Register, kept: &[Op]) -> An
             let why = "no order of these operations gives all of their results".to_owned();
             ("not-linearizable", why)
         });
-    let mut words = format!("{}{why}. The operations that show it:", writer.where_it_is());
+    let mut words = format!("{}{why}. The operations that show it:", writer.key_prefix());
     for op in kept.iter().take(OPERATIONS_MAX) {
         words.push_str(&format!("\n  {}", writer.described(op)));
     }
@@ -36,7 +36,8 @@ pub(super) fn anomaly(history: &History, register: &Register, kept: &[Op]) -> An
 pub(super) fn false_claim(
     history: &History,
     register: &Register,
-    (op, with): (Op, Option<Op>),
+    op: Op,
+    with: Option<Op>,
     why: Contradiction,
 ) -> Anomaly {
     let writer = AnomalyWriter { history, register };
@@ -47,7 +48,7 @@ pub(super) fn false_claim(
     };
     let mut words = format!(
         "{}the log positions in the server's responses are impossible: ",
-        writer.where_it_is()
+        writer.key_prefix()
     );
     words.push_str(&writer.described(&op));
     words.push_str(&index(&op));
@@ -78,7 +79,7 @@ struct AnomalyWriter<'a> {
 }
 
 impl AnomalyWriter<'_> {
-    fn where_it_is(&self) -> String {
+    fn key_prefix(&self) -> String {
         match &self.register.key {
             Value::Nil => String::new(),
             key => format!("key {key}: "),
@@ -136,20 +137,20 @@ impl AnomalyWriter<'_> {
         })
     }
 
-    fn at(&self, place: usize) -> Option<&Event> {
-        self.history.events.get(place)
+    fn at(&self, position: usize) -> Option<&Event> {
+        self.history.events.get(position)
     }
 
     fn named(&self, op: &Op) -> String {
         let Some(invoke) = self.at(op.call) else { return String::new() };
-        let end = op.end.and_then(|place| self.at(place));
+        let end = op.end.and_then(|position| self.at(position));
         let until = end.map_or_else(String::new, |event| format!("-{}", event.index));
         format!("the {} of {} (events {}{until})", invoke.f, process(invoke.process), invoke.index)
     }
 
     fn described(&self, op: &Op) -> String {
         let Some(invoke) = self.at(op.call) else { return String::new() };
-        let end = op.end.and_then(|place| self.at(place));
+        let end = op.end.and_then(|position| self.at(position));
         let show = |value| self.register.show(value);
         let what = match op.action {
             Action::Read(value) => format!("read {}", show(value)),
@@ -171,9 +172,9 @@ impl AnomalyWriter<'_> {
 
     /// Returns the indexes of all invocations and completions, in order.
     fn events(&self, ops: &[Op]) -> Vec<u64> {
-        let places = ops.iter().flat_map(|op| [Some(op.call), op.end]).flatten();
+        let positions = ops.iter().flat_map(|op| [Some(op.call), op.end]).flatten();
         let mut indices: Vec<u64> =
-            places.filter_map(|place| self.at(place)).map(|event| event.index).collect();
+            positions.filter_map(|position| self.at(position)).map(|event| event.index).collect();
         indices.sort_unstable();
         indices.dedup();
         indices

@@ -39,12 +39,12 @@ pub(super) fn check(ops: &[Op], limit: &mut Limit<'_>) -> Outcome {
     }
     events.sort_unstable();
     let mut search = Search::new(ops);
-    for (place, is_return, number) in events {
+    for (position, is_return, number) in events {
         let Some(op) = ops.get(number) else { continue };
         if is_return {
-            match search.returned(place, number, limit) {
+            match search.returned(position, number, limit) {
                 Some(true) => {}
-                Some(false) => return Outcome::Refuted(Some(place)),
+                Some(false) => return Outcome::Refuted(Some(position)),
                 None => return Outcome::Unfinished,
             }
         } else if !search.called(number, op.action) {
@@ -114,7 +114,7 @@ impl Search {
 
     /// Returns whether the operation can have taken effect by now; `None` when the search takes too
     /// long.
-    fn returned(&mut self, place: usize, number: usize, limit: &mut Limit<'_>) -> Option<bool> {
+    fn returned(&mut self, position: usize, number: usize, limit: &mut Limit<'_>) -> Option<bool> {
         let slot = self.slot_of.remove(&number)?;
         self.seen.clear();
         let mut todo = std::mem::take(&mut self.possible);
@@ -133,7 +133,7 @@ impl Search {
                     continue;
                 }
                 let Some(state) = action.apply(configuration.state) else { continue };
-                let next = self.settled(state, configuration.placed | other, place);
+                let next = self.settled(state, configuration.placed | other, position);
                 if self.seen.insert(next) {
                     todo.push(next);
                 }
@@ -150,7 +150,7 @@ impl Search {
             let next = Configuration {
                 // Another operation may return at the same position: the value that it reads still
                 // counts.
-                state: self.kept(configuration.state, place),
+                state: self.kept(configuration.state, position),
                 placed: configuration.placed & !slot,
             };
             if self.seen.insert(next) {

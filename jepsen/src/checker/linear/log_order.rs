@@ -74,9 +74,9 @@ pub(super) fn check(ops: &[Op]) -> Finding {
     };
     // The order of two changes at one position was chosen here, not claimed by the server.
     let chosen = claimed.windows(2).any(same);
-    let mut floats = UnplacedWrites::of(&floating);
-    match replay(&claimed, &mut floats) {
-        Finding::Contradicted { .. } if chosen || floats.chosen => {
+    let mut unplaced = UnplacedWrites::of(&floating);
+    match replay(&claimed, &mut unplaced) {
+        Finding::Contradicted { .. } if chosen || unplaced.chosen => {
             Finding::Silent("the log positions determine no unique order")
         }
         finding => finding,
@@ -84,13 +84,13 @@ pub(super) fn check(ops: &[Op]) -> Finding {
 }
 
 /// Executes the claimed order, with the unanswered writes that it requires.
-fn replay(claimed: &[Op], floats: &mut UnplacedWrites) -> Finding {
+fn replay(claimed: &[Op], unplaced: &mut UnplacedWrites) -> Finding {
     let mut order = Vec::with_capacity(claimed.len());
     let mut state = NIL;
     for op in claimed {
         let found = op.action.apply(state).or_else(|| {
             let needed = op.action.observes()?;
-            let count = floats.put(needed, state, &mut order)?;
+            let count = unplaced.put(needed, state, &mut order)?;
             (count > 0).then(|| op.action.apply(needed)).flatten()
         });
         let Some(next) = found else {

@@ -82,11 +82,11 @@ fn shortest(ops: &[Op], stop: &(dyn Fn() -> bool + Sync)) -> Option<usize> {
 
 /// Returns the operations without those in a range that may be removed.
 fn without(ops: &[Op], from: usize, to: usize) -> Vec<Op> {
-    let inside = |place: usize| (from..to).contains(&place);
+    let inside = |position: usize| (from..to).contains(&position);
     let mut gone: Vec<bool> = ops
         .iter()
         .enumerate()
-        .map(|(place, op)| inside(place) && matches!(op.action, Action::Read(_)))
+        .map(|(position, op)| inside(position) && matches!(op.action, Action::Read(_)))
         .collect();
     loop {
         let seen: HashSet<ValueId, Fast> = ops
@@ -96,9 +96,9 @@ fn without(ops: &[Op], from: usize, to: usize) -> Vec<Op> {
             .filter_map(|(op, _)| op.action.observes())
             .collect();
         let mut more = false;
-        for (place, (op, gone)) in ops.iter().zip(&mut gone).enumerate() {
+        for (position, (op, gone)) in ops.iter().zip(&mut gone).enumerate() {
             let unseen = op.action.produces().is_some_and(|value| !seen.contains(&value));
-            if inside(place) && !*gone && unseen {
+            if inside(position) && !*gone && unseen {
                 *gone = true;
                 more = true;
             }

@@ -99,7 +99,9 @@ impl SearchResults {
     /// Returns where the history of the key became impossible.
     fn refuted_at(&self) -> Option<usize> {
         match (self.jit, self.wgl) {
-            (Outcome::Refuted(Some(place)), _) | (_, Outcome::Refuted(Some(place))) => Some(place),
+            (Outcome::Refuted(Some(position)), _) | (_, Outcome::Refuted(Some(position))) => {
+                Some(position)
+            }
             _ => None,
         }
     }
@@ -156,10 +158,10 @@ impl CheckInput<'_> {
             for _ in 0..threads {
                 scope.spawn(|| {
                     loop {
-                        let place = next.fetch_add(1, Ordering::Relaxed);
-                        let Some(register) = self.registers.get(place) else { break };
+                        let position = next.fetch_add(1, Ordering::Relaxed);
+                        let Some(register) = self.registers.get(position) else { break };
                         let result = brief(register, &late);
-                        if let Some(slot) = results.lock().get_mut(place) {
+                        if let Some(slot) = results.lock().get_mut(position) {
                             *slot = Some(result);
                         }
                     }
@@ -201,7 +203,7 @@ impl CheckInput<'_> {
                 let Finding::Contradicted { op, with, why } = result.log_order else {
                     return None;
                 };
-                Some(explain::false_claim(self.history, register, (op, with), why))
+                Some(explain::false_claim(self.history, register, op, with, why))
             }))
             .take(ANOMALIES_MAX)
             .collect();
@@ -213,13 +215,13 @@ impl CheckInput<'_> {
         let events = self.history.events.iter().filter(|event| event.process != Process::Nemesis);
         let mut kinds = [0_u64; 4];
         for event in events {
-            let place = match event.kind {
+            let position = match event.kind {
                 Kind::Invoke => 0,
                 Kind::Ok => 1,
                 Kind::Fail => 2,
                 Kind::Info => 3,
             };
-            kinds.get_mut(place).into_iter().for_each(|count| *count += 1);
+            kinds.get_mut(position).into_iter().for_each(|count| *count += 1);
         }
         let [operations, ok, fail, info] = kinds;
         let count =

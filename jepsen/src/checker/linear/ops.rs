@@ -95,7 +95,7 @@ pub(super) struct Register {
 impl Register {
     /// Returns a value as text.
     pub(super) fn show(&self, value: ValueId) -> String {
-        let found = usize::try_from(value).ok().and_then(|place| self.values.get(place));
+        let found = usize::try_from(value).ok().and_then(|position| self.values.get(position));
         found.map_or_else(|| "something".to_owned(), Value::to_string)
     }
 }
@@ -106,16 +106,16 @@ pub(super) fn registers(history: &History) -> Result<Vec<Register>, String> {
     let keyed = is_keyed(history);
     let mut taken = ParsedRegisters::default();
     let mut open: HashMap<Process, usize> = HashMap::new();
-    for (place, event) in history.events.iter().enumerate() {
+    for (position, event) in history.events.iter().enumerate() {
         if event.process == Process::Nemesis {
             continue;
         }
         if event.kind == Kind::Invoke {
-            if let Some(before) = open.insert(event.process, place) {
-                taken.take(history, keyed, (before, None))?;
+            if let Some(before) = open.insert(event.process, position) {
+                taken.take(history, keyed, before, None)?;
             }
         } else if let Some(invoke) = open.remove(&event.process) {
-            taken.take(history, keyed, (invoke, Some(place)))?;
+            taken.take(history, keyed, invoke, Some(position))?;
         } else if event.kind == Kind::Ok {
             return Err(format!(
                 "event {} completes an operation without an invocation",
@@ -124,7 +124,7 @@ pub(super) fn registers(history: &History) -> Result<Vec<Register>, String> {
         }
     }
     for invoke in open.into_values() {
-        taken.take(history, keyed, (invoke, None))?;
+        taken.take(history, keyed, invoke, None)?;
     }
     let mut registers = taken.registers;
     for register in &mut registers {
@@ -165,15 +165,16 @@ impl ParsedRegisters {
         &mut self,
         history: &History,
         keyed: bool,
-        (call, end): (usize, Option<usize>),
+        call: usize,
+        end: Option<usize>,
     ) -> Result<(), String> {
-        let at = |place: usize| history.events.get(place);
+        let at = |position: usize| history.events.get(position);
         let Some(invoke) = at(call) else { return Ok(()) };
         let complete = end.and_then(at);
         let kind = complete.map_or(Kind::Info, |event| event.kind);
         let (key, asked) = split(invoke, keyed)?;
         let answered = complete.map(|event| split(event, keyed)).transpose();
-        let place = self.register(key);
+        let position = self.register(key);
         let action = match invoke.f.as_str() {
             // An unanswered read has no result.
             "read" if kind != Kind::Ok => return Ok(()),
@@ -185,22 +186,22 @@ impl ParsedRegisters {
                         invoke.index
                     ));
                 }
-                Action::Read(self.number(place, value))
+                Action::Read(self.number(position, value))
             }
-            "write" => Action::Write(self.number(place, asked)),
+            "write" => Action::Write(self.number(position, asked)),
             "delete" => Action::Write(NIL),
             "cas" => {
                 let Some((old, new)) = asked.as_keyed() else {
                     return Err(format!("event {}: a cas wants [old new]", invoke.index));
                 };
-                Action::Cas(self.number(place, old), self.number(place, new))
+                Action::Cas(self.number(position, old), self.number(position, new))
             }
             other => return Err(format!("{other:?} is no operation of a register")),
         };
         let ret = if kind == Kind::Ok { end.unwrap_or(OPEN) } else { OPEN };
         let log_position =
             complete.and_then(|event| event.log_position).filter(|_| kind == Kind::Ok);
-        if let Some(register) = self.registers.get_mut(place) {
+        if let Some(register) = self.registers.get_mut(position) {
             let ops = if kind == Kind::Fail { &mut register.failed } else { &mut register.ops };
             ops.push(Op { call, ret, action, log_position, end });
         }
@@ -208,20 +209,20 @@ impl ParsedRegisters {
     }
 
     fn register(&mut self, key: &Value) -> usize {
-        if let Some(place) = self.by_key.get(key) {
-            return *place;
+        if let Some(position) = self.by_key.get(key) {
+            return *position;
         }
-        let place = self.registers.len();
-        self.by_key.insert(key.clone(), place);
+        let position = self.registers.len();
+        self.by_key.insert(key.clone(), position);
         let values = vec![Value::Nil];
         self.registers.push(Register { key: key.clone(), values, ..Register::default() });
         self.numbers.push(HashMap::from([(Value::Nil, NIL)]));
-        place
+        position
     }
 
-    fn number(&mut self, place: usize, value: &Value) -> ValueId {
+    fn number(&mut self, position: usize, value: &Value) -> ValueId {
         let (Some(numbers), Some(register)) =
-            (self.numbers.get_mut(place), self.registers.get_mut(place))
+            (self.numbers.get_mut(position), self.registers.get_mut(position))
         else {
             return JUNK;
         };

@@ -17,7 +17,7 @@ pub(super) enum Outcome {
 }
 
 /// The number of steps between two checks of the time.
-const LOOK_EVERY: u64 = 1 << 12;
+const STEPS_PER_CHECK: u64 = 1 << 12;
 
 /// The limit of a search.
 pub(super) struct Limit<'a> {
@@ -35,7 +35,7 @@ impl<'a> Limit<'a> {
     /// Counts a step; returns whether the limit is reached.
     pub(super) fn reached(&mut self) -> bool {
         self.steps += 1;
-        self.steps > self.most || (self.steps.is_multiple_of(LOOK_EVERY) && (self.stop)())
+        self.steps > self.most || (self.steps.is_multiple_of(STEPS_PER_CHECK) && (self.stop)())
     }
 }
 

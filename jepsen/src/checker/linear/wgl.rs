@@ -65,10 +65,10 @@ impl<'a> Search<'a> {
         for (_, call, number) in &order {
             let here = nodes.len();
             let entry = if call.is_some() { Entry::Call(*number) } else { Entry::Return };
-            if let Some(place) = call_of.get_mut(*number) {
+            if let Some(index) = call_of.get_mut(*number) {
                 match entry {
-                    Entry::Call(_) => *place = here,
-                    _ => nodes.get_mut(*place).into_iter().for_each(|node: &mut Node| {
+                    Entry::Call(_) => *index = here,
+                    _ => nodes.get_mut(*index).into_iter().for_each(|node: &mut Node| {
                         node.pair = here;
                     }),
                 }
@@ -102,7 +102,7 @@ impl<'a> Search<'a> {
                 return Outcome::Unfinished;
             }
             let placed = match self.entry(at) {
-                Entry::Call(number) => self.place(at, number),
+                Entry::Call(number) => self.linearize(at, number),
                 _ => None,
             };
             at = match (placed, self.entry(at)) {
@@ -120,7 +120,7 @@ impl<'a> Search<'a> {
 
     /// Linearizes the operation here, unless it is impossible or was tried; returns where to
     /// continue.
-    fn place(&mut self, at: usize, number: usize) -> Option<usize> {
+    fn linearize(&mut self, at: usize, number: usize) -> Option<usize> {
         let state = self.ops.get(number)?.action.apply(self.state)?;
         self.placed.set(number);
         let key = self.placed.key(state);
@@ -250,10 +250,10 @@ impl Placed {
     }
 
     fn set(&mut self, number: usize) {
-        let Some((word, place, bit)) = self.word(number) else { return };
+        let Some((word, index, bit)) = self.word(number) else { return };
         *word |= bit;
-        if place < self.split {
-            self.high = self.high.max(place + 1);
+        if index < self.split {
+            self.high = self.high.max(index + 1);
         }
         while self.low < self.split && self.words.get(self.low) == Some(&u64::MAX) {
             self.low += 1;
@@ -261,9 +261,9 @@ impl Placed {
     }
 
     fn clear(&mut self, number: usize) {
-        let Some((word, place, bit)) = self.word(number) else { return };
+        let Some((word, index, bit)) = self.word(number) else { return };
         *word &= !bit;
-        self.low = self.low.min(place);
+        self.low = self.low.min(index);
         while self.high > 0 && self.words.get(self.high - 1) == Some(&0) {
             self.high -= 1;
         }

@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_link_stays_long_when_everything_is_healed() {
+    fn constant_delay_survives_healing() {
         let links = Links::of_length(2, Duration::from_millis(80));
         let link = links.get(1, 2).unwrap();
         link.set_shape(LinkShape { delay: Duration::from_millis(5), ..LinkShape::default() });
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_makes_the_same_fates() {
+    fn same_seed_treats_packets_equally() {
         let shape = LinkShape {
             delay: Duration::from_millis(50),
             jitter: Duration::from_millis(10),

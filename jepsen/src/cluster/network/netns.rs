@@ -31,7 +31,7 @@ const DEVICE: &str = "eth0";
 /// The time limit for connecting a device to the switch.
 const JOINED_WITHIN: Duration = Duration::from_secs(10);
 /// How often the connection is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A counter that distinguishes the clusters of one process.
 static BUILT: AtomicU32 = AtomicU32::new(0);
@@ -137,7 +137,7 @@ impl Namespaces {
         self.lines.push(process);
         let joined = async {
             while line.connect(&there).is_err() {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         let late = |_| format!("port {port} was not connected to the switch in time");

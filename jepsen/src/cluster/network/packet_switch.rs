@@ -46,7 +46,8 @@ pub(crate) fn start(tasks: &TaskSet, links: &Links, ports: BTreeMap<u8, UnixData
         let (queue, late) = mpsc::channel(WAITING_MAX);
         queues.insert((*from, *to), queue);
         let (pair, links, ports) = ((*from, *to), links.clone(), Arc::clone(&ports));
-        tasks.spawn("link", async move { deliver_late(late, pair, &links, &ports).await });
+        tasks
+            .spawn("link", async move { deliver_late(late, pair.0, pair.1, &links, &ports).await });
     }
     let queues = Arc::new(queues);
     for from in ports.keys().copied() {
@@ -117,7 +118,8 @@ fn pass(frame: &[u8], link: &Link, queue: &mpsc::Sender<DelayedFrame>, ports: &P
 
 async fn deliver_late(
     mut late: mpsc::Receiver<DelayedFrame>,
-    (from, to): (u32, u32),
+    from: u32,
+    to: u32,
     links: &Links,
     ports: &Ports,
 ) {
@@ -214,7 +216,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn packets_are_lost_repeated_and_overtaken_by_chance() {
+    async fn packets_are_lost_duplicated_and_reordered() {
         let lossy = pair();
         lossy.shape(LinkShape { loss: 500, ..LinkShape::default() });
         // Those that are neither lost nor late count when they pass.

@@ -60,8 +60,8 @@ pub(crate) async fn start(
                 tokio::time::sleep(ACCEPT_AGAIN).await;
                 continue;
             };
-            let hops = ProxyRoute { links: links.clone(), from: number_of(from.ip()), to: number };
-            workers.spawn("connection", async move { carry(stream, node, &hops).await });
+            let route = ProxyRoute { links: links.clone(), from: number_of(from.ip()), to: number };
+            workers.spawn("connection", async move { carry(stream, node, &route).await });
         }
     });
     Ok(())
@@ -80,12 +80,12 @@ fn number_of(ip: IpAddr) -> Option<u32> {
 }
 
 /// Forwards one connection until both ends have closed it or a link is cut.
-async fn carry(mut client: TcpStream, node: SocketAddr, hops: &ProxyRoute) {
-    if hops.is_cut() {
-        hops.count_refused();
+async fn carry(mut client: TcpStream, node: SocketAddr, route: &ProxyRoute) {
+    if route.is_cut() {
+        route.count_refused();
         return reset(&client);
     }
-    let Some(prelude) = until_open(&mut client, hops).await else { return reset(&client) };
+    let Some(prelude) = until_open(&mut client, route).await else { return reset(&client) };
     let Ok(mut server) = TcpStream::connect(node).await else { return reset(&client) };
     // Without it, small frames would wait for acknowledgements, on loopback too.
     drop(client.set_nodelay(true));
@@ -93,10 +93,10 @@ async fn carry(mut client: TcpStream, node: SocketAddr, hops: &ProxyRoute) {
     let broken = {
         let (from_client, to_client) = client.split();
         let (from_server, to_server) = server.split();
-        let there = pump(from_client, to_server, hops.there(), prelude);
-        let back = pump(from_server, to_client, hops.back(), Vec::new());
+        let there = pump(from_client, to_server, route.there(), prelude);
+        let back = pump(from_server, to_client, route.back(), Vec::new());
         tokio::select! {
-            () = hops.until_cut() => true,
+            () = route.until_cut() => true,
             // A reset of one end resets the other; an end that is only closed for writing may still
             // read.
             ended = async { tokio::try_join!(there, back) } => ended.is_err(),
@@ -110,19 +110,19 @@ async fn carry(mut client: TcpStream, node: SocketAddr, hops: &ProxyRoute) {
 
 /// Waits until both directions are open, and returns the data that arrived meanwhile; `None` if the
 /// client closed the connection.
-async fn until_open(client: &mut TcpStream, hops: &ProxyRoute) -> Option<Vec<u8>> {
+async fn until_open(client: &mut TcpStream, route: &ProxyRoute) -> Option<Vec<u8>> {
     let mut prelude = Vec::new();
-    if hops.is_open() {
+    if route.is_open() {
         return Some(prelude);
     }
     let gone = async {
-        let mut piece = vec![0; forward::PIECE];
+        let mut chunk = vec![0; forward::CHUNK_BYTES];
         loop {
-            match client.read(&mut piece).await {
+            match client.read(&mut chunk).await {
                 Ok(0) | Err(_) => return,
                 Ok(read) => {
-                    hops.count_withheld(read);
-                    prelude.extend_from_slice(piece.get(..read).unwrap_or_default());
+                    route.count_withheld(read);
+                    prelude.extend_from_slice(chunk.get(..read).unwrap_or_default());
                 }
             }
             if prelude.len() > PRELUDE_MAX {
@@ -132,8 +132,8 @@ async fn until_open(client: &mut TcpStream, hops: &ProxyRoute) -> Option<Vec<u8>
     };
     let is_let = tokio::select! {
         () = gone => false,
-        () = hops.until_cut() => false,
-        () = hops.until_open() => true,
+        () = route.until_cut() => false,
+        () = route.until_open() => true,
     };
     is_let.then_some(prelude)
 }

@@ -58,7 +58,7 @@ fn an_event_is_one_line_as_jepsen_writes_it() {
 }
 
 #[test]
-fn micro_operations_stand_in_json_as_elle_wants_them() {
+fn micro_operations_have_elles_json_form() {
     let append = [Value::Keyword("append".to_owned()), 1.into(), 2.into()];
     let value = Value::list([Value::list(append)]);
     let event = Event { f: "txn".to_owned(), value, log_position: None, ..event(0) };
@@ -68,7 +68,7 @@ fn micro_operations_stand_in_json_as_elle_wants_them() {
 }
 
 #[test]
-fn what_jepsen_wrote_is_read() {
+fn jepsen_history_is_read() {
     let history = read(
         "; a run
          #jepsen.history.Op{:index 0, :time 5, :type :invoke, :process 0, :f :cas, :value [1 [2 3]]}
@@ -106,7 +106,7 @@ fn a_file_that_is_one_vector_is_read_in_both_formats() {
 }
 
 #[test]
-fn what_is_no_history_is_refused_with_its_line() {
+fn malformed_history_is_refused_with_its_line() {
     let wrong = |text: &str| History::read_edn(text.as_bytes()).unwrap_err().to_string();
     assert_eq!(wrong("{:type :ok}"), "line 1: an event without a process");
     assert_eq!(
@@ -151,7 +151,7 @@ fn values() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read_back(
+    fn history_round_trips(
         values in prop::collection::vec((values(), values(), any::<Option<u32>>(), 0_u8..4), 0..6),
     ) {
         let events = values

@@ -37,7 +37,7 @@ fn short(history: &History) -> Vec<(String, u64, u64, bool)> {
 }
 
 #[test]
-fn a_fault_lasts_from_its_start_to_its_stop_and_an_open_one_to_the_end() {
+fn window_lasts_until_its_stop_or_the_end() {
     let history = history(vec![
         nemesis(10, "start-partition", Some("installed")),
         nemesis(20, "start-kill", Some("installed")),
@@ -57,7 +57,7 @@ fn a_fault_lasts_from_its_start_to_its_stop_and_an_open_one_to_the_end() {
 }
 
 #[test]
-fn what_was_not_in_force_is_kept_with_its_reason_and_has_no_length() {
+fn ineffective_fault_has_a_reason_and_no_length() {
     let history = history(vec![
         nemesis(10, "start-clock", Some("skipped")),
         nemesis(20, "stop-clock", Some("skipped")),
@@ -71,7 +71,7 @@ fn what_was_not_in_force_is_kept_with_its_reason_and_has_no_length() {
 }
 
 #[test]
-fn jepsens_own_histories_write_every_nemesis_operation_twice() {
+fn doubled_nemesis_events_form_one_window() {
     let history = history(vec![
         nemesis(10, "start", None),
         nemesis(11, "start", None),
@@ -111,7 +111,7 @@ fn with_an_outage() -> History {
 }
 
 #[test]
-fn silence_and_recovery_are_measured_from_what_took_effect() {
+fn outage_and_recovery_count_ok_operations() {
     let history = with_an_outage();
     let windows = windows(&history);
     let meter = ImpactMeter::new(&history, &windows);
@@ -126,7 +126,7 @@ fn silence_and_recovery_are_measured_from_what_took_effect() {
 }
 
 #[test]
-fn a_run_that_ends_before_it_recovers_says_so() {
+fn missing_recovery_is_reported() {
     let mut history = with_an_outage();
     history.events.retain(|event| event.time <= 8 * SECOND);
     let windows = windows(&history);

@@ -55,7 +55,7 @@ fn a_lone_register_has_no_key() {
 }
 
 #[test]
-fn transactions_read_step_by_step_and_name_all_their_keys() {
+fn transaction_labels_list_steps_and_keys() {
     let asked = Value::list([step("append", 5, Value::Int(1)), step("r", 6, Value::Nil)]);
     let answer = Value::list([step("append", 5, Value::Int(1)), step("r", 6, list(&[1, 2]))]);
     assert_eq!(labelled("txn", asked.clone(), Some(answer)), "append 5 1 · r 6 → [1 2]");
@@ -91,7 +91,7 @@ fn details_contain_times_node_and_error() {
 }
 
 #[test]
-fn lengths_of_time_have_three_digits_and_a_unit() {
+fn durations_have_three_digits_and_a_unit() {
     let texts: Vec<String> = [
         0,
         900,

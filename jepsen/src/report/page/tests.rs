@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::checker::verdict::Anomaly;
+use crate::checker::verdict::Validity;
 use crate::history::{Event, Kind, Process, Value};
 use crate::report::LogFinding;
 
@@ -58,7 +59,7 @@ fn hostile_page() -> String {
 }
 
 #[test]
-fn whatever_a_history_holds_is_text_on_the_page() {
+fn history_values_are_escaped() {
     let page = hostile_page();
     assert!(!page.contains("<script"), "a script got in");
     assert!(!page.contains("<img"), "an element got in");
@@ -77,7 +78,7 @@ fn the_page_needs_no_network_and_no_script() {
 }
 
 #[test]
-fn words_link_to_the_events_of_their_anomaly_only() {
+fn descriptions_link_to_their_own_events() {
     let page = hostile_page();
     assert!(page.contains("<a href=\"#a0-0\">#0</a>"));
     assert!(page.contains("<a href=\"#a0-1\">#1</a>x"));
@@ -86,7 +87,7 @@ fn words_link_to_the_events_of_their_anomaly_only() {
 }
 
 #[test]
-fn the_verdict_stands_first_and_the_same_run_gives_the_same_bytes() {
+fn page_is_reproducible_with_verdict_first() {
     let page = hostile_page();
     let at = |text: &str| page.find(text).unwrap_or_else(|| panic!("{text} is missing"));
     let order = ["<h1>", "Why</h2>", "The anomaly</h2>", "Over time</h2>", "Operations</h2>"];
@@ -96,7 +97,7 @@ fn the_verdict_stands_first_and_the_same_run_gives_the_same_bytes() {
 }
 
 #[test]
-fn an_empty_history_has_a_page_that_claims_nothing() {
+fn empty_history_has_a_page() {
     let history = History::default();
     let summary = RunSummary::default().counted(&history).judged(&[]);
     let page = page(&summary, &history, &[]).unwrap();
@@ -106,7 +107,7 @@ fn an_empty_history_has_a_page_that_claims_nothing() {
 }
 
 #[test]
-fn a_summary_survives_its_json_and_an_older_file_has_defaults() {
+fn summary_round_trips_and_has_defaults() {
     let history = hostile();
     let summary = RunSummary::default().counted(&history);
     assert_eq!(summary.operation_count(), 1);

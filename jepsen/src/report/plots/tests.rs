@@ -13,8 +13,8 @@ fn history(operations: u64, rate: u64) -> History {
         let took = 10f64.powf(5.5 + 3.5 * rng.f64());
         let took =
             u64::try_from(std::time::Duration::from_secs_f64(took / 1e9).as_nanos()).unwrap();
-        let ending = [Kind::Ok, Kind::Ok, Kind::Fail, Kind::Info][rng.usize(0..4)];
-        for (kind, time) in [(Kind::Invoke, begin), (ending, begin + took)] {
+        let outcome = [Kind::Ok, Kind::Ok, Kind::Fail, Kind::Info][rng.usize(0..4)];
+        for (kind, time) in [(Kind::Invoke, begin), (outcome, begin + took)] {
             events.push(Event {
                 index: 0,
                 time,
@@ -40,7 +40,7 @@ fn all(history: &History, windows: &[Window]) -> String {
 }
 
 #[test]
-fn many_operations_make_no_big_picture() {
+fn plot_size_is_bounded() {
     let plotted = all(&history(200_000, 2_000), &[]);
     assert!(plotted.len() < 1_200_000, "{} bytes", plotted.len());
 }
@@ -52,7 +52,7 @@ fn the_same_history_gives_the_same_bytes() {
 }
 
 #[test]
-fn a_history_of_nothing_or_without_times_plots_nothing_and_breaks_nothing() {
+fn empty_or_untimed_history_has_no_plot() {
     assert!(Series::of(&History::default()).is_empty());
     all(&History::default(), &[]);
     let mut timeless = history(10, 10);
@@ -62,7 +62,7 @@ fn a_history_of_nothing_or_without_times_plots_nothing_and_breaks_nothing() {
 }
 
 #[test]
-fn only_what_was_in_force_is_shaded_and_its_name_is_only_text() {
+fn installed_faults_are_shaded_and_escaped() {
     let window = Window {
         name: "<b>cut".to_owned(),
         value: Value::Text("\"><script>".to_owned()),

@@ -45,33 +45,33 @@ fn stale() -> History {
 }
 
 #[test]
-fn the_scene_is_the_anomaly_and_what_shared_its_keys() {
+fn view_has_the_anomaly_and_its_keys() {
     let history = stale();
     let operations = history.operations();
-    let scene = TimelineView::of(&anomaly(&[4, 7, 9]), &operations, &[]).unwrap();
-    let near: Vec<u64> = scene.near.iter().map(|operation| operation.invoke.index).collect();
-    let far: Vec<u64> = scene.far.iter().map(|operation| operation.invoke.index).collect();
+    let view = TimelineView::of(&anomaly(&[4, 7, 9]), &operations, &[]).unwrap();
+    let near: Vec<u64> = view.near.iter().map(|operation| operation.invoke.index).collect();
+    let far: Vec<u64> = view.far.iter().map(|operation| operation.invoke.index).collect();
     assert_eq!(near, [4, 8]);
     // Neither the read of another key nor the read with an unknown outcome; the unknown write may
     // matter.
     assert_eq!(far, [0]);
-    assert_eq!(scene.keys, [&Value::Int(1)].into());
+    assert_eq!(view.keys, [&Value::Int(1)].into());
 }
 
 #[test]
-fn places_follow_the_order_of_events_and_labels_fit_on_their_bars() {
+fn axis_keeps_event_order_and_labels_fit() {
     let history = stale();
     let operations = history.operations();
-    let scene = TimelineView::of(&anomaly(&[4, 7, 8, 9]), &operations, &[]).unwrap();
-    let axis = Axis::of(&scene);
-    let places: Vec<f64> = axis.places.values().copied().collect();
-    assert!(places.windows(2).all(|pair| pair[0] + STEP <= pair[1]), "{places:?}");
-    for operation in &scene.near {
-        let length = axis.place(last_index(operation)) - axis.place(operation.invoke.index);
-        assert!(length >= width_of(&text_of(operation, &scene)));
+    let view = TimelineView::of(&anomaly(&[4, 7, 8, 9]), &operations, &[]).unwrap();
+    let axis = Axis::of(&view);
+    let offsets: Vec<f64> = axis.offsets.values().copied().collect();
+    assert!(offsets.windows(2).all(|pair| pair[0] + STEP <= pair[1]), "{offsets:?}");
+    for operation in &view.near {
+        let length = axis.x_of(last_index(operation)) - axis.x_of(operation.invoke.index);
+        assert!(length >= width_of(&text_of(operation, &view)));
     }
     assert_eq!(axis.cuts.len(), 1, "the nine seconds of waiting are cut");
-    let drawn = picture(&scene).into_string();
+    let drawn = picture(&view).into_string();
     assert!(drawn.contains("8.98 s"), "{drawn}");
     assert!(drawn.contains("write = 7 ?"), "{drawn}");
     assert!(drawn.contains("+9.001 s"), "{drawn}");
@@ -88,14 +88,14 @@ fn a_huge_anomaly_is_cut_short_and_counted() {
     let history = history(&events);
     let operations = history.operations();
     let wanted: Vec<u64> = (0..1_000).filter(|index| index % 4 == 0).collect();
-    let scene = TimelineView::of(&anomaly(&wanted), &operations, &[]).unwrap();
-    assert_eq!((scene.near.len(), scene.near_left_out), (NEAR_MAX, 250 - NEAR_MAX));
-    assert_eq!(scene.far.len(), FAR_MAX);
-    assert!(picture(&scene).into_string().len() < 100_000);
+    let view = TimelineView::of(&anomaly(&wanted), &operations, &[]).unwrap();
+    assert_eq!((view.near.len(), view.near_left_out), (NEAR_MAX, 250 - NEAR_MAX));
+    assert_eq!(view.far.len(), FAR_MAX);
+    assert!(picture(&view).into_string().len() < 100_000);
 }
 
 #[test]
-fn events_that_are_nobodys_make_no_picture() {
+fn unknown_events_make_no_picture() {
     let history = stale();
     assert!(TimelineView::of(&anomaly(&[]), &history.operations(), &[]).is_none());
     assert!(TimelineView::of(&anomaly(&[4_000]), &history.operations(), &[]).is_none());

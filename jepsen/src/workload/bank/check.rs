@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_ledger_explains_is_valid_and_what_it_does_not_is_named() {
+    fn balances_must_match_the_ledger() {
         let script = |index, first, second| {
             let mut script = Script::default();
             transfer(&mut script, 1, Kind::Ok, 5);
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bank_that_nobody_audited_is_not_known() {
+    fn bank_without_audit_is_unknown() {
         let mut script = Script::default();
         read(&mut script, 1, 100, 100);
         assert_eq!(

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 
 use super::requests;
-use crate::api::{Again, Api, ApiError, Outcome, Reply};
+use crate::api::{Api, ApiError, Outcome, RepeatPolicy, Reply};
 use crate::checker::Checker;
 use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
@@ -92,8 +92,8 @@ impl Workload for Bank {
         Some(Task { f: "transfer".into(), value: Value::keyed(bank, transfer) })
     }
 
-    fn again(&self) -> Again {
-        Again::Always
+    fn repeat_policy(&self) -> RepeatPolicy {
+        RepeatPolicy::Always
     }
 
     async fn invoke(&self, api: &Api, node: u32, _: ClientId, task: &Task) -> Completion {
@@ -113,7 +113,7 @@ impl Workload for Bank {
         completion
     }
 
-    fn last(&self, threads: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, threads: u64) -> Vec<(u64, Task)> {
         let task = |f: &str, bank: i64| Task { f: f.into(), value: Value::keyed(bank, Value::Nil) };
         let each = (0..BANKS).map(|bank| {
             let thread = u64::try_from(bank).unwrap_or_default() % threads.max(1);
@@ -144,8 +144,8 @@ fn moved(bank: i64, value: &Value) -> Option<Transfer> {
 async fn send(api: &Api, node: u32, transfer: Transfer) -> Completion {
     let space = api.unique_name("bank");
     let source = account(transfer.bank, transfer.from);
-    let look = requests::txn(&space, &json!({"then": [{"get": source}]}));
-    let reply = api.send(node, look).await;
+    let read = requests::txn(&space, &json!({"then": [{"get": source}]}));
+    let reply = api.send(node, read).await;
     if reply.outcome != Outcome::Applied {
         // Nothing was written yet.
         return Completion { log_position: None, ..requests::harmless(reply.completion()) };
@@ -168,10 +168,10 @@ async fn send(api: &Api, node: u32, transfer: Transfer) -> Completion {
     });
     let reply = api.send(node, requests::txn(&space, &body)).await;
     let mut completion = reply.completion();
-    if completion.ending == OperationOutcome::Ok
+    if completion.outcome == OperationOutcome::Ok
         && reply.json().get("succeeded") != Some(&Json::Bool(true))
     {
-        completion.ending = OperationOutcome::Fail("changed-meanwhile".into());
+        completion.outcome = OperationOutcome::Fail("changed-meanwhile".into());
         completion.log_position = None;
     }
     completion
@@ -184,7 +184,7 @@ async fn read(api: &Api, node: u32, bank: i64) -> Completion {
     let reply =
         api.send(node, requests::txn(&api.unique_name("bank"), &json!({ "then": gets }))).await;
     let completion = requests::harmless(reply.completion());
-    if completion.ending != OperationOutcome::Ok {
+    if completion.outcome != OperationOutcome::Ok {
         return completion;
     }
     let Some(found) = balances(&reply) else {

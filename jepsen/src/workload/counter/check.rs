@@ -34,7 +34,7 @@ struct Running {
 /// A sum in a response.
 struct Seen {
     /// The group and the index that the response reflects.
-    place: Option<(u64, u64)>,
+    log_position: Option<(u64, u64)>,
     sum: i64,
     invoked: u64,
     completed: u64,
@@ -93,16 +93,16 @@ fn by_time<'a>(
 ) -> Vec<Anomaly> {
     // The operation of each event, by the event's index.
     let mut of = BTreeMap::new();
-    for (place, operation) in operations.iter().enumerate() {
-        of.insert(operation.invoke.index, place);
+    for (slot, operation) in operations.iter().enumerate() {
+        of.insert(operation.invoke.index, slot);
         if let Some(complete) = operation.complete {
-            of.insert(complete.index, place);
+            of.insert(complete.index, slot);
         }
     }
     let mut anomalies = Vec::new();
     let mut begun: BTreeMap<u64, Running> = BTreeMap::new();
     for event in &history.events {
-        let Some(operation) = of.get(&event.index).and_then(|place| operations.get(*place)) else {
+        let Some(operation) = of.get(&event.index).and_then(|slot| operations.get(*slot)) else {
             continue;
         };
         let Some((key, number)) = operation.invoke.value.as_keyed() else { continue };
@@ -123,20 +123,20 @@ fn by_time<'a>(
         if event.kind != Kind::Ok {
             continue;
         }
-        let place = event.log_position.map(|position| (position.group, position.index));
+        let log_position = event.log_position.map(|position| (position.group, position.index));
         if operation.invoke.f == "add" {
             counter.running.sure += add;
             counter.running.sure_minus += add.min(0);
             counter.running.sure_plus += add.max(0);
-            if let Some(place) = place
-                && let Some((_, other)) = counter.order.insert(place, (add, event))
+            if let Some(log_position) = log_position
+                && let Some((_, other)) = counter.order.insert(log_position, (add, event))
             {
-                anomalies.push(same_place(place, other, event));
+                anomalies.push(same_position(log_position, other, event));
             }
         }
         let Some(sum) = sum_of(operation, event) else { continue };
         let (invoked, completed) = (operation.invoke.index, event.index);
-        counter.seen.push(Seen { place, sum, invoked, completed });
+        counter.seen.push(Seen { log_position, sum, invoked, completed });
         let now = counter.running;
         let own = if operation.invoke.f == "add" { add } else { 0 };
         // The sum after a client's own add certainly includes it, but real time proves the add only
@@ -156,10 +156,10 @@ fn by_time<'a>(
     anomalies
 }
 
-fn same_place(place: (u64, u64), first: &Event, second: &Event) -> Anomaly {
+fn same_position(log_position: (u64, u64), first: &Event, second: &Event) -> Anomaly {
     let words = format!(
         "the adds of events {} and {} both claim entry {} of group {}",
-        first.index, second.index, place.1, place.0
+        first.index, second.index, log_position.1, log_position.0
     );
     Anomaly { kind: "same-place".into(), words, events: vec![first.index, second.index] }
 }
@@ -177,13 +177,13 @@ fn sum_of(operation: &Operation<'_>, event: &Event) -> Option<i64> {
 fn by_order(key: &Value, counter: &Counter<'_>, anomalies: &mut Vec<Anomaly>) {
     let mut total = 0;
     let mut sums: BTreeMap<(u64, u64), i64> = BTreeMap::new();
-    for (place, (add, _)) in &counter.order {
+    for (log_position, (add, _)) in &counter.order {
         total += add;
-        sums.insert(*place, total);
+        sums.insert(*log_position, total);
     }
-    for Seen { place, sum, invoked, completed } in &counter.seen {
-        let Some(place) = place else { continue };
-        let expected = sums.range(..=place).next_back().map_or(0, |(_, sum)| *sum);
+    for Seen { log_position, sum, invoked, completed } in &counter.seen {
+        let Some(log_position) = log_position else { continue };
+        let expected = sums.range(..=log_position).next_back().map_or(0, |(_, sum)| *sum);
         let possible = counter.unknown.iter().filter(|(begun, _)| begun < completed);
         let (minus, plus) = possible
             .fold((0, 0), |(minus, plus), (_, add)| (minus + add.min(&0), plus + add.max(&0)));
@@ -191,10 +191,14 @@ fn by_order(key: &Value, counter: &Counter<'_>, anomalies: &mut Vec<Anomaly>) {
             let words = format!(
                 "event {completed} says that counter {key} is {sum} as of entry {} of group {}, and \
                  the adds that were acknowledged up to there make {expected}",
-                place.1, place.0
+                log_position.1, log_position.0
             );
-            let near =
-                counter.order.range(..=place).rev().take(2).map(|(_, (_, event))| event.index);
+            let near = counter
+                .order
+                .range(..=log_position)
+                .rev()
+                .take(2)
+                .map(|(_, (_, event))| event.index);
             let mut events: Vec<u64> = near.chain([*invoked, *completed]).collect();
             events.sort_unstable();
             events.dedup();
@@ -220,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sum_has_what_was_acknowledged_and_may_have_what_is_unknown() {
+    fn sum_includes_acknowledged_additions() {
         for (sum, good) in [(5, true), (8, true), (3, false), (9, false)] {
             let mut script = Script::default();
             script.operation("add", keyed(5), Kind::Ok, keyed(5)).at(3);
@@ -244,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_says_more_than_time_does() {
+    fn log_order_is_stricter_than_real_time() {
         let mut script = Script::default();
         script.event(1, Kind::Invoke, "add", keyed(4));
         script.event(2, Kind::Invoke, "read", keyed(Value::Nil));
@@ -254,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sum_that_an_add_answers_counts_itself() {
+    fn sum_returned_by_an_add_includes_it() {
         for (sum, good) in [(7, true), (5, false), (9, false)] {
             let mut script = Script::default();
             script.operation("add", keyed(5), Kind::Ok, keyed(5)).at(3).with("sum", 5);

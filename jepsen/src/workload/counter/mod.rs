@@ -20,7 +20,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::requests;
-use crate::api::{Again, Api, ApiError, Outcome, Request};
+use crate::api::{Api, ApiError, Outcome, RepeatPolicy, Request};
 use crate::checker::Checker;
 use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
@@ -65,8 +65,8 @@ impl Workload for Counter {
         Some(Task { f: "add".into(), value: Value::keyed(counter, number) })
     }
 
-    fn again(&self) -> Again {
-        Again::Always
+    fn repeat_policy(&self) -> RepeatPolicy {
+        RepeatPolicy::Always
     }
 
     fn has_batches(&self) -> bool {
@@ -82,14 +82,14 @@ impl Workload for Counter {
         match number.as_int() {
             Some(number) => {
                 let turn = self.adds.fetch_add(1, Ordering::Relaxed);
-                let once = api.unique_name(&format!("add-{turn}"));
-                add(api, node, &once, path, (counter, number)).await
+                let idempotency_key = api.unique_name(&format!("add-{turn}"));
+                add(api, node, &idempotency_key, path, counter, number).await
             }
             None => read(api, node, path, counter).await,
         }
     }
 
-    fn last(&self, threads: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, threads: u64) -> Vec<(u64, Task)> {
         let threads = i64::try_from(threads.max(1)).unwrap_or(1);
         let reads = (0..COUNTERS.max(threads.min(7))).map(|turn| {
             (u64::try_from(turn % threads).unwrap_or_default(), read_task(turn % COUNTERS))
@@ -114,7 +114,7 @@ async fn read(api: &Api, node: u32, path: String, counter: i64) -> Completion {
     let reply = api.send(node, Request::new(Method::GET, path)).await;
     let mut completion = requests::harmless(reply.completion());
     let value = if requests::absent(&reply) {
-        completion.ending = OperationOutcome::Ok;
+        completion.outcome = OperationOutcome::Ok;
         Value::Int(0)
     } else {
         reply.text().parse().map_or(Value::Nil, Value::Int)
@@ -127,16 +127,17 @@ async fn read(api: &Api, node: u32, path: String, counter: i64) -> Completion {
 async fn add(
     api: &Api,
     node: u32,
-    once: &str,
+    idempotency_key: &str,
     path: String,
-    (counter, number): (i64, i64),
+    counter: i64,
+    number: i64,
 ) -> Completion {
     let nodes = api.nodes();
     let mut at = node;
     let mut tries = 0;
     loop {
         let request = requests::operate(path.clone(), &json!({ "add": number }))
-            .header("idempotency-key", once);
+            .header("idempotency-key", idempotency_key);
         let reply = api.send(at, request).await;
         tries += 1;
         let mut completion = reply.completion();
@@ -146,15 +147,15 @@ async fn add(
             || (tries == 1 && reply.outcome == Outcome::NotApplied);
         if certain || tries >= TRIES {
             completion.value = Value::keyed(counter, number);
-            if let (false, OperationOutcome::Fail(why)) = (certain, &completion.ending) {
-                completion.ending = OperationOutcome::Info(why.clone());
+            if let (false, OperationOutcome::Fail(why)) = (certain, &completion.outcome) {
+                completion.outcome = OperationOutcome::Info(why.clone());
             }
             completion.extra = sum_and_tries(&reply, tries);
             return completion;
         }
         tokio::time::sleep(PAUSE).await;
-        let place = nodes.iter().position(|node| *node == at).map_or(0, |place| place + 1);
-        at = nodes.get(place % nodes.len().max(1)).copied().unwrap_or(node);
+        let index = nodes.iter().position(|node| *node == at).map_or(0, |index| index + 1);
+        at = nodes.get(index % nodes.len().max(1)).copied().unwrap_or(node);
     }
 }
 

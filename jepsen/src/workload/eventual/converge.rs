@@ -16,7 +16,7 @@ use async_trait::async_trait;
 use serde_json::json;
 
 use super::{Spaces, eventual_requests, node_and_type};
-use crate::api::{Again, Api, ApiError, Request};
+use crate::api::{Api, ApiError, RepeatPolicy, Request};
 use crate::checker::Checker;
 use crate::checker::anomalies::{at, text};
 use crate::checker::eventual::{Agreement, Availability, Written};
@@ -67,8 +67,8 @@ impl Workload for Converge {
 
     // Idempotency keys are known only at the node that executed the write: a repeat elsewhere is
     // another write.
-    fn again(&self) -> Again {
-        Again::Never
+    fn repeat_policy(&self) -> RepeatPolicy {
+        RepeatPolicy::Never
     }
 
     async fn invoke(&self, api: &Api, node: u32, _: ClientId, task: &Task) -> Completion {
@@ -76,12 +76,12 @@ impl Workload for Converge {
             let space = self.spaces.name(api, data_type);
             return match task.f.as_str() {
                 "converge" => {
-                    eventual_requests::converged(api, node, (&space, data_type), self.spaces.over())
+                    eventual_requests::converged(api, node, &space, data_type, self.spaces.over())
                         .await
                 }
                 _ => {
                     let keys = (0..KEYS).map(|key| format!("k{key}")).collect();
-                    eventual_requests::rows(api, node, (&space, data_type), keys).await
+                    eventual_requests::rows(api, node, &space, data_type, keys).await
                 }
             };
         }
@@ -104,7 +104,7 @@ impl Workload for Converge {
         }
     }
 
-    fn last(&self, _: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, _: u64) -> Vec<(u64, Task)> {
         self.spaces.each("converge").chain(self.spaces.each("rows")).collect()
     }
 
@@ -219,7 +219,7 @@ impl KeyAtNode<'_> {
     }
 
     fn with_result(&self, found: Value) -> Value {
-        let place = |place| at(&self.task.value, place).clone();
-        Value::list([place(0), place(1), found])
+        let argument = |index| at(&self.task.value, index).clone();
+        Value::list([argument(0), argument(1), found])
     }
 }

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 
 use super::{Spaces, eventual_requests, node_and_type};
-use crate::api::{Again, Api, ApiError};
+use crate::api::{Api, ApiError, RepeatPolicy};
 use crate::checker::Checker;
 use crate::checker::anomalies::at;
 use crate::checker::eventual::{Agreement, Availability, Merging};
@@ -81,8 +81,8 @@ impl Workload for Crdt {
 
     // Idempotency keys are known only at the node that executed the write: a repeat elsewhere is
     // another write.
-    fn again(&self) -> Again {
-        Again::Never
+    fn repeat_policy(&self) -> RepeatPolicy {
+        RepeatPolicy::Never
     }
 
     async fn invoke(&self, api: &Api, node: u32, client: ClientId, task: &Task) -> Completion {
@@ -90,7 +90,7 @@ impl Workload for Crdt {
             let space = self.spaces.name(api, data_type);
             return match task.f.as_str() {
                 "converge" => {
-                    eventual_requests::converged(api, node, (&space, data_type), self.spaces.over())
+                    eventual_requests::converged(api, node, &space, data_type, self.spaces.over())
                         .await
                 }
                 "totals" => eventual_requests::totals(api, node, &space, data_type).await,
@@ -130,7 +130,7 @@ impl Workload for Crdt {
         completion
     }
 
-    fn last(&self, _: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, _: u64) -> Vec<(u64, Task)> {
         let totals = self.spaces.each_node("totals", vec!["map".into()]);
         self.spaces.each("converge").chain(self.spaces.each("state")).chain(totals).collect()
     }
@@ -196,8 +196,8 @@ fn contents(data_type: &str, reply: &crate::api::Reply) -> Value {
 }
 
 fn with_result(task: &Task, found: Value) -> Value {
-    let place = |place| at(&task.value, place).clone();
-    Value::list([place(0), place(1), found])
+    let argument = |index| at(&task.value, index).clone();
+    Value::list([argument(0), argument(1), found])
 }
 
 /// Reads the state of all keys at one node: `[node type [[key contents] …]]`.
@@ -207,7 +207,7 @@ async fn state(api: &Api, node: u32, space: &str, data_type: &str) -> Completion
     for key in 0..KEYS {
         let reply = eventual_requests::get(api, node, space, &format!("k{key}")).await;
         let one = eventual_requests::read(&reply, Value::Nil);
-        if one.ending != crate::workload::OperationOutcome::Ok {
+        if one.outcome != crate::completion::OperationOutcome::Ok {
             return one;
         }
         found.push(Value::keyed(key, contents(data_type, &reply)));

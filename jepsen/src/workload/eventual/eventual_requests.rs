@@ -82,7 +82,7 @@ pub(crate) fn answered(reply: &Reply) -> bool {
 pub(crate) fn written(reply: &Reply, value: Value) -> Completion {
     let mut completion = Completion { value, ..reply.completion() };
     if requests::absent(reply) {
-        completion.ending = OperationOutcome::Ok;
+        completion.outcome = OperationOutcome::Ok;
     }
     keep_receipt(&mut completion, reply);
     completion
@@ -92,7 +92,7 @@ pub(crate) fn written(reply: &Reply, value: Value) -> Completion {
 pub(crate) fn read(reply: &Reply, value: Value) -> Completion {
     let mut completion = requests::harmless(reply.completion());
     if answered(reply) {
-        completion.ending = OperationOutcome::Ok;
+        completion.outcome = OperationOutcome::Ok;
     }
     completion.value = value;
     completion
@@ -148,7 +148,8 @@ fn leading(text: &str) -> Option<i64> {
 pub(crate) async fn converged(
     api: &Api,
     node: u32,
-    (space, data_type): (&str, &str),
+    space: &str,
+    data_type: &str,
     began: Instant,
 ) -> Completion {
     let path = format!("/v1/ns/{space}/convergence");
@@ -189,7 +190,8 @@ pub(crate) fn seen_at(node: u32, data_type: &str, rest: impl IntoIterator<Item =
 pub(crate) async fn rows(
     api: &Api,
     node: u32,
-    (space, data_type): (&str, &str),
+    space: &str,
+    data_type: &str,
     keys: Vec<String>,
 ) -> Completion {
     let (listed, reply) = match requests::rows(api, node, space, "").await {
@@ -220,7 +222,8 @@ pub(crate) async fn rows(
 pub(crate) async fn fates(
     api: &Api,
     node: u32,
-    (space, key): (&str, &str),
+    space: &str,
+    key: &str,
     receipts: Vec<String>,
 ) -> Completion {
     let mut found = BTreeMap::new();
@@ -318,7 +321,7 @@ fn ended(node: u32, last: Option<Reply>, value: Value) -> Completion {
     match last {
         Some(reply) => Completion { value, ..reply.completion() },
         None => Completion {
-            ending: OperationOutcome::Ok,
+            outcome: OperationOutcome::Ok,
             value,
             node: Some(node),
             log_position: None,
@@ -348,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_found_in_values_siblings_sets_and_documents() {
+    fn numbers_are_found_in_all_data_types() {
         assert_eq!(numbers(&reply(200, "17"), &[]), [17]);
         assert_eq!(numbers(&reply(200, "17 xxxx"), &[]), [17]);
         assert_eq!(numbers(&reply(200, r#"["3","1"]"#), &[]), [1, 3]);

@@ -31,7 +31,7 @@ use serde_json::Value as Json;
 use tokio::time::Instant;
 
 use super::{Spaces, eventual_requests};
-use crate::api::{Again, Api, ApiError, Outcome, Reply, Request};
+use crate::api::{Api, ApiError, Outcome, RepeatPolicy, Reply, Request};
 use crate::checker::Checker;
 use crate::checker::anomalies::{at, int, number, text};
 use crate::checker::eventual::{Agreement, Availability, FateChecker};
@@ -125,15 +125,15 @@ impl Workload for Loss {
 
     // Idempotency keys are known only at the node that executed the write: a repeat elsewhere is
     // another write.
-    fn again(&self) -> Again {
-        Again::Never
+    fn repeat_policy(&self) -> RepeatPolicy {
+        RepeatPolicy::Never
     }
 
     async fn invoke(&self, api: &Api, node: u32, _: ClientId, task: &Task) -> Completion {
         let space = self.spaces.name(api, TYPE);
         let key = at(&task.value, 0).as_int();
         match (task.f.as_str(), key, at(&task.value, 1).as_int()) {
-            ("write", Some(key), Some(value)) => self.write(api, node, &space, (key, value)).await,
+            ("write", Some(key), Some(value)) => self.write(api, node, &space, key, value).await,
             ("read", Some(key), _) => self.read(api, node, &space, key).await,
             _ => match number(&task.value, 0).and_then(|node| u32::try_from(node).ok()) {
                 Some(node) => self.finally(api, node, &space, task).await,
@@ -142,7 +142,7 @@ impl Workload for Loss {
         }
     }
 
-    fn last(&self, _: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, _: u64) -> Vec<(u64, Task)> {
         let once = ["converge", "totals", "conflicts"];
         let mut tasks: Vec<(u64, Task)> =
             once.into_iter().flat_map(|f| self.spaces.each(f)).collect();
@@ -175,20 +175,14 @@ impl Workload for Loss {
 }
 
 impl Loss {
-    async fn write(
-        &self,
-        api: &Api,
-        node: u32,
-        space: &str,
-        (key, value): (i64, i64),
-    ) -> Completion {
+    async fn write(&self, api: &Api, node: u32, space: &str, key: i64, value: i64) -> Completion {
         let began = Instant::now();
         // For half of the less written keys, writers take turns over all nodes: only late or
         // isolated writes are concurrent there, so that nearly every replaced write is known for
         // certain.
         let together = key >= HOT && key % 2 == 0 && !self.blind;
-        let place = if together { (key, 0) } else { (key, node) };
-        let turn = Arc::clone(self.turns.lock().entry(place).or_default());
+        let lock_key = if together { (key, 0) } else { (key, node) };
+        let turn = Arc::clone(self.turns.lock().entry(lock_key).or_default());
         let _turn = turn.lock().await;
         let waited = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         let name = format!("k{key}");
@@ -242,7 +236,7 @@ impl Loss {
         let name = format!("k{key}");
         match task.f.as_str() {
             "converge" => {
-                eventual_requests::converged(api, node, (space, TYPE), self.spaces.over()).await
+                eventual_requests::converged(api, node, space, TYPE, self.spaces.over()).await
             }
             "totals" => eventual_requests::totals(api, node, space, TYPE).await,
             "conflicts" => {
@@ -252,7 +246,7 @@ impl Loss {
             }
             "fates" => {
                 let receipts = self.receipts.lock().get(&key).cloned().unwrap_or_default();
-                let asked = eventual_requests::fates(api, node, (space, &name), receipts).await;
+                let asked = eventual_requests::fates(api, node, space, &name, receipts).await;
                 let fates = at(&asked.value, 2).clone();
                 let value = Value::list([i64::from(node).into(), key.into(), fates]);
                 Completion { value, ..asked }
@@ -283,12 +277,12 @@ impl Loss {
         let lost = {
             let lost = self.lost.lock();
             let turn = usize::try_from(turn + 1).unwrap_or(1);
-            let place = lost.len() * turn / (usize::try_from(RESTORED).unwrap_or(1) + 1);
-            lost.iter().nth(place).cloned()
+            let index = lost.len() * turn / (usize::try_from(RESTORED).unwrap_or(1) + 1);
+            lost.iter().nth(index).cloned()
         };
         let Some((receipt, key, value)) = lost else {
             return Completion {
-                ending: OperationOutcome::Ok,
+                outcome: OperationOutcome::Ok,
                 value: Value::list([i64::from(node).into()]),
                 node: Some(node),
                 log_position: None,
@@ -303,7 +297,7 @@ impl Loss {
         }
         let mut completion = reply.completion();
         let mut seen = vec![self.observe(api, node, space, key).await];
-        eventual_requests::converged(api, node, (space, TYPE), Instant::now()).await;
+        eventual_requests::converged(api, node, space, TYPE, Instant::now()).await;
         for other in api.nodes() {
             seen.push(self.observe(api, other, space, key).await);
         }

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 
 use super::{Spaces, eventual_requests, node_and_type};
-use crate::api::{Again, Api, ApiError, Reply};
+use crate::api::{Api, ApiError, RepeatPolicy, Reply};
 use crate::checker::Checker;
 use crate::checker::anomalies::{at, int};
 use crate::checker::eventual::{Agreement, Availability, Deletions};
@@ -107,8 +107,8 @@ impl Workload for Resurrection {
 
     // Idempotency keys are known only at the node that executed the write: a repeat elsewhere is
     // another write.
-    fn again(&self) -> Again {
-        Again::Never
+    fn repeat_policy(&self) -> RepeatPolicy {
+        RepeatPolicy::Never
     }
 
     async fn invoke(&self, api: &Api, node: u32, _: ClientId, task: &Task) -> Completion {
@@ -116,7 +116,7 @@ impl Workload for Resurrection {
             let space = self.spaces.name(api, data_type);
             return match task.f.as_str() {
                 "converge" => {
-                    eventual_requests::converged(api, node, (&space, data_type), self.spaces.over())
+                    eventual_requests::converged(api, node, &space, data_type, self.spaces.over())
                         .await
                 }
                 "items" => items(api, node, &space, data_type).await,
@@ -125,17 +125,17 @@ impl Workload for Resurrection {
         }
         let data_type = at(&task.value, 0).as_text().unwrap_or_default();
         let Some(item) = at(&task.value, 1).as_int() else { return foreign(node, task) };
-        let spot =
+        let target =
             ItemAtNode { api, node, space: self.spaces.name(api, data_type), data_type, item };
         match (task.f.as_str(), at(&task.value, 2).as_int()) {
-            ("create", Some(number)) => spot.create(task, number).await,
-            ("delete", _) => spot.delete(task).await,
-            ("read", _) => spot.read(task).await,
+            ("create", Some(number)) => target.create(task, number).await,
+            ("delete", _) => target.delete(task).await,
+            ("read", _) => target.read(task).await,
             _ => foreign(node, task),
         }
     }
 
-    fn last(&self, _: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, _: u64) -> Vec<(u64, Task)> {
         let syncs = self.spaces.each_node("syncs", vec!["all".into()]);
         self.spaces.each("converge").chain(self.spaces.each("items")).chain(syncs).collect()
     }
@@ -162,8 +162,8 @@ fn taken(items: &Mutex<VecDeque<Item>>, rng: &mut fastrand::Rng) -> Option<Item>
     if items.is_empty() {
         return None;
     }
-    let place = rng.usize(..items.len());
-    items.swap_remove_back(place)
+    let index = rng.usize(..items.len());
+    items.swap_remove_back(index)
 }
 
 fn any(items: &Mutex<VecDeque<Item>>, rng: &mut fastrand::Rng) -> Option<Item> {
@@ -231,10 +231,10 @@ impl ItemAtNode<'_> {
 
     async fn read(&self, task: &Task) -> Completion {
         let reply = eventual_requests::get(self.api, self.node, &self.space, &self.key()).await;
-        let place = |place| at(&task.value, place).clone();
+        let argument = |index| at(&task.value, index).clone();
         eventual_requests::read(
             &reply,
-            Value::list([place(0), place(1), self.numbers(&reply).into()]),
+            Value::list([argument(0), argument(1), self.numbers(&reply).into()]),
         )
     }
 
@@ -302,7 +302,7 @@ async fn syncs(api: &Api, node: u32) -> Completion {
     let whole = eventual_requests::metric_sum(api, node, "state_syncs_total").await;
     let cut = eventual_requests::metric_sum(api, node, "state_syncs_cut").await;
     Completion {
-        ending: OperationOutcome::Ok,
+        outcome: OperationOutcome::Ok,
         value: eventual_requests::seen_at(node, "all", [int(whole), int(cut)]),
         node: Some(node),
         log_position: None,

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_answers_what_the_first_answered() {
+    fn repeat_returns_the_first_response() {
         let script = |etag, replayed| {
             let mut script = Script::default();
             attempt(&mut script, "once", "3-4", false);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_one_that_did_it_may_be_answered_after_its_repeat() {
+    fn original_may_complete_after_its_repeat() {
         let mut script = Script::default();
         let value = Value::keyed(1, 7);
         script.event(100, Kind::Invoke, "once", value.clone());
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clash_must_be_refused() {
+    fn other_request_under_an_old_key_is_refused() {
         let mut script = Script::default();
         attempt(&mut script, "once", "3-4", false);
         attempt(&mut script, "repeat", "3-4", true);

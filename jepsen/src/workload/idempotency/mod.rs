@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use super::requests;
-use crate::api::{Again, Api, ApiError, Outcome};
+use crate::api::{Api, ApiError, Outcome, RepeatPolicy};
 use crate::checker::Checker;
 use crate::clock::Clock;
 use crate::completion::{Completion, OperationOutcome};
@@ -103,8 +103,8 @@ impl Workload for Idempotency {
         Some(Task { f: f.into(), value: Value::keyed(text_of(id), id) })
     }
 
-    fn again(&self) -> Again {
-        Again::Always
+    fn repeat_policy(&self) -> RepeatPolicy {
+        RepeatPolicy::Always
     }
 
     fn has_batches(&self) -> bool {
@@ -127,7 +127,7 @@ impl Workload for Idempotency {
         completion.value = task.value.clone();
         let mismatch = reply.error.as_deref() == Some("idempotency_mismatch");
         if clash && mismatch {
-            completion.ending = OperationOutcome::Ok;
+            completion.outcome = OperationOutcome::Ok;
             completion.extra.insert("refused".into(), true.into());
         }
         if reply.outcome != Outcome::Applied {
@@ -147,7 +147,7 @@ impl Workload for Idempotency {
         completion
     }
 
-    fn last(&self, threads: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, threads: u64) -> Vec<(u64, Task)> {
         let read = || Task { f: "read".into(), value: Value::Nil };
         (0..threads.min(READERS)).map(|thread| (thread, read())).collect()
     }

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_vanishes_before_its_lease_may_end_is_found() {
+    fn key_deleted_before_lease_expiry_is_found() {
         let mut builder = lease();
         read(&mut builder, 2900, false);
         assert_eq!(kinds(&verdict(builder, false, &[])), ["ended-early"]);
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_somebody_ended_may_be_gone() {
+    fn revoked_lease_may_be_gone() {
         let mut builder = lease();
         builder.op((2000, 2005), 3, "end", "L".into(), BuiltOperation::info());
         read(&mut builder, 2900, false);
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn without_the_end_nothing_is_proved() {
+    fn run_without_final_reads_is_unknown() {
         let verdict = LeaseChecker.check(&lease().history(), Budget::default());
         assert_eq!(verdict.validity, Validity::Unknown);
     }

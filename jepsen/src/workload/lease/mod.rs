@@ -53,7 +53,7 @@ struct ThreadLease {
 /// The workload.
 #[derive(Debug)]
 pub struct Lease {
-    place: TestNamespace,
+    namespace: TestNamespace,
     mine: Mutex<BTreeMap<u64, ThreadLease>>,
     old: Mutex<Vec<(String, Vec<String>)>>,
     next_key: Mutex<u64>,
@@ -62,7 +62,7 @@ pub struct Lease {
 impl Default for Lease {
     fn default() -> Self {
         Self {
-            place: TestNamespace::spread("lease"),
+            namespace: TestNamespace::spread("lease"),
             mine: Mutex::default(),
             old: Mutex::default(),
             next_key: Mutex::default(),
@@ -101,7 +101,7 @@ impl Lease {
         match task.f.as_str() {
             "grant" => {
                 let ttl = format!("{}ms", TTL.as_millis());
-                let near = |key| json!({ "ns": self.place.name(), "key": key });
+                let near = |key| json!({ "ns": self.namespace.name(), "key": key });
                 let body = match lease {
                     Some(key) => json!({ "ttl": ttl, "near": near(key) }),
                     None => json!({ "ttl": ttl }),
@@ -112,11 +112,11 @@ impl Lease {
             "look" => of(Method::GET, ""),
             "end" => of(Method::DELETE, ""),
             "attach" => {
-                let path = self.place.key(text(&task.value, 1)?);
+                let path = self.namespace.key(text(&task.value, 1)?);
                 let request = Request::new(Method::PUT, path).body("there");
                 Some(request.header("kv-lease", text(&task.value, 0)?))
             }
-            "read" => Some(Request::new(Method::GET, self.place.key(text(&task.value, 1)?))),
+            "read" => Some(Request::new(Method::GET, self.namespace.key(text(&task.value, 1)?))),
             _ => None,
         }
     }
@@ -126,7 +126,7 @@ impl Lease {
         completion.value = task.value.clone();
         let gone = reply.error.as_deref() == Some("lease_not_found");
         match task.f.as_str() {
-            "grant" if completion.ending == OperationOutcome::Ok => {
+            "grant" if completion.outcome == OperationOutcome::Ok => {
                 let answer = reply.json();
                 let id = answer.get("id").and_then(Json::as_str).unwrap_or_default().to_owned();
                 let ttl = answer.get("ttl_ms").and_then(Json::as_i64).unwrap_or(0);
@@ -135,14 +135,14 @@ impl Lease {
                 let mine = ThreadLease { lease: Some(id), keys, steps: 0 };
                 self.mine.lock().insert(thread, mine);
             }
-            "look" if completion.ending == OperationOutcome::Ok || gone => {
-                completion.ending = OperationOutcome::Ok;
+            "look" if completion.outcome == OperationOutcome::Ok || gone => {
+                completion.outcome = OperationOutcome::Ok;
                 completion.value = Value::list([task.value.clone(), (!gone).into()]);
             }
             "read" => {
                 let absent = reply.error.as_deref() == Some("key_not_found");
-                if completion.ending == OperationOutcome::Ok || absent {
-                    completion.ending = OperationOutcome::Ok;
+                if completion.outcome == OperationOutcome::Ok || absent {
+                    completion.outcome = OperationOutcome::Ok;
                     let mut items = task.value.as_list().unwrap_or_default().to_vec();
                     items.push((!absent).into());
                     completion.value = Value::List(items);
@@ -174,12 +174,12 @@ impl Lease {
                     let there = still.iter().any(|(left, _)| left == lease);
                     Value::list([lease.as_str().into(), there.into()])
                 });
-                let ending = if unsure {
+                let outcome = if unsure {
                     OperationOutcome::Info("not readable".into())
                 } else {
                     OperationOutcome::Ok
                 };
-                return done(ending, Value::list(shown), node);
+                return done(outcome, Value::list(shown), node);
             }
             there = still.into_iter().map(|(lease, _)| lease).collect();
             tokio::time::sleep(PAUSE).await;
@@ -190,23 +190,23 @@ impl Lease {
     async fn leftovers(&self, api: &Api, node: u32) -> Completion {
         let clock = Clock::default();
         loop {
-            let path = self.place.under("keys?prefix=k&fields=key&limit=1000");
+            let path = self.namespace.under("keys?prefix=k&fields=key&limit=1000");
             let reply = api.send(node, Request::new(Method::GET, path)).await;
             let answer = reply.json();
             let items = answer.get("items").and_then(Json::as_array).cloned().unwrap_or_default();
             let late = Duration::from_nanos(clock.now()) > SETTLES_WITHIN;
             if (reply.status == 200 && items.is_empty()) || late {
                 let keys = items.iter().filter_map(|item| item.get("key")?.as_str());
-                let ending = reply.completion().ending;
-                return done(ending, Value::list(keys.map(Value::from)), node);
+                let outcome = reply.completion().outcome;
+                return done(outcome, Value::list(keys.map(Value::from)), node);
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 }
 
-fn done(ending: OperationOutcome, value: Value, node: u32) -> Completion {
-    Completion { ending, value, node: Some(node), log_position: None, extra: BTreeMap::new() }
+fn done(outcome: OperationOutcome, value: Value, node: u32) -> Completion {
+    Completion { outcome, value, node: Some(node), log_position: None, extra: BTreeMap::new() }
 }
 
 fn read_or_look(lease: &str, keys: &[String], rng: &mut fastrand::Rng) -> Task {
@@ -225,7 +225,7 @@ impl Workload for Lease {
     }
 
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
-        self.place.make(api).await
+        self.namespace.make(api).await
     }
 
     fn next(&self, client: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
@@ -292,7 +292,7 @@ impl Workload for Lease {
         }
     }
 
-    fn last(&self, _: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, _: u64) -> Vec<(u64, Task)> {
         ["settle", "leftovers"]
             .map(|f| (0, Task { f: f.into(), value: Value::Nil }))
             .into_iter()

@@ -80,7 +80,7 @@ fn by_lock<'a>(operations: &[Operation<'a>]) -> BTreeMap<i64, LockHistory<'a>> {
             ("acquire", Some(token)) => {
                 let ttl = number(&complete.value, 3).unwrap_or(0) * NANOS_PER_MS;
                 let lease = text(&complete.value, 2).unwrap_or_default();
-                let until = held_until(operations, &operation, (lock, token, lease), ttl);
+                let until = held_until(operations, &operation, lock, token, lease, ttl);
                 record.holds.push(LockHold { token, acquired: operation, until });
             }
             ("look", token) => record.looks.push((token, operation)),
@@ -98,7 +98,9 @@ fn by_lock<'a>(operations: &[Operation<'a>]) -> BTreeMap<i64, LockHistory<'a>> {
 fn held_until(
     operations: &[Operation<'_>],
     acquired: &Operation<'_>,
-    (lock, token, lease): (i64, u64, &str),
+    lock: i64,
+    token: u64,
+    lease: &str,
     ttl: u64,
 ) -> u64 {
     let mut until = acquired.invoke.time + ttl;
@@ -313,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_that_is_given_away_too_early_has_two_holders() {
+    fn early_grant_makes_two_holders() {
         let mut builder = HistoryBuilder::default();
         acquire(&mut builder, (0, 5), 0, 3);
         let renewed = list([0.into(), 3.into(), "L3".into()]);

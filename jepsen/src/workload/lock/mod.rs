@@ -45,13 +45,13 @@ struct Held {
 /// The workload.
 #[derive(Debug)]
 pub struct Lock {
-    place: TestNamespace,
+    namespace: TestNamespace,
     held: Mutex<BTreeMap<u64, Held>>,
 }
 
 impl Default for Lock {
     fn default() -> Self {
-        Self { place: TestNamespace::spread("lock"), held: Mutex::default() }
+        Self { namespace: TestNamespace::spread("lock"), held: Mutex::default() }
     }
 }
 
@@ -67,7 +67,7 @@ impl Lock {
 
     fn request(&self, client: ClientId, task: &Task) -> Option<Request> {
         let lock = at(&task.value, 0).as_int()?;
-        let path = self.place.under(&format!("locks/lock{lock}"));
+        let path = self.namespace.under(&format!("locks/lock{lock}"));
         let token = number(&task.value, 1);
         Some(match task.f.as_str() {
             "acquire" => {
@@ -90,9 +90,9 @@ impl Lock {
                     "if": [{ "key": key, "op": "le", "value": value }],
                     "then": [{ "put": key, "value": value }],
                 });
-                Request::new(Method::POST, self.place.under("txn")).body(body.to_string())
+                Request::new(Method::POST, self.namespace.under("txn")).body(body.to_string())
             }
-            _ => Request::new(Method::GET, self.place.key(&Self::register(lock))),
+            _ => Request::new(Method::GET, self.namespace.key(&Self::register(lock))),
         })
     }
 
@@ -101,7 +101,7 @@ impl Lock {
         completion.value = task.value.clone();
         let lock = at(&task.value, 0).clone();
         let mut held = self.held.lock();
-        if completion.ending != OperationOutcome::Ok {
+        if completion.outcome != OperationOutcome::Ok {
             // A client that does not know whether it still holds the lock does not use it.
             if ["lease_not_found", "lock_not_held"]
                 .contains(&reply.error.as_deref().unwrap_or_default())
@@ -153,9 +153,9 @@ impl Workload for Lock {
     }
 
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
-        self.place.make(api).await?;
+        self.namespace.make(api).await?;
         for lock in 0..LOCKS {
-            let path = self.place.key(&Self::register(lock));
+            let path = self.namespace.key(&Self::register(lock));
             repeat_until_ok(api, "the first value of a register", |_| {
                 (1, Request::new(Method::PUT, path.clone()).body(padded(0)))
             })
@@ -203,7 +203,7 @@ impl Workload for Lock {
         self.evaluated(client, task, &api.send(node, request).await)
     }
 
-    fn last(&self, _: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, _: u64) -> Vec<(u64, Task)> {
         let each = |f: &'static str| {
             (0..LOCKS)
                 .map(move |lock| (0, Task { f: f.into(), value: Value::keyed(lock, Value::Nil) }))

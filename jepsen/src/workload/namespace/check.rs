@@ -76,11 +76,11 @@ impl<'a> NameHistory<'a> {
     /// often a node did not know it yet.
     fn existence(&self, name: &str, findings: &mut Findings) -> u64 {
         let mut not_yet = 0;
-        for (place, turn) in self.turns.iter().enumerate() {
+        for (index, turn) in self.turns.iter().enumerate() {
             if turn.kind() != Kind::Ok {
                 break;
             }
-            let next = self.turns.get(place + 1);
+            let next = self.turns.get(index + 1);
             for use_ in self.uses.iter().filter(|use_| between(use_, turn, next)) {
                 let no_name = error(use_) == Some("namespace_not_found");
                 let missing = turn.invoke.f == "create" && no_name;
@@ -116,8 +116,8 @@ impl<'a> NameHistory<'a> {
             let Some(key) = text(&answer.value, 1) else { continue };
             let there = *at(&answer.value, 2) == Value::Bool(true);
             match writes.get(key) {
-                Some(write) if there => self.seen(name, (key, write, read), findings),
-                Some(write) => self.missing(name, (key, write, read), findings),
+                Some(write) if there => self.seen(name, key, write, read, findings),
+                Some(write) => self.missing(name, key, write, read, findings),
                 None if there => {
                     let words = format!("no client wrote key {key} of namespace {name}");
                     findings.add("unwritten", words, shows([read]));
@@ -132,7 +132,9 @@ impl<'a> NameHistory<'a> {
     fn seen(
         &self,
         name: &str,
-        (key, write, read): (&str, &Operation<'a>, &Operation<'a>),
+        key: &str,
+        write: &Operation<'a>,
+        read: &Operation<'a>,
         findings: &mut Findings,
     ) {
         if write.kind() == Kind::Fail || write.invoke.time > ended(read) {
@@ -159,7 +161,9 @@ impl<'a> NameHistory<'a> {
     fn missing(
         &self,
         name: &str,
-        (key, write, read): (&str, &Operation<'a>, &Operation<'a>),
+        key: &str,
+        write: &Operation<'a>,
+        read: &Operation<'a>,
         findings: &mut Findings,
     ) {
         if write.kind() != Kind::Ok || ended(write) >= read.invoke.time {
@@ -186,16 +190,16 @@ mod tests {
     use crate::checker::verdict::Validity;
     use crate::history::test_builder::{BuiltOperation, HistoryBuilder, list};
 
-    fn turn(builder: &mut HistoryBuilder, at: u64, f: &str, done: BuiltOperation) {
-        builder.op((at, at + 5), 0, f, "n".into(), done);
+    fn turn(builder: &mut HistoryBuilder, at: u64, f: &str, operation: BuiltOperation) {
+        builder.op((at, at + 5), 0, f, "n".into(), operation);
     }
 
     fn key() -> Value {
         list(["n".into(), "k".into()])
     }
 
-    fn write(builder: &mut HistoryBuilder, at: u64, done: BuiltOperation) {
-        builder.op((at, at + 5), 1, "write", key(), done);
+    fn write(builder: &mut HistoryBuilder, at: u64, operation: BuiltOperation) {
+        builder.op((at, at + 5), 1, "write", key(), operation);
     }
 
     fn read(builder: &mut HistoryBuilder, at: u64, there: bool) {
@@ -223,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_begins_anew_is_fine() {
+    fn recreated_namespace_is_valid() {
         let mut builder = twice();
         read(&mut builder, 50, true);
         builder.op((150, 155), 2, "read", key(), BuiltOperation::fail("namespace_not_found"));
@@ -233,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_there_before_the_deletion_is_a_ghost() {
+    fn key_from_before_the_deletion_is_found() {
         let mut builder = twice();
         read(&mut builder, 210, true);
         assert_eq!(kinds(&builder), ["ghost"]);
@@ -247,14 +251,14 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_name_that_answers_is_found() {
+    fn deleted_namespace_that_answers_is_found() {
         let mut builder = twice();
         read(&mut builder, 150, false);
         assert_eq!(kinds(&builder), ["alive-after-deletion"]);
     }
 
     #[test]
-    fn a_name_that_was_made_and_is_not_there_is_found() {
+    fn missing_created_namespace_is_found() {
         let mut builder = twice();
         builder.op((210, 215), 2, "read", key(), BuiltOperation::fail("namespace_not_found"));
         assert_eq!(kinds(&builder), Vec::<String>::new(), "a node may lag");

@@ -21,7 +21,7 @@ use serde_json::json;
 
 use super::test_namespace::{foreign, harmless};
 use super::{ClientId, Task, Workload};
-use crate::api::{Again, Api, ApiError, Request};
+use crate::api::{Api, ApiError, RepeatPolicy, Request};
 use crate::checker::Checker;
 use crate::checker::anomalies::text;
 use crate::completion::{Completion, OperationOutcome};
@@ -64,11 +64,11 @@ impl Namespace {
         Name { name: format!("{}-{}", self.stem(), names.made), ..Name::default() }
     }
 
-    fn settled(&self, owner: u64, task: &Task, ending: &OperationOutcome) {
+    fn settled(&self, owner: u64, task: &Task, outcome: &OperationOutcome) {
         let mut names = self.names.lock();
         let fresh = self.fresh(&mut names);
         let Some(owned) = names.owned.get_mut(&owner) else { return };
-        match (ending, task.f.as_str()) {
+        match (outcome, task.f.as_str()) {
             (OperationOutcome::Ok, f) => owned.there = f == "create",
             (OperationOutcome::Info(_), _) => *owned = fresh,
             (OperationOutcome::Fail(_), _) => {}
@@ -114,8 +114,8 @@ impl Workload for Namespace {
         names.keys += 1;
         let key = format!("k{}", names.keys);
         let mut all: Vec<&mut Name> = names.owned.values_mut().collect();
-        let place = rng.usize(..all.len().max(1));
-        let owned = all.get_mut(place)?;
+        let index = rng.usize(..all.len().max(1));
+        let owned = all.get_mut(index)?;
         let value = |key: &str| Value::list([owned.name.as_str().into(), key.into()]);
         // Keys that were written long ago, before a deletion, must not be found.
         match rng.choice(&owned.keys) {
@@ -132,8 +132,8 @@ impl Workload for Namespace {
     }
 
     // A repeat would write to the next namespace with the name.
-    fn again(&self) -> Again {
-        Again::Never
+    fn repeat_policy(&self) -> RepeatPolicy {
+        RepeatPolicy::Never
     }
 
     async fn invoke(&self, api: &Api, node: u32, client: ClientId, task: &Task) -> Completion {
@@ -142,13 +142,13 @@ impl Workload for Namespace {
         let mut completion = reply.completion();
         completion.value = task.value.clone();
         match task.f.as_str() {
-            "create" | "delete" => self.settled(client.thread, task, &completion.ending),
+            "create" | "delete" => self.settled(client.thread, task, &completion.outcome),
             "read" | "final" => {
                 let absent = reply.error.as_deref() == Some("key_not_found");
-                if completion.ending == OperationOutcome::Ok || absent {
+                if completion.outcome == OperationOutcome::Ok || absent {
                     let mut items = task.value.as_list().unwrap_or_default().to_vec();
                     items.push((!absent).into());
-                    completion.ending = OperationOutcome::Ok;
+                    completion.outcome = OperationOutcome::Ok;
                     completion.value = Value::List(items);
                 }
                 completion = harmless(completion);
@@ -158,7 +158,7 @@ impl Workload for Namespace {
         completion
     }
 
-    fn last(&self, _: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, _: u64) -> Vec<(u64, Task)> {
         let names = self.names.lock();
         let there = names.owned.values().filter(|name| name.there);
         let reads = there.flat_map(|name| {

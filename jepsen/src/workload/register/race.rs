@@ -99,7 +99,7 @@ impl Races {
 
     /// Returns the node at which a thread reads a key: a follower and the leader in turn, if these
     /// are known.
-    pub(super) fn place(&mut self, thread: u64, key: i64, nodes: &[u32]) -> Option<u32> {
+    pub(super) fn read_node(&mut self, thread: u64, key: i64, nodes: &[u32]) -> Option<u32> {
         if self.staying.remove(&thread) {
             return None;
         }
@@ -111,8 +111,8 @@ impl Races {
             return nodes.contains(&leader).then_some(leader);
         }
         // The same follower for all readers, which then wait there together.
-        let place = usize::try_from(key).unwrap_or_default() % others.len().max(1);
-        others.get(place).copied()
+        let index = usize::try_from(key).unwrap_or_default() % others.len().max(1);
+        others.get(index).copied()
     }
 }
 
@@ -121,19 +121,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn readers_are_at_a_follower_and_at_the_leader_in_turn() {
+    fn readers_alternate_follower_and_leader() {
         let mut races = Races::default();
         assert_eq!(races.next(0, 1), None);
         races.begin(0, 7, OPS);
         assert_eq!(races.next(0, 1), Some(Step::Read(7)));
         assert_eq!(races.next(0, 2), Some(Step::Write(7, -1)));
-        assert_eq!(races.place(1, 7, &[1, 2, 3]), None, "the leader is unknown");
+        assert_eq!(races.read_node(1, 7, &[1, 2, 3]), None, "the leader is unknown");
         races.led(7, 2);
-        let places: Vec<_> = (0..4).filter_map(|_| races.place(1, 7, &[1, 2, 3])).collect();
-        assert_eq!(places, [3, 2, 3, 2]);
-        assert_eq!(races.place(6, 7, &[1, 2, 3]), Some(3), "as the others");
+        let nodes: Vec<_> = (0..4).filter_map(|_| races.read_node(1, 7, &[1, 2, 3])).collect();
+        assert_eq!(nodes, [3, 2, 3, 2]);
+        assert_eq!(races.read_node(6, 7, &[1, 2, 3]), Some(3), "as the others");
         races.stays(6);
-        assert_eq!(races.place(6, 7, &[1, 2, 3]), None, "it was sent somewhere");
+        assert_eq!(races.read_node(6, 7, &[1, 2, 3]), None, "it was sent somewhere");
         assert_eq!((0..OPS).filter_map(|_| races.next(0, 1)).count(), 148);
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct ScanChecker;
 struct Write<'a> {
     number: Option<i64>,
     /// Its group and index, if it was answered.
-    place: Option<(u64, u64)>,
+    log_position: Option<(u64, u64)>,
     operation: Operation<'a>,
 }
 
@@ -34,7 +34,7 @@ struct Write<'a> {
 struct Shown {
     numbers: BTreeSet<Option<i64>>,
     /// The group and the highest index.
-    place: Option<(u64, u64)>,
+    log_position: Option<(u64, u64)>,
 }
 
 impl Checker for ScanChecker {
@@ -51,10 +51,10 @@ impl Checker for ScanChecker {
             let (Some(tag), true) = (tag.as_int(), put_or_delete) else { continue };
             if operation.kind() != Kind::Fail {
                 let position = operation.complete.and_then(|event| event.log_position);
-                let place = position
+                let log_position = position
                     .filter(|_| operation.kind() == Kind::Ok)
                     .map(|position| (position.group, position.index));
-                let write = Write { number: number.as_int(), place, operation };
+                let write = Write { number: number.as_int(), log_position, operation };
                 writes.entry(tag).or_default().push(write);
             }
         }
@@ -108,7 +108,7 @@ fn judge(scan: &Operation<'_>, writes: &BTreeMap<i64, Vec<Write<'_>>>, findings:
         of.numbers.insert(at(item, 1).as_int());
         *counts.entry(tag).or_default() += 1;
         if let (Some(group), Some(index)) = (number(item, 2), number(item, 3)) {
-            of.place = of.place.max(Some((group, index)));
+            of.log_position = of.log_position.max(Some((group, index)));
             let highest = newest.entry(group).or_default();
             *highest = index.max(*highest);
         }
@@ -150,16 +150,16 @@ impl Case<'_> {
             self.too_new(tag, from, findings);
         }
         for write in writes {
-            let Some((group, index)) = write.place else { continue };
+            let Some((group, index)) = write.log_position else { continue };
             // The result is newer than this write, or is this write.
-            if of.place.is_some_and(|(_, shown)| shown >= index) {
+            if of.log_position.is_some_and(|(_, shown)| shown >= index) {
                 continue;
             }
             // A missing key may have been deleted later; an answered deletion shows by which
             // transaction.
             let deleted = |after: &Write<'_>| {
                 after.number.is_none()
-                    && after.place.is_none_or(|(_, place)| place > index)
+                    && after.log_position.is_none_or(|(_, later)| later > index)
                     && after.operation.invoke.time < ended(self.scan)
             };
             if number.is_none() && (write.number.is_none() || writes.iter().any(deleted)) {

@@ -24,7 +24,7 @@ use super::test_namespace::{TestNamespace, foreign, harmless};
 use super::{ClientId, Task, Workload};
 use crate::api::{Api, ApiError, Reply, Request};
 use crate::checker::Checker;
-use crate::checker::anomalies::{int, place_of};
+use crate::checker::anomalies::{etag_position, int};
 use crate::clock::Clock;
 use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
@@ -57,8 +57,8 @@ impl Default for Scan {
 }
 
 /// Returns a key of a tag.
-fn key(tag: i64, place: i64) -> String {
-    format!("{{t{tag:03}}}k{place}")
+fn key(tag: i64, index: i64) -> String {
+    format!("{{t{tag:03}}}k{index}")
 }
 
 /// The results of a scan so far.
@@ -72,13 +72,13 @@ struct Found {
 impl Found {
     fn take(&mut self, item: &Json) {
         let text = |name: &str| item.get(name).and_then(Json::as_str);
-        let place = text("etag").and_then(place_of);
+        let log_position = text("etag").and_then(etag_position);
         let number = text("value").and_then(|value| value.parse::<i64>().ok());
         self.items.push(Value::list([
             text("key").into(),
             number.into(),
-            place.map_or(Value::Nil, |(group, _)| int(group)),
-            place.map_or(Value::Nil, |(_, index)| int(index)),
+            log_position.map_or(Value::Nil, |(group, _)| int(group)),
+            log_position.map_or(Value::Nil, |(_, index)| int(index)),
         ]));
     }
 
@@ -89,7 +89,7 @@ impl Found {
             ("after-first-ns".to_owned(), int(after)),
         ]);
         Completion {
-            ending: OperationOutcome::Ok,
+            outcome: OperationOutcome::Ok,
             value: Value::List(self.items),
             node: Some(node),
             log_position: None,
@@ -106,9 +106,9 @@ impl Scan {
     async fn write(&self, api: &Api, node: u32, task: &Task) -> Option<Completion> {
         let (tag, number) = task.value.as_keyed()?;
         let tag = tag.as_int()?;
-        let operation = |place| match number.as_int() {
-            Some(number) => json!({ "put": key(tag, place), "value": number.to_string() }),
-            None => json!({ "delete": key(tag, place) }),
+        let operation = |index| match number.as_int() {
+            Some(number) => json!({ "put": key(tag, index), "value": number.to_string() }),
+            None => json!({ "delete": key(tag, index) }),
         };
         let body = json!({ "then": (0..KEYS).map(operation).collect::<Vec<_>>() });
         let path = self.space(tag).under("txn");
@@ -118,7 +118,13 @@ impl Scan {
         Some(completion)
     }
 
-    async fn pages(&self, api: &Api, node: u32, place: &TestNamespace, size: i64) -> Completion {
+    async fn pages(
+        &self,
+        api: &Api,
+        node: u32,
+        namespace: &TestNamespace,
+        size: i64,
+    ) -> Completion {
         let nodes = api.nodes();
         let clock = Clock::default();
         let mut found = Found::default();
@@ -126,7 +132,7 @@ impl Scan {
         for turn in 0..PAGES_MAX {
             let start = usize::try_from(node).unwrap_or(0);
             let asked = nodes.get((start + turn) % nodes.len().max(1)).copied().unwrap_or(node);
-            let path = place.under(&format!("keys?prefix=%7Bt&limit={size}{cursor}"));
+            let path = namespace.under(&format!("keys?prefix=%7Bt&limit={size}{cursor}"));
             let reply = api.send(asked, Request::new(Method::GET, path)).await;
             if reply.status != 200 {
                 return harmless(reply.completion());
@@ -143,14 +149,14 @@ impl Scan {
             tokio::time::sleep(BETWEEN_PAGES).await;
         }
         Completion {
-            ending: OperationOutcome::Fail("a scan without an end".into()),
+            outcome: OperationOutcome::Fail("a scan without an end".into()),
             ..found.completion(node, &clock)
         }
     }
 
-    async fn stream(&self, api: &Api, node: u32, place: &TestNamespace) -> Completion {
+    async fn stream(&self, api: &Api, node: u32, namespace: &TestNamespace) -> Completion {
         let clock = Clock::default();
-        let request = Request::new(Method::GET, place.under("keys?prefix=%7Bt"))
+        let request = Request::new(Method::GET, namespace.under("keys?prefix=%7Bt"))
             .header("accept", "application/x-ndjson");
         let reply: Reply = api.send(node, request).await;
         if reply.status != 200 {
@@ -169,7 +175,7 @@ impl Scan {
             found.take(&item);
         }
         Completion {
-            ending: OperationOutcome::Fail("the stream did not come to its end".into()),
+            outcome: OperationOutcome::Fail("the stream did not come to its end".into()),
             ..found.completion(node, &clock)
         }
     }
@@ -207,10 +213,10 @@ impl Workload for Scan {
 
     async fn invoke(&self, api: &Api, node: u32, _: ClientId, task: &Task) -> Completion {
         let Some((space, size)) = task.value.as_keyed() else { return foreign(node, task) };
-        let place = self.space(space.as_int().unwrap_or(0));
+        let namespace = self.space(space.as_int().unwrap_or(0));
         match task.f.as_str() {
-            "pages" => self.pages(api, node, place, size.as_int().unwrap_or(10)).await,
-            "stream" => self.stream(api, node, place).await,
+            "pages" => self.pages(api, node, namespace, size.as_int().unwrap_or(10)).await,
+            "stream" => self.stream(api, node, namespace).await,
             _ => match self.write(api, node, task).await {
                 Some(completion) => completion,
                 None => foreign(node, task),
@@ -218,7 +224,7 @@ impl Workload for Scan {
         }
     }
 
-    fn last(&self, _: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, _: u64) -> Vec<(u64, Task)> {
         let each = |space: i64| {
             let page = Task { f: "pages".into(), value: Value::keyed(space, 7) };
             let stream = Task { f: "stream".into(), value: Value::keyed(space, Value::Nil) };

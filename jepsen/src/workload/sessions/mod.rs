@@ -29,7 +29,7 @@ const KEYS: i64 = 24;
 /// The workload.
 #[derive(Debug)]
 pub struct Sessions {
-    place: TestNamespace,
+    namespace: TestNamespace,
     next_value: Mutex<i64>,
     tokens: Mutex<BTreeMap<u64, String>>,
     turns: AtomicUsize,
@@ -38,7 +38,7 @@ pub struct Sessions {
 impl Default for Sessions {
     fn default() -> Self {
         Self {
-            place: TestNamespace::spread("sessions"),
+            namespace: TestNamespace::spread("sessions"),
             next_value: Mutex::default(),
             tokens: Mutex::default(),
             turns: AtomicUsize::new(0),
@@ -57,7 +57,7 @@ impl Workload for Sessions {
     }
 
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
-        self.place.make(api).await
+        self.namespace.make(api).await
     }
 
     fn next(&self, _: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
@@ -82,7 +82,7 @@ impl Workload for Sessions {
         let with = has_session(client.thread);
         let mode =
             if with { modes.get(turn).copied().unwrap_or("read=session") } else { "read=stale" };
-        let Some(mut request) = register_requests::request(&self.place, task, mode) else {
+        let Some(mut request) = register_requests::request(&self.namespace, task, mode) else {
             return foreign(node, task);
         };
         let token = self.tokens.lock().get(&client.thread).cloned();
@@ -101,7 +101,7 @@ impl Workload for Sessions {
         completion
     }
 
-    fn last(&self, threads: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, threads: u64) -> Vec<(u64, Task)> {
         let reads = |thread| {
             (0..KEYS).map(move |key| {
                 (thread, Task { f: "read".into(), value: Value::keyed(key, Value::Nil) })

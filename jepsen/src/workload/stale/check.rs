@@ -112,7 +112,8 @@ mod tests {
         builder: &mut HistoryBuilder,
         at: u64,
         value: i64,
-        (written, index): (u64, u64),
+        written: u64,
+        index: u64,
         age: Option<i64>,
     ) {
         let done = BuiltOperation::ok(Value::keyed(1, value)).at(1, index);
@@ -130,19 +131,19 @@ mod tests {
     }
 
     #[test]
-    fn old_reads_that_say_so_are_fine() {
+    fn stale_reads_with_correct_age_are_valid() {
         let mut builder = written();
-        read(&mut builder, 1100, 1, (3, 3), Some(150));
-        read(&mut builder, 1200, 1, (3, 3), None);
-        read(&mut builder, 1300, 2, (4, 7), Some(10));
+        read(&mut builder, 1100, 1, 3, 3, Some(150));
+        read(&mut builder, 1200, 1, 3, 3, None);
+        read(&mut builder, 1300, 2, 4, 7, Some(10));
         assert_eq!(verdict(&builder).validity, Validity::Valid, "{:?}", verdict(&builder));
         assert_eq!(verdict(&builder).figures["behind"], 2);
     }
 
     #[test]
-    fn a_read_that_is_older_than_it_says_is_found() {
+    fn understated_age_is_found() {
         let mut builder = written();
-        read(&mut builder, 1100, 1, (3, 3), Some(50));
+        read(&mut builder, 1100, 1, 3, 3, Some(50));
         assert_eq!(kinds(&builder), ["too-old"]);
     }
 
@@ -156,23 +157,23 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_does_not_show_its_own_index_is_found() {
+    fn read_behind_its_own_index_is_found() {
         let mut builder = written();
-        read(&mut builder, 1100, 1, (3, 4), None);
+        read(&mut builder, 1100, 1, 3, 4, None);
         assert_eq!(kinds(&builder), ["wrong-at-index"]);
     }
 
     #[test]
     fn a_value_that_nobody_wrote_is_found() {
         let mut builder = written();
-        read(&mut builder, 1100, 9, (4, 4), None);
+        read(&mut builder, 1100, 9, 4, 4, None);
         assert_eq!(kinds(&builder), ["unwritten"]);
     }
 
     #[test]
     fn a_value_under_another_writes_etag_is_found() {
         let mut builder = written();
-        read(&mut builder, 1100, 1, (4, 4), None);
+        read(&mut builder, 1100, 1, 4, 4, None);
         assert_eq!(kinds(&builder), ["wrong-etag"]);
     }
 
@@ -181,7 +182,7 @@ mod tests {
         let mut builder = HistoryBuilder::default();
         let asked = Value::keyed(1, 1);
         builder.op((100, 105), 0, "write", asked, BuiltOperation::info());
-        read(&mut builder, 50, 1, (3, 3), None);
+        read(&mut builder, 50, 1, 3, 3, None);
         assert_eq!(kinds(&builder), ["from-the-future"]);
     }
 }

@@ -31,13 +31,13 @@ const BOUNDS: [u64; 4] = [0, 250, 0, 2000];
 /// The workload.
 #[derive(Debug)]
 pub struct Stale {
-    place: TestNamespace,
+    namespace: TestNamespace,
     next_value: Mutex<i64>,
 }
 
 impl Default for Stale {
     fn default() -> Self {
-        Self { place: TestNamespace::spread("stale"), next_value: Mutex::default() }
+        Self { namespace: TestNamespace::spread("stale"), next_value: Mutex::default() }
     }
 }
 
@@ -48,7 +48,7 @@ impl Workload for Stale {
     }
 
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
-        self.place.make(api).await
+        self.namespace.make(api).await
     }
 
     fn next(&self, _: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
@@ -68,7 +68,7 @@ impl Workload for Stale {
             0 => "read=stale".to_owned(),
             bound => format!("read=bounded&max_staleness={bound}ms"),
         };
-        let Some(request) = register_requests::request(&self.place, task, &mode) else {
+        let Some(request) = register_requests::request(&self.namespace, task, &mode) else {
             return foreign(node, task);
         };
         let mut completion = register_requests::completion(task, &api.send(node, request).await);
@@ -78,7 +78,7 @@ impl Workload for Stale {
         completion
     }
 
-    fn last(&self, threads: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, threads: u64) -> Vec<(u64, Task)> {
         let thread = if threads > 1 { 1 } else { 0 };
         let read = |key| (thread, Task { f: "read".into(), value: Value::keyed(key, Value::Nil) });
         (0..KEYS).map(read).collect()

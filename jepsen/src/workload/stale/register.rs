@@ -32,13 +32,13 @@ const BAND_OPS: i64 = 1600;
 /// The workload.
 #[derive(Debug)]
 pub struct RegisterStale {
-    place: TestNamespace,
+    namespace: TestNamespace,
     next_value: Mutex<i64>,
 }
 
 impl Default for RegisterStale {
     fn default() -> Self {
-        Self { place: TestNamespace::spread("register-stale"), next_value: Mutex::default() }
+        Self { namespace: TestNamespace::spread("register-stale"), next_value: Mutex::default() }
     }
 }
 
@@ -49,7 +49,7 @@ impl Workload for RegisterStale {
     }
 
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
-        self.place.make(api).await
+        self.namespace.make(api).await
     }
 
     fn next(&self, client: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
@@ -65,7 +65,7 @@ impl Workload for RegisterStale {
     }
 
     async fn invoke(&self, api: &Api, node: u32, _: ClientId, task: &Task) -> Completion {
-        let Some(request) = register_requests::request(&self.place, task, "read=stale") else {
+        let Some(request) = register_requests::request(&self.namespace, task, "read=stale") else {
             return foreign(node, task);
         };
         let mut completion = register_requests::completion(task, &api.send(node, request).await);
@@ -78,7 +78,7 @@ impl Workload for RegisterStale {
         completion
     }
 
-    fn last(&self, _: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, _: u64) -> Vec<(u64, Task)> {
         Vec::new()
     }
 
@@ -104,7 +104,7 @@ fn has_stale_read(history: &History) -> bool {
         let Some((key, value)) = end.value.as_keyed() else { continue };
         match end.f.as_str() {
             "write" => {
-                writes.entry(key).or_default().push((value, operation.invoke.index..end.index))
+                writes.entry(key).or_default().push((value, operation.invoke.index..end.index));
             }
             _ => reads.push((key, value, operation.invoke.index)),
         }

@@ -88,11 +88,11 @@ impl Checker for WatchChecker {
 /// Returns position and content of an event; the content is `None` for a key of a view.
 fn change(event: &Value) -> Option<(ChangePosition, Change)> {
     let kind = text(event, 0)?;
-    let place = (number(event, 1)?, number(event, 2)?, number(event, 3)?);
-    let owned = |place| text(event, place).map(str::to_owned);
+    let change_position = (number(event, 1)?, number(event, 2)?, number(event, 3)?);
+    let owned = |index| text(event, index).map(str::to_owned);
     let change =
         Change { kind: kind.to_owned(), key: owned(4)?, value: owned(5), previous: owned(6) };
-    Some((place, change))
+    Some((change_position, change))
 }
 
 /// Returns keys and number of a write.
@@ -147,15 +147,17 @@ impl<'a> WatchJudge<'a> {
         for connection in self.connections() {
             let Some(complete) = connection.complete else { continue };
             for event in complete.value.as_list().unwrap_or_default() {
-                let Some((place, change)) = change(event) else { continue };
+                let Some((change_position, change)) = change(event) else { continue };
                 if change.kind == "initial" {
                     continue;
                 }
-                let (known, first) =
-                    self.truth.entry(place).or_insert_with(|| (change.clone(), complete.index));
+                let (known, first) = self
+                    .truth
+                    .entry(change_position)
+                    .or_insert_with(|| (change.clone(), complete.index));
                 if *known != change {
                     let words = format!(
-                        "at {place:?} one watcher saw {known:?} (event {first}), another {change:?} \
+                        "at {change_position:?} one watcher saw {known:?} (event {first}), another {change:?} \
                          (event {})",
                         complete.index
                     );
@@ -196,21 +198,26 @@ impl<'a> WatchJudge<'a> {
         let Some(complete) = connection.complete else { return };
         let mut position = watcher.position.clone();
         for (turn, event) in complete.value.as_list().unwrap_or_default().iter().enumerate() {
-            let Some((place, change)) = change(event) else { continue };
+            let Some((change_position, change)) = change(event) else { continue };
             if change.kind == "initial" {
                 if turn < kept {
                     let value = change.value.unwrap_or_default();
-                    watcher.initial.insert((place.0, change.key), value);
+                    watcher.initial.insert((change_position.0, change.key), value);
                 }
                 continue;
             }
-            if !position.contains_key(&place.0) && watcher.begin == "initial" {
-                self.compare_view(watcher, place, complete.index);
+            if !position.contains_key(&change_position.0) && watcher.begin == "initial" {
+                self.compare_view(watcher, change_position, complete.index);
             }
-            self.step(watcher, position.get(&place.0).copied(), place, complete.index);
-            position.insert(place.0, place);
+            self.step(
+                watcher,
+                position.get(&change_position.0).copied(),
+                change_position,
+                complete.index,
+            );
+            position.insert(change_position.0, change_position);
             if turn < kept {
-                watcher.position.insert(place.0, place);
+                watcher.position.insert(change_position.0, change_position);
             }
         }
     }
@@ -220,24 +227,26 @@ impl<'a> WatchJudge<'a> {
         &mut self,
         watcher: &WatcherRun,
         last: Option<ChangePosition>,
-        place: ChangePosition,
+        change_position: ChangePosition,
         event: u64,
     ) {
         let from = match last {
-            Some(last) if place <= last => {
+            Some(last) if change_position <= last => {
                 let words = format!(
-                    "a watcher got {place:?} in event {event} although it had handled {last:?} before"
+                    "a watcher got {change_position:?} in event {event} although it had handled {last:?} before"
                 );
                 self.findings.add("repeated", words, [event]);
                 return;
             }
             Some(last) => Bound::Excluded(last),
-            None if watcher.begin == "start" => Bound::Included((place.0, 0, 0)),
+            None if watcher.begin == "start" => Bound::Included((change_position.0, 0, 0)),
             None => return,
         };
-        for (missing, (change, seen_in)) in self.truth.range((from, Bound::Excluded(place))) {
+        for (missing, (change, seen_in)) in
+            self.truth.range((from, Bound::Excluded(change_position)))
+        {
             let words = format!(
-                "a watcher went to {place:?} in event {event} without {missing:?} ({} of {:?}), \
+                "a watcher went to {change_position:?} in event {event} without {missing:?} ({} of {:?}), \
                  which event {seen_in} shows",
                 change.kind, change.key
             );
@@ -246,26 +255,31 @@ impl<'a> WatchJudge<'a> {
     }
 
     /// Checks that the initial view of a watcher is the state just before its first change.
-    fn compare_view(&mut self, watcher: &mut WatcherRun, place: ChangePosition, event: u64) {
-        if self.trimmed > 0 || !watcher.compared.insert(place.0) {
+    fn compare_view(
+        &mut self,
+        watcher: &mut WatcherRun,
+        change_position: ChangePosition,
+        event: u64,
+    ) {
+        if self.trimmed > 0 || !watcher.compared.insert(change_position.0) {
             return;
         }
         let mut state: BTreeMap<String, String> = BTreeMap::new();
-        for (_, (change, _)) in self.truth.range((place.0, 0, 0)..place) {
+        for (_, (change, _)) in self.truth.range((change_position.0, 0, 0)..change_position) {
             match &change.value {
                 Some(value) => state.insert(change.key.clone(), value.clone()),
                 None => state.remove(&change.key),
             };
         }
-        let view = watcher.initial.iter().filter(|((group, _), _)| *group == place.0);
+        let view = watcher.initial.iter().filter(|((group, _), _)| *group == change_position.0);
         let view: BTreeMap<String, String> =
             view.map(|((_, key), value)| (key.clone(), value.clone())).collect();
         // Without a watcher from the start, the merged changes may begin after the first writes.
         if self.watchers.values().any(|watcher| watcher.begin == "start") && view != state {
             let words = format!(
-                "the view of group {} is {view:?}, and the first change after it, {place:?} in event \
+                "the view of group {} is {view:?}, and the first change after it, {change_position:?} in event \
                  {event}, comes after {state:?}",
-                place.0
+                change_position.0
             );
             self.findings.add("wrong-view", words, [event]);
         }
@@ -309,14 +323,14 @@ impl<'a> WatchJudge<'a> {
                 }
             }
             if watcher.begin == "now" {
-                self.missed_from_now(watcher, (event, began));
+                self.missed_from_now(watcher, event, began);
             }
         }
         self.watchers = watchers;
     }
 
     /// Checks that a watch from now received the writes that were sent after it had begun.
-    fn missed_from_now(&mut self, watcher: &WatcherRun, (drained, began): (u64, u64)) {
+    fn missed_from_now(&mut self, watcher: &WatcherRun, drained: u64, began: u64) {
         for operation in &self.operations {
             let Some(complete) = operation.complete else { continue };
             let (Kind::Ok, Some(position)) = (complete.kind, complete.log_position) else {
@@ -340,14 +354,15 @@ impl<'a> WatchJudge<'a> {
 
     /// Checks that each transaction is complete, and that none is applied twice.
     fn entries(&mut self) {
-        let mut places: BTreeMap<i64, BTreeMap<(u64, u64), BTreeSet<String>>> = BTreeMap::new();
+        let mut entries_by_number: BTreeMap<i64, BTreeMap<(u64, u64), BTreeSet<String>>> =
+            BTreeMap::new();
         for ((group, index, _), (change, _)) in &self.truth {
             if let Some(number) = change.value.as_deref().and_then(last_number) {
-                let entries = places.entry(number).or_default();
+                let entries = entries_by_number.entry(number).or_default();
                 entries.entry((*group, *index)).or_default().insert(change.key.clone());
             }
         }
-        for (number, entries) in places {
+        for (number, entries) in entries_by_number {
             let Some(operation) = self.writes.get(&number).copied() else { continue };
             if entries.len() > 1 {
                 let words = format!("write {number} changed keys in several entries: {entries:?}");
@@ -420,11 +435,11 @@ impl<'a> WatchJudge<'a> {
         }
         let mut state: BTreeMap<String, Option<String>> = BTreeMap::new();
         let truth = std::mem::take(&mut self.truth);
-        for (place, (change, event)) in &truth {
+        for (change_position, (change, event)) in &truth {
             let before = state.get(&change.key);
             if self.trimmed == 0 && before.is_some_and(|before| *before != change.previous) {
                 let words = format!(
-                    "{place:?} says that {:?} was {:?} before; it was {before:?}",
+                    "{change_position:?} says that {:?} was {:?} before; it was {before:?}",
                     change.key, change.previous
                 );
                 self.findings.add("wrong-previous", words, [*event]);
@@ -432,7 +447,7 @@ impl<'a> WatchJudge<'a> {
             let written = match change.kind.as_str() {
                 "expire" => change.key.starts_with("kbrief"),
                 "delete" => deletes.get_mut(&change.key).is_some_and(|(certain, unknown)| {
-                    certain.contains(&(place.0, place.1)) || {
+                    certain.contains(&(change_position.0, change_position.1)) || {
                         let some = *unknown > 0;
                         *unknown = unknown.saturating_sub(1);
                         some
@@ -441,7 +456,7 @@ impl<'a> WatchJudge<'a> {
                 _ => self.was_written(change),
             };
             if !written {
-                let words = format!("no client made the change at {place:?}: {change:?}");
+                let words = format!("no client made the change at {change_position:?}: {change:?}");
                 self.findings.add("unwritten", words, [*event]);
             }
             state.insert(change.key.clone(), change.value.clone());

@@ -72,13 +72,13 @@ impl Watcher {
         }
     }
 
-    fn path(&self, place: &TestNamespace) -> String {
+    fn path(&self, namespace: &TestNamespace) -> String {
         let begin = match self.begin() {
             "cursor" => format!("since={}", self.cursor.as_deref().unwrap_or_default()),
             "initial" => "initial=1".to_owned(),
             other => format!("since={other}"),
         };
-        place.under(&format!("watch?prefix=k&prev=1&{begin}"))
+        namespace.under(&format!("watch?prefix=k&prev=1&{begin}"))
     }
 
     /// Makes one connection, and returns its completion for the history.
@@ -86,7 +86,7 @@ impl Watcher {
         &mut self,
         api: &Api,
         node: u32,
-        place: &TestNamespace,
+        namespace: &TestNamespace,
         task: Task<'_>,
     ) -> Completion {
         let begin = self.begin();
@@ -95,13 +95,13 @@ impl Watcher {
             ("life".to_owned(), int(self.run_id)),
             ("watcher".to_owned(), int(self.thread)),
         ]);
-        let mut completion = |ending, value, more: Vec<(&str, Value)>| {
+        let mut completion = |outcome, value, more: Vec<(&str, Value)>| {
             extra.extend(more.into_iter().map(|(name, value)| (name.to_owned(), value)));
             let extra = std::mem::take(&mut extra);
-            Completion { ending, value, node: Some(node), log_position: None, extra }
+            Completion { outcome, value, node: Some(node), log_position: None, extra }
         };
-        let catch = match self.catch(api, node, place, &task).await {
-            Ok(catch) => catch,
+        let received = match self.receive(api, node, namespace, &task).await {
+            Ok(received) => received,
             Err((code, restart)) => {
                 // The missing history was reported: the watcher begins anew after the gap.
                 if ["history_trimmed", "view_gone"].contains(&code.as_str()) {
@@ -110,27 +110,27 @@ impl Watcher {
                 return completion(OperationOutcome::Fail(code), Value::Nil, Vec::new());
             }
         };
-        let kept = catch.events.len().saturating_sub(task.forgets);
-        self.keep(&catch, kept);
+        let kept = received.events.len().saturating_sub(task.forgets);
+        self.keep(&received, kept);
         let reached = task.until.as_ref().is_none_or(|until| self.reached(until));
         let more = vec![
             ("kept", int(u64::try_from(kept).unwrap_or(u64::MAX))),
-            ("ended", Value::from(catch.ended)),
-            ("synced", catch.synced.into()),
+            ("ended", Value::from(received.ended)),
+            ("synced", received.synced.into()),
             ("reached", reached.into()),
         ];
-        let events = catch.events.into_iter().map(|(event, ..)| event);
+        let events = received.events.into_iter().map(|(event, ..)| event);
         completion(OperationOutcome::Ok, Value::list(events), more)
     }
 
-    fn keep(&mut self, catch: &ReceivedEvents, kept: usize) {
-        for (_, cursor, (group, index)) in catch.events.iter().take(kept) {
+    fn keep(&mut self, received: &ReceivedEvents, kept: usize) {
+        for (_, cursor, (group, index)) in received.events.iter().take(kept) {
             self.cursor = Some(cursor.clone());
             let highest = self.seen.entry(*group).or_default();
             *highest = (*index).max(*highest);
         }
-        if kept == catch.events.len()
-            && let Some(bookmark) = &catch.bookmark
+        if kept == received.events.len()
+            && let Some(bookmark) = &received.bookmark
         {
             self.cursor = Some(bookmark.clone());
         }
@@ -142,17 +142,17 @@ impl Watcher {
 
     /// Reads a connection to its end. The error is a code, with the cursor from which to begin
     /// again.
-    async fn catch(
+    async fn receive(
         &self,
         api: &Api,
         node: u32,
-        place: &TestNamespace,
+        namespace: &TestNamespace,
         task: &Task<'_>,
     ) -> Result<ReceivedEvents, (String, Option<String>)> {
         let url = api.url(node).ok_or_else(|| ("no such node".to_owned(), None))?;
         let request = api
             .http()
-            .request(Method::GET, format!("{url}{}", self.path(place)))
+            .request(Method::GET, format!("{url}{}", self.path(namespace)))
             .header("accept", "application/x-ndjson");
         let sent = api.http().send(request);
         let mut response = match tokio::time::timeout(HEAD_WITHIN, sent).await {
@@ -172,31 +172,31 @@ impl Watcher {
                 text("restart"),
             ));
         }
-        let mut catch = ReceivedEvents::default();
+        let mut received = ReceivedEvents::default();
         let clock = Clock::default();
         let longest = if task.until.is_some() { DRAIN_FOR } else { FOLLOW_FOR };
         let mut line = Vec::new();
         let mut seen = self.seen.clone();
-        while catch.ended.is_empty() {
+        while received.ended.is_empty() {
             let left = longest.saturating_sub(Duration::from_nanos(clock.now()));
             let chunk = match tokio::time::timeout(left, response.chunk()).await {
                 Ok(Ok(Some(chunk))) => chunk,
                 Ok(Ok(None)) => {
-                    catch.ended = "closed".into();
+                    received.ended = "closed".into();
                     break;
                 }
                 Ok(Err(_)) => {
-                    catch.ended = "cut".into();
+                    received.ended = "cut".into();
                     break;
                 }
                 Err(_) => {
-                    catch.ended = "enough".into();
+                    received.ended = "enough".into();
                     break;
                 }
             };
             for byte in chunk {
                 if byte == b'\n' {
-                    catch.take(&line, &mut seen);
+                    received.take(&line, &mut seen);
                     line.clear();
                 } else {
                     line.push(byte);
@@ -206,10 +206,10 @@ impl Watcher {
                 until.iter().all(|(group, index)| seen.get(group).is_some_and(|s| s >= index))
             };
             if task.until.as_ref().is_some_and(complete) {
-                catch.ended = "drained".into();
+                received.ended = "drained".into();
             }
         }
-        Ok(catch)
+        Ok(received)
     }
 }
 

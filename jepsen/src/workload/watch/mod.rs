@@ -44,7 +44,7 @@ const FENCE_TRIES: usize = 200;
 /// The workload.
 #[derive(Debug)]
 pub struct Watch {
-    place: TestNamespace,
+    namespace: TestNamespace,
     next_number: Mutex<i64>,
     watchers: Mutex<BTreeMap<u64, Watcher>>,
     next_run: AtomicU64,
@@ -57,7 +57,7 @@ pub struct Watch {
 impl Default for Watch {
     fn default() -> Self {
         Self {
-            place: TestNamespace::spread("watch"),
+            namespace: TestNamespace::spread("watch"),
             next_number: Mutex::new(0),
             watchers: Mutex::default(),
             next_run: AtomicU64::new(0),
@@ -86,10 +86,10 @@ impl Watch {
             let put = |key: &Value| json!({ "put": key.as_text(), "value": number.to_string() });
             let body = json!({ "then": [put(first), put(second)] });
             return Some(
-                Request::new(Method::POST, self.place.under("txn")).body(body.to_string()),
+                Request::new(Method::POST, self.namespace.under("txn")).body(body.to_string()),
             );
         }
-        let path = self.place.key(target.as_text()?);
+        let path = self.namespace.key(target.as_text()?);
         Some(match task.f.as_str() {
             "delete" => Request::new(Method::DELETE, path),
             "append" => Request::new(Method::PATCH, path)
@@ -103,7 +103,7 @@ impl Watch {
     fn completed(&self, task: &Task, reply: &Reply) -> Completion {
         let mut completion = reply.completion();
         completion.value = task.value.clone();
-        if completion.ending == OperationOutcome::Ok
+        if completion.outcome == OperationOutcome::Ok
             && let Some(position) = completion.log_position
         {
             let mut certain = self.certain.lock();
@@ -116,15 +116,16 @@ impl Watch {
     async fn fence(&self, api: &Api, node: u32, task: &Task) -> Completion {
         let nodes = api.nodes();
         let number = task.value.as_keyed().and_then(|(_, number)| number.as_int()).unwrap_or(0);
-        let once = format!("fence-{}-{number}", self.place.name());
+        let idempotency_key = format!("fence-{}-{number}", self.namespace.name());
         let first = usize::try_from(node).unwrap_or(0);
         let mut last = None;
         for turn in (first..).take(FENCE_TRIES) {
             let Some(request) = self.request(task) else { break };
             let node = nodes.get(turn % nodes.len().max(1)).copied().unwrap_or(node);
-            let reply = api.send(node, request.header("idempotency-key", once.clone())).await;
+            let reply =
+                api.send(node, request.header("idempotency-key", idempotency_key.clone())).await;
             let completion = self.completed(task, &reply);
-            if completion.ending == OperationOutcome::Ok {
+            if completion.outcome == OperationOutcome::Ok {
                 return completion;
             }
             last = Some(completion);
@@ -132,8 +133,8 @@ impl Watch {
         }
         // An attempt before the last one may have taken effect.
         let mut completion = last.unwrap_or_else(|| foreign(node, task));
-        if let OperationOutcome::Fail(why) = completion.ending {
-            completion.ending = OperationOutcome::Info(why);
+        if let OperationOutcome::Fail(why) = completion.outcome {
+            completion.outcome = OperationOutcome::Info(why);
         }
         completion
     }
@@ -146,7 +147,7 @@ impl Workload for Watch {
     }
 
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
-        self.place.make(api).await
+        self.namespace.make(api).await
     }
 
     fn next(&self, client: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
@@ -187,7 +188,7 @@ impl Workload for Watch {
                 let until = (task.f == "drain").then(|| self.certain.lock().clone());
                 let forgets = usize::try_from(task.value.as_int().unwrap_or(0)).unwrap_or(0);
                 let completion = watcher
-                    .follow(api, node, &self.place, follow::Task { next_run, until, forgets })
+                    .follow(api, node, &self.namespace, follow::Task { next_run, until, forgets })
                     .await;
                 self.watchers.lock().insert(client.thread, watcher);
                 completion
@@ -195,7 +196,7 @@ impl Workload for Watch {
             "fence" => {
                 let completion = self.fence(api, node, task).await;
                 // The run repeats a failed final task.
-                if completion.ending == OperationOutcome::Ok {
+                if completion.outcome == OperationOutcome::Ok {
                     self.fences.fetch_sub(1, Ordering::SeqCst);
                 }
                 completion
@@ -207,7 +208,7 @@ impl Workload for Watch {
         }
     }
 
-    fn last(&self, threads: u64) -> Vec<(u64, Task)> {
+    fn final_tasks(&self, threads: u64) -> Vec<(u64, Task)> {
         // One last write in each group that has keys, then all watchers up to it.
         let keys = (0..KEYS).map(|key| format!("k{key}"));
         let pairs = (0..PAIRS).map(|tag| format!("k{{t{tag}}}a"));

@@ -73,7 +73,7 @@ fn truthful(rng: &mut fastrand::Rng, count: usize) -> Vec<Txn> {
     let mut state = State::new();
     let mut element = 0;
     let mut txns = Vec::new();
-    for place in 0..count {
+    for position in 0..count {
         let mut micros = Vec::new();
         for _ in 0..rng.usize(1..=2) {
             let key = rng.usize(..2);
@@ -96,7 +96,7 @@ fn truthful(rng: &mut fastrand::Rng, count: usize) -> Vec<Txn> {
             }
         }
         // It takes effect at 100 times its position; all events have different times.
-        let at = u64::try_from(place).unwrap() * 100 + 500;
+        let at = u64::try_from(position).unwrap() * 100 + 500;
         let (call, ret) = (at - rng.u64(1..300), at + rng.u64(1..300));
         txns.push(Txn { call: call * 16, ret: ret * 16 + 8, kind, micros });
     }
@@ -168,7 +168,7 @@ fn verdict(txns: &[Txn]) -> Validity {
 }
 
 #[test]
-fn random_transactions_are_judged_as_by_brute_force() {
+fn random_transactions_match_brute_force() {
     let given = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let seed = given("JUDGE_SEED").unwrap_or_else(|| fastrand::Rng::new().u64(..));
     println!("replay with JUDGE_SEED={seed}");

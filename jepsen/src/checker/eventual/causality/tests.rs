@@ -22,7 +22,7 @@ fn record(script: &Script) -> Vec<(Option<usize>, Vec<usize>)> {
 }
 
 #[test]
-fn one_node_alone_leaves_no_doubt() {
+fn single_node_has_no_concurrent_writes() {
     let mut script = Script::default();
     write(&mut script, 10, 1, None);
     write(&mut script, 11, 1, Some(10));
@@ -31,7 +31,7 @@ fn one_node_alone_leaves_no_doubt() {
 }
 
 #[test]
-fn a_write_of_another_node_is_a_rival_until_the_node_is_known_to_have_it() {
+fn remote_write_is_concurrent_until_received() {
     let mut script = Script::default();
     write(&mut script, 10, 1, None);
     write(&mut script, 20, 2, None);
@@ -47,7 +47,7 @@ fn a_write_of_another_node_is_a_rival_until_the_node_is_known_to_have_it() {
 }
 
 #[test]
-fn what_a_known_write_stands_on_is_known() {
+fn ancestors_of_a_known_write_are_known() {
     let mut script = Script::default();
     write(&mut script, 20, 2, None);
     write(&mut script, 21, 2, Some(20));
@@ -58,7 +58,7 @@ fn what_a_known_write_stands_on_is_known() {
 }
 
 #[test]
-fn a_rival_that_had_not_come_is_none() {
+fn write_not_yet_received_is_no_rival() {
     let mut script = Script::default();
     write(&mut script, 10, 1, None);
     // Node 2's first write replaces 10 for certain; its second one is sent later.
@@ -86,7 +86,7 @@ fn a_rival_that_had_not_come_is_none() {
 }
 
 #[test]
-fn a_write_without_an_answer_is_a_rival_for_ever() {
+fn unanswered_write_stays_a_rival() {
     let mut script = Script::default();
     write(&mut script, 10, 1, None);
     let task = Value::keyed(1, 99);
@@ -99,7 +99,7 @@ fn a_write_without_an_answer_is_a_rival_for_ever() {
 const FIRST: &str = "AQEB_KnbtgaX-ofYBgGKfnsjo-fHfg";
 
 #[test]
-fn only_what_came_between_two_answers_of_a_node_is_a_rival() {
+fn rivals_arrive_between_two_responses() {
     for (before, after, rivals) in [
         ("AQAAAAAAAAAAAA", FIRST, vec![1]),
         (FIRST, FIRST, vec![]),

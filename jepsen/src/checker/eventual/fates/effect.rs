@@ -46,20 +46,20 @@ impl Bounds {
         recorded: &BTreeSet<(i64, i64)>,
     ) {
         let lost: BTreeSet<i64> = recorded.iter().map(|(_, value)| *value).collect();
-        let shown = |place: usize| key.writes.iter().any(|write| write.shown == Some(place));
+        let shown = |index: usize| key.writes.iter().any(|write| write.shown == Some(index));
         // A write without a response took effect if anything shows it; otherwise that is unknown.
         let (mut sure, mut possible) = (0_u64, 0_u64);
-        for (place, write) in key.writes.iter().enumerate() {
+        for (index, write) in key.writes.iter().enumerate() {
             let traced = lost.contains(&write.value)
-                || shown(place)
+                || shown(index)
                 || (write.receipt.is_some() && write.receipt == current);
             if write.kind == Kind::Ok || traced { sure += 1 } else { possible += 1 }
         }
         let fates: Vec<Option<ReportedFate<'f>>> =
             key.writes.iter().map(|write| write.receipt.and_then(&fate)).collect();
         let mut chains = WriteChains { key, fates, known: BTreeMap::new() };
-        let place = key.writes.iter().position(|w| w.receipt.is_some() && w.receipt == current);
-        let (shortest, longest) = place.map_or((0, 0), |place| chains.of(place));
+        let index = key.writes.iter().position(|w| w.receipt.is_some() && w.receipt == current);
+        let (shortest, longest) = index.map_or((0, 0), |index| chains.of(index));
         self.least += sure.saturating_sub(longest);
         self.most += (sure + possible).saturating_sub(shortest);
     }
@@ -75,16 +75,16 @@ struct WriteChains<'a> {
 impl<'a> WriteChains<'a> {
     /// Returns the length of a write's chain; without recursion, since a chain may be as long as
     /// the history.
-    fn of(&mut self, place: usize) -> (u64, u64) {
-        let mut stack = vec![place];
+    fn of(&mut self, index: usize) -> (u64, u64) {
+        let mut stack = vec![index];
         let mut open = BTreeSet::new();
-        while let Some(place) = stack.last().copied() {
-            let links = self.links(place);
+        while let Some(index) = stack.last().copied() {
+            let links = self.links(index);
             let next = links
                 .iter()
                 .find(|(parent, _)| !self.known.contains_key(parent) && !open.contains(parent));
             if let Some((parent, _)) = next {
-                open.insert(place);
+                open.insert(index);
                 stack.push(*parent);
                 continue;
             }
@@ -93,22 +93,22 @@ impl<'a> WriteChains<'a> {
             let longest = links.iter().map(|(parent, _)| length(parent).1).max().unwrap_or(0);
             // A write without context also builds on another one, if there is any: no key is
             // deleted.
-            let blind = self.key.writes.get(place).is_some_and(|w| !w.context && w.shown.is_some());
+            let blind = self.key.writes.get(index).is_some_and(|w| !w.context && w.shown.is_some());
             let shortest = links.iter().map(|(parent, _)| length(parent).0).min().unwrap_or(0);
             let chain = match holds {
                 Some((least, most)) => (least + 1, most + 1),
                 None if blind => (shortest + 1, longest + 1),
                 None => (1, longest + 1),
             };
-            self.known.insert(place, chain);
+            self.known.insert(index, chain);
             stack.pop();
         }
-        self.known.get(&place).copied().unwrap_or((1, 1))
+        self.known.get(&index).copied().unwrap_or((1, 1))
     }
 
     /// Returns the writes on which a write may build, and whether it certainly does.
-    fn links(&self, place: usize) -> Vec<(usize, bool)> {
-        let Some(write) = self.key.writes.get(place) else { return Vec::new() };
+    fn links(&self, index: usize) -> Vec<(usize, bool)> {
+        let Some(write) = self.key.writes.get(index) else { return Vec::new() };
         let rivals = write.rivals.iter().copied().filter(|rival| write.may_have_seen(*rival));
         let parents: BTreeSet<usize> = write.shown.into_iter().chain(rivals).collect();
         let mut links = Vec::new();
@@ -117,34 +117,34 @@ impl<'a> WriteChains<'a> {
                 links.push((parent, true));
                 continue;
             }
-            let fate = self.word(parent);
-            if fate == Some("lost") || self.gave_way(place, parent) {
+            let fate = self.status(parent);
+            if fate == Some("lost") || self.was_superseded(index, parent) {
                 continue;
             }
             let seers = self.key.writes.iter().filter(|other| other.may_have_seen(parent));
-            let is_only = seers.count() == 1 || self.came_late(place, parent);
+            let is_only = seers.count() == 1 || self.came_late(index, parent);
             links.push((parent, fate == Some("superseded") && is_only));
         }
         links
     }
 
-    fn word(&self, place: usize) -> Option<&'a str> {
-        self.fates.get(place).copied().flatten().map(|(word, _)| word)
+    fn status(&self, index: usize) -> Option<&'a str> {
+        self.fates.get(index).copied().flatten().map(|(status, _)| status)
     }
 
-    fn receipt(&self, place: usize) -> Option<&'a str> {
-        self.key.writes.get(place).and_then(|write| write.receipt)
+    fn receipt(&self, index: usize) -> Option<&'a str> {
+        self.key.writes.get(index).and_then(|write| write.receipt)
     }
 
     /// Returns whether a rival, which this write removed unseen, had replaced what the writer had
     /// read.
-    fn gave_way(&self, place: usize, shown: usize) -> bool {
-        let Some(write) = self.key.writes.get(place) else { return false };
-        let own = self.receipt(place);
+    fn was_superseded(&self, index: usize, shown: usize) -> bool {
+        let Some(write) = self.key.writes.get(index) else { return false };
+        let own = self.receipt(index);
         // A current write may just outrank a rival that came later.
         let swept = |rival: &usize| {
             let fate = self.fates.get(*rival).copied().flatten();
-            fate == Some(("lost", own)) && own.is_some() && self.word(place) != Some("current")
+            fate == Some(("lost", own)) && own.is_some() && self.status(index) != Some("current")
         };
         let replaces = |rival: &usize| {
             self.key.writes.get(*rival).is_some_and(|rival| rival.shown == Some(shown))
@@ -154,9 +154,9 @@ impl<'a> WriteChains<'a> {
 
     /// Returns whether all rivals certainly came after this write, or did not outrank what its
     /// writer had read.
-    fn came_late(&self, place: usize, shown: usize) -> bool {
-        let Some(write) = self.key.writes.get(place) else { return false };
-        let own = self.receipt(place).and_then(Dot::read);
+    fn came_late(&self, index: usize, shown: usize) -> bool {
+        let Some(write) = self.key.writes.get(index) else { return false };
+        let own = self.receipt(index).and_then(Dot::read);
         let late = |rival: &usize| match self.fates.get(*rival).copied().flatten() {
             Some(("lost", _)) if !write.context => true,
             Some(("lost", by)) => by.and_then(Dot::read).zip(own).is_some_and(|(by, own)| by > own),

@@ -28,11 +28,11 @@ struct Reports {
 }
 
 fn fates(reports: &[(i64, &'static str, Option<&'static str>)]) -> Value {
-    Value::list(reports.iter().map(|(value, word, by)| {
-        let is_final = *word != "current";
+    Value::list(reports.iter().map(|(value, status, by)| {
+        let is_final = *status != "current";
         Value::list([
             format!("r{value}").into(),
-            (*word).into(),
+            (*status).into(),
             by.map(str::to_owned).into(),
             is_final.into(),
         ])
@@ -92,7 +92,7 @@ fn kinds(script: &Script, reports: &Reports) -> Vec<String> {
 }
 
 #[test]
-fn a_fork_whose_loser_is_named_and_counted_is_valid() {
+fn fork_with_reported_loss_is_valid() {
     let (script, reports) = forked();
     let verdict = verdict(&script, &reports);
     assert_eq!(verdict.validity, Validity::Valid, "{}", verdict.reason);
@@ -129,7 +129,7 @@ fn each_wrong_report_about_a_fork_has_its_anomaly() {
 }
 
 #[test]
-fn what_came_in_between_is_allowed_for_and_bounds_the_effect() {
+fn intervening_writes_bound_the_effective_loss() {
     let mut script = Script::default();
     write(&mut script, 5, 1, None);
     write(&mut script, 20, 2, Some(5));
@@ -163,7 +163,7 @@ fn what_came_in_between_is_allowed_for_and_bounds_the_effect() {
 /// A write without a response whose value all nodes return at the end: it is counted, and the write
 /// that its client had read is its parent.
 #[test]
-fn a_write_without_an_answer_that_is_current_is_named_by_what_is_shown() {
+fn unanswered_current_write_is_found_by_value() {
     let mut script = Script::default();
     write(&mut script, 10, 1, None);
     let task = Value::keyed(1, 30);
@@ -187,7 +187,7 @@ fn a_write_without_an_answer_that_is_current_is_named_by_what_is_shown() {
 /// Node 1 receives node 2's 20, which had replaced 10, and then a write whose client had read 10:
 /// that removes 20 unseen, and does not build on it.
 #[test]
-fn a_write_does_not_build_on_what_a_removed_rival_had_replaced() {
+fn write_does_not_build_on_a_replaced_value() {
     let mut script = Script::default();
     write(&mut script, 10, 1, None);
     write(&mut script, 20, 2, Some(10));

@@ -5,7 +5,7 @@ use crate::checker::verdict::Validity;
 use crate::history::test_script::Script;
 
 /// Adds an operation at a node.
-fn op(script: &mut Script, (f, data_type): (&str, &str), argument: i64, kind: Kind, at_node: u32) {
+fn op(script: &mut Script, f: &str, data_type: &str, argument: i64, kind: Kind, at_node: u32) {
     let value = Value::list([data_type.into(), 1.into(), argument.into()]);
     let event = script.operation(f, value.clone(), kind, value);
     event.node = Some(at_node);
@@ -35,11 +35,11 @@ fn kind(verdict: &Verdict) -> &str {
 fn a_sum_is_exact_except_for_unknown_outcomes() {
     let sum = |with_unknown: bool, sum: i64| {
         let mut script = Script::default();
-        op(&mut script, ("add", "counter"), 5, Kind::Ok, 1);
-        op(&mut script, ("add", "counter"), -2, Kind::Ok, 2);
-        op(&mut script, ("add", "counter"), 100, Kind::Fail, 2);
+        op(&mut script, "add", "counter", 5, Kind::Ok, 1);
+        op(&mut script, "add", "counter", -2, Kind::Ok, 2);
+        op(&mut script, "add", "counter", 100, Kind::Fail, 2);
         if with_unknown {
-            op(&mut script, ("add", "counter"), 10, Kind::Info, 2);
+            op(&mut script, "add", "counter", 10, Kind::Info, 2);
         }
         state(&mut script, "counter", sum)
     };
@@ -51,10 +51,10 @@ fn a_sum_is_exact_except_for_unknown_outcomes() {
 }
 
 #[test]
-fn a_node_shows_what_it_took_itself() {
+fn node_returns_its_own_additions() {
     let read = |at_node: u32, sum: i64| {
         let mut script = Script::default();
-        op(&mut script, ("add", "counter"), 5, Kind::Ok, 1);
+        op(&mut script, "add", "counter", 5, Kind::Ok, 1);
         let value = Value::list(["counter".into(), 1.into(), sum.into()]);
         script.operation("read", value.clone(), Kind::Ok, value).node = Some(at_node);
         state(&mut script, "counter", 5)
@@ -66,11 +66,11 @@ fn a_node_shows_what_it_took_itself() {
 }
 
 #[test]
-fn an_insertion_after_all_removals_stays_and_one_that_was_seen_goes() {
+fn removal_affects_only_observed_insertions() {
     let set = |ops: &[(&str, Kind, u32)], shown: &[i64]| {
         let mut script = Script::default();
         for (f, kind, at_node) in ops {
-            op(&mut script, (f, "set"), 7, *kind, *at_node);
+            op(&mut script, f, "set", 7, *kind, *at_node);
         }
         state(&mut script, "set", shown.to_vec())
     };
@@ -99,22 +99,22 @@ fn an_insertion_after_all_removals_stays_and_one_that_was_seen_goes() {
 }
 
 #[test]
-fn a_node_does_not_forget_an_element_that_it_took() {
+fn node_returns_its_own_insertions() {
     let mut script = Script::default();
-    op(&mut script, ("insert", "set"), 7, Kind::Ok, 1);
+    op(&mut script, "insert", "set", 7, Kind::Ok, 1);
     let value = Value::list(["set".into(), 1.into(), Vec::<i64>::new().into()]);
     script.operation("read", value.clone(), Kind::Ok, value).node = Some(1);
     assert_eq!(kind(&state(&mut script, "set", vec![7_i64])), "own-element-missing");
 }
 
 #[test]
-fn a_map_keeps_each_writers_last_word() {
+fn map_keeps_the_last_value_of_each_writer() {
     let map = |last: Kind, text: &str| {
         let mut script = Script::default();
-        op(&mut script, ("field", "map"), 30, Kind::Ok, 1);
-        op(&mut script, ("field", "map"), 31, last, 1);
-        op(&mut script, ("hit", "map"), 2, Kind::Ok, 2);
-        op(&mut script, ("tag", "map"), 40, Kind::Ok, 2);
+        op(&mut script, "field", "map", 30, Kind::Ok, 1);
+        op(&mut script, "field", "map", 31, last, 1);
+        op(&mut script, "hit", "map", 2, Kind::Ok, 2);
+        op(&mut script, "tag", "map", 40, Kind::Ok, 2);
         state(&mut script, "map", text)
     };
     let good = r#"{"t1n1":31,"hits":2,"tags":["40"]}"#;
@@ -129,7 +129,7 @@ fn a_map_keeps_each_writers_last_word() {
 #[test]
 fn two_fields_are_no_conflict() {
     let mut script = Script::default();
-    op(&mut script, ("field", "map"), 30, Kind::Ok, 1);
+    op(&mut script, "field", "map", 30, Kind::Ok, 1);
     let totals = Value::list([1.into(), "map".into(), 1.into(), 0.into(), 0.into()]);
     script.operation("totals", 1, Kind::Ok, totals);
     assert_eq!(kind(&state(&mut script, "map", r#"{"t1n1":30}"#)), "conflict-between-fields");

@@ -43,11 +43,13 @@ fn explains(ops: &[Op], order: &[usize]) -> bool {
     }
     // No operation may come after one that was called only after it had returned; operations that
     // are not in the order count as last.
-    let place =
+    let position =
         |number: usize| order.iter().position(|other| *other == number).unwrap_or(usize::MAX);
     (0..ops.len()).all(|one| {
         (0..ops.len()).all(|two| {
-            ops[one].ret >= ops[two].call || place(two) == usize::MAX || place(one) < place(two)
+            ops[one].ret >= ops[two].call
+                || position(two) == usize::MAX
+                || position(one) < position(two)
         })
     })
 }

@@ -26,7 +26,7 @@ fn valid(edn: &str) -> Verdict {
 }
 
 #[test]
-fn herlihy_and_wings_overlapping_writes_may_be_read_in_either_order() {
+fn overlapping_writes_have_either_order() {
     // Two writes overlap; a later read determines their order.
     let history = |seen: u64| {
         format!(
@@ -44,7 +44,7 @@ fn herlihy_and_wings_overlapping_writes_may_be_read_in_either_order() {
 }
 
 #[test]
-fn a_read_may_not_go_back_behind_one_that_was_done() {
+fn read_must_not_precede_an_earlier_read() {
     // New-old inversion: regular registers allow it, atomic ones do not (Lamport; Herlihy and Wing).
     let words = invalid(
         "{:process 0 :type :invoke :f :write :value 1}
@@ -62,7 +62,7 @@ fn a_read_may_not_go_back_behind_one_that_was_done() {
 }
 
 #[test]
-fn a_stale_read_is_shown_with_the_write_that_it_missed_and_nothing_else() {
+fn stale_read_is_shown_with_the_missed_write() {
     let words = invalid(
         "{:process 0 :type :invoke :f :write :value [7 1]}
          {:process 0 :type :ok :f :write :value [7 1]}
@@ -83,7 +83,7 @@ fn a_stale_read_is_shown_with_the_write_that_it_missed_and_nothing_else() {
 }
 
 #[test]
-fn an_unanswered_write_may_take_effect_late_but_not_twice() {
+fn unanswered_write_takes_effect_at_most_once() {
     // From the README of Knossos: a write with an unknown outcome may take effect at any later
     // time.
     let history = |more: &str| {
@@ -105,7 +105,7 @@ fn an_unanswered_write_may_take_effect_late_but_not_twice() {
 }
 
 #[test]
-fn what_failed_must_not_be_seen() {
+fn failed_write_must_not_be_read() {
     let words = invalid(
         "{:process 0 :type :invoke :f :write :value 1}
          {:process 0 :type :fail :f :write :value 1}
@@ -118,7 +118,7 @@ fn what_failed_must_not_be_seen() {
 }
 
 #[test]
-fn a_lost_write_is_called_one() {
+fn lost_write_is_reported() {
     invalid(
         "{:process 0 :type :invoke :f :write :value 1}
          {:process 0 :type :ok :f :write :value 1}
@@ -130,7 +130,7 @@ fn a_lost_write_is_called_one() {
 }
 
 #[test]
-fn two_clients_that_compare_and_set_the_same_value_cannot_both_succeed() {
+fn only_one_cas_of_a_value_succeeds() {
     let history = |second: &str| {
         format!(
             "{{:process 0 :type :invoke :f :write :value 1}}
@@ -147,7 +147,7 @@ fn two_clients_that_compare_and_set_the_same_value_cannot_both_succeed() {
 }
 
 #[test]
-fn a_deleted_key_is_absent_until_it_is_written_again() {
+fn deleted_key_is_absent_until_written() {
     let history = |seen: &str| {
         format!(
             "{{:process 0 :type :invoke :f :write :value [1 4]}}
@@ -165,7 +165,7 @@ fn a_deleted_key_is_absent_until_it_is_written_again() {
 }
 
 #[test]
-fn the_servers_order_proves_what_it_claims_only_if_it_is_true() {
+fn log_order_is_verified_not_trusted() {
     let history = |first: u64, second: u64| {
         format!(
             "{{:process 0 :type :invoke :f :write :value 1}}
@@ -180,7 +180,7 @@ fn the_servers_order_proves_what_it_claims_only_if_it_is_true() {
 }
 
 #[test]
-fn a_read_that_claims_a_place_at_which_the_register_held_something_else_is_a_false_witness() {
+fn read_with_wrong_log_position_is_invalid() {
     invalid(
         "{:process 0 :type :invoke :f :write :value 1}
          {:process 1 :type :invoke :f :read}
@@ -192,7 +192,7 @@ fn a_read_that_claims_a_place_at_which_the_register_held_something_else_is_a_fal
 }
 
 #[test]
-fn what_is_no_register_is_not_passed() {
+fn other_workload_is_not_valid() {
     let verdict = judged("{:process 0 :type :invoke :f :enqueue :value 1}");
     assert_eq!(verdict.validity, Validity::Unknown);
     assert_eq!(judged("").validity, Validity::Unknown);
@@ -201,7 +201,7 @@ fn what_is_no_register_is_not_passed() {
 }
 
 #[test]
-fn without_time_nothing_that_needs_a_search_is_passed() {
+fn search_without_budget_is_not_valid() {
     let mut edn = String::new();
     // Many overlapping writes of few values, and reads that contradict each other at the end.
     for process in 0..24 {

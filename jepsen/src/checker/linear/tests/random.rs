@@ -47,16 +47,16 @@ fn agree(ops: &[Op]) -> bool {
 /// Checks that the reduced history is not linearizable, and that no operation of it can be removed.
 fn shrinks(ops: &[Op]) {
     let refuted_at = match both(&simplified(ops)).1 {
-        Outcome::Refuted(place) => place,
+        Outcome::Refuted(position) => position,
         other => panic!("{other:?}"),
     };
     for known in [refuted_at, None] {
         let kept = smallest(ops, known, &never);
         assert!(!is_linearizable(&kept), "{ops:#?} became {kept:#?}");
-        for (place, left_out) in kept.iter().enumerate() {
+        for (position, left_out) in kept.iter().enumerate() {
             if matches!(left_out.action, Action::Read(_)) {
                 let mut fewer = kept.clone();
-                fewer.remove(place);
+                fewer.remove(position);
                 assert!(is_linearizable(&fewer), "a read too many: {kept:#?}");
             }
         }
@@ -144,7 +144,7 @@ fn truthful(rng: &mut fastrand::Rng, count: usize, processes: usize, unique: boo
 }
 
 #[test]
-fn every_history_of_three_operations_is_judged_as_by_brute_force() {
+fn all_three_operation_histories_match_brute_force() {
     let mut actions = Vec::new();
     for one in 0..3 {
         actions.extend([Action::Read(one), Action::Write(one)]);
@@ -168,11 +168,12 @@ fn every_history_of_three_operations_is_judged_as_by_brute_force() {
     let mut good = 0_u64;
     for shape in shapes {
         for number in 0..actions.len().pow(3) {
-            let pick = |place: u32| actions[number / actions.len().pow(place) % actions.len()];
+            let pick =
+                |position: u32| actions[number / actions.len().pow(position) % actions.len()];
             let ops: Vec<Op> = shape
                 .iter()
                 .zip(0..)
-                .map(|((call, ret), place)| op(*call, *ret, pick(place)))
+                .map(|((call, ret), position)| op(*call, *ret, pick(position)))
                 .collect();
             good += u64::from(agree(&ops));
         }
@@ -181,7 +182,7 @@ fn every_history_of_three_operations_is_judged_as_by_brute_force() {
 }
 
 #[test]
-fn random_histories_of_up_to_six_operations_are_judged_as_by_brute_force() {
+fn random_histories_match_brute_force() {
     let mut rng = fastrand::Rng::with_seed(seed());
     let (mut good, mut bad) = (0_u64, 0_u64);
     for _ in 0..cases(40_000) {
@@ -204,7 +205,7 @@ fn random_histories_of_up_to_six_operations_are_judged_as_by_brute_force() {
 }
 
 #[test]
-fn truthful_histories_pass_in_all_three_ways() {
+fn correct_histories_pass_all_algorithms() {
     let mut rng = fastrand::Rng::with_seed(seed());
     for _ in 0..cases(2_000) {
         let unique = rng.bool();
@@ -245,7 +246,7 @@ fn mutate(rng: &mut fastrand::Rng, ops: &mut Vec<Op>) {
 }
 
 #[test]
-fn mutated_histories_are_rejected_exactly_when_brute_force_rejects_them() {
+fn mutated_histories_match_brute_force() {
     let mut rng = fastrand::Rng::with_seed(seed());
     let (mut good, mut bad) = (0_u64, 0_u64);
     for _ in 0..cases(20_000) {
@@ -275,23 +276,23 @@ fn actions() -> impl Strategy<Value = Action> {
 
 proptest! {
     #[test]
-    fn the_three_ways_agree(
+    fn the_three_algorithms_agree(
         actions in prop::collection::vec((actions(), 1_usize..12, any::<bool>(), 0_u64..8), 1..7),
     ) {
         let ops: Vec<Op> = actions
             .into_iter()
             .zip(1_usize..)
-            .map(|((action, length, open, index), place)| {
+            .map(|((action, length, open, index), position)| {
                 // Calls have even positions, returns odd ones.
-                let ret = if open && length > 8 { OPEN } else { place * 8 + length * 4 + 1 };
-                at(index, op(place * 8, ret, action))
+                let ret = if open && length > 8 { OPEN } else { position * 8 + length * 4 + 1 };
+                at(index, op(position * 8, ret, action))
             })
             .collect();
         agree(&ops);
     }
 
     #[test]
-    fn longer_histories_are_never_disputed(
+    fn algorithms_agree_on_longer_histories(
         seed in any::<u64>(), count in 1_usize..200, unique in any::<bool>(), mutations in 0_u8..3,
     ) {
         let mut rng = fastrand::Rng::with_seed(seed);

@@ -17,9 +17,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::cluster::network::links::{Link, LinkBlock, Links};
 
 /// The maximum number of bytes of a chunk, for which one random treatment is drawn.
-pub(super) const PIECE: usize = 16 * 1024;
+pub(super) const CHUNK_BYTES: usize = 16 * 1024;
 /// The maximum number of queued chunks in one direction: together a large socket buffer.
-const PIECES_MAX: usize = 64;
+const CHUNKS_MAX: usize = 64;
 /// The delay for a lost packet: Linux's shortest retransmission timeout.
 const RETRANSMISSION: Duration = Duration::from_millis(200);
 
@@ -60,28 +60,28 @@ pub(super) async fn pump(
     link: Option<&Link>,
     prelude: Vec<u8>,
 ) -> Result<(), Reset> {
-    let (queue, mut due) = mpsc::channel::<(Instant, ProxyChunk)>(PIECES_MAX);
+    let (queue, mut due) = mpsc::channel::<(Instant, ProxyChunk)>(CHUNKS_MAX);
     let read = async move {
         let mut last = Instant::now();
         let mut next = (!prelude.is_empty()).then_some(ProxyChunk::Bytes(prelude));
         loop {
-            let piece = match next.take() {
-                Some(piece) => piece,
+            let chunk = match next.take() {
+                Some(chunk) => chunk,
                 None => take(&mut from).await,
             };
-            let is_last = !matches!(piece, ProxyChunk::Bytes(_));
+            let is_last = !matches!(chunk, ProxyChunk::Bytes(_));
             // TCP delivers in order, whatever happens to single packets.
-            last = last.max(Instant::now() + lateness(link, &piece));
-            if queue.send((last, piece)).await.is_err() || is_last {
+            last = last.max(Instant::now() + lateness(link, &chunk));
+            if queue.send((last, chunk)).await.is_err() || is_last {
                 return;
             }
         }
     };
     let write = async move {
-        while let Some((at, piece)) = due.recv().await {
+        while let Some((at, chunk)) = due.recv().await {
             sleep_until(at).await;
-            passage(link, &piece).await;
-            match piece {
+            passage(link, &chunk).await;
+            match chunk {
                 ProxyChunk::Reset => return Err(Reset),
                 ProxyChunk::End => {
                     drop(to.shutdown().await);
@@ -114,7 +114,7 @@ async fn together(
 }
 
 async fn take(from: &mut ReadHalf<'_>) -> ProxyChunk {
-    let mut bytes = vec![0; PIECE];
+    let mut bytes = vec![0; CHUNK_BYTES];
     match from.read(&mut bytes).await {
         Ok(0) => ProxyChunk::End,
         Err(_) => ProxyChunk::Reset,
@@ -126,8 +126,8 @@ async fn take(from: &mut ReadHalf<'_>) -> ProxyChunk {
 }
 
 /// Returns the delay of a chunk by the link's shape.
-fn lateness(link: Option<&Link>, piece: &ProxyChunk) -> Duration {
-    let (Some(link), ProxyChunk::Bytes(bytes)) = (link, piece) else { return Duration::ZERO };
+fn lateness(link: Option<&Link>, chunk: &ProxyChunk) -> Duration {
+    let (Some(link), ProxyChunk::Bytes(bytes)) = (link, chunk) else { return Duration::ZERO };
     let settings = link.settings();
     if settings.block != LinkBlock::Open {
         link.count_withheld(bytes.len());
@@ -146,12 +146,12 @@ fn lateness(link: Option<&Link>, piece: &ProxyChunk) -> Duration {
 }
 
 /// Waits while the link is blocked. A cut ends the connection elsewhere.
-async fn passage(link: Option<&Link>, piece: &ProxyChunk) {
+async fn passage(link: Option<&Link>, chunk: &ProxyChunk) {
     let Some(link) = link else { return };
     if link.settings().block == LinkBlock::Open {
         return;
     }
-    if let ProxyChunk::Bytes(bytes) = piece {
+    if let ProxyChunk::Bytes(bytes) = chunk {
         link.count_withheld(bytes.len());
     }
     link.until(|block| block == LinkBlock::Open).await;

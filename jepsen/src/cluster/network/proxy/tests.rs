@@ -89,7 +89,7 @@ async fn an_open_link_passes_both_ways_and_counts_both() {
 }
 
 #[tokio::test]
-async fn a_stalled_link_holds_one_direction_and_delivers_it_when_it_opens() {
+async fn stalled_link_delivers_when_it_opens() {
     let pair = Pair::new().await;
     let (mut one, mut two) = pair.connect().await;
     pair.block(1, 2, LinkBlock::Stall);
@@ -102,7 +102,7 @@ async fn a_stalled_link_holds_one_direction_and_delivers_it_when_it_opens() {
 }
 
 #[tokio::test]
-async fn answers_on_the_other_nodes_connection_take_the_same_link() {
+async fn responses_use_the_reverse_link() {
     let pair = Pair::new().await;
     let (mut one, mut two) = pair.connect().await;
     // What node 2 sends is held back although node 1 made the connection.
@@ -116,7 +116,7 @@ async fn answers_on_the_other_nodes_connection_take_the_same_link() {
 }
 
 #[tokio::test]
-async fn a_connection_is_made_only_when_both_directions_are_open() {
+async fn connection_needs_both_directions_open() {
     let pair = Pair::new().await;
     pair.block(2, 1, LinkBlock::Stall);
     let mut one = pair.dial().await;
@@ -131,7 +131,7 @@ async fn a_connection_is_made_only_when_both_directions_are_open() {
 }
 
 #[tokio::test]
-async fn a_cut_link_resets_what_is_there_and_refuses_what_is_new() {
+async fn cut_link_resets_and_refuses_connections() {
     let pair = Pair::new().await;
     let (mut one, mut two) = pair.connect().await;
     passes(&mut one, &mut two, "before").await;
@@ -165,7 +165,7 @@ async fn delay_takes_time_and_keeps_the_order() {
 }
 
 #[tokio::test]
-async fn loss_is_seen_as_the_time_that_a_retransmission_takes() {
+async fn loss_adds_a_retransmission_delay() {
     let pair = Pair::new().await;
     let (mut one, mut two) = pair.connect().await;
     pair.shape(1, 2, LinkShape { loss: 1000, seed: 1, ..LinkShape::default() });
@@ -175,7 +175,7 @@ async fn loss_is_seen_as_the_time_that_a_retransmission_takes() {
 }
 
 #[tokio::test]
-async fn bandwidth_holds_up_what_follows() {
+async fn bandwidth_limit_delays_later_data() {
     let pair = Pair::new().await;
     let (mut one, mut two) = pair.connect().await;
     pair.shape(
@@ -191,7 +191,7 @@ async fn bandwidth_holds_up_what_follows() {
 }
 
 #[tokio::test]
-async fn strangers_are_let_through() {
+async fn clients_bypass_link_faults() {
     let pair = Pair::new().await;
     pair.block(1, 2, LinkBlock::Cut);
     pair.block(2, 1, LinkBlock::Stall);

@@ -17,7 +17,9 @@ fn written() -> HistoryBuilder {
 }
 
 fn items(tag: i64, number: i64, index: i64) -> Vec<Value> {
-    let item = |place| list([key(tag, place).into(), number.into(), 1.into(), index.into()]);
+    let item = |number_in_tag| {
+        list([key(tag, number_in_tag).into(), number.into(), 1.into(), index.into()])
+    };
     (0..KEYS).map(item).collect()
 }
 
@@ -71,7 +73,7 @@ fn two_tags_of_different_times_are_no_state() {
 }
 
 #[test]
-fn a_view_older_than_what_was_acknowledged_is_found() {
+fn view_older_than_acknowledged_is_found() {
     let mut builder = written();
     scan(&mut builder, (200, 220), [items(0, 1, 3), items(2, 2, 4)].concat());
     assert_eq!(kinds(&builder), ["stale-view"]);
@@ -107,7 +109,7 @@ fn a_number_that_nobody_wrote_is_found() {
 }
 
 #[test]
-fn a_deleted_tag_may_be_gone_and_one_that_was_not_may_not() {
+fn only_a_deleted_tag_may_be_missing() {
     let mut builder = written();
     let asked = Value::keyed(0, Value::Nil);
     builder.op((130, 135), 0, "delete", asked.clone(), BuiltOperation::ok(asked).at(1, 7));

@@ -75,7 +75,7 @@ fn a_watcher_that_saw_everything_is_fine() {
 }
 
 #[test]
-fn going_on_from_a_cursor_after_forgetting_is_fine() {
+fn resuming_from_an_older_cursor_is_valid() {
     let mut builder = writers();
     let [one, two, three, four] = truth().try_into().unwrap();
     let first = connection(vec![one, two.clone(), three.clone()], "start", 7, 1);
@@ -146,7 +146,7 @@ fn a_wrong_previous_value_is_found() {
 }
 
 #[test]
-fn what_certainly_failed_must_not_be_seen() {
+fn failed_write_must_not_be_seen() {
     let mut events = truth();
     events.push(put(7, "3", Some("4")));
     assert_eq!(kinds(&watched(events)), ["unwritten"]);
@@ -186,7 +186,7 @@ fn half_a_transaction_is_torn() {
 }
 
 #[test]
-fn a_view_that_never_was_is_found() {
+fn impossible_initial_view_is_found() {
     let mut builder = watched(truth());
     let events =
         vec![seen("initial", 4, "k1", Some("1"), None), truth().remove(2), truth().remove(3)];
@@ -195,7 +195,7 @@ fn a_view_that_never_was_is_found() {
 }
 
 #[test]
-fn a_gap_that_was_announced_is_counted_and_not_judged() {
+fn announced_gap_is_counted_and_valid() {
     let mut builder = watched(truth());
     builder.op((12, 13), 8, "follow", Value::Nil, BuiltOperation::fail("history_trimmed")).op(
         (20, 31),
