@@ -1,7 +1,7 @@
 //! Compares random transactions with brute force, which tries every order of every selection of
 //! them.
 //!
-//! `JUDGE_SEED` replays a run, `JUDGE_CASES` sets the number of histories.
+//! `TETRARCH_SEED` replays a run, `JUDGE_CASES` sets the number of histories.
 
 use std::collections::BTreeMap;
 
@@ -169,12 +169,21 @@ fn verdict(txns: &[Txn]) -> Validity {
 
 #[test]
 fn random_transactions_match_brute_force() {
-    let given = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seed = given("JUDGE_SEED").unwrap_or_else(|| fastrand::Rng::new().u64(..));
-    println!("replay with JUDGE_SEED={seed}");
+    compare_random(500);
+}
+
+#[test]
+#[ignore = "long: six times as many random histories"]
+fn many_random_transactions_match_brute_force() {
+    compare_random(3_000);
+}
+
+fn compare_random(histories: u64) {
+    let seed = tetrarch_testkit::seed();
+    println!("replay with TETRARCH_SEED={seed}");
     let mut rng = fastrand::Rng::with_seed(seed);
     let (mut good, mut bad) = (0_u64, 0_u64);
-    for _ in 0..given("JUDGE_CASES").unwrap_or(3_000) {
+    for _ in 0..tetrarch_testkit::number("JUDGE_CASES", histories) {
         let count = rng.usize(1..=6);
         let mut txns = truthful(&mut rng, count);
         if rng.bool() {

@@ -1,6 +1,6 @@
 //! Compares all algorithms with brute force, for random histories and for all small ones.
 //!
-//! A failing case prints its operations; `JUDGE_SEED` replays a run of the random tests, and
+//! A failing case prints its operations; `TETRARCH_SEED` replays a run of the random tests, and
 //! `JUDGE_CASES` sets the number of histories.
 
 use proptest::prelude::*;
@@ -64,15 +64,13 @@ fn shrinks(ops: &[Op]) {
 }
 
 fn seed() -> u64 {
-    let given = std::env::var("JUDGE_SEED").ok().and_then(|text| text.parse().ok());
-    let seed = given.unwrap_or_else(|| fastrand::Rng::new().u64(..));
-    println!("replay with JUDGE_SEED={seed}");
+    let seed = tetrarch_testkit::seed();
+    println!("replay with TETRARCH_SEED={seed}");
     seed
 }
 
 fn cases(default: u64) -> u64 {
-    let given = std::env::var("JUDGE_CASES").ok().and_then(|text| text.parse().ok());
-    given.unwrap_or(default)
+    tetrarch_testkit::number("JUDGE_CASES", default)
 }
 
 /// Returns the intervals of so many operations of so many processes, some of them without a return.
@@ -144,7 +142,18 @@ fn truthful(rng: &mut fastrand::Rng, count: usize, processes: usize, unique: boo
 }
 
 #[test]
+fn three_operation_histories_match_brute_force() {
+    compare_three_operations(7);
+}
+
+#[test]
+#[ignore = "long: all histories of three operations"]
 fn all_three_operation_histories_match_brute_force() {
+    compare_three_operations(1);
+}
+
+/// Checks one in `step` combinations of three actions, in all relative positions.
+fn compare_three_operations(step: usize) {
     let mut actions = Vec::new();
     for one in 0..3 {
         actions.extend([Action::Read(one), Action::Write(one)]);
@@ -167,7 +176,7 @@ fn all_three_operation_histories_match_brute_force() {
     }
     let mut good = 0_u64;
     for shape in shapes {
-        for number in 0..actions.len().pow(3) {
+        for number in (0..actions.len().pow(3)).step_by(step) {
             let pick =
                 |position: u32| actions[number / actions.len().pow(position) % actions.len()];
             let ops: Vec<Op> = shape
@@ -183,9 +192,13 @@ fn all_three_operation_histories_match_brute_force() {
 
 #[test]
 fn random_histories_match_brute_force() {
+    compare_random(10_000);
+}
+
+fn compare_random(histories: u64) {
     let mut rng = fastrand::Rng::with_seed(seed());
     let (mut good, mut bad) = (0_u64, 0_u64);
-    for _ in 0..cases(40_000) {
+    for _ in 0..cases(histories) {
         let (count, processes) = (rng.usize(1..=6), rng.usize(1..=4));
         let values = rng.u32(1..=4);
         let ops: Vec<Op> = intervals(&mut rng, count, processes)
@@ -206,8 +219,12 @@ fn random_histories_match_brute_force() {
 
 #[test]
 fn correct_histories_pass_all_algorithms() {
+    check_correct(500);
+}
+
+fn check_correct(histories: u64) {
     let mut rng = fastrand::Rng::with_seed(seed());
-    for _ in 0..cases(2_000) {
+    for _ in 0..cases(histories) {
         let unique = rng.bool();
         let (count, processes) = (rng.usize(1..60), rng.usize(1..6));
         let ops = simplified(&truthful(&mut rng, count, processes, unique));
@@ -247,9 +264,13 @@ fn mutate(rng: &mut fastrand::Rng, ops: &mut Vec<Op>) {
 
 #[test]
 fn mutated_histories_match_brute_force() {
+    compare_mutated(5_000);
+}
+
+fn compare_mutated(histories: u64) {
     let mut rng = fastrand::Rng::with_seed(seed());
     let (mut good, mut bad) = (0_u64, 0_u64);
-    for _ in 0..cases(20_000) {
+    for _ in 0..cases(histories) {
         let unique = rng.u8(..3) > 0;
         let (count, processes) = (rng.usize(2..=6), rng.usize(1..=4));
         let mut ops = truthful(&mut rng, count, processes, unique);
@@ -272,6 +293,14 @@ fn actions() -> impl Strategy<Value = Action> {
         (0_u32..4).prop_map(Action::Write),
         (0_u32..4, 0_u32..4).prop_map(|(old, new)| Action::Cas(old, new)),
     ]
+}
+
+#[test]
+#[ignore = "long: four times as many random histories"]
+fn many_random_histories_match_brute_force() {
+    compare_random(40_000);
+    check_correct(2_000);
+    compare_mutated(20_000);
 }
 
 proptest! {
