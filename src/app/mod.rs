@@ -194,7 +194,8 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     tasks.spawn("usage", usage::run(Arc::clone(groups) as Arc<_>, node.usage()));
     tasks.spawn("mode switches", mode_switch::driver::run(node.service.clone()));
     tasks.spawn("learners", learners::run(Arc::clone(groups)));
-    tasks.spawn("placement", placement_driver::drive(Arc::clone(groups), record));
+    let founding_format = node.bootstrap.founding_format();
+    tasks.spawn("placement", placement_driver::drive(Arc::clone(groups), record, founding_format));
     tasks.spawn("peers", node.track_peers());
     tasks.spawn("quiesce", quiesce::driver::run(Arc::clone(groups)));
     if let Some(token) = &node.admin_token {

@@ -49,7 +49,7 @@ pub struct Node {
     pub(super) service: Service,
     pub(super) shards: Arc<Shards>,
     pub(super) streams: Arc<Streams>,
-    bootstrap: Arc<Bootstrap>,
+    pub(super) bootstrap: Arc<Bootstrap>,
     verifier: Arc<PeerVerifier>,
     peers: Arc<dyn PeerPool>,
     pub(super) address: String,

@@ -40,6 +40,8 @@ pub const PLACEMENT_VIEW: Channel = Channel(15);
 pub const MEMBER_LIST: Channel = Channel(20);
 /// A request to hold back proposals for a moment; see `raft::write_hold`.
 pub const WRITE_HOLD: Channel = Channel(21);
+/// The catalog format that a founding member knew; see `membership::founding_format`.
+pub const FOUNDING_FORMAT: Channel = Channel(23);
 /// A client's request, forwarded to the leader (of the service).
 pub const FORWARD: Channel = Channel(16);
 /// A node's own view of the cluster (of the service).

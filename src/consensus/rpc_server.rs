@@ -23,7 +23,7 @@ use super::raft::types::{AppendRequest, Fatal, LeaderId, Snapshot, SnapshotMeta}
 use super::raft::write_hold;
 use super::reads::commit_reports;
 use super::rpc_channels::{
-    self, BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, MEMBER_LIST, NAMESPACE_USAGE, NODE_REPORT,
+    self, BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, FOUNDING_FORMAT, MEMBER_LIST, NAMESPACE_USAGE, NODE_REPORT,
     PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE, RAFT_CALL, RAFT_STREAM, REMOTE_LEASES,
     REPLICA_CHANGE, REPLICA_MOVE, REPLICA_READY, RaftCall, SNAPSHOT, UNKNOWN_CHANNEL, WRITE_HOLD,
 };
@@ -188,6 +188,7 @@ impl PeerRequestHandler for ConsensusRpcServer {
                 Ok(commit_reports::answer(groups))
             }
             BOOTSTRAP => self.bootstrap.receive(&body),
+            FOUNDING_FORMAT => self.bootstrap.founding_format().answer(&body),
             REPLICA_MOVE => Ok(replica_moves::answer(self.groups()?, &body).await),
             NODE_REPORT => Ok(node_report::answer(self.groups()?)),
             REPLICA_READY => node_report::answer_prepared(self.groups()?, &body),

@@ -1,4 +1,5 @@
-//! Components for the tests of this package: nodes in one process, with disks in memory.
+//! Components for the tests of this package: nodes in one process, with disks in memory and
+//! without threads, so that the tests can pause the time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use tetrarch_peer::MemoryNetwork;
 use tetrarch_peer::memory::AcceptAllPeers;
 use tetrarch_runtime::clock::TokioClock;
 use tetrarch_runtime::metrics::Metrics;
-use tetrarch_runtime::{Clock, Env, Moment};
+use tetrarch_runtime::{Clock, Env, Moment, Tasks};
 use tetrarch_storage::State;
 use tetrarch_storage::disk::SimDisk;
 use tetrarch_storage::log::{Log, LogMetrics, LogOptions};
@@ -30,8 +31,16 @@ use tetrarch_storage::state::{StateMetrics, StateOptions};
 pub(super) const TIMING: RaftTiming =
     RaftTiming { heartbeat: Duration::from_millis(50), keep_entries: 10, quiet: None };
 
-/// The maximum time that a test waits: as long as a busy machine may need.
+/// The maximum virtual time that a test waits.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// The time that a flush of the log takes.
+const FLUSH_TIME: Duration = Duration::from_millis(2);
+
+/// Returns an environment that runs blocking work on the calling thread.
+pub(super) fn test_env() -> Env {
+    Env { tasks: Tasks::inline(), ..Env::tokio() }
+}
 
 /// Creates the components for a node's groups, and its request handler, which rejects messages
 /// until it is opened.
@@ -51,8 +60,16 @@ pub(super) fn test_node_on(
     env: Env,
 ) -> (GroupsConfig, Arc<ConsensusRpcServer>) {
     let (metrics, disk) = (Metrics::default(), Arc::new(disk));
-    let (options, log_metrics) = (LogOptions::default(), LogMetrics::new(&metrics));
+    let options = LogOptions { inline: true, ..LogOptions::default() };
+    let log_metrics = LogMetrics::new(&metrics);
     let log = Log::open(disk.clone(), "log".into(), options, &env, log_metrics).unwrap();
+    let driven = log.clone();
+    env.tasks.spawn("log", async move {
+        loop {
+            tokio::time::sleep(FLUSH_TIME).await;
+            driven.drive();
+        }
+    });
     let (options, state_metrics) = (StateOptions::default(), StateMetrics::new(&metrics));
     let state = State::open(disk.clone(), None, options, &env, state_metrics, &|_| {}).unwrap();
     let catalog = Arc::new(watch::Sender::new(None));

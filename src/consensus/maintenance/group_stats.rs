@@ -16,7 +16,7 @@ use crate::raft::groups::Groups;
 use crate::raft::state_machine::StoredRows;
 use tetrarch_model::rows::{FIGURES, kind_rows, split_figures_key};
 use tetrarch_model::{
-    GroupId, LeaseId, NamespaceId, NamespaceUsage, idempotency, namespace_has_rows,
+    GroupId, LeaseId, NamespaceId, NamespaceUsage, idempotency,
 };
 
 impl Groups {
@@ -70,16 +70,6 @@ impl Groups {
     pub fn oldest_idempotency_record(&self, group: GroupId) -> Result<Option<u64>, ReadError> {
         self.require_replica(group)?;
         idempotency::oldest(&self.rows(group)).map_err(|error| stopped(&error))
-    }
-
-    /// Returns whether a group has rows of a namespace.
-    ///
-    /// # Errors
-    ///
-    /// When there is no replica here or the rows cannot be read.
-    pub fn has_rows(&self, group: GroupId, namespace: NamespaceId) -> Result<bool, ReadError> {
-        self.require_replica(group)?;
-        namespace_has_rows(&self.rows(group), namespace).map_err(|error| stopped(&error))
     }
 
     fn require_replica(&self, group: GroupId) -> Result<(), ReadError> {

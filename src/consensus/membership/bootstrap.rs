@@ -18,6 +18,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::founding_format::FoundingFormatFile;
 use super::identity::{BootstrapRecord, FoundingMember, Identity};
 use super::member_list;
 use super::peer_verifier::{FinalRejection, PeerVerifier};
@@ -82,6 +83,11 @@ impl Bootstrap {
         }
     }
 
+    /// Returns the file with the newest catalog format that this node knew as a founding member.
+    pub fn founding_format(&self) -> FoundingFormatFile {
+        FoundingFormatFile::new(Arc::clone(&self.disk))
+    }
+
     /// Handles a bootstrap record from a peer: the first one is stored, the same one again changes
     /// nothing, and another one is rejected.
     ///
@@ -119,6 +125,10 @@ impl Bootstrap {
     ///
     /// When the disk fails.
     pub fn store(&self, record: BootstrapRecord) -> Result<(), StorageError> {
+        // First, because a node that has the record does not store it again after a crash.
+        if record.is_founders() {
+            self.founding_format().write(record.cluster)?;
+        }
         let identity = Identity { charter: Some(record.clone()), ..self.verifier.identity() };
         identity.save(&*self.disk)?;
         self.verifier.set_identity(identity);

@@ -3,10 +3,13 @@
 //! Until then every node can go back to the older release. An operator finalizes with a request to
 //! any node; otherwise the driver of replica changes does it after a time that the nodes' settings
 //! name. Promises: nothing is finalized while a node runs an older release, or may do so. A cluster
-//! that was founded by nodes of this release has the newest format from the beginning.
+//! that was founded by nodes of this release has the newest format from the beginning or, if a
+//! founder was late, as soon as all nodes answer. Relies on: `founding_format`.
 
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
+use super::founding_format::{self, FoundingFormatFile};
 use super::identity::BootstrapRecord;
 use super::node_report::{self, NodeReport};
 use super::observations::Observations;
@@ -15,7 +18,8 @@ use crate::limits::FOUND_REPORTS_MAX;
 use crate::raft::groups::Groups;
 use tetrarch_model::NodeId;
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::{Moment, causes};
+use tetrarch_storage::StorageError;
 
 /// An upgrade that is not finalized.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,47 +75,133 @@ pub async fn pending_upgrade(groups: &Groups, catalog: &Catalog) -> PendingUpgra
     seen.pending_upgrade(catalog)
 }
 
-/// Finalizes the upgrade if its time has come.
-pub(super) async fn finalize_when_due(groups: &Groups, pending: &PendingUpgrade) {
-    if pending.ms_left == Some(0) {
-        tracing::info!(format = CATALOG_FORMAT, "all nodes run the new release: finalizing");
+/// Decides the format of the catalog while this node leads the system group.
+#[derive(Debug)]
+pub(super) struct Finalizer {
+    record: BootstrapRecord,
+    file: FoundingFormatFile,
+    /// When this node began to found the cluster.
+    founding_since: Option<Moment>,
+    /// Whether an older release is known to have taken part, or cannot be ruled out any more.
+    is_upgrade: bool,
+}
+
+impl Finalizer {
+    pub(super) fn new(record: BootstrapRecord, file: FoundingFormatFile) -> Self {
+        // A node that joined later does not know the founders.
+        let is_upgrade = !record.is_founders();
+        Self { record, file, founding_since: None, is_upgrade }
+    }
+
+    /// Proposes the first catalog, in the newest format that all founding members know.
+    ///
+    /// A member that does not answer in time may run an older release. The cluster then begins in
+    /// the oldest format, until [`Self::finalize_when_due`] has heard that member.
+    pub(super) async fn found(&mut self, groups: &Groups) {
+        let since = *self.founding_since.get_or_insert_with(|| groups.env().clock.now());
+        let members = self.record.members.iter().map(|member| member.node).collect();
+        let reports = node_report::ask_all(groups, members).await;
+        let mut seen = Observations::default();
+        let now = groups.env().clock.now();
+        let is_silent = |report: &Result<NodeReport, _>| {
+            report.as_ref().is_err_and(|error| !node_report::is_from_older_release(error))
+        };
+        let silent = reports.iter().filter(|(_, report)| is_silent(report));
+        let silent: Vec<NodeId> = silent.map(|(node, _)| *node).collect();
+        seen.record_all(now, reports);
+        if seen.has_older_node() {
+            self.treat_as_upgrade(groups).await;
+        }
+        if !silent.is_empty() && now.since(since) < FOUND_REPORTS_MAX {
+            return;
+        }
+        for node in &silent {
+            tracing::warn!(
+                %node,
+                "a founding member did not answer in time, and may run an older release: the cluster begins \
+                 in the format of that release, and leaves it when the member answers and runs this one"
+            );
+        }
+        let is_newest = silent.is_empty() && !seen.has_older_node();
+        propose(groups, &first_catalog(&self.record, is_newest)).await;
+    }
+
+    /// Finalizes the upgrade if its time has come, or if there is no older release to go back to.
+    pub(super) async fn finalize_when_due(&mut self, groups: &Groups, pending: &PendingUpgrade) {
+        if !pending.older.is_empty() {
+            self.treat_as_upgrade(groups).await;
+        }
+        if pending.ms_left == Some(0) {
+            tracing::info!(format = CATALOG_FORMAT, "all nodes run the new release: finalizing");
+        } else if pending.obstacle(None).is_none() && self.founders_knew_format(groups).await {
+            tracing::info!(format = CATALOG_FORMAT, "all founders have answered: finalizing");
+        } else {
+            return;
+        }
         propose(groups, &CatalogCommand::Finalize { format: CATALOG_FORMAT }).await;
+    }
+
+    /// Returns whether every founder confirms that it knew the newest format when it founded the
+    /// cluster.
+    async fn founders_knew_format(&mut self, groups: &Groups) -> bool {
+        if self.is_upgrade {
+            return false;
+        }
+        let cluster = self.record.cluster;
+        let Some(own) = self.use_file(groups, move |file| file.read(cluster)).await else {
+            return false;
+        };
+        let is_older = |format: Option<u64>| format.is_none_or(|format| format < CATALOG_FORMAT);
+        let mut formats = vec![Ok(own)];
+        // Nodes of older releases log the request as a mistake.
+        if !is_older(own) {
+            let others = self.record.members.iter().filter(|member| member.node != groups.node());
+            let transport = &**groups.transport();
+            let requests =
+                others.map(|member| founding_format::request(transport, member.node, cluster));
+            formats.extend(join_all(requests).await);
+        }
+        if formats.iter().flatten().any(|format| is_older(*format)) {
+            self.treat_as_upgrade(groups).await;
+            return false;
+        }
+        formats.iter().all(Result::is_ok)
+    }
+
+    /// Keeps the way back to an older release open under this leader and under every later one,
+    /// since each of them needs the file of this node.
+    async fn treat_as_upgrade(&mut self, groups: &Groups) {
+        if !std::mem::replace(&mut self.is_upgrade, true) {
+            self.use_file(groups, FoundingFormatFile::remove).await;
+        }
+    }
+
+    /// Runs an operation on the file off the threads of the runtime; logs its failure.
+    async fn use_file<T: Send + 'static>(
+        &self,
+        groups: &Groups,
+        operation: impl FnOnce(&FoundingFormatFile) -> Result<T, StorageError> + Send + 'static,
+    ) -> Option<T> {
+        let file = self.file.clone();
+        let result = groups.env().tasks.blocking(move || operation(&file)).await;
+        result
+            .inspect_err(|error| {
+                tracing::warn!(error = causes(error), "cannot use the file with the founding format");
+            })
+            .ok()
     }
 }
 
-/// Proposes the first catalog, in the newest format that all founding members know. `since` is when
-/// this node began to found the cluster.
-///
-/// A member that does not answer in time may run an older release. The cluster then begins in the
-/// oldest format, and is finalized like one that was upgraded.
-pub(super) async fn found(groups: &Groups, record: &BootstrapRecord, since: Moment) {
-    let members = record.members.iter().map(|member| member.node).collect();
-    let reports = node_report::ask_all(groups, members).await;
-    let may_wait = groups.env().clock.now().since(since) < FOUND_REPORTS_MAX;
-    let is_silent = |report: &Result<NodeReport, _>| {
-        report.as_ref().is_err_and(|error| !node_report::is_from_older_release(error))
-    };
-    if may_wait && reports.iter().any(|(_, report)| is_silent(report)) {
-        return;
-    }
-    let knows = |report: &Result<NodeReport, _>| {
-        report.as_ref().is_ok_and(|report| report.format >= CATALOG_FORMAT)
-    };
-    let all_know = reports.iter().all(|(_, report)| knows(report));
-    for (node, _) in reports.iter().filter(|(_, report)| is_silent(report)) {
-        tracing::warn!(
-            %node,
-            "a founding member did not answer in time, and may run an older release: the cluster begins \
-             in the format of that release; to end that, run `tetrarch cluster finalize`"
-        );
-    }
+/// Returns the command that makes the first catalog, in the newest format or in the oldest.
+fn first_catalog(record: &BootstrapRecord, is_newest: bool) -> CatalogCommand {
     let nodes = record.members.iter().map(|m| (m.node, m.address.clone(), m.incarnation)).collect();
-    let (cluster, data_groups, replicas) = (record.cluster, record.groups, record.replicas);
-    let format = CATALOG_FORMAT;
-    let command = if all_know {
-        CatalogCommand::FoundInFormat { format, cluster, nodes, groups: data_groups, replicas }
+    let (cluster, groups, replicas) = (record.cluster, record.groups, record.replicas);
+    if is_newest {
+        CatalogCommand::FoundInFormat { format: CATALOG_FORMAT, cluster, nodes, groups, replicas }
     } else {
-        CatalogCommand::Found { cluster, nodes, groups: data_groups, replicas }
-    };
-    propose(groups, &command).await;
+        CatalogCommand::Found { cluster, nodes, groups, replicas }
+    }
 }
+
+#[cfg(test)]
+mod tests;

@@ -5,17 +5,15 @@
 //! random incarnation when it is created, and the cluster knows each node by its id and its
 //! incarnation.
 //!
-//! Promises: the file is written durably (temporary file, sync, rename, directory sync) before
-//! anything relies on it. Relies on: `storage::Disk`.
-
-use std::path::{Path, PathBuf};
+//! Promises: the file is written durably before anything relies on it. Relies on: `checked_file`.
 
 use serde::{Deserialize, Serialize};
 
+use super::checked_file;
 use crate::raft::codec;
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
 use tetrarch_runtime::Rng;
-use tetrarch_storage::{Disk, OpenMode, StorageError};
+use tetrarch_storage::{Disk, StorageError};
 
 const FILE: &str = "identity";
 
@@ -121,17 +119,8 @@ impl Identity {
     ///
     /// When the file cannot be read or decoded.
     pub fn read(disk: &dyn Disk) -> Result<Option<Self>, IdentityError> {
-        let path = Path::new(FILE);
-        let io = |action| move |source| StorageError::io(action, FILE, source);
-        if !disk.exists(path).map_err(io("look for"))? {
-            return Ok(None);
-        }
-        let file = disk.open(path, OpenMode::Read).map_err(io("open"))?;
-        let len = usize::try_from(file.len().map_err(io("measure"))?).unwrap_or(usize::MAX);
-        let mut bytes = vec![0; len.min(1 << 20)];
-        let read = file.read_at(0, &mut bytes).map_err(io("read"))?;
-        bytes.truncate(read);
-        decode(&bytes).map(Some).map_err(IdentityError::Damaged)
+        let Some(bytes) = checked_file::read(disk, FILE)? else { return Ok(None) };
+        checked_file::decode(FILE, &bytes).map(Some).map_err(IdentityError::Damaged)
     }
 
     /// Writes the identity durably.
@@ -140,25 +129,6 @@ impl Identity {
     ///
     /// When the disk fails; nothing may rely on the new identity then.
     pub fn save(&self, disk: &dyn Disk) -> Result<(), StorageError> {
-        let path = Path::new(FILE);
-        let draft = PathBuf::from(format!("{FILE}.new"));
-        let io = |action| move |source| StorageError::io(action, FILE, source);
-        let file = disk.open(&draft, OpenMode::Create).map_err(io("create"))?;
-        let body = codec::encode(self);
-        let mut bytes = crc32c::crc32c(&body).to_be_bytes().to_vec();
-        bytes.extend_from_slice(&body);
-        file.write_at(0, &bytes).map_err(io("write"))?;
-        file.sync().map_err(io("sync"))?;
-        disk.rename(&draft, path).map_err(io("rename"))?;
-        disk.sync_dir(Path::new("")).map_err(io("sync the directory of"))
+        checked_file::write(disk, FILE, self)
     }
-}
-
-fn decode(bytes: &[u8]) -> Result<Identity, codec::CodecError> {
-    let malformed = codec::CodecError::Malformed { what: "identity" };
-    let Some((crc, body)) = bytes.split_first_chunk::<4>() else { return Err(malformed) };
-    if crc32c::crc32c(body) != u32::from_be_bytes(*crc) {
-        return Err(malformed);
-    }
-    codec::decode("identity", body)
 }

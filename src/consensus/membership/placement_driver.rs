@@ -17,7 +17,8 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 
-use super::finalization;
+use super::finalization::Finalizer;
+use super::founding_format::FoundingFormatFile;
 use super::identity::BootstrapRecord;
 use super::node_report::{self, NodeReport};
 use super::observations::Observations;
@@ -40,10 +41,10 @@ use tetrarch_placement::{
 use tetrarch_runtime::Moment;
 
 /// Runs on every node with a replica of the system group; acts only where that replica leads.
-pub async fn drive(groups: Arc<Groups>, record: BootstrapRecord) {
+pub async fn drive(groups: Arc<Groups>, record: BootstrapRecord, file: FoundingFormatFile) {
     let mut changes = groups.catalog();
     let mut driver = None;
-    let mut founds_since = None;
+    let mut finalizer = Finalizer::new(record, file);
     loop {
         let is_leading = groups.group(GroupId::SYSTEM).is_some_and(|group| group.is_leader());
         let catalog = changes.borrow_and_update().clone();
@@ -55,13 +56,12 @@ pub async fn drive(groups: Arc<Groups>, record: BootstrapRecord) {
                 MOVE_TICK
             }
             (true, None) => {
-                let since = *founds_since.get_or_insert_with(|| groups.env().clock.now());
-                finalization::found(&groups, &record, since).await;
+                finalizer.found(&groups).await;
                 MOVE_TICK
             }
             (true, Some(catalog)) => {
                 let driver = driver.get_or_insert_with(|| Driver::new(Arc::clone(&groups)));
-                driver.act(&catalog).await
+                driver.act(&catalog, &mut finalizer).await
             }
         };
         let finished = async {
@@ -136,10 +136,10 @@ impl Driver {
     }
 
     /// Does what can be done now; returns when to look again.
-    async fn act(&mut self, catalog: &Arc<Catalog>) -> Duration {
+    async fn act(&mut self, catalog: &Arc<Catalog>, finalizer: &mut Finalizer) -> Duration {
         self.request_reports(catalog);
         if catalog.format() < CATALOG_FORMAT {
-            finalization::finalize_when_due(&self.groups, &self.seen.pending_upgrade(catalog))
+            finalizer.finalize_when_due(&self.groups, &self.seen.pending_upgrade(catalog))
                 .await;
         }
         if catalog.placement.is_none() {

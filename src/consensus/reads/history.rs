@@ -1,4 +1,4 @@
-//! Reads from a local replica: changes, pages of rows, earlier values, and its applied index.
+//! Reads from a local replica: changes, pages of rows, and its applied index.
 //!
 //! Why it exists: any replica can serve watches and views, so they read the node's own state; only
 //! the index that a linearizable read must reflect comes from the leader.
@@ -13,7 +13,7 @@ use crate::limits::APPLIED_RETRY;
 use crate::raft::groups::Groups;
 use tetrarch_model::GroupId;
 use tetrarch_runtime::clock::Moment;
-use tetrarch_storage::state::{Changes, Digest, HistoryTrimmed, Page, PageRows, Read, State};
+use tetrarch_storage::state::{Changes, Digest, HistoryTrimmed, Page, PageRows, State};
 use tetrarch_storage::{Checkpoint, StorageError};
 
 /// A result of the state, or `HistoryTrimmed` if its history no longer reaches back far enough.
@@ -63,20 +63,6 @@ impl Groups {
         page: Page,
     ) -> Result<Result<PageRows, HistoryTrimmed>, ReadError> {
         self.read_state(group, |state| state.page(group.0, page))
-    }
-
-    /// Returns a row of a local replica as of an index; see [`State::get_at`].
-    ///
-    /// # Errors
-    ///
-    /// See [`Groups::page`].
-    pub fn get_at_index(
-        &self,
-        group: GroupId,
-        key: &[u8],
-        at: u64,
-    ) -> Result<Result<Read, HistoryTrimmed>, ReadError> {
-        self.read_state(group, |state| state.get_at(group.0, key, at))
     }
 
     /// Returns the digest of a local replica; see [`State::digest`]. Blocks the thread.

@@ -1,0 +1,324 @@
+//! Tests of the format in which a new cluster ends up: three founders with their drivers, in virtual
+//! time.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::*;
+use crate::limits::{NODE_REPORT_REST, OLDER_NODE_REST};
+use crate::membership::identity::{FoundingMember, Identity};
+use crate::membership::{local_replicas, placement_driver};
+use crate::raft::codec;
+use crate::rpc_channels::{BOOTSTRAP, FOUNDING_FORMAT, NODE_REPORT, UNKNOWN_CHANNEL};
+use crate::rpc_server::ConsensusRpcServer;
+use crate::testing::{test_env, test_node_on};
+use tetrarch_model::{ClusterId, GroupId, Incarnation};
+use tetrarch_peer::memory::AcceptAllPeers;
+use tetrarch_peer::{Channel, MemoryNetwork, PeerRequestHandler, PeerStream, Rejected};
+use tetrarch_storage::disk::SimDisk;
+
+const CLUSTER: ClusterId = ClusterId(7);
+
+/// The release that a node runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Release {
+    /// 0.1.0, which knows only the oldest format.
+    First,
+    /// One that knows the newest format, but not the file `founded`.
+    WithoutFile,
+    Current,
+}
+
+/// A request handler that rejects the channels that its release does not know.
+#[derive(Debug)]
+struct ReleaseHandler(Release, Arc<ConsensusRpcServer>);
+
+#[async_trait]
+impl PeerRequestHandler for ReleaseHandler {
+    async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
+        match (self.0, channel) {
+            (Release::First, NODE_REPORT)
+            | (Release::First | Release::WithoutFile, FOUNDING_FORMAT) => {
+                Err(Rejected::new(UNKNOWN_CHANNEL))
+            }
+            _ => self.1.call(from, channel, body).await,
+        }
+    }
+
+    async fn stream(&self, from: NodeId, channel: Channel, header: Bytes, stream: PeerStream) {
+        self.1.stream(from, channel, header, stream).await;
+    }
+
+    async fn bulk(
+        &self,
+        from: NodeId,
+        channel: Channel,
+        header: Bytes,
+        body: mpsc::Receiver<io::Result<Bytes>>,
+    ) -> Result<Bytes, Rejected> {
+        self.1.bulk(from, channel, header, body).await
+    }
+}
+
+fn record() -> BootstrapRecord {
+    let member =
+        |n| FoundingMember { node: NodeId(n), address: format!("h:{n}"), incarnation: Incarnation(1) };
+    BootstrapRecord {
+        cluster: CLUSTER,
+        members: (1..=3).map(member).collect(),
+        groups: 1,
+        replicas: 3,
+    }
+}
+
+/// Lets a node of this release store the bootstrap record; returns whether it has done so.
+async fn store_record(disk: &SimDisk, node: NodeId, release: Release) -> bool {
+    if release != Release::Current {
+        let charter = Some(record());
+        let identity = Identity { node, incarnation: Incarnation(1), charter, barred: None };
+        return identity.save(disk).is_ok();
+    }
+    let env = test_env();
+    let (_, server) = test_node_on(disk.clone(), &MemoryNetwork::new(1), node, env.clone());
+    env.tasks.stop();
+    server.call(NodeId(1), BOOTSTRAP, codec::encode(&record())).await.is_ok()
+}
+
+struct Cluster {
+    network: MemoryNetwork,
+    disks: BTreeMap<u64, SimDisk>,
+    running: BTreeMap<u64, Arc<Groups>>,
+}
+
+impl Cluster {
+    /// Returns founders that have stored the bootstrap record with these releases, and do not run.
+    async fn new(releases: [Release; 3]) -> Self {
+        let mut disks = BTreeMap::new();
+        for (node, release) in (1..).zip(releases) {
+            let disk = SimDisk::new();
+            assert!(store_record(&disk, NodeId(node), release).await);
+            disk.kill();
+            disks.insert(node, disk);
+        }
+        Self { network: MemoryNetwork::new(1), disks, running: BTreeMap::new() }
+    }
+
+    /// Returns a cluster that nodes 1 and 2 have begun without node 3.
+    async fn without_third(third: Release) -> Self {
+        let mut cluster = Self::new([Release::Current, Release::Current, third]).await;
+        cluster.start(2, Release::Current).await;
+        cluster.start(1, Release::Current).await;
+        assert_eq!(cluster.first_format().await, 1, "a majority begins without the third founder");
+        cluster
+    }
+
+    /// Starts a node, after a power cut if it runs.
+    async fn start(&mut self, id: u64, release: Release) {
+        self.stop(id).await;
+        let (node, env, disk) = (NodeId(id), test_env(), self.disks[&id].clone());
+        let (mut config, server) = test_node_on(disk.clone(), &self.network, node, env.clone());
+        let handler = Arc::new(ReleaseHandler(release, Arc::clone(&server)));
+        let policy = Arc::new(AcceptAllPeers { node });
+        config.transport = Arc::new(self.network.attach(env.clone(), policy, handler));
+        let groups = Arc::new(Groups::new(config).unwrap());
+        local_replicas::open_system(&groups, &record()).await.unwrap();
+        server.open(Arc::clone(&groups));
+        if release == Release::Current {
+            let file = FoundingFormatFile::new(Arc::new(disk));
+            let driver = placement_driver::drive(Arc::clone(&groups), record(), file);
+            env.tasks.spawn("placement", driver);
+        }
+        self.running.insert(id, groups);
+    }
+
+    async fn stop(&mut self, id: u64) {
+        let Some(groups) = self.running.remove(&id) else { return };
+        self.network.detach(NodeId(id));
+        groups.stop().await;
+        groups.env().tasks.stop();
+        self.disks[&id].power_cut(id);
+    }
+
+    /// Waits until every running node has a catalog that fulfils a condition.
+    async fn wait_for(&self, what: &str, holds: impl Fn(&Catalog) -> bool) {
+        for groups in self.running.values() {
+            let mut catalog = groups.catalog();
+            let held = catalog.wait_for(|catalog| catalog.as_deref().is_some_and(&holds));
+            let held = timeout(FOUND_REPORTS_MAX * 2, held).await;
+            assert!(held.is_ok(), "never came true at node {}: {what}", groups.node());
+        }
+    }
+
+    async fn first_format(&self) -> u64 {
+        self.wait_for("there is a catalog", |_| true).await;
+        self.running[&1].catalog().borrow().as_ref().unwrap().format()
+    }
+
+    async fn assert_finalized(&self) {
+        self.wait_for("the format is the newest", |catalog| catalog.format() == CATALOG_FORMAT)
+            .await;
+    }
+
+    /// Asserts that the upgrade stays pending although the driver has heard every node.
+    async fn assert_waits_for_operator(&self) {
+        let has_heard_all = async {
+            loop {
+                let report = crate::membership::placement_view::ask(&self.running[&2]).await;
+                let pending = report.map(|report| report.upgrade.expect("it is not finalized"));
+                if pending.is_some_and(|pending| pending.obstacle(None).is_none()) {
+                    break;
+                }
+                sleep(Duration::from_secs(1)).await;
+            }
+        };
+        timeout(OLDER_NODE_REST * 2, has_heard_all).await.unwrap();
+        self.assert_stays_in_oldest_format().await;
+    }
+
+    async fn assert_stays_in_oldest_format(&self) {
+        sleep(NODE_REPORT_REST * 2).await;
+        self.wait_for("the format is the oldest", |catalog| catalog.format() == 1).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn punctual_founders_begin_in_newest_format() {
+    let mut cluster = Cluster::new([Release::Current, Release::Current, Release::WithoutFile]).await;
+    cluster.start(3, Release::WithoutFile).await;
+    cluster.start(2, Release::Current).await;
+    cluster.start(1, Release::Current).await;
+    assert_eq!(cluster.first_format().await, CATALOG_FORMAT);
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_founder_finalizes_new_cluster() {
+    let mut cluster = Cluster::without_third(Release::Current).await;
+    cluster.assert_stays_in_oldest_format().await;
+    cluster.start(3, Release::Current).await;
+    cluster.assert_finalized().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_founder_finalizes_after_restarts() {
+    let mut cluster = Cluster::without_third(Release::Current).await;
+    cluster.stop(1).await;
+    cluster.stop(2).await;
+    for node in 1..=3 {
+        cluster.start(node, Release::Current).await;
+    }
+    cluster.assert_finalized().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_founder_finalizes_under_another_leader() {
+    let mut cluster = Cluster::without_third(Release::Current).await;
+    cluster.stop(1).await;
+    cluster.start(3, Release::Current).await;
+    // Node 1 may have gone back to an older release.
+    cluster.assert_stays_in_oldest_format().await;
+    assert_eq!(cluster.running[&2].leader(GroupId::SYSTEM), Some(NodeId(2)));
+    cluster.start(1, Release::Current).await;
+    cluster.assert_finalized().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn older_founder_upgraded_unheard_keeps_window() {
+    let mut cluster = Cluster::without_third(Release::First).await;
+    cluster.start(3, Release::Current).await;
+    cluster.assert_waits_for_operator().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn founder_without_the_file_keeps_window() {
+    let mut cluster = Cluster::without_third(Release::WithoutFile).await;
+    cluster.start(3, Release::WithoutFile).await;
+    cluster.assert_waits_for_operator().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn upgraded_cluster_keeps_window() {
+    let mut cluster = Cluster::new([Release::First; 3]).await;
+    for node in [3, 2, 1] {
+        cluster.start(node, Release::First).await;
+    }
+    let system = cluster.running[&1].group(GroupId::SYSTEM).unwrap();
+    system.watch_leader().wait_for(|leader| *leader == Some(NodeId(1))).await.unwrap();
+    assert!(propose(&cluster.running[&1], &first_catalog(&record(), false)).await);
+    for node in 1..=3 {
+        cluster.start(node, Release::Current).await;
+    }
+    cluster.assert_waits_for_operator().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn founder_that_went_back_at_once_keeps_window() {
+    let mut cluster = Cluster::new([Release::Current; 3]).await;
+    cluster.start(3, Release::First).await;
+    cluster.start(2, Release::Current).await;
+    cluster.start(1, Release::Current).await;
+    assert_eq!(cluster.first_format().await, 1);
+    for node in [3, 1] {
+        cluster.start(node, Release::Current).await;
+    }
+    cluster.assert_waits_for_operator().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_founder_that_went_back_keeps_window() {
+    let mut cluster = Cluster::without_third(Release::Current).await;
+    cluster.start(3, Release::First).await;
+    cluster.assert_stays_in_oldest_format().await;
+    for node in [3, 1] {
+        cluster.start(node, Release::Current).await;
+    }
+    cluster.assert_waits_for_operator().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_joined_node_prevents_finalization() {
+    let mut cluster = Cluster::without_third(Release::Current).await;
+    let (node, address, incarnation) = (NodeId(4), "h:4".to_owned(), Incarnation(4));
+    let add = CatalogCommand::AddNode { node, address, incarnation };
+    assert!(propose(&cluster.running[&1], &add).await);
+    cluster.start(3, Release::Current).await;
+    cluster.assert_stays_in_oldest_format().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn stored_record_implies_file_after_power_cut() {
+    for operation in 1.. {
+        let (disk, env) = (SimDisk::new(), test_env());
+        let (_, server) = test_node_on(disk.clone(), &MemoryNetwork::new(1), NodeId(2), env.clone());
+        env.tasks.stop();
+        disk.die_at_operation(disk.operations() + operation);
+        let stored = server.call(NodeId(1), BOOTSTRAP, codec::encode(&record())).await;
+        disk.power_cut(operation);
+        if Identity::read(&disk).unwrap().is_some() {
+            let format = FoundingFormatFile::new(Arc::new(disk)).read(CLUSTER).unwrap();
+            assert_eq!(format, Some(CATALOG_FORMAT), "power cut at operation {operation}");
+        }
+        if stored.is_ok() {
+            assert!(operation > 2, "no power cut has interrupted it");
+            return;
+        }
+    }
+}
+
+#[test]
+fn foreign_or_damaged_file_reports_no_format() {
+    let disk = SimDisk::new();
+    let file = FoundingFormatFile::new(Arc::new(disk.clone()));
+    file.write(CLUSTER).unwrap();
+    assert_eq!(file.read(CLUSTER).unwrap(), Some(CATALOG_FORMAT));
+    assert_eq!(file.read(ClusterId(8)).unwrap(), None);
+    disk.flip_bit(Path::new("founded"), 6, 0).unwrap();
+    assert_eq!(file.read(CLUSTER).unwrap(), None);
+}
