@@ -71,7 +71,7 @@ pub(super) fn raft_timing(config: &Config, groups: u64) -> RaftTiming {
     RaftTiming {
         heartbeat: config.heartbeat(groups),
         keep_entries: config.log.keep_entries,
-        quiet: config.quiesce.map(|idle| QuiesceTiming { idle, heartbeat }),
+        quiesce: config.quiesce.map(|idle| QuiesceTiming { idle, heartbeat }),
     }
 }
 

@@ -13,7 +13,8 @@ use tetrarch_tls::NodeTls;
 /// Returns the function that describes this node. `root` is the data directory; without one, nothing is
 /// known of the machine.
 pub(super) fn describe(
-    (root, certificate): (Option<PathBuf>, Option<NodeTls>),
+    root: Option<PathBuf>,
+    certificate: Option<NodeTls>,
     backups: Option<&Backups>,
     groups: &Arc<Groups>,
 ) -> DescribeMachine {

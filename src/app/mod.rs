@@ -280,7 +280,7 @@ mod tests {
     use tetrarch_runtime::clock::ManualClock;
 
     #[tokio::test]
-    async fn a_stop_that_hangs_before_its_last_step_is_ended_too() {
+    async fn watchdog_ends_stop_that_hangs_early() {
         let (tasks, clock) = (Tasks::default(), Arc::new(ManualClock::default()));
         let (is_late, late) = tokio::sync::oneshot::channel();
         let watchdog = tasks.thread("watchdog", {

@@ -100,8 +100,8 @@ impl Node {
             log: node_storage.log.clone(),
             state: node_storage.state,
             transport: Arc::clone(&transport),
-            witness: rollback_detector,
-            door: Arc::clone(&verifier),
+            rollback_detector,
+            peer_verifier: Arc::clone(&verifier),
             catalog: node_storage.catalog,
             timing: raft_timing(config, count),
             metrics: ConsensusMetrics::register(&metrics),
@@ -115,11 +115,11 @@ impl Node {
             eventual: Arc::new((Arc::clone(&shards), Arc::clone(&streams))),
             transport,
             metrics: ServiceMetrics::new(&metrics),
-            health: health(node_storage.log, (Arc::clone(&shards), Arc::clone(&streams))),
-            machine: machine::describe((root, certificate), backups.as_ref(), &groups),
+            health: health(node_storage.log, Arc::clone(&shards), Arc::clone(&streams)),
+            machine: machine::describe(root, certificate, backups.as_ref(), &groups),
         });
-        let (disk, charter) = (node_storage.disk, Arc::clone(&verifier));
-        let bootstrap = Arc::new(Bootstrap::new(disk, charter, env.clone()));
+        let bootstrap = Bootstrap::new(node_storage.disk, Arc::clone(&verifier), env.clone());
+        let bootstrap = Arc::new(bootstrap);
         let consensus_rpc = Arc::new(ConsensusRpcServer::new(Arc::clone(&bootstrap)));
         peers.set_inbox(Arc::new(RpcDispatcher {
             raft: Arc::clone(&consensus_rpc),
@@ -188,10 +188,10 @@ impl Node {
         }
         self.peers.set_peers(&self.verifier.other_members());
         let accepted = self.bootstrap.wait_until_accepted(&*self.peers).await;
-        if let Err(BootstrapError::Rejected { refusal, .. }) = &accepted
-            && matches!(refusal, HandshakeRejection::RolledBack { .. })
+        if let Err(BootstrapError::Rejected { rejection, .. }) = &accepted
+            && matches!(rejection, HandshakeRejection::RolledBack { .. })
         {
-            self.bootstrap.mark_rejected(&refusal.to_string())?;
+            self.bootstrap.mark_rejected(&rejection.to_string())?;
         }
         accepted?;
         Ok(record)
@@ -319,11 +319,11 @@ impl Node {
         let mut rejected = self.verifier.final_rejections();
         match rejected.wait_for(Option::is_some).await {
             Ok(rejection) => match &*rejection {
-                Some((by, refusal)) => {
-                    if matches!(refusal, HandshakeRejection::RolledBack { .. }) {
-                        self.bootstrap.mark_rejected(&refusal.to_string())?;
+                Some((by, rejection)) => {
+                    if matches!(rejection, HandshakeRejection::RolledBack { .. }) {
+                        self.bootstrap.mark_rejected(&rejection.to_string())?;
                     }
-                    Err(BootstrapError::Rejected { by: *by, refusal: refusal.clone() }.into())
+                    Err(BootstrapError::Rejected { by: *by, rejection: rejection.clone() }.into())
                 }
                 None => Ok(()),
             },
@@ -379,7 +379,7 @@ impl NodeStorage {
         let state_metrics = StateMetrics::new(metrics);
         let (state_disk, state_env) = (Arc::clone(&disk), env.clone());
         let (index_root, state_options) = (platform.index_root.clone(), platform.state.clone());
-        let shown = env.tasks.progress().clone();
+        let start_progress = env.tasks.progress().clone();
         let opened = env.tasks.blocking(move || {
             let log = Log::open(log_disk, "log".into(), options, &log_env, log_metrics)?;
             let state = State::open(
@@ -391,7 +391,8 @@ impl NodeStorage {
                 &|progress| {
                     let (groups, of) = (progress.groups, progress.groups_total);
                     tracing::info!(groups, of, rows = progress.rows, "checking checkpoints");
-                    shown.set(format!("it has checked the checkpoints of {groups} of {of} groups"));
+                    start_progress
+                        .set(format!("it has checked the checkpoints of {groups} of {of} groups"));
                 },
             )?;
             Ok::<_, StorageError>((log, state))
@@ -412,12 +413,12 @@ impl NodeStorage {
 /// Returns what the check of other nodes relies on.
 fn verifier_inputs(
     node_storage: &NodeStorage,
-    witness: &Arc<RollbackDetector>,
+    rollback_detector: &Arc<RollbackDetector>,
     env: &Env,
 ) -> VerifierInputs {
     VerifierInputs {
         log: node_storage.log.clone(),
-        witness: Arc::clone(witness),
+        rollback_detector: Arc::clone(rollback_detector),
         catalog: node_storage.catalog.subscribe(),
         run: env.rng.next(),
     }
@@ -446,7 +447,8 @@ fn shards(
 /// Returns the function that says why this node is not healthy.
 fn health(
     log: Log,
-    (shards, streams): (Arc<Shards>, Arc<Streams>),
+    shards: Arc<Shards>,
+    streams: Arc<Streams>,
 ) -> Box<dyn Fn() -> Option<String> + Send + Sync> {
     Box::new(move || log.poisoned().or_else(|| divergence_alarm(&shards, &streams)))
 }

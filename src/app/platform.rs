@@ -77,7 +77,7 @@ impl Platform {
         config: &Config,
         listen: SocketAddr,
         security: PeerSecurity,
-        lab: Option<Arc<NetworkFaults>>,
+        faults: Option<Arc<NetworkFaults>>,
     ) -> Result<Self, AppError> {
         // Read before anything starts: a wrong file must change nothing.
         let admin_token = AdminToken::load(config)?;
@@ -85,10 +85,10 @@ impl Platform {
         let directory = |source| AppError::Directory { path: root.display().to_string(), source };
         let lock = DirectoryLock::take(&root).map_err(directory)?;
         let disk = Arc::new(RealDisk::new(&root).map_err(directory)?);
-        let fault_routes = lab.as_ref().map(NetworkFaults::routes).unwrap_or_default();
+        let fault_routes = faults.as_ref().map(NetworkFaults::routes).unwrap_or_default();
         let certificate = security.tls.clone();
         let options =
-            PeerOptions { source: config.peer_source, security, lab, ..PeerOptions::default() };
+            PeerOptions { source: config.peer_source, security, faults, ..PeerOptions::default() };
         Ok(Self {
             disk,
             index_root: Some(root),

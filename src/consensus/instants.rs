@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_instant_before_a_suspension_is_not_taken_for_a_recent_one() {
+    fn instant_before_suspension_is_old() {
         let (instants, begin) = (Instants::default(), Instant::now());
         let (at, tick) = (|s| Moment(0) + Duration::from_secs(s), Duration::from_secs(1));
         instants.note(at(100), begin + tick);

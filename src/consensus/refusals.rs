@@ -22,16 +22,16 @@ pub struct Refusals(Mutex<BTreeMap<NodeId, (HandshakeRejection, u64)>>);
 impl Refusals {
     /// Records a rejection. Returns how often it was repeated in a row if this one should be
     /// logged.
-    pub fn note(&self, node: NodeId, refusal: &HandshakeRejection) -> Option<u64> {
+    pub fn note(&self, node: NodeId, rejection: &HandshakeRejection) -> Option<u64> {
         let mut all = self.0.lock();
         if all.len() >= REFUSALS_KEPT_MAX && !all.contains_key(&node) {
             all.clear();
         }
-        let (last, times) = all.entry(node).or_insert_with(|| (refusal.clone(), 0));
-        if discriminant(last) != discriminant(refusal) {
+        let (last, times) = all.entry(node).or_insert_with(|| (rejection.clone(), 0));
+        if discriminant(last) != discriminant(rejection) {
             *times = 0;
         }
-        *last = refusal.clone();
+        *last = rejection.clone();
         *times += 1;
         times.is_power_of_two().then_some(*times)
     }
@@ -43,7 +43,7 @@ impl Refusals {
 
     /// Returns all rejections, by node.
     pub fn all(&self) -> Vec<(NodeId, HandshakeRejection)> {
-        self.0.lock().iter().map(|(node, (refusal, _))| (*node, refusal.clone())).collect()
+        self.0.lock().iter().map(|(node, (rejection, _))| (*node, rejection.clone())).collect()
     }
 }
 
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repeated_rejection_is_logged_ever_more_rarely_until_it_changes() {
+    fn repeated_rejection_is_logged_ever_less() {
         let refusals = Refusals::default();
         let logged =
             (0..1_000).filter(|_| refusals.note(NodeId(4), &HandshakeRejection::Unknown).is_some());

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_and_replies_survive_a_round_trip_and_truncated_ones_are_malformed() {
+    fn calls_and_replies_round_trip_unless_truncated() {
         for call in [RaftCall::Append, RaftCall::Vote, RaftCall::PreVote, RaftCall::Transfer] {
             let bytes = encode_call(call, GroupId(7), b"x");
             assert_eq!(decode_call(&bytes).unwrap(), (call, GroupId(7), Bytes::from_static(b"x")));

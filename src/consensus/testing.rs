@@ -29,13 +29,13 @@ use tetrarch_storage::log::{Log, LogMetrics, LogOptions};
 use tetrarch_storage::state::{StateMetrics, StateOptions};
 
 pub(super) const TIMING: RaftTiming =
-    RaftTiming { heartbeat: Duration::from_millis(50), keep_entries: 10, quiet: None };
+    RaftTiming { heartbeat: Duration::from_millis(50), keep_entries: 10, quiesce: None };
 
 /// The maximum virtual time that a test waits.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The time that a flush of the log takes.
-const FLUSH_TIME: Duration = Duration::from_millis(2);
+const FLUSH_TIME: Duration = Duration::from_millis(10);
 
 /// Returns an environment that runs blocking work on the calling thread.
 pub(super) fn test_env() -> Env {
@@ -60,7 +60,7 @@ pub(super) fn test_node_on(
     env: Env,
 ) -> (GroupsConfig, Arc<ConsensusRpcServer>) {
     let (metrics, disk) = (Metrics::default(), Arc::new(disk));
-    let options = LogOptions { inline: true, ..LogOptions::default() };
+    let options = LogOptions { segment_bytes: 64 * 1024, inline: true, ..LogOptions::default() };
     let log_metrics = LogMetrics::new(&metrics);
     let log = Log::open(disk.clone(), "log".into(), options, &env, log_metrics).unwrap();
     let driven = log.clone();
@@ -73,16 +73,17 @@ pub(super) fn test_node_on(
     let (options, state_metrics) = (StateOptions::default(), StateMetrics::new(&metrics));
     let state = State::open(disk.clone(), None, options, &env, state_metrics, &|_| {}).unwrap();
     let catalog = Arc::new(watch::Sender::new(None));
-    let witness = Arc::new(RollbackDetector::default());
-    let seen = VerifierInputs {
+    let rollback_detector = Arc::new(RollbackDetector::default());
+    let inputs = VerifierInputs {
         log: log.clone(),
-        witness: Arc::clone(&witness),
+        rollback_detector: Arc::clone(&rollback_detector),
         catalog: catalog.subscribe(),
         run: node.0,
     };
-    let identity = Identity { node, incarnation: Incarnation(1), charter: None, barred: None };
-    let door = Arc::new(PeerVerifier::new(identity, String::new(), BTreeMap::new(), seen));
-    let bootstrap = Bootstrap::new(disk, Arc::clone(&door), env.clone());
+    let identity = Identity { node, incarnation: Incarnation(node.0), charter: None, barred: None };
+    let peer_verifier =
+        Arc::new(PeerVerifier::new(identity, String::new(), BTreeMap::new(), inputs));
+    let bootstrap = Bootstrap::new(disk, Arc::clone(&peer_verifier), env.clone());
     let rpc_server = Arc::new(ConsensusRpcServer::new(Arc::new(bootstrap)));
     let guard = Arc::new(AcceptAllPeers { node });
     let transport = Arc::new(network.attach(env.clone(), guard, Arc::clone(&rpc_server) as Arc<_>));
@@ -94,8 +95,8 @@ pub(super) fn test_node_on(
         log,
         state,
         transport,
-        witness,
-        door,
+        rollback_detector,
+        peer_verifier,
         catalog,
         timing,
         metrics,

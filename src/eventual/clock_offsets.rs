@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn one_wrong_clock_among_several_stops_no_other_node() {
+    fn one_wrong_clock_stops_no_other_node() {
         let clocks = ClockOffsets::default();
         clocks.record(NodeId(2), 10_000_000 - 3_600_000, 10_000_000, NOW);
         assert_eq!(clocks.lead_ms(NOW), 3_600_000, "either of the two may be wrong");
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_ahead_of_all_others_detects_it_until_its_samples_expire() {
+    fn clock_lead_is_detected_until_samples_expire() {
         let clocks = ClockOffsets::default();
         for node in 2..=5 {
             clocks.record(NodeId(node), 1_000, 6_000, NOW);
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_lags_is_no_lead() {
+    fn clock_that_lags_is_no_lead() {
         let clocks = ClockOffsets::default();
         clocks.record(NodeId(2), 9_000, 1_000, NOW);
         assert_eq!(clocks.lead_ms(NOW), 0);

@@ -54,7 +54,7 @@ pub struct ShardsConfig {
 /// The shards of this node.
 #[derive(Debug)]
 pub struct Shards {
-    base: ShardsConfig,
+    config: ShardsConfig,
     clocks: Arc<ClockOffsets>,
     pub(crate) first_syncs: FirstSyncs,
     open: RwLock<BTreeMap<NamespaceId, Shard>>,
@@ -114,10 +114,10 @@ fn shard_settings(
 
 impl Shards {
     /// Creates the collection, without open shards.
-    pub fn new(base: ShardsConfig) -> Arc<Self> {
+    pub fn new(config: ShardsConfig) -> Arc<Self> {
         Arc::new(Self {
-            first_syncs: FirstSyncs::new(base.log.clone()),
-            base,
+            first_syncs: FirstSyncs::new(config.log.clone()),
+            config,
             clocks: Arc::default(),
             open: RwLock::default(),
             changed: watch::Sender::new(0),
@@ -127,22 +127,22 @@ impl Shards {
 
     /// Returns this node's id.
     pub fn node(&self) -> NodeId {
-        self.base.node
+        self.config.node
     }
 
     /// Returns the clock, random numbers and tasks.
     pub fn env(&self) -> &Env {
-        &self.base.env
+        &self.config.env
     }
 
     /// Returns a receiver that follows the catalog.
     pub fn catalog(&self) -> watch::Receiver<Option<Arc<Catalog>>> {
-        self.base.catalog.clone()
+        self.config.catalog.clone()
     }
 
     /// Returns the names of all namespaces that this node knows.
     pub(crate) fn names(&self) -> BTreeMap<NamespaceId, String> {
-        let catalog = self.base.catalog.borrow();
+        let catalog = self.config.catalog.borrow();
         let all = catalog.iter().flat_map(|catalog| &catalog.namespaces);
         all.map(|(name, entry)| (entry.id, name.clone())).collect()
     }
@@ -165,21 +165,21 @@ impl Shards {
 
     /// Records a node's wall clock. `asked_ms` is this node's own time when it sent the request.
     pub fn clock_heard(&self, node: NodeId, wall_ms: u64, asked_ms: u64) {
-        self.clocks.record(node, wall_ms, asked_ms, self.base.env.clock.now());
+        self.clocks.record(node, wall_ms, asked_ms, self.config.env.clock.now());
     }
 
     /// Returns by how many milliseconds this node's clock is ahead of the others.
     pub fn clock_lead_ms(&self) -> u64 {
-        self.clocks.lead_ms(self.base.env.clock.now())
+        self.clocks.lead_ms(self.config.env.clock.now())
     }
 
     /// Follows the catalog and runs the periodic tasks. Never returns.
     pub async fn run(self: Arc<Self>) {
-        tokio::join!(self.follow_catalog(), self.tick(), self.upkeep(), self.audits());
+        tokio::join!(self.follow_catalog(), self.tick(), self.maintain_shards(), self.audits());
     }
 
     async fn follow_catalog(&self) {
-        let mut catalog = self.base.catalog.clone();
+        let mut catalog = self.config.catalog.clone();
         loop {
             let known = catalog.borrow_and_update().clone();
             if let Some(known) = known {
@@ -197,15 +197,15 @@ impl Shards {
         if *following {
             return;
         }
-        let tasks = &self.base.env.tasks;
-        if let Err(error) = self.first_syncs.follow(catalog, self.base.node, tasks).await {
+        let tasks = &self.config.env.tasks;
+        if let Err(error) = self.first_syncs.follow(catalog, self.config.node, tasks).await {
             self.fail(&error);
             return;
         }
         let mut wanted = BTreeMap::new();
         for entry in catalog.entries() {
             if let (Mode::Eventual, Some(data_type)) = (entry.mode, entry.data_type) {
-                let me = self.base.node;
+                let me = self.config.node;
                 let state = self.first_syncs.replica_state(catalog, entry, me);
                 let settings = shard_settings(catalog, entry, me, state);
                 wanted.insert(entry.id, (data_type, settings));
@@ -223,7 +223,7 @@ impl Shards {
                 return;
             }
         }
-        self.first_syncs.opened(catalog, self.base.node);
+        self.first_syncs.opened(catalog, self.config.node);
         self.changed.send_modify(|count| *count = count.wrapping_add(1));
     }
 
@@ -235,9 +235,9 @@ impl Shards {
             self.fail(&error);
             return;
         }
-        let catalog = self.base.catalog.borrow().clone();
+        let catalog = self.config.catalog.borrow().clone();
         let state = catalog.map_or_else(ReplicaState::default, |catalog| {
-            state_of_complete(&catalog, self.base.node)
+            state_of_complete(&catalog, self.config.node)
         });
         for shard in received.iter().filter_map(|namespace| self.get(*namespace)) {
             tracing::info!(namespace = %shard.namespace(), "received an eventual namespace");
@@ -246,7 +246,7 @@ impl Shards {
     }
 
     fn fail(&self, error: &ReadError) {
-        let tasks = &self.base.env.tasks;
+        let tasks = &self.config.env.tasks;
         if !tasks.is_stopping() {
             tasks.fail(format!("cannot open or delete an eventual namespace: {error}"));
         }
@@ -258,18 +258,18 @@ impl Shards {
         data_type: DataType,
         settings: ShardSettings,
     ) -> Result<(), ReadError> {
-        let parts = ShardConfig {
+        let shard_config = ShardConfig {
             namespace,
             data_type,
-            member: Member { node: self.base.node.0, home: self.base.home },
-            log: self.base.log.clone(),
-            state: self.base.state.clone(),
-            env: self.base.env.clone(),
+            member: Member { node: self.config.node.0, home: self.config.home },
+            log: self.config.log.clone(),
+            state: self.config.state.clone(),
+            env: self.config.env.clone(),
             clocks: Arc::clone(&self.clocks),
             settings,
         };
-        let (shard, worker) = self.base.env.tasks.blocking(move || open(parts)).await?;
-        drop(self.base.env.tasks.spawn_to_end("shard", worker.run()));
+        let (shard, worker) = self.config.env.tasks.blocking(move || open(shard_config)).await?;
+        drop(self.config.env.tasks.spawn_to_end("shard", worker.run()));
         tracing::info!(%namespace, actor = %shard.actor(), "opened an eventual namespace");
         self.open.write().insert(namespace, shard);
         Ok(())
@@ -281,7 +281,7 @@ impl Shards {
         catalog: &Catalog,
         wanted: &BTreeMap<NamespaceId, (DataType, ShardSettings)>,
     ) -> Result<(), ReadError> {
-        let ShardsConfig { log, state, .. } = &self.base;
+        let ShardsConfig { log, state, .. } = &self.config;
         let groups: BTreeSet<GroupId> = log.groups().into_iter().chain(state.groups()).collect();
         // Group 0 belongs to no namespace: `first_sync` uses it.
         let known = storage_group_id(NamespaceId(1))..storage_group_id(catalog.next_namespace);
@@ -302,7 +302,7 @@ impl Shards {
                 Err(_gone) => return Ok(()),
             }
             let state = state.clone();
-            self.base.env.tasks.blocking(move || state.drop_group(group)).await?;
+            self.config.env.tasks.blocking(move || state.drop_group(group)).await?;
             tracing::info!(%namespace, "deleted the data of an eventual namespace");
         }
         Ok(())
@@ -319,9 +319,9 @@ impl Shards {
         }
     }
 
-    async fn upkeep(&self) {
+    async fn maintain_shards(&self) {
         // A log with a low limit is checked more often.
-        let is_short = self.base.log_bytes < EVENTUAL_LOG_BYTES_MIN;
+        let is_short = self.config.log_bytes < EVENTUAL_LOG_BYTES_MIN;
         let every = if is_short { SHARD_UPKEEP_TICK / 5 } else { SHARD_UPKEEP_TICK };
         let mut tick = tokio::time::interval(every);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -347,7 +347,7 @@ impl Shards {
     pub(super) async fn audit(&self) {
         for shard in self.all() {
             if let Err(error) = shard.audit().await
-                && !self.base.env.tasks.is_stopping()
+                && !self.config.env.tasks.is_stopping()
             {
                 let namespace = shard.namespace();
                 tracing::error!(%namespace, %error, "cannot read an eventual namespace's rows");
@@ -367,10 +367,10 @@ impl Shards {
         if shards.is_empty() {
             return;
         }
-        let live = self.base.log.stats().live_bytes;
-        let due: BTreeSet<GroupId> = self.base.state.checkpoints_due().into_iter().collect();
+        let live = self.config.log.stats().live_bytes;
+        let due: BTreeSet<GroupId> = self.config.state.checkpoints_due().into_iter().collect();
         let each = EVENTUAL_LOGS_BYTES / u64::try_from(shards.len()).unwrap_or(u64::MAX);
-        let each = each.max(EVENTUAL_LOG_BYTES_MIN).min(self.base.log_bytes);
+        let each = each.max(EVENTUAL_LOG_BYTES_MIN).min(self.config.log_bytes);
         for shard in shards {
             // The lock keeps the group from being dropped meanwhile: it would have no state for a
             // checkpoint.
@@ -381,15 +381,15 @@ impl Shards {
             let group = storage_group_id(shard.namespace());
             let bytes = live.get(&group).copied().unwrap_or(0);
             shard.inner.counts.log_bytes.store(bytes, std::sync::atomic::Ordering::Relaxed);
-            let (state, is_due) = (self.base.state.clone(), due.contains(&group));
-            let kept = self.base.env.tasks.blocking(move || {
+            let (state, is_due) = (self.config.state.clone(), due.contains(&group));
+            let kept = self.config.env.tasks.blocking(move || {
                 if is_due {
                     state.checkpoint(group)?;
                 }
                 shard.trim(bytes, each)
             });
             if let Err(error) = kept.await
-                && !self.base.env.tasks.is_stopping()
+                && !self.config.env.tasks.is_stopping()
             {
                 tracing::error!(group, %error, "cannot trim an eventual log");
             }

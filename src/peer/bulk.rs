@@ -37,7 +37,7 @@ const DRAIN: Duration = Duration::from_secs(2);
 
 /// Sends a body and waits for the reply.
 pub(super) async fn send(
-    wire: UpgradedConnection,
+    upgraded: UpgradedConnection,
     options: &PeerOptions,
     channel: Channel,
     header: Bytes,
@@ -48,24 +48,24 @@ pub(super) async fn send(
     }
     let mut open = Frame::with(Kind::BulkOpen, Priority::Data, 0, header);
     open.channel = channel;
-    let (reads, longest) = (wire.reader.reads(), options.silence_max);
+    let (reads, longest) = (upgraded.reader.reads(), options.silence_max);
     tokio::select! {
         biased;
-        answer = exchange(wire, open, body) => answer,
+        answer = exchange(upgraded, open, body) => answer,
         // A receiver that lost power never replies, and nothing resets the connection while nothing
         // is sent.
-        () = silence(&reads, (options.ping_every, longest), || {}) => {
+        () = silence(&reads, options.ping_every, longest, || {}) => {
             Err(PeerError::unknown(silence_reason(longest)))
         }
     }
 }
 
 async fn exchange(
-    wire: UpgradedConnection,
+    upgraded: UpgradedConnection,
     open: Frame,
     body: BoxStream<'static, io::Result<Bytes>>,
 ) -> Result<Bytes, PeerError> {
-    let UpgradedConnection { mut reader, mut writer } = wire;
+    let UpgradedConnection { mut reader, mut writer } = upgraded;
     let answer = last_frame(&mut reader);
     tokio::pin!(answer);
     let sent = tokio::select! {
@@ -143,13 +143,13 @@ async fn write(writer: &mut WriteHalf, frame: &Frame) -> Result<(), String> {
 /// Receives a body from a peer, and replies to it. Without a permit the transfer is rejected. `Err`
 /// says why the body is incomplete.
 pub(super) async fn receive(
-    wire: UpgradedConnection,
+    upgraded: UpgradedConnection,
     options: &PeerOptions,
     from: NodeId,
     handler: Arc<dyn PeerRequestHandler>,
     permit: Option<OwnedSemaphorePermit>,
 ) -> Result<(), String> {
-    let UpgradedConnection { mut reader, mut writer } = wire;
+    let UpgradedConnection { mut reader, mut writer } = upgraded;
     let open = next(&mut reader).await?;
     if open.kind != Kind::BulkOpen {
         return Err(format!("the peer started a bulk transfer with {:?}", open.kind));

@@ -85,7 +85,7 @@ impl Connection {
             () = self.env.tasks.stopping() => "the node stops".to_owned(),
             reason = self.read(reader, server) => reason,
             reason = self.write(writer) => reason,
-            () = silence(&reads, (self.ping_every, self.silence), || self.ping(sends_pings)) => {
+            () = silence(&reads, self.ping_every, self.silence, || self.ping(sends_pings)) => {
                 silence_reason(self.silence)
             }
         };
@@ -239,7 +239,8 @@ impl Connection {
 /// mistake its own pause for the peer's silence.
 pub(super) async fn silence(
     reads: &AtomicU64,
-    (every, longest): (Duration, Duration),
+    every: Duration,
+    longest: Duration,
     at_each_tick: impl Fn(),
 ) {
     let first = tokio::time::Instant::now() + every;

@@ -47,6 +47,8 @@ pub struct Dialer {
     resolver: Arc<dyn Resolver>,
     /// The position of the address with which the next attempt to reach each node begins.
     next: Mutex<HashMap<NodeId, usize>>,
+    /// The size of each socket's send buffer; with `None` the system adapts it to the connection.
+    send_buffer_bytes: Option<u32>,
 }
 
 impl Default for Dialer {
@@ -58,7 +60,13 @@ impl Default for Dialer {
 impl Dialer {
     /// Creates a dialer that uses this resolver.
     pub fn new(resolver: Arc<dyn Resolver>) -> Self {
-        Self { resolver, next: Mutex::default() }
+        Self { resolver, next: Mutex::default(), send_buffer_bytes: None }
+    }
+
+    /// Creates a dialer whose sockets have a send buffer of a fixed size.
+    #[cfg(test)]
+    pub(super) fn with_send_buffer(bytes: u32) -> Self {
+        Self { send_buffer_bytes: Some(bytes), ..Self::default() }
     }
 
     /// Connects to the first address of `host` that answers, from `source` if it is set. Also
@@ -77,17 +85,17 @@ impl Dialer {
         order.truncate(PEER_ADDRESSES_MAX);
         // If none of them answers, the next attempt begins with the addresses that were left out.
         self.next.lock().insert(to, first + order.len());
-        let stream = race(order, source).await?;
+        let stream = race(order, source, self.send_buffer_bytes).await?;
         let address = stream.peer_addr()?;
-        let place = known.iter().position(|known| *known == address).unwrap_or(first);
+        let position = known.iter().position(|known| *known == address).unwrap_or(first);
         // Unless the handshake confirms the node, the next attempt begins with another address.
-        self.next.lock().insert(to, place + 1);
-        Ok((stream, place))
+        self.next.lock().insert(to, position + 1);
+        Ok((stream, position))
     }
 
     /// Records that the handshake at this address succeeded: the next attempt begins with it.
-    pub(super) fn record_handshake(&self, to: NodeId, place: usize) {
-        self.next.lock().insert(to, place);
+    pub(super) fn record_handshake(&self, to: NodeId, position: usize) {
+        self.next.lock().insert(to, position);
     }
 }
 
@@ -109,7 +117,11 @@ fn order(known: &[SocketAddr], first: usize) -> Vec<SocketAddr> {
 
 /// Returns the first connection that succeeds. The next address is tried after a moment, or as soon
 /// as one has failed.
-async fn race(addresses: Vec<SocketAddr>, source: Option<IpAddr>) -> io::Result<TcpStream> {
+async fn race(
+    addresses: Vec<SocketAddr>,
+    source: Option<IpAddr>,
+    send_buffer_bytes: Option<u32>,
+) -> io::Result<TcpStream> {
     let count = u32::try_from(addresses.len()).unwrap_or(u32::MAX).max(1);
     let stagger = PEER_DIAL_STAGGER.min(PEER_CONNECT_TIMEOUT / 2 / count);
     let mut waiting = addresses.into_iter();
@@ -117,7 +129,7 @@ async fn race(addresses: Vec<SocketAddr>, source: Option<IpAddr>) -> io::Result<
     let mut failure = no_address(source);
     loop {
         if let Some(address) = waiting.next() {
-            attempts.push(connect(address, source));
+            attempts.push(connect(address, source, send_buffer_bytes));
         }
         tokio::select! {
             attempt = attempts.next() => match attempt {
@@ -130,10 +142,17 @@ async fn race(addresses: Vec<SocketAddr>, source: Option<IpAddr>) -> io::Result<
     }
 }
 
-async fn connect(to: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
+async fn connect(
+    to: SocketAddr,
+    source: Option<IpAddr>,
+    send_buffer_bytes: Option<u32>,
+) -> io::Result<TcpStream> {
     let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     if let Some(source) = source {
         socket.bind((source, 0).into())?;
+    }
+    if let Some(bytes) = send_buffer_bytes {
+        socket.set_send_buffer_size(bytes)?;
     }
     socket.connect(to).await
 }
@@ -155,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn families_take_turns_from_the_address_that_is_first() {
+    fn address_families_alternate() {
         let known = addresses(&["[::1]:1", "[::2]:1", "[::3]:1", "1.1.1.1:1", "1.1.1.2:1"]);
         let wanted = addresses(&["[::1]:1", "1.1.1.1:1", "[::2]:1", "1.1.1.2:1", "[::3]:1"]);
         assert_eq!(order(&known, 0), wanted);

@@ -88,28 +88,32 @@ impl NetworkFaults {
 
     /// Returns the route at which a test program configures the faults.
     pub fn routes(self: &Arc<Self>) -> axum::Router {
-        let lab = Arc::clone(self);
-        let answer = move |Json(order): Json<FaultCommand>| async move {
-            if lab.apply_command(&order) { StatusCode::NO_CONTENT } else { StatusCode::BAD_REQUEST }
+        let faults = Arc::clone(self);
+        let answer = move |Json(command): Json<FaultCommand>| async move {
+            if faults.apply_command(&command) {
+                StatusCode::NO_CONTENT
+            } else {
+                StatusCode::BAD_REQUEST
+            }
         };
         axum::Router::new().route(LAB_PATH, axum::routing::put(answer))
     }
 
     /// Applies a change of the faults; returns `false` if it is invalid.
-    fn apply_command(&self, order: &FaultCommand) -> bool {
+    fn apply_command(&self, command: &FaultCommand) -> bool {
         let time = |ms: f64| Duration::try_from_secs_f64(ms / 1_000.0).ok();
-        let (delay, jitter) = (order.delay_ms.map(time), order.jitter_ms.map(time));
+        let (delay, jitter) = (command.delay_ms.map(time), command.jitter_ms.map(time));
         if matches!(delay, Some(None)) || matches!(jitter, Some(None)) {
             return false;
         }
         self.lines.send_modify(|lines| {
             lines.delay = delay.flatten().unwrap_or(lines.delay);
             lines.jitter = jitter.flatten().unwrap_or(lines.jitter);
-            if let Some(cut) = &order.cut {
+            if let Some(cut) = &command.cut {
                 lines.cut = cut.iter().copied().map(NodeId).collect();
             }
         });
-        if let Some(ms) = order.clock_ms {
+        if let Some(ms) = command.clock_ms {
             self.clock.shift(ms);
         }
         true
@@ -146,7 +150,7 @@ impl NetworkFaults {
     ) -> (WriteHalf, Arc<OnceLock<NodeId>>) {
         let (near, far) = tokio::io::duplex(LAB_PIECE_BYTES);
         let end = Arc::new(OnceLock::new());
-        let line = DelayedConnection { lab: Arc::clone(self), end: Arc::clone(&end) };
+        let line = DelayedConnection { faults: Arc::clone(self), end: Arc::clone(&end) };
         tasks.spawn("lab-line", async move {
             if let Err(error) = line.forward(far, writer).await {
                 tracing::debug!(%error, "simulated link ended");
@@ -157,7 +161,7 @@ impl NetworkFaults {
 }
 
 struct DelayedConnection {
-    lab: Arc<NetworkFaults>,
+    faults: Arc<NetworkFaults>,
     end: Arc<OnceLock<NodeId>>,
 }
 
@@ -194,10 +198,10 @@ impl DelayedConnection {
                 return Ok(());
             }
             // Data never overtakes earlier data.
-            last = last.max(self.lab.due());
+            last = last.max(self.faults.due());
             let wanted = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-            let Ok(place) = room.acquire_many(wanted).await else { return Ok(()) };
-            place.forget();
+            let Ok(permit) = room.acquire_many(wanted).await else { return Ok(()) };
+            permit.forget();
             if put.send(DelayedBytes { due: last, bytes: bytes.freeze() }).is_err() {
                 return Ok(());
             }
@@ -212,7 +216,7 @@ impl DelayedConnection {
     ) -> io::Result<()> {
         while let Some(piece) = take.recv().await {
             sleep_until(piece.due).await;
-            if let Some(to) = self.end.get().filter(|to| self.lab.is_cut(**to)) {
+            if let Some(to) = self.end.get().filter(|to| self.faults.is_cut(**to)) {
                 let abandoned = async {
                     // Both ends close a silent connection; after that none of the data can arrive.
                     while !take.is_closed() {
@@ -220,7 +224,7 @@ impl DelayedConnection {
                     }
                 };
                 tokio::select! {
-                    () = self.lab.whole(*to) => {}
+                    () = self.faults.whole(*to) => {}
                     () = abandoned => return Ok(()),
                 }
             }
@@ -241,17 +245,17 @@ mod tests {
     }
 
     /// Creates a simulated link and returns both of its outer ends.
-    fn line(lab: &Arc<NetworkFaults>) -> (WriteHalf, DuplexStream) {
+    fn line(faults: &Arc<NetworkFaults>) -> (WriteHalf, DuplexStream) {
         let (socket, other_end) = tokio::io::duplex(1 << 20);
-        let (writer, end) = lab.line(&Tasks::default(), Box::new(socket));
+        let (writer, end) = faults.line(&Tasks::default(), Box::new(socket));
         end.set(NodeId(2)).unwrap();
         (writer, other_end)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn data_arrives_later_and_in_order_without_delaying_later_data() {
-        let lab = Arc::new(NetworkFaults::new(Duration::from_millis(40), 1));
-        let (mut writer, mut other) = line(&lab);
+    async fn delay_keeps_order_and_does_not_accumulate() {
+        let faults = Arc::new(NetworkFaults::new(Duration::from_millis(40), 1));
+        let (mut writer, mut other) = line(&faults);
         let began = Instant::now();
         for byte in 0..10u8 {
             writer.write_all(&[byte]).await.unwrap();
@@ -267,9 +271,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn jitter_never_changes_the_order() {
-        let lab = Arc::new(NetworkFaults::new(Duration::from_millis(5), 7));
-        assert!(lab.apply_command(&order("jitter_ms = 50.0")));
-        let (mut writer, mut other) = line(&lab);
+        let faults = Arc::new(NetworkFaults::new(Duration::from_millis(5), 7));
+        assert!(faults.apply_command(&order("jitter_ms = 50.0")));
+        let (mut writer, mut other) = line(&faults);
         let sent: Vec<u8> = (0..200).collect();
         for byte in &sent {
             writer.write_all(&[*byte]).await.unwrap();
@@ -281,31 +285,33 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cut_link_holds_its_data_back_until_it_is_healed() {
-        let lab = Arc::new(NetworkFaults::new(Duration::ZERO, 1));
-        let (mut writer, mut other) = line(&lab);
-        assert!(lab.apply_command(&order("cut = [2, 3]")));
+    async fn cut_link_holds_its_data_back_until_it_is_healed() {
+        let faults = Arc::new(NetworkFaults::new(Duration::ZERO, 1));
+        let (mut writer, mut other) = line(&faults);
+        assert!(faults.apply_command(&order("cut = [2, 3]")));
         writer.write_all(b"x").await.unwrap();
         let mut byte = [0];
         let read = tokio::time::timeout(Duration::from_secs(60), other.read_exact(&mut byte)).await;
         assert!(read.is_err(), "nothing passes a cut line");
-        assert!(tokio::time::timeout(Duration::from_secs(1), lab.whole(NodeId(3))).await.is_err());
-        lab.whole(NodeId(4)).await;
-        assert!(lab.apply_command(&order("cut = []")));
+        assert!(
+            tokio::time::timeout(Duration::from_secs(1), faults.whole(NodeId(3))).await.is_err()
+        );
+        faults.whole(NodeId(4)).await;
+        assert!(faults.apply_command(&order("cut = []")));
         other.read_exact(&mut byte).await.unwrap();
         assert_eq!(&byte, b"x");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_clock_is_shifted_as_configured_and_invalid_commands_are_rejected() {
-        let lab = NetworkFaults::new(Duration::ZERO, 1);
-        let (before, moment) = (lab.clock().wall_ms(), lab.clock().now());
-        assert!(lab.apply_command(&order("clock_ms = 5000")));
-        assert!(lab.clock().wall_ms() >= before + 5_000);
-        assert!(lab.clock().now().since(moment) < Duration::from_secs(5), "only the wall clock");
-        assert!(lab.apply_command(&order("clock_ms = -5000")));
-        assert!(lab.clock().wall_ms() < before);
-        assert!(!lab.apply_command(&order("delay_ms = -1.0")));
+    async fn clock_shift_applies_and_bad_commands_fail() {
+        let faults = NetworkFaults::new(Duration::ZERO, 1);
+        let (before, moment) = (faults.clock().wall_ms(), faults.clock().now());
+        assert!(faults.apply_command(&order("clock_ms = 5000")));
+        assert!(faults.clock().wall_ms() >= before + 5_000);
+        assert!(faults.clock().now().since(moment) < Duration::from_secs(5), "only the wall clock");
+        assert!(faults.apply_command(&order("clock_ms = -5000")));
+        assert!(faults.clock().wall_ms() < before);
+        assert!(!faults.apply_command(&order("delay_ms = -1.0")));
         assert!(toml::from_str::<FaultCommand>("delay = 1").is_err());
     }
 }

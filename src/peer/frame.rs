@@ -320,19 +320,19 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
         #[test]
-        fn frames_come_back_as_they_were(
+        fn frames_round_trip(
             sent in proptest::collection::vec(frames(), 0..8),
             ahead in 0usize..100_000,
             lost in 0usize..400,
         ) {
-            let mut wire = BytesMut::new();
-            sent.iter().for_each(|frame| frame.put(&mut wire));
-            let (read, error) = block_on(read_all(&wire, ahead));
+            let mut encoded = BytesMut::new();
+            sent.iter().for_each(|frame| frame.put(&mut encoded));
+            let (read, error) = block_on(read_all(&encoded, ahead));
             prop_assert!(error.is_none());
             prop_assert_eq!(&read, &sent);
             // A truncated stream yields a prefix of the sent frames, and no other frame.
-            wire.truncate(wire.len().saturating_sub(lost));
-            let (read, _) = block_on(read_all(&wire, ahead));
+            encoded.truncate(encoded.len().saturating_sub(lost));
+            let (read, _) = block_on(read_all(&encoded, ahead));
             prop_assert_eq!(&read[..], &sent[..read.len()]);
         }
 
@@ -350,11 +350,11 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_is_too_long_is_refused_before_it_is_read() {
-        let mut wire = BytesMut::new();
-        Frame::bare(Kind::Call, Priority::Data, 1).put(&mut wire);
-        wire[..4].copy_from_slice(&(8 * 1024 * 1024 + 1u32).to_le_bytes());
-        let (read, error) = block_on(read_all(&wire, 0));
+    fn oversized_frame_is_refused_unread() {
+        let mut encoded = BytesMut::new();
+        Frame::bare(Kind::Call, Priority::Data, 1).put(&mut encoded);
+        encoded[..4].copy_from_slice(&(8 * 1024 * 1024 + 1u32).to_le_bytes());
+        let (read, error) = block_on(read_all(&encoded, 0));
         assert!(read.is_empty());
         assert!(matches!(error, Some(FrameError::TooLong(8_388_609))));
     }

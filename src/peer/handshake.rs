@@ -179,12 +179,12 @@ impl UpgradedConnection {
     /// the cell in which to set the node at its other end.
     pub(super) fn apply_delay(
         &mut self,
-        lab: Option<&Arc<NetworkFaults>>,
+        faults: Option<&Arc<NetworkFaults>>,
         tasks: &Tasks,
     ) -> Option<Arc<OnceLock<NodeId>>> {
-        let lab = lab?;
+        let faults = faults?;
         let short = std::mem::replace(&mut self.writer, Box::new(tokio::io::sink()));
-        let (long, end) = lab.line(tasks, short);
+        let (long, end) = faults.line(tasks, short);
         self.writer = long;
         Some(end)
     }
@@ -227,50 +227,50 @@ pub(super) async fn connect(
     tasks: &Tasks,
     policy: &Arc<dyn HandshakePolicy>,
     to: NodeId,
-    purpose: ConnectionKind,
+    kind: ConnectionKind,
     options: &PeerOptions,
 ) -> Result<UpgradedConnection, ConnectError> {
-    if let Some(lab) = &options.lab {
-        lab.whole(to).await;
+    if let Some(faults) = &options.faults {
+        faults.whole(to).await;
     }
     let address = policy.address(to).ok_or(ConnectError::NoAddress)?;
     let hello = Hello { wanted: Some(to), ..policy.hello() };
-    let wanted = upgrade::Wanted { purpose, from: hello.node, to, address: &address };
-    let (mut wire, is_proven, place) = wanted.connect(tasks, options).await?;
+    let wanted = upgrade::Wanted { kind, from: hello.node, to, address: &address };
+    let (mut upgraded, is_proven, position) = wanted.connect(tasks, options).await?;
     let is_trusted = options.security.trusts(is_proven);
-    if let Some(end) = wire.apply_delay(options.lab.as_ref(), tasks) {
+    if let Some(end) = upgraded.apply_delay(options.faults.as_ref(), tasks) {
         end.get_or_init(|| to);
     }
-    wire.client_handshake(Kind::Hello, hello.encode()).await?;
-    let frame = wire.server_handshake().await?;
+    upgraded.client_handshake(Kind::Hello, hello.encode()).await?;
+    let frame = upgraded.server_handshake().await?;
     if frame.kind == Kind::Refusal {
-        let refusal = HandshakeRejection::decode(&frame.payload)?;
+        let rejection = HandshakeRejection::decode(&frame.payload)?;
         if is_trusted {
-            policy.refused(to, &refusal);
+            policy.refused(to, &rejection);
         }
-        return Err(ConnectError::Refused(refusal));
+        return Err(ConnectError::Refused(rejection));
     }
     let theirs = Hello::decode(&frame.payload)?;
     if theirs.node != to {
         return Err(ConnectError::WrongNode { wanted: to, found: theirs.node });
     }
-    if let Err(refusal) = check_hello(&**policy, &theirs, is_trusted) {
-        wire.client_handshake(Kind::Refusal, refusal.encode()).await?;
-        return Err(ConnectError::NotAdmitted(refusal));
+    if let Err(rejection) = check_hello(&**policy, &theirs, is_trusted) {
+        upgraded.client_handshake(Kind::Refusal, rejection.encode()).await?;
+        return Err(ConnectError::NotAdmitted(rejection));
     }
-    options.dialer.record_handshake(to, place);
-    Ok(wire)
+    options.dialer.record_handshake(to, position);
+    Ok(upgraded)
 }
 
 /// Does the handshake on a connection that another node made. The caller limits the time.
 pub(super) async fn accept_upgrade(
-    wire: &mut UpgradedConnection,
+    upgraded: &mut UpgradedConnection,
     policy: &dyn HandshakePolicy,
     identity: &PeerIdentity,
     is_trusted: bool,
     is_proven_elsewhere: impl FnOnce(NodeId) -> bool,
 ) -> Result<NodeId, ConnectError> {
-    let frame = wire.server_handshake().await?;
+    let frame = upgraded.server_handshake().await?;
     if frame.kind != Kind::Hello {
         return Err(ConnectError::Unexpected(Some(frame.kind)));
     }
@@ -287,10 +287,10 @@ pub(super) async fn accept_upgrade(
         Some(wanted) => Err(HandshakeRejection::WrongNode { ours, wanted }),
         None => check_hello(policy, &theirs, is_trusted),
     };
-    if let Err(refusal) = admitted {
-        wire.client_handshake(Kind::Refusal, refusal.encode()).await?;
-        return Err(ConnectError::NotAdmitted(refusal));
+    if let Err(rejection) = admitted {
+        upgraded.client_handshake(Kind::Refusal, rejection.encode()).await?;
+        return Err(ConnectError::NotAdmitted(rejection));
     }
-    wire.client_handshake(Kind::Hello, policy.hello().encode()).await?;
+    upgraded.client_handshake(Kind::Hello, policy.hello().encode()).await?;
     Ok(theirs.node)
 }

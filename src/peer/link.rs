@@ -18,6 +18,7 @@ use crate::limits::{
     PEER_BACKOFF_MAX, PEER_BACKOFF_MIN, PEER_CONNECT_TIMEOUT, PEER_CONNECT_WAIT_MAX,
 };
 use tetrarch_model::NodeId;
+use tetrarch_runtime::Backoff;
 use tetrarch_runtime::{Env, Moment};
 
 /// The state of a link.
@@ -139,12 +140,12 @@ impl PeerLink {
     }
 
     async fn keep_connected(self: &Arc<Self>) {
-        let mut pause = PEER_BACKOFF_MIN;
+        let mut backoff = Backoff::new(PEER_BACKOFF_MIN, PEER_BACKOFF_MAX);
         loop {
             self.status.send_modify(|s| s.phase = Phase::Connecting);
             let error = match self.attempt().await {
                 Ok(reason) => {
-                    pause = PEER_BACKOFF_MIN;
+                    backoff.reset();
                     reason
                 }
                 Err(ConnectError::NoAddress) => {
@@ -163,8 +164,8 @@ impl PeerLink {
                 }
             };
             self.down(Phase::Pausing, error);
-            tokio::time::sleep(self.jittered(pause)).await;
-            pause = (pause * 2).min(PEER_BACKOFF_MAX);
+            tokio::time::sleep(self.jittered(backoff.pause())).await;
+            backoff.grow();
         }
     }
 
@@ -173,7 +174,7 @@ impl PeerLink {
         let Shared { env, policy, metrics, options } = &*self.shared;
         let connect =
             handshake::connect(&env.tasks, policy, self.node, ConnectionKind::Frames, options);
-        let wire = tokio::time::timeout(PEER_CONNECT_TIMEOUT, connect)
+        let upgraded = tokio::time::timeout(PEER_CONNECT_TIMEOUT, connect)
             .await
             .unwrap_or(Err(ConnectError::TimedOut))?;
         let connection = Connection::new(self.node, env.clone(), options, metrics.clone());
@@ -188,7 +189,7 @@ impl PeerLink {
             s.connections += 1;
         });
         tracing::info!(peer = %self.node, "connected to a peer");
-        Ok(connection.run(wire.reader, wire.writer, None).await)
+        Ok(connection.run(upgraded.reader, upgraded.writer, None).await)
     }
 
     fn down(&self, phase: Phase, error: String) {
@@ -208,6 +209,7 @@ impl PeerLink {
         });
     }
 
+    /// Returns 0.5 to 1 times the pause. `Backoff::jittered` would exceed [`PEER_BACKOFF_MAX`].
     fn jittered(&self, pause: Duration) -> Duration {
         let half = u64::try_from(pause.as_micros() / 2).unwrap_or(u64::MAX).max(1);
         Duration::from_micros(half + self.shared.env.rng.below(half))

@@ -86,7 +86,7 @@ struct MemoryConnection {
 #[derive(Debug, Default)]
 struct Inner {
     members: BTreeMap<NodeId, MemoryNode>,
-    wires: BTreeMap<(NodeId, NodeId), MemoryConnection>,
+    connections: BTreeMap<(NodeId, NodeId), MemoryConnection>,
     cut: BTreeSet<(NodeId, NodeId)>,
     delay: (Duration, Duration),
     slow: BTreeMap<(NodeId, NodeId), (Duration, Duration)>,
@@ -203,10 +203,10 @@ impl MemoryNetwork {
 
     fn break_all(&self, which: impl Fn((NodeId, NodeId)) -> bool) {
         let mut inner = self.inner.lock();
-        inner.wires.retain(|pair, wire| {
+        inner.connections.retain(|pair, connection| {
             let broken = which(*pair);
             if broken {
-                wire.broken.cancel();
+                connection.broken.cancel();
             }
             !broken
         });
@@ -215,9 +215,9 @@ impl MemoryNetwork {
     fn break_after_silence(&self, pair: (NodeId, NodeId)) {
         let (tasks, broken) = {
             let inner = self.inner.lock();
-            let Some(wire) = inner.wires.get(&pair) else { return };
+            let Some(connection) = inner.connections.get(&pair) else { return };
             let Some(member) = inner.members.get(&pair.0) else { return };
-            (member.env.tasks.clone(), wire.broken.clone())
+            (member.env.tasks.clone(), connection.broken.clone())
         };
         let network = self.clone();
         tasks.spawn("memory-silence", async move {
@@ -232,8 +232,8 @@ impl MemoryNetwork {
         let mut inner = self.inner.lock();
         if inner.cut.contains(&(from, to)) || inner.cut.contains(&(to, from)) {
             broken.cancel();
-            if inner.wires.get(&(from, to)).is_some_and(|w| w.broken.is_cancelled()) {
-                inner.wires.remove(&(from, to));
+            if inner.connections.get(&(from, to)).is_some_and(|w| w.broken.is_cancelled()) {
+                inner.connections.remove(&(from, to));
             }
         }
     }
@@ -251,8 +251,8 @@ impl MemoryNetwork {
                 inner.members.get(&node).cloned().ok_or_else(gone)
             };
             let (ours, theirs) = (member(from)?, member(to)?);
-            if let Some(wire) = inner.wires.get(&(from, to)) {
-                return Ok((wire.clone(), theirs));
+            if let Some(connection) = inner.connections.get(&(from, to)) {
+                return Ok((connection.clone(), theirs));
             }
             if inner.cut.contains(&(from, to)) || inner.cut.contains(&(to, from)) {
                 return Err(PeerError::not_sent("no connection: the link is cut"));
@@ -267,8 +267,8 @@ impl MemoryNetwork {
         if !inner.members.contains_key(&from) || !inner.members.contains_key(&to) {
             return Err(PeerError::not_sent("a node left while connecting"));
         }
-        let wire = inner.wires.entry((from, to)).or_insert(fresh).clone();
-        Ok((wire, theirs))
+        let connection = inner.connections.entry((from, to)).or_insert(fresh).clone();
+        Ok((connection, theirs))
     }
 
     /// Waits until the next message can be sent, and returns its delay; `None` if it never arrives.
@@ -304,8 +304,8 @@ impl MemoryNetwork {
             return Delivery::Lost;
         }
         let spread = u64::try_from((longest - shortest).as_nanos()).unwrap_or(u64::MAX);
-        let chance = if spread == 0 { 0 } else { self.rng.below(spread) };
-        Delivery::Takes(shortest + Duration::from_nanos(chance))
+        let jitter = if spread == 0 { 0 } else { self.rng.below(spread) };
+        Delivery::Takes(shortest + Duration::from_nanos(jitter))
     }
 }
 
@@ -319,13 +319,13 @@ fn handshake(
     if ours.policy.address(to).is_none() {
         return Err(PeerError::not_sent("the node's address is not known"));
     }
-    if let Err(refusal) = theirs.policy.admit(&ours.policy.hello()) {
-        ours.policy.refused(to, &refusal);
-        return Err(PeerError::not_sent(format!("refused by the peer: {refusal}")));
+    if let Err(rejection) = theirs.policy.admit(&ours.policy.hello()) {
+        ours.policy.refused(to, &rejection);
+        return Err(PeerError::not_sent(format!("refused by the peer: {rejection}")));
     }
-    if let Err(refusal) = ours.policy.admit(&theirs.policy.hello()) {
-        theirs.policy.refused(from, &refusal);
-        return Err(PeerError::not_sent(format!("the peer is not admitted: {refusal}")));
+    if let Err(rejection) = ours.policy.admit(&theirs.policy.hello()) {
+        theirs.policy.refused(from, &rejection);
+        return Err(PeerError::not_sent(format!("the peer is not admitted: {rejection}")));
     }
     Ok(())
 }
@@ -335,7 +335,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_gives_the_same_delays() {
+    fn same_seed_gives_the_same_delays() {
         let delays = |seed| {
             let network = MemoryNetwork::new(seed);
             network.set_delay(Duration::from_millis(1), Duration::from_millis(100));

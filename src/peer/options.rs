@@ -33,7 +33,7 @@ pub struct PeerOptions {
     /// How this node recognises others.
     pub security: PeerSecurity,
     /// Simulated links for all traffic; `None` without fault injection.
-    pub lab: Option<Arc<NetworkFaults>>,
+    pub faults: Option<Arc<NetworkFaults>>,
 }
 
 impl Default for PeerOptions {
@@ -47,7 +47,7 @@ impl Default for PeerOptions {
             source: None,
             dialer: Arc::default(),
             security: PeerSecurity::default(),
-            lab: None,
+            faults: None,
         }
     }
 }

@@ -52,9 +52,9 @@ struct Inner {
 
 /// A connection that another node made, after its handshake.
 struct AcceptedPeer {
-    wire: UpgradedConnection,
+    upgraded: UpgradedConnection,
     node: NodeId,
-    purpose: ConnectionKind,
+    kind: ConnectionKind,
     /// Whether this node believes what the other one says of the cluster.
     is_trusted: bool,
 }
@@ -148,14 +148,14 @@ impl TcpPeerPool {
         reason = "a handler is async, and so the router needs no wrapper"
     )]
     pub async fn accept(&self, mut request: Request<Body>) -> Response {
-        let Some(purpose) = purpose(&request) else {
+        let Some(kind) = connection_kind(&request) else {
             let upgrade = [(header::UPGRADE, HeaderValue::from_static(UPGRADE))];
             let text = "this path is for connections between nodes only\n";
             return (StatusCode::UPGRADE_REQUIRED, upgrade, text).into_response();
         };
         let busy = || StatusCode::SERVICE_UNAVAILABLE.into_response();
         let Some(handler) = self.inner.handler.get().cloned() else { return busy() };
-        let identity = match self.identify(&request, purpose) {
+        let identity = match self.identify(&request, kind) {
             Ok(identity) => identity,
             Err(response) => return *response,
         };
@@ -167,19 +167,23 @@ impl TcpPeerPool {
         self.inner.shared.env.tasks.spawn("peer-accept", async move {
             let handshake = async {
                 let Shared { env, policy, options, .. } = &*peers.inner.shared;
-                let mut wire = UpgradedConnection::of_upgraded(upgrade.await?);
-                let line = wire.apply_delay(options.lab.as_ref(), &env.tasks);
+                let mut upgraded = UpgradedConnection::of_upgraded(upgrade.await?);
+                let line = upgraded.apply_delay(options.faults.as_ref(), &env.tasks);
                 let is_trusted = options.security.trusts(identity.is_proven());
                 let is_proven =
                     |node| matches!(peers.inner.served.lock().get(&node), Some((_, true)));
                 let accepted = handshake::accept_upgrade(
-                    &mut wire, &**policy, &identity, is_trusted, is_proven,
+                    &mut upgraded,
+                    &**policy,
+                    &identity,
+                    is_trusted,
+                    is_proven,
                 );
                 let node = accepted.await?;
                 if let Some(end) = line {
                     end.get_or_init(|| node);
                 }
-                Ok(AcceptedPeer { wire, node, purpose, is_trusted })
+                Ok(AcceptedPeer { upgraded, node, kind, is_trusted })
             };
             match tokio::time::timeout(PEER_CONNECT_TIMEOUT, handshake).await {
                 Ok(Ok(peer)) => peers.serve(peer, handler, permit).await,
@@ -198,27 +202,27 @@ impl TcpPeerPool {
     fn identify(
         &self,
         request: &Request<Body>,
-        purpose: ConnectionKind,
+        kind: ConnectionKind,
     ) -> Result<PeerIdentity, Box<Response>> {
         let Shared { env, policy, options, .. } = &*self.inner.shared;
         let (security, own) = (&options.security, policy.hello().node);
-        self.inner.recognizer.identify(security, (request, purpose), own, &*env.clock)
+        self.inner.recognizer.identify(security, request, kind, own, &*env.clock)
     }
 
     async fn serve(
         &self,
-        AcceptedPeer { wire, node, purpose, is_trusted }: AcceptedPeer,
+        AcceptedPeer { upgraded, node, kind, is_trusted }: AcceptedPeer,
         handler: Arc<dyn PeerRequestHandler>,
         handshake: OwnedSemaphorePermit,
     ) {
         drop(handshake);
         let Shared { env, policy, metrics, options } = &*self.inner.shared;
-        if purpose == ConnectionKind::Bulk {
+        if kind == ConnectionKind::Bulk {
             let permit = Arc::clone(&self.inner.bulk_receives).try_acquire_owned().ok();
             if permit.is_none() {
                 metrics.overloaded.inc();
             }
-            let received = bulk::receive(wire, options, node, handler, permit).await;
+            let received = bulk::receive(upgraded, options, node, handler, permit).await;
             if let Err(reason) = received {
                 tracing::warn!(peer = %node, reason, "bulk transfer from a peer failed");
             }
@@ -242,7 +246,7 @@ impl TcpPeerPool {
             is_trusted.then(|| Arc::clone(policy)),
             options.calls_running,
         );
-        let reason = connection.run(wire.reader, wire.writer, Some(server)).await;
+        let reason = connection.run(upgraded.reader, upgraded.writer, Some(server)).await;
         tracing::info!(peer = %node, reason, "connection from a peer ended");
         let mut served = self.inner.served.lock();
         if served.get(&node).is_some_and(|(c, _)| Arc::ptr_eq(c, &connection)) {
@@ -262,7 +266,7 @@ fn log_failed_handshake(error: &ConnectError) {
 }
 
 /// Returns the purpose of the connection, if the request is an upgrade to the peer protocol.
-fn purpose(request: &Request<Body>) -> Option<ConnectionKind> {
+fn connection_kind(request: &Request<Body>) -> Option<ConnectionKind> {
     let headers = request.headers();
     let ours = headers.get(header::UPGRADE)?.as_bytes().eq_ignore_ascii_case(UPGRADE.as_bytes());
     if request.method() != Method::GET || !ours {
@@ -311,11 +315,11 @@ impl Transport for TcpPeerPool {
     ) -> Result<Bytes, PeerError> {
         let Shared { env, policy, options, .. } = &*self.inner.shared;
         let connect = handshake::connect(&env.tasks, policy, to, ConnectionKind::Bulk, options);
-        let wire = tokio::time::timeout(PEER_CONNECT_TIMEOUT, connect)
+        let upgraded = tokio::time::timeout(PEER_CONNECT_TIMEOUT, connect)
             .await
             .unwrap_or(Err(ConnectError::TimedOut))
             .map_err(|error| PeerError::not_sent(error.to_string()))?;
-        bulk::send(wire, options, channel, header, body).await
+        bulk::send(upgraded, options, channel, header, body).await
     }
 
     fn is_connected(&self, to: NodeId) -> bool {

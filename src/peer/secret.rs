@@ -80,7 +80,7 @@ pub(super) type Challenge = [u8; 32];
 /// What a proof is about, apart from the random number of the accepting node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ProofSubject {
-    pub(super) purpose: ConnectionKind,
+    pub(super) kind: ConnectionKind,
     pub(super) from: NodeId,
     pub(super) to: NodeId,
     pub(super) challenge: Challenge,
@@ -88,18 +88,18 @@ pub(super) struct ProofSubject {
 
 impl ProofSubject {
     /// Begins a proof with a new random number. `None` if the system has none.
-    pub(super) fn new(purpose: ConnectionKind, from: NodeId, to: NodeId) -> Option<Self> {
+    pub(super) fn new(kind: ConnectionKind, from: NodeId, to: NodeId) -> Option<Self> {
         let mut challenge = Challenge::default();
         SystemRandom::new().fill(&mut challenge).ok()?;
-        Some(Self { purpose, from, to, challenge })
+        Some(Self { kind, from, to, challenge })
     }
 
     /// Returns the bytes that are signed. Their parts have fixed lengths, so no two subjects have the
     /// same bytes.
     fn signed(&self, label: &[u8; 8], number: &[u8]) -> Vec<u8> {
-        let purpose = [u8::from(self.purpose == ConnectionKind::Bulk)];
+        let kind = [u8::from(self.kind == ConnectionKind::Bulk)];
         let (from, to) = (self.from.0.to_le_bytes(), self.to.0.to_le_bytes());
-        [label, purpose.as_slice(), &from, &to, &self.challenge, number].concat()
+        [label, kind.as_slice(), &from, &to, &self.challenge, number].concat()
     }
 
     fn signed_by(&self, end: End, number: &[u8]) -> Vec<u8> {
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_is_for_one_secret_end_purpose_pair_and_number() {
+    fn proof_is_bound_to_all_its_inputs() {
         let (key, subject) = (secret(b"one"), subject());
         let proof = subject.prove(&key, End::Connecting, b"number");
         let holds = |subject: ProofSubject, key: &ClusterSecret, end, number: &[u8]| {
@@ -206,7 +206,7 @@ mod tests {
         assert!(!holds(subject, &key, End::Accepting, b"number"));
         assert!(!holds(subject, &key, End::Connecting, b"other"));
         for other in [
-            ProofSubject { purpose: ConnectionKind::Bulk, ..subject },
+            ProofSubject { kind: ConnectionKind::Bulk, ..subject },
             ProofSubject { from: NodeId(3), ..subject },
             ProofSubject { to: NodeId(3), ..subject },
             ProofSubject { challenge: [0; 32], ..subject },
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_taken_once_by_its_node_and_only_for_a_moment() {
+    fn challenge_is_single_use_and_expires() {
         let (numbers, clock, subject) =
             (IssuedNumbers::default(), ManualClock::default(), subject());
         let number = numbers.issue(&subject, &clock).unwrap();
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_long_and_private() {
+    fn secret_is_long_and_private() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("secret");
         let load = |bytes: &[u8], mode| {

@@ -94,14 +94,15 @@ impl PeerRecognizer {
     pub(super) fn identify(
         &self,
         security: &PeerSecurity,
-        (request, purpose): (&Request<Body>, ConnectionKind),
+        request: &Request<Body>,
+        kind: ConnectionKind,
         own: NodeId,
         clock: &dyn Clock,
     ) -> Result<PeerIdentity, Box<Response>> {
         if let Some(owner) = request.extensions().get::<CertificateOwner>() {
             return Ok(PeerIdentity::Certificate(owner.clone()));
         }
-        if let (Some(secret), Some(subject)) = (&security.secret, subject(request, purpose)) {
+        if let (Some(secret), Some(subject)) = (&security.secret, subject(request, kind)) {
             if subject.to != own {
                 let text = format!("this is node {own}, not node {}\n", subject.to);
                 return Err(Box::new((StatusCode::MISDIRECTED_REQUEST, text).into_response()));
@@ -151,10 +152,10 @@ fn forbidden(text: &'static str) -> Response {
 }
 
 /// Returns what a connecting node wants to prove; `None` if it has no secret.
-fn subject(request: &Request<Body>, purpose: ConnectionKind) -> Option<ProofSubject> {
+fn subject(request: &Request<Body>, kind: ConnectionKind) -> Option<ProofSubject> {
     let node = |name| request.headers().get(name)?.to_str().ok()?.parse().ok().map(NodeId);
     let challenge = bytes(request, &CHALLENGE)?.try_into().ok()?;
-    Some(ProofSubject { purpose, from: node(FROM)?, to: node(TO)?, challenge })
+    Some(ProofSubject { kind, from: node(FROM)?, to: node(TO)?, challenge })
 }
 
 fn bytes(request: &Request<Body>, name: &HeaderName) -> Option<Vec<u8>> {

@@ -56,7 +56,7 @@ pub async fn run(groups: Arc<Groups>, owner: Arc<dyn LeaseOwner>) {
                 is_idle = false;
                 tick.reset_after(MAINTENANCE_TICK);
             }
-            Some(done) = driver.running.next(), if !driver.running.is_empty() => driver.end(done),
+            Some(finished) = driver.running.next(), if !driver.running.is_empty() => driver.end(finished),
         }
     }
 }
@@ -150,8 +150,8 @@ impl MaintenanceDriver {
         self.running.push(Box::pin(propose(Arc::clone(&self.groups), id, step)));
     }
 
-    fn end(&mut self, done: FinishedTask) {
-        match done {
+    fn end(&mut self, finished: FinishedTask) {
+        match finished {
             FinishedTask::Collected => self.collecting = false,
             FinishedTask::Checked { group, expired } => {
                 if let Some(state) = self.group_states.get_mut(&group) {
@@ -309,7 +309,7 @@ impl ReplicaFacts for LocalReplica<'_> {
         read.value.and_then(|bytes| Ownership::decode(&bytes).ok())
     }
 
-    fn once_oldest(&self) -> Option<u64> {
+    fn oldest_idempotency_record(&self) -> Option<u64> {
         self.groups.oldest_idempotency_record(self.group.id()).ok().flatten()
     }
 }

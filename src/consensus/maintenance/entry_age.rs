@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_as_old_as_the_first_sample_that_covers_it() {
+    fn entry_age_follows_first_covering_sample() {
         let mut ages = EntryAges::default();
         assert_eq!(older(&ages, 100, 1), None);
         ages.record(at(10), 5);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn many_samples_stay_few_and_never_make_an_entry_older() {
+    fn thinned_samples_never_age_an_entry() {
         let mut ages = EntryAges::default();
         for second in 0..100_000 {
             // Entry n is applied in second n.

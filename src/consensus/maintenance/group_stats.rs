@@ -15,9 +15,7 @@ use crate::limits::NAMESPACE_USAGES_MAX;
 use crate::raft::groups::Groups;
 use crate::raft::state_machine::StoredRows;
 use tetrarch_model::rows::{FIGURES, kind_rows, split_figures_key};
-use tetrarch_model::{
-    GroupId, LeaseId, NamespaceId, NamespaceUsage, idempotency,
-};
+use tetrarch_model::{GroupId, LeaseId, NamespaceId, NamespaceUsage, idempotency};
 
 impl Groups {
     /// Returns the leases of a group with a replica here, as applied here.

@@ -38,7 +38,7 @@ pub trait ReplicaFacts {
     /// Returns the slots that the group owns, and the minimum epoch of requests that it accepts.
     fn ownership(&self) -> Option<Ownership>;
     /// Returns the log index of the oldest idempotency record.
-    fn once_oldest(&self) -> Option<u64>;
+    fn oldest_idempotency_record(&self) -> Option<u64>;
 }
 
 /// A maintenance step of a group.
@@ -63,7 +63,7 @@ pub struct GroupMaintenance {
     time: Moment,
     deadlines: SharedLeaseDeadlines,
     expired_remote: BTreeSet<LeaseId>,
-    samples: EntryAges,
+    entry_ages: EntryAges,
     sampled: Option<Moment>,
     idempotency_trimmed: Option<Moment>,
     history_trimmed: u64,
@@ -82,7 +82,7 @@ impl GroupMaintenance {
             time: Moment::default(),
             deadlines,
             expired_remote: BTreeSet::new(),
-            samples: EntryAges::default(),
+            entry_ages: EntryAges::default(),
             sampled: None,
             idempotency_trimmed: None,
             history_trimmed: 0,
@@ -132,7 +132,7 @@ impl GroupMaintenance {
         }
         self.sampled = Some(now);
         if let Some(applied) = facts.applied() {
-            self.samples.record(now, applied);
+            self.entry_ages.record(now, applied);
         }
     }
 
@@ -185,8 +185,8 @@ impl GroupMaintenance {
             return 0;
         }
         self.idempotency_trimmed = Some(now);
-        let Some(oldest) = facts.once_oldest() else { return 0 };
-        self.samples
+        let Some(oldest) = facts.oldest_idempotency_record() else { return 0 };
+        self.entry_ages
             .last_index_older_than(now, IDEMPOTENCY_KEEP)
             .filter(|up_to| *up_to >= oldest)
             .unwrap_or(0)
@@ -239,8 +239,8 @@ impl GroupMaintenance {
     /// changed.
     pub fn history_trim_index(&mut self, catalog: &Catalog, now: Moment) -> Option<u64> {
         let retention = catalog.longest_history();
-        self.samples.trim(now, retention.max(IDEMPOTENCY_KEEP));
-        let floor = self.samples.last_index_older_than(now, retention);
+        self.entry_ages.trim(now, retention.max(IDEMPOTENCY_KEEP));
+        let floor = self.entry_ages.last_index_older_than(now, retention);
         let floor = floor.filter(|floor| *floor > self.history_trimmed)?;
         self.history_trimmed = floor;
         Some(floor)

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_remaining_time_of_a_lease_is_counted_from_the_newest_update() {
+    fn lease_time_counts_from_newest_update() {
         let mut deadlines = LeaseDeadlines::default();
         assert_eq!(
             deadlines.remaining(&lease(1, 100, 5)),
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_is_due_a_ttl_after_its_newest_renewal() {
+    fn lease_is_due_a_ttl_after_its_newest_renewal() {
         let mut deadlines = LeaseDeadlines::default();
         let id = LeaseId(1);
         deadlines.record(at(10), lives(1, 100, 5));
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_gives_every_lease_its_full_time() {
+    fn new_leader_gives_every_lease_its_full_time() {
         let mut deadlines = LeaseDeadlines::default();
         deadlines.record(at(0), lives(1, 100, 5));
         deadlines.reset(at(90), vec![lease(1, 100, 5), lease(2, 50, 6)]);
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_remote_lease_has_no_deadline_here() {
+    fn remote_lease_has_no_deadline_here() {
         let mut deadlines = LeaseDeadlines::default();
         let remote = LeaseState { remote: true, ..lease(1, 1, 1) };
         deadlines.record(at(0), LeaseEvent::Renewed(remote));

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_call_returns_all_leases_and_the_next_only_changes() {
+    fn lease_table_returns_all_then_changes() {
         let table = LeaseTable::default();
         table.load(vec![lease(1, 1), lease(2, 2)]);
         assert_eq!(table.take_changes(), LeaseChanges::All(vec![lease(1, 1), lease(2, 2)]));
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_notifies_waiting_tasks() {
+    fn change_notifies_waiting_tasks() {
         let table = LeaseTable::default();
         let mut watch = table.watch();
         watch.mark_unchanged();

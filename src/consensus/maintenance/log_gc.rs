@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_may_be_as_large_as_the_checkpoints_within_bounds() {
+    fn log_limit_follows_checkpoint_size() {
         assert_eq!(log_bytes_max(64, 0), 64);
         assert_eq!(log_bytes_max(64, 100), 100);
         assert_eq!(log_bytes_max(64, u64::MAX), 64 * LOG_BUDGETS_MAX);
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn log_that_waits_for_followers_causes_no_checkpoints_of_other_groups() {
+    fn log_held_for_followers_causes_no_checkpoints() {
         let live = LiveLog::from([(1, 900), (2, 60), (3, 40)]);
         let held = |id| id == GroupId(1);
         assert_eq!(without_held(&live, 100, held), None);

@@ -91,7 +91,7 @@ mod tests {
     use tetrarch_model::{ClusterId, Incarnation};
 
     #[test]
-    fn a_namespace_is_purged_only_when_every_group_reports_it() {
+    fn namespace_purge_needs_every_group() {
         let mut catalog = Catalog::unfounded();
         let nodes = vec![(NodeId(1), "h:1".to_owned(), Incarnation(1))];
         catalog.apply(&CatalogCommand::Found {

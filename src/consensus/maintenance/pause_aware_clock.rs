@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_does_not_count() {
+    fn pause_does_not_count() {
         let mut clock = PauseAwareClock::new(START);
         let before = clock.update(START + MAINTENANCE_TICK);
         let late = START + MAINTENANCE_TICK + Duration::from_secs(30);
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_always_updated_late_still_advances() {
+    fn clock_advances_despite_late_updates() {
         let mut clock = PauseAwareClock::new(START);
         let slow = MAINTENANCE_TICK + MAINTENANCE_LATE + Duration::from_millis(1);
         let mut now = START;

@@ -34,12 +34,12 @@ use tetrarch_storage::{Disk, StorageError};
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
     /// A peer rejected this node for good.
-    #[error("node {by} refused this node: {refusal}")]
+    #[error("node {by} refused this node: {rejection}")]
     Rejected {
         /// The node that rejected this one.
         by: NodeId,
         /// The reason, and what to do.
-        refusal: HandshakeRejection,
+        rejection: HandshakeRejection,
     },
     /// The bootstrap record could not be stored.
     #[error("cannot store the bootstrap record")]
@@ -222,10 +222,10 @@ impl Bootstrap {
     /// Returns the reasons why other nodes reject this one, as the end of a sentence.
     fn refusals(&self, addresses: &BTreeMap<NodeId, String>, transport: &dyn Transport) -> String {
         let refusals = self.verifier.refusals().into_iter();
-        let lasting = refusals.filter(|(by, refusal)| {
-            *refusal != HandshakeRejection::NotReady && !transport.is_connected(*by)
+        let current = refusals.filter(|(by, rejection)| {
+            *rejection != HandshakeRejection::NotReady && !transport.is_connected(*by)
         });
-        let words = lasting.map(|(by, refusal)| match (refusal, addresses.get(&by)) {
+        let sentences = current.map(|(by, rejection)| match (rejection, addresses.get(&by)) {
             // The other node has a cluster, or another list of founding members; its rejection does
             // not say which.
             (HandshakeRejection::Unknown, Some(address)) => format!(
@@ -233,9 +233,9 @@ impl Bootstrap {
                  founded before this node was added to --founders, start it with --join \
                  http://{address} instead; otherwise give all founding members the same --founders"
             ),
-            (refusal, _) => format!("; node {by} refuses this node: {refusal}"),
+            (rejection, _) => format!("; node {by} refuses this node: {rejection}"),
         });
-        words.collect()
+        sentences.collect()
     }
 
     /// Returns all founding members with their data directories, once all are verified.
@@ -399,6 +399,8 @@ impl Bootstrap {
 fn check(rejected: &watch::Receiver<FinalRejection>) -> Result<(), BootstrapError> {
     match &*rejected.borrow() {
         None => Ok(()),
-        Some((by, refusal)) => Err(BootstrapError::Rejected { by: *by, refusal: refusal.clone() }),
+        Some((by, rejection)) => {
+            Err(BootstrapError::Rejected { by: *by, rejection: rejection.clone() })
+        }
     }
 }

@@ -69,10 +69,10 @@ fn sentence(nodes: &[NodeId], of_one: &str, of_many: &str) -> Option<String> {
 /// Returns what the upgrade waits for that is not finalized, from reports that are requested now.
 pub async fn pending_upgrade(groups: &Groups, catalog: &Catalog) -> PendingUpgrade {
     let nodes = catalog.present_nodes().map(|(node, _)| node).collect();
-    let mut seen = Observations::default();
+    let mut observations = Observations::default();
     let reports = node_report::ask_all(groups, nodes).await;
-    seen.record_all(groups.env().clock.now(), reports);
-    seen.pending_upgrade(catalog)
+    observations.record_all(groups.env().clock.now(), reports);
+    observations.pending_upgrade(catalog)
 }
 
 /// Decides the format of the catalog while this node leads the system group.
@@ -101,15 +101,15 @@ impl Finalizer {
         let since = *self.founding_since.get_or_insert_with(|| groups.env().clock.now());
         let members = self.record.members.iter().map(|member| member.node).collect();
         let reports = node_report::ask_all(groups, members).await;
-        let mut seen = Observations::default();
+        let mut observations = Observations::default();
         let now = groups.env().clock.now();
         let is_silent = |report: &Result<NodeReport, _>| {
             report.as_ref().is_err_and(|error| !node_report::is_from_older_release(error))
         };
         let silent = reports.iter().filter(|(_, report)| is_silent(report));
         let silent: Vec<NodeId> = silent.map(|(node, _)| *node).collect();
-        seen.record_all(now, reports);
-        if seen.has_older_node() {
+        observations.record_all(now, reports);
+        if observations.has_older_node() {
             self.treat_as_upgrade(groups).await;
         }
         if !silent.is_empty() && now.since(since) < FOUND_REPORTS_MAX {
@@ -122,7 +122,7 @@ impl Finalizer {
                  in the format of that release, and leaves it when the member answers and runs this one"
             );
         }
-        let is_newest = silent.is_empty() && !seen.has_older_node();
+        let is_newest = silent.is_empty() && !observations.has_older_node();
         propose(groups, &first_catalog(&self.record, is_newest)).await;
     }
 
@@ -186,7 +186,10 @@ impl Finalizer {
         let result = groups.env().tasks.blocking(move || operation(&file)).await;
         result
             .inspect_err(|error| {
-                tracing::warn!(error = causes(error), "cannot use the file with the founding format");
+                tracing::warn!(
+                    error = causes(error),
+                    "cannot use the file with the founding format"
+                );
             })
             .ok()
     }

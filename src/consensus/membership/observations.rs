@@ -171,7 +171,8 @@ impl Observations {
         for (group, observed) in &self.groups {
             groups.entry(*group).or_default().load = observed.load;
         }
-        let writers = self.groups.iter().map(|(group, seen)| (*group, seen.writers.clone()));
+        let writers =
+            self.groups.iter().map(|(group, observations)| (*group, observations.writers.clone()));
         ClusterFacts { nodes: nodes.collect(), groups, writers: writers.collect() }
     }
 }
@@ -222,79 +223,89 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_stable_or_silent_since_its_answers_have_changed() {
-        let mut seen = Observations::default();
-        let facts = |seen: &Observations, now| seen.facts(at(now)).nodes[&NodeId(1)];
+    fn node_stability_counts_from_last_change() {
+        let mut observations = Observations::default();
+        let facts =
+            |observations: &Observations, now| observations.facts(at(now)).nodes[&NodeId(1)];
         for second in 1..=3 {
-            seen.record(at(second), NodeId(1), report(None));
+            observations.record(at(second), NodeId(1), report(None));
         }
-        assert_eq!((facts(&seen, 4).stable_ms, facts(&seen, 4).silent_ms), (3_000, 0));
-        seen.record(at(5), NodeId(1), silent());
-        seen.record(at(6), NodeId(1), silent());
-        assert_eq!((facts(&seen, 9).stable_ms, facts(&seen, 9).silent_ms), (0, 4_000));
+        assert_eq!(
+            (facts(&observations, 4).stable_ms, facts(&observations, 4).silent_ms),
+            (3_000, 0)
+        );
+        observations.record(at(5), NodeId(1), silent());
+        observations.record(at(6), NodeId(1), silent());
+        assert_eq!(
+            (facts(&observations, 9).stable_ms, facts(&observations, 9).silent_ms),
+            (0, 4_000)
+        );
     }
 
     #[test]
-    fn a_removed_node_no_longer_counts() {
-        let mut seen = Observations::default();
-        seen.record_all(at(1), vec![(NodeId(1), report(None)), (NodeId(2), older())]);
-        assert!(seen.has_older_node());
-        seen.record_all(at(2), vec![(NodeId(1), report(None))]);
-        assert!(!seen.has_older_node() && !seen.facts(at(2)).nodes.contains_key(&NodeId(2)));
+    fn removed_node_no_longer_counts() {
+        let mut observations = Observations::default();
+        observations.record_all(at(1), vec![(NodeId(1), report(None)), (NodeId(2), older())]);
+        assert!(observations.has_older_node());
+        observations.record_all(at(2), vec![(NodeId(1), report(None))]);
+        assert!(
+            !observations.has_older_node()
+                && !observations.facts(at(2)).nodes.contains_key(&NodeId(2))
+        );
     }
 
     #[test]
-    fn an_upgrade_waits_for_every_node_and_then_for_its_time() {
+    fn upgrade_waits_for_all_nodes_then_its_time() {
         let nodes = (1..=3).map(|n| (NodeId(n), format!("h:{n}"), Incarnation(n))).collect();
         let mut catalog = Catalog::unfounded();
         let cluster = ClusterId(1);
         drop(catalog.apply(&CatalogCommand::Found { cluster, nodes, groups: 1, replicas: 3 }));
-        let mut seen = Observations::default();
+        let mut observations = Observations::default();
         let has_run = |uptime_ms, finalize_after_ms| {
             report(None).map(|report| NodeReport { uptime_ms, finalize_after_ms, ..report })
         };
-        let obstacle = |seen: &Observations, without| {
-            seen.pending_upgrade(&catalog).obstacle(without).unwrap_or_default()
+        let obstacle = |observations: &Observations, without| {
+            observations.pending_upgrade(&catalog).obstacle(without).unwrap_or_default()
         };
 
-        seen.record(at(1), NodeId(1), has_run(500, Some(1_000)));
-        seen.record(at(1), NodeId(2), older());
-        let waits = obstacle(&seen, None);
+        observations.record(at(1), NodeId(1), has_run(500, Some(1_000)));
+        observations.record(at(1), NodeId(2), older());
+        let waits = obstacle(&observations, None);
         assert!(waits.contains("node 2 runs an older") && waits.contains("node 3 does"), "{waits}");
         let outdated = report(None).map(|report| NodeReport { format: 1, ..report });
-        seen.record(at(2), NodeId(2), outdated);
-        seen.record(at(2), NodeId(3), older());
-        let waits = obstacle(&seen, Some(NodeId(3)));
+        observations.record(at(2), NodeId(2), outdated);
+        observations.record(at(2), NodeId(3), older());
+        let waits = obstacle(&observations, Some(NodeId(3)));
         assert!(waits.contains("nodes 2, 3 run an older release"), "{waits}");
 
-        seen.record(at(3), NodeId(2), has_run(300, Some(2_000)));
-        seen.record(at(3), NodeId(3), silent());
-        assert_eq!(obstacle(&seen, Some(NodeId(3))), "", "node 3 is gone for good");
-        assert_eq!(seen.pending_upgrade(&catalog).ms_left, None, "node 3 has not answered");
-        let time_left = |seen: &Observations| {
-            let pending = seen.pending_upgrade(&catalog);
+        observations.record(at(3), NodeId(2), has_run(300, Some(2_000)));
+        observations.record(at(3), NodeId(3), silent());
+        assert_eq!(obstacle(&observations, Some(NodeId(3))), "", "node 3 is gone for good");
+        assert_eq!(observations.pending_upgrade(&catalog).ms_left, None, "node 3 has not answered");
+        let time_left = |observations: &Observations| {
+            let pending = observations.pending_upgrade(&catalog);
             (pending.ms_left, pending.held_back_by)
         };
-        seen.record(at(4), NodeId(3), has_run(9_000, None));
-        assert_eq!(time_left(&seen), (None, vec![NodeId(3)]));
-        seen.record(at(4), NodeId(3), has_run(9_000, Some(1)));
-        assert_eq!(time_left(&seen), (Some(1_700), Vec::new()));
-        seen.record(at(4), NodeId(2), has_run(2_300, Some(2_000)));
-        seen.record(at(4), NodeId(1), has_run(2_500, Some(1_000)));
-        assert_eq!(time_left(&seen), (Some(0), Vec::new()));
+        observations.record(at(4), NodeId(3), has_run(9_000, None));
+        assert_eq!(time_left(&observations), (None, vec![NodeId(3)]));
+        observations.record(at(4), NodeId(3), has_run(9_000, Some(1)));
+        assert_eq!(time_left(&observations), (Some(1_700), Vec::new()));
+        observations.record(at(4), NodeId(2), has_run(2_300, Some(2_000)));
+        observations.record(at(4), NodeId(1), has_run(2_500, Some(1_000)));
+        assert_eq!(time_left(&observations), (Some(0), Vec::new()));
     }
 
     #[test]
-    fn the_load_of_a_group_follows_its_requests_and_survives_a_new_leader() {
-        let mut seen = Observations::default();
+    fn group_load_survives_leader_change() {
+        let mut observations = Observations::default();
         for second in 0..60 {
-            seen.record(at(second), NodeId(1), report(Some((second + 1) * 1_000)));
+            observations.record(at(second), NodeId(1), report(Some((second + 1) * 1_000)));
         }
-        let load = seen.facts(at(60)).groups[&GroupId(1)].load;
+        let load = observations.facts(at(60)).groups[&GroupId(1)].load;
         assert!((35_000..=40_000).contains(&load), "1,000 writes a second: {load}");
-        let writers = &seen.facts(at(60)).writers[&GroupId(1)];
+        let writers = &observations.facts(at(60)).writers[&GroupId(1)];
         assert!(writers[&NodeId(3)] > 2 * writers[&NodeId(1)], "three quarters: {writers:?}");
-        seen.record(at(60), NodeId(2), report(Some(60_000)));
-        assert_eq!(seen.facts(at(60)).groups[&GroupId(1)].load, load);
+        observations.record(at(60), NodeId(2), report(Some(60_000)));
+        assert_eq!(observations.facts(at(60)).groups[&GroupId(1)].load, load);
     }
 }

@@ -31,8 +31,8 @@ use tetrarch_storage::log::Log;
 /// uses another protocol version: an address may have been reassigned, or an upgrade may be in
 /// progress. The other final rejections come only from members of the same cluster, because the
 /// cluster is checked first.
-fn is_final(refusal: &HandshakeRejection, has_cluster: bool) -> bool {
-    match refusal {
+fn is_final(rejection: &HandshakeRejection, has_cluster: bool) -> bool {
+    match rejection {
         HandshakeRejection::UnknownDirectory { .. }
         | HandshakeRejection::RolledBack { .. }
         | HandshakeRejection::Removed => true,
@@ -57,7 +57,7 @@ pub struct VerifierInputs {
     /// This node's log.
     pub log: Log,
     /// Detects other nodes whose logs were rolled back.
-    pub witness: Arc<RollbackDetector>,
+    pub rollback_detector: Arc<RollbackDetector>,
     /// The catalog as known on this node.
     pub catalog: watch::Receiver<Option<Arc<Catalog>>>,
     /// A random number of this process.
@@ -69,7 +69,7 @@ pub struct VerifierInputs {
 pub struct PeerVerifier {
     identity: RwLock<Identity>,
     address: String,
-    configured: FounderAddresses,
+    founder_addresses: FounderAddresses,
     log: Log,
     rollback_detector: Arc<RollbackDetector>,
     catalog: watch::Receiver<Option<Arc<Catalog>>>,
@@ -81,36 +81,36 @@ pub struct PeerVerifier {
     verified: RwLock<BTreeMap<NodeId, Incarnation>>,
     run: u64,
     /// The addresses that accepted peers gave when they connected: the newest that there are.
-    heard: RwLock<BTreeMap<NodeId, String>>,
+    peer_addresses: RwLock<BTreeMap<NodeId, String>>,
     /// The members of a newer catalog than this node has, from a peer that it did not know.
-    told: RwLock<Option<MemberList>>,
+    learned_members: RwLock<Option<MemberList>>,
     /// The attempts to connect to each node.
     attempts: Mutex<BTreeMap<NodeId, usize>>,
 }
 
 impl PeerVerifier {
     /// Creates the verifier for the node with this identity. `address` is the node's own address,
-    /// `configured` contains the founding members' addresses from the settings.
+    /// `founder_addresses` contains the founding members' addresses from the settings.
     pub fn new(
         identity: Identity,
         address: String,
-        configured: FounderAddresses,
+        founder_addresses: FounderAddresses,
         inputs: VerifierInputs,
     ) -> Self {
         Self {
             identity: RwLock::new(identity),
             address,
-            configured,
+            founder_addresses,
             log: inputs.log,
-            rollback_detector: inputs.witness,
+            rollback_detector: inputs.rollback_detector,
             catalog: inputs.catalog,
             rejected: watch::Sender::new(None),
             received_rejections: Refusals::default(),
             sent_rejections: Refusals::default(),
             verified: RwLock::default(),
             run: inputs.run,
-            heard: RwLock::default(),
-            told: RwLock::default(),
+            peer_addresses: RwLock::default(),
+            learned_members: RwLock::default(),
             attempts: Mutex::default(),
         }
     }
@@ -150,8 +150,13 @@ impl PeerVerifier {
     /// record, else from its settings. Removed nodes are not included.
     pub fn other_members(&self) -> Vec<NodeId> {
         let own = self.identity.read().node;
-        if let Some(told) = self.newer_members() {
-            return told.nodes.iter().map(|(node, ..)| *node).filter(|node| *node != own).collect();
+        if let Some(learned_members) = self.newer_members() {
+            return learned_members
+                .nodes
+                .iter()
+                .map(|(node, ..)| *node)
+                .filter(|node| *node != own)
+                .collect();
         }
         let catalog = self.catalog.borrow().clone();
         let nodes: Vec<NodeId> = match (&catalog, &self.identity.read().charter) {
@@ -162,7 +167,7 @@ impl PeerVerifier {
                 .map(|(node, _)| *node)
                 .collect(),
             (None, Some(record)) => record.members.iter().map(|m| m.node).collect(),
-            (None, None) => self.configured.keys().copied().collect(),
+            (None, None) => self.founder_addresses.keys().copied().collect(),
         };
         nodes.into_iter().filter(|node| *node != own).collect()
     }
@@ -170,23 +175,29 @@ impl PeerVerifier {
     /// Returns the accepted peers that this node's catalog does not have. They joined later, and know
     /// the present members.
     pub fn later_members(&self) -> Vec<NodeId> {
-        let heard: Vec<NodeId> = self.heard.read().keys().copied().collect();
-        heard.into_iter().filter(|node| self.known(*node).is_none()).collect()
+        let peer_addresses: Vec<NodeId> = self.peer_addresses.read().keys().copied().collect();
+        peer_addresses.into_iter().filter(|node| self.known(*node).is_none()).collect()
     }
 
     /// Takes over the members that a peer knows, if its catalog is newer.
     pub fn learn_members(&self, members: MemberList) {
-        let known = self.newer_members().map(|told| told.epoch).or_else(|| self.epoch());
+        let known = self
+            .newer_members()
+            .map(|learned_members| learned_members.epoch)
+            .or_else(|| self.epoch());
         if known.is_none_or(|known| members.epoch > known) {
-            *self.told.write() = Some(members);
+            *self.learned_members.write() = Some(members);
         }
     }
 
     /// Returns the members that a peer knows, as long as this node's catalog is older.
     fn newer_members(&self) -> Option<MemberList> {
         let epoch = self.epoch();
-        let told = self.told.read();
-        told.as_ref().filter(|told| epoch.is_none_or(|epoch| told.epoch > epoch)).cloned()
+        let learned_members = self.learned_members.read();
+        learned_members
+            .as_ref()
+            .filter(|learned_members| epoch.is_none_or(|epoch| learned_members.epoch > epoch))
+            .cloned()
     }
 
     fn epoch(&self) -> Option<u64> {
@@ -206,8 +217,8 @@ impl PeerVerifier {
     /// Returns the voters on the catalog: the system group's replicas, else the members in the
     /// bootstrap record.
     pub fn members(&self) -> Vec<NodeId> {
-        if let Some(told) = self.newer_members() {
-            return told.voters;
+        if let Some(learned_members) = self.newer_members() {
+            return learned_members.voters;
         }
         let catalog = self.catalog.borrow().clone();
         let system = catalog.as_ref().and_then(|c| c.groups.get(&GroupId::SYSTEM));
@@ -246,7 +257,7 @@ impl PeerVerifier {
         match (ours, theirs.cluster) {
             // Before the bootstrap the settings define the members. The state of the peer's log is
             // recorded all the same, because this connection may carry its acknowledgements later.
-            (None, None) if self.configured.contains_key(&theirs.node) => {
+            (None, None) if self.founder_addresses.contains_key(&theirs.node) => {
                 return self.check_log_claim(theirs.node, claim, is_proven);
             }
             // The peer belongs to a cluster and this node does not yet: the peer knows whether this
@@ -287,16 +298,16 @@ impl PeerVerifier {
                 self.sent_rejections.forget(theirs.node);
                 self.verified.write().insert(theirs.node, theirs.incarnation);
                 let is_known = self.known(theirs.node).is_some();
-                let mut heard = self.heard.write();
+                let mut peer_addresses = self.peer_addresses.write();
                 // A peer that has proven nothing replaces no address, and is not asked for members.
-                if is_proven || (is_known && !heard.contains_key(&theirs.node)) {
-                    heard.insert(theirs.node, theirs.address.clone());
+                if is_proven || (is_known && !peer_addresses.contains_key(&theirs.node)) {
+                    peer_addresses.insert(theirs.node, theirs.address.clone());
                 }
             }
-            Err(refusal) => {
-                if let Some(times) = self.sent_rejections.note(theirs.node, refusal) {
+            Err(rejection) => {
+                if let Some(times) = self.sent_rejections.note(theirs.node, rejection) {
                     let (node, address) = (theirs.node, &theirs.address);
-                    tracing::warn!(%node, address, %refusal, times, "rejected a peer");
+                    tracing::warn!(%node, address, refusal = %rejection, times, "rejected a peer");
                 }
             }
         }
@@ -347,13 +358,13 @@ impl HandshakePolicy for PeerVerifier {
         self.decide(theirs, false)
     }
 
-    fn refused(&self, by: NodeId, refusal: &HandshakeRejection) {
-        self.received_rejections.note(by, refusal);
+    fn refused(&self, by: NodeId, rejection: &HandshakeRejection) {
+        self.received_rejections.note(by, rejection);
         let has_cluster = self.identity.read().charter.is_some();
-        if is_final(refusal, has_cluster) {
+        if is_final(rejection, has_cluster) {
             self.rejected.send_if_modified(|rejected| {
                 let is_first = rejected.is_none();
-                rejected.get_or_insert_with(|| (by, refusal.clone()));
+                rejected.get_or_insert_with(|| (by, rejection.clone()));
                 is_first
             });
         }
@@ -375,9 +386,11 @@ impl HandshakePolicy for PeerVerifier {
         // When more than half of the nodes have new addresses, the catalog cannot learn them before
         // the nodes have connected. So the addresses from the settings and from the node itself are
         // tried in turn with it.
-        let told = self.newer_members().and_then(|told| told.address(node).map(str::to_owned));
-        let heard = self.heard.read().get(&node).cloned();
-        let others = [told, self.configured.get(&node).cloned(), heard];
+        let learned_members = self
+            .newer_members()
+            .and_then(|learned_members| learned_members.address(node).map(str::to_owned));
+        let peer_addresses = self.peer_addresses.read().get(&node).cloned();
+        let others = [learned_members, self.founder_addresses.get(&node).cloned(), peer_addresses];
         let mut candidates: Vec<String> = Vec::new();
         for address in known.or_else(recorded).into_iter().chain(others.into_iter().flatten()) {
             if !candidates.contains(&address) {

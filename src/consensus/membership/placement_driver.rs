@@ -102,7 +102,7 @@ struct RunningChange {
 /// The state of the driver while this node leads the system group.
 struct Driver {
     groups: Arc<Groups>,
-    seen: Observations,
+    observations: Observations,
     asked_at: Option<Moment>,
     is_asking: bool,
     /// The epoch of the catalog from which the last plan was made; `None` if the facts have changed
@@ -119,7 +119,7 @@ impl Driver {
     fn new(groups: Arc<Groups>) -> Self {
         Self {
             groups,
-            seen: Observations::default(),
+            observations: Observations::default(),
             asked_at: None,
             is_asking: false,
             planned_epoch: None,
@@ -139,7 +139,8 @@ impl Driver {
     async fn act(&mut self, catalog: &Arc<Catalog>, finalizer: &mut Finalizer) -> Duration {
         self.request_reports(catalog);
         if catalog.format() < CATALOG_FORMAT {
-            finalizer.finalize_when_due(&self.groups, &self.seen.pending_upgrade(catalog))
+            finalizer
+                .finalize_when_due(&self.groups, &self.observations.pending_upgrade(catalog))
                 .await;
         }
         if catalog.placement.is_none() {
@@ -164,7 +165,7 @@ impl Driver {
             || catalog.present_nodes().any(|(_, entry)| entry.state != NodeState::Active);
         let every = match is_moving {
             // Such a node logs each request as a mistake.
-            _ if self.seen.has_older_node() => OLDER_NODE_REST,
+            _ if self.observations.has_older_node() => OLDER_NODE_REST,
             true => NODE_REPORT_TICK,
             false => NODE_REPORT_REST,
         };
@@ -187,7 +188,8 @@ impl Driver {
                 zone: catalog.zone(node).to_owned(),
                 is_reader: catalog.is_reader(node),
             };
-            let Some(report) = self.seen.report(node).filter(|r| r.attributes != known) else {
+            let Some(report) = self.observations.report(node).filter(|r| r.attributes != known)
+            else {
                 continue;
             };
             if matches!(entry.state, NodeState::Active | NodeState::Joining) {
@@ -199,7 +201,7 @@ impl Driver {
                 }
             }
         }
-        for action in plan(catalog, &self.seen.facts(now)) {
+        for action in plan(catalog, &self.observations.facts(now)) {
             if matches!(action, Action::Prefer { .. }) {
                 if self.preferred_at.is_some_and(|at| now.since(at) < PREFER_PAUSE) {
                     continue;
@@ -247,7 +249,7 @@ impl Driver {
         match finished {
             Finished::Reports(reports) => {
                 self.is_asking = false;
-                self.seen.record_all(now, reports);
+                self.observations.record_all(now, reports);
                 self.planned_epoch = None;
             }
             Finished::Step { group, change, asked, reply } => {
@@ -282,8 +284,8 @@ impl Driver {
     fn publish(&self, catalog: &Catalog) {
         let is_pending = catalog.format() < CATALOG_FORMAT;
         self.groups.placement_view().publish(Some(PlacementReport {
-            facts: self.seen.facts(self.now()),
-            upgrade: is_pending.then(|| self.seen.pending_upgrade(catalog)),
+            facts: self.observations.facts(self.now()),
+            upgrade: is_pending.then(|| self.observations.pending_upgrade(catalog)),
             steps: self.changes.iter().map(|(group, c)| (*group, c.step.clone())).collect(),
             change_ms: self.change_ms,
         }));

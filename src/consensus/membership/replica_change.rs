@@ -262,11 +262,10 @@ mod tests {
 
     use super::*;
     use crate::raft::group::RaftTiming;
-    use crate::testing::{TIMING, WAIT_MAX, test_node};
+    use crate::testing::{TIMING, WAIT_MAX, test_env, test_node};
     use tetrarch_model::{ClusterId, Incarnation};
     use tetrarch_peer::MemoryNetwork;
     use tetrarch_placement::{CATALOG_FORMAT, CatalogCommand, PlacementCommand};
-    use tetrarch_runtime::Env;
 
     /// Returns a catalog that adds node 2 to a group of node 1, and the group.
     fn planned(change: ReplicaChange) -> (Catalog, GroupId) {
@@ -283,18 +282,18 @@ mod tests {
         (catalog, group)
     }
 
-    #[tokio::test]
-    async fn a_learner_whose_node_has_deleted_it_begins_anew_before_it_counts() {
+    #[tokio::test(start_paused = true)]
+    async fn deleted_learner_restarts_before_it_counts() {
         let change = ReplicaChange::new(Some(NodeId(2)), None);
         let (catalog, id) = planned(change);
         let network = MemoryNetwork::new(1);
-        let (mut base, _rpc_server) = test_node(&network, NodeId(1), Env::tokio());
-        let (other, rpc_server) = test_node(&network, NodeId(2), Env::tokio());
+        let (mut config, _rpc_server) = test_node(&network, NodeId(1), test_env());
+        let (other, rpc_server) = test_node(&network, NodeId(2), test_env());
         // The leader sends no heartbeat to the new replica before it is asked for the next step.
-        base.timing = RaftTiming { heartbeat: WAIT_MAX, ..TIMING };
-        base.catalog.send_replace(Some(Arc::new(catalog.clone())));
+        config.timing = RaftTiming { heartbeat: WAIT_MAX, ..TIMING };
+        config.catalog.send_replace(Some(Arc::new(catalog.clone())));
         let (groups, follower) =
-            (Groups::new(base).unwrap(), Arc::new(Groups::new(other).unwrap()));
+            (Groups::new(config).unwrap(), Arc::new(Groups::new(other).unwrap()));
         rpc_server.open(Arc::clone(&follower));
         follower.open(id).await.unwrap();
         let group = groups.open(id).await.unwrap();

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rolled_back_log_is_detected_and_a_late_handshake_is_not_taken_for_one() {
+    fn rollback_is_detected_but_not_in_late_handshake() {
         let detector = RollbackDetector::default();
         let node = NodeId(2);
         detector.verify_claim(node, claim(1, 10, 20)).unwrap();
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_ran_on_while_this_one_restarted_is_not_taken_for_a_copy() {
+    fn running_peer_is_accepted_after_own_restart() {
         let noted =
             PeerLogState { incarnation: Some(Incarnation(7)), run: Some(1), lsn: 516, noted: 516 };
         let detector = RollbackDetector {
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_stranger_says_never_counts_against_a_node_that_proves_itself() {
+    fn unproven_claim_never_affects_proven_node() {
         let (detector, node) = (RollbackDetector::default(), NodeId(2));
         detector.verify_claim(node, claim(1, 10, 20)).unwrap();
         detector.verify_unproven_claim(node, claim(7, 1_000_000, 2_000_000)).unwrap();

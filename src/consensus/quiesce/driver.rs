@@ -29,47 +29,43 @@ use tetrarch_runtime::{Clock, Moment};
 ///
 /// When the message cannot be decoded, or quiescing is off on this node.
 pub fn answer(groups: &Groups, from: NodeId, body: &Bytes) -> Result<Bytes, Rejected> {
-    let Some(quiet) = groups.quiet() else {
+    let Some(quiesce) = groups.quiesce() else {
         return Err(Rejected::new("quiescing is disabled on this node"));
     };
     let heartbeat =
         QuiesceHeartbeat::decode(body).map_err(|error| Rejected::new(error.to_string()))?;
     let now = groups.env().clock.now();
     let refused = {
-        let mut rules = quiet.rules.lock();
-        let (refused, actions) = rules.on_heartbeat(
-            now,
-            (from, heartbeat.run),
-            &heartbeat.groups,
-            &LocalReplicas(groups),
-        );
+        let mut rules = quiesce.rules.lock();
+        let (refused, actions) =
+            rules.on_heartbeat(now, from, heartbeat.run, &heartbeat.groups, &LocalReplicas(groups));
         apply_action(groups, &actions);
         refused
     };
-    quiet.recheck.notify_one();
+    quiesce.recheck.notify_one();
     Ok(messages::encode_refused(&refused))
 }
 
 /// Quiesces idle groups, for ever.
 pub async fn run(groups: Arc<Groups>) {
-    let Some(quiet) = groups.quiet().cloned() else { return };
+    let Some(quiesce) = groups.quiesce().cloned() else { return };
     let clock = Arc::clone(&groups.env().clock);
     let mut driver = QuiesceDriver {
         groups,
-        quiet,
+        quiesce,
         unanswered: BTreeSet::new(),
         notified: BTreeSet::new(),
         calls: FuturesUnordered::new(),
     };
-    let mut beat = clock.now();
+    let mut next_heartbeat = clock.now();
     loop {
-        if clock.now() >= beat {
-            beat = clock.now() + driver.quiet.timing.heartbeat;
+        if clock.now() >= next_heartbeat {
+            next_heartbeat = clock.now() + driver.quiesce.timing.heartbeat;
             driver.send_heartbeats();
         } else {
             driver.update();
         }
-        driver.wait(&*clock, beat).await;
+        driver.wait(&*clock, next_heartbeat).await;
     }
 }
 
@@ -83,7 +79,7 @@ struct HeartbeatReply {
 
 struct QuiesceDriver {
     groups: Arc<Groups>,
-    quiet: Arc<QuiesceService>,
+    quiesce: Arc<QuiesceService>,
     /// Nodes that have not answered yet.
     unanswered: BTreeSet<NodeId>,
     /// Nodes whose last heartbeat named groups: they must learn that these groups are no longer
@@ -94,14 +90,14 @@ struct QuiesceDriver {
 
 impl QuiesceDriver {
     /// Handles replies until the next interval begins or a quiesced follower must unquiesce.
-    async fn wait(&mut self, clock: &dyn Clock, beat: Moment) {
-        let quiet = Arc::clone(&self.quiet);
+    async fn wait(&mut self, clock: &dyn Clock, next_heartbeat: Moment) {
+        let quiesce = Arc::clone(&self.quiesce);
         loop {
-            let due = quiet.rules.lock().next_due();
-            let until = due.map_or(beat, |due| due.min(beat));
+            let due = quiesce.rules.lock().next_due();
+            let until = due.map_or(next_heartbeat, |due| due.min(next_heartbeat));
             tokio::select! {
                 () = tokio::time::sleep(until.since(clock.now())) => return,
-                () = quiet.recheck.notified() => {}
+                () = quiesce.recheck.notified() => {}
                 Some(reply) = self.calls.next(), if !self.calls.is_empty() => self.on_reply(reply),
             }
         }
@@ -111,7 +107,7 @@ impl QuiesceDriver {
         let connected = |peer: &NodeId| self.groups.transport().is_connected(*peer);
         let now = self.groups.env().clock.now();
         {
-            let mut rules = self.quiet.rules.lock();
+            let mut rules = self.quiesce.rules.lock();
             for peer in rules.leader_nodes() {
                 if !connected(&peer) {
                     rules.on_disconnect(now, peer);
@@ -122,13 +118,13 @@ impl QuiesceDriver {
         let mut peers = self.groups.door().other_members();
         peers.retain(|peer| !self.unanswered.contains(peer));
         for peer in peers {
-            let quiesced = self.quiet.rules.lock().quiesced_groups_for(peer);
+            let quiesced = self.quiesce.rules.lock().quiesced_groups_for(peer);
             let must_send = if quiesced.is_empty() { self.notified.remove(&peer) } else { true };
             if must_send {
                 self.send_heartbeat(peer, quiesced);
             }
         }
-        let count = i64::try_from(self.quiet.count()).unwrap_or(i64::MAX);
+        let count = i64::try_from(self.quiesce.count()).unwrap_or(i64::MAX);
         self.groups.metrics().quiet_groups.set(count);
     }
 
@@ -137,9 +133,9 @@ impl QuiesceDriver {
             self.notified.insert(peer);
         }
         self.unanswered.insert(peer);
-        let body = QuiesceHeartbeat { run: self.quiet.run, groups: quiesced.clone() }.encode();
+        let body = QuiesceHeartbeat { run: self.quiesce.run, groups: quiesced.clone() }.encode();
         let (groups, timeout) =
-            (Arc::clone(&self.groups), self.quiet.timing.heartbeat * QUIESCE_ANSWER_BEATS);
+            (Arc::clone(&self.groups), self.quiesce.timing.heartbeat * QUIESCE_ANSWER_BEATS);
         self.calls.push(Box::pin(async move {
             let sent = groups.env().clock.now();
             let answer =
@@ -155,9 +151,9 @@ impl QuiesceDriver {
         let answer = answer.map_err(|error| error.to_string());
         let refused = answer
             .and_then(|bytes| messages::decode_refused(&bytes).map_err(|error| error.to_string()));
-        let mut rules = self.quiet.rules.lock();
+        let mut rules = self.quiesce.rules.lock();
         let actions = match refused {
-            Ok(refused) => rules.on_heartbeat_reply(now, (peer, sent), &quiesced, &refused),
+            Ok(refused) => rules.on_heartbeat_reply(now, peer, sent, &quiesced, &refused),
             Err(error) => {
                 tracing::debug!(%peer, error, "quiesce heartbeat failed");
                 rules.on_heartbeat_failed(now, peer)
@@ -169,7 +165,7 @@ impl QuiesceDriver {
     fn update(&self) {
         let now = self.groups.env().clock.now();
         let here: Vec<GroupId> = self.groups.all().iter().map(|group| group.id()).collect();
-        let mut rules = self.quiet.rules.lock();
+        let mut rules = self.quiesce.rules.lock();
         let actions = rules.update(now, &here, &LocalReplicas(&self.groups));
         apply_action(&self.groups, &actions);
     }

@@ -59,7 +59,8 @@ impl QuiescedFollowers {
     pub(super) fn on_heartbeat(
         &mut self,
         now: Moment,
-        (from, run): (NodeId, u64),
+        from: NodeId,
+        run: u64,
         quiesced: &[QuiescedGroup],
         replicas: &dyn Replicas,
     ) -> (Vec<GroupId>, Vec<QuiesceAction>) {
@@ -88,8 +89,8 @@ impl QuiescedFollowers {
         } else {
             let grace = self.timing.heartbeat * QUIESCE_GRACE_BEATS;
             for group in dropped {
-                let place = wake_order(group, self.node, &replicas.voters(group), from);
-                self.wake_at(group, now + grace + self.timing.heartbeat * place);
+                let position = wake_order(group, self.node, &replicas.voters(group), from);
+                self.wake_at(group, now + grace + self.timing.heartbeat * position);
             }
         }
         (refused, actions)
@@ -117,11 +118,14 @@ impl QuiescedFollowers {
     ) {
         let (mut first, mut later) = (0_u32, 0_u32);
         for group in groups {
-            let place = wake_order(*group, self.node, &replicas.voters(*group), node);
-            let count = if place == 0 { &mut first } else { &mut later };
+            let position = wake_order(*group, self.node, &replicas.voters(*group), node);
+            let count = if position == 0 { &mut first } else { &mut later };
             let shard = *count / QUIESCE_WAKE_SHARD;
             *count += 1;
-            self.wake_at(*group, now + self.timing.heartbeat * place + QUIESCE_WAKE_STEP * shard);
+            self.wake_at(
+                *group,
+                now + self.timing.heartbeat * position + QUIESCE_WAKE_STEP * shard,
+            );
         }
     }
 
@@ -178,8 +182,8 @@ impl QuiescedFollowers {
             let is_over = !follows || is_elsewhere && view.has_leader;
             if is_elsewhere && quiesced.wake_at.is_none() {
                 let voters = replicas.voters(*group);
-                let place = wake_order(*group, node, &voters, quiesced.leader_node);
-                quiesced.wake_at = Some(now + grace * (place + 1));
+                let position = wake_order(*group, node, &voters, quiesced.leader_node);
+                quiesced.wake_at = Some(now + grace * (position + 1));
             }
             if is_over || quiesced.wake_at.is_some_and(|wakes| wakes <= now) {
                 actions.push(QuiesceAction::StartTicker(*group));

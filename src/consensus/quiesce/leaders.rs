@@ -32,7 +32,7 @@ enum QuiesceStage {
 
 #[derive(Debug)]
 struct LeaderEntry {
-    seen: Option<IdleSnapshot>,
+    idle_snapshot: Option<IdleSnapshot>,
     since: Moment,
     stage: QuiesceStage,
     others: Vec<NodeId>,
@@ -41,21 +41,21 @@ struct LeaderEntry {
 }
 
 impl LeaderEntry {
-    fn active(now: Moment, seen: Option<IdleSnapshot>) -> Self {
+    fn active(now: Moment, idle_snapshot: Option<IdleSnapshot>) -> Self {
         let (others, agreed) = (Vec::new(), BTreeMap::new());
-        Self { seen, since: now, stage: QuiesceStage::Busy, others, agreed }
+        Self { idle_snapshot, since: now, stage: QuiesceStage::Busy, others, agreed }
     }
 
     fn quiesced_group(&self, group: GroupId) -> Option<QuiescedGroup> {
         let IdleSnapshot { leader_term, last, .. } =
-            self.seen.filter(|_| self.stage != QuiesceStage::Busy)?;
+            self.idle_snapshot.filter(|_| self.stage != QuiesceStage::Busy)?;
         Some(QuiescedGroup { group, leader_term, last })
     }
 
     /// Ends the idle state; returns whether the leader must be unquiesced.
-    fn mark_active(&mut self, now: Moment, seen: Option<IdleSnapshot>) -> bool {
+    fn mark_active(&mut self, now: Moment, idle_snapshot: Option<IdleSnapshot>) -> bool {
         let was_quiet = self.stage == QuiesceStage::Quiet;
-        *self = Self::active(now, seen);
+        *self = Self::active(now, idle_snapshot);
         was_quiet
     }
 }
@@ -95,91 +95,94 @@ impl QuiescedLeaders {
             self.forget(group);
             return None;
         }
-        let seen = view.fully_applied().filter(|_| view.is_replicated).map(|last| IdleSnapshot {
-            leader_term: view.vote,
-            last,
-            activity_count: view.activity_count,
+        let idle_snapshot = view.fully_applied().filter(|_| view.is_replicated).map(|last| {
+            IdleSnapshot { leader_term: view.vote, last, activity_count: view.activity_count }
         });
-        let led = self.led.entry(group).or_insert_with(|| LeaderEntry::active(now, seen));
-        if seen.is_none() || led.seen != seen {
+        let entry =
+            self.led.entry(group).or_insert_with(|| LeaderEntry::active(now, idle_snapshot));
+        if idle_snapshot.is_none() || entry.idle_snapshot != idle_snapshot {
             // A leader that received a request has unquiesced itself already.
-            let must_wake = led.mark_active(now, seen) && !view.is_ticking;
+            let must_wake = entry.mark_active(now, idle_snapshot) && !view.is_ticking;
             return must_wake.then_some(QuiesceAction::Unquiesce(group));
         }
-        if led.stage == QuiesceStage::Busy && now.since(led.since) >= self.timing.idle {
+        if entry.stage == QuiesceStage::Busy && now.since(entry.since) >= self.timing.idle {
             let Some(others) = replicas.others(group) else {
-                led.since = now;
+                entry.since = now;
                 return None;
             };
-            led.others = others;
-            led.stage = QuiesceStage::Proposed;
+            entry.others = others;
+            entry.stage = QuiesceStage::Proposed;
             // A group with one replica needs no agreement.
-            return Self::try_quiesce(group, led);
+            return Self::try_quiesce(group, entry);
         }
         None
     }
 
     /// Quiesces a group once all other replicas have agreed.
-    fn try_quiesce(group: GroupId, led: &mut LeaderEntry) -> Option<QuiesceAction> {
-        let all = led.others.iter().all(|other| led.agreed.contains_key(other));
-        let seen = led.seen.filter(|_| all && led.stage == QuiesceStage::Proposed)?;
-        led.stage = QuiesceStage::Quiet;
-        Some(QuiesceAction::QuiesceLeader(group, seen.activity_count))
+    fn try_quiesce(group: GroupId, entry: &mut LeaderEntry) -> Option<QuiesceAction> {
+        let all = entry.others.iter().all(|other| entry.agreed.contains_key(other));
+        let idle_snapshot =
+            entry.idle_snapshot.filter(|_| all && entry.stage == QuiesceStage::Proposed)?;
+        entry.stage = QuiesceStage::Quiet;
+        Some(QuiesceAction::QuiesceLeader(group, idle_snapshot.activity_count))
     }
 
     pub(super) fn quiesced_groups(&self, peer: NodeId) -> Vec<QuiescedGroup> {
-        let of_peer = self.led.iter().filter(|(_, led)| led.others.contains(&peer));
-        of_peer.filter_map(|(group, led)| led.quiesced_group(*group)).collect()
+        let of_peer = self.led.iter().filter(|(_, entry)| entry.others.contains(&peer));
+        of_peer.filter_map(|(group, entry)| entry.quiesced_group(*group)).collect()
     }
 
     pub(super) fn on_heartbeat_reply(
         &mut self,
         now: Moment,
-        (peer, sent): (NodeId, Moment),
+        peer: NodeId,
+        sent: Moment,
         quiesced: &[QuiescedGroup],
         refused: &[GroupId],
     ) -> Vec<QuiesceAction> {
         let mut actions = Vec::new();
-        for entry in quiesced {
-            let Some(led) = self.led.get_mut(&entry.group) else { continue };
+        for reported in quiesced {
+            let Some(entry) = self.led.get_mut(&reported.group) else { continue };
             // The reply is to a heartbeat that is no longer valid.
-            if led.quiesced_group(entry.group) != Some(*entry) {
+            if entry.quiesced_group(reported.group) != Some(*reported) {
                 continue;
             }
-            if refused.contains(&entry.group) {
-                let seen = led.seen;
+            if refused.contains(&reported.group) {
+                let idle_snapshot = entry.idle_snapshot;
                 actions.extend(
-                    led.mark_active(now, seen).then_some(QuiesceAction::Unquiesce(entry.group)),
+                    entry
+                        .mark_active(now, idle_snapshot)
+                        .then_some(QuiesceAction::Unquiesce(reported.group)),
                 );
                 continue;
             }
-            let agreed = led.agreed.entry(peer).or_insert(sent);
+            let agreed = entry.agreed.entry(peer).or_insert(sent);
             *agreed = sent.max(*agreed);
-            actions.extend(Self::try_quiesce(entry.group, led));
+            actions.extend(Self::try_quiesce(reported.group, entry));
         }
         actions
     }
 
     pub(super) fn on_heartbeat_failed(&mut self, now: Moment, peer: NodeId) -> Vec<QuiesceAction> {
-        let of_peer = self.led.iter_mut().filter(|(_, led)| led.others.contains(&peer));
-        let unquiesced = of_peer.filter_map(|(group, led)| {
-            let seen = led.seen;
-            led.mark_active(now, seen).then_some(QuiesceAction::Unquiesce(*group))
+        let of_peer = self.led.iter_mut().filter(|(_, entry)| entry.others.contains(&peer));
+        let unquiesced = of_peer.filter_map(|(group, entry)| {
+            let idle_snapshot = entry.idle_snapshot;
+            entry.mark_active(now, idle_snapshot).then_some(QuiesceAction::Unquiesce(*group))
         });
         unquiesced.collect()
     }
 
     pub(super) fn is_quiet(&self, group: GroupId) -> bool {
-        self.led.get(&group).is_some_and(|led| led.stage == QuiesceStage::Quiet)
+        self.led.get(&group).is_some_and(|entry| entry.stage == QuiesceStage::Quiet)
     }
 
     pub(super) fn confirmed(&self, group: GroupId) -> Option<(LeaderTerm, Moment)> {
-        let led = self.led.get(&group).filter(|led| led.stage == QuiesceStage::Quiet)?;
-        let earliest = led.agreed.values().copied().min()?;
-        Some((led.seen?.leader_term, earliest))
+        let entry = self.led.get(&group).filter(|entry| entry.stage == QuiesceStage::Quiet)?;
+        let earliest = entry.agreed.values().copied().min()?;
+        Some((entry.idle_snapshot?.leader_term, earliest))
     }
 
     pub(super) fn count(&self) -> usize {
-        self.led.values().filter(|led| led.stage == QuiesceStage::Quiet).count()
+        self.led.values().filter(|entry| entry.stage == QuiesceStage::Quiet).count()
     }
 }

@@ -170,11 +170,12 @@ impl QuiesceRules {
     pub fn on_heartbeat_reply(
         &mut self,
         now: Moment,
-        (peer, sent): (NodeId, Moment),
+        peer: NodeId,
+        sent: Moment,
         quiesced: &[QuiescedGroup],
         refused: &[GroupId],
     ) -> Vec<QuiesceAction> {
-        self.leaders.on_heartbeat_reply(now, (peer, sent), quiesced, refused)
+        self.leaders.on_heartbeat_reply(now, peer, sent, quiesced, refused)
     }
 
     /// Handles a heartbeat without a reply: the other node's replicas need Raft heartbeats, or the
@@ -187,11 +188,12 @@ impl QuiesceRules {
     pub fn on_heartbeat(
         &mut self,
         now: Moment,
-        (from, run): (NodeId, u64),
+        from: NodeId,
+        run: u64,
         quiesced: &[QuiescedGroup],
         replicas: &dyn Replicas,
     ) -> (Vec<GroupId>, Vec<QuiesceAction>) {
-        self.followers.on_heartbeat(now, (from, run), quiesced, replicas)
+        self.followers.on_heartbeat(now, from, run, quiesced, replicas)
     }
 
     /// Handles a broken connection: the other node counts as lost unless it sends a message soon.
@@ -222,12 +224,12 @@ fn wake_order(group: GroupId, node: NodeId, voters: &[NodeId], lost: NodeId) -> 
     let mut rest: Vec<NodeId> = voters.iter().copied().filter(|voter| *voter != lost).collect();
     rest.sort_unstable();
     let count = rest.len();
-    let Some(place) = rest.iter().position(|voter| *voter == node) else {
+    let Some(position) = rest.iter().position(|voter| *voter == node) else {
         // Learners do not campaign, so their ticker may start last.
         return u32::try_from(count).unwrap_or(u32::MAX);
     };
     let shift = usize::try_from(group.0 % (count as u64)).unwrap_or(0);
-    u32::try_from((place + count - shift) % count).unwrap_or(0)
+    u32::try_from((position + count - shift) % count).unwrap_or(0)
 }
 
 /// A map by group, in order.

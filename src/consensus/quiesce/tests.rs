@@ -89,10 +89,11 @@ impl Node {
     fn receive(
         &mut self,
         now: Moment,
-        (from, run): (NodeId, u64),
+        from: NodeId,
+        run: u64,
         quiesced: &[QuiescedGroup],
     ) -> Vec<GroupId> {
-        let (refused, actions) = self.rules.on_heartbeat(now, (from, run), quiesced, &self.views);
+        let (refused, actions) = self.rules.on_heartbeat(now, from, run, quiesced, &self.views);
         self.perform(&actions);
         refused
     }
@@ -146,11 +147,11 @@ impl World {
                     self.agreed.insert((to, entry.group), now);
                 }
             }
-            receiver.receive(now, (from, run), &quiesced)
+            receiver.receive(now, from, run, &quiesced)
         });
         let sender = self.nodes.get_mut(&from).unwrap();
         let actions = match refused.filter(|_| returns) {
-            Some(refused) => sender.rules.on_heartbeat_reply(now, (to, now), &quiesced, &refused),
+            Some(refused) => sender.rules.on_heartbeat_reply(now, to, now, &quiesced, &refused),
             None => sender.rules.on_heartbeat_failed(now, to),
         };
         sender.perform(&actions);
@@ -207,7 +208,7 @@ fn idle_groups_quiesce_on_all_nodes_and_stay_quiesced() {
 }
 
 #[test]
-fn a_follower_that_lags_keeps_its_group_awake() {
+fn follower_that_lags_keeps_its_group_awake() {
     let mut world = World::new(&[NodeId(1)]);
     let behind = world.node(3).views.get_mut(&GroupId(1)).unwrap();
     behind.applied = Some(EntryId { index: 6, ..behind.applied.unwrap() });
@@ -222,7 +223,7 @@ fn a_follower_that_lags_keeps_its_group_awake() {
 }
 
 #[test]
-fn a_follower_with_a_newer_vote_does_not_agree() {
+fn follower_with_a_newer_vote_does_not_agree() {
     let mut world = World::new(&[NodeId(1)]);
     world.beats(6);
     assert_eq!(world.ticking(1), [] as [u64; 0]);
@@ -234,7 +235,7 @@ fn a_follower_with_a_newer_vote_does_not_agree() {
 }
 
 #[test]
-fn a_request_to_the_leader_unquiesces_the_followers() {
+fn request_to_the_leader_unquiesces_the_followers() {
     let mut world = World::new(&[NodeId(1), NodeId(1)]);
     world.beats(6);
     let used = world.node(1).views.get_mut(&GroupId(1)).unwrap();
@@ -249,7 +250,7 @@ fn a_request_to_the_leader_unquiesces_the_followers() {
 }
 
 #[test]
-fn the_groups_of_a_lost_node_wake_in_turn() {
+fn groups_of_lost_node_unquiesce_in_turn() {
     let mut world = World::new(&[NodeId(1); 4]);
     world.beats(6);
     world.nodes.remove(&NodeId(1));
@@ -272,7 +273,7 @@ fn the_groups_of_a_lost_node_wake_in_turn() {
 }
 
 #[test]
-fn a_broken_connection_unquiesces_sooner_unless_another_heartbeat_arrives() {
+fn disconnect_unquiesces_unless_heartbeat_arrives() {
     let mut world = World::new(&[NodeId(1)]);
     world.beats(6);
     let now = world.now;
@@ -288,7 +289,7 @@ fn a_broken_connection_unquiesces_sooner_unless_another_heartbeat_arrives() {
 }
 
 #[test]
-fn a_restarted_leader_keeps_no_follower_quiesced() {
+fn restarted_leader_keeps_no_follower_quiesced() {
     let mut world = World::new(&[NodeId(1)]);
     world.beats(6);
     let mut fresh = Node::new(NodeId(1), &[NodeId(1)]);
@@ -300,7 +301,7 @@ fn a_restarted_leader_keeps_no_follower_quiesced() {
 }
 
 #[test]
-fn a_leader_that_steps_down_while_quiesced_leaves_no_replica_quiesced() {
+fn leader_step_down_unquiesces_all_replicas() {
     let mut world = World::new(&[NodeId(1)]);
     world.beats(6);
     let deposed = world.node(1).views.get_mut(&GroupId(1)).unwrap();
@@ -313,7 +314,7 @@ fn a_leader_that_steps_down_while_quiesced_leaves_no_replica_quiesced() {
 }
 
 #[test]
-fn a_node_that_was_paused_reads_its_messages_before_it_unquiesces_a_replica() {
+fn paused_node_reads_messages_before_unquiescing() {
     let mut world = World::new(&[NodeId(1)]);
     world.beats(6);
     let later = world.now + Duration::from_secs(60);
@@ -326,7 +327,7 @@ fn a_node_that_was_paused_reads_its_messages_before_it_unquiesces_a_replica() {
 }
 
 #[test]
-fn a_group_with_one_replica_quiesces_without_agreement() {
+fn single_replica_quiesces_without_agreement() {
     struct Alone(QuiesceView);
     impl Replicas for Alone {
         fn view(&self, _: GroupId) -> Option<QuiesceView> {
@@ -427,7 +428,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_happens_nobody_sleeps_on_an_old_word(
+    fn no_replica_stays_quiesced_on_stale_heartbeat(
         events in prop::collection::vec(event(), 1..40),
     ) {
         let mut world = World::new(&NODES);

@@ -43,7 +43,7 @@ pub(super) struct AppendStream<'s, S> {
     /// The last entry that was sent.
     sent: Option<LogId>,
     /// The commit index that was sent last.
-    told: Option<LogId>,
+    announced: Option<LogId>,
     wanted: watch::Receiver<u64>,
     /// The last returned result, and when its request was sent.
     returned: Option<(Option<LogId>, Instant)>,
@@ -75,7 +75,7 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
             in_flight: VecDeque::new(),
             bytes: 0,
             sent: None,
-            told: None,
+            announced: None,
             wanted,
             returned: None,
             held: None,
@@ -134,7 +134,7 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
                         flow.held.take().map(|(request, _)| request)
                     }
                 },
-                () = held_long_enough(held_until, &mut flow.wanted, flow.told) => {
+                () = held_long_enough(held_until, &mut flow.wanted, flow.announced) => {
                     flow.hold.record_expired();
                     flow.held.take().map(|(request, _)| request)
                 }
@@ -158,7 +158,7 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
         }
         let sent = request.prev_log_id;
         let is_only_commit = sent.is_some() && sent == self.sent && request.leader_commit >= sent;
-        let is_wanted = is_new(*self.wanted.borrow_and_update(), self.told);
+        let is_wanted = is_new(*self.wanted.borrow_and_update(), self.announced);
         if !is_only_commit || is_wanted || planted::active(Bug::AckBeforeCommit) {
             return Some(request);
         }
@@ -177,7 +177,7 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         self.bytes += bytes.len();
         self.sent = last;
-        self.told = request.leader_commit;
+        self.announced = request.leader_commit;
         self.in_flight.push_back((bytes.len(), Instant::now()));
         if self.stream.send.send(bytes).await.is_err() {
             return Some(Err(network("append stream closed")));
@@ -233,18 +233,18 @@ async fn answer_within(stream: &mut PeerStream, is_idle: bool) -> Result<Bytes, 
 }
 
 /// Returns whether a wanted commit index is newer than the one that the follower was told.
-fn is_new(wanted: u64, told: Option<LogId>) -> bool {
-    wanted > told.map_or(0, |told| told.index)
+fn is_new(wanted: u64, announced: Option<LogId>) -> bool {
+    wanted > announced.map_or(0, |announced| announced.index)
 }
 
 /// Waits until a commit index has been held back for long enough, or the follower waits for it.
 async fn held_long_enough(
     until: Option<Instant>,
     wanted: &mut watch::Receiver<u64>,
-    told: Option<LogId>,
+    announced: Option<LogId>,
 ) {
     let Some(until) = until else { return std::future::pending().await };
-    let needed = wanted.wait_for(|wanted| is_new(*wanted, told));
+    let needed = wanted.wait_for(|wanted| is_new(*wanted, announced));
     // It is an error only when the group is dropped, and then nobody waits for the index.
     drop(tokio::time::timeout_at(until, needed).await);
 }

@@ -92,7 +92,7 @@ mod tests {
     const MOMENT: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_shared_batch_is_followed_by_a_pause_of_a_part_of_its_duration() {
+    fn shared_batch_causes_proportional_pause() {
         let pace = BatchPace::default();
         assert_eq!(pace.pause(Moment(0)), Duration::ZERO, "no batch was recorded yet");
         pace.record_batch(Moment(0), PROPOSAL_QUEUE_PAUSE_ENTRIES_MIN, MOMENT * 2);
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn distance_causes_no_long_pause() {
+    fn network_latency_causes_no_long_pause() {
         let pace = BatchPace::default();
         for _ in 0..100 {
             pace.record_batch(Moment(0), 400, MOMENT * 80);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_client_never_waits_for_others() {
+    fn single_client_never_waits_for_others() {
         let pace = BatchPace::default();
         for batch in 0..200 {
             pace.record_batch(Moment(0), 1, MOMENT * (1 + batch % 5));
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shortest_duration_is_forgotten_after_two_windows() {
+    fn shortest_duration_expires_after_two_windows() {
         let pace = BatchPace::default();
         pace.record_batch(Moment(0), 1, MOMENT);
         let mut now = Moment(0);

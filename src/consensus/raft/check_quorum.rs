@@ -36,30 +36,33 @@ impl QuorumLoss {
         now: Moment,
         group: GroupId,
         lacks_quorum: bool,
-        beat: Duration,
+        heartbeat: Duration,
     ) -> Option<bool> {
         if !lacks_quorum {
             return self.0.remove(&group).map(|_| true);
         }
         let since = *self.0.entry(group).or_insert(now);
-        Some(heartbeats_allowed(now.since(since), beat))
+        Some(heartbeats_allowed(now.since(since), heartbeat))
     }
 }
 
 /// Returns whether a leader that has had no quorum for `overdue` may send heartbeats.
-fn heartbeats_allowed(overdue: Duration, beat: Duration) -> bool {
-    let Some(silent) = overdue.checked_sub(beat * CHECK_QUORUM_GRACE_BEATS) else { return true };
-    let turn = (beat * CHECK_QUORUM_SILENT_BEATS).as_nanos().max(1);
+fn heartbeats_allowed(overdue: Duration, heartbeat: Duration) -> bool {
+    let Some(silent) = overdue.checked_sub(heartbeat * CHECK_QUORUM_GRACE_BEATS) else {
+        return true;
+    };
+    let turn = (heartbeat * CHECK_QUORUM_SILENT_BEATS).as_nanos().max(1);
     silent.as_nanos() / turn % 2 == 1
 }
 
 /// Returns whether this node leads the group, the group is not quiesced, and no quorum has answered
 /// for the length of a lease.
-pub(crate) fn has_lost_quorum(group: &Group, beat: Duration) -> bool {
+pub(crate) fn has_lost_quorum(group: &Group, heartbeat: Duration) -> bool {
     let Ok(leader) = group.raft().as_leader() else { return false };
     // A leader that has just been elected may not have been answered yet.
     let acked = leader.last_quorum_acked();
-    let is_answered = acked.is_some_and(|acked| acked.elapsed() < beat * CHECK_QUORUM_LEASE_BEATS);
+    let is_answered =
+        acked.is_some_and(|acked| acked.elapsed() < heartbeat * CHECK_QUORUM_LEASE_BEATS);
     !is_answered && group.quiesce_state().is_ticking() && group.status().voters.len() > 1
 }
 
@@ -70,12 +73,12 @@ pub async fn run(groups: Arc<Groups>) {
     let mut overdue = QuorumLoss::default();
     loop {
         tick.tick().await;
-        let (now, beat) = (groups.env().clock.now(), groups.timing().heartbeat);
+        let (now, heartbeat) = (groups.env().clock.now(), groups.timing().heartbeat);
         let all = groups.all();
         overdue.0.retain(|id, _| groups.group(*id).is_some());
         for group in all {
-            let lacks = has_lost_quorum(&group, beat);
-            if let Some(may) = overdue.update(now, group.id(), lacks, beat) {
+            let lacks = has_lost_quorum(&group, heartbeat);
+            if let Some(may) = overdue.update(now, group.id(), lacks, heartbeat) {
                 group.raft().runtime_config().heartbeat(may);
             }
         }
@@ -94,7 +97,7 @@ mod tests {
     const GROUP: GroupId = GroupId(4);
 
     #[test]
-    fn a_leader_without_a_quorum_is_silent_in_turns_until_it_has_one() {
+    fn leader_without_quorum_pauses_heartbeats() {
         let mut overdue = QuorumLoss::default();
         let begin = Moment(1_000_000_000);
         let mut look = |beats: u32, lacks| overdue.update(begin + BEAT * beats, GROUP, lacks, BEAT);

@@ -243,8 +243,8 @@ pub fn encode_append(request: &AppendRequest) -> Bytes {
         bytes.extend_from_slice(&[0; 4]);
         bytes = append_entry(bytes, entry);
         let length = u32::try_from(bytes.len() - start).expect("an entry is below 4 GiB");
-        let place = bytes.get_mut(start - 4..start).expect("four bytes were just added");
-        place.copy_from_slice(&length.to_be_bytes());
+        let length_bytes = bytes.get_mut(start - 4..start).expect("four bytes were just added");
+        length_bytes.copy_from_slice(&length.to_be_bytes());
     }
     Bytes::from(bytes)
 }
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_encoded_together_have_the_bytes_of_single_ones() {
+    fn batch_encoding_equals_single_encoding() {
         for length in [0, 200, SHARED_BUFFER_BYTES_MAX] {
             let command = CommandBytes(vec![7; length].into());
             let payloads = [EntryPayload::Blank, EntryPayload::Normal(command)];
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_named() {
+    fn unknown_version_is_reported() {
         assert_eq!(
             decode_entry(&Bytes::from_static(&[9, 1])).unwrap_err(),
             CodecError::Version { what: "log entry", found: 9 }

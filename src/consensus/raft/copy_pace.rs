@@ -55,7 +55,7 @@ mod tests {
     use tetrarch_placement::PlacementState;
 
     #[tokio::test(start_paused = true)]
-    async fn all_transfers_of_a_node_share_the_rate_of_the_settings() {
+    async fn transfers_share_the_configured_rate() {
         let mut catalog = Catalog::unfounded();
         let mut placement = PlacementState::default();
         placement.settings.copy_bytes_per_s = Some(1_000_000);

@@ -19,7 +19,7 @@ use tetrarch_model::GroupId;
 ///
 /// When the log or the state cannot be written.
 pub(super) async fn delete_replica(
-    base: &GroupsConfig,
+    config: &GroupsConfig,
     id: GroupId,
     group: Option<&Group>,
 ) -> Result<(), io::Error> {
@@ -30,36 +30,33 @@ pub(super) async fn delete_replica(
     }
     // A state without a log can be opened. A purged log without a state cannot.
     let (done, deleted) = oneshot::channel();
-    base.log.drop_group(id.0, Box::new(move |result| drop(done.send(result))));
+    config.log.drop_group(id.0, Box::new(move |result| drop(done.send(result))));
     match deleted.await {
         Ok(result) => result.map_err(io::Error::other)?,
         Err(_gone) => return Err(io::Error::other("the log has ended")),
     }
-    let state = base.state.clone();
-    Ok(base.env.tasks.blocking(move || state.drop_group(id.0)).await?)
+    let state = config.state.clone();
+    Ok(config.env.tasks.blocking(move || state.drop_group(id.0)).await?)
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::sync::atomic::{AtomicBool, Ordering};
-    use std::time::Duration;
 
     use openraft::async_runtime::watch::WatchReceiver;
 
     use super::*;
     use crate::raft::groups::Groups;
-    use crate::testing::{WAIT_MAX, test_node_on};
+    use crate::testing::{WAIT_MAX, test_env, test_node_on};
     use tetrarch_model::NodeId;
     use tetrarch_peer::MemoryNetwork;
-    use tetrarch_runtime::Env;
     use tetrarch_storage::disk::SimDisk;
 
     const ID: GroupId = GroupId(4);
 
     fn start(disk: &SimDisk) -> Groups {
         let network = MemoryNetwork::new(1);
-        let (config, _rpc_server) = test_node_on(disk.clone(), &network, NodeId(1), Env::tokio());
+        let (config, _rpc_server) = test_node_on(disk.clone(), &network, NodeId(1), test_env());
         Groups::new(config).unwrap()
     }
 
@@ -76,21 +73,16 @@ mod tests {
         wait.metrics(|m| m.purged.is_some(), "a purged log").await.unwrap();
     }
 
-    #[tokio::test]
-    async fn a_crash_during_the_deletion_leaves_a_replica_that_opens() {
+    #[tokio::test(start_paused = true)]
+    async fn replica_opens_after_crash_during_deletion() {
         for operation in 1.. {
             let disk = SimDisk::new();
             let groups = start(&disk);
             open_purged(&groups).await;
-            // The log is slow, so that a deletion that did not wait for it would be over before.
-            let is_first = AtomicBool::new(true);
-            disk.on_sync(move |_| {
-                if is_first.swap(false, Ordering::Relaxed) {
-                    std::thread::park_timeout(Duration::from_millis(50));
-                }
-            });
+            // A flush takes time, so a deletion that did not wait for the log would be over before.
             disk.die_at_operation(disk.operations() + operation);
             let deleted = groups.remove_replica(ID).await;
+            groups.env().tasks.stop();
             disk.power_cut(operation);
             let opened = start(&disk).open(ID).await;
             assert!(opened.is_ok(), "power cut at operation {operation}: {:?}", opened.err());

@@ -52,7 +52,7 @@ pub struct RaftTiming {
     /// Entries kept behind a checkpoint, so that a follower that was briefly away needs no snapshot.
     pub keep_entries: u64,
     /// When an idle group quiesces; `None`: never.
-    pub quiet: Option<QuiesceTiming>,
+    pub quiesce: Option<QuiesceTiming>,
 }
 
 impl RaftTiming {
@@ -114,7 +114,7 @@ pub struct GroupParts {
     /// Its applied state.
     pub state: State,
     /// Confirms the leadership of this node with a quorum.
-    pub confirm: Arc<LeadershipChecker>,
+    pub leadership_checker: Arc<LeadershipChecker>,
     /// Metrics of the consensus module.
     pub metrics: ConsensusMetrics,
 }
@@ -129,7 +129,7 @@ pub struct Group {
     behind: Behind,
     proposals: ProposalQueue,
     barrier: Barrier,
-    confirm: Arc<LeadershipChecker>,
+    leadership_checker: Arc<LeadershipChecker>,
     vote_tracker: VoteTracker,
     sent_commit: SentCommit,
     wanted_commit: WantedCommit,
@@ -164,7 +164,17 @@ impl Group {
     ///
     /// When openraft cannot read its storage.
     pub async fn start(parts: GroupParts, env: &Env) -> Result<Self, Fatal> {
-        let GroupParts { id, node, log, machine, network, config, state, confirm, metrics } = parts;
+        let GroupParts {
+            id,
+            node,
+            log,
+            machine,
+            network,
+            config,
+            state,
+            leadership_checker,
+            metrics,
+        } = parts;
         let (consensus_metrics, vote_tracker) = (metrics, log.vote_tracker());
         let lease = Duration::from_millis(config.election_timeout_max);
         let sent_commit = network.sent_commit.clone();
@@ -174,14 +184,15 @@ impl Group {
         let raft = Raft::new(node.0, config, network, log, machine).await?;
         let quiesce_state = Arc::new(QuiesceState::new(id, raft.clone(), lease));
         let closing = Arc::new(AtomicBool::new(false));
-        let leader = watch_leader((id, node), &raft, env, &closing, &consensus_metrics);
+        let leader = watch_leader(id, node, &raft, env, &closing, &consensus_metrics);
         Ok(Self {
             id,
             node,
             behind,
             proposals: ProposalQueue::start(
                 raft.clone(),
-                (Arc::clone(&quiesce_state), leader.clone()),
+                Arc::clone(&quiesce_state),
+                leader.clone(),
                 env,
                 consensus_metrics.clone(),
             ),
@@ -189,10 +200,11 @@ impl Group {
                 raft.clone(),
                 Arc::clone(&quiesce_state),
                 env,
-                (sent_commit.clone(), consensus_metrics),
+                sent_commit.clone(),
+                consensus_metrics,
             ),
             quiesce_state,
-            confirm,
+            leadership_checker,
             vote_tracker,
             sent_commit,
             wanted_commit,
@@ -408,7 +420,8 @@ impl Group {
 
 /// Starts the task that records who leads a group, until the group's task ends.
 fn watch_leader(
-    (id, node): (GroupId, NodeId),
+    id: GroupId,
+    node: NodeId,
     raft: &Raft,
     env: &Env,
     closing: &Arc<AtomicBool>,

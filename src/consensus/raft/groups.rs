@@ -83,9 +83,9 @@ pub struct GroupsConfig {
     /// The peer transport.
     pub transport: Arc<dyn Transport>,
     /// Detects other nodes whose logs were rolled back.
-    pub witness: Arc<RollbackDetector>,
+    pub rollback_detector: Arc<RollbackDetector>,
     /// Verifies the peers that connect.
-    pub door: Arc<PeerVerifier>,
+    pub peer_verifier: Arc<PeerVerifier>,
     /// The channel on which the catalog is published.
     pub catalog: CatalogSender,
     /// Timing of the groups.
@@ -105,9 +105,9 @@ pub struct Groups {
     opening: tokio::sync::Mutex<()>,
     leases: RwLock<BTreeMap<GroupId, Arc<LeaseTable>>>,
     /// Created with the first group.
-    confirm: OnceLock<Arc<LeadershipChecker>>,
+    leadership_checker: OnceLock<Arc<LeadershipChecker>>,
     lease_notify: Arc<Notify>,
-    quiet: Option<Arc<QuiesceService>>,
+    quiesce: Option<Arc<QuiesceService>>,
     instants: Instants,
     fitness: Fitness,
     /// The newest epoch to which the replicas here correspond.
@@ -123,20 +123,21 @@ impl Groups {
     /// # Errors
     ///
     /// When the settings are inconsistent.
-    pub fn new(base: GroupsConfig) -> Result<Self, OpenError> {
-        let timing = RwLock::new((base.timing, base.timing.config()?));
-        let (node, run) = (base.node, base.door.process_id());
-        let pace = CopyPace::new(base.env.clone(), base.catalog.subscribe());
-        let quiet = base.timing.quiet.map(|times| Arc::new(QuiesceService::new(node, run, times)));
+    pub fn new(config: GroupsConfig) -> Result<Self, OpenError> {
+        let timing = RwLock::new((config.timing, config.timing.config()?));
+        let (node, run) = (config.node, config.peer_verifier.process_id());
+        let pace = CopyPace::new(config.env.clone(), config.catalog.subscribe());
+        let quiesce =
+            config.timing.quiesce.map(|times| Arc::new(QuiesceService::new(node, run, times)));
         Ok(Self {
-            started: base.env.clock.now(),
-            config: base,
-            quiet,
+            started: config.env.clock.now(),
+            config,
+            quiesce,
             timing,
             open: RwLock::default(),
             opening: tokio::sync::Mutex::default(),
             leases: RwLock::default(),
-            confirm: OnceLock::new(),
+            leadership_checker: OnceLock::new(),
             lease_notify: Arc::default(),
             instants: Instants::default(),
             fitness: Fitness::default(),
@@ -176,7 +177,7 @@ impl Groups {
 
     /// Verifies the peers that connect.
     pub fn door(&self) -> &Arc<PeerVerifier> {
-        &self.config.door
+        &self.config.peer_verifier
     }
 
     /// The node's log.
@@ -229,8 +230,8 @@ impl Groups {
     }
 
     /// The quiesce service; `None` if groups never quiesce.
-    pub(crate) fn quiet(&self) -> Option<&Arc<QuiesceService>> {
-        self.quiet.as_ref()
+    pub(crate) fn quiesce(&self) -> Option<&Arc<QuiesceService>> {
+        self.quiesce.as_ref()
     }
 
     /// Converts openraft's instants into moments of the node's clock.
@@ -252,36 +253,36 @@ impl Groups {
         if let Some(group) = self.group(id) {
             return Ok(group);
         }
-        let base = &self.config;
+        let config = &self.config;
         self.keep_unlogged_rows(id)
             .await
             .map_err(|source| OpenError::Storage { group: id, source })?;
-        let catalog = (id == GroupId::SYSTEM).then(|| Arc::clone(&base.catalog));
+        let catalog = (id == GroupId::SYSTEM).then(|| Arc::clone(&config.catalog));
         let leases = Arc::new(LeaseTable::with_notify(Arc::clone(&self.lease_notify)));
-        let (state, tasks) = (base.state.clone(), base.env.tasks.clone());
+        let (state, tasks) = (config.state.clone(), config.env.tasks.clone());
         let machine = StateMachine::open(id, state, tasks, catalog, Arc::clone(&leases))
             .map_err(|source| OpenError::Storage { group: id, source })?;
-        let confirm = self.confirm.get_or_init(|| {
-            let network = (Arc::clone(&base.transport), Arc::clone(&base.witness));
+        let leadership_checker = self.leadership_checker.get_or_init(|| {
             Arc::new(LeadershipChecker::start(
-                base.node,
-                network,
-                &base.env.tasks,
-                base.metrics.clone(),
+                config.node,
+                Arc::clone(&config.transport),
+                Arc::clone(&config.rollback_detector),
+                &config.env.tasks,
+                config.metrics.clone(),
             ))
         });
         let parts = GroupParts {
             id,
-            node: base.node,
-            state: base.state.clone(),
-            confirm: Arc::clone(confirm),
-            log: LogStore::new(base.log.clone(), id),
+            node: config.node,
+            state: config.state.clone(),
+            leadership_checker: Arc::clone(leadership_checker),
+            log: LogStore::new(config.log.clone(), id),
             machine,
-            network: NetworkFactory::new(id, base, self.pace.clone()),
+            network: NetworkFactory::new(id, config, self.pace.clone()),
             config: Arc::clone(&self.timing.read().1),
-            metrics: base.metrics.clone(),
+            metrics: config.metrics.clone(),
         };
-        let group = Group::start(parts, &base.env)
+        let group = Group::start(parts, &config.env)
             .await
             .map_err(|source| OpenError::Raft { group: id, source: Box::new(source) })?;
         let group = Arc::new(group);

@@ -137,8 +137,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let store = self.clone();
         // Read in parts: after a restart the range may be the whole log, which can exceed the
         // memory.
-        let portions = stream::unfold(Some(from), move |next| {
-            let portion = next.filter(|from| *from < to).map(|from| {
+        let chunks = stream::unfold(Some(from), move |next| {
+            let chunk = next.filter(|from| *from < to).map(|from| {
                 match store.read(from, to, limits::APPLY_READ_BYTES_MAX) {
                     Ok(entries) if entries.is_empty() => {
                         (vec![Err(missing(store.group, from))], None)
@@ -150,9 +150,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
                     Err(error) => (vec![Err(error)], None),
                 }
             });
-            std::future::ready(portion)
+            std::future::ready(chunk)
         });
-        Box::pin(futures_util::StreamExt::flat_map(portions, stream::iter))
+        Box::pin(futures_util::StreamExt::flat_map(chunks, stream::iter))
     }
 
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(

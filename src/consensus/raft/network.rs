@@ -82,7 +82,7 @@ impl NetworkFactory {
             group,
             transport: Arc::clone(&node.transport),
             behind: Behind::counting(node.metrics.checkpoints_sent.clone()),
-            rollback_detector: Arc::clone(&node.witness),
+            rollback_detector: Arc::clone(&node.rollback_detector),
             tasks: node.env.tasks.clone(),
             sent_commit: SentCommit::default(),
             wanted_commit: WantedCommit::default(),

@@ -61,7 +61,7 @@ const WITHDRAWN: u8 = 2;
 struct QueuedProposal {
     command: Bytes,
     stage: Arc<AtomicU8>,
-    answer: ProposalReply,
+    reply_to: ProposalReply,
 }
 
 /// The channel for a reply, with the permit for the command's bytes. The permit is released only
@@ -85,7 +85,8 @@ impl ProposalQueue {
     /// Starts the group's batcher.
     pub fn start(
         raft: Raft,
-        (quiesce_state, leader): (Arc<QuiesceState>, KnownLeader),
+        quiesce_state: Arc<QuiesceState>,
+        leader: KnownLeader,
         env: &Env,
         metrics: ConsensusMetrics,
     ) -> Self {
@@ -142,10 +143,10 @@ impl ProposalQueue {
         let Ok(permit) = self.bytes.clone().try_acquire_many_owned(size) else {
             return Err(ProposeError::Overloaded);
         };
-        let (answer, answered) = oneshot::channel();
+        let (reply_to, answered) = oneshot::channel();
         let stage = Arc::new(AtomicU8::new(WAITING));
-        let answer = ProposalReply { send: answer, _permit: permit };
-        let waiting = QueuedProposal { command, stage: Arc::clone(&stage), answer };
+        let reply_to = ProposalReply { send: reply_to, _permit: permit };
+        let waiting = QueuedProposal { command, stage: Arc::clone(&stage), reply_to };
         match self.queue.try_send(waiting) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(_)) => return Err(ProposeError::Overloaded),
@@ -229,10 +230,10 @@ impl ProposalBatcher {
             // While the disk hangs, openraft may not even reject proposals that arrive after a
             // leadership transfer.
             if let Some(leader) = self.leader.successor() {
-                for QueuedProposal { answer, .. } in batch.drain(..) {
+                for QueuedProposal { reply_to, .. } in batch.drain(..) {
                     let leader = Some(leader);
                     // The proposer may have given up at its deadline.
-                    drop(answer.send.send(Err(ProposeError::NotLeader { leader })));
+                    drop(reply_to.send.send(Err(ProposeError::NotLeader { leader })));
                 }
                 continue;
             }
@@ -265,12 +266,12 @@ impl ProposalBatcher {
     async fn submit(&self, batch: &mut Vec<QueuedProposal>, permit: OwnedSemaphorePermit) {
         let mut commands = Vec::with_capacity(batch.len());
         let mut answers = Vec::with_capacity(batch.len());
-        for QueuedProposal { command, stage, answer } in batch.drain(..) {
+        for QueuedProposal { command, stage, reply_to } in batch.drain(..) {
             let submitted =
                 stage.compare_exchange(WAITING, SUBMITTED, Ordering::AcqRel, Ordering::Acquire);
             if submitted.is_ok() {
                 commands.push(CommandBytes(command));
-                answers.push(answer);
+                answers.push(reply_to);
             }
         }
         if commands.is_empty() {
@@ -286,9 +287,9 @@ impl ProposalBatcher {
                     error = %fatal,
                     "the group has stopped"
                 );
-                for answer in answers {
+                for reply_to in answers {
                     let reason = fatal.to_string();
-                    drop(answer.send.send(Err(ProposeError::Unknown { reason })));
+                    drop(reply_to.send.send(Err(ProposeError::Unknown { reason })));
                 }
                 return;
             }
@@ -338,7 +339,7 @@ async fn send_replies(results: WriteResults, mut answers: Vec<ProposalReply>) ->
     if planted::active(Bug::SwappedAnswers) {
         answers.reverse();
     }
-    for answer in answers {
+    for reply_to in answers {
         let result = match results.next().await {
             Some(Ok(Ok(written))) => Ok(Proposed {
                 reply: written.response.0,
@@ -356,7 +357,7 @@ async fn send_replies(results: WriteResults, mut answers: Vec<ProposalReply>) ->
         };
         is_applied |= result.is_ok();
         // The proposer may have given up at its deadline.
-        drop(answer.send.send(result));
+        drop(reply_to.send.send(result));
     }
     is_applied
 }

@@ -211,14 +211,14 @@ impl EntryPosition {
     ) -> Result<Outcome, StorageError> {
         let mut command = Command::decode(bytes).map_err(|error| self.stop(&error))?;
         if planted::active(Bug::OnceLostOnFailover) {
-            self.forget_once(&BatchRows(applying), &mut command);
+            self.strip_idempotency_key(&BatchRows(applying), &mut command);
         }
         let mut outcome = match (&command, system) {
             (Command::Catalog(bytes), Some(catalog)) => self.change_catalog(catalog, bytes)?,
             (
                 Command::Request(Request { once, action: Action::Catalog(bytes), .. }),
                 Some(catalog),
-            ) => self.change_catalog_once(cache, applying, (once.as_ref(), bytes), catalog)?,
+            ) => self.change_catalog_once(cache, applying, once.as_ref(), bytes, catalog)?,
             _ => model::apply(cache, &BatchRows(applying), self.index, &command)
                 .map_err(|error| self.stop(&error))?,
         };
@@ -231,16 +231,17 @@ impl EntryPosition {
         &self,
         cache: &mut MetadataCache,
         applying: &Applying<'_>,
-        (once, bytes): (Option<&ScopedIdempotencyKey>, &Bytes),
+        idempotency_key: Option<&ScopedIdempotencyKey>,
+        bytes: &Bytes,
         catalog: &mut Option<Arc<Catalog>>,
     ) -> Result<Outcome, StorageError> {
-        let Some(once) = once else { return self.change_catalog(catalog, bytes) };
+        let Some(key) = idempotency_key else { return self.change_catalog(catalog, bytes) };
         let rows = BatchRows(applying);
-        if let Some(reply) = model::idempotency::lookup(&rows, once).map_err(|e| self.stop(&e))? {
+        if let Some(reply) = model::idempotency::lookup(&rows, key).map_err(|e| self.stop(&e))? {
             return Ok(Outcome { reply, effects: Vec::new(), leases: Vec::new() });
         }
         let Outcome { reply, effects, .. } = self.change_catalog(catalog, bytes)?;
-        let mut outcome = model::idempotency::store(cache, &rows, self.index, once, reply)
+        let mut outcome = model::idempotency::store(cache, &rows, self.index, key, reply)
             .map_err(|error| self.stop(&error))?;
         outcome.effects.extend(effects);
         Ok(outcome)
@@ -265,10 +266,10 @@ impl EntryPosition {
 
     /// For a planted bug: removes the idempotency key of a request that was applied under an
     /// earlier leader.
-    fn forget_once(&self, rows: &BatchRows<'_, '_>, command: &mut Command) {
+    fn strip_idempotency_key(&self, rows: &BatchRows<'_, '_>, command: &mut Command) {
         let Command::Request(request) = command else { return };
         let known =
-            request.once.as_ref().and_then(|once| model::idempotency::lookup(rows, once).ok());
+            request.once.as_ref().and_then(|key| model::idempotency::lookup(rows, key).ok());
         if let Some(Some(Reply::Replayed { index, .. })) = known
             && index < self.term_start
         {

@@ -67,7 +67,8 @@ impl LeadershipChecker {
     /// Starts the task that sends the requests of a node.
     pub fn start(
         node: NodeId,
-        (transport, rollback_detector): (Arc<dyn Transport>, Arc<RollbackDetector>),
+        transport: Arc<dyn Transport>,
+        rollback_detector: Arc<RollbackDetector>,
         tasks: &Tasks,
         metrics: ConsensusMetrics,
     ) -> Self {
@@ -152,7 +153,15 @@ impl PendingCheck {
 }
 
 type ClaimKey = (GroupId, LeaderId);
-type CheckReply = (u64, NodeId, Vec<ClaimKey>, Option<Vec<bool>>);
+
+/// The reply of one node in a round.
+struct CheckReply {
+    round: u64,
+    peer: NodeId,
+    keys: Vec<ClaimKey>,
+    /// Whether the node confirms each key; `None` if it has not answered.
+    votes: Option<Vec<bool>>,
+}
 
 struct CheckTask {
     node: NodeId,
@@ -266,11 +275,12 @@ impl CheckTask {
                     codec::decode("reply to a leadership check", &payload).ok()?;
                 (votes.len() == keys.len()).then_some(votes)
             });
-            (round, peer, keys, votes)
+            CheckReply { round, peer, keys, votes }
         })
     }
 
-    fn handle_reply(&mut self, (id, peer, keys, votes): CheckReply) {
+    fn handle_reply(&mut self, reply: CheckReply) {
+        let CheckReply { round: id, peer, keys, votes } = reply;
         if let Some(in_flight) = self.in_flight.get_mut(&peer) {
             *in_flight = in_flight.saturating_sub(1);
         }

@@ -67,7 +67,7 @@ fn is_only_voter(groups: &Groups, group: &Group, leader: LeaderId) -> bool {
 /// because all other replicas agreed to it. None of them had then begun to store a vote for another
 /// candidate, so no other leader can have been elected before.
 fn quiesced_since(groups: &Groups, group: &Group) -> Option<Moment> {
-    groups.quiet()?.confirmed(group.id(), group.quiesce_view().vote)
+    groups.quiesce()?.confirmed(group.id(), group.quiesce_view().vote)
 }
 
 fn micros(time: Duration) -> u64 {
@@ -131,7 +131,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::testing::{SuspendedClock, WAIT_MAX, test_node};
+    use crate::testing::{SuspendedClock, WAIT_MAX, test_env, test_node};
     use tetrarch_peer::MemoryNetwork;
     use tetrarch_runtime::Env;
 
@@ -147,10 +147,10 @@ mod tests {
         group
     }
 
-    #[tokio::test]
-    async fn the_only_voter_is_confirmed_at_any_moment() {
-        let (base, _rpc_server) = test_node(&MemoryNetwork::new(1), NodeId(1), Env::tokio());
-        let groups = Groups::new(base).unwrap();
+    #[tokio::test(start_paused = true)]
+    async fn only_voter_is_confirmed_at_any_moment() {
+        let (config, _rpc_server) = test_node(&MemoryNetwork::new(1), NodeId(1), test_env());
+        let groups = Groups::new(config).unwrap();
         let group = lead(&groups, &[1]).await;
         let ages =
             || local_commit_reports(&groups).iter().map(|report| report.age_us).collect::<Vec<_>>();
@@ -159,15 +159,15 @@ mod tests {
         assert_eq!(ages(), [0], "a learner does not vote");
     }
 
-    #[tokio::test]
-    async fn a_leader_that_was_suspended_is_not_confirmed_by_earlier_replies() {
+    #[tokio::test(start_paused = true)]
+    async fn suspended_leader_ignores_earlier_replies() {
         let network = MemoryNetwork::new(1);
         let clock = Arc::new(SuspendedClock::default());
-        let env = Env { clock: Arc::clone(&clock) as Arc<_>, ..Env::tokio() };
-        let (base, _rpc_server) = test_node(&network, NodeId(1), env);
-        let (other, rpc_server) = test_node(&network, NodeId(2), Env::tokio());
+        let env = Env { clock: Arc::clone(&clock) as Arc<_>, ..test_env() };
+        let (config, _rpc_server) = test_node(&network, NodeId(1), env);
+        let (other, rpc_server) = test_node(&network, NodeId(2), test_env());
         let (groups, follower) =
-            (Groups::new(base).unwrap(), Arc::new(Groups::new(other).unwrap()));
+            (Groups::new(config).unwrap(), Arc::new(Groups::new(other).unwrap()));
         rpc_server.open(Arc::clone(&follower));
         follower.open(ID).await.unwrap();
         groups.instants().read(&*clock);
@@ -177,6 +177,8 @@ mod tests {
             metrics.changed().await.unwrap();
         }
         network.detach(NodeId(2));
+        // The last reply and the suspension must not share an instant.
+        tokio::time::sleep(Duration::from_millis(1)).await;
         let minute = Duration::from_secs(60);
         clock.suspend(minute);
         groups.instants().read(&*clock);
@@ -185,10 +187,10 @@ mod tests {
         assert!(ages.iter().all(|age| *age >= micros(minute)), "{ages:?}");
     }
 
-    #[tokio::test]
-    async fn a_confirmation_before_the_start_of_this_node_gives_no_staleness_bound() {
-        let (base, _rpc_server) = test_node(&MemoryNetwork::new(1), NodeId(1), Env::tokio());
-        let groups = Groups::new(base).unwrap();
+    #[tokio::test(start_paused = true)]
+    async fn confirmation_before_start_gives_no_bound() {
+        let (config, _rpc_server) = test_node(&MemoryNetwork::new(1), NodeId(1), test_env());
+        let groups = Groups::new(config).unwrap();
         lead(&groups, &[1]).await;
         let report = |age_us| [CommitReport { group: ID, committed: 0, age_us }];
         record(&groups, &report(2_000_000), Moment(1_000_000_000));

@@ -43,7 +43,8 @@ impl Barrier {
         raft: Raft,
         quiesce_state: Arc<QuiesceState>,
         env: &Env,
-        (sent_commit, metrics): (SentCommit, ConsensusMetrics),
+        sent_commit: SentCommit,
+        metrics: ConsensusMetrics,
     ) -> Self {
         let (queue, waiting) = mpsc::channel(BARRIER_QUEUE_MAX);
         let rounds = BarrierRounds { raft, quiesce_state, sent_commit, env: env.clone(), metrics };

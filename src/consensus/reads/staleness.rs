@@ -73,12 +73,12 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_without_a_commit_report_has_no_staleness_bound() {
+    fn staleness_is_unbounded_without_report() {
         assert_eq!(StalenessTracker::default().age(Some(5), at(9)), None);
     }
 
     #[test]
-    fn a_commit_report_counts_only_once_its_index_is_applied() {
+    fn commit_report_counts_once_applied() {
         let staleness = StalenessTracker::default();
         staleness.record_report(10, at(1));
         staleness.record_report(20, at(2));
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_lags_keeps_the_report_that_it_reaches_first() {
+    fn lagging_replica_keeps_nearest_report() {
         let staleness = StalenessTracker::default();
         for i in 0..100 {
             staleness.record_report(10 + i, at(i));

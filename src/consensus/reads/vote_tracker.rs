@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_vote_is_for_the_newest_leader_alone() {
+    fn vote_is_for_the_newest_leader_alone() {
         let tracker = VoteTracker::default();
         let (old, new) = (LeaderId { term: 2, node_id: 1 }, LeaderId { term: 3, node_id: 1 });
         assert!(!tracker.is_for(old));

@@ -134,8 +134,8 @@ impl ExportWriter {
         self.frame(&SectionBytes::End(sum), &[])
     }
 
-    fn frame(&mut self, wire: &SectionBytes, tails: &[&[u8]]) -> Bytes {
-        let body = codec::seal(wire, tails);
+    fn frame(&mut self, section_bytes: &SectionBytes, tails: &[&[u8]]) -> Bytes {
+        let body = codec::seal(section_bytes, tails);
         let mut frame = BytesMut::with_capacity(FRAME_HEAD + body.len());
         frame.put_u32(u32::try_from(body.len()).expect("pages and batches are bounded far below"));
         frame.put_u64(xxh3_64(&body));
@@ -222,8 +222,8 @@ impl ExportReader {
     }
 
     fn part(&mut self, body: &Bytes, sum: u128) -> Result<ExportSection, ExportFormatError> {
-        let (wire, mut tail) = codec::open::<SectionBytes>(WHAT, body)?;
-        let part = match wire {
+        let (section_bytes, mut tail) = codec::open::<SectionBytes>(WHAT, body)?;
+        let part = match section_bytes {
             SectionBytes::Ops(lengths) => {
                 let mut ops = Vec::with_capacity(lengths.len());
                 for length in lengths {

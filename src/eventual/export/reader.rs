@@ -97,34 +97,34 @@ pub enum ImportErrorKind {
 ///
 /// See [`ImportErrorKind`]; what was applied before an error stays.
 pub async fn take(
-    exchange: &NamespaceSync,
+    sync: &NamespaceSync,
     cluster: u64,
     as_new: bool,
     mut pieces: impl Stream<Item = Result<Bytes, String>> + Unpin,
 ) -> Result<ImportSummary, ImportError> {
-    let mut taking = Importer {
-        exchange,
+    let mut importer = Importer {
+        sync,
         cluster,
         as_new,
         renaming: None,
-        taken: ImportSummary::default(),
+        summary: ImportSummary::default(),
         partly: false,
         rows: None,
     };
-    match taking.all(&mut pieces).await {
-        Ok(()) => Ok(ImportSummary { vector: exchange.shard.vector(), ..taking.taken }),
-        Err(why) => Err(ImportError { why, partially_applied: taking.partly }),
+    match importer.all(&mut pieces).await {
+        Ok(()) => Ok(ImportSummary { vector: sync.shard.vector(), ..importer.summary }),
+        Err(why) => Err(ImportError { why, partially_applied: importer.partly }),
     }
 }
 
 struct Importer<'a> {
-    exchange: &'a NamespaceSync,
+    sync: &'a NamespaceSync,
     cluster: u64,
     /// Whether another namespace of the cluster may be the source.
     as_new: bool,
     /// The new dots of the writes of such a source.
     renaming: Option<Renaming>,
-    taken: ImportSummary,
+    summary: ImportSummary,
     partly: bool,
     rows: Option<RowImport<'a>>,
 }
@@ -144,17 +144,17 @@ impl Importer<'_> {
         &mut self,
         pieces: &mut (impl Stream<Item = Result<Bytes, String>> + Unpin),
     ) -> Result<(), ImportErrorKind> {
-        if self.exchange.shard.settings().is_reader {
+        if self.sync.shard.settings().is_reader {
             return Err(ImportErrorKind::Reader);
         }
         let mut reader = ExportReader::new();
         let mut head = None;
-        let mut since = self.exchange.env.clock.now();
+        let mut since = self.sync.env.clock.now();
         while let Some(piece) = self.piece(pieces, reader.held(), since).await? {
             reader.push(&piece);
-            while let Some(part) = reader.next()? {
-                self.part(part, &mut head).await?;
-                since = self.exchange.env.clock.now();
+            while let Some(section) = reader.next()? {
+                self.part(section, &mut head).await?;
+                since = self.sync.env.clock.now();
             }
         }
         Ok(reader.finish()?)
@@ -171,7 +171,7 @@ impl Importer<'_> {
         let next = pieces.next();
         let piece = if self.rows.is_some() {
             let end = since + EXPORT_STALL_MAX + time_of(held, EXPORT_RATE_MIN);
-            let remaining = end.since(self.exchange.env.clock.now());
+            let remaining = end.since(self.sync.env.clock.now());
             let slow = || format!("rows arrived at less than {EXPORT_RATE_MIN} bytes per second");
             let piece = tokio::time::timeout(remaining, next).await;
             piece.map_err(|_late| ImportErrorKind::Body(slow()))?
@@ -183,12 +183,12 @@ impl Importer<'_> {
 
     async fn part(
         &mut self,
-        part: ExportSection,
+        section: ExportSection,
         head: &mut Option<Vector>,
     ) -> Result<(), ImportErrorKind> {
         const ORDER: ImportErrorKind =
             ImportErrorKind::Damaged(ExportFormatError::Broken("its sections are out of order"));
-        match (part, head.is_some()) {
+        match (section, head.is_some()) {
             (ExportSection::Head(mut begin), false) => {
                 self.rename_source(&mut begin)?;
                 *head = Some(begin.vector.clone());
@@ -200,11 +200,11 @@ impl Importer<'_> {
                 }
                 // Set before the call, since it may fail midway.
                 let before = std::mem::replace(&mut self.partly, true);
-                let came = self.exchange.take_copied(ops).await?.ok_or(ImportErrorKind::Full)?;
-                self.partly = before || came.applied + came.waiting > 0;
-                self.taken.applied += came.applied;
-                self.taken.known += came.known;
-                self.taken.waiting = came.waiting;
+                let imported = self.sync.take_copied(ops).await?.ok_or(ImportErrorKind::Full)?;
+                self.partly = before || imported.applied + imported.waiting > 0;
+                self.summary.applied += imported.applied;
+                self.summary.known += imported.known;
+                self.summary.waiting = imported.waiting;
                 Ok(())
             }
             (ExportSection::Page(mut page), true) => {
@@ -222,7 +222,7 @@ impl Importer<'_> {
 
     /// Gives the writes of another namespace of this cluster new dots, if the client has asked for it.
     fn rename_source(&mut self, head: &mut ExportHeader) -> Result<(), ImportErrorKind> {
-        let own = self.exchange.shard.namespace();
+        let own = self.sync.shard.namespace();
         if head.origin.cluster != self.cluster || head.origin.namespace == own {
             return Ok(());
         }
@@ -241,7 +241,7 @@ impl Importer<'_> {
     }
 
     async fn begin(&mut self, head: Box<ExportHeader>) -> Result<(), ImportErrorKind> {
-        let shard = &self.exchange.shard;
+        let shard = &self.sync.shard;
         let (theirs, ours) = (head.data_type, shard.data_type());
         if theirs != ours {
             return Err(ImportErrorKind::Type { theirs, ours });
@@ -250,9 +250,9 @@ impl Importer<'_> {
             let missing = shard.vector().missing(&head.since);
             return if missing == 0 { Ok(()) } else { Err(ImportErrorKind::Gap { missing }) };
         }
-        let turn = tokio::time::timeout(EXPORT_TURN_MAX, self.exchange.wait_for_sync_slot()).await;
+        let turn = tokio::time::timeout(EXPORT_TURN_MAX, self.sync.wait_for_sync_slot()).await;
         let turn = turn.map_err(|_late| ImportErrorKind::Busy)?.ok_or(ImportErrorKind::Busy)?;
-        let under_way = self.exchange.sync_to(&head.vector).await;
+        let under_way = self.sync.sync_to(&head.vector).await;
         self.rows = Some(RowImport { head, next: None, under_way, turn, whole: false });
         Ok(())
     }
@@ -260,7 +260,7 @@ impl Importer<'_> {
     async fn page(&mut self, page: Box<SnapshotPage>) -> Result<(), ImportErrorKind> {
         let wrong = |what| Err(ImportErrorKind::Damaged(ExportFormatError::Broken(what)));
         let Some(rows) = self.rows.as_mut() else { return wrong("its header names no rows") };
-        let is_first = self.taken.pages == 0;
+        let is_first = self.summary.pages == 0;
         let fits = match &rows.next {
             _ if rows.whole || page.buckets.is_some() => false,
             None => is_first && page.is_first() && page.vector == rows.head.vector,
@@ -272,8 +272,8 @@ impl Importer<'_> {
         rows.next = page.to.clone();
         rows.whole = page.to.is_none();
         self.partly |= !page.entries.is_empty() || !page.lost.is_empty();
-        self.taken.pages += 1;
-        Ok(self.exchange.shard.merge(*page).await?)
+        self.summary.pages += 1;
+        Ok(self.sync.shard.merge(*page).await?)
     }
 
     async fn end(&mut self) -> Result<(), ImportErrorKind> {
@@ -284,16 +284,16 @@ impl Importer<'_> {
                 "some of its pages are missing",
             )));
         }
-        let before = self.exchange.shard.vector();
-        self.exchange.mark_foreign_actors(vector.0.keys().copied());
+        let before = self.sync.shard.vector();
+        self.sync.mark_foreign_actors(vector.0.keys().copied());
         let all = Vector::default().missing(&vector);
-        self.taken.applied = before.missing(&vector);
-        self.taken.known = all.saturating_sub(self.taken.applied);
+        self.summary.applied = before.missing(&vector);
+        self.summary.known = all.saturating_sub(self.summary.applied);
         self.partly = true;
-        self.exchange.shard.finish_state_sync(vector, *heads).await?;
+        self.sync.shard.finish_state_sync(vector, *heads).await?;
         drop(rows.under_way);
         drop(rows.turn);
-        self.exchange.apply_ready().await?;
+        self.sync.apply_ready().await?;
         Ok(())
     }
 }

@@ -63,7 +63,7 @@ fn read(bytes: &[u8], piece: usize) -> Result<usize, ExportFormatError> {
 }
 
 #[test]
-fn a_copy_reads_back_however_it_is_cut_into_pieces() {
+fn export_round_trips_in_any_chunking() {
     let whole = copy().concat();
     for piece in 1..=whole.len() {
         assert_eq!(read(&whole, piece), Ok(5));
@@ -86,7 +86,7 @@ fn damage_anywhere_is_refused() {
 }
 
 #[test]
-fn parts_that_are_missing_doubled_or_in_another_order_are_refused() {
+fn missing_repeated_or_reordered_sections_fail() {
     let parts = copy();
     for at in 0..parts.len() {
         let mut missing = parts.clone();
@@ -102,7 +102,7 @@ fn parts_that_are_missing_doubled_or_in_another_order_are_refused() {
 }
 
 #[test]
-fn what_is_no_copy_or_of_a_later_form_is_named() {
+fn foreign_or_newer_export_is_reported() {
     assert_eq!(read(b"{\"key\":1}", 4), Err(ExportFormatError::Other));
     assert_eq!(read(b"", 4), Err(ExportFormatError::Cut));
     let mut later = copy().concat();

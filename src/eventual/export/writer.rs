@@ -29,7 +29,7 @@ pub struct NamespaceExport {
     /// Bytes that are encoded and not yet returned.
     ready: VecDeque<Bytes>,
     /// What is left to write; `None` after the end.
-    rest: Option<RemainingExport>,
+    remaining: Option<RemainingExport>,
 }
 
 enum RemainingExport {
@@ -59,7 +59,7 @@ impl FrozenRows {
     }
 
     fn page(&self, from: Option<Bytes>) -> Result<SnapshotPage, ReadError> {
-        SnapshotPage::read(&self.rows, &self.head.vector, (from, None), SNAPSHOT_PAGE_BYTES)
+        SnapshotPage::read(&self.rows, &self.head.vector, from, None, SNAPSHOT_PAGE_BYTES)
     }
 }
 
@@ -90,7 +90,7 @@ impl NamespaceExport {
             rows: None,
         };
         let (mut ready, from) = (VecDeque::new(), shard.first_missing_entry(&since));
-        let rest = match from {
+        let remaining = match from {
             Some(from) => {
                 // All that the vector covers is in the log by now.
                 let to = shard.log_tail();
@@ -104,7 +104,7 @@ impl NamespaceExport {
                 RemainingExport::AllRows { head: Box::new(head) }
             }
         };
-        Ok(Self { shard, since, vector, ready, rest: Some(rest) })
+        Ok(Self { shard, since, vector, ready, remaining: Some(remaining) })
     }
 
     /// Returns what a replica has, at least, after it has imported the whole file.
@@ -114,7 +114,10 @@ impl NamespaceExport {
 
     /// Returns whether the file contains rows.
     pub const fn is_rows(&self) -> bool {
-        matches!(self.rest, Some(RemainingExport::AllRows { .. } | RemainingExport::Rows { .. }))
+        matches!(
+            self.remaining,
+            Some(RemainingExport::AllRows { .. } | RemainingExport::Rows { .. })
+        )
     }
 
     /// Returns the next bytes; `None` after the end.
@@ -127,7 +130,7 @@ impl NamespaceExport {
         if let Some(ready) = self.ready.pop_front() {
             return Ok(Some(ready));
         }
-        match self.rest.take() {
+        match self.remaining.take() {
             None => Ok(None),
             Some(RemainingExport::Ops { mut writer, from, to }) if from <= to => {
                 let (ops, next) = self.read(from, to).await?;
@@ -135,7 +138,7 @@ impl NamespaceExport {
                     return Ok(Some(writer.end()));
                 }
                 let bytes = writer.ops(&ops);
-                self.rest = Some(RemainingExport::Ops { writer, from: next, to });
+                self.remaining = Some(RemainingExport::Ops { writer, from: next, to });
                 Ok(Some(bytes))
             }
             Some(RemainingExport::AllRows { head }) => {
@@ -170,7 +173,7 @@ impl NamespaceExport {
         let page = self.shard.tasks().blocking(move || read.page(from)).await?;
         let next = page.to.clone();
         self.ready.push_back(writer.page(page));
-        self.rest = Some(match next {
+        self.remaining = Some(match next {
             Some(from) => RemainingExport::Rows { writer, rows, from },
             None => RemainingExport::End { writer },
         });

@@ -15,19 +15,19 @@ use crate::limits::{AUDIT_TRIES, SHARD_SCAN_ROWS};
 use tetrarch_model::eventual::rows;
 
 /// Returns the digests over the visible rows, and the number of rows.
-pub(crate) fn sums(place: &ShardRows) -> Result<(ShardDigests, u64), ReadError> {
-    let mut change = DigestDelta::default();
+pub(crate) fn compute_digests(shard_rows: &ShardRows) -> Result<(ShardDigests, u64), ReadError> {
+    let mut delta = DigestDelta::default();
     let mut count = 0;
     let mut range = rows::all_cells();
     loop {
-        let found = place.scan(&range, SHARD_SCAN_ROWS)?;
+        let found = shard_rows.scan(&range, SHARD_SCAN_ROWS)?;
         for (row, value) in &found {
             let (key, field, cell) = decode_cell(row, value)?;
-            change.add_cell(row.len() + value.len(), &key, &field, &cell);
+            delta.add_cell(row.len() + value.len(), &key, &field, &cell);
             for dot in cell.removed_unseen.keys() {
-                if let Some(at) = place.get(&rows::lost_at_key(&key, &field, *dot))? {
+                if let Some(at) = shard_rows.get(&rows::lost_at_key(&key, &field, *dot))? {
                     let swept_by = LossPointer::decode(&at)?.swept_by;
-                    change.count_loss(false, (&key, &field, *dot), swept_by);
+                    delta.count_loss(false, (&key, &field, *dot), swept_by);
                 }
             }
             count += 1;
@@ -39,13 +39,13 @@ pub(crate) fn sums(place: &ShardRows) -> Result<(ShardDigests, u64), ReadError> 
     }
     let mut range = rows::prefix_lost(&[]);
     loop {
-        let found = place.scan(&range, SHARD_SCAN_ROWS)?;
+        let found = shard_rows.scan(&range, SHARD_SCAN_ROWS)?;
         for (row, at) in &found {
             let (key, field, dot) = rows::split_lost_at_key(row).ok_or_else(|| ReadError {
                 reason: "the key of a loss row is malformed".to_owned(),
             })?;
-            change.count_lost();
-            change.count_loss(true, (&key, &field, dot), LossPointer::decode(at)?.swept_by);
+            delta.count_lost();
+            delta.count_loss(true, (&key, &field, dot), LossPointer::decode(at)?.swept_by);
             count += 1;
         }
         let Some((last, _)) = found.last().filter(|_| found.len() >= SHARD_SCAN_ROWS) else {
@@ -53,9 +53,9 @@ pub(crate) fn sums(place: &ShardRows) -> Result<(ShardDigests, u64), ReadError> 
         };
         range.start = after(last);
     }
-    let mut sums = ShardDigests::default();
-    sums.add(&change);
-    Ok((sums, count))
+    let mut digests = ShardDigests::default();
+    digests.add(&delta);
+    Ok((digests, count))
 }
 
 impl Shard {
@@ -97,10 +97,10 @@ impl Shard {
                 return Ok(None);
             }
             let before = self.log_tail();
-            let (found, rows) = sums(&self.inner.place)?;
+            let (found, rows) = compute_digests(&self.inner.shard_rows)?;
             let live = self.inner.live.read();
             if live.index == before && !self.inner.stop.is_cancelled() {
-                return Ok(Some(Audit { wrong: live.sums.differ(&found), rows }));
+                return Ok(Some(Audit { wrong: live.digests.differ(&found), rows }));
             }
         }
         Ok(None)

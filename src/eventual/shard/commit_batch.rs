@@ -22,7 +22,7 @@ pub(crate) type CommitCallback = Box<dyn FnOnce(&Result<Arc<Vector>, ShardStoppe
 
 /// Commands that are flushed together.
 pub(crate) struct CommitBatch {
-    pub(crate) draft: WriteBatch,
+    pub(crate) writes: WriteBatch,
     pub(crate) entries: Vec<Entry>,
     pub(crate) answers: Vec<CommitCallback>,
     next: u64,
@@ -34,9 +34,9 @@ pub(crate) struct CommitBatch {
 
 impl CommitBatch {
     /// Creates an empty batch. Its first record becomes the log entry `next`.
-    pub(crate) fn new(draft: WriteBatch, next: u64, entry_bytes_max: usize) -> Self {
+    pub(crate) fn new(writes: WriteBatch, next: u64, entry_bytes_max: usize) -> Self {
         Self {
-            draft,
+            writes,
             entries: Vec::new(),
             answers: Vec::new(),
             next,
@@ -48,7 +48,7 @@ impl CommitBatch {
 
     /// Applies a record, and adds it to the log entries.
     pub(crate) fn record(&mut self, record: &Record) -> Result<(), ReadError> {
-        self.draft.apply(record)?;
+        self.writes.apply(record)?;
         let bytes = match record {
             Record::Op(op) => encode_op(op),
             _ => record.encode(),

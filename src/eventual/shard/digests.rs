@@ -69,16 +69,16 @@ impl DigestDelta {
     /// versions.
     pub(crate) fn count_cell(
         &mut self,
-        stands: bool,
+        is_added: bool,
         row_bytes: usize,
         (key, field): (&[u8], &Field),
         cell: &Cell,
     ) {
-        let turn = if stands { u64::wrapping_add } else { u64::wrapping_sub };
-        self.stats.combine(ShardStats::of_cell(row_bytes, field, cell), turn);
+        let combine = if is_added { u64::wrapping_add } else { u64::wrapping_sub };
+        self.stats.combine(ShardStats::of_cell(row_bytes, field, cell), combine);
         let term = cell_digest(key, field, cell);
         let bucket = self.buckets.entry(bucket_of(key)).or_default();
-        bucket.0 = if stands { bucket.0.wrapping_add(term) } else { bucket.0.wrapping_sub(term) };
+        bucket.0 = if is_added { bucket.0.wrapping_add(term) } else { bucket.0.wrapping_sub(term) };
     }
 
     /// Counts the changes of a cell's removed-unseen versions. It skips the unchanged ones: there
@@ -109,13 +109,13 @@ impl DigestDelta {
     pub(crate) fn count_loss(
         &mut self,
         counts: bool,
-        place: (&[u8], &Field, Dot),
+        location: (&[u8], &Field, Dot),
         by: Option<Dot>,
     ) {
         if by.is_none() {
             return;
         }
-        let (key, field, dot) = place;
+        let (key, field, dot) = location;
         let term = loss_digest(key, field, dot, by);
         let bucket = self.buckets.entry(bucket_of(key)).or_default();
         bucket.1 = if counts { bucket.1.wrapping_add(term) } else { bucket.1.wrapping_sub(term) };
@@ -141,9 +141,9 @@ impl Default for ShardDigests {
 
 impl ShardDigests {
     /// Applies a change.
-    pub(crate) fn add(&mut self, change: &DigestDelta) {
-        self.stats.combine(change.stats, u64::wrapping_add);
-        for (bucket, (live, lost)) in &change.buckets {
+    pub(crate) fn add(&mut self, delta: &DigestDelta) {
+        self.stats.combine(delta.stats, u64::wrapping_add);
+        for (bucket, (live, lost)) in &delta.buckets {
             if let Some(sum) = self.buckets.get_mut(*bucket) {
                 *sum = sum.wrapping_add(*live);
             }

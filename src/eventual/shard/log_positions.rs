@@ -14,22 +14,22 @@ use tetrarch_model::eventual::Vector;
 /// The log start, and some positions behind it.
 #[derive(Debug)]
 pub(crate) struct LogPositions {
-    base: LogStart,
+    log_start: LogStart,
     cuts: VecDeque<(u64, Arc<Vector>)>,
 }
 
 impl LogPositions {
-    pub(crate) fn new(base: LogStart) -> Self {
-        Self { base, cuts: VecDeque::new() }
+    pub(crate) fn new(log_start: LogStart) -> Self {
+        Self { log_start, cuts: VecDeque::new() }
     }
 
     pub(crate) fn base(&self) -> &LogStart {
-        &self.base
+        &self.log_start
     }
 
     /// Records the vector after an applied entry, if the last recorded position is far enough back.
     pub(crate) fn record(&mut self, index: u64, vector: &Arc<Vector>) {
-        let last = self.cuts.back().map_or(self.base.index, |(last, _)| *last);
+        let last = self.cuts.back().map_or(self.log_start.index, |(last, _)| *last);
         if index >= last + EVENTUAL_CUT_ENTRIES {
             self.cuts.push_back((index, Arc::clone(vector)));
             if self.cuts.len() > EVENTUAL_CUTS_MAX {
@@ -40,26 +40,26 @@ impl LogPositions {
 
     /// Adds operations that came with a state sync: the log does not contain them.
     pub(crate) fn skip(&mut self, jumped: &Vector) {
-        self.base.vector.join(jumped);
+        self.log_start.vector.join(jumped);
     }
 
     /// Moves the log start forward. An older start changes nothing.
-    pub(crate) fn move_start(&mut self, base: &LogStart) {
-        if base.index > self.base.index {
-            self.cuts.retain(|(index, _)| *index > base.index);
+    pub(crate) fn move_start(&mut self, log_start: &LogStart) {
+        if log_start.index > self.log_start.index {
+            self.cuts.retain(|(index, _)| *index > log_start.index);
             // State syncs may have raised the vector meanwhile, so it is joined.
-            self.base.index = base.index;
-            self.base.vector.join(&base.vector);
+            self.log_start.index = log_start.index;
+            self.log_start.vector.join(&log_start.vector);
         }
     }
 
     /// Returns the first entry that a reader may lack; `None` if it needs a state sync.
     pub(crate) fn first_missing_entry(&self, has: &Vector) -> Option<u64> {
-        if !has.includes(&self.base.vector) {
+        if !has.includes(&self.log_start.vector) {
             return None;
         }
         let known = self.cuts.iter().rev().find(|(_, vector)| has.includes(vector));
-        Some(known.map_or(self.base.index, |(index, _)| *index) + 1)
+        Some(known.map_or(self.log_start.index, |(index, _)| *index) + 1)
     }
 }
 
@@ -82,13 +82,13 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_lacks_trimmed_entries_needs_a_state_sync() {
+    fn reader_behind_trimmed_log_needs_state_sync() {
         assert_eq!(positions().first_missing_entry(&upto(9)), None);
         assert_eq!(positions().first_missing_entry(&upto(10)), Some(11));
     }
 
     #[test]
-    fn a_returning_reader_gets_all_missing_entries_and_few_known_ones() {
+    fn returning_reader_gets_few_known_entries() {
         for has in [11, 5_000, 20_000, 49_999, 60_000] {
             let from = positions().first_missing_entry(&upto(has)).unwrap();
             assert!(from <= has + 1, "{has}: nothing is passed over");
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_base_removes_the_positions_before_it() {
+    fn later_log_start_removes_earlier_positions() {
         let mut positions = positions();
         positions.move_start(&LogStart { index: 30_000, vector: (*upto(30_000)).clone() });
         assert_eq!(positions.first_missing_entry(&upto(29_999)), None);

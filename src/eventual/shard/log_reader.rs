@@ -84,7 +84,7 @@ impl Shard {
         if from <= self.base().index {
             return Err(LogUnavailable::Trimmed);
         }
-        let group = self.inner.place.group;
+        let group = self.inner.shard_rows.group;
         let entries = self.inner.log.read(group, from, tail.saturating_add(1), bytes_max);
         let entries = entries.map_err(ReadError::from)?;
         // The log may have been trimmed meanwhile; what was read would begin too late.

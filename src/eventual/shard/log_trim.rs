@@ -48,10 +48,10 @@ impl Shard {
         let held = self.inner.log_holds.lock().values().min().copied();
         let may_hold = bytes <= bytes_max.saturating_mul(EVENTUAL_LOG_HELD_FACTOR);
         let end = held.filter(|_| may_hold).unwrap_or(u64::MAX);
-        let Some(base) = self.cut(excess, end)? else { return Ok(()) };
-        let index = base.index;
-        let state = &self.inner.place.state;
-        let group = self.inner.place.group;
+        let Some(log_start) = self.cut(excess, end)? else { return Ok(()) };
+        let index = log_start.index;
+        let state = &self.inner.shard_rows.state;
+        let group = self.inner.shard_rows.group;
         let is_covered = |up_to: u64| {
             state.current_checkpoint(group).is_some_and(|there| there.applied().index >= up_to)
         };
@@ -59,8 +59,8 @@ impl Shard {
             state.checkpoint(group)?;
         }
         assert!(is_covered(index), "a log is trimmed only behind a durable checkpoint");
-        self.inner.log_positions.lock().move_start(&base);
-        self.inner.log.purge(group, base.mark(), Box::new(|_result| {}));
+        self.inner.log_positions.lock().move_start(&log_start);
+        self.inner.log.purge(group, log_start.mark(), Box::new(|_result| {}));
         Ok(())
     }
 
@@ -70,10 +70,10 @@ impl Shard {
     /// To find out that nothing is too old, this reads up to the first operation, but at most one
     /// step of other entries. Behind more of them only the log's size counts.
     fn cut(&self, excess: u64, end: u64) -> Result<Option<LogStart>, ReadError> {
-        let (group, log, tail) = (self.inner.place.group, &self.inner.log, self.log_tail());
+        let (group, log, tail) = (self.inner.shard_rows.group, &self.inner.log, self.log_tail());
         let kept_ms = self.inner.env.clock.wall_ms().saturating_sub(EVENTUAL_LOG_AGE_MS);
         let Some(mut next) = log.state(group).first_index else { return Ok(None) };
-        let mut base = self.base();
+        let mut log_start = self.base();
         let (mut freed, mut is_cut, mut undecided) = (0_u64, false, 0);
         let (mut pieces, mut gathered) = (RecordAssembler::default(), 0);
         while next <= tail && undecided < EVENTUAL_TRIM_STEP_BYTES {
@@ -98,7 +98,7 @@ impl Shard {
                 }
                 let is_excess = freed < excess;
                 if entry.index >= end || (!is_excess && is_old == Some(false)) {
-                    return Ok(is_cut.then_some(base));
+                    return Ok(is_cut.then_some(log_start));
                 }
                 freed += std::mem::take(&mut gathered) + entry.bytes.len() as u64;
                 next = entry.index + 1;
@@ -108,13 +108,13 @@ impl Shard {
                     continue;
                 }
                 // Operations that came with a state sync are in the vector from the beginning.
-                if let Some(dot) = dot.filter(|dot| !base.vector.covers(*dot)) {
-                    base.vector.advance(dot);
+                if let Some(dot) = dot.filter(|dot| !log_start.vector.covers(*dot)) {
+                    log_start.vector.advance(dot);
                 }
-                base.index = entry.index;
+                log_start.index = entry.index;
                 (is_cut, undecided) = (true, 0);
             }
         }
-        Ok(is_cut.then_some(base))
+        Ok(is_cut.then_some(log_start))
     }
 }

@@ -21,15 +21,15 @@ impl WriteBatch {
     /// Replaces a cell, without the removed-unseen versions whose loss is recorded.
     pub(crate) fn put_cell(
         &mut self,
-        place: (&Bytes, &Field),
+        location: (&Bytes, &Field),
         before: Option<&Bytes>,
         cell: Option<Cell>,
     ) -> Result<(), ReadError> {
         let old = before.map(Cell::decode).transpose()?;
         if let (Some(bytes), Some(old)) = (before, &old) {
-            self.uncount_cell(place, bytes, old)?;
+            self.uncount_cell(location, bytes, old)?;
         }
-        self.count_cell(place, old.as_ref(), cell, &BTreeSet::new())
+        self.count_cell(location, old.as_ref(), cell, &BTreeSet::new())
     }
 
     /// Subtracts a cell from the digests before it is replaced.
@@ -40,7 +40,7 @@ impl WriteBatch {
         cell: &Cell,
     ) -> Result<(), ReadError> {
         let row_bytes = rows::cell_key(key, field).len() + bytes.len();
-        self.change.count_cell(false, row_bytes, (key, field), cell);
+        self.delta.count_cell(false, row_bytes, (key, field), cell);
         self.count_records(true, (key, field), cell)
     }
 
@@ -56,7 +56,7 @@ impl WriteBatch {
         since: &BTreeSet<Dot>,
     ) -> Result<(), ReadError> {
         let row = rows::cell_key(key, field);
-        let ranked = is_ranked(self.place.data_type, field);
+        let ranked = is_ranked(self.shard_rows.data_type, field);
         let stood = |dot: &Dot| {
             old.is_some_and(|old| {
                 old.removed_unseen.contains_key(dot) && !old.live.contains_key(dot)
@@ -82,13 +82,13 @@ impl WriteBatch {
         if is_open || was_open {
             self.put_row(own_rows::open_key(&row), is_open.then(Bytes::new));
         }
-        let (none, place) = (BTreeMap::new(), (&key[..], field));
+        let (none, location) = (BTreeMap::new(), (&key[..], field));
         let before = old.map_or(&none, |old| &old.removed_unseen);
         let after = cell.as_ref().map_or(&none, |cell| &cell.removed_unseen);
-        self.change.count_removed(place, before, after);
+        self.delta.count_removed(location, before, after);
         let value = cell.as_ref().map(Cell::encode);
         if let (Some(cell), Some(bytes)) = (&cell, &value) {
-            self.change.count_cell(true, row.len() + bytes.len(), place, cell);
+            self.delta.count_cell(true, row.len() + bytes.len(), location, cell);
             self.count_records(false, (key, field), cell)?;
         }
         self.put_row(row, value);
@@ -106,7 +106,7 @@ impl WriteBatch {
     ) -> Result<(), ReadError> {
         for dot in cell.live.keys().filter(|dot| cell.removed_unseen.contains_key(*dot)) {
             if let Some(LossPointer { swept_by, .. }) = self.find_loss(key, field, *dot)? {
-                self.change.count_loss(count, (key, field, *dot), swept_by);
+                self.delta.count_loss(count, (key, field, *dot), swept_by);
             }
         }
         Ok(())
@@ -144,7 +144,7 @@ impl WriteBatch {
         let bytes = lost.content.as_ref().map_or(0, content_bytes);
         let mut lost = lost.clone();
         if known.is_some() {
-            self.change.count_loss(false, (key, field, *dot), None);
+            self.delta.count_loss(false, (key, field, *dot), None);
             lost.content = self
                 .get(&row)?
                 .as_ref()
@@ -152,34 +152,35 @@ impl WriteBatch {
                 .transpose()?
                 .and_then(|known| known.content);
         } else {
-            self.change.count_lost();
+            self.delta.count_lost();
             self.head.totals.lost += 1;
             self.head.totals.lost_bytes += bytes;
-            if row <= self.own.values_dropped_to {
+            if row <= self.local_head.values_dropped_to {
                 lost.content = None;
             } else {
-                self.own.lost_bytes += bytes;
+                self.local_head.lost_bytes += bytes;
             }
         }
         let swept_by = lost.swept.then_some(lost.by);
         let at = LossPointer { swept_by, row: row.clone() };
         self.put_row(rows::lost_at_key(&lost.key, &lost.field, lost.dot), Some(at.encode()));
-        self.change.count_loss(true, (&lost.key, &lost.field, lost.dot), swept_by);
+        self.delta.count_loss(true, (&lost.key, &lost.field, lost.dot), swept_by);
         self.put_row(row, Some(lost.encode()));
         self.drop_old_values()
     }
 
     /// Drops the oldest lost values while they have too many bytes.
     fn drop_old_values(&mut self) -> Result<(), ReadError> {
-        while self.own.lost_bytes > LOST_VALUE_BYTES {
-            let from = own_rows::after(&self.own.values_dropped_to).max(rows::all_lost().start);
+        while self.local_head.lost_bytes > LOST_VALUE_BYTES {
+            let from =
+                own_rows::after(&self.local_head.values_dropped_to).max(rows::all_lost().start);
             let oldest = self.scan(&(from..rows::all_lost().end), 1)?;
             let Some((row, bytes)) = oldest.into_iter().next() else { return Ok(()) };
             let mut lost = LostRecord::decode(&bytes)?;
             let freed = lost.content.take().as_ref().map_or(0, content_bytes);
-            self.own.lost_bytes = self.own.lost_bytes.saturating_sub(freed);
+            self.local_head.lost_bytes = self.local_head.lost_bytes.saturating_sub(freed);
             let row = Bytes::copy_from_slice(&row);
-            self.own.values_dropped_to = row.clone();
+            self.local_head.values_dropped_to = row.clone();
             self.put_row(row, Some(lost.encode()));
         }
         Ok(())

@@ -87,11 +87,11 @@ pub struct ShardSettings {
 #[derive(Debug)]
 pub(super) struct VisibleState {
     pub(super) head: Head,
-    pub(super) own: LocalHead,
+    pub(super) local_head: LocalHead,
     pub(super) vector: Arc<Vector>,
     /// The last write of a client, for each actor of this data directory.
     pub(super) accepted: Vector,
-    pub(super) sums: ShardDigests,
+    pub(super) digests: ShardDigests,
     /// The index of the newest applied log entry.
     pub(super) index: u64,
     /// Whether anything but stability acks was applied since this node's last one.
@@ -117,7 +117,7 @@ pub(super) struct ShardCounters {
 #[derive(Debug)]
 pub(crate) struct ShardInner {
     pub(super) namespace: NamespaceId,
-    pub(super) place: ShardRows,
+    pub(super) shard_rows: ShardRows,
     pub(super) log: Log,
     pub(super) env: Env,
     pub(super) clocks: Arc<ClockOffsets>,
@@ -172,7 +172,7 @@ impl Shard {
 
     /// Returns the data type of the values.
     pub fn data_type(&self) -> DataType {
-        self.inner.place.data_type
+        self.inner.shard_rows.data_type
     }
 
     /// Returns the actor that originates operations here. It changes when other nodes know more of
@@ -183,7 +183,7 @@ impl Shard {
 
     /// Returns the data directory's identity, which all of its runs share.
     pub fn member(&self) -> Member {
-        self.inner.place.member
+        self.inner.shard_rows.member
     }
 
     /// Returns the nodes that originate operations and stay in the cluster.
@@ -214,10 +214,10 @@ impl Shard {
     ///
     /// When the rows cannot be read.
     pub fn remembers(&self, hash: u64) -> Result<bool, ReadError> {
-        let row = self.inner.place.get(&once_key(hash))?;
-        let once = row.as_ref().map(IdempotencyRow::decode).transpose()?;
+        let row = self.inner.shard_rows.get(&once_key(hash))?;
+        let record = row.as_ref().map(IdempotencyRow::decode).transpose()?;
         let now_ms = self.inner.env.clock.wall_ms();
-        Ok(once.is_some_and(|once| once.hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS >= now_ms))
+        Ok(record.is_some_and(|record| record.hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS >= now_ms))
     }
 
     /// Makes a write; returns when it is flushed and visible.
@@ -232,7 +232,7 @@ impl Shard {
         let waiting = QueuedBytes { sum: Arc::clone(&inner.waiting), bytes };
         let queued = inner.waiting.fetch_add(bytes, Ordering::Relaxed);
         let is_full = queued > EVENTUAL_QUEUE_BYTES;
-        if is_full || inner.log.is_overloaded() || inner.place.state.is_overloaded() {
+        if is_full || inner.log.is_overloaded() || inner.shard_rows.state.is_overloaded() {
             inner.counts.refused.fetch_add(1, Ordering::Relaxed);
             return Err(WriteError::Overloaded);
         }
@@ -262,7 +262,7 @@ impl Shard {
     ///
     /// When the shard has stopped.
     pub async fn receive(&self, ops: Vec<Op>) -> Result<ReceiveResult, ShardStopped> {
-        self.ask(|answer| ShardCommand::Receive(ops, answer)).await
+        self.request(|answer| ShardCommand::Receive(ops, answer)).await
     }
 
     /// Reserves a place in the worker's queue for operations of other nodes. A caller that is
@@ -287,11 +287,11 @@ impl Shard {
         heads: SyncHeads,
     ) -> Result<(), ShardStopped> {
         let reached = StateSyncDone { vector, beats: heads.beats, hlc: heads.hlc };
-        self.ask(|answer| ShardCommand::FinishStateSync(reached, answer)).await
+        self.request(|answer| ShardCommand::FinishStateSync(reached, answer)).await
     }
 
     /// Sends a command and waits for its result, without a time limit.
-    pub(super) async fn ask<T>(
+    pub(super) async fn request<T>(
         &self,
         command: impl FnOnce(oneshot::Sender<Result<T, ShardStopped>>) -> ShardCommand,
     ) -> Result<T, ShardStopped> {
@@ -328,16 +328,16 @@ impl Shard {
         let live = self.inner.live.read();
         Digest {
             vector: Arc::clone(&live.vector),
-            settled: live.own.partial_sync.0.is_empty(),
-            root: digest::root(&live.sums.buckets),
-            buckets: live.sums.buckets.clone(),
-            losses: live.sums.losses.clone(),
+            settled: live.local_head.partial_sync.0.is_empty(),
+            root: digest::root(&live.digests.buckets),
+            buckets: live.digests.buckets.clone(),
+            losses: live.digests.losses.clone(),
         }
     }
 
     /// Returns the shard's statistics.
     pub fn stats(&self) -> ShardStats {
-        self.inner.live.read().sums.stats
+        self.inner.live.read().digests.stats
     }
 
     /// Returns where the log begins for readers.
@@ -426,7 +426,7 @@ impl Shard {
     /// Returns whether this node's last stability ack was made under another list of members.
     fn needs_ack(&self, head: &Head) -> bool {
         let settings = self.inner.settings.read();
-        let ack = head.beats.get(&self.inner.place.member);
+        let ack = head.beats.get(&self.inner.shard_rows.member);
         !head.vector.0.is_empty() && ack.is_none_or(|ack| ack.members != settings.members.version)
     }
 
@@ -441,7 +441,7 @@ impl Shard {
 impl WriteRequest {
     /// Returns the approximate memory that the request takes.
     fn bytes(&self) -> usize {
-        self.key.len() + worker::ask_bytes(&self.ask) + 256
+        self.key.len() + worker::change_bytes(&self.ask) + 256
     }
 }
 

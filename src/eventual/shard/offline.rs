@@ -38,9 +38,9 @@ impl OfflineShard {
         member: Member,
     ) -> Result<Self, ReadError> {
         let group = crate::storage_group_id(namespace);
-        let place = ShardRows { state: state.clone(), group, data_type, member };
-        replay(&place, log)?;
-        Ok(Self(place))
+        let shard_rows = ShardRows { state: state.clone(), group, data_type, member };
+        replay(&shard_rows, log)?;
+        Ok(Self(shard_rows))
     }
 
     /// Returns the writes that the node had applied.
@@ -95,32 +95,28 @@ impl OfflineShard {
     ///
     /// When rows cannot be read or written.
     pub fn merge(&self, other: &Self) -> Result<(), ReadError> {
-        let (head, own) = load_heads(&other.0)?;
+        let (head, local_head) = load_heads(&other.0)?;
         let mut next = None;
         loop {
-            let page = SnapshotPage::read(
-                &other.0,
-                &head.vector,
-                (next.take(), None),
-                SNAPSHOT_PAGE_BYTES,
-            )?;
+            let page =
+                SnapshotPage::read(&other.0, &head.vector, next.take(), None, SNAPSHOT_PAGE_BYTES)?;
             next.clone_from(&page.to);
             let mut from = Some(page.from.clone());
             let received = ReceivedPage::of(page);
             while let Some(position) = from {
-                let mut batch = CommitBatch::new(self.draft()?, 0, usize::MAX);
+                let mut batch = CommitBatch::new(self.new_batch()?, 0, usize::MAX);
                 from = received.merge_into(&mut batch, &position)?;
-                self.commit(batch.draft)?;
+                self.commit(batch.writes)?;
             }
             if next.is_none() {
                 break;
             }
         }
-        let mut draft = self.draft()?;
+        let mut batch = self.new_batch()?;
         let reached = StateSyncDone { vector: head.vector, beats: head.beats, hlc: head.hlc };
-        draft.apply(&Record::Reached(reached))?;
-        draft.own.partial_sync.join(&own.partial_sync);
-        self.commit(draft)
+        batch.apply(&Record::Reached(reached))?;
+        batch.local_head.partial_sync.join(&local_head.partial_sync);
+        self.commit(batch)
     }
 
     /// Makes the shard the only one of a new cluster, with `index` as its last log entry. What state
@@ -131,26 +127,26 @@ impl OfflineShard {
     ///
     /// When rows cannot be read or written.
     pub fn start_over(&self, index: u64) -> Result<LogStart, ReadError> {
-        let mut draft = self.draft()?;
-        let partial = std::mem::take(&mut draft.own.partial_sync);
-        draft.head.vector.join(&partial);
-        let vector = draft.head.vector.clone();
-        self.commit_at(index, draft)?;
+        let mut batch = self.new_batch()?;
+        let partial = std::mem::take(&mut batch.local_head.partial_sync);
+        batch.head.vector.join(&partial);
+        let vector = batch.head.vector.clone();
+        self.commit_at(index, batch)?;
         Ok(LogStart { index, vector })
     }
 
-    fn draft(&self) -> Result<WriteBatch, ReadError> {
-        let (head, own) = load_heads(&self.0)?;
-        Ok(WriteBatch::new(self.0.clone(), head, own))
+    fn new_batch(&self) -> Result<WriteBatch, ReadError> {
+        let (head, local_head) = load_heads(&self.0)?;
+        Ok(WriteBatch::new(self.0.clone(), head, local_head))
     }
 
-    fn commit(&self, draft: WriteBatch) -> Result<(), ReadError> {
-        self.commit_at(self.0.state.applied_index(self.0.group) + 1, draft)
+    fn commit(&self, batch: WriteBatch) -> Result<(), ReadError> {
+        self.commit_at(self.0.state.applied_index(self.0.group) + 1, batch)
     }
 
-    fn commit_at(&self, index: u64, draft: WriteBatch) -> Result<(), ReadError> {
+    fn commit_at(&self, index: u64, batch: WriteBatch) -> Result<(), ReadError> {
         self.0.state.apply(self.0.group, |applying| {
-            applying.put_effects(index, draft.seal().effects);
+            applying.put_effects(index, batch.seal().effects);
             applying.set_applied(Applied { index, mark: Bytes::new() });
             Ok(())
         })?;

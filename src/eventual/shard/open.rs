@@ -58,35 +58,36 @@ impl LogStart {
 }
 
 /// Opens a shard. Blocks: it reads all rows and the end of the log.
-pub(crate) fn open(parts: ShardConfig) -> Result<(Shard, ShardWorker), ReadError> {
-    let ShardConfig { namespace, data_type, member, log, state, env, clocks, settings } = parts;
+pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), ReadError> {
+    let ShardConfig { namespace, data_type, member, log, state, env, clocks, settings } =
+        shard_config;
     let group = crate::storage_group_id(namespace);
-    let place = ShardRows { state, group, data_type, member };
-    let index = replay(&place, &log)?;
-    let (head, own) = load_heads(&place)?;
-    let (sums, _rows) = audit::sums(&place)?;
-    let base = base(&log, &place, &own)?;
-    let actor = actor(&place, &head, &own, env.clock.wall_ms());
+    let shard_rows = ShardRows { state, group, data_type, member };
+    let index = replay(&shard_rows, &log)?;
+    let (head, local_head) = load_heads(&shard_rows)?;
+    let (digests, _rows) = audit::compute_digests(&shard_rows)?;
+    let log_start = log_start(&log, &shard_rows, &local_head)?;
+    let actor = actor(&shard_rows, &head, &local_head, env.clock.wall_ms());
     let vector = Arc::new(head.vector.clone());
     let mut accepted = head.vector.clone();
-    accepted.0.retain(|actor, _| Member::from(*actor) == place.member);
-    let mut log_positions = LogPositions::new(base);
+    accepted.0.retain(|actor, _| Member::from(*actor) == shard_rows.member);
+    let mut log_positions = LogPositions::new(log_start);
     log_positions.record(index, &vector);
     let (queue, commands) = mpsc::channel(EVENTUAL_QUEUE_MAX);
     let (is_news, may_settle) = (true, true);
     let live = VisibleState {
         head,
-        own,
+        local_head,
         vector: Arc::clone(&vector),
         accepted,
-        sums,
+        digests,
         index,
         needs_ack: is_news,
         check_stability: may_settle,
     };
     let inner = Arc::new(ShardInner {
         namespace,
-        place,
+        shard_rows,
         log,
         env,
         clocks,
@@ -139,34 +140,34 @@ impl ShardLog for OfflineLog {
     }
 }
 
-pub(super) fn load_heads(place: &ShardRows) -> Result<(Head, LocalHead), ReadError> {
-    let head = place.get(rows::HEAD_KEY)?.as_ref().map(Head::decode).transpose()?;
-    let own = place.get(OWN_KEY)?.as_ref().map(LocalHead::decode).transpose()?;
-    Ok((head.unwrap_or_default(), own.unwrap_or_default()))
+pub(super) fn load_heads(shard_rows: &ShardRows) -> Result<(Head, LocalHead), ReadError> {
+    let head = shard_rows.get(rows::HEAD_KEY)?.as_ref().map(Head::decode).transpose()?;
+    let local_head = shard_rows.get(OWN_KEY)?.as_ref().map(LocalHead::decode).transpose()?;
+    Ok((head.unwrap_or_default(), local_head.unwrap_or_default()))
 }
 
 /// Applies the log entries that the rows lack; returns the index of the last entry.
-pub(super) fn replay(place: &ShardRows, log: &impl ShardLog) -> Result<u64, ReadError> {
-    let found = log.group_state(place.group);
+pub(super) fn replay(shard_rows: &ShardRows, log: &impl ShardLog) -> Result<u64, ReadError> {
+    let found = log.group_state(shard_rows.group);
     let purged = found.purged.as_ref().map_or(0, |mark| mark.index);
-    let applied = place.state.applied(place.group).map_or(0, |applied| applied.index);
+    let applied = shard_rows.state.applied(shard_rows.group).map_or(0, |applied| applied.index);
     if applied < purged {
         let reason = format!("the rows end at entry {applied}, but the log begins after {purged}");
         return Err(ReadError { reason });
     }
     let last = found.last_index.unwrap_or(applied).max(applied);
     let mut next = applied + 1;
-    let (mut pieces, mut draft) = (RecordAssembler::default(), None);
+    let (mut pieces, mut writes) = (RecordAssembler::default(), None);
     while next <= last {
-        let entries = log.entries(place.group, next, last + 1)?;
+        let entries = log.entries(shard_rows.group, next, last + 1)?;
         let Some(up_to) = entries.last().map(|entry| entry.index) else {
             return Err(ReadError { reason: format!("entry {next} of the log is missing") });
         };
-        let mut folding = match draft.take() {
+        let mut folding = match writes.take() {
             Some(folding) => folding,
             None => {
-                let (head, own) = load_heads(place)?;
-                WriteBatch::new(place.clone(), head, own)
+                let (head, local_head) = load_heads(shard_rows)?;
+                WriteBatch::new(shard_rows.clone(), head, local_head)
             }
         };
         for entry in &entries {
@@ -178,10 +179,10 @@ pub(super) fn replay(place: &ShardRows, log: &impl ShardLog) -> Result<u64, Read
         if !pieces.is_empty() && next <= last {
             // If the applied index were in the middle of a record, its beginning would never be
             // read again.
-            draft = Some(folding);
+            writes = Some(folding);
             continue;
         }
-        place.state.apply(place.group, |applying| {
+        shard_rows.state.apply(shard_rows.group, |applying| {
             applying.put_effects(up_to, folding.seal().effects);
             applying.set_applied(Applied { index: up_to, mark: Bytes::new() });
             Ok(())
@@ -244,18 +245,22 @@ impl RecordAssembler {
 }
 
 /// Returns where the log begins for readers, and what it does not contain.
-fn base(log: &Log, place: &ShardRows, own: &LocalHead) -> Result<LogStart, ReadError> {
-    let cut = log.state(place.group).purged;
-    let mut base = cut.as_ref().map(LogStart::of_mark).transpose()?.unwrap_or_default();
-    base.vector.join(&own.synced);
-    Ok(base)
+fn log_start(
+    log: &Log,
+    shard_rows: &ShardRows,
+    local_head: &LocalHead,
+) -> Result<LogStart, ReadError> {
+    let cut = log.state(shard_rows.group).purged;
+    let mut log_start = cut.as_ref().map(LogStart::of_mark).transpose()?.unwrap_or_default();
+    log_start.vector.join(&local_head.synced);
+    Ok(log_start)
 }
 
-fn actor(place: &ShardRows, head: &Head, own: &LocalHead, wall_ms: u64) -> Actor {
-    let Member { node, home } = place.member;
-    let last = latest_actor(&head.vector, place.member);
+fn actor(shard_rows: &ShardRows, head: &Head, local_head: &LocalHead, wall_ms: u64) -> Actor {
+    let Member { node, home } = shard_rows.member;
+    let last = latest_actor(&head.vector, shard_rows.member);
     match last {
-        Some(last) if own.closed && place.state.rebuilt().is_none() => last,
+        Some(last) if local_head.closed && shard_rows.state.rebuilt().is_none() => last,
         _ => next_actor(
             &head.vector,
             last.unwrap_or(Actor { node, short_incarnation: home, run: 0 }),

@@ -49,7 +49,7 @@ impl Shard {
         let (shard, key) = (self.clone(), key.clone());
         let read = move || {
             let range = rows::key_cells(&key);
-            let found = shard.inner.place.count(&range, KEY_CELLS_MAX + 1)?;
+            let found = shard.inner.shard_rows.count(&range, KEY_CELLS_MAX + 1)?;
             if found > KEY_CELLS_MAX { Ok(None) } else { shard.read(&key).map(Some) }
         };
         self.inner.env.tasks.blocking(read).await
@@ -63,7 +63,7 @@ impl Shard {
     pub fn exists(&self, key: &[u8]) -> Result<bool, ReadError> {
         let mut range = rows::key_cells(key);
         loop {
-            let found = self.inner.place.scan(&range, SHARD_LOOK_ROWS)?;
+            let found = self.inner.shard_rows.scan(&range, SHARD_LOOK_ROWS)?;
             for (row, value) in &found {
                 if !decode_cell(row, value)?.2.live.is_empty() {
                     return Ok(true);
@@ -79,7 +79,7 @@ impl Shard {
     #[allow(clippy::type_complexity, reason = "the cells of a key, as they are shown")]
     fn cells(&self, key: &[u8]) -> Result<(Vec<(Field, Cell)>, Arc<Vector>), ReadError> {
         let live = self.inner.live.read();
-        let found = self.inner.place.scan(&rows::key_cells(key), usize::MAX)?;
+        let found = self.inner.shard_rows.scan(&rows::key_cells(key), usize::MAX)?;
         let vector = Arc::clone(&live.vector);
         drop(live);
         let cells: Result<_, _> = found
@@ -94,18 +94,19 @@ impl Shard {
     /// # Errors
     ///
     /// When the rows cannot be read.
-    pub async fn page(&self, ask: KeyPageRequest) -> Result<KeyPage, ReadError> {
+    pub async fn page(&self, request: KeyPageRequest) -> Result<KeyPage, ReadError> {
         let shard = self.clone();
-        self.inner.env.tasks.blocking(move || shard.page_now(&ask)).await
+        self.inner.env.tasks.blocking(move || shard.page_now(&request)).await
     }
 
-    fn page_now(&self, ask: &KeyPageRequest) -> Result<KeyPage, ReadError> {
+    fn page_now(&self, request: &KeyPageRequest) -> Result<KeyPage, ReadError> {
         let vector = self.vector();
-        let mut from = rows::cells_from(&ask.from);
-        let end = ask.to.as_ref().map_or_else(|| rows::all_cells().end, |to| rows::cells_from(to));
+        let mut from = rows::cells_from(&request.from);
+        let end =
+            request.to.as_ref().map_or_else(|| rows::all_cells().end, |to| rows::cells_from(to));
         let mut to = end;
         let mut page = KeyPageBuilder {
-            ask,
+            request,
             data_type: self.data_type(),
             page: Vec::new(),
             bytes: 0,
@@ -113,12 +114,12 @@ impl Shard {
         };
         let mut looked = 0;
         loop {
-            let rows = self.rows(&from, &to, ask.reverse)?;
+            let rows = self.rows(&from, &to, request.reverse)?;
             let Some((last, _)) = rows.0.last() else {
                 page.close();
                 return Ok(page.done(vector, false));
             };
-            if ask.reverse {
+            if request.reverse {
                 to = last.clone();
             } else {
                 from = after(last);
@@ -157,7 +158,7 @@ impl Shard {
             bytes_max: usize::MAX,
             keys_only: false,
         };
-        let rows = self.inner.place.state.page(self.inner.place.group, page)?;
+        let rows = self.inner.shard_rows.state.page(self.inner.shard_rows.group, page)?;
         let rows = rows.map_err(|gone| ReadError { reason: gone.to_string() })?;
         Ok((rows.rows, rows.more))
     }
@@ -173,9 +174,9 @@ impl Shard {
         let data_type = self.data_type();
         let mut best: Option<WriteFate> = None;
         for (field, cell) in &cells {
-            let place = (field.kind, is_ranked(data_type, field));
+            let field_kind = (field.kind, is_ranked(data_type, field));
             let lost = recorded.iter().find(|lost| lost.field == *field);
-            let (fate, is_final) = fate(dot, place, Some(cell), lost, &vector);
+            let (fate, is_final) = fate(dot, field_kind, Some(cell), lost, &vector);
             if rank(fate) > best.as_ref().map_or(0, |best| rank(best.fate)) {
                 let (field, lost) = (Some(field.clone()), lost.cloned());
                 best = Some(WriteFate { fate, is_final, field, lost });
@@ -202,10 +203,10 @@ impl Shard {
         let mut range = rows::key_lost(key);
         let mut records = Vec::new();
         loop {
-            let found = self.inner.place.scan(&range, SHARD_SCAN_ROWS)?;
+            let found = self.inner.shard_rows.scan(&range, SHARD_SCAN_ROWS)?;
             for (row, at) in &found {
                 if rows::split_lost_at_key(row).is_some_and(|(_, _, lost)| lost == dot) {
-                    records.push(lost_record(&self.inner.place, at)?);
+                    records.push(lost_record(&self.inner.shard_rows, at)?);
                 }
             }
             let Some((last, _)) = found.last().filter(|_| found.len() >= SHARD_SCAN_ROWS) else {
@@ -226,14 +227,14 @@ impl Shard {
         limit: usize,
         prefix: Bytes,
     ) -> Result<ConflictPage, ReadError> {
-        let place = self.inner.place.clone();
+        let shard_rows = self.inner.shard_rows.clone();
         let page = move || {
             let all = rows::all_lost();
             let mut from = cursor.map_or(all.start.clone(), |row| after(&row).max(all.start));
             let mut page = ConflictPage::default();
             let mut looked = 0;
             loop {
-                let found = place.scan(&(from.clone()..all.end.clone()), SHARD_SCAN_ROWS)?;
+                let found = shard_rows.scan(&(from.clone()..all.end.clone()), SHARD_SCAN_ROWS)?;
                 for (row, value) in &found {
                     looked += 1;
                     let lost = LostRecord::decode(value)?;
@@ -264,20 +265,20 @@ impl Shard {
     }
 
     fn totals_now(&self, prefix: &[u8]) -> Result<LossTotals, ReadError> {
-        let place = &self.inner.place;
+        let shard_rows = &self.inner.shard_rows;
         let mut totals = LossTotals::default();
         let mut range = rows::prefix_cells(prefix);
         loop {
-            let found = place.scan(&range, SHARD_SCAN_ROWS)?;
+            let found = shard_rows.scan(&range, SHARD_SCAN_ROWS)?;
             for (row, value) in &found {
                 let (key, field, cell) = decode_cell(row, value)?;
-                let ranked = is_ranked(place.data_type, &field);
+                let ranked = is_ranked(shard_rows.data_type, &field);
                 totals.cells += 1;
                 if ranked {
                     totals.without_effect += cell.without_effect();
                 }
                 for loss in losses(ranked, &cell) {
-                    let at = place.get(&rows::lost_at_key(&key, &field, loss.loser))?;
+                    let at = shard_rows.get(&rows::lost_at_key(&key, &field, loss.loser))?;
                     let known = at.as_ref().map(LossPointer::decode).transpose()?;
                     let is_open = known.is_none_or(|at| loss.swept && at.swept_by.is_none());
                     totals.open += u64::from(is_open);
@@ -294,9 +295,9 @@ impl Shard {
         }
         let mut range = rows::prefix_lost(prefix);
         loop {
-            let found = place.scan(&range, SHARD_SCAN_ROWS)?;
+            let found = shard_rows.scan(&range, SHARD_SCAN_ROWS)?;
             for (_, at) in &found {
-                let lost = lost_record(place, at)?;
+                let lost = lost_record(shard_rows, at)?;
                 totals.lost += 1;
                 totals.lost_bytes +=
                     lost.content.as_ref().map_or(0, super::write_batch::content_bytes);
@@ -324,15 +325,15 @@ impl Shard {
         let (shard, of_key) = (self.clone(), key.clone());
         let records = move || shard.losses_of(dot, &of_key);
         let records = self.inner.env.tasks.blocking(records).await.map_err(unread)?;
-        let ask = restored(self.data_type(), records);
-        let ask = ask.map_err(|reason| WriteError::Restore { reason })?;
+        let change = restored(self.data_type(), records);
+        let change = change.map_err(|reason| WriteError::Restore { reason })?;
         let context = match self.data_type() {
             // The restored value stands beside the present ones: the client has read none of them.
             // In other types it replaces the present value.
             DataType::Mv => Some(Vec::new()),
             _ => None,
         };
-        let request = WriteRequest { key, ask, context, once: None, show: false, deadline };
+        let request = WriteRequest { key, ask: change, context, once: None, show: false, deadline };
         self.write(request).await
     }
 }
@@ -372,7 +373,7 @@ const fn rank(fate: Fate) -> u8 {
 
 /// A page of keys that is being filled.
 struct KeyPageBuilder<'a> {
-    ask: &'a KeyPageRequest,
+    request: &'a KeyPageRequest,
     data_type: DataType,
     page: Vec<(Bytes, KeyView)>,
     bytes: usize,
@@ -387,7 +388,8 @@ impl KeyPageBuilder<'_> {
             self.close();
         }
         if self.key.is_none() {
-            let is_full = self.page.len() >= self.ask.limit || self.bytes >= self.ask.bytes_max;
+            let is_full =
+                self.page.len() >= self.request.limit || self.bytes >= self.request.bytes_max;
             if is_full && !self.page.is_empty() {
                 return true;
             }
@@ -403,7 +405,7 @@ impl KeyPageBuilder<'_> {
     /// Ends the present key: all of its cells are gathered.
     fn close(&mut self) {
         let Some((key, mut cells)) = self.key.take() else { return };
-        if self.ask.reverse {
+        if self.request.reverse {
             cells.reverse();
         }
         let shown = read(self.data_type, &cells);

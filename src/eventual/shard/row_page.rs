@@ -88,7 +88,7 @@ impl WriteBatch {
         range: &Range<Bytes>,
         bounds: PageBounds,
     ) -> Result<RowPage, ReadError> {
-        let RowPage { rows, next } = self.place.part(range, bounds)?;
+        let RowPage { rows, next } = self.shard_rows.part(range, bounds)?;
         let mut merged: BTreeMap<Bytes, Option<Bytes>> =
             rows.into_iter().map(|(row, value)| (row, Some(value))).collect();
         let up_to = next.as_ref().unwrap_or(&range.end);

@@ -39,7 +39,7 @@ pub(crate) struct LocalHead {
     /// The highest hybrid timestamp that any run has issued here.
     pub(crate) last_hlc: Hlc,
     /// The number of remembered idempotency keys.
-    pub(crate) once: u64,
+    pub(crate) idempotency_records: u64,
     /// Bytes of the lost values that are kept.
     pub(crate) lost_bytes: u64,
     /// The last loss record whose value was dropped here; all before it have lost theirs, too.

@@ -21,29 +21,29 @@ impl ShardWorker {
     /// enough.
     pub(crate) fn send_stability_ack(&mut self, batch: &mut CommitBatch) -> Result<(), ReadError> {
         let now = self.inner.env.clock.now();
-        let me = self.inner.place.member;
+        let me = self.inner.shard_rows.member;
         let (members, is_member, can_confirm) = {
-            let (settings, head) = (self.inner.settings.read(), &batch.draft.head);
+            let (settings, head) = (self.inner.settings.read(), &batch.writes.head);
             let can_confirm = can_acknowledge(me, &head.vector, &head.beats, &settings.members);
             (settings.members.version, settings.members.all.contains(&me), can_confirm)
         };
         let is_early = self.last_ack_at.is_some_and(|last| now.since(last) < STABILITY_ACK_EVERY);
-        let head = &batch.draft.head;
-        let ack = head.beats.get(&self.inner.place.member);
-        let is_news = self.inner.live.read().needs_ack || batch.draft.is_news;
+        let head = &batch.writes.head;
+        let ack = head.beats.get(&self.inner.shard_rows.member);
+        let is_news = self.inner.live.read().needs_ack || batch.writes.is_news;
         let is_due = is_news || ack.is_none_or(|ack| ack.members != members);
         if !is_member || is_early || !is_due || head.vector.0.is_empty() {
             return Ok(());
         }
         self.actor(batch);
-        let vector = batch.draft.head.vector.clone();
+        let vector = batch.writes.head.vector.clone();
         if can_confirm {
             self.confirmed_members = Some(members);
         }
         let op = self.own_op(batch, OpKind::StabilityAck { vector, members });
         batch.record(&Record::Op(op))?;
         batch.has_ack = true;
-        batch.draft.is_news = false;
+        batch.writes.is_news = false;
         self.last_ack_at = Some(now);
         Ok(())
     }
@@ -54,7 +54,7 @@ impl ShardWorker {
         batch: &mut CommitBatch,
     ) -> Result<(), ReadError> {
         let members = self.inner.settings.read().members.clone();
-        let head = &batch.draft.head;
+        let head = &batch.writes.head;
         let known = stable(&head.vector, &head.beats, &members);
         let early = planted::active(Bug::EventualFinalEarly).then(|| head.vector.clone());
         let Some(stable) = early.or(known) else {
@@ -64,18 +64,19 @@ impl ShardWorker {
         };
         let all = all_open();
         let from = self.stability_scan_from.take().unwrap_or(all.start);
-        let open = batch.draft.scan(&(from..all.end), STABILITY_LOOK_ROWS)?;
+        let open = batch.writes.scan(&(from..all.end), STABILITY_LOOK_ROWS)?;
         let mut losses = Vec::new();
         let (mut looked, mut bytes) = (0, 0);
         for (row, _) in &open {
             looked += 1;
             let cell_row = opened_cell(row);
-            let Some(value) = batch.draft.get(&cell_row)? else { continue };
+            let Some(value) = batch.writes.get(&cell_row)? else { continue };
             let (key, field, cell) = decode_cell(&cell_row, &value)?;
             bytes += value.len();
-            for loss in stable_losses(is_ranked(self.inner.place.data_type, &field), &cell, &stable)
+            for loss in
+                stable_losses(is_ranked(self.inner.shard_rows.data_type, &field), &cell, &stable)
             {
-                let known = batch.draft.find_loss(&key, &field, loss.loser)?;
+                let known = batch.writes.find_loss(&key, &field, loss.loser)?;
                 let is_news = known.is_none_or(|known| loss.swept && known.swept_by.is_none());
                 let swept = cell.removed_unseen.get(&loss.loser).map(|mark| &mark.version);
                 let version = swept.or_else(|| cell.live.get(&loss.loser));

@@ -60,8 +60,11 @@ fn is_wanted(buckets: Option<&Arc<BucketSet>>, key: &[u8]) -> bool {
 }
 
 /// Returns the record to which a loss row points.
-pub(crate) fn lost_record(place: &impl RowSource, at: &Bytes) -> Result<LostRecord, ReadError> {
-    let record = place.get(&LossPointer::decode(at)?.row)?;
+pub(crate) fn lost_record(
+    shard_rows: &impl RowSource,
+    at: &Bytes,
+) -> Result<LostRecord, ReadError> {
+    let record = shard_rows.get(&LossPointer::decode(at)?.row)?;
     let record = record.ok_or_else(|| ReadError { reason: "a loss has no record".to_owned() })?;
     Ok(LostRecord::decode(&record)?)
 }
@@ -92,18 +95,18 @@ impl Shard {
     ) -> Result<SnapshotPage, ReadError> {
         // Nothing is applied while this lock is held, so rows and vector are of one moment.
         let live = self.inner.live.read();
-        SnapshotPage::read(&self.inner.place, &live.vector, (from, buckets), bytes_max)
+        SnapshotPage::read(&self.inner.shard_rows, &live.vector, from, buckets, bytes_max)
     }
 
     /// Checks whether the disk has room for [`Shard::rows_of_now`].
     pub(crate) fn check_room(&self) -> Result<(), ReadError> {
-        Ok(self.inner.place.state.check_room(self.inner.place.group)?)
+        Ok(self.inner.shard_rows.state.check_room(self.inner.shard_rows.group)?)
     }
 
     /// Writes a checkpoint of the shard's rows, and returns them. Blocks.
     pub(crate) fn rows_of_now(&self) -> Result<CheckpointRows, ReadError> {
-        let place = &self.inner.place;
-        Ok(place.state.rows_of_now(place.group)?)
+        let shard_rows = &self.inner.shard_rows;
+        Ok(shard_rows.state.rows_of_now(shard_rows.group)?)
     }
 
     /// Merges a page of a state sync.
@@ -116,7 +119,7 @@ impl Shard {
         let incoming = Arc::new(ReceivedPage::of(page));
         loop {
             let part = Arc::clone(&incoming);
-            let rest = self.ask(|answer| ShardCommand::Merge(part, from, answer)).await?;
+            let rest = self.request(|answer| ShardCommand::Merge(part, from, answer)).await?;
             let Some(rest) = rest else { return Ok(()) };
             from = rest;
         }
@@ -137,15 +140,16 @@ fn empty(buckets: Option<Arc<BucketSet>>) -> SnapshotPage {
 impl SnapshotPage {
     /// Reads a page of rows that reflect exactly `vector`.
     pub(crate) fn read(
-        place: &impl RowSource,
+        shard_rows: &impl RowSource,
         vector: &Vector,
-        (from, buckets): (Option<Bytes>, Option<Arc<BucketSet>>),
+        from: Option<Bytes>,
+        buckets: Option<Arc<BucketSet>>,
         bytes_max: usize,
     ) -> Result<Self, ReadError> {
         let all = rows::all_cells();
         let range = from.unwrap_or_else(|| all.start.clone())..all.end;
-        let cells = place.part(&range, PAGE)?;
-        let lost = place.part(&(loss_row_of(&range.start)..loss_row_of(&range.end)), PAGE)?;
+        let cells = shard_rows.part(&range, PAGE)?;
+        let lost = shard_rows.part(&(loss_row_of(&range.start)..loss_row_of(&range.end)), PAGE)?;
         let ends = cells.next.into_iter().chain(lost.next.as_ref().map(position_of_loss));
         let mut to = ends.min();
         let lost = lost.rows.iter().map(|(row, at)| (position_of_loss(row), at, false));
@@ -162,7 +166,7 @@ impl SnapshotPage {
             let added = if is_cell {
                 page.add_cell(&position, value)?
             } else {
-                page.add_lost(place, &position, value)?
+                page.add_lost(shard_rows, &position, value)?
             };
             bytes += added;
             if bytes >= bytes_max.min(SNAPSHOT_PAGE_BYTES) {
@@ -190,7 +194,7 @@ impl SnapshotPage {
 
     fn add_lost(
         &mut self,
-        place: &impl RowSource,
+        shard_rows: &impl RowSource,
         position: &Bytes,
         at: &Bytes,
     ) -> Result<usize, ReadError> {
@@ -199,7 +203,7 @@ impl SnapshotPage {
         if of.is_some_and(|(key, ..)| !is_wanted(self.buckets.as_ref(), &key)) {
             return Ok(0);
         }
-        let lost = lost_record(place, at)?;
+        let lost = lost_record(shard_rows, at)?;
         let bytes = lost.encode().len();
         self.lost.push(lost);
         Ok(bytes)
@@ -240,8 +244,8 @@ impl ReceivedPage {
         batch: &mut CommitBatch,
         from: &Bytes,
     ) -> Result<Option<Bytes>, ReadError> {
-        let draft = &batch.draft;
-        let mine = draft.part(&(from.clone()..self.range.end.clone()), MERGE)?;
+        let writes = &batch.writes;
+        let mine = writes.part(&(from.clone()..self.range.end.clone()), MERGE)?;
         let mut up_to = mine.next.unwrap_or_else(|| self.range.end.clone());
         let mine: BTreeMap<Bytes, Bytes> = mine.rows.into_iter().collect();
         let here = || (Bound::Included(from.clone()), Bound::Excluded(up_to.clone()));
@@ -252,7 +256,7 @@ impl ReceivedPage {
         let mut bytes = 0;
         for row in positions {
             let before = mine.get(&row);
-            let Some((key, field, cell)) = self.merged(&batch.draft.head.vector, &row, before)?
+            let Some((key, field, cell)) = self.merged(&batch.writes.head.vector, &row, before)?
             else {
                 continue;
             };
@@ -267,7 +271,7 @@ impl ReceivedPage {
         if *from < up_to {
             let here = (Bound::Included(from.clone()), Bound::Excluded(up_to.clone()));
             for (_, lost) in self.lost.range::<Bytes, _>(here) {
-                let known = batch.draft.find_loss(&lost.key, &lost.field, lost.dot)?;
+                let known = batch.writes.find_loss(&lost.key, &lost.field, lost.dot)?;
                 if known.is_none_or(|known| lost.swept && known.swept_by.is_none()) {
                     merge.lost.push(lost.clone());
                 }

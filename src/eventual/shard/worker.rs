@@ -56,7 +56,7 @@ pub(crate) enum ShardCommand {
 impl ShardCommand {
     fn bytes(&self) -> usize {
         match self {
-            Self::Write(request, _, _) => request.key.len() + ask_bytes(&request.ask),
+            Self::Write(request, _, _) => request.key.len() + change_bytes(&request.ask),
             Self::Receive(ops, _) => ops.iter().map(op_bytes).sum(),
             Self::Merge(..) => EVENTUAL_BATCH_BYTES,
             Self::FinishStateSync(..) | Self::FenceWrites(..) | Self::Tick => 0,
@@ -65,9 +65,9 @@ impl ShardCommand {
 }
 
 /// Returns the bytes of a requested change.
-pub(crate) fn ask_bytes(ask: &KeyChange) -> usize {
+pub(crate) fn change_bytes(change: &KeyChange) -> usize {
     let names = |names: &[Bytes]| names.iter().map(|name| name.len() + 32).sum::<usize>();
-    match ask {
+    match change {
         KeyChange::Put { value, .. } | KeyChange::Merge(value) => value.len(),
         KeyChange::SetEdit { add, remove } => names(add) + names(remove),
         KeyChange::Fields(fields) => fields
@@ -116,7 +116,7 @@ impl ShardWorker {
     pub(crate) fn new(inner: Arc<ShardInner>, queue: mpsc::Receiver<ShardCommand>) -> Self {
         let (stamp, seen, issued) = {
             let live = inner.live.read();
-            (live.own.last_hlc, live.head.hlc, live.vector.of(*inner.actor.lock()))
+            (live.local_head.last_hlc, live.head.hlc, live.vector.of(*inner.actor.lock()))
         };
         let mut clock = HybridClock::new(stamp, MAX_DRIFT_MS);
         clock.observe(seen, inner.env.clock.wall_ms());
@@ -195,8 +195,12 @@ impl ShardWorker {
 
     fn batch(&self) -> CommitBatch {
         let live = self.inner.live.read();
-        let draft = WriteBatch::new(self.inner.place.clone(), live.head.clone(), live.own.clone());
-        CommitBatch::new(draft, live.index + 1, self.inner.log.entry_bytes_max())
+        let writes = WriteBatch::new(
+            self.inner.shard_rows.clone(),
+            live.head.clone(),
+            live.local_head.clone(),
+        );
+        CommitBatch::new(writes, live.index + 1, self.inner.log.entry_bytes_max())
     }
 
     fn handle(&mut self, command: ShardCommand, batch: &mut CommitBatch) -> Result<(), ReadError> {
@@ -251,7 +255,7 @@ impl ShardWorker {
         let mut received = ReceiveResult::default();
         let wall_ms = self.inner.env.clock.wall_ms();
         for op in ops {
-            let vector = &batch.draft.head.vector;
+            let vector = &batch.writes.head.vector;
             if vector.covers(op.dot) {
                 received.known += 1;
             } else if !is_applicable(vector, &op) {
@@ -272,7 +276,7 @@ impl ShardWorker {
     /// Returns the actor of the next operation: a new one if other nodes know more of the present
     /// one than this data directory.
     pub(crate) fn actor(&mut self, batch: &CommitBatch) -> Actor {
-        let vector = &batch.draft.head.vector;
+        let vector = &batch.writes.head.vector;
         let mut actor = self.inner.actor.lock();
         let is_forked = self.inner.actor_forked.swap(false, Ordering::AcqRel);
         if is_forked || vector.of(*actor) > self.last_counter {
@@ -289,15 +293,15 @@ impl ShardWorker {
         *actor
     }
 
-    pub(crate) fn own_op(&mut self, batch: &CommitBatch, act: OpKind) -> Op {
+    pub(crate) fn own_op(&mut self, batch: &CommitBatch, kind: OpKind) -> Op {
         let actor = *self.inner.actor.lock();
         self.last_counter += 1;
         let dot = tetrarch_model::eventual::Dot { actor, counter: self.last_counter };
         assert!(
-            self.last_counter == batch.draft.head.vector.of(actor) + 1,
+            self.last_counter == batch.writes.head.vector.of(actor) + 1,
             "an actor's counters have no gap"
         );
-        Op { dot, hlc: self.clock.tick(self.inner.env.clock.wall_ms()), act }
+        Op { dot, hlc: self.clock.tick(self.inner.env.clock.wall_ms()), act: kind }
     }
 
     fn write(
@@ -311,14 +315,15 @@ impl ShardWorker {
         }
         let WriteRequest { key, ask, context, once, show, .. } = request;
         if let Some((hash, body)) = once
-            && let Some(once) =
-                batch.draft.find_idempotency(hash, self.inner.env.clock.wall_ms())?
+            && let Some(record) =
+                batch.writes.find_idempotency(hash, self.inner.env.clock.wall_ms())?
         {
-            if once.body != body {
+            if record.body != body {
                 return Ok(Err(WriteError::OnceMismatch));
             }
             let shown = self.key_after_write(batch, &key, show)?;
-            let wrote = ShardWriteResult { dot: once.dot, hlc: once.hlc, replayed: true, ..shown };
+            let wrote =
+                ShardWriteResult { dot: record.dot, hlc: record.hlc, replayed: true, ..shown };
             return Ok(Ok(wrote));
         }
         if let Err(error) = self.check_write(&key, batch, now) {
@@ -327,18 +332,18 @@ impl ShardWorker {
         let value_bytes_max = self.inner.settings.read().limits.value_bytes_max;
         let write = KeyWrite { key, ask, context, once, value_bytes_max };
         let actor = self.actor(batch);
-        let head = &batch.draft.head;
-        let ack = head.beats.get(&self.inner.place.member);
+        let head = &batch.writes.head;
+        let ack = head.beats.get(&self.inner.shard_rows.member);
         let can_confirm =
             self.confirmed_members == Some(self.inner.settings.read().members.version);
         let witnessed = ack.filter(|_| can_confirm).map(|ack| &ack.vector);
         let origin = OpOrigin { actor, vector: &head.vector, witnessed };
-        let act = match local(self.inner.place.data_type, &batch.draft, origin, &write) {
-            Ok(act) => act,
+        let kind = match local(self.inner.shard_rows.data_type, &batch.writes, origin, &write) {
+            Ok(kind) => kind,
             Err(LocalError::Refused(refusal)) => return Ok(Err(refusal.into())),
             Err(LocalError::View(error)) => return Err(error),
         };
-        let op = self.own_op(batch, act);
+        let op = self.own_op(batch, kind);
         let (bytes, max) = (encode_op(&op).len(), self.inner.log.entry_bytes_max());
         if bytes > max {
             // The dot was never used; the next operation gets it.
@@ -359,15 +364,15 @@ impl ShardWorker {
         key: &[u8],
         show: bool,
     ) -> Result<ShardWriteResult, ReadError> {
-        let data_type = self.inner.place.data_type;
+        let data_type = self.inner.shard_rows.data_type;
         let siblings = match data_type {
-            DataType::Lww | DataType::Mv => batch.draft.cell(key, &Field::default())?,
+            DataType::Lww | DataType::Mv => batch.writes.cell(key, &Field::default())?,
             DataType::Counter | DataType::Set | DataType::Map => None,
         };
         let after = match show {
             // The limit of a read applies here as well.
             true => {
-                let cells = batch.draft.some_cells_of(key, KEY_CELLS_MAX + 1)?;
+                let cells = batch.writes.some_cells_of(key, KEY_CELLS_MAX + 1)?;
                 (cells.len() <= KEY_CELLS_MAX).then(|| read(data_type, &cells))
             }
             false => None,
@@ -384,9 +389,9 @@ impl ShardWorker {
 
     /// Checks whether clients may write this key now.
     fn check_write(&self, key: &[u8], batch: &CommitBatch, now: Moment) -> Result<(), WriteError> {
-        batch.draft.check_write(&self.inner.settings.read(), key)?;
+        batch.writes.check_write(&self.inner.settings.read(), key)?;
         let ms = self.inner.clocks.lead_ms(now);
-        if ms > MAX_DRIFT_MS && self.inner.place.data_type.ranks() {
+        if ms > MAX_DRIFT_MS && self.inner.shard_rows.data_type.ranks() {
             return Err(WriteError::ClockAhead { ms });
         }
         Ok(())
@@ -396,7 +401,7 @@ impl ShardWorker {
 
     /// Flushes a batch, makes it visible, and answers its commands.
     async fn commit(&mut self, batch: CommitBatch) -> Result<(), ShardStopped> {
-        let CommitBatch { draft, entries, answers, has_ack, is_settled, .. } = batch;
+        let CommitBatch { writes, entries, answers, has_ack, is_settled, .. } = batch;
         let shown = match entries.last().map(|entry| entry.index) {
             None => {
                 if is_settled {
@@ -405,7 +410,7 @@ impl ShardWorker {
                 Ok(self.vector())
             }
             Some(last) => match self.flush(entries).await {
-                Ok(()) => self.publish(last, draft.seal(), has_ack, is_settled).await,
+                Ok(()) => self.publish(last, writes.seal(), has_ack, is_settled).await,
                 Err(stop) => Err(stop),
             },
         };
@@ -421,7 +426,7 @@ impl ShardWorker {
 
     async fn flush(&self, entries: Vec<Entry>) -> Result<(), ShardStopped> {
         let (done, flushed) = oneshot::channel();
-        let group = self.inner.place.group;
+        let group = self.inner.shard_rows.group;
         // The worker may have ended with its runtime; the log needs no receiver.
         self.inner.log.append(group, entries, Box::new(move |result| drop(done.send(result))));
         match flushed.await {
@@ -435,32 +440,32 @@ impl ShardWorker {
     async fn publish(
         &self,
         last: u64,
-        finished: SealedBatch,
+        sealed: SealedBatch,
         has_ack: bool,
         is_settled: bool,
     ) -> Result<Arc<Vector>, ShardStopped> {
         let inner = &self.inner;
-        if inner.place.state.is_overloaded() {
-            let state = inner.place.state.clone();
+        if inner.shard_rows.state.is_overloaded() {
+            let state = inner.shard_rows.state.clone();
             let room = inner.env.tasks.blocking(move || state.wait_for_room()).await;
             room.map_err(|error| self.storage_failed(&error))?;
         }
-        let SealedBatch { effects, head, own, change, is_news, ops, accepted } = finished;
+        let SealedBatch { effects, head, local_head, delta, is_news, ops, accepted } = sealed;
         let vector = Arc::new(head.vector.clone());
         let mut live = inner.live.write();
-        let applied = inner.place.state.apply(inner.place.group, |applying| {
+        let applied = inner.shard_rows.state.apply(inner.shard_rows.group, |applying| {
             applying.put_effects(last, effects);
             applying.set_applied(Applied { index: last, mark: Bytes::new() });
             Ok(())
         });
         applied.map_err(|error| self.storage_failed(&error))?;
         let mut log_positions = inner.log_positions.lock();
-        log_positions.skip(&own.synced);
+        log_positions.skip(&local_head.synced);
         log_positions.record(last, &vector);
         drop(log_positions);
-        live.sums.add(&change);
+        live.digests.add(&delta);
         live.head = head;
-        live.own = own;
+        live.local_head = local_head;
         live.vector = Arc::clone(&vector);
         live.accepted.0.extend(accepted.map(|dot| (dot.actor, dot.counter)));
         live.index = last;

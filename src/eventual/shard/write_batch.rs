@@ -101,14 +101,14 @@ pub(crate) fn is_ranked(data_type: DataType, field: &Field) -> bool {
 /// Changes over the visible rows.
 #[derive(Debug)]
 pub(crate) struct WriteBatch {
-    pub(crate) place: ShardRows,
+    pub(crate) shard_rows: ShardRows,
     pub(crate) rows: BTreeMap<Bytes, Option<Bytes>>,
     /// What is applied, and what is known of the other members.
     pub(crate) head: Head,
     /// The replica's local state.
-    pub(crate) own: LocalHead,
+    pub(crate) local_head: LocalHead,
     /// The changes of digests and statistics.
-    pub(crate) change: DigestDelta,
+    pub(crate) delta: DigestDelta,
     /// Whether anything but stability acks was applied.
     pub(crate) is_news: bool,
     /// The number of operations that were applied.
@@ -119,16 +119,16 @@ pub(crate) struct WriteBatch {
 
 impl WriteBatch {
     /// Creates a batch without changes.
-    pub(crate) fn new(place: ShardRows, head: Head, own: LocalHead) -> Self {
-        let (rows, change) = (BTreeMap::new(), DigestDelta::default());
-        Self { place, rows, head, own, change, is_news: false, ops: 0, accepted: None }
+    pub(crate) fn new(shard_rows: ShardRows, head: Head, local_head: LocalHead) -> Self {
+        let (rows, delta) = (BTreeMap::new(), DigestDelta::default());
+        Self { shard_rows, rows, head, local_head, delta, is_news: false, ops: 0, accepted: None }
     }
 
     /// Returns a row as it will be.
     pub(crate) fn get(&self, row: &[u8]) -> Result<Option<Bytes>, ReadError> {
         match self.rows.get(row) {
             Some(changed) => Ok(changed.clone()),
-            None => self.place.get(row),
+            None => self.shard_rows.get(row),
         }
     }
 
@@ -142,7 +142,7 @@ impl WriteBatch {
         let mut from = range.start.clone();
         let step = limit.clamp(1, SHARD_SCAN_ROWS);
         while found.len() < limit && from < range.end {
-            let visible = self.place.scan(&(from.clone()..range.end.clone()), step)?;
+            let visible = self.shard_rows.scan(&(from.clone()..range.end.clone()), step)?;
             // Changed rows are merged in as far as the visible ones were read.
             let full = visible.len() >= step;
             let up_to = visible.last().filter(|_| full).map(|(row, _)| own_rows::after(row));
@@ -186,7 +186,7 @@ impl WriteBatch {
 
     /// Applies a record.
     pub(crate) fn apply(&mut self, record: &Record) -> Result<(), ReadError> {
-        self.own.closed = matches!(record, Record::Closed);
+        self.local_head.closed = matches!(record, Record::Closed);
         match record {
             Record::Op(op) => self.apply_op(op)?,
             Record::Merge(merge) => {
@@ -196,33 +196,33 @@ impl WriteBatch {
                     self.put_cell((key, field), before.as_ref(), cell.clone())?;
                 }
                 self.record_losses(&merge.lost)?;
-                self.own.partial_sync.join(&merge.vector);
+                self.local_head.partial_sync.join(&merge.vector);
                 self.is_news = true;
             }
             Record::Reached(reached) => {
                 for (actor, counter) in &reached.vector.0 {
                     // Of all other actors the log contains every operation.
                     if *counter > self.head.vector.of(*actor) {
-                        self.own.synced.0.insert(*actor, *counter);
+                        self.local_head.synced.0.insert(*actor, *counter);
                     }
                 }
                 self.head.vector.join(&reached.vector);
-                for beat in reached.beats.values() {
-                    record_ack(&mut self.head.beats, beat.clone());
+                for ack in reached.beats.values() {
+                    record_ack(&mut self.head.beats, ack.clone());
                 }
                 self.head.hlc = self.head.hlc.max(reached.hlc);
                 self.is_news = true;
             }
             Record::Final(losses) => self.record_losses(losses)?,
             Record::Closed => {}
-            Record::Gate(gate) => self.own.fence = Some(*gate),
+            Record::Gate(gate) => self.local_head.fence = Some(*gate),
             Record::Piece { .. } => {
                 let reason = "a part of a record cannot be applied alone".to_owned();
                 return Err(ReadError { reason });
             }
         }
-        if self.head.vector.includes(&self.own.partial_sync) {
-            self.own.partial_sync = Default::default();
+        if self.head.vector.includes(&self.local_head.partial_sync) {
+            self.local_head.partial_sync = Default::default();
         }
         Ok(())
     }
@@ -230,12 +230,12 @@ impl WriteBatch {
     fn apply_op(&mut self, op: &Op) -> Result<(), ReadError> {
         match &op.act {
             OpKind::Write { key, changes, once, .. } => {
-                for change in changes {
-                    let row = rows::cell_key(key, &change.field);
+                for delta in changes {
+                    let row = rows::cell_key(key, &delta.field);
                     let before = self.get(&row)?;
                     let cell = before.as_ref().map(Cell::decode).transpose()?;
-                    let cell = apply(cell, op.dot, op.hlc, change);
-                    self.put_cell((key, &change.field), before.as_ref(), cell)?;
+                    let cell = apply(cell, op.dot, op.hlc, delta);
+                    self.put_cell((key, &delta.field), before.as_ref(), cell)?;
                 }
                 if let Some((hash, body)) = once {
                     self.store_idempotency(
@@ -247,15 +247,15 @@ impl WriteBatch {
             }
             OpKind::StabilityAck { vector, members } => {
                 let (vector, members) = (vector.clone(), *members);
-                let beat = StabilityAck { dot: op.dot, hlc: op.hlc, vector, members };
-                record_ack(&mut self.head.beats, beat);
+                let ack = StabilityAck { dot: op.dot, hlc: op.hlc, vector, members };
+                record_ack(&mut self.head.beats, ack);
             }
         }
         self.ops += 1;
         self.head.vector.advance(op.dot);
         self.head.hlc = self.head.hlc.max(op.hlc);
-        if Member::from(op.dot.actor) == self.place.member {
-            self.own.last_hlc = self.own.last_hlc.max(op.hlc);
+        if Member::from(op.dot.actor) == self.shard_rows.member {
+            self.local_head.last_hlc = self.local_head.last_hlc.max(op.hlc);
             if matches!(op.act, OpKind::Write { .. }) {
                 self.accepted = Some(op.dot);
             }
@@ -269,35 +269,35 @@ impl WriteBatch {
         hash: u64,
         now_ms: u64,
     ) -> Result<Option<IdempotencyRow>, ReadError> {
-        let once =
+        let record =
             self.get(&rows::once_key(hash))?.as_ref().map(IdempotencyRow::decode).transpose()?;
-        Ok(once.filter(|once| once.hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS >= now_ms))
+        Ok(record.filter(|record| record.hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS >= now_ms))
     }
 
-    fn store_idempotency(&mut self, hash: u64, once: IdempotencyRow) -> Result<(), ReadError> {
+    fn store_idempotency(&mut self, hash: u64, record: IdempotencyRow) -> Result<(), ReadError> {
         let row = rows::once_key(hash);
         if let Some(before) = self.get(&row)?.as_ref().map(IdempotencyRow::decode).transpose()? {
-            if before.hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS >= once.hlc.ms() {
+            if before.hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS >= record.hlc.ms() {
                 return Ok(());
             }
             self.put_row(own_rows::once_age_key(before.hlc, hash), None);
-            self.own.once -= 1;
+            self.local_head.idempotency_records -= 1;
         }
-        self.put_row(row, Some(once.encode()));
-        self.put_row(own_rows::once_age_key(once.hlc, hash), Some(Bytes::new()));
-        self.own.once += 1;
+        self.put_row(row, Some(record.encode()));
+        self.put_row(own_rows::once_age_key(record.hlc, hash), Some(Bytes::new()));
+        self.local_head.idempotency_records += 1;
         // The clock of another node may be far ahead, and must not age the keys of this one.
-        let now = once.hlc.min(self.own.last_hlc);
+        let now = record.hlc.min(self.local_head.last_hlc);
         let oldest = self.scan(&own_rows::all_once_ages(), EVENTUAL_IDEMPOTENCY_TRIM)?;
         for (age_row, _) in oldest {
             let Some((hlc, hash)) = own_rows::split_once_age_key(&age_row) else { continue };
             let is_old = hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS < now.ms();
-            if !is_old && self.own.once <= EVENTUAL_IDEMPOTENCY_MAX {
+            if !is_old && self.local_head.idempotency_records <= EVENTUAL_IDEMPOTENCY_MAX {
                 break;
             }
             self.put_row(Bytes::copy_from_slice(&age_row), None);
             self.put_row(rows::once_key(hash), None);
-            self.own.once -= 1;
+            self.local_head.idempotency_records -= 1;
         }
         Ok(())
     }
@@ -305,10 +305,10 @@ impl WriteBatch {
     /// Ends the batch; returns its changes.
     pub(crate) fn seal(mut self) -> SealedBatch {
         self.put_row(Bytes::from_static(rows::HEAD_KEY), Some(self.head.encode()));
-        self.put_row(Bytes::from_static(own_rows::OWN_KEY), Some(self.own.encode()));
+        self.put_row(Bytes::from_static(own_rows::OWN_KEY), Some(self.local_head.encode()));
         let effects = self.rows.into_iter().map(|(row, value)| Effect::plain(row, value)).collect();
-        let Self { head, own, change, is_news, ops, accepted, .. } = self;
-        SealedBatch { effects, head, own, change, is_news, ops, accepted }
+        let Self { head, local_head, delta, is_news, ops, accepted, .. } = self;
+        SealedBatch { effects, head, local_head, delta, is_news, ops, accepted }
     }
 }
 
@@ -317,8 +317,8 @@ impl WriteBatch {
 pub(crate) struct SealedBatch {
     pub(crate) effects: Vec<Effect>,
     pub(crate) head: Head,
-    pub(crate) own: LocalHead,
-    pub(crate) change: DigestDelta,
+    pub(crate) local_head: LocalHead,
+    pub(crate) delta: DigestDelta,
     pub(crate) is_news: bool,
     pub(crate) ops: u64,
     pub(crate) accepted: Option<Dot>,

@@ -51,7 +51,7 @@ impl WriteBatch {
             return Err(WriteError::Reader);
         }
         settings.replica_state.check_write()?;
-        match access_mode(settings.access_mode, settings.epoch, self.own.fence) {
+        match access_mode(settings.access_mode, settings.epoch, self.local_head.fence) {
             AccessMode::ReadWrite => {}
             AccessMode::ReadOnly | AccessMode::Closed => return Err(WriteError::Switching),
         }
@@ -66,7 +66,7 @@ impl WriteBatch {
 impl CommitBatch {
     /// Records a fence, unless one of the same or a newer catalog epoch is there.
     pub(crate) fn fence(&mut self, fence: WriteFence) -> Result<(), ReadError> {
-        match self.draft.own.fence {
+        match self.writes.local_head.fence {
             Some(known) if known.epoch >= fence.epoch => Ok(()),
             _ => self.record(&Record::Gate(fence)),
         }
@@ -76,7 +76,7 @@ impl CommitBatch {
 impl Shard {
     /// Returns what clients may do now.
     pub fn access_mode(&self) -> AccessMode {
-        let fence = self.inner.live.read().own.fence;
+        let fence = self.inner.live.read().local_head.fence;
         let settings = self.inner.settings.read();
         access_mode(settings.access_mode, settings.epoch, fence)
     }
@@ -88,7 +88,7 @@ impl Shard {
     ///
     /// When the shard has stopped.
     pub async fn fence_writes(&self, fence: WriteFence) -> Result<(), ShardStopped> {
-        self.ask(|answer| ShardCommand::FenceWrites(fence, answer)).await
+        self.request(|answer| ShardCommand::FenceWrites(fence, answer)).await
     }
 }
 
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fence_applies_until_a_newer_catalog_is_known() {
+    fn fence_applies_until_a_newer_catalog_is_known() {
         let fence = |sealed| Some(WriteFence { epoch: 7, sealed });
         assert_eq!(
             access_mode(AccessMode::ReadWrite, 6, fence(false)),

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_from_the_future_waits_until_its_time_has_come() {
+    fn future_operation_waits_for_its_time() {
         let mut skew = ClockSkew::default();
         let now = Moment(0);
         assert!(!skew.must_wait(&op(1_000 + MAX_DRIFT_MS), now, 1_000));
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn it_passes_when_it_has_waited_long_enough() {
+    fn future_operation_passes_after_maximum_wait() {
         let mut skew = ClockSkew::default();
         let hour = op(3_600_000);
         assert!(skew.must_wait(&hour, Moment(0), 0));

@@ -115,7 +115,7 @@ impl Streams {
         namespace: NamespaceId,
         deadline: Moment,
     ) -> Option<ConvergenceReport> {
-        let exchange = self.exchange(namespace)?;
+        let sync = self.exchange(namespace)?;
         let others: Vec<NodeId> = self.others().into_iter().collect();
         let asked = others.iter().map(|&node| async move {
             (
@@ -126,16 +126,16 @@ impl Streams {
         });
         let mut states: BTreeMap<NodeId, Option<ReplicaDigest>> =
             join_all(asked).await.into_iter().collect();
-        states.insert(self.me(), Some(exchange.state()));
+        states.insert(self.me(), Some(sync.state()));
         let known: Vec<(NodeId, &ReplicaDigest)> =
             states.iter().filter_map(|(&node, state)| Some((node, state.as_ref()?))).collect();
-        let lags = self.lags(namespace, &exchange, &known, deadline).await;
-        let differing = differing(&known, |one, other| exchange.have_diverged(one, other));
+        let lags = self.lags(namespace, &sync, &known, deadline).await;
+        let differing = differing(&known, |one, other| sync.have_diverged(one, other));
         let mut buckets = BTreeSet::new();
         for (one, other) in &differing {
             let (one, other) = tokio::join!(
-                self.buckets(&exchange, *one, deadline),
-                self.buckets(&exchange, *other, deadline)
+                self.buckets(&sync, *one, deadline),
+                self.buckets(&sync, *other, deadline)
             );
             if let (Some(one), Some(other)) = (one, other) {
                 buckets.extend((0..).zip(one.iter().zip(&other)).filter_map(
@@ -159,7 +159,7 @@ impl Streams {
     async fn lags(
         &self,
         namespace: NamespaceId,
-        exchange: &NamespaceSync,
+        sync: &NamespaceSync,
         known: &[(NodeId, &ReplicaDigest)],
         deadline: Moment,
     ) -> Vec<ReplicationLag> {
@@ -171,10 +171,10 @@ impl Streams {
             }
             let vectors: Vec<Vector> = lacking.iter().map(|(_, l)| l.vector.clone()).collect();
             let ages = if *from == self.me() {
-                Some(oldest(exchange, &vectors).await)
+                Some(oldest(sync, &vectors).await)
             } else {
-                let question = ConvergenceQuery::Oldest { namespace, vectors };
-                self.ask::<Vec<Option<u64>>>(*from, &question, deadline).await
+                let query = ConvergenceQuery::Oldest { namespace, vectors };
+                self.ask::<Vec<Option<u64>>>(*from, &query, deadline).await
             };
             let ages = ages.unwrap_or_default().into_iter().chain(std::iter::repeat(None));
             let lag =
@@ -191,35 +191,35 @@ impl Streams {
 
     async fn buckets(
         &self,
-        exchange: &NamespaceSync,
+        sync: &NamespaceSync,
         node: NodeId,
         deadline: Moment,
     ) -> Option<Vec<u128>> {
         if node == self.me() {
-            return Some(buckets(exchange));
+            return Some(buckets(sync));
         }
-        let namespace = exchange.shard.namespace();
+        let namespace = sync.shard.namespace();
         self.ask(node, &ConvergenceQuery::Buckets { namespace }, deadline).await
     }
 
     async fn ask<A: DeserializeOwned>(
         &self,
         node: NodeId,
-        question: &ConvergenceQuery,
+        query: &ConvergenceQuery,
         deadline: Moment,
     ) -> Option<A> {
-        self.ask_all(node, question, deadline).await.map(|(answer, _)| answer)
+        self.ask_all(node, query, deadline).await.map(|(answer, _)| answer)
     }
 
     /// Returns the answer of a node, and what a newer release has added to it.
     async fn ask_all<A: DeserializeOwned>(
         &self,
         node: NodeId,
-        question: &ConvergenceQuery,
+        query: &ConvergenceQuery,
         deadline: Moment,
     ) -> Option<(A, Bytes)> {
         let remaining = deadline.since(self.env().clock.now()).min(CONVERGENCE_CALL_MAX);
-        let body = codec::seal(question, &[]);
+        let body = codec::seal(query, &[]);
         let asked = self.transport().call(node, CONVERGE_CALL, Priority::Data, body, remaining);
         let answer = asked.await.ok()?;
         codec::open("answer to a convergence query", &answer).ok()
@@ -232,8 +232,8 @@ impl Streams {
         namespace: NamespaceId,
     ) -> Option<(Vector, ReplicaStatus)> {
         let deadline = self.env().clock.now() + CONVERGENCE_CALL_MAX;
-        let question = ConvergenceQuery::State { namespace };
-        let (digest, rest) = self.ask_all::<ReplicaDigest>(node, &question, deadline).await?;
+        let query = ConvergenceQuery::State { namespace };
+        let (digest, rest) = self.ask_all::<ReplicaDigest>(node, &query, deadline).await?;
         let status = match rest.is_empty() {
             // Release 0.1.0 does not know incomplete replicas.
             true => ReplicaStatus { is_complete: true, epoch: Some(u64::MAX), cells: 0 },
@@ -267,22 +267,22 @@ fn here(streams: &Streams, namespace: NamespaceId) -> Result<Arc<NamespaceSync>,
 
 /// Answers [`ConvergenceQuery::State`].
 pub(super) fn answer_state(streams: &Streams, namespace: NamespaceId) -> Result<Bytes, Rejected> {
-    let exchange = here(streams, namespace)?;
+    let sync = here(streams, namespace)?;
     // The epoch is taken first: the vector has what acks under an older list of members cover.
-    let epoch = exchange.shard.confirmed_epoch();
-    let settings = exchange.shard.settings();
+    let epoch = sync.shard.confirmed_epoch();
+    let settings = sync.shard.settings();
     let status = ReplicaStatus {
         is_complete: settings.replica_state.check_read().is_ok() && !settings.is_reader,
         epoch,
-        cells: exchange.shard.stats().cells,
+        cells: sync.shard.stats().cells,
     };
-    Ok(codec::seal(&exchange.state(), &[&codec::seal(&status, &[])]))
+    Ok(codec::seal(&sync.state(), &[&codec::seal(&status, &[])]))
 }
 
 /// Answers [`ConvergenceQuery::Buckets`].
 pub(super) fn answer_buckets(streams: &Streams, namespace: NamespaceId) -> Result<Bytes, Rejected> {
-    let exchange = here(streams, namespace)?;
-    Ok(codec::seal(&buckets(&exchange), &[]))
+    let sync = here(streams, namespace)?;
+    Ok(codec::seal(&buckets(&sync), &[]))
 }
 
 /// Answers [`ConvergenceQuery::Oldest`].
@@ -291,21 +291,21 @@ pub(super) async fn answer_oldest(
     namespace: NamespaceId,
     vectors: &[Vector],
 ) -> Result<Bytes, Rejected> {
-    let exchange = here(streams, namespace)?;
-    Ok(codec::seal(&oldest(&exchange, vectors).await, &[]))
+    let sync = here(streams, namespace)?;
+    Ok(codec::seal(&oldest(&sync, vectors).await, &[]))
 }
 
-fn buckets(exchange: &NamespaceSync) -> Vec<u128> {
-    let digest = exchange.shard.digest();
+fn buckets(sync: &NamespaceSync) -> Vec<u128> {
+    let digest = sync.shard.digest();
     let both = digest.buckets.iter().zip(digest.losses.iter());
     both.map(|(rows, losses)| rows.rotate_left(1) ^ losses).collect()
 }
 
-async fn oldest(exchange: &NamespaceSync, vectors: &[Vector]) -> Vec<Option<u64>> {
-    let wall_ms = exchange.env.clock.wall_ms();
+async fn oldest(sync: &NamespaceSync, vectors: &[Vector]) -> Vec<Option<u64>> {
+    let wall_ms = sync.env.clock.wall_ms();
     let mut ages = Vec::with_capacity(vectors.len());
     for vector in vectors {
-        let stamp = oldest_beyond(exchange, vector);
+        let stamp = oldest_beyond(sync, vector);
         ages.push(stamp.map(|stamp| wall_ms.saturating_sub(stamp)));
         tokio::task::yield_now().await;
     }
@@ -313,8 +313,8 @@ async fn oldest(exchange: &NamespaceSync, vectors: &[Vector]) -> Vec<Option<u64>
 }
 
 /// Returns the time of the first operation in this node's log that a vector does not cover.
-fn oldest_beyond(exchange: &NamespaceSync, vector: &Vector) -> Option<u64> {
-    let shard = &exchange.shard;
+fn oldest_beyond(sync: &NamespaceSync, vector: &Vector) -> Option<u64> {
+    let shard = &sync.shard;
     let mut from = shard.first_missing_entry(vector)?;
     let mut looked = 0;
     while looked < OLDEST_LOOK_BYTES && from <= shard.log_tail() {

@@ -34,21 +34,21 @@ impl BucketDigests {
     /// Computes the digests from all rows of a shard. Also returns the shard's vector at the first
     /// row.
     pub(super) async fn of(shard: &Shard) -> Result<(Self, Vector), ReadError> {
-        let mut sums = Self::default();
+        let mut digests = Self::default();
         let (mut from, mut first) = (None, None);
         loop {
             let page = shard.snapshot_page(from, None, SNAPSHOT_PAGE_BYTES).await?;
             for (key, field, cell) in &page.entries {
-                sums.add_cell(key, field, cell);
+                digests.add_cell(key, field, cell);
             }
             for lost in &page.lost {
                 let by = lost.swept.then_some(lost.by);
-                sums.add(&lost.key, digest::loss_digest(&lost.key, &lost.field, lost.dot, by));
+                digests.add(&lost.key, digest::loss_digest(&lost.key, &lost.field, lost.dot, by));
             }
             first = first.or(Some(page.vector));
             from = page.to;
             if from.is_none() {
-                return Ok((sums, first.unwrap_or_default()));
+                return Ok((digests, first.unwrap_or_default()));
             }
         }
     }
@@ -139,8 +139,8 @@ mod tests {
 
     #[test]
     fn missing_group_digests_count_as_different() {
-        let sums = BucketDigests::default();
-        assert_eq!(sums.differing(&[]).len(), BUCKET_GROUPS);
-        assert!(sums.wanted(&[(u16::MAX, 0)]).is_empty(), "there is no such bucket");
+        let digests = BucketDigests::default();
+        assert_eq!(digests.differing(&[]).len(), BUCKET_GROUPS);
+        assert!(digests.wanted(&[(u16::MAX, 0)]).is_empty(), "there is no such bucket");
     }
 }

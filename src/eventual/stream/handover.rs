@@ -59,25 +59,25 @@ impl Streams {
             staying.filter(|node| self.transport().is_connected(*node)).collect();
         let (mut has_handed_over, mut unknown) = (true, BTreeMap::new());
         for entry in catalog.entries().filter(|entry| entry.mode == Mode::Eventual) {
-            let Some(exchange) = self.exchange(entry.id) else {
+            let Some(sync) = self.exchange(entry.id) else {
                 // Its writes of earlier runs are not known yet.
                 has_handed_over = false;
                 continue;
             };
             let is_leaving = leaves(&catalog, self.me());
-            if is_leaving && !exchange.shard.has_ended_writes() {
+            if is_leaving && !sync.shard.has_ended_writes() {
                 has_handed_over = false;
                 continue;
             }
-            let accepted = exchange.to_hand_over(is_leaving);
+            let accepted = sync.to_hand_over(is_leaving);
             let mut lacking = staying.clone();
-            lacking.retain(|node| !exchange.is_known_to_have(*node, &accepted));
+            lacking.retain(|node| !sync.is_known_to_have(*node, &accepted));
             if accepted.0.is_empty() || (lacking.is_empty() && !staying.is_empty()) {
                 continue;
             }
             let reached = reached_from(&catalog, entry, self.me());
             let mut together = Vector::default();
-            staying.iter().for_each(|node| together.join(&exchange.peer_vector(*node)));
+            staying.iter().for_each(|node| together.join(&sync.peer_vector(*node)));
             has_handed_over &= lacking.is_disjoint(&reached) && together.includes(&accepted);
             unknown.insert(entry.id, lacking);
         }
@@ -103,9 +103,9 @@ impl Streams {
 
     async fn ask_node(&self, node: NodeId, namespaces: Vec<NamespaceId>) {
         for namespace in namespaces {
-            let Some(exchange) = self.exchange(namespace) else { continue };
+            let Some(sync) = self.exchange(namespace) else { continue };
             let Some((vector, _)) = self.ask_replica(node, namespace).await else { return };
-            exchange.record_peer_vector(node, &vector);
+            sync.record_peer_vector(node, &vector);
         }
     }
 }

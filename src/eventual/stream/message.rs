@@ -34,7 +34,7 @@ pub(super) struct Subscribe {
     /// What the subscriber has flushed and applied.
     pub vector: Vector,
     /// How the source is to send.
-    pub terms: StreamOptions,
+    pub options: StreamOptions,
 }
 
 /// The options of a stream.
@@ -150,12 +150,12 @@ const SAID: &str = "source's message";
 impl SourceMessage {
     /// Encodes the message.
     pub(super) fn encode(self) -> Bytes {
-        let wire = match self {
+        let message_bytes = match self {
             Self::Ops(ops) => {
                 let lengths = ops.iter().map(|op| u32::try_from(op.len()).unwrap_or(u32::MAX));
-                let wire = SourceMessageBytes::Ops(lengths.collect());
+                let message_bytes = SourceMessageBytes::Ops(lengths.collect());
                 let tails: Vec<&[u8]> = ops.iter().map(|op| &op[..]).collect();
-                return codec::seal(&wire, &tails);
+                return codec::seal(&message_bytes, &tails);
             }
             Self::State(state) => SourceMessageBytes::State(state),
             Self::LogTrimmed => SourceMessageBytes::Short,
@@ -168,13 +168,13 @@ impl SourceMessage {
                 return codec::seal(&SourceMessageBytes::Part(remaining), &[&bytes]);
             }
         };
-        codec::seal(&wire, &[])
+        codec::seal(&message_bytes, &[])
     }
 
     /// Decodes a message.
     pub(super) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        let (wire, mut tail) = codec::open::<SourceMessageBytes>(SAID, bytes)?;
-        let message = match wire {
+        let (message_bytes, mut tail) = codec::open::<SourceMessageBytes>(SAID, bytes)?;
+        let message = match message_bytes {
             SourceMessageBytes::Ops(lengths) => {
                 let mut ops = Vec::with_capacity(lengths.len());
                 for length in lengths {
@@ -219,16 +219,16 @@ mod tests {
     }
 
     #[test]
-    fn every_message_reads_back_as_it_was_written() {
-        let terms = StreamOptions {
+    fn messages_round_trip() {
+        let options = StreamOptions {
             all: true,
             pace: Some(5),
             window: 9,
             rank: 1,
             ..StreamOptions::default()
         };
-        let hello = Subscribe { namespace: NamespaceId(4), vector: vector(), terms };
-        assert_eq!(Subscribe::decode(&hello.encode()), Ok(hello));
+        let subscribe = Subscribe { namespace: NamespaceId(4), vector: vector(), options };
+        assert_eq!(Subscribe::decode(&subscribe.encode()), Ok(subscribe));
         let actor = Actor::default();
         let state = ReplicaDigest { vector: vector(), root: Some((3, 4)) };
         for asked in [
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_whose_lengths_lie_are_refused() {
+    fn operations_with_wrong_lengths_are_refused() {
         for length in [3, 5] {
             let bytes = codec::seal(&SourceMessageBytes::Ops(vec![length]), &[b"four"]);
             assert!(SourceMessage::decode(&bytes).is_err());

@@ -34,9 +34,9 @@ pub struct NamespaceSync {
     pub(crate) shard: Shard,
     pub(crate) env: Env,
     pub(super) metrics: StreamMetrics,
-    hold: Mutex<ReorderBuffer>,
+    reorder_buffer: Mutex<ReorderBuffer>,
     skew: Mutex<ClockSkew>,
-    primaries: Mutex<PreferredSources>,
+    preferred_sources: Mutex<PreferredSources>,
     peers: Mutex<BTreeMap<NodeId, PeerProgress>>,
     /// The rate limiters of the links to peers, each for all streams of its link.
     pacers: Mutex<BTreeMap<NodeId, RateLimiter>>,
@@ -91,9 +91,9 @@ impl NamespaceSync {
             shard,
             env,
             metrics,
-            hold: Mutex::default(),
+            reorder_buffer: Mutex::default(),
             skew: Mutex::default(),
-            primaries: Mutex::default(),
+            preferred_sources: Mutex::default(),
             peers: Mutex::default(),
             pacers: Mutex::default(),
             syncing: Semaphore::new(1),
@@ -199,14 +199,14 @@ impl NamespaceSync {
         let mut late = Vec::new();
         {
             let sync_to = self.sync_to.lock();
-            let (mut skew, hold) = (self.skew.lock(), self.hold.lock());
-            let mut primaries = self.primaries.lock();
+            let (mut skew, reorder_buffer) = (self.skew.lock(), self.reorder_buffer.lock());
+            let mut preferred_sources = self.preferred_sources.lock();
             for op in ops {
                 let Dot { actor, counter } = op.dot;
                 let known = reached.0.entry(actor).or_default();
                 *known = (*known).max(counter);
-                let is_new = !vector.covers(op.dot) && !hold.has(&op);
-                primaries.came(actor, from, is_new, now);
+                let is_new = !vector.covers(op.dot) && !reorder_buffer.has(&op);
+                preferred_sources.record_arrival(actor, from, is_new, now);
                 if !is_new {
                     self.metrics.redundant.inc();
                 } else if covered_by_state_sync(sync_to.as_ref(), &op)
@@ -225,9 +225,9 @@ impl NamespaceSync {
     }
 
     fn buffer(&self, ops: Vec<Op>) -> Result<(), ReorderBufferFull> {
-        let mut hold = self.hold.lock();
-        let held = ops.into_iter().try_for_each(|op| hold.add(op));
-        drop(hold);
+        let mut reorder_buffer = self.reorder_buffer.lock();
+        let held = ops.into_iter().try_for_each(|op| reorder_buffer.add(op));
+        drop(reorder_buffer);
         if held.is_err() {
             self.metrics.overflows.inc();
         }
@@ -246,8 +246,8 @@ impl NamespaceSync {
             let ready = {
                 let sync_to = self.sync_to.lock();
                 let (now, wall_ms) = (self.env.clock.now(), self.env.clock.wall_ms());
-                let (mut skew, mut hold) = (self.skew.lock(), self.hold.lock());
-                hold.pop_ready(&self.shard.vector(), |op| {
+                let (mut skew, mut reorder_buffer) = (self.skew.lock(), self.reorder_buffer.lock());
+                reorder_buffer.pop_ready(&self.shard.vector(), |op| {
                     covered_by_state_sync(sync_to.as_ref(), op) || skew.must_wait(op, now, wall_ms)
                 })
             };
@@ -265,7 +265,7 @@ impl NamespaceSync {
 
     /// Returns the number of buffered operations.
     pub fn held(&self) -> usize {
-        self.hold.lock().len()
+        self.reorder_buffer.lock().len()
     }
 
     /// Returns the actors whose clocks are ahead.
@@ -275,12 +275,12 @@ impl NamespaceSync {
 
     /// Returns the actors whose operations a source may stop sending.
     pub(super) fn take_pruned(&self, source: NodeId) -> Vec<Actor> {
-        self.primaries.lock().take_pruned(source)
+        self.preferred_sources.lock().take_pruned(source)
     }
 
     /// Records that the stream from a source has ended.
     pub(super) fn ended(&self, source: NodeId) {
-        self.primaries.lock().ended(source);
+        self.preferred_sources.lock().ended(source);
     }
 
     /// Replaces what is known of a peer that begins to read: it may have lost its data since.

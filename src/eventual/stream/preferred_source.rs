@@ -21,7 +21,7 @@ pub(super) struct PreferredSources {
 
 impl PreferredSources {
     /// Records that an operation of an actor has arrived from a source.
-    pub(super) fn came(&mut self, actor: Actor, from: NodeId, is_new: bool, now: Moment) {
+    pub(super) fn record_arrival(&mut self, actor: Actor, from: NodeId, is_new: bool, now: Moment) {
         let (first, at) = self.first.entry(actor).or_insert((from, now));
         if *first == from {
             *at = now;
@@ -63,36 +63,36 @@ mod tests {
 
     #[test]
     fn only_the_second_source_is_stopped() {
-        let mut primaries = PreferredSources::default();
-        primaries.came(A, ONE, true, Moment(0));
-        primaries.came(A, TWO, true, Moment(1));
-        primaries.came(A, ONE, false, Moment(2));
-        assert!(primaries.take_pruned(ONE).is_empty(), "it is the first");
-        primaries.came(A, TWO, false, Moment(3));
-        assert_eq!(primaries.take_pruned(TWO), [A]);
-        assert!(primaries.take_pruned(TWO).is_empty());
+        let mut preferred_sources = PreferredSources::default();
+        preferred_sources.record_arrival(A, ONE, true, Moment(0));
+        preferred_sources.record_arrival(A, TWO, true, Moment(1));
+        preferred_sources.record_arrival(A, ONE, false, Moment(2));
+        assert!(preferred_sources.take_pruned(ONE).is_empty(), "it is the first");
+        preferred_sources.record_arrival(A, TWO, false, Moment(3));
+        assert_eq!(preferred_sources.take_pruned(TWO), [A]);
+        assert!(preferred_sources.take_pruned(TWO).is_empty());
     }
 
     #[test]
-    fn another_source_takes_the_place_of_one_that_is_silent_or_gone() {
-        let mut primaries = PreferredSources::default();
-        primaries.came(A, ONE, true, Moment(0));
+    fn silent_or_gone_source_is_replaced() {
+        let mut preferred_sources = PreferredSources::default();
+        preferred_sources.record_arrival(A, ONE, true, Moment(0));
         let later = Moment(0) + PRIMARY_KEPT + Duration::from_nanos(1);
-        primaries.came(A, TWO, true, later);
-        primaries.came(A, ONE, false, later);
-        assert_eq!(primaries.take_pruned(ONE), [A]);
-        primaries.ended(TWO);
-        primaries.came(A, ONE, true, later);
-        primaries.came(A, TWO, false, later);
-        assert_eq!(primaries.take_pruned(TWO), [A]);
+        preferred_sources.record_arrival(A, TWO, true, later);
+        preferred_sources.record_arrival(A, ONE, false, later);
+        assert_eq!(preferred_sources.take_pruned(ONE), [A]);
+        preferred_sources.ended(TWO);
+        preferred_sources.record_arrival(A, ONE, true, later);
+        preferred_sources.record_arrival(A, TWO, false, later);
+        assert_eq!(preferred_sources.take_pruned(TWO), [A]);
     }
 
     #[test]
-    fn an_actors_own_node_comes_before_all_others() {
-        let mut primaries = PreferredSources::default();
-        primaries.came(A, ONE, true, Moment(0));
-        primaries.came(A, NodeId(9), false, Moment(1));
-        assert_eq!(primaries.take_pruned(ONE), [A]);
-        assert!(primaries.take_pruned(NodeId(9)).is_empty());
+    fn actors_own_node_comes_before_all_others() {
+        let mut preferred_sources = PreferredSources::default();
+        preferred_sources.record_arrival(A, ONE, true, Moment(0));
+        preferred_sources.record_arrival(A, NodeId(9), false, Moment(1));
+        assert_eq!(preferred_sources.take_pruned(ONE), [A]);
+        assert!(preferred_sources.take_pruned(NodeId(9)).is_empty());
     }
 }

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_wait_for_those_before_them() {
+    fn rate_limit_delays_bytes_in_order() {
         let mut pacer = RateLimiter::default();
         let half = Moment(0) + Duration::from_millis(500);
         assert_eq!(pacer.wait(500, 1_000, Moment(0)), Duration::ZERO);
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn hours_open_and_shut_also_over_midnight() {
+    fn link_hours_span_midnight() {
         let at = |hour: u64| hour * HOUR_MS + 5 * DAY_HOURS * HOUR_MS;
         let long = |hours: u64| Duration::from_millis(hours * HOUR_MS);
         assert_eq!(hours(None, at(3)), LinkSchedule::Open(Duration::MAX));

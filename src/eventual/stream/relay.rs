@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_of_other_nodes_are_relayed_once_the_reader_keeps_lacking_them() {
+    fn relay_begins_when_reader_keeps_lacking() {
         let mut relay = Relay::new(false, 1);
         let have = vector(5, 5);
         assert!(relay.is_eager(OWN, true) && !relay.is_eager(OTHER, false));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_reader_that_never_advances_is_offered_rows() {
+    fn only_stalled_reader_is_offered_rows() {
         let mut relay = Relay::new(false, 0);
         let have = vector(0, 100);
         for has in 0..50 {
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_in_time_another_way_is_not_sent_until_it_does_not() {
+    fn relay_waits_while_another_source_delivers() {
         let mut relay = Relay::new(true, 0);
         assert!(relay.is_eager(OTHER, false));
         relay.prune(OTHER);

@@ -160,41 +160,42 @@ mod tests {
     }
 
     #[test]
-    fn operations_come_out_when_what_they_build_on_is_there() {
-        let mut hold = ReorderBuffer::default();
-        hold.add(op(2, 1, &[dot(1, 2)])).unwrap();
-        hold.add(op(1, 2, &[])).unwrap();
-        hold.add(op(2, 2, &[])).unwrap();
-        hold.add(op(2, 2, &[])).unwrap();
-        assert_eq!(hold.len(), 3);
+    fn operations_are_released_after_dependencies() {
+        let mut reorder_buffer = ReorderBuffer::default();
+        reorder_buffer.add(op(2, 1, &[dot(1, 2)])).unwrap();
+        reorder_buffer.add(op(1, 2, &[])).unwrap();
+        reorder_buffer.add(op(2, 2, &[])).unwrap();
+        reorder_buffer.add(op(2, 2, &[])).unwrap();
+        assert_eq!(reorder_buffer.len(), 3);
         let mut vector = Vector::default();
-        assert!(hold.pop_ready(&vector, |_| false).is_empty());
+        assert!(reorder_buffer.pop_ready(&vector, |_| false).is_empty());
         vector.advance(dot(1, 1));
-        let ready = hold.pop_ready(&vector, |_| false);
+        let ready = reorder_buffer.pop_ready(&vector, |_| false);
         assert_eq!(dots(&ready), [dot(1, 2), dot(2, 1), dot(2, 2)]);
-        assert_eq!((hold.len(), hold.bytes), (0, 0));
+        assert_eq!((reorder_buffer.len(), reorder_buffer.bytes), (0, 0));
     }
 
     #[test]
-    fn what_is_known_is_forgotten_and_what_is_paused_waits_with_all_behind_it() {
-        let mut hold = ReorderBuffer::default();
+    fn buffer_drops_known_and_holds_paused_operations() {
+        let mut reorder_buffer = ReorderBuffer::default();
         for counter in 1..=3 {
-            hold.add(op(1, counter, &[])).unwrap();
+            reorder_buffer.add(op(1, counter, &[])).unwrap();
         }
         let mut vector = Vector::default();
         vector.advance(dot(1, 1));
-        assert!(hold.pop_ready(&vector, |op| op.dot.counter == 2).is_empty());
-        assert_eq!(hold.len(), 2);
-        assert_eq!(dots(&hold.pop_ready(&vector, |_| false)), [dot(1, 2), dot(1, 3)]);
+        assert!(reorder_buffer.pop_ready(&vector, |op| op.dot.counter == 2).is_empty());
+        assert_eq!(reorder_buffer.len(), 2);
+        assert_eq!(dots(&reorder_buffer.pop_ready(&vector, |_| false)), [dot(1, 2), dot(1, 3)]);
     }
 
     #[test]
-    fn a_full_buffer_accepts_nothing_more_and_keeps_its_content() {
-        let mut hold = ReorderBuffer { ops: REORDER_BUFFER_OPS_MAX, ..ReorderBuffer::default() };
-        assert_eq!(hold.add(op(1, 1, &[])), Err(ReorderBufferFull));
-        let mut hold =
+    fn full_buffer_refuses_and_keeps_content() {
+        let mut reorder_buffer =
+            ReorderBuffer { ops: REORDER_BUFFER_OPS_MAX, ..ReorderBuffer::default() };
+        assert_eq!(reorder_buffer.add(op(1, 1, &[])), Err(ReorderBufferFull));
+        let mut reorder_buffer =
             ReorderBuffer { bytes: REORDER_BUFFER_BYTES_MAX, ..ReorderBuffer::default() };
-        assert_eq!(hold.add(op(1, 1, &[])), Err(ReorderBufferFull));
-        assert!(hold.pop_ready(&Vector::default(), |_| false).is_empty());
+        assert_eq!(reorder_buffer.add(op(1, 1, &[])), Err(ReorderBufferFull));
+        assert!(reorder_buffer.pop_ready(&Vector::default(), |_| false).is_empty());
     }
 }

@@ -48,24 +48,24 @@ pub(super) enum SyncAborted {
 }
 
 /// Sends a state sync to a subscriber.
-pub(super) async fn give(source: &mut StreamSource) -> Result<(), SourceEnd> {
+pub(super) async fn send_rows(source: &mut StreamSource) -> Result<(), SourceEnd> {
     source.push(Kind::Rows, SourceMessage::LogTrimmed.encode()).await?;
     let SubscriberMessage::Rows = answer(source).await? else {
         return Err(SourceEnd::Protocol("expected a request for rows"));
     };
-    let shard = source.exchange.shard.clone();
+    let shard = source.sync.shard.clone();
     tracing::info!(namespace = %shard.namespace(), "sending a state sync");
     // Read before the first row: a stability ack newer than the vector would claim what is not
     // sent.
     let heads = shard.heads();
-    let (sums, vector) = BucketDigests::of(&shard).await?;
+    let (digests, vector) = BucketDigests::of(&shard).await?;
     source
-        .push(Kind::Rows, SourceMessage::OfferRows(vector.clone(), sums.groups()).encode())
+        .push(Kind::Rows, SourceMessage::OfferRows(vector.clone(), digests.groups()).encode())
         .await?;
     let SubscriberMessage::Differ(groups) = answer(source).await? else {
         return Err(SourceEnd::Protocol("expected the differing groups"));
     };
-    source.push(Kind::Rows, SourceMessage::Buckets(sums.buckets_of(&groups)).encode()).await?;
+    source.push(Kind::Rows, SourceMessage::Buckets(digests.buckets_of(&groups)).encode()).await?;
     let SubscriberMessage::RequestBuckets(wanted) = answer(source).await? else {
         return Err(SourceEnd::Protocol("expected the differing buckets"));
     };
@@ -90,8 +90,8 @@ pub(super) async fn give(source: &mut StreamSource) -> Result<(), SourceEnd> {
 
 async fn answer(source: &mut StreamSource) -> Result<SubscriberMessage, SourceEnd> {
     loop {
-        if let Some(asked) = source.asked.take() {
-            return Ok(asked);
+        if let Some(request) = source.request.take() {
+            return Ok(request);
         }
         source.receive().await?;
     }
@@ -100,49 +100,49 @@ async fn answer(source: &mut StreamSource) -> Result<SubscriberMessage, SourceEn
 /// Receives a state sync from a source whose log does not reach back. Every message must arrive
 /// within `timeout`.
 pub(super) async fn take(
-    exchange: &NamespaceSync,
+    sync: &NamespaceSync,
     stream: &mut PeerStream,
     timeout: Duration,
 ) -> Result<(), SyncAborted> {
-    let mut counted = SyncMetricsGuard { exchange, complete: false };
-    let namespace = exchange.shard.namespace();
+    let mut counted = SyncMetricsGuard { sync, complete: false };
+    let namespace = sync.shard.namespace();
     tracing::info!(%namespace, "receiving a state sync");
-    exchange.metrics.state_syncs_begun.inc();
-    let mut reader = SyncReader { stream, timeout, parts: MessageAssembler::default() };
-    reader.ask(exchange, SubscriberMessage::Rows).await?;
-    let SourceMessage::OfferRows(v0, groups) = reader.receive(exchange).await?.0 else {
+    sync.metrics.state_syncs_begun.inc();
+    let mut reader = SyncReader { stream, timeout, assembler: MessageAssembler::default() };
+    reader.ask(sync, SubscriberMessage::Rows).await?;
+    let SourceMessage::OfferRows(v0, groups) = reader.receive(sync).await?.0 else {
         return Err(SyncAborted::Protocol);
     };
-    let under_way = exchange.sync_to(&v0).await;
-    let (sums, _) = BucketDigests::of(&exchange.shard).await?;
-    reader.ask(exchange, SubscriberMessage::Differ(sums.differing(&groups))).await?;
-    let SourceMessage::Buckets(buckets) = reader.receive(exchange).await?.0 else {
+    let under_way = sync.sync_to(&v0).await;
+    let (digests, _) = BucketDigests::of(&sync.shard).await?;
+    reader.ask(sync, SubscriberMessage::Differ(digests.differing(&groups))).await?;
+    let SourceMessage::Buckets(buckets) = reader.receive(sync).await?.0 else {
         return Err(SyncAborted::Protocol);
     };
-    let wanted = sums.wanted(&buckets);
-    reader.ask(exchange, SubscriberMessage::RequestBuckets((*wanted).clone())).await?;
+    let wanted = digests.wanted(&buckets);
+    reader.ask(sync, SubscriberMessage::RequestBuckets((*wanted).clone())).await?;
     if planted::active(Bug::EventualVectorEarly) {
-        exchange.shard.finish_state_sync(v0.clone(), SyncHeads::default()).await?;
+        sync.shard.finish_state_sync(v0.clone(), SyncHeads::default()).await?;
     }
     loop {
-        match reader.receive(exchange).await? {
+        match reader.receive(sync).await? {
             (SourceMessage::Page(page), bytes) => {
                 if page.buckets.as_ref() != Some(&wanted) {
                     return Err(SyncAborted::Protocol);
                 }
-                exchange.shard.merge(*page).await?;
-                reader.taken(exchange, bytes).await?;
+                sync.shard.merge(*page).await?;
+                reader.taken(sync, bytes).await?;
             }
             (SourceMessage::Done(vector, heads), _) => {
                 if vector != v0 {
                     return Err(SyncAborted::Protocol);
                 }
-                exchange.shard.finish_state_sync(v0, *heads).await?;
+                sync.shard.finish_state_sync(v0, *heads).await?;
                 drop(under_way);
-                exchange.metrics.state_syncs.inc();
+                sync.metrics.state_syncs.inc();
                 counted.complete = true;
                 tracing::info!(%namespace, buckets = wanted.len(), "completed a state sync");
-                return Ok(exchange.apply_ready().await?);
+                return Ok(sync.apply_ready().await?);
             }
             _ => return Err(SyncAborted::Protocol),
         }
@@ -151,14 +151,14 @@ pub(super) async fn take(
 
 /// Counts a state sync as aborted unless it was completed, whatever ended it.
 struct SyncMetricsGuard<'a> {
-    exchange: &'a NamespaceSync,
+    sync: &'a NamespaceSync,
     complete: bool,
 }
 
 impl Drop for SyncMetricsGuard<'_> {
     fn drop(&mut self) {
         if !self.complete {
-            self.exchange.metrics.state_syncs_cut.inc();
+            self.sync.metrics.state_syncs_cut.inc();
         }
     }
 }
@@ -167,34 +167,28 @@ impl Drop for SyncMetricsGuard<'_> {
 struct SyncReader<'a> {
     stream: &'a mut PeerStream,
     timeout: Duration,
-    parts: MessageAssembler,
+    assembler: MessageAssembler,
 }
 
 impl SyncReader<'_> {
     async fn ask(
         &self,
-        exchange: &NamespaceSync,
-        asked: SubscriberMessage,
+        sync: &NamespaceSync,
+        request: SubscriberMessage,
     ) -> Result<(), SyncAborted> {
-        let bytes = asked.encode();
-        exchange.metrics.sent(Kind::Rows, bytes.len());
+        let bytes = request.encode();
+        sync.metrics.sent(Kind::Rows, bytes.len());
         self.stream.send.send(bytes).await.map_err(|_closed| SyncAborted::Gone)
     }
 
-    async fn taken(&self, exchange: &NamespaceSync, bytes: u64) -> Result<(), SyncAborted> {
-        self.ask(
-            exchange,
-            SubscriberMessage::Credit { bytes, reached: Vec::new(), pruned: Vec::new() },
-        )
-        .await
+    async fn taken(&self, sync: &NamespaceSync, bytes: u64) -> Result<(), SyncAborted> {
+        self.ask(sync, SubscriberMessage::Credit { bytes, reached: Vec::new(), pruned: Vec::new() })
+            .await
     }
 
     /// Returns the next message, joined if it comes in parts, and the bytes still to be credited
     /// for it.
-    async fn receive(
-        &mut self,
-        exchange: &NamespaceSync,
-    ) -> Result<(SourceMessage, u64), SyncAborted> {
+    async fn receive(&mut self, sync: &NamespaceSync) -> Result<(SourceMessage, u64), SyncAborted> {
         loop {
             let bytes = tokio::time::timeout(self.timeout, self.stream.recv.recv()).await;
             let bytes: Bytes = bytes
@@ -203,13 +197,13 @@ impl SyncReader<'_> {
             let cost = cost(&bytes);
             match SourceMessage::decode(&bytes)? {
                 SourceMessage::Part { left: remaining, bytes } => {
-                    match self.parts.add(remaining, &bytes)? {
+                    match self.assembler.add(remaining, &bytes)? {
                         Some(whole) => return Ok((SourceMessage::decode(&whole)?, cost)),
-                        None => self.taken(exchange, cost).await?,
+                        None => self.taken(sync, cost).await?,
                     }
                 }
                 // No other message may come between the parts of one.
-                _ if self.parts.next.is_some() => return Err(SyncAborted::Protocol),
+                _ if self.assembler.next.is_some() => return Err(SyncAborted::Protocol),
                 message => return Ok((message, cost)),
             }
         }
@@ -247,24 +241,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_joined_in_their_order_and_only_so_many() {
+    fn message_parts_are_joined_in_order_and_limited() {
         let part = Bytes::from_static(b"ab");
-        let mut parts = MessageAssembler::default();
-        assert!(parts.add(1, &part).unwrap().is_none());
-        assert_eq!(parts.add(0, &part).unwrap().unwrap(), "abab");
+        let mut assembler = MessageAssembler::default();
+        assert!(assembler.add(1, &part).unwrap().is_none());
+        assert_eq!(assembler.add(0, &part).unwrap().unwrap(), "abab");
         assert_eq!(
-            parts.add(0, &part).unwrap().unwrap(),
+            assembler.add(0, &part).unwrap().unwrap(),
             "ab",
             "nothing is left of the one before"
         );
         for (first, second) in [(2, 2), (2, 0), (2, 3)] {
-            let mut parts = MessageAssembler::default();
-            assert!(parts.add(first, &part).is_ok());
-            assert!(parts.add(second, &part).is_err(), "{second} after {first}");
+            let mut assembler = MessageAssembler::default();
+            assert!(assembler.add(first, &part).is_ok());
+            assert!(assembler.add(second, &part).is_err(), "{second} after {first}");
         }
         assert!(MessageAssembler::default().add(u32::MAX, &part).is_err());
         let long = Bytes::from(vec![0; STATE_SYNC_PAGE_BYTES_MAX / 2 + 1]);
-        let mut parts = MessageAssembler::default();
-        assert!(parts.add(1, &long).is_ok() && parts.add(0, &long).is_err());
+        let mut assembler = MessageAssembler::default();
+        assert!(assembler.add(1, &long).is_ok() && assembler.add(0, &long).is_err());
     }
 }

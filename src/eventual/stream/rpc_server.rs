@@ -43,9 +43,9 @@ impl EventualRpcServer {
         header: &Bytes,
         stream: PeerStream,
     ) -> Result<(), SourceEnd> {
-        let hello = Subscribe::decode(header)?;
-        let exchange = self.streams.exchange(hello.namespace).ok_or(SourceEnd::Gone)?;
-        StreamSource::serve(exchange, from, hello, stream).await
+        let subscribe = Subscribe::decode(header)?;
+        let sync = self.streams.exchange(subscribe.namespace).ok_or(SourceEnd::Gone)?;
+        StreamSource::serve(sync, from, subscribe, stream).await
     }
 }
 
@@ -55,11 +55,11 @@ impl PeerRequestHandler for EventualRpcServer {
         if channel != CONVERGE_CALL {
             return Err(Rejected::new("unknown channel"));
         }
-        let (question, tail) = codec::open::<ConvergenceQuery>("convergence query", &body)
+        let (query, tail) = codec::open::<ConvergenceQuery>("convergence query", &body)
             .map_err(|error| Rejected::new(error.to_string()))?;
         codec::no_tail("convergence query", &tail)
             .map_err(|error| Rejected::new(error.to_string()))?;
-        match question {
+        match query {
             ConvergenceQuery::Clock => Ok(clock_exchange::answer(&self.streams)),
             ConvergenceQuery::State { namespace } => {
                 convergence_check::answer_state(&self.streams, namespace)

@@ -52,9 +52,9 @@ pub(super) enum SourceEnd {
 /// One stream to one subscriber.
 #[derive(Debug)]
 pub(super) struct StreamSource {
-    pub(super) exchange: Arc<NamespaceSync>,
+    pub(super) sync: Arc<NamespaceSync>,
     peer: NodeId,
-    pub(super) terms: StreamOptions,
+    pub(super) options: StreamOptions,
     stream: PeerStream,
     relay: Relay,
     /// The log index at which the source continues.
@@ -66,7 +66,7 @@ pub(super) struct StreamSource {
     /// The bytes that were sent and not yet taken.
     pub(super) outstanding: u64,
     /// The subscriber's last request in a state sync, if it is not answered yet.
-    pub(super) asked: Option<SubscriberMessage>,
+    pub(super) request: Option<SubscriberMessage>,
     next_tick: Moment,
     reported: Vector,
     /// When a message was last sent or received.
@@ -78,54 +78,54 @@ pub(super) struct StreamSource {
 impl StreamSource {
     /// Serves a subscriber until it closes the stream, or has what it requested.
     pub(super) async fn serve(
-        exchange: Arc<NamespaceSync>,
+        sync: Arc<NamespaceSync>,
         peer: NodeId,
-        hello: Subscribe,
+        subscribe: Subscribe,
         stream: PeerStream,
     ) -> Result<(), SourceEnd> {
-        exchange.reset_peer(peer, &hello.vector);
-        let Subscribe { terms, .. } = hello;
-        let lively_at = exchange.env.clock.now();
+        sync.reset_peer(peer, &subscribe.vector);
+        let Subscribe { options, .. } = subscribe;
+        let lively_at = sync.env.clock.now();
         let next_tick = lively_at + VECTOR_EVERY;
         let source = Self {
             peer,
-            relay: Relay::new(terms.all, terms.rank),
-            terms,
+            relay: Relay::new(options.all, options.rank),
+            options,
             stream,
             cursor: 0,
             held: None,
             sent: Vector::default(),
             outstanding: 0,
-            asked: None,
+            request: None,
             next_tick,
             reported: Vector::default(),
             lively_at,
             must_answer: false,
-            exchange,
+            sync,
         };
         source.run().await
     }
 
     async fn run(mut self) -> Result<(), SourceEnd> {
-        let mut vectors = self.exchange.shard.vectors();
-        let goal = self.exchange.shard.log_tail();
+        let mut vectors = self.sync.shard.vectors();
+        let goal = self.sync.shard.log_tail();
         // The first message confirms that the subscriber's request has arrived.
         self.send_state().await?;
         self.begin().await?;
         loop {
             vectors.borrow_and_update();
             self.send_ops().await?;
-            if self.cursor > self.exchange.shard.log_tail() {
+            if self.cursor > self.sync.shard.log_tail() {
                 self.held = None;
             }
-            if self.terms.pass && self.cursor > goal && self.outstanding == 0 {
+            if self.options.pass && self.cursor > goal && self.outstanding == 0 {
                 return self.push(Kind::Vectors, SourceMessage::Passed.encode()).await;
             }
             if self.must_answer {
                 self.send_state().await?;
                 continue;
             }
-            let now = self.exchange.env.clock.now();
+            let now = self.sync.env.clock.now();
             if now >= self.next_tick {
                 self.next_tick = now + VECTOR_EVERY;
                 self.tick().await?;
@@ -134,7 +134,7 @@ impl StreamSource {
             let wait = self.next_tick.since(now);
             tokio::select! {
                 () = self.stream.send.closed() => return Err(SourceEnd::Gone),
-                asked = self.stream.recv.recv() => self.handle_message(asked)?,
+                request = self.stream.recv.recv() => self.handle_message(request)?,
                 changed = vectors.changed() => changed.map_err(|_closed| SourceEnd::Gone)?,
                 () = tokio::time::sleep(wait), if self.must_tick() => {}
             }
@@ -143,51 +143,51 @@ impl StreamSource {
 
     /// Returns whether ticks are needed: an idle stream has none.
     fn must_tick(&self) -> bool {
-        let vector = self.exchange.shard.vector();
+        let vector = self.sync.shard.vector();
         self.outstanding > 0
-            || (self.terms.report_vectors && *vector != self.reported)
-            || !self.exchange.peer_vector(self.peer).includes(&vector)
+            || (self.options.report_vectors && *vector != self.reported)
+            || !self.sync.peer_vector(self.peer).includes(&vector)
     }
 
     /// Returns what the subscriber has or will receive.
     fn has(&self) -> Vector {
-        let mut has = self.exchange.peer_vector(self.peer);
+        let mut has = self.sync.peer_vector(self.peer);
         has.join(&self.sent);
         has
     }
 
     /// Finds the log index at which to begin; sends rows first if the log does not reach back.
     async fn begin(&mut self) -> Result<(), SourceEnd> {
-        while !self.place() {
-            self.held = Some(self.exchange.shard.hold_log());
-            row_sync::give(self).await?;
+        while !self.position_cursor() {
+            self.held = Some(self.sync.shard.hold_log());
+            row_sync::send_rows(self).await?;
         }
         Ok(())
     }
 
     /// Sets the cursor to the first operation that the subscriber lacks. Returns false if the log
     /// does not reach back so far.
-    fn place(&mut self) -> bool {
-        let (has, base) = (self.has(), self.exchange.shard.base());
+    fn position_cursor(&mut self) -> bool {
+        let (has, base) = (self.has(), self.sync.shard.base());
         for (&actor, &counter) in &base.vector.0 {
             if has.of(actor) >= counter {
                 continue;
             }
             // Other nodes' operations most likely come from another source; if not, a tick will
             // show it.
-            if self.terms.pass || self.exchange.is_own(actor) {
+            if self.options.pass || self.sync.is_own(actor) {
                 return false;
             }
             self.relay.prune(actor);
         }
-        self.cursor = self.exchange.shard.first_missing_entry(&has).unwrap_or(base.index + 1);
+        self.cursor = self.sync.shard.first_missing_entry(&has).unwrap_or(base.index + 1);
         true
     }
 
     /// Sends operations while there are any and the window has room.
     async fn send_ops(&mut self) -> Result<(), SourceEnd> {
-        while self.has_credit() && self.cursor <= self.exchange.shard.log_tail() {
-            let part = match self.exchange.shard.read_ops(self.cursor, STREAM_BATCH_BYTES) {
+        while self.has_credit() && self.cursor <= self.sync.shard.log_tail() {
+            let part = match self.sync.shard.read_ops(self.cursor, STREAM_BATCH_BYTES) {
                 Ok(part) => part,
                 Err(LogUnavailable::Trimmed) => {
                     self.begin().await?;
@@ -211,7 +211,7 @@ impl StreamSource {
     }
 
     fn select_ops(&mut self, ops: Vec<LoggedOp>) -> Vec<Bytes> {
-        let known = self.exchange.peer_vector(self.peer);
+        let known = self.sync.peer_vector(self.peer);
         let mut chosen = Vec::with_capacity(ops.len());
         for op in ops {
             let actor = op.dot.actor;
@@ -223,8 +223,8 @@ impl StreamSource {
             // skipped.
             let is_adopted = op.dot.counter == had + 1
                 && !self.relay.is_pruned(actor)
-                && self.exchange.is_adopted(actor);
-            if !is_adopted && !self.relay.is_eager(actor, self.exchange.is_own(actor)) {
+                && self.sync.is_adopted(actor);
+            if !is_adopted && !self.relay.is_eager(actor, self.sync.is_own(actor)) {
                 continue;
             }
             self.sent.0.insert(actor, op.dot.counter);
@@ -234,14 +234,14 @@ impl StreamSource {
     }
 
     async fn tick(&mut self) -> Result<(), SourceEnd> {
-        let silence = self.exchange.env.clock.now().since(self.lively_at);
+        let silence = self.sync.env.clock.now().since(self.lively_at);
         if self.outstanding > 0 && silence > STREAM_SILENCE_MAX {
             return Err(SourceEnd::Silent);
         }
-        let (vector, known) = (self.exchange.shard.vector(), self.exchange.peer_vector(self.peer));
-        let exchange = Arc::clone(&self.exchange);
-        let lacking = self.relay.tick(&vector, &known, |actor| exchange.is_own(actor));
-        let (has, base) = (self.has(), self.exchange.shard.base().vector);
+        let (vector, known) = (self.sync.shard.vector(), self.sync.peer_vector(self.peer));
+        let sync = Arc::clone(&self.sync);
+        let lacking = self.relay.tick(&vector, &known, |actor| sync.is_own(actor));
+        let (has, base) = (self.has(), self.sync.shard.base().vector);
         let in_log = |actor: Actor| base.of(actor) <= has.of(actor);
         let wants_rows = lacking.iter().any(|lacks| lacks.for_long && !in_log(lacks.actor));
         let grafted: Vec<_> = lacking.iter().map(|l| l.actor).filter(|a| in_log(*a)).collect();
@@ -250,46 +250,46 @@ impl StreamSource {
             self.relay.graft(actor);
         }
         if wants_rows {
-            row_sync::give(self).await?;
+            row_sync::send_rows(self).await?;
         }
         if wants_rows || !grafted.is_empty() {
             self.begin().await?;
         }
-        if self.terms.report_vectors && *vector != self.reported {
+        if self.options.report_vectors && *vector != self.reported {
             self.send_state().await?;
         }
         Ok(())
     }
 
     async fn send_state(&mut self) -> Result<(), SourceEnd> {
-        let state = self.exchange.state();
+        let state = self.sync.state();
         self.reported = state.vector.clone();
         self.must_answer = false;
         self.push(Kind::Vectors, SourceMessage::State(state).encode()).await
     }
 
     pub(super) fn has_credit(&self) -> bool {
-        self.outstanding < self.terms.window.max(1)
+        self.outstanding < self.options.window.max(1)
     }
 
     /// Handles a message of the subscriber.
-    pub(super) fn handle_message(&mut self, asked: Option<Bytes>) -> Result<(), SourceEnd> {
-        self.lively_at = self.exchange.env.clock.now();
-        match SubscriberMessage::decode(&asked.ok_or(SourceEnd::Gone)?)? {
+    pub(super) fn handle_message(&mut self, request: Option<Bytes>) -> Result<(), SourceEnd> {
+        self.lively_at = self.sync.env.clock.now();
+        match SubscriberMessage::decode(&request.ok_or(SourceEnd::Gone)?)? {
             SubscriberMessage::Credit { bytes, reached, pruned } => {
                 self.outstanding = self.outstanding.saturating_sub(bytes);
-                self.exchange.record_peer_vector(self.peer, &Vector(reached.into_iter().collect()));
+                self.sync.record_peer_vector(self.peer, &Vector(reached.into_iter().collect()));
                 for actor in pruned {
-                    if !self.exchange.is_own(actor) {
+                    if !self.sync.is_own(actor) {
                         self.relay.prune(actor);
                     }
                 }
             }
             SubscriberMessage::State(state) => {
-                self.exchange.compare(self.peer, &state);
+                self.sync.compare(self.peer, &state);
                 self.must_answer = true;
             }
-            asked if self.asked.is_none() => self.asked = Some(asked),
+            request if self.request.is_none() => self.request = Some(request),
             _ => return Err(SourceEnd::Protocol("a request came before the last answer")),
         }
         Ok(())
@@ -337,9 +337,9 @@ impl StreamSource {
 
     /// Sends a message at the link's rate.
     pub(super) async fn push(&mut self, kind: Kind, bytes: Bytes) -> Result<(), SourceEnd> {
-        self.exchange.metrics.sent(kind, bytes.len());
+        self.sync.metrics.sent(kind, bytes.len());
         loop {
-            let wait = self.exchange.rate_limit(self.peer, self.terms.pace, bytes.len());
+            let wait = self.sync.rate_limit(self.peer, self.options.pace, bytes.len());
             if wait.is_zero() {
                 break;
             }
@@ -347,7 +347,7 @@ impl StreamSource {
             loop {
                 tokio::select! {
                     biased;
-                    asked = self.stream.recv.recv() => self.handle_message(asked)?,
+                    request = self.stream.recv.recv() => self.handle_message(request)?,
                     () = &mut paced => break,
                 }
             }
@@ -356,10 +356,10 @@ impl StreamSource {
         loop {
             tokio::select! {
                 biased;
-                asked = self.stream.recv.recv() => self.handle_message(asked)?,
+                request = self.stream.recv.recv() => self.handle_message(request)?,
                 room = send.reserve() => {
                     room.map_err(|_closed| SourceEnd::Gone)?.send(bytes);
-                    self.lively_at = self.exchange.env.clock.now();
+                    self.lively_at = self.sync.env.clock.now();
                     return Ok(());
                 }
                 () = tokio::time::sleep(STREAM_SILENCE_MAX) => return Err(SourceEnd::Silent),

@@ -62,10 +62,10 @@ enum StreamEnd {
 /// Reads one namespace from one source.
 #[derive(Debug)]
 pub(super) struct Subscriber {
-    exchange: Arc<NamespaceSync>,
+    sync: Arc<NamespaceSync>,
     transport: Arc<dyn Transport>,
     link: Link,
-    terms: StreamOptions,
+    options: StreamOptions,
 }
 
 impl Subscriber {
@@ -73,13 +73,13 @@ impl Subscriber {
     /// is needed if no link leads the other way. `rank` is the link's position among those that
     /// lead here.
     pub(super) fn new(
-        exchange: Arc<NamespaceSync>,
+        sync: Arc<NamespaceSync>,
         transport: Arc<dyn Transport>,
         link: Link,
         report_vectors: bool,
         rank: u32,
     ) -> Self {
-        let terms = StreamOptions {
+        let options = StreamOptions {
             all: link.carries == LinkScope::All,
             pass: link.mode != LinkMode::Push,
             report_vectors,
@@ -87,28 +87,28 @@ impl Subscriber {
             window: STREAM_WINDOW_BYTES,
             rank,
         };
-        Self { exchange, transport, link, terms }
+        Self { sync, transport, link, options }
     }
 
     /// Reads until the shard has stopped.
     pub(super) async fn run(self) {
         let from = self.link.from;
-        let (mut failures, mut all, mut is_due) = (0, self.terms.all, false);
+        let (mut failures, mut all, mut is_due) = (0, self.options.all, false);
         loop {
             if !is_due {
                 self.turn().await;
                 is_due = true;
             }
             self.opening().await;
-            let began = self.exchange.env.clock.now();
-            let end = match self.once(all).await {
+            let began = self.sync.env.clock.now();
+            let end = match self.subscribe_once(all).await {
                 Ok(never) => match never {},
                 Err(end) => end,
             };
-            self.exchange.ended(from);
-            tracing::debug!(namespace = %self.exchange.shard.namespace(), %from, %end, "a stream ended");
+            self.sync.ended(from);
+            tracing::debug!(namespace = %self.sync.shard.namespace(), %from, %end, "a stream ended");
             // In the source's own order no operation arrives early.
-            all = self.terms.all || matches!(end, StreamEnd::Overflow);
+            all = self.options.all || matches!(end, StreamEnd::Overflow);
             match end {
                 StreamEnd::Stop(_) | StreamEnd::Cut(SyncAborted::Stop(_)) => return,
                 StreamEnd::Passed => {
@@ -117,16 +117,16 @@ impl Subscriber {
                 }
                 StreamEnd::Shut => continue,
                 // Operations that a running state sync brings need no buffer.
-                StreamEnd::Busy | StreamEnd::Overflow => self.exchange.wait_for_sync_end().await,
+                StreamEnd::Busy | StreamEnd::Overflow => self.sync.wait_for_sync_end().await,
                 StreamEnd::Unreadable(_)
                 | StreamEnd::Protocol
                 | StreamEnd::Cut(SyncAborted::Protocol) => {
                     tracing::warn!(%from, %end, "ended a stream with an invalid message");
-                    self.exchange.metrics.broken.inc();
+                    self.sync.metrics.broken.inc();
                 }
                 StreamEnd::Gone | StreamEnd::Silent | StreamEnd::Peer(_) | StreamEnd::Cut(_) => {}
             }
-            let lived = self.exchange.env.clock.now().since(began);
+            let lived = self.sync.env.clock.now().since(began);
             failures = if lived > STREAM_RETRY_MAX { 0 } else { failures + 1 };
             sleep(self.pause(failures)).await;
         }
@@ -137,7 +137,7 @@ impl Subscriber {
     fn pause(&self, failures: u32) -> Duration {
         let longest = STREAM_RETRY_MIN.saturating_mul(1 << failures.min(10)).min(STREAM_RETRY_MAX);
         let nanos = u64::try_from(longest.as_nanos()).unwrap_or(u64::MAX);
-        Duration::from_nanos(nanos / 2 + self.exchange.env.rng.below(nanos / 2 + 1))
+        Duration::from_nanos(nanos / 2 + self.sync.env.rng.below(nanos / 2 + 1))
     }
 
     /// Waits until the link's mode calls for a stream.
@@ -145,23 +145,21 @@ impl Subscriber {
         match self.link.mode {
             LinkMode::Push => {}
             LinkMode::Interval(ms) => sleep(Duration::from_millis(ms)).await,
-            LinkMode::Manual => self.exchange.wait_for_pass(self.link.from).await,
+            LinkMode::Manual => self.sync.wait_for_pass(self.link.from).await,
         }
     }
 
     /// Waits until the link's scheduled hours begin.
     async fn opening(&self) {
-        while let LinkSchedule::Shut(time) =
-            hours(self.link.hours, self.exchange.env.clock.wall_ms())
-        {
+        while let LinkSchedule::Shut(time) = hours(self.link.hours, self.sync.env.clock.wall_ms()) {
             sleep(time).await;
         }
     }
 
     /// Reads one stream until the link's scheduled hours end. That also interrupts a long backlog
     /// or a state sync, which continues the next time.
-    async fn once(&self, all: bool) -> Result<Infallible, StreamEnd> {
-        match hours(self.link.hours, self.exchange.env.clock.wall_ms()) {
+    async fn subscribe_once(&self, all: bool) -> Result<Infallible, StreamEnd> {
+        match hours(self.link.hours, self.sync.env.clock.wall_ms()) {
             LinkSchedule::Open(time) => tokio::time::timeout(time, self.follow(all)).await,
             LinkSchedule::Shut(_) => return Err(StreamEnd::Shut),
         }
@@ -169,27 +167,27 @@ impl Subscriber {
     }
 
     async fn follow(&self, all: bool) -> Result<Infallible, StreamEnd> {
-        let shard = &self.exchange.shard;
+        let shard = &self.sync.shard;
         let mut vectors = shard.vectors();
         let vector = (**vectors.borrow_and_update()).clone();
-        let terms = StreamOptions { all, ..self.terms.clone() };
-        let hello = Subscribe { namespace: shard.namespace(), vector, terms }.encode();
-        self.exchange.metrics.sent(Kind::Vectors, hello.len());
+        let options = StreamOptions { all, ..self.options.clone() };
+        let subscribe = Subscribe { namespace: shard.namespace(), vector, options }.encode();
+        self.sync.metrics.sent(Kind::Vectors, subscribe.len());
         let opened =
-            self.transport.open_stream(self.link.from, CONVERGE_STREAM, Priority::Data, hello);
+            self.transport.open_stream(self.link.from, CONVERGE_STREAM, Priority::Data, subscribe);
         let mut stream = opened.await?;
-        let clock = Arc::clone(&self.exchange.env.clock);
+        let clock = Arc::clone(&self.sync.env.clock);
         let mut timers = StreamTimers::new(clock.now(), self.silence_max());
         loop {
-            let (now, holds) = (clock.now(), self.exchange.held() > 0);
+            let (now, holds) = (clock.now(), self.sync.held() > 0);
             if timers.is_over(now) {
                 return Err(if timers.is_closed() { StreamEnd::Gone } else { StreamEnd::Silent });
             }
             // This also runs while operations arrive without a pause: the source must learn what is
             // applied.
             if timers.is_due(now, holds) {
-                self.exchange.apply_ready().await?;
-                self.report_vector(SubscriberMessage::State(self.exchange.state()), &stream).await;
+                self.sync.apply_ready().await?;
+                self.report_vector(SubscriberMessage::State(self.sync.state()), &stream).await;
             }
             tokio::select! {
                 biased;
@@ -223,20 +221,20 @@ impl Subscriber {
             SourceMessage::Ops(raw) => {
                 let ops: Vec<Op> = raw.iter().map(decode_op).collect::<Result<_, _>>()?;
                 let actors: Vec<Actor> = ops.iter().map(|op| op.dot.actor).collect();
-                if self.exchange.take(self.link.from, ops).await? == IntakeResult::Overflow {
+                if self.sync.take(self.link.from, ops).await? == IntakeResult::Overflow {
                     return Err(StreamEnd::Overflow);
                 }
                 self.taken(cost(&bytes), actors, stream).await;
                 Ok(())
             }
             SourceMessage::State(state) => {
-                self.exchange.compare(self.link.from, &state);
+                self.sync.compare(self.link.from, &state);
                 Ok(())
             }
             SourceMessage::LogTrimmed => {
-                let Some(_permit) = self.exchange.may_sync() else { return Err(StreamEnd::Busy) };
+                let Some(_permit) = self.sync.may_sync() else { return Err(StreamEnd::Busy) };
                 let timeout = STATE_SYNC_STALL_MAX + self.timeout_at_rate();
-                row_sync::take(&self.exchange, stream, timeout).await.map_err(StreamEnd::Cut)
+                row_sync::take(&self.sync, stream, timeout).await.map_err(StreamEnd::Cut)
             }
             SourceMessage::Passed => Err(StreamEnd::Passed),
             SourceMessage::OfferRows(..)
@@ -252,15 +250,15 @@ impl Subscriber {
     async fn taken(&self, bytes: u64, mut actors: Vec<Actor>, stream: &PeerStream) {
         actors.sort_unstable();
         actors.dedup();
-        let vector = self.exchange.shard.vector();
+        let vector = self.sync.shard.vector();
         let reached = actors.into_iter().map(|actor| (actor, vector.of(actor))).collect();
-        let pruned = self.exchange.take_pruned(self.link.from);
+        let pruned = self.sync.take_pruned(self.link.from);
         self.report_vector(SubscriberMessage::Credit { bytes, reached, pruned }, stream).await;
     }
 
-    async fn report_vector(&self, asked: SubscriberMessage, stream: &PeerStream) {
-        let bytes = asked.encode();
-        self.exchange.metrics.sent(Kind::Vectors, bytes.len());
+    async fn report_vector(&self, request: SubscriberMessage, stream: &PeerStream) {
+        let bytes = request.encode();
+        self.sync.metrics.sent(Kind::Vectors, bytes.len());
         // A source that has stopped reading may have sent the reason, and that still arrives.
         drop(tokio::time::timeout(self.silence_max(), stream.send.send(bytes)).await);
     }

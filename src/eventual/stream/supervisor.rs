@@ -45,7 +45,7 @@ pub struct Streams {
 /// One namespace's streams.
 #[derive(Debug)]
 struct NamespaceStreams {
-    exchange: Arc<NamespaceSync>,
+    sync: Arc<NamespaceSync>,
     reading: BTreeMap<NodeId, SubscriberTask>,
     /// The nodes at the other ends of links from and to this one.
     linked: BTreeSet<NodeId>,
@@ -116,12 +116,12 @@ impl Streams {
     /// Returns the replication state of a namespace, if its shard is open here.
     pub fn exchange(&self, namespace: NamespaceId) -> Option<Arc<NamespaceSync>> {
         if let Some(running) = self.running.lock().get(&namespace) {
-            return Some(Arc::clone(&running.exchange));
+            return Some(Arc::clone(&running.sync));
         }
         // A peer may know a change of the catalog before this node has adjusted to it.
         self.shards.get(namespace)?;
         self.adjust();
-        self.running.lock().get(&namespace).map(|running| Arc::clone(&running.exchange))
+        self.running.lock().get(&namespace).map(|running| Arc::clone(&running.sync))
     }
 
     /// Requests one pass over the link from a node, if the link's mode is `manual`; other modes
@@ -133,20 +133,20 @@ impl Streams {
         let running = running.get(&namespace)?;
         let mode = running.reading.get(&from)?.plan.link.mode;
         if mode == LinkMode::Manual {
-            running.exchange.request_pass(from);
+            running.sync.request_pass(from);
         }
         Some(mode)
     }
 
     /// Returns for how long another node has lacked operations of this one in a namespace, at most.
     pub fn behind_for(&self, namespace: NamespaceId) -> Option<Duration> {
-        let (exchange, linked) = {
+        let (sync, linked) = {
             let running = self.running.lock();
             let found = running.get(&namespace)?;
-            (Arc::clone(&found.exchange), found.linked.clone())
+            (Arc::clone(&found.sync), found.linked.clone())
         };
         // Nodes without a link do not report what they have.
-        let lags = exchange.lags().into_iter().filter(|(node, _)| linked.contains(node));
+        let lags = sync.lags().into_iter().filter(|(node, _)| linked.contains(node));
         let since = lags.filter_map(|(_, (_, since))| since).min()?;
         Some(self.env.clock.now().since(since))
     }
@@ -155,7 +155,7 @@ impl Streams {
     /// This must never happen.
     pub fn diverged(&self) -> Vec<NamespaceId> {
         let running = self.running.lock();
-        let all = running.iter().filter(|(_, running)| running.exchange.diverged());
+        let all = running.iter().filter(|(_, running)| running.sync.diverged());
         all.map(|(&namespace, _)| namespace).collect()
     }
 
@@ -213,29 +213,24 @@ impl Streams {
             let Some(topology) = topologies.get(&shard.namespace()) else { continue };
             let plans = plans(topology, &nodes, self.me);
             let entry = running.entry(shard.namespace()).or_insert_with(|| NamespaceStreams {
-                exchange: Arc::new(NamespaceSync::new(
-                    shard,
-                    self.env.clone(),
-                    self.metrics.clone(),
-                )),
+                sync: Arc::new(NamespaceSync::new(shard, self.env.clone(), self.metrics.clone())),
                 reading: BTreeMap::new(),
                 linked: BTreeSet::new(),
             });
             entry.linked = linked(topology, &nodes, self.me);
-            entry.exchange.retain_peers(&nodes);
+            entry.sync.retain_peers(&nodes);
             entry.reading.retain(|from, reading| plans.get(from) == Some(&reading.plan));
             for (from, plan) in plans {
-                entry.reading.entry(from).or_insert_with(|| self.read(&entry.exchange, plan));
+                entry.reading.entry(from).or_insert_with(|| self.read(&entry.sync, plan));
             }
         }
     }
 
-    fn read(&self, exchange: &Arc<NamespaceSync>, plan: StreamPlan) -> SubscriberTask {
+    fn read(&self, sync: &Arc<NamespaceSync>, plan: StreamPlan) -> SubscriberTask {
         let end = CancellationToken::new();
         let StreamPlan { link, report_vectors, rank } = plan.clone();
         let transport = Arc::clone(&self.transport);
-        let subscriber =
-            Subscriber::new(Arc::clone(exchange), transport, link, report_vectors, rank);
+        let subscriber = Subscriber::new(Arc::clone(sync), transport, link, report_vectors, rank);
         let ended = end.clone();
         self.env.tasks.spawn("subscriber", async move {
             ended.run_until_cancelled(subscriber.run()).await;
@@ -247,26 +242,25 @@ impl Streams {
     async fn watch_lag(streams: Arc<Self>) {
         let mut measured = BTreeSet::new();
         loop {
-            let exchanges: Vec<_> = {
+            let syncs: Vec<_> = {
                 let running = streams.running.lock();
-                let one = |one: &NamespaceStreams| (Arc::clone(&one.exchange), one.linked.clone());
+                let one = |one: &NamespaceStreams| (Arc::clone(&one.sync), one.linked.clone());
                 running.values().map(one).collect()
             };
             let now = streams.env.clock.now();
             let mut lags: BTreeMap<NodeId, (u64, u64)> = BTreeMap::new();
             let (mut held, mut skewed, mut diverged) = (0, 0, 0);
-            for (exchange, linked) in exchanges {
+            for (sync, linked) in syncs {
                 // Nodes without a link do not report their vectors, so their lag is unknown.
-                let lags_here =
-                    exchange.lags().into_iter().filter(|(node, _)| linked.contains(node));
+                let lags_here = sync.lags().into_iter().filter(|(node, _)| linked.contains(node));
                 for (node, (ops, since)) in lags_here {
                     let lag = lags.entry(node).or_default();
                     lag.0 += ops;
                     lag.1 = lag.1.max(since.map_or(0, |since| now.since(since).as_secs()));
                 }
-                held += exchange.held();
-                skewed += exchange.skewed().len();
-                diverged += usize::from(exchange.diverged());
+                held += sync.held();
+                skewed += sync.skewed().len();
+                diverged += usize::from(sync.diverged());
             }
             let before = std::mem::replace(&mut measured, lags.keys().copied().collect());
             before.difference(&measured).for_each(|gone| streams.metrics.forget(*gone));

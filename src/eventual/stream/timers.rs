@@ -95,7 +95,7 @@ mod tests {
     const SILENCE: Duration = Duration::from_secs(10);
 
     #[test]
-    fn changes_are_reported_once_a_second_and_an_unchanged_vector_less_often() {
+    fn unchanged_vector_is_reported_less_often() {
         let mut timers = StreamTimers::new(Moment(0), SILENCE);
         assert!(!timers.is_due(Moment(1), true));
         assert_eq!(timers.time_left(Moment(0), false), VECTOR_EVERY);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_that_does_not_answer_is_gone_and_one_that_is_idle_is_not() {
+    fn silent_source_times_out_but_idle_one_does_not() {
         let mut timers = StreamTimers::new(Moment(0), SILENCE);
         assert!(!timers.is_over(Moment(1)) && timers.is_over(Moment(0) + SILENCE));
         timers.received();
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_sent_before_a_source_closed_still_have_time_to_arrive() {
+    fn messages_of_closed_source_have_time_to_arrive() {
         let mut timers = StreamTimers::new(Moment(0), SILENCE);
         timers.received();
         timers.closed(Moment(0));

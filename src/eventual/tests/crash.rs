@@ -8,7 +8,7 @@ async fn script(replica: &Replica, acknowledged: &mut Vec<Dot>) -> bool {
     for step in 0..24_u64 {
         let key = format!("key {}", step % 5);
         let wrote = if step % 7 == 3 {
-            replica.ask(&key, KeyChange::Delete).await
+            replica.write(&key, KeyChange::Delete).await
         } else {
             replica.try_put(&key, &format!("{step:0>3000}")).await
         };
@@ -55,23 +55,23 @@ async fn check(replica: &Replica, acknowledged: &[Dot], case: &str) -> u128 {
     replica.shard.digest().root
 }
 
-#[tokio::test]
-async fn what_was_acknowledged_is_there_after_a_power_cut_at_every_sync() {
+#[tokio::test(start_paused = true)]
+async fn acknowledged_writes_survive_power_cut_at_any_sync() {
     let mut cases = 0;
     for nth in 1.. {
         let case = format!("power cut at sync {nth}");
-        let home = Home::new(1, DataType::Lww, 1);
+        let host = TestNode::new(1, DataType::Lww, 1);
         let mut acknowledged = Vec::new();
-        home.disk.die_at_sync(nth);
-        let Some(replica) = home.try_open() else {
-            home.disk.power_cut(nth);
+        host.disk.die_at_sync(nth);
+        let Some(replica) = host.try_open() else {
+            host.disk.power_cut(nth);
             continue;
         };
         let before = replica.shard.actor();
         let all = script(&replica, &mut acknowledged).await;
         let live = all.then(|| (rows(&replica), replica.shard.digest().root));
-        let home = replica.crash(nth).await;
-        let replica = home.open();
+        let host = replica.crash(nth).await;
+        let replica = host.open();
         let root = check(&replica, &acknowledged, &case).await;
         if let Some(live) = live {
             assert_eq!((rows(&replica), root), live, "{case}: replay is what was live");
@@ -81,12 +81,12 @@ async fn what_was_acknowledged_is_there_after_a_power_cut_at_every_sync() {
         assert!(!is_used || replica.shard.actor().run > before.run, "{case}: a new actor");
         // What a start has made visible stays, and the replica continues from there.
         let shown = rows(&replica);
-        let home = replica.crash(nth + 1).await;
-        let replica = home.open();
+        let host = replica.crash(nth + 1).await;
+        let replica = host.open();
         assert_eq!(rows(&replica), shown, "{case}: shown once, then gone");
         replica.put("another", "write").await;
         replica.close().await;
-        let replica = home.open();
+        let replica = host.open();
         assert_eq!(replica.value("another").as_deref(), Some("write"));
         cases += 1;
         if all {
@@ -96,12 +96,12 @@ async fn what_was_acknowledged_is_there_after_a_power_cut_at_every_sync() {
     assert!(cases > 25, "{cases} cuts");
 }
 
-#[tokio::test]
-async fn a_failed_sync_acknowledges_nothing_and_shows_nothing() {
-    let home = Home::new(1, DataType::Lww, 1);
-    let replica = home.open();
+#[tokio::test(start_paused = true)]
+async fn failed_sync_acknowledges_and_shows_nothing() {
+    let host = TestNode::new(1, DataType::Lww, 1);
+    let replica = host.open();
     replica.put("k", "old").await;
-    home.disk.fail_sync(home.disk.syncs() + 1);
+    host.disk.fail_sync(host.disk.syncs() + 1);
     let failed = replica.try_put("k", "new").await.unwrap_err();
     let unknown = matches!(failed, WriteError::TimeUp);
     assert!(unknown, "it may be on disk, and the next start may apply it: {failed}");
@@ -110,12 +110,12 @@ async fn a_failed_sync_acknowledges_nothing_and_shows_nothing() {
     assert!(matches!(further, WriteError::Stopped(_) | WriteError::Overloaded), "{further}");
 }
 
-#[tokio::test]
-async fn a_trimmed_log_reports_its_first_readable_entry() {
-    let home = Home::new(1, DataType::Counter, 1);
-    let replica = home.open();
+#[tokio::test(start_paused = true)]
+async fn trimmed_log_reports_its_first_readable_entry() {
+    let host = TestNode::new(1, DataType::Counter, 1);
+    let replica = host.open();
     for _ in 0..200 {
-        replica.ask("n", KeyChange::Add(1)).await.unwrap();
+        replica.write("n", KeyChange::Add(1)).await.unwrap();
     }
     replica.trim().unwrap();
     let base = replica.shard.base();
@@ -124,7 +124,7 @@ async fn a_trimmed_log_reports_its_first_readable_entry() {
     assert_eq!(replica.shard.first_missing_entry(&base.vector), Some(base.index + 1));
     assert_eq!(replica.shard.read_ops(base.index, 1000), Err(crate::LogUnavailable::Trimmed));
     replica.close().await;
-    let replica = home.open();
+    let replica = host.open();
     assert_eq!(replica.shard.base(), base, "the log keeps its start");
     assert_eq!(replica.value("n").as_deref(), Some("200"));
     let mut vector = base.vector;
@@ -134,14 +134,14 @@ async fn a_trimmed_log_reports_its_first_readable_entry() {
     assert_eq!(vector, *replica.shard.vector(), "log start and log contain all that is applied");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn old_entries_are_cut_however_few_they_are() {
-    let replica = Home::new(1, DataType::Counter, 1).open();
-    replica.ask("n", KeyChange::Add(1)).await.unwrap();
+    let replica = TestNode::new(1, DataType::Counter, 1).open();
+    replica.write("n", KeyChange::Add(1)).await.unwrap();
     replica.shard.trim(100, 1 << 20).unwrap();
     assert_eq!(replica.shard.base().index, 0, "young and small");
-    replica.home.clock.advance(Duration::from_secs(8 * 24 * 3600));
-    replica.ask("n", KeyChange::Add(1)).await.unwrap();
+    replica.host.clock.advance(Duration::from_secs(8 * 24 * 3600));
+    replica.write("n", KeyChange::Add(1)).await.unwrap();
     replica.shard.trim(200, 1 << 20).unwrap();
     assert_eq!(replica.shard.base().index, 1);
 }

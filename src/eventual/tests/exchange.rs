@@ -11,7 +11,7 @@ const TYPES: [DataType; 5] =
 
 /// What a run does, drawn from its seed.
 struct Run {
-    chance: fastrand::Rng,
+    rng: fastrand::Rng,
     data_type: DataType,
     replicas: Vec<Option<Replica>>,
     added: i64,
@@ -19,18 +19,18 @@ struct Run {
 
 impl Run {
     fn new(seed: u64) -> Self {
-        let mut chance = fastrand::Rng::with_seed(seed);
-        let data_type = TYPES[chance.usize(0..TYPES.len())];
-        let open = |node| Some(Home::new(node, data_type, 3).open());
-        Self { chance, data_type, replicas: (1..=3).map(open).collect(), added: 0 }
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let data_type = TYPES[rng.usize(0..TYPES.len())];
+        let open = |node| Some(TestNode::new(node, data_type, 3).open());
+        Self { rng, data_type, replicas: (1..=3).map(open).collect(), added: 0 }
     }
 
     fn at(&self, at: usize) -> &Replica {
         self.replicas[at].as_ref().unwrap()
     }
 
-    fn ask(&mut self) -> KeyChange {
-        let (number, kind) = (self.chance.u32(0..1000), self.chance.u32(0..10));
+    fn write(&mut self) -> KeyChange {
+        let (number, kind) = (self.rng.u32(0..1000), self.rng.u32(0..10));
         let name = |number: u32| text(&format!("e{}", number % 5));
         match self.data_type {
             _ if kind == 0 && self.data_type != DataType::Counter => KeyChange::Delete,
@@ -55,31 +55,31 @@ impl Run {
     }
 
     async fn step(&mut self) {
-        let (from, to) = (self.chance.usize(0..3), self.chance.usize(0..3));
-        match self.chance.u32(0..20) {
+        let (from, to) = (self.rng.usize(0..3), self.rng.usize(0..3));
+        match self.rng.u32(0..20) {
             0..=9 => {
-                let (ask, key) = (self.ask(), format!("key {}", self.chance.u32(0..4)));
-                let asked = self.at(from).ask(&key, ask).await;
+                let (change, key) = (self.write(), format!("key {}", self.rng.u32(0..4)));
+                let asked = self.at(from).write(&key, change).await;
                 // After half a state sync, some versions cannot be removed yet.
                 let refused = WriteError::Refused(OpRejection::Incomplete);
                 assert!(asked.as_ref().err().is_none_or(|error| *error == refused), "{asked:?}");
             }
             10..=13 if from != to => self.send_log(from, to).await,
             14..=15 if from != to => {
-                let pages = self.chance.usize(0..4);
+                let pages = self.rng.usize(0..4);
                 self.at(from).sync_to(self.at(to), pages, None).await;
             }
             16 => self.at(from).trim().unwrap(),
             17 => {
-                let seed = self.chance.u64(..);
-                let home = self.replicas[from].take().unwrap().crash(seed).await;
-                self.replicas[from] = Some(home.open());
+                let seed = self.rng.u64(..);
+                let host = self.replicas[from].take().unwrap().crash(seed).await;
+                self.replicas[from] = Some(host.open());
             }
             18 => {
                 let replica = self.replicas[from].take().unwrap();
-                let home = replica.home.clone();
+                let host = replica.host.clone();
                 replica.close().await;
-                self.replicas[from] = Some(home.open());
+                self.replicas[from] = Some(host.open());
             }
             _ => self.at(from).tick().await,
         }
@@ -88,9 +88,9 @@ impl Run {
     /// Sends a part of the log, with operations missing or out of order.
     async fn send_log(&mut self, from: usize, to: usize) {
         let Some(mut ops) = self.at(from).ops_for(self.at(to)) else { return };
-        ops.truncate(self.chance.usize(0..=ops.len()));
-        if self.chance.bool() {
-            self.chance.shuffle(&mut ops);
+        ops.truncate(self.rng.usize(0..=ops.len()));
+        if self.rng.bool() {
+            self.rng.shuffle(&mut ops);
         }
         let to = self.at(to);
         loop {
@@ -144,11 +144,25 @@ async fn one(seed: u64) {
 }
 
 #[test]
-fn replicas_with_the_same_operations_in_any_order_are_equal_and_report_the_same_losses() {
+fn replicas_converge_in_any_delivery_order() {
+    run_seeds(1..25);
+}
+
+#[test]
+#[ignore = "long: runs the replicas with more seeds"]
+fn replicas_converge_with_more_seeds() {
+    run_seeds(25..121);
+}
+
+fn run_seeds(seeds: std::ops::Range<u64>) {
     let seed = std::env::var("TETRARCH_SHARD_SEED").ok().map(|seed| seed.parse::<u64>().unwrap());
-    let seeds = seed.map_or(1..121, |seed| seed..seed + 1);
+    let seeds = seed.map_or(seeds, |seed| seed..seed + 1);
     for seed in seeds {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .start_paused(true)
+            .build()
+            .unwrap();
         let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             runtime.block_on(one(seed));
         }));

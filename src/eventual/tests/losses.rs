@@ -4,14 +4,14 @@ use super::*;
 use tetrarch_model::eventual::Fate;
 
 async fn three() -> Vec<Replica> {
-    (1..=3).map(|node| Home::new(node, DataType::Lww, 3).open()).collect()
+    (1..=3).map(|node| TestNode::new(node, DataType::Lww, 3).open()).collect()
 }
 
-#[tokio::test]
-async fn of_concurrent_writes_one_is_lost_by_name_everywhere_the_same() {
+#[tokio::test(start_paused = true)]
+async fn concurrent_write_is_lost_alike_on_all_replicas() {
     let all = three().await;
     let loser = all[0].put("k", "early").await;
-    all[1].home.clock.advance(Duration::from_secs(1));
+    all[1].host.clock.advance(Duration::from_secs(1));
     let winner = all[1].put("k", "late").await;
     all[0].send_to(&all[1]).await;
     assert_eq!(all[1].value("k").as_deref(), Some("late"));
@@ -33,8 +33,8 @@ async fn of_concurrent_writes_one_is_lost_by_name_everywhere_the_same() {
     }
 }
 
-#[tokio::test]
-async fn no_loss_is_final_before_every_member_has_acknowledged_it() {
+#[tokio::test(start_paused = true)]
+async fn loss_is_final_only_after_all_acks() {
     let all = three().await;
     all[0].put("k", "1").await;
     all[1].put("k", "2").await;
@@ -45,14 +45,14 @@ async fn no_loss_is_final_before_every_member_has_acknowledged_it() {
     assert_eq!(all[0].shard.totals(Bytes::new()).await.unwrap().lost, 1);
 }
 
-#[tokio::test]
-async fn a_lost_value_can_be_put_back() {
+#[tokio::test(start_paused = true)]
+async fn lost_value_can_be_put_back() {
     let all = three().await;
     let loser = all[0].put("k", "early").await;
-    all[1].home.clock.advance(Duration::from_secs(1));
+    all[1].host.clock.advance(Duration::from_secs(1));
     all[1].put("k", "late").await;
     heal(&all).await;
-    let deadline = all[2].home.clock.now() + Duration::from_secs(60);
+    let deadline = all[2].host.clock.now() + Duration::from_secs(60);
     let restored = all[2].shard.restore(text("k"), loser, deadline).await.unwrap();
     assert_eq!(all[2].value("k").as_deref(), Some("early"));
     heal(&all).await;
@@ -63,8 +63,8 @@ async fn a_lost_value_can_be_put_back() {
     assert!(matches!(never, WriteError::Restore { .. }));
 }
 
-#[tokio::test]
-async fn a_write_that_was_seen_is_superseded_and_no_loss() {
+#[tokio::test(start_paused = true)]
+async fn write_that_was_seen_is_superseded_and_no_loss() {
     let all = three().await;
     let first = all[0].put("k", "1").await;
     all[0].send_to(&all[1]).await;
@@ -75,8 +75,8 @@ async fn a_write_that_was_seen_is_superseded_and_no_loss() {
     assert_eq!(all[2].shard.totals(Bytes::new()).await.unwrap().lost, 0);
 }
 
-#[tokio::test]
-async fn an_idle_namespace_becomes_silent() {
+#[tokio::test(start_paused = true)]
+async fn idle_namespace_becomes_silent() {
     let all = three().await;
     all[0].put("k", "1").await;
     heal(&all).await;
@@ -85,11 +85,11 @@ async fn an_idle_namespace_becomes_silent() {
     assert_eq!(*all[0].shard.vector(), *before, "stability acks follow writes, not other acks");
 }
 
-#[tokio::test]
-async fn acks_are_counted_from_the_vectors_that_nodes_reported() {
+#[tokio::test(start_paused = true)]
+async fn acks_are_counted_from_reported_vectors() {
     let all = three().await;
     let dot = all[0].put("k", "1").await;
-    let soon = all[0].home.clock.now() + Duration::from_millis(20);
+    let soon = all[0].host.clock.now() + Duration::from_millis(20);
     assert!(all[0].shard.wait_for_acks(dot, 1, soon).await);
     assert!(!all[0].shard.wait_for_acks(dot, 2, soon).await);
     all[0].send_to(&all[1]).await;
@@ -99,16 +99,16 @@ async fn acks_are_counted_from_the_vectors_that_nodes_reported() {
     assert!(!all[2].shard.wait_for(&all[0].shard.vector(), soon).await);
 }
 
-#[tokio::test]
-async fn while_a_member_is_away_a_hot_key_keeps_all_losses_and_their_newest_values() {
+#[tokio::test(start_paused = true)]
+async fn hot_key_keeps_losses_while_member_is_away() {
     const ROUNDS: usize = 180;
     let all = three().await;
     let long = "x".repeat(7_000);
     let mut losers = Vec::new();
-    all[1].home.clock.advance(Duration::from_millis(400));
+    all[1].host.clock.advance(Duration::from_millis(400));
     for round in 0..ROUNDS {
-        all[0].home.clock.advance(Duration::from_secs(1));
-        all[1].home.clock.advance(Duration::from_secs(1));
+        all[0].host.clock.advance(Duration::from_secs(1));
+        all[1].host.clock.advance(Duration::from_secs(1));
         losers.push(all[0].put("hot", &format!("{round} {long}")).await);
         all[1].put("hot", "late").await;
         all[0].send_to(&all[1]).await;
@@ -123,7 +123,7 @@ async fn while_a_member_is_away_a_hot_key_keeps_all_losses_and_their_newest_valu
     }
     heal(&all).await;
     assert_equal(&all);
-    let deadline = all[0].home.clock.now() + Duration::from_secs(600);
+    let deadline = all[0].host.clock.now() + Duration::from_secs(600);
     for replica in &all {
         replica.audit().await;
         assert_eq!(replica.shard.stats().marks, 0);
@@ -140,15 +140,15 @@ async fn while_a_member_is_away_a_hot_key_keeps_all_losses_and_their_newest_valu
     assert!(all[1].value("hot").unwrap().starts_with("179 x"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn all_fields_of_a_lost_document_are_put_back() {
-    let all: Vec<_> = (1..=3).map(|node| Home::new(node, DataType::Map, 3).open()).collect();
+    let all: Vec<_> = (1..=3).map(|node| TestNode::new(node, DataType::Map, 3).open()).collect();
     let document = |text: &'static str| KeyChange::Merge(Bytes::from_static(text.as_bytes()));
-    let lost = all[0].ask("k", document(r#"{"a":1,"b":{"c":2}}"#)).await.unwrap().dot;
-    all[1].home.clock.advance(Duration::from_secs(1));
-    all[1].ask("k", document(r#"{"a":8,"b":{"c":9},"d":0}"#)).await.unwrap();
+    let lost = all[0].write("k", document(r#"{"a":1,"b":{"c":2}}"#)).await.unwrap().dot;
+    all[1].host.clock.advance(Duration::from_secs(1));
+    all[1].write("k", document(r#"{"a":8,"b":{"c":9},"d":0}"#)).await.unwrap();
     heal(&all).await;
-    let deadline = all[0].home.clock.now() + Duration::from_secs(60);
+    let deadline = all[0].host.clock.now() + Duration::from_secs(60);
     all[0].shard.restore(text("k"), lost, deadline).await.unwrap();
     assert_eq!(all[0].value("k").as_deref(), Some(r#"{"a":1,"b":{"c":2},"d":0}"#));
 }

@@ -40,7 +40,7 @@ const START: Duration = Duration::from_secs(1_780_000_000);
 
 /// A node's disk and identity, which all of its runs share.
 #[derive(Clone)]
-struct Home {
+struct TestNode {
     node: u64,
     disk: SimDisk,
     clock: Arc<ManualClock>,
@@ -50,7 +50,7 @@ struct Home {
 
 /// One run of a replica.
 struct Replica {
-    home: Home,
+    host: TestNode,
     shard: Shard,
     log: Log,
     clocks: Arc<ClockOffsets>,
@@ -78,7 +78,7 @@ fn settings(nodes: u64) -> ShardSettings {
     }
 }
 
-impl Home {
+impl TestNode {
     fn new(node: u64, data_type: DataType, nodes: u64) -> Self {
         let clock = Arc::new(ManualClock::default());
         clock.advance(START);
@@ -115,7 +115,7 @@ impl Home {
         let env = self.env();
         let (log, state) = self.open_storage(&env)?;
         let clocks = Arc::new(ClockOffsets::default());
-        let parts = ShardConfig {
+        let shard_config = ShardConfig {
             namespace: NamespaceId(5),
             data_type: self.data_type,
             member: Member { node: self.node, home: 7 },
@@ -125,10 +125,10 @@ impl Home {
             clocks: Arc::clone(&clocks),
             settings: settings(self.nodes),
         };
-        let (shard, worker) = open(parts).unwrap();
+        let (shard, worker) = open(shard_config).unwrap();
         drop(env.tasks.spawn_to_end("shard", worker.run()));
         let driver = drive(&env, &log);
-        Some(Replica { home: self.clone(), shard, log, clocks, driver })
+        Some(Replica { host: self.clone(), shard, log, clocks, driver })
     }
 
     fn open(&self) -> Replica {
@@ -143,21 +143,21 @@ fn drive(env: &Env, log: &Log) -> CancellationToken {
     env.tasks.spawn("driver", async move {
         while !stop.is_cancelled() {
             log.drive();
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
     });
     driver
 }
 
 impl Replica {
-    async fn ask(&self, key: &str, ask: KeyChange) -> Result<ShardWriteResult, WriteError> {
+    async fn write(&self, key: &str, change: KeyChange) -> Result<ShardWriteResult, WriteError> {
         let request = WriteRequest {
             key: text(key),
-            ask,
+            ask: change,
             context: None,
             once: None,
             show: false,
-            deadline: self.home.clock.now() + Duration::from_secs(60),
+            deadline: self.host.clock.now() + Duration::from_secs(60),
         };
         self.shard.write(request).await
     }
@@ -167,7 +167,7 @@ impl Replica {
     }
 
     async fn try_put(&self, key: &str, value: &str) -> Result<ShardWriteResult, WriteError> {
-        self.ask(key, KeyChange::Put { value: text(value), content_type: None }).await
+        self.write(key, KeyChange::Put { value: text(value), content_type: None }).await
     }
 
     fn shown(&self, key: &str) -> KeyView {
@@ -199,8 +199,8 @@ impl Replica {
         while next <= self.shard.log_tail() {
             let logged = self.shard.read_ops(next, 1 << 20).unwrap();
             next = logged.next;
-            let news = logged.ops.into_iter().filter(|op| !has.covers(op.dot));
-            ops.extend(news.map(|op| decode_op(&op.bytes).unwrap()));
+            let missing = logged.ops.into_iter().filter(|op| !has.covers(op.dot));
+            ops.extend(missing.map(|op| decode_op(&op.bytes).unwrap()));
         }
         Some(ops)
     }
@@ -240,7 +240,7 @@ impl Replica {
 
     /// Advances the clock and runs what is due.
     async fn tick(&self) {
-        self.home.clock.advance(Duration::from_secs(2));
+        self.host.clock.advance(Duration::from_secs(2));
         self.shard.tick();
         // The queue handles an empty batch after the tick. On a dead disk it fails, and the next
         // command reports that.
@@ -250,7 +250,7 @@ impl Replica {
     /// Checks that the digests in memory match the rows.
     async fn audit(&self) {
         let audit = self.shard.audit().await.unwrap().expect("nothing is written");
-        assert_eq!(audit.wrong, Vec::<usize>::new(), "node {}", self.home.node);
+        assert_eq!(audit.wrong, Vec::<usize>::new(), "node {}", self.host.node);
     }
 
     /// Trims the log to half of its bytes.
@@ -266,14 +266,14 @@ impl Replica {
     }
 
     /// Ends the process. The seed decides what the disk keeps.
-    async fn crash(self, seed: u64) -> Home {
+    async fn crash(self, seed: u64) -> TestNode {
         self.driver.cancel();
         // The log is no longer driven, so the worker would wait for ever for the write under way.
-        self.home.disk.die_at_sync(self.home.disk.syncs() + 1);
+        self.host.disk.die_at_sync(self.host.disk.syncs() + 1);
         self.log.drive();
         self.shard.close(false).await;
-        self.home.disk.power_cut(seed);
-        self.home
+        self.host.disk.power_cut(seed);
+        self.host
     }
 }
 
@@ -282,7 +282,7 @@ async fn heal(replicas: &[Replica]) {
     for _round in 0..4 {
         for from in replicas {
             for to in replicas {
-                if from.home.node != to.home.node {
+                if from.host.node != to.host.node {
                     from.send_to(to).await;
                 }
             }
@@ -293,7 +293,7 @@ async fn heal(replicas: &[Replica]) {
     }
     for from in replicas {
         for to in replicas {
-            if from.home.node != to.home.node {
+            if from.host.node != to.host.node {
                 from.send_to(to).await;
             }
         }

@@ -36,19 +36,19 @@ fn catalog(has: bool) -> Catalog {
     catalog
 }
 
-struct Life {
+struct NodeRun {
     shards: Arc<Shards>,
     log: Log,
     state: State,
     driver: CancellationToken,
 }
 
-fn start(home: &Home) -> Life {
-    let env = home.env();
-    let (log, state) = home.open_storage(&env).unwrap();
+fn start(host: &TestNode) -> NodeRun {
+    let env = host.env();
+    let (log, state) = host.open_storage(&env).unwrap();
     let driver = drive(&env, &log);
     let (_sender, catalog) = watch::channel(None);
-    let foundation = ShardsConfig {
+    let config = ShardsConfig {
         node: NodeId(1),
         home: 7,
         log_bytes: 1 << 20,
@@ -57,18 +57,18 @@ fn start(home: &Home) -> Life {
         state: state.clone(),
         catalog,
     };
-    Life { shards: Shards::new(foundation), log, state, driver }
+    NodeRun { shards: Shards::new(config), log, state, driver }
 }
 
-impl Life {
-    async fn add(&self, home: &Home) {
+impl NodeRun {
+    async fn add(&self, host: &TestNode) {
         let request = WriteRequest {
             key: text("k"),
             ask: KeyChange::Add(1),
             context: None,
             once: None,
             show: false,
-            deadline: home.clock.now() + Duration::from_secs(60),
+            deadline: host.clock.now() + Duration::from_secs(60),
         };
         self.shards.get(ID).unwrap().write(request).await.unwrap();
     }
@@ -79,52 +79,52 @@ impl Life {
     }
 }
 
-#[tokio::test]
-async fn a_namespace_is_opened_kept_over_restarts_and_dropped_with_its_data() {
-    let home = Home::new(1, DataType::Counter, 2);
-    let life = start(&home);
-    life.shards.reconcile(&catalog(true)).await;
-    let shard = life.shards.get(ID).unwrap();
+#[tokio::test(start_paused = true)]
+async fn shard_survives_restarts_until_dropped() {
+    let host = TestNode::new(1, DataType::Counter, 2);
+    let run = start(&host);
+    run.shards.reconcile(&catalog(true)).await;
+    let shard = run.shards.get(ID).unwrap();
     assert_eq!(*shard.members(), [NodeId(1), NodeId(2)]);
     assert_eq!(shard.actor().short_incarnation, 7);
-    life.add(&home).await;
-    life.shards.maintain().await;
-    life.shards.close().await;
-    life.driver.cancel();
+    run.add(&host).await;
+    run.shards.maintain().await;
+    run.shards.close().await;
+    run.driver.cancel();
 
-    let life = start(&home);
-    life.shards.reconcile(&catalog(true)).await;
-    life.add(&home).await;
-    let shown = life.shards.get(ID).unwrap().read(b"k").unwrap().0;
+    let run = start(&host);
+    run.shards.reconcile(&catalog(true)).await;
+    run.add(&host).await;
+    let shown = run.shards.get(ID).unwrap().read(b"k").unwrap().0;
     assert_eq!(shown.what, KeyContent::Text("2".to_owned()));
-    life.shards.reconcile(&catalog(false)).await;
-    assert!(life.shards.get(ID).is_none() && life.holds_nothing());
-    life.driver.cancel();
+    run.shards.reconcile(&catalog(false)).await;
+    assert!(run.shards.get(ID).is_none() && run.holds_nothing());
+    run.driver.cancel();
 }
 
-#[tokio::test]
-async fn a_drop_that_was_cut_short_is_ended_by_the_next_start() {
+#[tokio::test(start_paused = true)]
+async fn interrupted_drop_completes_at_next_start() {
     for half in [true, false] {
-        let home = Home::new(1, DataType::Counter, 2);
-        let life = start(&home);
-        life.shards.reconcile(&catalog(true)).await;
-        life.add(&home).await;
-        life.state.checkpoint(storage_group_id(ID)).unwrap();
-        life.shards.close().await;
+        let host = TestNode::new(1, DataType::Counter, 2);
+        let run = start(&host);
+        run.shards.reconcile(&catalog(true)).await;
+        run.add(&host).await;
+        run.state.checkpoint(storage_group_id(ID)).unwrap();
+        run.shards.close().await;
         if half {
-            life.log.drop_group(storage_group_id(ID), Box::new(|_| {}));
-            life.log.drive();
+            run.log.drop_group(storage_group_id(ID), Box::new(|_| {}));
+            run.log.drive();
         }
-        life.driver.cancel();
-        home.disk.power_cut(3);
+        run.driver.cancel();
+        host.disk.power_cut(3);
 
-        let life = start(&home);
+        let run = start(&host);
         // A catalog from before the namespace does not mention it.
         let old = Catalog { next_namespace: ID, ..catalog(false) };
-        life.shards.reconcile(&old).await;
-        assert!(!life.holds_nothing(), "only a namespace that the catalog once had is deleted");
-        life.shards.reconcile(&catalog(false)).await;
-        assert!(life.holds_nothing());
-        life.driver.cancel();
+        run.shards.reconcile(&old).await;
+        assert!(!run.holds_nothing(), "only a namespace that the catalog once had is deleted");
+        run.shards.reconcile(&catalog(false)).await;
+        assert!(run.holds_nothing());
+        run.driver.cancel();
     }
 }

@@ -6,22 +6,22 @@ fn add(by: i64) -> KeyChange {
     KeyChange::Add(by)
 }
 
-#[tokio::test]
-async fn a_write_is_visible_when_it_is_answered_and_the_vector_covers_it() {
-    let replica = Home::new(1, DataType::Lww, 1).open();
+#[tokio::test(start_paused = true)]
+async fn answered_write_is_visible_and_in_vector() {
+    let replica = TestNode::new(1, DataType::Lww, 1).open();
     let wrote = replica.try_put("k", "v").await.unwrap();
     assert_eq!(replica.value("k").as_deref(), Some("v"));
     assert!(wrote.vector.covers(wrote.dot) && replica.shard.vector().covers(wrote.dot));
-    replica.ask("k", KeyChange::Delete).await.unwrap();
+    replica.write("k", KeyChange::Delete).await.unwrap();
     assert_eq!(replica.value("k"), None);
     replica.audit().await;
     assert_eq!(replica.shard.stats().cells, 0, "a removed key leaves no row");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn writes_of_one_batch_see_each_other() {
-    let replica = Home::new(1, DataType::Counter, 1).open();
-    let all = (0..50).map(|_| replica.ask("n", add(2)));
+    let replica = TestNode::new(1, DataType::Counter, 1).open();
+    let all = (0..50).map(|_| replica.write("n", add(2)));
     for wrote in futures_util::future::join_all(all).await {
         wrote.unwrap();
     }
@@ -31,35 +31,35 @@ async fn writes_of_one_batch_see_each_other() {
     replica.audit().await;
 }
 
-#[tokio::test]
-async fn a_request_that_is_repeated_is_made_once_and_another_body_is_refused() {
-    let home = Home::new(1, DataType::Counter, 1);
-    let replica = home.open();
+#[tokio::test(start_paused = true)]
+async fn repeated_request_is_applied_once() {
+    let host = TestNode::new(1, DataType::Counter, 1);
+    let replica = host.open();
     let request = |body| WriteRequest {
         key: text("n"),
         ask: add(1),
         context: None,
         once: Some((77, body)),
         show: true,
-        deadline: home.clock.now() + Duration::from_secs(60),
+        deadline: host.clock.now() + Duration::from_secs(60),
     };
     let first = replica.shard.write(request(1)).await.unwrap();
     replica.close().await;
-    let replica = home.open();
+    let replica = host.open();
     let again = replica.shard.write(request(1)).await.unwrap();
     assert_eq!((again.dot, again.replayed, first.replayed), (first.dot, true, false));
     assert!(matches!(again.after.unwrap().what, KeyContent::Text(sum) if sum == "1"));
     let other = replica.shard.write(request(2)).await;
     assert_eq!(other.unwrap_err(), WriteError::OnceMismatch);
-    home.clock.advance(Duration::from_secs(2 * 3600));
+    host.clock.advance(Duration::from_secs(2 * 3600));
     let late = replica.shard.write(request(1)).await.unwrap();
     assert!(!late.replayed, "an hour later it is another request");
-    assert_eq!(replica.shard.inner.live.read().own.once, 1);
+    assert_eq!(replica.shard.inner.live.read().local_head.idempotency_records, 1);
 }
 
-#[tokio::test]
-async fn keys_and_values_that_are_too_long_are_refused_and_readers_write_nothing() {
-    let replica = Home::new(1, DataType::Lww, 1).open();
+#[tokio::test(start_paused = true)]
+async fn oversized_writes_and_writes_at_readers_fail() {
+    let replica = TestNode::new(1, DataType::Lww, 1).open();
     let mut settings = settings(1);
     settings.limits.key_bytes_max = 3;
     settings.limits.value_bytes_max = 5;
@@ -67,40 +67,40 @@ async fn keys_and_values_that_are_too_long_are_refused_and_readers_write_nothing
     assert!(matches!(replica.try_put("long", "v").await, Err(WriteError::TooLarge { .. })));
     assert!(matches!(replica.try_put("k", "longer").await, Err(WriteError::Refused(_))));
     replica.put("k", "v").await;
-    replica.ask("k", KeyChange::Delete).await.unwrap();
+    replica.write("k", KeyChange::Delete).await.unwrap();
     settings.is_reader = true;
     replica.shard.set_settings(settings);
     assert_eq!(replica.try_put("k", "v").await.unwrap_err(), WriteError::Reader);
 }
 
-#[tokio::test]
-async fn a_node_whose_clock_leads_refuses_writes_that_are_ranked_by_it() {
-    let replica = Home::new(1, DataType::Lww, 3).open();
-    let (clock, now) = (&replica.home.clock, replica.home.clock.now());
+#[tokio::test(start_paused = true)]
+async fn leading_clock_refuses_ranked_writes() {
+    let replica = TestNode::new(1, DataType::Lww, 3).open();
+    let (clock, now) = (&replica.host.clock, replica.host.clock.now());
     for node in [2, 3] {
         replica.clocks.record(NodeId(node), clock.wall_ms() - 5_000, clock.wall_ms(), now);
     }
     let refused = replica.try_put("k", "v").await.unwrap_err();
     assert_eq!(refused, WriteError::ClockAhead { ms: 5_000 });
-    let counter = Home::new(1, DataType::Counter, 3).open();
+    let counter = TestNode::new(1, DataType::Counter, 3).open();
     for node in [2, 3] {
         counter.clocks.record(NodeId(node), clock.wall_ms() - 5_000, clock.wall_ms(), now);
     }
-    counter.ask("n", add(1)).await.unwrap();
+    counter.write("n", add(1)).await.unwrap();
 }
 
-#[tokio::test]
-async fn a_page_walks_over_all_keys_forward_and_backward() {
-    let replica = Home::new(1, DataType::Set, 1).open();
+#[tokio::test(start_paused = true)]
+async fn page_walks_over_all_keys_forward_and_backward() {
+    let replica = TestNode::new(1, DataType::Set, 1).open();
     let mut expected = Vec::new();
     for number in 0..40 {
         let key = format!("key {number:02}");
         let add = (0..number % 4 + 1).map(|element| text(&format!("e{element}"))).collect();
-        replica.ask(&key, KeyChange::SetEdit { add, remove: Vec::new() }).await.unwrap();
+        replica.write(&key, KeyChange::SetEdit { add, remove: Vec::new() }).await.unwrap();
         expected.push(text(&key));
     }
     for reverse in [false, true] {
-        let mut ask = crate::KeyPageRequest {
+        let mut request = crate::KeyPageRequest {
             from: text("key"),
             to: Some(text("key 30")),
             reverse,
@@ -109,12 +109,12 @@ async fn a_page_walks_over_all_keys_forward_and_backward() {
         };
         let mut found = Vec::new();
         loop {
-            let page = replica.shard.page(ask.clone()).await.unwrap();
+            let page = replica.shard.page(request.clone()).await.unwrap();
             found.extend(page.keys.into_iter().map(|(key, _)| key));
             match page.next {
                 None => break,
-                Some(next) if reverse => ask.to = Some(next),
-                Some(next) => ask.from = super::super::shard::rows::after(&next),
+                Some(next) if reverse => request.to = Some(next),
+                Some(next) => request.from = super::super::shard::rows::after(&next),
             }
         }
         if reverse {
@@ -124,35 +124,36 @@ async fn a_page_walks_over_all_keys_forward_and_backward() {
     }
 }
 
-#[tokio::test]
-async fn an_actor_goes_on_after_a_clean_stop_and_ends_with_any_other() {
-    let home = Home::new(1, DataType::Lww, 1);
-    let replica = home.open();
+#[tokio::test(start_paused = true)]
+async fn actor_continues_only_after_clean_stop() {
+    let host = TestNode::new(1, DataType::Lww, 1);
+    let replica = host.open();
     let first = replica.put("k", "1").await.actor;
     replica.close().await;
-    let replica = home.open();
+    let replica = host.open();
     let second = replica.put("k", "2").await;
     assert_eq!((second.actor, second.counter), (first, 2), "a clean stop");
-    let home = replica.crash(1).await;
-    let replica = home.open();
+    let host = replica.crash(1).await;
+    let replica = host.open();
     assert_eq!(replica.value("k").as_deref(), Some("2"));
     let third = replica.put("k", "3").await;
     assert!(third.actor.run > first.run && third.counter == 1, "{third}");
     replica.close().await;
-    let replica = home.open();
+    let replica = host.open();
     assert_eq!(replica.shard.actor(), third.actor);
     // Closed at once, without a write in between.
     replica.close().await;
-    assert_eq!(home.open().shard.actor(), third.actor);
+    assert_eq!(host.open().shard.actor(), third.actor);
 }
 
-#[tokio::test]
-async fn a_data_directory_that_lacks_its_own_writes_continues_as_a_new_actor() {
-    let (a, b) = (Home::new(1, DataType::Lww, 2).open(), Home::new(2, DataType::Lww, 2).open());
+#[tokio::test(start_paused = true)]
+async fn directory_lacking_own_writes_gets_new_actor() {
+    let (a, b) =
+        (TestNode::new(1, DataType::Lww, 2).open(), TestNode::new(2, DataType::Lww, 2).open());
     a.put("k", "1").await;
     a.send_to(&b).await;
     // The same actor in an empty data directory: an old copy.
-    let copy = Home::new(1, DataType::Lww, 2).open();
+    let copy = TestNode::new(1, DataType::Lww, 2).open();
     assert_eq!(copy.shard.actor(), a.shard.actor());
     copy.shard.record_peer_vector(NodeId(2), (*b.shard.vector()).clone());
     let dot = copy.put("k", "2").await;
@@ -162,19 +163,19 @@ async fn a_data_directory_that_lacks_its_own_writes_continues_as_a_new_actor() {
     assert_eq!(copy.shard.digest().root, b.shard.digest().root);
 }
 
-#[tokio::test]
-async fn operations_that_are_too_old_are_cut_off_also_behind_other_entries() {
-    let home = Home::new(1, DataType::Lww, 1);
-    let replica = home.open();
+#[tokio::test(start_paused = true)]
+async fn old_operations_are_trimmed_behind_other_entries() {
+    let host = TestNode::new(1, DataType::Lww, 1);
+    let replica = host.open();
     // The first entry is not an operation.
     replica.close().await;
-    let replica = home.open();
+    let replica = host.open();
     replica.put("k", "1").await;
     replica.put("k", "2").await;
     let last = replica.shard.log_tail();
     replica.shard.trim(0, u64::MAX).unwrap();
     assert_eq!(replica.shard.base().index, 0, "nothing is old");
-    home.clock.advance(Duration::from_secs(8 * 24 * 3600));
+    host.clock.advance(Duration::from_secs(8 * 24 * 3600));
     let new = replica.put("k", "3").await;
     replica.shard.trim(0, u64::MAX).unwrap();
     let base = replica.shard.base();
@@ -183,55 +184,57 @@ async fn operations_that_are_too_old_are_cut_off_also_behind_other_entries() {
     assert_eq!(replica.value("k").as_deref(), Some("3"));
 }
 
-#[tokio::test]
-async fn an_audit_finds_a_digest_that_is_not_that_of_the_rows() {
-    let replica = Home::new(1, DataType::Lww, 1).open();
+#[tokio::test(start_paused = true)]
+async fn audit_detects_wrong_digest() {
+    let replica = TestNode::new(1, DataType::Lww, 1).open();
     replica.put("k", "1").await;
     replica.audit().await;
     assert!(!replica.shard.is_distrusted());
-    replica.shard.inner.live.write().sums.losses[77] += 1;
+    replica.shard.inner.live.write().digests.losses[77] += 1;
     let found = replica.shard.audit().await.unwrap().unwrap();
     assert_eq!((found.wrong, replica.shard.is_distrusted()), (vec![77], true));
 }
 
-#[tokio::test]
-async fn the_clock_of_another_node_does_not_age_idempotency_keys() {
-    let (home, other) = (Home::new(1, DataType::Counter, 2), Home::new(2, DataType::Counter, 2));
-    let (a, b) = (home.open(), other.open());
-    let request = |home: &Home, hash| WriteRequest {
+#[tokio::test(start_paused = true)]
+async fn peer_clock_does_not_age_idempotency_keys() {
+    let (host, other) =
+        (TestNode::new(1, DataType::Counter, 2), TestNode::new(2, DataType::Counter, 2));
+    let (a, b) = (host.open(), other.open());
+    let request = |host: &TestNode, hash| WriteRequest {
         key: text("n"),
         ask: add(1),
         context: None,
         once: Some((hash, 1)),
         show: false,
-        deadline: home.clock.now() + Duration::from_secs(60),
+        deadline: host.clock.now() + Duration::from_secs(60),
     };
-    a.shard.write(request(&home, 1)).await.unwrap();
+    a.shard.write(request(&host, 1)).await.unwrap();
     other.clock.advance(Duration::from_secs(2 * 3600));
     for hash in 10..15 {
         b.shard.write(request(&other, hash)).await.unwrap();
     }
     b.send_to(&a).await;
-    assert!(a.shard.write(request(&home, 1)).await.unwrap().replayed);
+    assert!(a.shard.write(request(&host, 1)).await.unwrap().replayed);
     assert_eq!(a.value("n").as_deref(), Some("6"));
 }
 
-#[tokio::test]
-async fn a_session_does_not_wait_for_what_was_lost_with_a_removed_node() {
-    let (a, b) = (Home::new(1, DataType::Lww, 2).open(), Home::new(2, DataType::Lww, 2).open());
+#[tokio::test(start_paused = true)]
+async fn session_skips_writes_lost_with_removed_node() {
+    let (a, b) =
+        (TestNode::new(1, DataType::Lww, 2).open(), TestNode::new(2, DataType::Lww, 2).open());
     b.put("k", "1").await;
     b.send_to(&a).await;
     b.put("k", "2").await;
     let wanted = b.shard.vector();
     assert_eq!(a.shard.obtainable(&wanted), *wanted, "it may still come");
     a.shard.record_peer_vector(NodeId(3), (*a.shard.vector()).clone());
-    a.home.clock.advance(Duration::from_secs(1));
+    a.host.clock.advance(Duration::from_secs(1));
     let removed = Arc::new([b.shard.member()].into());
     let mut settings = ShardSettings { removed, ..settings(3) };
     settings.members.all.remove(&b.shard.member());
     a.shard.set_settings(settings);
     assert_eq!(a.shard.obtainable(&wanted), *wanted, "node 3 may have got it since");
-    a.home.clock.advance(Duration::from_secs(1));
+    a.host.clock.advance(Duration::from_secs(1));
     a.shard.record_peer_vector(NodeId(3), (*a.shard.vector()).clone());
     assert_eq!(a.shard.obtainable(&wanted), *a.shard.vector(), "it is lost");
     a.shard.record_peer_vector(NodeId(3), (*wanted).clone());

@@ -9,7 +9,8 @@ use tetrarch_model::eventual::{
 /// Returns a source that has trimmed its log, and a receiver that has a part of it and writes of
 /// its own.
 async fn pair() -> (Replica, Replica) {
-    let (a, b) = (Home::new(1, DataType::Lww, 2).open(), Home::new(2, DataType::Lww, 2).open());
+    let (a, b) =
+        (TestNode::new(1, DataType::Lww, 2).open(), TestNode::new(2, DataType::Lww, 2).open());
     for number in 0..30 {
         a.put(&format!("key {number:02}"), &format!("{number:0>90}")).await;
     }
@@ -18,7 +19,7 @@ async fn pair() -> (Replica, Replica) {
         a.put(&format!("key {number:02}"), "newer").await;
     }
     for number in (0..30).step_by(3) {
-        a.ask(&format!("key {number:02}"), KeyChange::Delete).await.unwrap();
+        a.write(&format!("key {number:02}"), KeyChange::Delete).await.unwrap();
     }
     for number in (0..30).step_by(4) {
         b.put(&format!("key {number:02}"), "concurrent").await;
@@ -34,8 +35,8 @@ async fn pair() -> (Replica, Replica) {
     (a, b)
 }
 
-#[tokio::test]
-async fn a_state_sync_that_is_cut_anywhere_leaves_a_replica_that_only_knows_less() {
+#[tokio::test(start_paused = true)]
+async fn interrupted_state_sync_leaves_valid_replica() {
     let mut cuts = 0;
     for pages in 0.. {
         let (a, mut b) = pair().await;
@@ -71,8 +72,8 @@ async fn a_state_sync_that_is_cut_anywhere_leaves_a_replica_that_only_knows_less
     both[1].audit().await;
 }
 
-#[tokio::test]
-async fn what_was_deleted_while_a_replica_was_away_does_not_come_back() {
+#[tokio::test(start_paused = true)]
+async fn deleted_keys_stay_deleted_after_state_sync() {
     let (a, b) = pair().await;
     assert!(a.sync_to(&b, usize::MAX, None).await);
     assert_eq!(a.value("key 03"), None);
@@ -88,7 +89,7 @@ async fn what_was_deleted_while_a_replica_was_away_does_not_come_back() {
     assert_eq!(b.shard.first_missing_entry(&Default::default()), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_the_buckets_that_differ_need_to_be_sent() {
     let (a, b) = pair().await;
     let (mine, theirs) = (b.shard.digest(), a.shard.digest());
@@ -105,8 +106,8 @@ async fn only_the_buckets_that_differ_need_to_be_sent() {
     assert_equal(&both);
 }
 
-#[tokio::test]
-async fn a_sync_that_repeats_what_is_known_writes_nothing() {
+#[tokio::test(start_paused = true)]
+async fn redundant_state_sync_writes_nothing() {
     let (a, b) = pair().await;
     assert!(a.sync_to(&b, usize::MAX, None).await);
     let tail = b.shard.log_tail();
@@ -115,9 +116,9 @@ async fn a_sync_that_repeats_what_is_known_writes_nothing() {
     assert_eq!(b.shard.log_tail(), tail);
 }
 
-#[tokio::test]
-async fn a_cell_that_is_longer_than_an_entry_of_the_log_is_taken_all_the_same() {
-    let nodes: Vec<Replica> = (1..=6).map(|n| Home::new(n, DataType::Mv, 6).open()).collect();
+#[tokio::test(start_paused = true)]
+async fn state_sync_merges_cell_longer_than_log_entry() {
+    let nodes: Vec<Replica> = (1..=6).map(|n| TestNode::new(n, DataType::Mv, 6).open()).collect();
     for (node, digit) in nodes.iter().zip(1..) {
         node.put("k", &format!("{digit:0>3000}")).await;
     }
@@ -133,8 +134,8 @@ async fn a_cell_that_is_longer_than_an_entry_of_the_log_is_taken_all_the_same() 
     let shown = b.value("k");
     assert!(shown.as_ref().is_some_and(|shown| shown.len() > 5 * 3000));
     let root = b.shard.digest().root;
-    let home = nodes.into_iter().next_back().unwrap().crash(1).await;
-    let b = home.open();
+    let host = nodes.into_iter().next_back().unwrap().crash(1).await;
+    let b = host.open();
     assert_eq!((b.value("k"), b.shard.digest().root), (shown, root));
     b.audit().await;
     // The log ends in the middle of such a record: the record counts as not written.
@@ -151,18 +152,18 @@ async fn a_cell_that_is_longer_than_an_entry_of_the_log_is_taken_all_the_same() 
     assert_eq!(b.value("another").as_deref(), Some("1"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn long_values_are_read_a_few_at_a_time() {
-    let a = Home::new(1, DataType::Lww, 2).open();
+    let a = TestNode::new(1, DataType::Lww, 2).open();
     let value = "v".repeat(7_000);
     for number in 0..40 {
         a.put(&format!("key {number:02}"), &value).await;
     }
-    let place = &a.shard.inner.place;
+    let shard_rows = &a.shard.inner.shard_rows;
     let (mut range, mut seen, mut parts) = (rows::all_cells(), 0, 0);
     let bounds = super::super::shard::row_page::PageBounds { rows: 4_096, bytes: 30_000 };
     loop {
-        let part = place.part(&range, bounds).unwrap();
+        let part = shard_rows.part(&range, bounds).unwrap();
         let bytes: usize = part.rows.iter().map(|(row, value)| row.len() + value.len()).sum();
         assert!(bytes < 30_000 + 8_000, "{bytes} bytes at once");
         (seen, parts) = (seen + part.rows.len(), parts + 1);
@@ -171,31 +172,32 @@ async fn long_values_are_read_a_few_at_a_time() {
     }
     assert!(seen == 40 && parts >= 8, "{seen} rows in {parts} parts");
     let bounds = super::super::shard::row_page::PageBounds { rows: 3, bytes: 1 };
-    assert_eq!(place.part(&rows::all_cells(), bounds).unwrap().rows.len(), 1, "one at least");
+    assert_eq!(shard_rows.part(&rows::all_cells(), bounds).unwrap().rows.len(), 1, "one at least");
 }
 
-#[tokio::test]
-async fn newer_versions_of_an_incomplete_sync_are_not_deleted_in_vain() {
+#[tokio::test(start_paused = true)]
+async fn incomplete_sync_keeps_newer_versions() {
     let (a, b) = pair().await;
     assert!(!a.sync_to(&b, 3, None).await);
     let newer = |key: &str| b.value(key).as_deref() == Some("newer");
     let merged: Vec<String> = (0..30).map(|n| format!("key {n:02}")).filter(|k| newer(k)).collect();
     let key = merged.first().expect("a part of the newer values has come");
-    let refused = b.ask(key, KeyChange::Delete).await.unwrap_err();
+    let refused = b.write(key, KeyChange::Delete).await.unwrap_err();
     assert_eq!(refused, WriteError::Refused(OpRejection::Incomplete));
     b.put(key, "a new value ranks above it").await;
     assert_eq!(b.value(key).as_deref(), Some("a new value ranks above it"));
     assert!(a.sync_to(&b, usize::MAX, None).await);
-    b.ask(key, KeyChange::Delete).await.unwrap();
+    b.write(key, KeyChange::Delete).await.unwrap();
     let both = [a, b];
     heal(&both).await;
     assert_equal(&both);
     assert_eq!(both[0].value(key), None);
 }
 
-#[tokio::test]
-async fn an_operation_longer_than_an_entry_of_the_log_is_sent_on_and_trimmed() {
-    let (a, b) = (Home::new(1, DataType::Lww, 2).open(), Home::new(2, DataType::Lww, 2).open());
+#[tokio::test(start_paused = true)]
+async fn oversized_operation_is_forwarded_and_trimmed() {
+    let (a, b) =
+        (TestNode::new(1, DataType::Lww, 2).open(), TestNode::new(2, DataType::Lww, 2).open());
     // Written where the log has longer segments.
     let actor = Actor { node: 9, short_incarnation: 7, run: 1 };
     let op = |counter: u64, value: &str| {
@@ -221,9 +223,9 @@ async fn an_operation_longer_than_an_entry_of_the_log_is_sent_on_and_trimmed() {
     assert_eq!(a.shard.base().vector.of(actor), 2);
 }
 
-#[tokio::test]
-async fn a_log_is_kept_for_a_reader_that_receives_rows_but_not_without_end() {
-    let a = Home::new(1, DataType::Lww, 2).open();
+#[tokio::test(start_paused = true)]
+async fn log_hold_for_state_sync_is_bounded() {
+    let a = TestNode::new(1, DataType::Lww, 2).open();
     a.put("k", &"v".repeat(5_000)).await;
     let hold = a.shard.hold_log();
     let held = a.shard.log_tail() + 1;

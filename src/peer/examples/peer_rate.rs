@@ -25,12 +25,12 @@ use tokio::sync::mpsc;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-struct Door {
+struct Policy {
     node: NodeId,
     other: String,
 }
 
-impl HandshakePolicy for Door {
+impl HandshakePolicy for Policy {
     fn hello(&self) -> Hello {
         Hello {
             protocol: PROTOCOL,
@@ -80,7 +80,7 @@ impl PeerRequestHandler for Short {
 
 fn peers(env: &Env, node: NodeId, other: String) -> TcpPeerPool {
     let metrics = PeerMetrics::new(&Metrics::default());
-    let peers = TcpPeerPool::new(env.clone(), Arc::new(Door { node, other }), metrics);
+    let peers = TcpPeerPool::new(env.clone(), Arc::new(Policy { node, other }), metrics);
     peers.set_inbox(Arc::new(Short));
     peers
 }

@@ -130,7 +130,7 @@ pub trait HandshakePolicy: Send + Sync + Debug {
 
     /// Reports that a peer has rejected this node. Called after every such attempt, unless the peer
     /// could prove which node it is, and did not.
-    fn refused(&self, by: NodeId, refusal: &HandshakeRejection);
+    fn refused(&self, by: NodeId, rejection: &HandshakeRejection);
 
     /// Returns the address of a node, `host:port`; `None` if it is not known.
     fn address(&self, node: NodeId) -> Option<String>;
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn greetings_come_back_as_they_were() {
+    fn hello_and_rejection_round_trip() {
         let hello = Hello {
             protocol: PROTOCOL,
             cluster: Some(ClusterId(9)),
@@ -202,13 +202,13 @@ mod tests {
             wanted: None,
         };
         assert_eq!(Hello::decode(&hello.encode()).unwrap(), hello);
-        let refusal = HandshakeRejection::RolledBack { seen_lsn: 9, found_lsn: 4 };
-        assert_eq!(HandshakeRejection::decode(&refusal.encode()).unwrap(), refusal);
-        assert!(refusal.to_string().contains("cluster replace"));
+        let rejection = HandshakeRejection::RolledBack { seen_lsn: 9, found_lsn: 4 };
+        assert_eq!(HandshakeRejection::decode(&rejection.encode()).unwrap(), rejection);
+        assert!(rejection.to_string().contains("cluster replace"));
     }
 
     #[test]
-    fn other_formats_are_refused_by_name() {
+    fn unknown_format_is_reported() {
         assert_eq!(Hello::decode(&[]).unwrap_err(), HelloError::Format(None));
         assert_eq!(Hello::decode(&[7, 1, 2]).unwrap_err(), HelloError::Format(Some(7)));
         assert!(matches!(Hello::decode(&[FORMAT, 1]), Err(HelloError::Malformed(_))));

@@ -29,7 +29,7 @@ use tetrarch_tls::{CertificateOwner, NodeTls, node_name};
 /// The connection that a node wants.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wanted<'a> {
-    pub(super) purpose: ConnectionKind,
+    pub(super) kind: ConnectionKind,
     pub(super) from: NodeId,
     pub(super) to: NodeId,
     pub(super) address: &'a str,
@@ -43,21 +43,21 @@ impl Wanted<'_> {
         tasks: &Tasks,
         options: &PeerOptions,
     ) -> Result<(UpgradedConnection, bool, usize), ConnectError> {
-        let (stream, place) = self.dial(options).await?;
+        let (stream, position) = self.dial(options).await?;
         let Some(tls) = &options.security.tls else {
-            let (wire, is_proven) = self.upgrade(tasks, stream, options).await?;
-            return Ok((wire, is_proven, place));
+            let (upgraded, is_proven) = self.upgrade(tasks, stream, options).await?;
+            return Ok((upgraded, is_proven, position));
         };
         match self.encrypt(stream, tls).await {
             Ok(stream) => {
                 let mut sender = start(tasks, stream).await?;
                 let response = sender.send_request(self.request(&HeaderMap::new())).await?;
-                Ok((self.upgraded(response).await?, true, place))
+                Ok((self.upgraded(response).await?, true, position))
             }
             Err(error) if options.security.accepts_plain && is_without_tls(&error) => {
-                let (stream, place) = self.dial(options).await?;
-                let (wire, is_proven) = self.upgrade(tasks, stream, options).await?;
-                Ok((wire, is_proven, place))
+                let (stream, position) = self.dial(options).await?;
+                let (upgraded, is_proven) = self.upgrade(tasks, stream, options).await?;
+                Ok((upgraded, is_proven, position))
             }
             Err(source) => Err(ConnectError::Tls { address: self.address.to_owned(), source }),
         }
@@ -96,7 +96,7 @@ impl Wanted<'_> {
             let response = sender.send_request(self.request(&HeaderMap::new())).await?;
             return Ok((self.upgraded(response).await?, false));
         };
-        let subject = ProofSubject::new(self.purpose, self.from, self.to);
+        let subject = ProofSubject::new(self.kind, self.from, self.to);
         let subject = subject.ok_or(ConnectError::NoRandomness)?;
         let mut headers = HeaderMap::new();
         headers.insert(FROM, HeaderValue::from(self.from.0));
@@ -138,7 +138,7 @@ impl Wanted<'_> {
             .header(header::HOST, host)
             .header(header::CONNECTION, "upgrade")
             .header(header::UPGRADE, UPGRADE)
-            .header(PURPOSE, self.purpose.name())
+            .header(PURPOSE, self.kind.name())
             .body(Empty::new())
             .expect("every part of the request is a valid constant");
         request.headers_mut().extend(headers.clone());

@@ -51,10 +51,11 @@ impl MemoryTransport {
         &self,
         to: NodeId,
         serve: impl Future<Output = Result<Bytes, Rejected>> + Send + 'static,
-        (wire, theirs): (&MemoryConnection, &MemoryNode),
+        connection: &MemoryConnection,
+        theirs: &MemoryNode,
     ) -> Result<Bytes, Rejected> {
         let (answer, answered) = oneshot::channel();
-        let (network, node, broken) = (self.network.clone(), self.node, wire.broken.clone());
+        let (network, node, broken) = (self.network.clone(), self.node, connection.broken.clone());
         // This runs on the other node's tasks: it continues when the caller stops waiting, and ends
         // with that node.
         theirs.env.tasks.spawn("memory-call", async move {
@@ -96,7 +97,7 @@ impl Transport for MemoryTransport {
         time: Duration,
     ) -> Result<Bytes, PeerError> {
         check_length(&body)?;
-        let (wire, theirs) = self.connect(to)?;
+        let (connection, theirs) = self.connect(to)?;
         let (handler, from) = (Arc::clone(&theirs.handler), self.node);
         let serve = async move {
             match timeout(time, handler.call(from, channel, body)).await {
@@ -107,8 +108,8 @@ impl Transport for MemoryTransport {
         };
         tokio::select! {
             biased;
-            result = self.exchange(to, serve, (&wire, &theirs)) => call_result(result),
-            () = wire.broken.cancelled() => Err(PeerError::unknown("the connection broke")),
+            result = self.exchange(to, serve, &connection, &theirs) => call_result(result),
+            () = connection.broken.cancelled() => Err(PeerError::unknown("the connection broke")),
             () = sleep(time) => Err(PeerError::unknown(format!("no answer within {time:?}"))),
         }
     }
@@ -121,14 +122,14 @@ impl Transport for MemoryTransport {
         header: Bytes,
     ) -> Result<PeerStream, PeerError> {
         check_length(&header)?;
-        let (wire, theirs) = self.connect(to)?;
+        let (connection, theirs) = self.connect(to)?;
         let (send, outbound) = mpsc::channel(PEER_STREAM_QUEUE);
         let (deliver, recv) = mpsc::channel(PEER_STREAM_QUEUE);
         let (their_send, inbound) = mpsc::channel(PEER_STREAM_QUEUE);
         let (their_deliver, their_recv) = mpsc::channel(PEER_STREAM_QUEUE);
         let stream = PeerStream { send: their_send, recv: their_recv };
         let (network, from, MemoryConnection { broken, .. }) =
-            (self.network.clone(), self.node, wire);
+            (self.network.clone(), self.node, connection);
         let outward = carry(network.clone(), (from, to), broken.clone(), outbound, their_deliver);
         let inward = carry(network.clone(), (to, from), broken.clone(), inbound, deliver);
         self.env.tasks.spawn("memory-stream", outward);
@@ -150,13 +151,13 @@ impl Transport for MemoryTransport {
         body: BoxStream<'static, io::Result<Bytes>>,
     ) -> Result<Bytes, PeerError> {
         check_length(&header)?;
-        let (wire, theirs) = self.connect(to)?;
+        let (connection, theirs) = self.connect(to)?;
         let (deliver, received) = mpsc::channel(PEER_BULK_QUEUE);
         let (handler, from) = (Arc::clone(&theirs.handler), self.node);
         let serve = async move { handler.bulk(from, channel, header, received).await };
-        let answer = self.exchange(to, serve, (&wire, &theirs));
+        let answer = self.exchange(to, serve, &connection, &theirs);
         tokio::pin!(answer);
-        let send = send_body(&self.network, (from, to), body, deliver, &wire);
+        let send = send_body(&self.network, (from, to), body, deliver, &connection);
         tokio::select! {
             biased;
             result = &mut answer => return call_result(result),
@@ -165,7 +166,7 @@ impl Transport for MemoryTransport {
         tokio::select! {
             biased;
             result = answer => call_result(result),
-            () = wire.broken.cancelled() => Err(PeerError::unknown("the connection broke")),
+            () = connection.broken.cancelled() => Err(PeerError::unknown("the connection broke")),
             () = sleep(PEER_BULK_ANSWER_MAX) => {
                 Err(PeerError::unknown(format!("no answer within {PEER_BULK_ANSWER_MAX:?}")))
             }
@@ -187,12 +188,12 @@ async fn send_body(
     (from, to): (NodeId, NodeId),
     mut body: BoxStream<'static, io::Result<Bytes>>,
     deliver: mpsc::Sender<io::Result<Bytes>>,
-    wire: &MemoryConnection,
+    connection: &MemoryConnection,
 ) -> Result<(), PeerError> {
     let deliver_body = async {
         while let Some(chunk) = body.next().await {
             let chunk = chunk.map_err(|e| format!("cannot read the body to send: {e}"))?;
-            let departed = network.depart((from, to), &wire.broken).await;
+            let departed = network.depart((from, to), &connection.broken).await;
             let Some(time) = departed else { return std::future::pending().await };
             sleep(time).await;
             if deliver.send(Ok(chunk)).await.is_err() {
@@ -202,7 +203,7 @@ async fn send_body(
         }
         Ok(())
     };
-    let reason = match wire.broken.run_until_cancelled(deliver_body).await {
+    let reason = match connection.broken.run_until_cancelled(deliver_body).await {
         Some(Ok(())) => return Ok(()),
         Some(Err(reason)) => reason,
         None => "the connection broke".to_owned(),

@@ -15,7 +15,7 @@ use crate::handshake::UpgradedConnection;
 use crate::limits::{PEER_BULK_ANSWER_MAX, PEER_SILENCE_MAX};
 use crate::{PeerError, PeerOptions, bulk};
 
-fn wire(pipe: DuplexStream) -> UpgradedConnection {
+fn upgraded(pipe: DuplexStream) -> UpgradedConnection {
     let (read, write) = split(pipe);
     UpgradedConnection { reader: FrameReader::new(Box::new(read), &[]), writer: Box::new(write) }
 }
@@ -25,10 +25,10 @@ fn body() -> BoxStream<'static, std::io::Result<Bytes>> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_receiver_that_fails_before_it_replies_times_out_like_any_silent_peer() {
+async fn silent_bulk_receiver_times_out() {
     let (ours, theirs) = duplex(64 * 1024);
-    let (options, mut theirs) = (PeerOptions::default(), wire(theirs));
-    let send = bulk::send(wire(ours), &options, HOLD, Bytes::new(), body());
+    let (options, mut theirs) = (PeerOptions::default(), upgraded(theirs));
+    let send = bulk::send(upgraded(ours), &options, HOLD, Bytes::new(), body());
     // Simulates a loss of power: the receiver has read everything, and the socket is never closed.
     let receive = async {
         while theirs.reader.next().await.unwrap().unwrap().kind != Kind::BulkEnd {}
@@ -44,12 +44,12 @@ async fn a_receiver_that_fails_before_it_replies_times_out_like_any_silent_peer(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_receiver_that_works_long_sends_keepalives_and_is_waited_for() {
+async fn slow_bulk_receiver_sends_keepalives() {
     let (ours, theirs) = duplex(64 * 1024);
     let (options, handler) = (PeerOptions::default(), Arc::new(TestHandler::default()));
     let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().ok();
-    let send = bulk::send(wire(ours), &options, HOLD, Bytes::from("head"), body());
-    let receive = bulk::receive(wire(theirs), &options, A, handler.clone(), permit);
+    let send = bulk::send(upgraded(ours), &options, HOLD, Bytes::from("head"), body());
+    let receive = bulk::receive(upgraded(theirs), &options, A, handler.clone(), permit);
     let long = PEER_BULK_ANSWER_MAX / 2;
     assert!(long > PEER_SILENCE_MAX + Duration::from_secs(1), "or it proves nothing");
     let release = async {

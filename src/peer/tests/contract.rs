@@ -16,7 +16,7 @@ fn bytes(text: &str) -> Bytes {
 }
 
 #[tokio::test]
-async fn a_call_gets_its_reply_and_a_rejection_is_another_error() {
+async fn call_returns_reply_or_rejection() {
     for pair in pairs().await {
         for priority in [Priority::Control, Priority::Data] {
             let answer = pair.a.call(B, ECHO, priority, bytes("hi"), TIME).await;
@@ -31,7 +31,7 @@ async fn a_call_gets_its_reply_and_a_rejection_is_another_error() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_sent_is_known_as_not_sent() {
+async fn unsendable_call_is_not_sent() {
     for pair in pairs().await {
         let nowhere = pair.a.call(NodeId(9), ECHO, Priority::Data, bytes("x"), TIME).await;
         assert!(matches!(nowhere, Err(PeerError::NotSent { .. })), "{}: {nowhere:?}", pair.name);
@@ -44,7 +44,7 @@ async fn what_cannot_be_sent_is_known_as_not_sent() {
 }
 
 #[tokio::test]
-async fn a_call_without_an_answer_in_time_is_unknown() {
+async fn call_without_an_answer_in_time_is_unknown() {
     for pair in pairs().await {
         pair.a.call(B, ECHO, Priority::Data, Bytes::new(), TIME).await.unwrap();
         let short = Duration::from_millis(200);
@@ -57,7 +57,7 @@ async fn a_call_without_an_answer_in_time_is_unknown() {
 }
 
 #[tokio::test]
-async fn a_stream_keeps_its_order_and_ends_when_its_sender_is_dropped() {
+async fn stream_is_ordered_and_ends_with_sender() {
     for pair in pairs().await {
         let mut stream =
             pair.a.open_stream(B, ECHO, Priority::Data, bytes("header")).await.unwrap();
@@ -96,7 +96,7 @@ async fn dropping_the_reader_makes_the_peer_fail_to_send() {
 }
 
 #[tokio::test]
-async fn a_slow_consumer_is_bounded_and_does_not_block_calls() {
+async fn slow_consumer_is_bounded_and_blocks_no_calls() {
     for pair in pairs().await {
         let stream = pair.a.open_stream(B, HOLD, Priority::Data, Bytes::new()).await.unwrap();
         eventually("the stream arrives", || !pair.handler.held.lock().is_empty()).await;
@@ -131,7 +131,7 @@ async fn a_slow_consumer_is_bounded_and_does_not_block_calls() {
 }
 
 #[tokio::test]
-async fn a_connection_broken_mid_call_gives_unknown_and_comes_back() {
+async fn broken_call_is_unknown_and_link_reconnects() {
     for pair in pairs().await {
         let mut stream = pair.a.open_stream(B, HOLD, Priority::Data, Bytes::new()).await.unwrap();
         let call = pair.a.call(B, HOLD, Priority::Data, bytes("x"), TIME);
@@ -159,21 +159,25 @@ async fn a_connection_broken_mid_call_gives_unknown_and_comes_back() {
 }
 
 #[tokio::test]
-async fn a_rejected_node_gets_the_reason_and_its_calls_are_not_sent() {
+async fn rejected_node_learns_the_reason() {
     for pair in new_pairs().await {
-        let refusal = HandshakeRejection::RolledBack { seen_lsn: 8, found_lsn: 3 };
-        *pair.policies.1.result.lock() = Err(refusal.clone());
-        // A call waits only a moment for a connection that is being made.
-        let mut refused = pair.a.call(B, ECHO, Priority::Data, bytes("x"), TIME).await.unwrap_err();
-        for _ in 0..20 {
-            if !refused.to_string().contains("not established yet") {
-                break;
+        let rejection = HandshakeRejection::RolledBack { seen_lsn: 8, found_lsn: 3 };
+        *pair.policies.1.result.lock() = Err(rejection.clone());
+        // A call waits only a moment for a connection that is being made: wait until the attempt
+        // has ended.
+        let attempt_ended = async {
+            loop {
+                let error =
+                    pair.a.call(B, ECHO, Priority::Data, bytes("x"), TIME).await.unwrap_err();
+                if !error.to_string().contains("not established yet") {
+                    break error;
+                }
             }
-            refused = pair.a.call(B, ECHO, Priority::Data, bytes("x"), TIME).await.unwrap_err();
-        }
+        };
+        let refused = tokio::time::timeout(TIME, attempt_ended).await.unwrap();
         let PeerError::NotSent { reason } = &refused else { panic!("{}: {refused}", pair.name) };
         assert!(reason.contains("old copy"), "{}: {reason}", pair.name);
-        assert_eq!(pair.policies.0.rejections.lock()[0], (B, refusal), "{}", pair.name);
+        assert_eq!(pair.policies.0.rejections.lock()[0], (B, rejection), "{}", pair.name);
 
         // Now A rejects B, and B is notified.
         *pair.policies.1.result.lock() = Ok(());
@@ -188,7 +192,7 @@ async fn a_rejected_node_gets_the_reason_and_its_calls_are_not_sent() {
 }
 
 #[tokio::test]
-async fn a_long_body_arrives_whole_in_bounded_memory() {
+async fn long_body_arrives_whole_in_bounded_memory() {
     const PIECE: usize = 300_000;
     for pair in pairs().await {
         let produced = Arc::new(AtomicUsize::new(0));
@@ -205,13 +209,13 @@ async fn a_long_body_arrives_whole_in_bounded_memory() {
         assert_eq!(answer, format!("snapshot:{:016x}", hash.digest()), "{}", pair.name);
         assert_eq!(pair.handler.bulk_bytes.load(Ordering::SeqCst), 224 * PIECE);
         let ahead = ahead.load(Ordering::SeqCst);
-        // Nearly all of it may lie in the buffers of the system, which Linux lets grow to 36 MB.
-        assert!(ahead < 48_000_000, "{}: the sender was {ahead} bytes ahead", pair.name);
+        // Of 67 MB: the queue of the receiver, a piece at each end, and the socket buffers.
+        assert!(ahead < 4_000_000, "{}: the sender was {ahead} bytes ahead", pair.name);
     }
 }
 
 #[tokio::test]
-async fn an_interrupted_bulk_transfer_is_an_error_at_both_ends() {
+async fn interrupted_bulk_transfer_fails_at_both_ends() {
     for pair in pairs().await {
         let body = stream::iter((0..40).map(|_| Ok(Bytes::from(vec![5; 100_000]))))
             .chain(stream::once(async { Err(std::io::Error::other("the disk is gone")) }));
@@ -224,7 +228,7 @@ async fn an_interrupted_bulk_transfer_is_an_error_at_both_ends() {
 }
 
 #[tokio::test]
-async fn a_long_body_may_be_refused_before_it_is_read() {
+async fn long_body_may_be_refused_before_it_is_read() {
     for pair in pairs().await {
         let body = stream::iter((0..400).map(|_| Ok(Bytes::from(vec![5; 100_000]))));
         let refused = pair.a.send_bulk(B, REFUSE, Bytes::new(), body.boxed()).await;

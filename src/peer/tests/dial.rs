@@ -50,7 +50,7 @@ async fn silent() -> (TcpListener, TcpStream) {
 /// Other systems reject connections that do not fit into the queue.
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn a_node_is_reached_although_the_first_addresses_of_its_host_name_are_silent() {
+async fn dial_skips_silent_addresses() {
     let mut held = Vec::new();
     for _ in 0..3 {
         held.push(silent().await);
@@ -61,7 +61,7 @@ async fn a_node_is_reached_although_the_first_addresses_of_its_host_name_are_sil
 }
 
 #[tokio::test]
-async fn a_node_is_reached_although_another_one_answers_at_the_first_address() {
+async fn dial_skips_address_of_another_node() {
     let other = node(NodeId(3), PeerOptions::default()).await;
     reach_behind(&[other.address.parse().unwrap()]).await;
 }

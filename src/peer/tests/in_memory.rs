@@ -20,8 +20,8 @@ fn attach(network: &MemoryNetwork, node: NodeId) -> (MemoryTransport, Arc<TestHa
     (network.attach(Env::tokio(), policy, handler.clone()), handler)
 }
 
-#[tokio::test]
-async fn a_one_way_cut_loses_replies_first_and_the_connection_later() {
+#[tokio::test(start_paused = true)]
+async fn one_way_cut_loses_replies_then_connection() {
     let network = MemoryNetwork::new(1);
     let ((a, _), (b, handler)) = (attach(&network, A), attach(&network, B));
     assert!(a.is_connected(B) && b.is_connected(A));
@@ -40,7 +40,7 @@ async fn a_one_way_cut_loses_replies_first_and_the_connection_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_waits_at_a_short_cut_arrives_when_it_is_healed() {
+async fn short_cut_delivers_messages_when_healed() {
     let network = MemoryNetwork::new(1);
     let ((a, _), (_b, handler)) = (attach(&network, A), attach(&network, B));
     let mut kept = a.open_stream(B, ECHO, Priority::Data, Bytes::from("head")).await.unwrap();
@@ -63,8 +63,8 @@ async fn what_waits_at_a_short_cut_arrives_when_it_is_healed() {
     assert_eq!(echoed.unwrap().unwrap(), "under way");
 }
 
-#[tokio::test]
-async fn a_removed_node_breaks_calls_in_flight() {
+#[tokio::test(start_paused = true)]
+async fn removed_node_breaks_calls_in_flight() {
     let network = MemoryNetwork::new(1);
     network.set_delay(Duration::from_millis(50), Duration::from_millis(90));
     let ((a, _), (_b, _)) = (attach(&network, A), attach(&network, B));

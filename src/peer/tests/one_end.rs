@@ -34,8 +34,8 @@ fn quiet() -> PeerOptions {
     PeerOptions { ping_every: hour, silence_max: hour, ..PeerOptions::default() }
 }
 
-#[tokio::test]
-async fn a_full_queue_rejects_at_once_and_a_break_distinguishes_written_calls_from_queued_ones() {
+#[tokio::test(start_paused = true)]
+async fn full_queue_rejects_and_queued_calls_are_not_sent() {
     let options = PeerOptions { queue_frames: 8, ..quiet() };
     let (connection, theirs, done) = end(&options);
     let first = {
@@ -62,7 +62,7 @@ async fn a_full_queue_rejects_at_once_and_a_break_distinguishes_written_calls_fr
     assert!(matches!(closed, Err(PeerError::NotSent { .. })), "{closed:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn control_messages_are_sent_before_queued_data() {
     let (connection, theirs, _done) = end(&quiet());
     let call = |priority, size: usize| connection.call(ECHO, priority, vec![0; size].into(), TIME);
@@ -93,8 +93,8 @@ async fn control_messages_are_sent_before_queued_data() {
     assert_eq!(order, expected);
 }
 
-#[tokio::test]
-async fn a_call_that_ran_out_of_time_in_the_queue_is_never_written() {
+#[tokio::test(start_paused = true)]
+async fn call_expired_in_queue_is_never_written() {
     let (connection, theirs, _done) = end(&quiet());
     let stuck = connection.call(ECHO, Priority::Data, vec![0; 5_000].into(), TIME);
     let rest = async {
@@ -122,8 +122,8 @@ async fn a_call_that_ran_out_of_time_in_the_queue_is_never_written() {
     }
 }
 
-#[tokio::test]
-async fn a_connection_to_a_silent_peer_is_closed() {
+#[tokio::test(start_paused = true)]
+async fn connection_to_a_silent_peer_is_closed() {
     let options = PeerOptions {
         ping_every: Duration::from_millis(5),
         silence_max: Duration::from_millis(40),
@@ -136,20 +136,21 @@ async fn a_connection_to_a_silent_peer_is_closed() {
     assert!(connection.queues.closed().unwrap().contains("nothing received"));
 }
 
-#[tokio::test]
-async fn a_peer_that_violates_the_stream_protocol_is_disconnected() {
+#[tokio::test(start_paused = true)]
+async fn stream_protocol_violation_disconnects() {
     use crate::handshake::UpgradedConnection;
     for kind in [Kind::StreamCredit, Kind::StreamData, Kind::Call] {
         let (connection, theirs, done) = end(&quiet());
         let stream = connection.open_stream(ECHO, Priority::Data, Bytes::new()).unwrap();
         let (read, write) = split(theirs);
         let (read, write): (ReadHalf, WriteHalf) = (Box::new(read), Box::new(write));
-        let mut wire = UpgradedConnection { reader: FrameReader::new(read, &[]), writer: write };
+        let mut upgraded =
+            UpgradedConnection { reader: FrameReader::new(read, &[]), writer: write };
         let mut frame = Frame::bare(kind, Priority::Data, 1);
         frame.arg = 1;
         // Far more messages than fit into the window; none of them is taken.
         for _ in 0..5_000 {
-            if wire.send(&frame).await.is_err() {
+            if upgraded.send(&frame).await.is_err() {
                 break;
             }
         }

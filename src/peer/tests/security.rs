@@ -78,7 +78,7 @@ async fn refused(from: &Node, to: NodeId) -> String {
 }
 
 #[tokio::test]
-async fn nodes_with_certificates_exchange_calls_and_bulk_transfers() {
+async fn tls_nodes_exchange_calls_and_bulk_transfers() {
     let all = Authority::new();
     let (a, b) = nodes_with(all.options(A, false), all.options(B, false)).await;
     assert_eq!(call(&a, B).await.unwrap(), "x");
@@ -89,7 +89,7 @@ async fn nodes_with_certificates_exchange_calls_and_bulk_transfers() {
 }
 
 #[tokio::test]
-async fn a_certificate_is_good_for_its_own_node_only() {
+async fn certificate_is_good_for_its_own_node_only() {
     let all = Authority::new();
     // Node 3 says that it is node 1.
     let (liar, b) = nodes_with(all.options(NodeId(3), false), all.options(B, false)).await;
@@ -108,7 +108,7 @@ async fn a_certificate_is_good_for_its_own_node_only() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_certificate_is_accepted_only_if_tls_is_optional() {
+async fn plain_node_is_accepted_only_if_tls_is_optional() {
     let all = Authority::new();
     let (a, b) = nodes_with(all.options(A, true), plain()).await;
     assert_eq!(call(&a, B).await.unwrap(), "x");
@@ -126,7 +126,7 @@ async fn a_node_without_a_certificate_is_accepted_only_if_tls_is_optional() {
 }
 
 #[tokio::test]
-async fn only_a_peer_that_has_proven_itself_can_stop_a_node() {
+async fn only_proven_peer_can_stop_a_node() {
     let all = Authority::new();
     for (of_a, of_b, counts) in [
         (plain(), plain(), true),
@@ -146,17 +146,17 @@ async fn only_a_peer_that_has_proven_itself_can_stop_a_node() {
         a.policy.rejections.lock().clear();
         let policy: Arc<dyn HandshakePolicy> = b.policy.clone();
         let connected = connect(&b.env.tasks, &policy, A, ConnectionKind::Frames, &options);
-        let mut wire = connected.await.unwrap();
-        let refusal = HandshakeRejection::Removed.encode();
-        wire.send(&Frame::with(Kind::Refusal, Priority::Control, 0, refusal)).await.unwrap();
+        let mut upgraded = connected.await.unwrap();
+        let rejection = HandshakeRejection::Removed.encode();
+        upgraded.send(&Frame::with(Kind::Refusal, Priority::Control, 0, rejection)).await.unwrap();
         // Node A closes the connection once it has handled the refusal.
-        assert!(matches!(wire.reader.next().await, Ok(None) | Err(_)));
+        assert!(matches!(upgraded.reader.next().await, Ok(None) | Err(_)));
         assert_eq!(!a.policy.rejections.lock().is_empty(), counts);
     }
 }
 
 #[tokio::test]
-async fn nobody_speaks_for_a_node_that_has_proven_itself_and_is_connected() {
+async fn unproven_peer_cannot_replace_proven_connection() {
     let (a, b) = nodes_with(secret("s", true), secret("s", true)).await;
     let stranger = node(A, plain()).await;
     stranger.policy.addresses.lock().insert(B, b.address.clone());
@@ -191,7 +191,7 @@ async fn nodes_with_the_same_secret_prove_it_to_each_other() {
 }
 
 #[tokio::test]
-async fn nodes_get_their_secret_one_after_the_other() {
+async fn secret_can_be_introduced_node_by_node() {
     for (of_a, of_b) in [
         (secret("s", true), plain()),
         (secret("s", true), secret("s", true)),
@@ -206,7 +206,7 @@ async fn nodes_get_their_secret_one_after_the_other() {
 }
 
 #[tokio::test]
-async fn a_recorded_proof_is_refused() {
+async fn recorded_proof_is_refused() {
     let b = node(B, secret("s", false)).await;
     let subject = ProofSubject::new(ConnectionKind::Frames, A, B).unwrap();
     let known = secret("s", false).security.secret.unwrap();

@@ -15,14 +15,14 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{Notify, mpsc};
 use tokio_rustls::TlsAcceptor;
 
 use crate::handshake::hello::PROTOCOL;
 use crate::{
-    Channel, HandshakePolicy, HandshakeRejection, Hello, MemoryNetwork, PEER_PATH, PeerMetrics,
-    PeerOptions, PeerRequestHandler, PeerStream, Rejected, TcpPeerPool, Transport,
+    Channel, Dialer, HandshakePolicy, HandshakeRejection, Hello, MemoryNetwork, PEER_PATH,
+    PeerMetrics, PeerOptions, PeerRequestHandler, PeerStream, Rejected, TcpPeerPool, Transport,
 };
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
 use tetrarch_runtime::Env;
@@ -40,6 +40,10 @@ pub(super) const HOLD: Channel = Channel(2);
 pub(super) const REFUSE: Channel = Channel(3);
 
 pub(super) const TIME: Duration = Duration::from_secs(20);
+
+/// The size of the socket buffers on the way from A to B. Without a fixed size they grow as far as
+/// the settings of the host allow, to many megabytes.
+const SOCKET_BUFFER_BYTES: u32 = 128 * 1024;
 
 /// Waits until a condition holds.
 pub(super) async fn eventually(what: &str, holds: impl Fn() -> bool) {
@@ -163,8 +167,8 @@ impl HandshakePolicy for TestPolicy {
         self.result.lock().clone()
     }
 
-    fn refused(&self, by: NodeId, refusal: &HandshakeRejection) {
-        self.rejections.lock().push((by, refusal.clone()));
+    fn refused(&self, by: NodeId, rejection: &HandshakeRejection) {
+        self.rejections.lock().push((by, rejection.clone()));
     }
 
     fn address(&self, node: NodeId) -> Option<String> {
@@ -189,7 +193,10 @@ pub(super) async fn node(id: NodeId, options: PeerOptions) -> Node {
     let tls = options.security.tls.clone();
     let peers = TcpPeerPool::with_options(env.clone(), policy.clone(), metrics, options);
     peers.set_inbox(handler.clone());
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES).unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let listener = socket.listen(128).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     if let Some(tls) = tls {
         let serving = serve_tls(listener, tls, peers.clone(), env.clone());
@@ -275,7 +282,8 @@ pub(super) async fn settled(peers: &TcpPeerPool, to: NodeId) {
 }
 
 async fn real(is_connected: bool) -> Pair {
-    let (a, b) = nodes(PeerOptions::default()).await;
+    let dialer = Arc::new(Dialer::with_send_buffer(SOCKET_BUFFER_BYTES));
+    let (a, b) = nodes(PeerOptions { dialer, ..PeerOptions::default() }).await;
     if is_connected {
         settled(&a.peers, B).await;
     }

@@ -17,7 +17,7 @@ use crate::{HandshakePolicy, PeerError, PeerOptions, Priority, Transport};
 use tetrarch_model::NodeId;
 
 #[tokio::test]
-async fn garbage_and_long_frames_end_their_connection_and_nothing_else() {
+async fn invalid_frames_end_only_their_connection() {
     let (a, b) = nodes(PeerOptions::default()).await;
     settled(&a.peers, B).await;
     a.peers.call(B, ECHO, Priority::Data, Bytes::new(), TIME).await.unwrap();
@@ -29,12 +29,12 @@ async fn garbage_and_long_frames_end_their_connection_and_nothing_else() {
     long[..4].copy_from_slice(&u32::MAX.to_le_bytes());
     let answer = [&[1, 0, 0, 0, 1, Kind::Answer as u8], &[0u8; 14][..], b"x"].concat();
     for bytes in [vec![0xee; 500], long.to_vec(), answer] {
-        let mut wire =
+        let mut upgraded =
             connect(&b.env.tasks, &stranger, B, ConnectionKind::Frames, &PeerOptions::default())
                 .await
                 .unwrap();
-        wire.writer.write_all(&bytes).await.unwrap();
-        let end = wire.reader.next().await;
+        upgraded.writer.write_all(&bytes).await.unwrap();
+        let end = upgraded.reader.next().await;
         assert!(matches!(end, Ok(None) | Err(_)), "{end:?}");
     }
     assert!(a.peers.call(B, ECHO, Priority::Data, Bytes::new(), TIME).await.is_ok());
@@ -42,7 +42,7 @@ async fn garbage_and_long_frames_end_their_connection_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_request_without_the_upgrade_gets_an_explanation() {
+async fn request_without_the_upgrade_gets_an_explanation() {
     let b = node(B, PeerOptions::default()).await;
     let mut stream = TcpStream::connect(&b.address).await.unwrap();
     stream
@@ -56,7 +56,7 @@ async fn a_request_without_the_upgrade_gets_an_explanation() {
 }
 
 #[tokio::test]
-async fn an_address_that_leads_to_another_node_is_not_used() {
+async fn address_that_leads_to_another_node_is_not_used() {
     let (a, b) = nodes(PeerOptions::default()).await;
     a.policy.addresses.lock().insert(NodeId(3), b.address.clone());
     settled(&a.peers, NodeId(3)).await;
@@ -100,7 +100,7 @@ async fn more_calls_than_may_run_are_refused_as_overload() {
 }
 
 #[tokio::test]
-async fn a_newer_connection_of_a_node_replaces_its_older_one() {
+async fn newer_connection_replaces_older_one() {
     let (a, b) = nodes(PeerOptions::default()).await;
     let policy: Arc<dyn HandshakePolicy> = a.policy.clone();
     let mut older =
@@ -114,7 +114,7 @@ async fn a_newer_connection_of_a_node_replaces_its_older_one() {
 }
 
 #[tokio::test]
-async fn a_peer_that_returns_at_another_address_is_found() {
+async fn peer_that_returns_at_another_address_is_found() {
     let (a, b) = nodes(PeerOptions::default()).await;
     a.peers.set_peers(&[B]);
     let mut status = a.peers.watch(B);
@@ -130,7 +130,7 @@ async fn a_peer_that_returns_at_another_address_is_found() {
 }
 
 #[tokio::test]
-async fn a_connection_without_a_handshake_times_out() {
+async fn connection_without_a_handshake_times_out() {
     let (a, b) = nodes(PeerOptions::default()).await;
     // A port that accepts connections and never sends anything.
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -159,16 +159,17 @@ async fn calls_in_flight_end_when_the_node_stops() {
 }
 
 #[tokio::test]
-async fn a_long_body_whose_connection_breaks_is_never_taken_for_whole() {
+async fn broken_bulk_body_is_never_complete() {
     let (a, b) = nodes(PeerOptions::default()).await;
     let policy: Arc<dyn HandshakePolicy> = a.policy.clone();
-    let mut wire = connect(&a.env.tasks, &policy, B, ConnectionKind::Bulk, &PeerOptions::default())
-        .await
-        .unwrap();
-    wire.send(&Frame::bare(Kind::BulkOpen, Priority::Data, 0)).await.unwrap();
+    let mut upgraded =
+        connect(&a.env.tasks, &policy, B, ConnectionKind::Bulk, &PeerOptions::default())
+            .await
+            .unwrap();
+    upgraded.send(&Frame::bare(Kind::BulkOpen, Priority::Data, 0)).await.unwrap();
     let chunk = Frame::with(Kind::BulkData, Priority::Data, 0, vec![1; 10_000].into());
-    wire.send(&chunk).await.unwrap();
-    drop(wire);
+    upgraded.send(&chunk).await.unwrap();
+    drop(upgraded);
     let is_notified = || b.handler.bulk_errors.load(Ordering::SeqCst) == 1;
     eventually("the receiver gets the error", is_notified).await;
 

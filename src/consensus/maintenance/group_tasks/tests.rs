@@ -24,7 +24,7 @@ struct World {
     leases: BTreeMap<LeaseId, Lease>,
     epoch: u64,
     rows: BTreeMap<NamespaceId, u32>,
-    once: Option<u64>,
+    oldest_record: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -64,8 +64,8 @@ impl ReplicaFacts for NodeView<'_> {
     fn ownership(&self) -> Option<Ownership> {
         Some(Ownership { ranges: Vec::new(), epoch: self.0.epoch })
     }
-    fn once_oldest(&self) -> Option<u64> {
-        self.0.once
+    fn oldest_idempotency_record(&self) -> Option<u64> {
+        self.0.oldest_record
     }
 }
 
@@ -212,7 +212,7 @@ impl Group {
 }
 
 #[test]
-fn a_lease_ends_soon_after_its_time_and_not_before() {
+fn lease_ends_soon_after_its_time_and_not_before() {
     let mut group = Group::new();
     group.pass(2).unwrap();
     group.renew(1, 1000);
@@ -226,7 +226,7 @@ fn a_lease_ends_soon_after_its_time_and_not_before() {
 }
 
 #[test]
-fn a_new_leader_gives_every_lease_its_full_ttl_again() {
+fn new_leader_gives_every_lease_its_full_ttl_again() {
     let mut group = Group::new();
     group.pass(2).unwrap();
     group.renew(1, 1000);
@@ -244,7 +244,7 @@ fn a_new_leader_gives_every_lease_its_full_ttl_again() {
 }
 
 #[test]
-fn renewals_that_arrive_during_a_pause_are_read_before_a_lease_ends() {
+fn renewals_during_pause_precede_expiry() {
     let mut group = Group::new();
     group.pass(2).unwrap();
     group.renew(1, 1000);
@@ -261,7 +261,7 @@ fn renewals_that_arrive_during_a_pause_are_read_before_a_lease_ends() {
 }
 
 #[test]
-fn a_hundred_leases_more_than_fit_into_one_proposal_all_end() {
+fn leases_beyond_one_proposal_all_end() {
     let mut group = Group::new();
     group.pass(2).unwrap();
     let count = u64::try_from(MAINTENANCE_EXPIRE_MAX).unwrap() + 100;
@@ -273,7 +273,7 @@ fn a_hundred_leases_more_than_fit_into_one_proposal_all_end() {
 }
 
 #[test]
-fn a_purge_continues_under_the_next_leader() {
+fn purge_continues_under_the_next_leader() {
     let mut group = Group::new();
     let deleted = NamespaceId(2);
     group.catalog.deleted_namespaces.insert(deleted, 7);
@@ -303,7 +303,7 @@ fn a_purge_continues_under_the_next_leader() {
 }
 
 #[test]
-fn nothing_is_purged_below_the_epoch_of_the_deletion() {
+fn purge_waits_for_epoch_of_deletion() {
     let mut group = Group::new();
     group.catalog.deleted_namespaces.insert(NamespaceId(2), 7);
     group.clock.advance(MAINTENANCE_TICK);
@@ -315,9 +315,9 @@ fn nothing_is_purged_below_the_epoch_of_the_deletion() {
 }
 
 #[test]
-fn idempotency_records_are_removed_only_when_they_are_old() {
+fn idempotency_records_expire_only_when_old() {
     let mut group = Group::new();
-    group.world.once = Some(3);
+    group.world.oldest_record = Some(3);
     group.world.index = 5;
     let forgets = |group: &Group| match group.in_flight.first() {
         Some((_, _, MaintenanceStep::Maintain(step))) => step.idempotency_up_to,
@@ -337,7 +337,7 @@ fn idempotency_records_are_removed_only_when_they_are_old() {
 }
 
 #[test]
-fn a_remote_lease_ends_when_its_owner_group_has_ended_it() {
+fn remote_lease_ends_with_its_owner() {
     let mut group = Group::new();
     group.pass(2).unwrap();
     let remote =
@@ -383,13 +383,13 @@ impl ReplicaFacts for Slow<'_> {
     fn ownership(&self) -> Option<Ownership> {
         None
     }
-    fn once_oldest(&self) -> Option<u64> {
+    fn oldest_idempotency_record(&self) -> Option<u64> {
         None
     }
 }
 
 #[test]
-fn a_renewal_never_counts_as_older_than_it_is() {
+fn renewal_never_counts_as_older_than_it_is() {
     let group = Group::new();
     let mut maintenance = GroupMaintenance::new(group.now(), SharedLeaseDeadlines::default());
     let slow = Slow(&group, Cell::default());

@@ -86,8 +86,8 @@ pub struct Sending {
 impl Drop for Sending {
     fn drop(&mut self) {
         let mut sent = self.state.sent.lock();
-        if let Some(place) = sent.iter().position(|last| *last == self.last) {
-            sent.swap_remove(place);
+        if let Some(position) = sent.iter().position(|last| *last == self.last) {
+            sent.swap_remove(position);
         }
     }
 }
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_purge_request_is_pending_until_the_log_is_purged() {
+    fn purge_request_is_pending_until_purged() {
         let behind = Behind::default();
         assert_eq!(behind.pending(None), None);
         behind.record_purge_request(40);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_checkpoint_in_transfer_is_known_until_its_transfer_ends() {
+    fn oldest_checkpoint_in_transfer_is_tracked() {
         let behind = Behind::default();
         let (first, second) = (behind.sending(50), behind.sending(70));
         assert_eq!(behind.oldest_sent(), Some(50));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_that_is_sent_again_is_known_although_the_first_one_ends_late() {
+    fn resent_checkpoint_outlives_first_transfer() {
         let behind = Behind::default();
         let (first, again) = (behind.sending(50), behind.sending(50));
         drop(first);

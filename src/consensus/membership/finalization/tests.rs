@@ -19,7 +19,7 @@ use crate::membership::{local_replicas, placement_driver};
 use crate::raft::codec;
 use crate::rpc_channels::{BOOTSTRAP, FOUNDING_FORMAT, NODE_REPORT, UNKNOWN_CHANNEL};
 use crate::rpc_server::ConsensusRpcServer;
-use crate::testing::{test_env, test_node_on};
+use crate::testing::{WAIT_MAX, test_env, test_node_on};
 use tetrarch_model::{ClusterId, GroupId, Incarnation};
 use tetrarch_peer::memory::AcceptAllPeers;
 use tetrarch_peer::{Channel, MemoryNetwork, PeerRequestHandler, PeerStream, Rejected};
@@ -69,8 +69,11 @@ impl PeerRequestHandler for ReleaseHandler {
 }
 
 fn record() -> BootstrapRecord {
-    let member =
-        |n| FoundingMember { node: NodeId(n), address: format!("h:{n}"), incarnation: Incarnation(1) };
+    let member = |n| FoundingMember {
+        node: NodeId(n),
+        address: format!("h:{n}"),
+        incarnation: Incarnation(n),
+    };
     BootstrapRecord {
         cluster: CLUSTER,
         members: (1..=3).map(member).collect(),
@@ -83,7 +86,7 @@ fn record() -> BootstrapRecord {
 async fn store_record(disk: &SimDisk, node: NodeId, release: Release) -> bool {
     if release != Release::Current {
         let charter = Some(record());
-        let identity = Identity { node, incarnation: Incarnation(1), charter, barred: None };
+        let identity = Identity { node, incarnation: Incarnation(node.0), charter, barred: None };
         return identity.save(disk).is_ok();
     }
     let env = test_env();
@@ -128,6 +131,7 @@ impl Cluster {
         let handler = Arc::new(ReleaseHandler(release, Arc::clone(&server)));
         let policy = Arc::new(AcceptAllPeers { node });
         config.transport = Arc::new(self.network.attach(env.clone(), policy, handler));
+        config.timing.heartbeat = Duration::from_millis(250);
         let groups = Arc::new(Groups::new(config).unwrap());
         local_replicas::open_system(&groups, &record()).await.unwrap();
         server.open(Arc::clone(&groups));
@@ -158,7 +162,7 @@ impl Cluster {
     }
 
     async fn first_format(&self) -> u64 {
-        self.wait_for("there is a catalog", |_| true).await;
+        self.wait_for("the cluster is founded", Catalog::is_founded).await;
         self.running[&1].catalog().borrow().as_ref().unwrap().format()
     }
 
@@ -191,7 +195,8 @@ impl Cluster {
 
 #[tokio::test(start_paused = true)]
 async fn punctual_founders_begin_in_newest_format() {
-    let mut cluster = Cluster::new([Release::Current, Release::Current, Release::WithoutFile]).await;
+    let mut cluster =
+        Cluster::new([Release::Current, Release::Current, Release::WithoutFile]).await;
     cluster.start(3, Release::WithoutFile).await;
     cluster.start(2, Release::Current).await;
     cluster.start(1, Release::Current).await;
@@ -250,7 +255,8 @@ async fn upgraded_cluster_keeps_window() {
         cluster.start(node, Release::First).await;
     }
     let system = cluster.running[&1].group(GroupId::SYSTEM).unwrap();
-    system.watch_leader().wait_for(|leader| *leader == Some(NodeId(1))).await.unwrap();
+    let wait = system.raft().wait(Some(WAIT_MAX));
+    wait.applied_index_at_least(Some(1), "an entry of its own").await.unwrap();
     assert!(propose(&cluster.running[&1], &first_catalog(&record(), false)).await);
     for node in 1..=3 {
         cluster.start(node, Release::Current).await;
@@ -296,7 +302,8 @@ async fn silent_joined_node_prevents_finalization() {
 async fn stored_record_implies_file_after_power_cut() {
     for operation in 1.. {
         let (disk, env) = (SimDisk::new(), test_env());
-        let (_, server) = test_node_on(disk.clone(), &MemoryNetwork::new(1), NodeId(2), env.clone());
+        let (_, server) =
+            test_node_on(disk.clone(), &MemoryNetwork::new(1), NodeId(2), env.clone());
         env.tasks.stop();
         disk.die_at_operation(disk.operations() + operation);
         let stored = server.call(NodeId(1), BOOTSTRAP, codec::encode(&record())).await;

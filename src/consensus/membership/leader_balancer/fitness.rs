@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_has_recovered_only_after_a_while_without_trouble() {
+    fn disk_recovers_after_time_without_trouble() {
         let fitness = Fitness::default();
         assert_eq!(fitness.record_check(at(5), false), None);
         assert_eq!(fitness.record_check(at(6), true), Some(at(6)));
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_unfit_as_long_as_it_reports_that_its_disk_is_in_trouble() {
+    fn node_is_unfit_while_it_reports_disk_trouble() {
         let (reporter, receiver) = (Fitness::default(), Fitness::default());
         let report = |now| receiver.record_request(now, NodeId(1), &reporter.request());
         report(at(1));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_an_older_release_reports_nothing_and_counts_as_fit() {
+    fn node_of_older_release_counts_as_fit() {
         let fitness = Fitness::default();
         assert_eq!(
             &fitness.request()[..],

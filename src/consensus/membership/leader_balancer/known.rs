@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_transferred_names_its_successor_until_openraft_reports_another_leader() {
+    fn successor_is_leader_until_openraft_reports() {
         let known = KnownLeader::new(HERE);
         assert!(known.record_leader(vote(4, HERE), Some(HERE)));
         known.record_transfer(vote(4, HERE), THERE);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_elected_again_leads_again() {
+    fn node_that_is_elected_again_leads_again() {
         let known = KnownLeader::new(HERE);
         known.record_leader(vote(4, HERE), Some(HERE));
         known.record_transfer(vote(4, HERE), THERE);
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_elected_again_before_its_transfer_timed_out_continues_to_lead() {
+    fn reelected_leader_survives_transfer_timeout() {
         let known = KnownLeader::new(HERE);
         known.record_leader(vote(4, HERE), Some(HERE));
         known.record_leader(vote(5, THERE), None);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transfer_that_openraft_has_reported_changes_nothing() {
+    fn reported_transfer_changes_nothing() {
         let known = KnownLeader::new(HERE);
         known.record_leader(vote(5, THERE), Some(THERE));
         known.record_transfer(vote(4, HERE), THIRD);

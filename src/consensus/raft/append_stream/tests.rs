@@ -113,7 +113,7 @@ impl Open {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_index_is_sent_with_the_next_entries_of_a_busy_group() {
+async fn commit_index_goes_with_next_entries() {
     let mut open = Open::new(factory());
     open.write(1).await;
     assert_eq!(open.result(MOMENT).await, None);
@@ -127,7 +127,7 @@ async fn a_commit_index_is_sent_with_the_next_entries_of_a_busy_group() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_index_waits_for_a_bounded_time_and_rarely_in_vain() {
+async fn commit_index_delay_is_bounded_and_rare() {
     let mut open = Open::new(factory());
     let (mut late, mut last) = (0, 0);
     for _ in 0..500 {
@@ -147,7 +147,7 @@ async fn a_commit_index_waits_for_a_bounded_time_and_rarely_in_vain() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wanted_commit_index_is_sent_at_once() {
+async fn wanted_commit_index_is_sent_at_once() {
     let factory = factory();
     let wanted = factory.wanted_commit.clone();
     let mut open = Open::new(factory);
@@ -164,7 +164,7 @@ async fn a_wanted_commit_index_is_sent_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_result_after_a_slow_one_renews_the_lease() {
+async fn result_after_a_slow_one_renews_the_lease() {
     let mut open = Open::new(factory());
     open.request(0, 1, 0);
     assert_eq!(open.result(Duration::from_secs(3)).await, None);
@@ -179,7 +179,7 @@ async fn a_result_after_a_slow_one_renews_the_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_commit_index_is_sent_before_the_stream_ends() {
+async fn commit_index_is_sent_before_the_stream_ends() {
     let mut open = Open::new(factory());
     open.hold_back_the_second_commit().await;
     open.requests = mpsc::unbounded_channel().0;
@@ -191,7 +191,7 @@ async fn the_commit_index_is_sent_before_the_stream_ends() {
 async fn play(factory: NetworkFactory, steps: &[(u8, u64, u32)]) {
     let mut open = Open::new(factory);
     let (mut last, mut committed, mut reported, mut answered) = (0, 0, 0, 0);
-    let (mut unanswered, mut told) = (VecDeque::new(), 0);
+    let (mut unanswered, mut announced) = (VecDeque::new(), 0);
     for (event, entries, wait) in steps {
         match event {
             0 => {
@@ -216,7 +216,7 @@ async fn play(factory: NetworkFactory, steps: &[(u8, u64, u32)]) {
         }
         while let Some((last, committed)) = open.received() {
             unanswered.push_back(last);
-            told = committed;
+            announced = committed;
         }
         assert_eq!(reported, answered, "openraft knows at once what the follower has");
     }
@@ -227,18 +227,18 @@ async fn play(factory: NetworkFactory, steps: &[(u8, u64, u32)]) {
         }
         while let Some((last, committed)) = open.received() {
             unanswered.push_back(last);
-            told = committed;
+            announced = committed;
         }
         if let Some(last) = unanswered.pop_front() {
             open.answer(last);
         }
     }
     assert_eq!(reported, last);
-    assert_eq!(told, committed, "the follower knows what is committed");
+    assert_eq!(announced, committed, "the follower knows what is committed");
 }
 
 #[test]
-fn both_ends_learn_everything_whatever_the_order() {
+fn append_stream_delivers_all_in_any_order() {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().start_paused(true).build().unwrap();
     let factory = runtime.block_on(async { factory() });

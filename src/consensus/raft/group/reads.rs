@@ -88,7 +88,7 @@ impl Group {
             return Err(ReadError::NotHere);
         }
         let remaining = deadline.since(self.env.clock.now());
-        let check = tokio::time::timeout(remaining, self.confirm.check(claim)).await;
+        let check = tokio::time::timeout(remaining, self.leadership_checker.check(claim)).await;
         match check.map_err(|_elapsed| ReadError::TimedOut)?? {
             LeadershipCheck::Confirmed => {
                 Ok(Some(ReadIndex { index: applied.max(sent_commit), applied }))

@@ -12,7 +12,7 @@ use crate::maintenance::lease_table::LeaseTable;
 use crate::raft::copy_pace::CopyPace;
 use crate::raft::deletion::delete_replica;
 use crate::raft::groups::{Groups, GroupsConfig};
-use crate::testing::{TIMING, WAIT_MAX, test_node};
+use crate::testing::{TIMING, WAIT_MAX, test_env, test_node};
 use tetrarch_model::{
     Action, Command, KeyExpiry, KeyOp, NamespaceId, NamespaceSpec, OWNED_KEY, Ownership,
     Precondition, Request, ReturnRow, Slot, SlotRange, WriteOp, data_key,
@@ -31,47 +31,53 @@ struct Pair {
     states: [State; 2],
     follower: Arc<Groups>,
     /// The components of the leader's node.
-    base: GroupsConfig,
+    config: GroupsConfig,
 }
 
 impl Pair {
     async fn new() -> Self {
         let network = MemoryNetwork::new(1);
-        let (base, _rpc_server) = test_node(&network, NodeId(1), Env::tokio());
-        let (other, rpc_server) = test_node(&network, NodeId(2), Env::tokio());
-        let states = [base.state.clone(), other.state.clone()];
+        // Without a delay, a read that asks again and again would never reach its deadline.
+        network.set_delay(Duration::from_millis(1), Duration::from_millis(1));
+        let (config, _rpc_server) = test_node(&network, NodeId(1), test_env());
+        let (other, rpc_server) = test_node(&network, NodeId(2), test_env());
+        let states = [config.state.clone(), other.state.clone()];
         let follower = Arc::new(Groups::new(other).unwrap());
         rpc_server.open(Arc::clone(&follower));
         follower.open(ID).await.unwrap();
 
         let (held, is_held) = watch::channel(false);
-        let (state, tasks) = (base.state.clone(), base.env.tasks.clone());
+        let (state, tasks) = (config.state.clone(), config.env.tasks.clone());
         let mut machine =
             StateMachine::open(ID, state, tasks, None, Arc::new(LeaseTable::default())).unwrap();
         machine.held = Some(is_held);
-        let network = (Arc::clone(&base.transport), Arc::clone(&base.witness));
-        let confirm =
-            LeadershipChecker::start(base.node, network, &base.env.tasks, base.metrics.clone());
+        let leadership_checker = LeadershipChecker::start(
+            config.node,
+            Arc::clone(&config.transport),
+            Arc::clone(&config.rollback_detector),
+            &config.env.tasks,
+            config.metrics.clone(),
+        );
         let parts = GroupParts {
             id: ID,
-            node: base.node,
-            log: LogStore::new(base.log.clone(), ID),
+            node: config.node,
+            log: LogStore::new(config.log.clone(), ID),
             machine,
             network: NetworkFactory::new(
                 ID,
-                &base,
-                CopyPace::new(base.env.clone(), base.catalog.subscribe()),
+                &config,
+                CopyPace::new(config.env.clone(), config.catalog.subscribe()),
             ),
             config: TIMING.config().unwrap(),
-            state: base.state.clone(),
-            confirm: Arc::new(confirm),
-            metrics: base.metrics.clone(),
+            state: config.state.clone(),
+            leadership_checker: Arc::new(leadership_checker),
+            metrics: config.metrics.clone(),
         };
-        let leader = Arc::new(Group::start(parts, &base.env).await.unwrap());
+        let leader = Arc::new(Group::start(parts, &config.env).await.unwrap());
         leader.raft().initialize(BTreeSet::from([1, 2])).await.unwrap();
         let wait = leader.raft().wait(Some(WAIT_MAX));
         wait.applied_index_at_least(Some(1), "an entry of its own").await.unwrap();
-        let pair = Self { leader, held, states, follower, base };
+        let pair = Self { leader, held, states, follower, config };
         pair.propose(&own(1)).await;
         let last = pair.states[0].applied_index(ID.0);
         pair.follower.wait_applied(ID, last, pair.deadline()).await.unwrap();
@@ -127,8 +133,8 @@ fn put(key: &'static [u8]) -> Command {
     Command::Request(Request { epoch: 1, at_ms: 3, once: None, action: Action::Key(space, op) })
 }
 
-#[tokio::test]
-async fn a_read_is_not_answered_once_the_follower_has_voted_for_another_leader() {
+#[tokio::test(start_paused = true)]
+async fn read_fails_after_follower_votes_for_another() {
     let pair = Pair::new().await;
     pair.leader.barrier(pair.deadline()).await.unwrap();
     let vote = pair.leader.raft().server_metrics().borrow_watched().vote.leader_id;
@@ -136,15 +142,14 @@ async fn a_read_is_not_answered_once_the_follower_has_voted_for_another_leader()
     // openraft's barrier still succeeds here, as it may when a late answer looks new to it.
     pair.follower.group(ID).unwrap().vote_tracker().record_vote(later);
     let env = &pair.leader.env;
-    while pair.leader.barrier.wait(env, pair.deadline()).await.is_err() {}
+    pair.leader.barrier.wait(env, pair.deadline()).await.unwrap();
     let deadline = env.clock.now() + Duration::from_millis(100);
     let read = pair.leader.barrier(deadline).await;
-    // On a slow machine, the follower may have been elected meanwhile.
     assert!(matches!(read, Err(ReadError::TimedOut | ReadError::NotLeader { .. })), "{read:?}");
 }
 
-#[tokio::test]
-async fn a_group_whose_leader_has_transferred_its_leadership_does_not_quiesce() {
+#[tokio::test(start_paused = true)]
+async fn group_does_not_quiesce_after_leader_transfer() {
     let Pair { leader, .. } = Pair::new().await;
     leader.watch_leader().wait_for(|known| *known == Some(NodeId(1))).await.unwrap();
     let mut metrics = leader.raft().metrics();
@@ -159,8 +164,8 @@ async fn a_group_whose_leader_has_transferred_its_leadership_does_not_quiesce() 
     );
 }
 
-#[tokio::test]
-async fn a_cancelled_leadership_transfer_does_not_hold_proposals_back() {
+#[tokio::test(start_paused = true)]
+async fn cancelled_transfer_releases_proposals() {
     let pair = Pair::new().await;
     let mut leader = pair.leader.watch_leader();
     leader.wait_for(|known| *known == Some(NodeId(1))).await.unwrap();
@@ -178,8 +183,8 @@ async fn a_cancelled_leadership_transfer_does_not_hold_proposals_back() {
     );
 }
 
-#[tokio::test]
-async fn a_read_at_the_leader_is_no_older_than_what_a_follower_has_shown() {
+#[tokio::test(start_paused = true)]
+async fn leader_read_is_not_older_than_follower_read() {
     let pair = Pair::new().await;
     let key = data_key(NamespaceId(9), b"k");
     let shown = pair.applied_by_the_follower_alone(&put(b"k")).await;
@@ -189,8 +194,8 @@ async fn a_read_at_the_leader_is_no_older_than_what_a_follower_has_shown() {
     assert!(pair.states[0].get(ID.0, &key).unwrap().value.is_some());
 }
 
-#[tokio::test]
-async fn a_leader_that_lags_reads_no_epoch_below_one_that_a_follower_has_applied() {
+#[tokio::test(start_paused = true)]
+async fn lagging_leader_reads_no_outdated_epoch() {
     let pair = Pair::new().await;
     // As after the deletion of a namespace: a node whose replica has the new minimum epoch does not
     // raise it again.
@@ -201,30 +206,23 @@ async fn a_leader_that_lags_reads_no_epoch_below_one_that_a_follower_has_applied
     assert_eq!(floor.map(|row| Ownership::decode(&row).unwrap().epoch), Some(7));
 }
 
-#[tokio::test]
-async fn a_read_waits_for_a_leader_that_lags_no_longer_than_its_deadline() {
+#[tokio::test(start_paused = true)]
+async fn read_at_lagging_leader_ends_at_deadline() {
     let pair = Pair::new().await;
     let shown = pair.applied_by_the_follower_alone(&own(7)).await;
-    // Another replica can read at this index; the leader cannot yet. If the follower's answer came
-    // too late, openraft's barrier has waited for this leader in vain: ask again.
-    let deadline = pair.deadline();
-    let index = loop {
-        match pair.leader.read_index(deadline).await {
-            Err(ReadError::TimedOut) if pair.leader.env.clock.now() < deadline => {}
-            found => break found.unwrap(),
-        }
-    };
+    // Another replica can read at this index; the leader cannot yet.
+    let index = pair.leader.read_index(pair.deadline()).await.unwrap();
     assert!(index.index >= shown && index.applied < shown, "{index:?}");
     assert_eq!(pair.leader.wait_applied(shown, Moment(0)).await, Err(ReadError::TimedOut));
     pair.held.send_replace(false);
     assert_eq!(pair.leader.barrier(pair.deadline()).await, Ok(shown));
 }
 
-#[tokio::test]
-async fn a_replica_is_deleted_only_when_nothing_is_applied_to_it_any_more() {
+#[tokio::test(start_paused = true)]
+async fn replica_deletion_waits_for_apply() {
     let pair = Pair::new().await;
     pair.applied_by_the_follower_alone(&own(7)).await;
-    let mut deletion = pin!(delete_replica(&pair.base, ID, Some(&pair.leader)));
+    let mut deletion = pin!(delete_replica(&pair.config, ID, Some(&pair.leader)));
     let early = tokio::time::timeout(TIMING.heartbeat * 4, &mut deletion).await;
     assert!(early.is_err(), "an entry is still to be applied");
     pair.held.send_replace(false);

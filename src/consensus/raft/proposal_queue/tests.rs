@@ -15,7 +15,7 @@ fn slots() -> Arc<Semaphore> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_group_grants_one_batch_slot_at_once() {
+async fn idle_group_grants_one_batch_slot_at_once() {
     let (slots, began) = (slots(), Instant::now());
     let one = acquire_batch_slot(&slots, 1).await.unwrap();
     assert_eq!((one.num_permits(), began.elapsed()), (1, Duration::ZERO));
@@ -25,7 +25,7 @@ async fn an_idle_group_grants_one_batch_slot_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_batch_waits_until_the_batch_in_flight_has_finished() {
+async fn batch_waits_for_batch_in_flight() {
     let slots = slots();
     let first = acquire_batch_slot(&slots, 1).await.unwrap();
     let (began, mut second) = (Instant::now(), Box::pin(acquire_batch_slot(&slots, FULL - 1)));
@@ -44,7 +44,7 @@ async fn a_batch_waits_until_the_batch_in_flight_has_finished() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_batch_follows_a_slow_one_after_the_bound() {
+async fn batch_follows_a_slow_one_after_the_bound() {
     let slots = slots();
     let slow = acquire_batch_slot(&slots, 1).await.unwrap();
     let began = Instant::now();
@@ -63,7 +63,7 @@ async fn a_batch_follows_a_slow_one_after_the_bound() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_batch_does_not_wait_for_the_batch_in_flight() {
+async fn full_batch_does_not_wait() {
     let slots = slots();
     let _first = acquire_batch_slot(&slots, 1).await.unwrap();
     let began = Instant::now();
@@ -72,7 +72,7 @@ async fn a_full_batch_does_not_wait_for_the_batch_in_flight() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_more_batches_than_the_limit_are_in_flight_however_long_they_take() {
+async fn batches_in_flight_never_exceed_limit() {
     let slots = slots();
     let mut in_flight = Vec::new();
     for _ in 0..PROPOSAL_QUEUE_BATCHES_MAX {
@@ -92,7 +92,7 @@ async fn no_more_batches_than_the_limit_are_in_flight_however_long_they_take() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stopped_group_grants_no_batch_slot() {
+async fn stopped_group_grants_no_batch_slot() {
     let slots = slots();
     let _first = acquire_batch_slot(&slots, 1).await.unwrap();
     let mut waiting = Box::pin(acquire_batch_slot(&slots, 1));
@@ -103,7 +103,7 @@ async fn a_stopped_group_grants_no_batch_slot() {
     assert!(acquire_batch_slot(&slots, 1).await.is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn all_proposals_of_a_group_that_stops_are_answered() {
     // As openraft's stream, this one panics when it is polled after its end.
     let ended = futures_util::stream::unfold((), |()| std::future::ready(None)).boxed();

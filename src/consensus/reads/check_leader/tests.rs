@@ -9,24 +9,17 @@ use proptest::prelude::*;
 use super::*;
 use crate::error::ReadError;
 use crate::maintenance::lease_table::LeaseTable;
-use crate::membership::identity::Identity;
-use crate::membership::peer_verifier::{PeerVerifier, VerifierInputs};
 use crate::raft::copy_pace::CopyPace;
-use crate::raft::group::{Group, GroupParts, RaftTiming};
+use crate::raft::group::{Group, GroupParts};
 use crate::raft::groups::{Groups, GroupsConfig};
 use crate::raft::log_store::LogStore;
 use crate::raft::network::NetworkFactory;
 use crate::raft::state_machine::StateMachine;
 use crate::raft::types::{LogId, Membership, Vote, VoteRequest};
 use crate::rpc_server::check_leader;
-use tetrarch_model::Incarnation;
-use tetrarch_peer::{Channel, PeerError, PeerStream};
-use tetrarch_runtime::metrics::Metrics;
-use tetrarch_runtime::{Env, Moment};
-use tetrarch_storage::State;
-use tetrarch_storage::disk::SimDisk;
-use tetrarch_storage::log::{Log, LogMetrics, LogOptions};
-use tetrarch_storage::state::{StateMetrics, StateOptions};
+use crate::testing::{TIMING, WAIT_MAX, test_env, test_node};
+use tetrarch_peer::{Channel, MemoryNetwork, PeerError, PeerStream};
+use tetrarch_runtime::Moment;
 
 fn pending_check(configs: &[&[u64]]) -> PendingCheck {
     let configs: Vec<BTreeSet<u64>> =
@@ -103,7 +96,7 @@ fn check_task() -> CheckTask {
 }
 
 #[test]
-fn a_majority_of_voters_confirms_and_learners_do_not_count() {
+fn voter_majority_confirms_without_learners() {
     let mut check = pending_check(&[&[1, 2, 3]]);
     check.granted.extend([1, 9]);
     assert_eq!(check.outcome(), None);
@@ -112,7 +105,7 @@ fn a_majority_of_voters_confirms_and_learners_do_not_count() {
 }
 
 #[test]
-fn a_claim_is_unconfirmed_once_no_majority_is_possible() {
+fn claim_fails_when_no_majority_is_possible() {
     let mut check = pending_check(&[&[1, 2, 3]]);
     check.granted.insert(1);
     check.denied.insert(2);
@@ -122,7 +115,7 @@ fn a_claim_is_unconfirmed_once_no_majority_is_possible() {
 }
 
 #[test]
-fn a_joint_membership_needs_both_majorities() {
+fn joint_membership_needs_both_majorities() {
     let mut check = pending_check(&[&[1, 2, 3], &[3, 4, 5]]);
     check.granted.extend([1, 2, 3]);
     assert_eq!(check.outcome(), None);
@@ -131,12 +124,12 @@ fn a_joint_membership_needs_both_majorities() {
 }
 
 #[test]
-fn a_claim_without_voters_is_unconfirmed() {
+fn claim_without_voters_is_unconfirmed() {
     assert_eq!(pending_check(&[]).outcome(), Some(LeadershipCheck::Unconfirmed));
 }
 
 #[test]
-fn the_newest_membership_decides_all_claims_that_wait_together() {
+fn newest_membership_decides_waiting_claims() {
     let (answer, _waits) = oneshot::channel();
     let mut check = pending_check(&[&[1, 2, 3]]);
     check.join(claim(2, vec![BTreeSet::from([1, 4, 5])]), answer);
@@ -150,8 +143,8 @@ fn the_newest_membership_decides_all_claims_that_wait_together() {
     assert_eq!(check.outcome(), None, "an older membership that came later changes nothing");
 }
 
-#[tokio::test]
-async fn a_node_that_does_not_answer_gets_no_request_beyond_the_limit() {
+#[tokio::test(start_paused = true)]
+async fn requests_to_silent_node_are_limited() {
     let mut task = check_task();
     let (_queue, mut waiting) = mpsc::channel(1);
     let voters = || vec![BTreeSet::from([1, 2, 3])];
@@ -161,7 +154,12 @@ async fn a_node_that_does_not_answer_gets_no_request_beyond_the_limit() {
         assert!(answered.try_recv().is_err(), "node 3 may still confirm");
         // Node 3 confirms, and node 2 does not answer.
         let key = (GroupId(4), LeaderId { term: 3, node_id: 1 });
-        task.handle_reply((task.next, NodeId(3), vec![key], Some(vec![true])));
+        task.handle_reply(CheckReply {
+            round: task.next,
+            peer: NodeId(3),
+            keys: vec![key],
+            votes: Some(vec![true]),
+        });
         assert_eq!(answered.try_recv(), Ok(LeadershipCheck::Confirmed));
     }
     let open = task.calls.len();
@@ -170,78 +168,48 @@ async fn a_node_that_does_not_answer_gets_no_request_beyond_the_limit() {
     assert_eq!(task.calls.len(), open + 1, "only node 3 gets a request");
     assert!(answered.try_recv().is_err());
     let key = (GroupId(4), LeaderId { term: 3, node_id: 1 });
-    task.handle_reply((task.next, NodeId(3), vec![key], Some(vec![false])));
+    task.handle_reply(CheckReply {
+        round: task.next,
+        peer: NodeId(3),
+        keys: vec![key],
+        votes: Some(vec![false]),
+    });
     assert_eq!(answered.try_recv(), Ok(LeadershipCheck::Unconfirmed));
     // A reply of node 2, however late, allows another request.
-    task.handle_reply((1, NodeId(2), vec![key], None));
+    task.handle_reply(CheckReply { round: 1, peer: NodeId(2), keys: vec![key], votes: None });
     let (answer, _waits) = oneshot::channel();
     task.start_round(Some((claim(1, voters()), answer)), &mut waiting);
     assert_eq!(task.calls.len(), open + 3);
 }
 
 const ID: GroupId = GroupId(4);
-const TIMING: RaftTiming =
-    RaftTiming { heartbeat: Duration::from_millis(50), keep_entries: 10, quiet: None };
-const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Creates the components for the replicas of node 1.
 fn groups_config() -> GroupsConfig {
-    let (env, metrics, disk) = (Env::tokio(), Metrics::default(), Arc::new(SimDisk::new()));
-    let log = Log::open(
-        disk.clone(),
-        "log".into(),
-        LogOptions::default(),
-        &env,
-        LogMetrics::new(&metrics),
-    );
-    let log = log.unwrap();
-    let (options, state_metrics) = (StateOptions::default(), StateMetrics::new(&metrics));
-    let state = State::open(disk, None, options, &env, state_metrics, &|_| {}).unwrap();
-    let catalog = Arc::new(tokio::sync::watch::Sender::new(None));
-    let witness = Arc::new(RollbackDetector::default());
-    let seen = VerifierInputs {
-        log: log.clone(),
-        witness: Arc::clone(&witness),
-        catalog: catalog.subscribe(),
-        run: 7,
-    };
-    let (incarnation, node) = (Incarnation(1), NodeId(1));
-    let identity = Identity { node, incarnation, charter: None, barred: None };
-    GroupsConfig {
-        node,
-        env,
-        log,
-        state,
-        transport: Arc::new(Silent),
-        witness,
-        door: Arc::new(PeerVerifier::new(identity, String::new(), BTreeMap::new(), seen)),
-        catalog,
-        timing: TIMING,
-        metrics: ConsensusMetrics::default(),
-        about: crate::membership::node_report::SelfDescription::default(),
-    }
+    let (config, _rpc_server) = test_node(&MemoryNetwork::new(1), NodeId(1), test_env());
+    GroupsConfig { transport: Arc::new(Silent), ..config }
 }
 
-/// Starts a replica that uses `confirm` and leads a group of which it is the only voter.
-async fn alone(base: &GroupsConfig, confirm: LeadershipChecker) -> Group {
-    let (state, tasks) = (base.state.clone(), base.env.tasks.clone());
+/// Starts a replica that uses `leadership_checker` and leads a group of which it is the only voter.
+async fn alone(config: &GroupsConfig, leadership_checker: LeadershipChecker) -> Group {
+    let (state, tasks) = (config.state.clone(), config.env.tasks.clone());
     let parts = GroupParts {
         id: ID,
-        node: base.node,
-        log: LogStore::new(base.log.clone(), ID),
+        node: config.node,
+        log: LogStore::new(config.log.clone(), ID),
         machine: StateMachine::open(ID, state, tasks, None, Arc::new(LeaseTable::default()))
             .unwrap(),
         network: NetworkFactory::new(
             ID,
-            base,
-            CopyPace::new(base.env.clone(), base.catalog.subscribe()),
+            config,
+            CopyPace::new(config.env.clone(), config.catalog.subscribe()),
         ),
         config: TIMING.config().unwrap(),
-        state: base.state.clone(),
-        confirm: Arc::new(confirm),
-        metrics: base.metrics.clone(),
+        state: config.state.clone(),
+        leadership_checker: Arc::new(leadership_checker),
+        metrics: config.metrics.clone(),
     };
-    let group = Group::start(parts, &base.env).await.unwrap();
+    let group = Group::start(parts, &config.env).await.unwrap();
     lead(&group).await;
     group
 }
@@ -260,8 +228,8 @@ fn confirms(groups: &Groups, leader: LeaderId) -> bool {
     codec::decode::<Vec<bool>>("reply to a leadership check", &payload).unwrap() == [true]
 }
 
-#[tokio::test]
-async fn a_reopened_replica_keeps_its_vote_and_a_removed_one_confirms_nothing() {
+#[tokio::test(start_paused = true)]
+async fn replica_keeps_vote_across_removal() {
     let groups = Groups::new(groups_config()).unwrap();
     let (old, new) = (LeaderId { term: 1, node_id: 1 }, LeaderId { term: 5, node_id: 2 });
     assert!(!confirms(&groups, old), "there is no replica yet");
@@ -271,6 +239,8 @@ async fn a_reopened_replica_keeps_its_vote_and_a_removed_one_confirms_nothing() 
     assert!(!confirms(&groups, old));
     let back = groups.open(ID).await.unwrap();
     assert!(confirms(&groups, old) && !confirms(&groups, new));
+    // openraft grants no vote in the instant in which the replica starts.
+    tokio::time::sleep(Duration::from_millis(1)).await;
     let request = VoteRequest::new(Vote { leader_id: new, committed: false }, None);
     assert!(back.raft().vote(request).await.unwrap().vote_granted);
     assert!(confirms(&groups, new) && !confirms(&groups, old));
@@ -279,8 +249,8 @@ async fn a_reopened_replica_keeps_its_vote_and_a_removed_one_confirms_nothing() 
     assert!(confirms(&groups, new) && !confirms(&groups, old), "a later vote is kept as well");
 }
 
-#[tokio::test]
-async fn a_leader_that_is_being_removed_serves_no_read() {
+#[tokio::test(start_paused = true)]
+async fn leader_that_is_being_removed_serves_no_read() {
     let groups = Groups::new(groups_config()).unwrap();
     let group = groups.open(ID).await.unwrap();
     lead(&group).await;
@@ -298,26 +268,26 @@ async fn a_leader_that_is_being_removed_serves_no_read() {
     assert!(group.barrier(deadline).await.is_err(), "the new replica is a different one");
 }
 
-#[tokio::test]
-async fn a_read_whose_claim_the_queue_rejects_is_refused() {
-    let base = groups_config();
+#[tokio::test(start_paused = true)]
+async fn read_is_refused_when_claim_queue_is_full() {
+    let config = groups_config();
     let (queue, waiting) = mpsc::channel(1);
     let (answer, _waits) = oneshot::channel();
     queue.try_send((claim(1, vec![BTreeSet::from([1])]), answer)).unwrap();
-    let group = alone(&base, LeadershipChecker { queue }).await;
-    let deadline = base.env.clock.now() + WAIT_MAX;
+    let group = alone(&config, LeadershipChecker { queue }).await;
+    let deadline = config.env.clock.now() + WAIT_MAX;
     assert_eq!(group.barrier(deadline).await, Err(ReadError::Overloaded));
     // The task that checks claims has ended.
     drop(waiting);
     assert!(matches!(group.barrier(deadline).await, Err(ReadError::Stopped { .. })));
 }
 
-#[tokio::test]
-async fn a_read_whose_claim_is_never_decided_waits_no_longer_than_its_deadline() {
-    let base = groups_config();
+#[tokio::test(start_paused = true)]
+async fn read_with_undecided_claim_ends_at_deadline() {
+    let config = groups_config();
     let (queue, _waiting) = mpsc::channel(8);
-    let group = alone(&base, LeadershipChecker { queue }).await;
-    let deadline = base.env.clock.now() + Duration::from_millis(20);
+    let group = alone(&config, LeadershipChecker { queue }).await;
+    let deadline = config.env.clock.now() + Duration::from_millis(20);
     assert_eq!(group.barrier(deadline).await, Err(ReadError::TimedOut));
 }
 

@@ -37,7 +37,7 @@ async fn with_rows(seed: u64, topology: Topology, bytes: usize) -> World {
 }
 
 #[test]
-fn a_cell_that_is_longer_than_any_message_of_the_network_comes_with_a_state_sync() {
+fn state_sync_carries_cell_longer_than_a_message() {
     for_seeds(0..1, |seed| async move {
         // No single node can put more than two of them into one cell.
         let mut world = World::of_long_values(seed, 6, DataType::Mv).await;
@@ -54,25 +54,25 @@ fn a_cell_that_is_longer_than_any_message_of_the_network_comes_with_a_state_sync
         (1..6).for_each(|id| world.trim(id));
         world.start(6).await;
         world.converge().await;
-        assert!(world.life(6).streams.metrics().state_syncs.get() > 0);
+        assert!(world.run(6).streams.metrics().state_syncs.get() > 0);
         assert_eq!(world.value(6, "k").as_deref(), Some("10 siblings"));
     });
 }
 
 #[test]
-fn a_state_sync_over_a_slow_link_takes_its_time_and_is_not_given_up() {
+fn state_sync_completes_over_slow_link() {
     for_seeds(0..1, |seed| async move {
         let world = with_rows(seed, paced(10_000, None), 3_000_000).await;
         let start = Instant::now();
         world.converge().await;
-        let metrics = world.life(2).streams.metrics();
+        let metrics = world.run(2).streams.metrics();
         assert_eq!((metrics.state_syncs.get(), metrics.state_syncs_cut.get()), (1, 0));
         assert!(start.elapsed() > Duration::from_secs(180), "{:?}", start.elapsed());
     });
 }
 
 #[test]
-fn a_link_that_breaks_repeatedly_does_not_exceed_its_rate() {
+fn reconnecting_link_keeps_its_rate() {
     for_seeds(0..1, |seed| async move {
         let world = World::new(seed, 2, DataType::Lww, paced(20_000, None)).await;
         let start = Instant::now();
@@ -89,25 +89,25 @@ fn a_link_that_breaks_repeatedly_does_not_exceed_its_rate() {
 }
 
 #[test]
-fn a_state_sync_stops_when_the_hours_of_its_link_end() {
+fn state_sync_stops_outside_link_hours() {
     for_seeds(0..1, |seed| async move {
         let world = with_rows(seed, paced(100_000, Some((20, 21))), 6_000_000).await;
-        let rows = || world.life(1).streams.metrics().bytes_sent()[2];
-        let begun = || world.life(2).streams.metrics().state_syncs_begun.get();
+        let rows = || world.run(1).streams.metrics().bytes_sent()[2];
+        let begun = || world.run(2).streams.metrics().state_syncs_begun.get();
         until("it has begun", || begun() == 1 && rows() > 1_000_000).await;
         // By nine the stream has ended, and what was on its way has arrived.
         world.pass(Duration::from_secs(45)).await;
         let over = rows();
         world.pass(Duration::from_secs(100)).await;
         assert!(rows() == over && over < 5_500_000, "{over}, {}", rows());
-        assert_eq!(world.life(2).streams.metrics().state_syncs_cut.get(), 1);
+        assert_eq!(world.run(2).streams.metrics().state_syncs_cut.get(), 1);
         world.relink(paced(1_000_000, None));
         world.converge().await;
     });
 }
 
 #[test]
-fn buffered_operations_survive_the_cancellation_of_their_transfer() {
+fn buffered_operations_survive_cancellation() {
     for_seeds(0..1, |seed| async move {
         let topology = Topology::Links(Vec::new());
         let world = World::new(seed, 2, DataType::Lww, topology).await;
@@ -116,24 +116,24 @@ fn buffered_operations_survive_the_cancellation_of_their_transfer() {
         }
         let logged = world.shard(1).read_ops(1, 1 << 20).unwrap().ops;
         let mut ops: Vec<_> = logged.iter().map(|op| decode_op(&op.bytes).unwrap()).collect();
-        let exchange = world.life(2).streams.exchange(SPACE).unwrap();
+        let sync = world.run(2).streams.exchange(SPACE).unwrap();
         let first = ops.remove(0);
-        exchange.take(NodeId(1), ops).await.unwrap();
-        let held = exchange.held();
+        sync.take(NodeId(1), ops).await.unwrap();
+        let held = sync.held();
         assert!(held > 0, "it depends on a missing operation");
         let shard = world.shard(2);
         shard.receive(vec![first]).await.unwrap();
         // Fill the shard's queue, so that the next call has to wait.
         while shard.inner.queue.try_send(ShardCommand::Tick).is_ok() {}
-        let given_up = tokio::time::timeout(Duration::ZERO, exchange.apply_ready()).await;
-        assert!(given_up.is_err() && exchange.held() == held, "{}", exchange.held());
-        exchange.apply_ready().await.unwrap();
-        assert!(exchange.held() == 0 && world.value(2, "k").as_deref() == Some("two"));
+        let given_up = tokio::time::timeout(Duration::ZERO, sync.apply_ready()).await;
+        assert!(given_up.is_err() && sync.held() == held, "{}", sync.held());
+        sync.apply_ready().await.unwrap();
+        assert!(sync.held() == 0 && world.value(2, "k").as_deref() == Some("two"));
     });
 }
 
 #[test]
-fn rows_of_a_copy_that_trickle_do_not_keep_others_from_theirs_for_long() {
+fn slow_import_does_not_block_other_syncs() {
     for_seeds(0..1, |seed| async move {
         let world = World::new(seed, 1, DataType::Lww, Topology::Mesh).await;
         let other = World::apart(seed, 1, 100, DataType::Lww, Topology::Mesh).await;
@@ -142,16 +142,16 @@ fn rows_of_a_copy_that_trickle_do_not_keep_others_from_theirs_for_long() {
         }
         world.pass(Duration::from_secs(2)).await;
         world.trim(1);
-        let mut giving =
+        let mut writer =
             NamespaceExport::begin(world.shard(1), "space", world.homes(), Vector::default())
                 .unwrap();
-        assert!(giving.is_rows());
+        assert!(writer.is_rows());
         let mut copy = Vec::new();
-        while let Some(bytes) = giving.next().await.unwrap() {
+        while let Some(bytes) = writer.next().await.unwrap() {
             copy.extend_from_slice(&bytes);
         }
         let copy = Bytes::from(copy);
-        let exchange = other.life(1).streams.exchange(SPACE).unwrap();
+        let sync = other.run(1).streams.exchange(SPACE).unwrap();
         // Never silent for long.
         let trickle = stream::unfold(0, |at| {
             let copy = copy.clone();
@@ -161,20 +161,20 @@ fn rows_of_a_copy_that_trickle_do_not_keep_others_from_theirs_for_long() {
             }
         });
         let start = Instant::now();
-        let came = take(&exchange, world.homes(), false, Box::pin(trickle)).await;
-        assert!(matches!(came.unwrap_err().why, ImportErrorKind::Body(_)));
+        let imported = take(&sync, world.homes(), false, Box::pin(trickle)).await;
+        assert!(matches!(imported.unwrap_err().why, ImportErrorKind::Body(_)));
         assert!(start.elapsed() < Duration::from_secs(120), "{:?}", start.elapsed());
         let whole = stream::iter([Ok::<_, String>(copy)]);
-        assert_eq!(take(&exchange, world.homes(), false, whole).await.unwrap().pages, 1);
+        assert_eq!(take(&sync, world.homes(), false, whole).await.unwrap().pages, 1);
     });
 }
 
 #[test]
-fn a_peer_without_a_link_has_no_lag_metric() {
+fn peer_without_a_link_has_no_lag_metric() {
     for_seeds(0..1, |seed| async move {
         let world = World::new(seed, 3, DataType::Lww, Topology::Mesh).await;
         world.put(1, "k", "v").await;
-        let metrics = world.life(1).streams.metrics();
+        let metrics = world.run(1).streams.metrics();
         let of = |peer| metrics.has_lag_of(NodeId(peer));
         until("all have been heard of", || of(2) && of(3)).await;
         world.relink(paced(1_000_000, None));
@@ -184,20 +184,20 @@ fn a_peer_without_a_link_has_no_lag_metric() {
 }
 
 #[test]
-fn a_peer_that_gets_each_write_a_little_later_is_not_behind_since_the_first() {
+fn lag_of_steady_peer_does_not_accumulate() {
     for_seeds(0..1, |seed| async move {
         let world = World::new(seed, 2, DataType::Lww, Topology::Mesh).await;
-        let life = world.life(1);
-        let exchange = life.streams.exchange(SPACE).unwrap();
+        let run = world.run(1);
+        let sync = run.streams.exchange(SPACE).unwrap();
         let behind = || {
-            let since = exchange.lags().get(&NodeId(2)).and_then(|(_, since)| *since);
-            since.map_or(Duration::ZERO, |since| life.env.clock.now().since(since))
+            let since = sync.lags().get(&NodeId(2)).and_then(|(_, since)| *since);
+            since.map_or(Duration::ZERO, |since| run.env.clock.now().since(since))
         };
         let (mut longest, mut lagged) = (Duration::ZERO, 0);
         for n in 0..6_000 {
             world.put(1, "k", &n.to_string()).await;
             let lag = behind();
-            lagged += u32::from(!exchange.lags().is_empty());
+            lagged += u32::from(!sync.lags().is_empty());
             longest = longest.max(lag);
             sleep(Duration::from_millis(5)).await;
         }

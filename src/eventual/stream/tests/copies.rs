@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream;
 
-use super::for_seeds;
 use super::world::{SPACE, World, until};
+use super::{for_seeds, with_all_seeds};
 use crate::export::{
     ExportFormatError, ImportError, ImportErrorKind, ImportSummary, NamespaceExport, take,
 };
@@ -17,27 +17,27 @@ use tetrarch_placement::Topology;
 use tetrarch_runtime::Rng;
 
 async fn export(world: &World, node: u64, since: &Vector) -> Vec<Bytes> {
-    let mut giving =
+    let mut writer =
         NamespaceExport::begin(world.shard(node), "space", world.homes(), since.clone()).unwrap();
     let mut copy = Vec::new();
-    while let Some(bytes) = giving.next().await.unwrap() {
+    while let Some(bytes) = writer.next().await.unwrap() {
         copy.push(bytes);
     }
     copy
 }
 
 async fn import(world: &World, node: u64, copy: &[Bytes]) -> Result<ImportSummary, ImportError> {
-    let exchange = world.life(node).streams.exchange(SPACE).unwrap();
+    let sync = world.run(node).streams.exchange(SPACE).unwrap();
     let pieces = copy.iter().cloned().map(Ok::<_, String>);
-    take(&exchange, world.homes(), false, stream::iter(pieces.collect::<Vec<_>>())).await
+    take(&sync, world.homes(), false, stream::iter(pieces.collect::<Vec<_>>())).await
 }
 
 /// Exports what one cluster's node has, and imports it at the other's.
 async fn carry(from: &World, at: u64, to: &World, into: u64) {
     let since = to.shard(into).vector();
     let copy = export(from, at, &since).await;
-    let taken = import(to, into, &copy).await.unwrap();
-    assert!(taken.vector.includes(&since));
+    let summary = import(to, into, &copy).await.unwrap();
+    assert!(summary.vector.includes(&since));
 }
 
 /// Brings both clusters to the same state.
@@ -69,16 +69,16 @@ fn perhaps_cut(rng: &Rng, copy: &[Bytes]) -> Vec<Bytes> {
     copy[..usize::try_from(keep).unwrap()].to_vec()
 }
 
-fn is_fair(came: &Result<ImportSummary, ImportError>) -> bool {
-    let Err(untaken) = came else { return true };
+fn is_fair(imported: &Result<ImportSummary, ImportError>) -> bool {
+    let Err(error) = imported else { return true };
     matches!(
-        untaken.why,
+        error.why,
         ImportErrorKind::Damaged(ExportFormatError::Cut) | ImportErrorKind::Gap { .. }
     )
 }
 
 #[test]
-fn copies_in_any_order_again_and_cut_lose_no_sum_and_bring_nothing_back() {
+fn imports_converge_reordered_repeated_or_cut() {
     for_seeds(0..6, |seed| async move {
         let (one, other) = two(seed, DataType::Counter).await;
         let rng = Rng::seeded(seed ^ 0xc0b1);
@@ -109,8 +109,8 @@ fn copies_in_any_order_again_and_cut_lose_no_sum_and_bring_nothing_back() {
                 }
                 6 if !files.is_empty() => {
                     let file = &files[usize::try_from(rng.below(files.len() as u64)).unwrap()];
-                    let came = import(world, node, &perhaps_cut(&rng, file)).await;
-                    assert!(is_fair(&came), "{came:?}");
+                    let imported = import(world, node, &perhaps_cut(&rng, file)).await;
+                    assert!(is_fair(&imported), "{imported:?}");
                 }
                 _ => world.trim(node),
             }
@@ -118,8 +118,8 @@ fn copies_in_any_order_again_and_cut_lose_no_sum_and_bring_nothing_back() {
         }
         settle(&one, &other).await;
         for file in &files {
-            let came = import(&one, 2, file).await;
-            assert!(is_fair(&came), "{came:?}");
+            let imported = import(&one, 2, file).await;
+            assert!(is_fair(&imported), "{imported:?}");
         }
         settle(&one, &other).await;
         for world in [&one, &other] {
@@ -133,7 +133,7 @@ fn copies_in_any_order_again_and_cut_lose_no_sum_and_bring_nothing_back() {
 }
 
 #[test]
-fn what_comes_in_at_one_node_is_at_the_others_at_once() {
+fn import_replicates_to_other_nodes_at_once() {
     for_seeds(0..3, |seed| async move {
         let (one, other) = two(seed, DataType::Lww).await;
         for round in 0..3 {
@@ -155,7 +155,7 @@ fn what_comes_in_at_one_node_is_at_the_others_at_once() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_before_anything_is_taken() {
+fn mismatched_import_is_refused_before_merging() {
     for_seeds(0..1, |seed| async move {
         let (one, other) = two(seed, DataType::Lww).await;
         let sets = World::apart(seed, 1, 200, DataType::Set, Topology::Mesh).await;
@@ -166,16 +166,16 @@ fn what_does_not_fit_is_refused_before_anything_is_taken() {
         let all = export(&one, 1, &Vector::default()).await;
         one.put(1, "late", "v").await;
         let late = export(&one, 1, &before).await;
-        let why = |came: Result<ImportSummary, ImportError>| {
-            let untaken = came.unwrap_err();
-            assert!(!untaken.partially_applied);
-            untaken.why
+        let why = |imported: Result<ImportSummary, ImportError>| {
+            let error = imported.unwrap_err();
+            assert!(!error.partially_applied);
+            error.why
         };
         assert!(matches!(why(import(&sets, 1, &all).await), ImportErrorKind::Type { .. }));
         let gap = why(import(&other, 1, &late).await);
         assert!(matches!(gap, ImportErrorKind::Gap { missing } if missing >= 30), "{gap}");
-        let taken = import(&other, 1, &all).await.unwrap();
-        assert_eq!((taken.known, taken.pages), (0, 0));
+        let summary = import(&other, 1, &all).await.unwrap();
+        assert_eq!((summary.known, summary.pages), (0, 0));
         assert!(import(&other, 1, &late).await.unwrap().applied >= 1);
         assert_eq!(import(&other, 1, &all).await.unwrap().applied, 0);
         assert_eq!(other.value(1, "late").as_deref(), Some("v"));
@@ -184,7 +184,7 @@ fn what_does_not_fit_is_refused_before_anything_is_taken() {
 }
 
 #[test]
-fn what_is_written_during_an_export_can_be_deleted_in_the_copy_as_well() {
+fn write_during_export_is_deletable_after_import() {
     for_seeds(0..4, |seed| async move {
         let one = World::new(seed, 1, DataType::Lww, Topology::Mesh).await;
         let other = World::apart(seed, 1, 100, DataType::Lww, Topology::Mesh).await;
@@ -194,11 +194,11 @@ fn what_is_written_during_an_export_can_be_deleted_in_the_copy_as_well() {
         one.pass(Duration::from_secs(2)).await;
         one.trim(1);
         let shard = one.shard(1);
-        let mut giving =
+        let mut writer =
             NamespaceExport::begin(shard, "space", one.homes(), Vector::default()).unwrap();
-        assert!(giving.is_rows());
+        assert!(writer.is_rows());
         let mut copy = Vec::new();
-        while let Some(bytes) = giving.next().await.unwrap() {
+        while let Some(bytes) = writer.next().await.unwrap() {
             copy.push(bytes);
             one.put(1, "k299", &format!("after {} parts", copy.len())).await;
         }
@@ -211,4 +211,14 @@ fn what_is_written_during_an_export_can_be_deleted_in_the_copy_as_well() {
         other.write(1, "k299", KeyChange::Delete).await.unwrap();
         assert_eq!(other.value(1, "k299"), None);
     });
+}
+
+#[test]
+#[ignore = "long: runs the tests of this file with all of their seeds"]
+fn all_seeds() {
+    with_all_seeds(&[
+        imports_converge_reordered_repeated_or_cut,
+        import_replicates_to_other_nodes_at_once,
+        write_during_export_is_deletable_after_import,
+    ]);
 }

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::for_seeds;
 use super::world::{SPACE, World, until};
+use super::{for_cases, for_seeds, with_all_seeds};
 use crate::stream::ConvergenceState;
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::DataType;
 use tetrarch_placement::Topology;
 
 /// Adds to counters on all nodes while streams are interrupted; returns the expected sums.
-async fn storm(world: &World, rounds: u64) -> BTreeMap<String, i64> {
+async fn write_under_faults(world: &World, rounds: u64) -> BTreeMap<String, i64> {
     let mut sums: BTreeMap<String, i64> = BTreeMap::new();
     for round in 0..rounds {
         for &node in world.nodes.keys() {
@@ -34,7 +34,7 @@ async fn storm(world: &World, rounds: u64) -> BTreeMap<String, i64> {
     sums
 }
 
-fn exact(world: &World, sums: &BTreeMap<String, i64>) {
+fn assert_sums(world: &World, sums: &BTreeMap<String, i64>) {
     for &node in world.nodes.keys() {
         for (key, sum) in sums {
             assert_eq!(world.value(node, key), Some(sum.to_string()), "{key} at node {node}");
@@ -43,29 +43,29 @@ fn exact(world: &World, sums: &BTreeMap<String, i64>) {
 }
 
 #[test]
-fn counters_are_exact_whatever_is_cut_in_a_mesh() {
-    for_seeds(0..6, |seed| async move {
+fn counters_stay_exact_under_cuts_in_mesh() {
+    for_cases(3, 0..6, |seed| async move {
         let nodes = [2, 3, 5][usize::try_from(seed % 3).unwrap()];
         let world = World::new(seed, nodes, DataType::Counter, Topology::Mesh).await;
-        let sums = storm(&world, 60).await;
+        let sums = write_under_faults(&world, 60).await;
         world.converge().await;
-        exact(&world, &sums);
+        assert_sums(&world, &sums);
     });
 }
 
 #[test]
-fn counters_are_exact_whatever_is_cut_in_a_ring_and_round_a_hub() {
-    for_seeds(0..6, |seed| async move {
+fn counters_stay_exact_under_cuts_in_ring_and_hub() {
+    for_cases(2, 0..6, |seed| async move {
         let topology = if seed % 2 == 0 { Topology::Ring } else { Topology::Hub(NodeId(2)) };
         let world = World::new(seed, 5, DataType::Counter, topology).await;
-        let sums = storm(&world, 40).await;
+        let sums = write_under_faults(&world, 40).await;
         world.converge().await;
-        exact(&world, &sums);
+        assert_sums(&world, &sums);
     });
 }
 
 #[test]
-fn operations_are_relayed_by_other_nodes_when_a_link_is_cut() {
+fn operations_are_relayed_around_cut_link() {
     for_seeds(0..3, |seed| async move {
         let world = World::new(seed, 3, DataType::Lww, Topology::Mesh).await;
         world.put(1, "before", "x").await;
@@ -88,7 +88,7 @@ fn operations_are_relayed_by_other_nodes_when_a_link_is_cut() {
 }
 
 #[test]
-fn a_node_that_crashes_repeatedly_loses_no_acknowledged_write() {
+fn repeated_crashes_lose_no_acknowledged_write() {
     for_seeds(0..5, |seed| async move {
         let mut world = World::new(seed, 3, DataType::Counter, Topology::Mesh).await;
         let mut sum = 0;
@@ -117,10 +117,10 @@ fn a_node_that_crashes_repeatedly_loses_no_acknowledged_write() {
 }
 
 #[test]
-fn a_write_is_acknowledged_when_others_have_flushed_it_and_not_before() {
+fn write_ack_waits_for_flush_at_peers() {
     for_seeds(0..2, |seed| async move {
         let world = World::new(seed, 3, DataType::Lww, Topology::Mesh).await;
-        let now = || world.life(1).env.clock.now();
+        let now = || world.run(1).env.clock.now();
         let wrote = world.put(1, "k", "v").await;
         let asked = now();
         let shard = world.shard(1);
@@ -136,18 +136,18 @@ fn a_write_is_acknowledged_when_others_have_flushed_it_and_not_before() {
 }
 
 #[test]
-fn the_verdict_names_lagging_nodes_with_their_lag_and_unreachable_nodes() {
+fn convergence_report_names_lagging_and_unreachable() {
     for_seeds(0..2, |seed| async move {
         let mut world = World::new(seed, 3, DataType::Lww, Topology::Mesh).await;
         world.put(1, "k", "v").await;
         world.converge().await;
         let ask = async |world: &World| {
-            let life = world.life(1);
-            let deadline = life.env.clock.now() + Duration::from_secs(5);
-            life.streams.convergence(SPACE, deadline).await.unwrap()
+            let run = world.run(1);
+            let deadline = run.env.clock.now() + Duration::from_secs(5);
+            run.streams.convergence(SPACE, deadline).await.unwrap()
         };
         until("all is quiet", || {
-            world.lives().all(|life| life.shards.get(SPACE).unwrap().digest().settled)
+            world.runs().all(|run| run.shards.get(SPACE).unwrap().digest().settled)
         })
         .await;
         let found = ask(&world).await;
@@ -183,7 +183,7 @@ fn the_verdict_names_lagging_nodes_with_their_lag_and_unreachable_nodes() {
 }
 
 #[test]
-fn writes_from_the_future_wait_for_a_while_and_are_never_dropped() {
+fn future_writes_are_delayed_but_not_dropped() {
     for_seeds(0..2, |seed| async move {
         let world = World::new(seed, 3, DataType::Counter, Topology::Mesh).await;
         world.set_ahead(1, 5_000);
@@ -196,9 +196,23 @@ fn writes_from_the_future_wait_for_a_while_and_are_never_dropped() {
         world.add(1, "k", 1).await;
         world.add(2, "k", 1).await;
         until("it was waited long enough", || world.value(2, "k") == Some("3".to_owned())).await;
-        let ahead = world.life(2).streams.exchange(SPACE).unwrap().skewed();
+        let ahead = world.run(2).streams.exchange(SPACE).unwrap().skewed();
         assert!(ahead.values().all(|skewed| skewed.passes) && ahead.len() == 1, "{ahead:?}");
         world.set_ahead(1, 0);
         world.converge().await;
     });
+}
+
+#[test]
+#[ignore = "long: runs the tests of this file with all of their seeds"]
+fn all_seeds() {
+    with_all_seeds(&[
+        counters_stay_exact_under_cuts_in_mesh,
+        counters_stay_exact_under_cuts_in_ring_and_hub,
+        operations_are_relayed_around_cut_link,
+        repeated_crashes_lose_no_acknowledged_write,
+        write_ack_waits_for_flush_at_peers,
+        convergence_report_names_lagging_and_unreachable,
+        future_writes_are_delayed_but_not_dropped,
+    ]);
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::for_seeds;
 use super::world::{World, cut, until};
+use super::{for_cases, for_seeds, with_all_seeds};
 use crate::ReplicaState;
 use crate::shard::types::WriteError;
 use tetrarch_model::eventual::{DataType, KeyChange};
@@ -39,8 +39,8 @@ fn has_all(world: &World, node: u64, keys: u64) {
 }
 
 #[test]
-fn a_node_that_joins_serves_a_namespace_only_when_it_has_received_it() {
-    for_seeds(0..4, |seed| async move {
+fn joined_node_serves_only_after_first_sync() {
+    for_cases(4, 0..4, |seed| async move {
         // The content takes longer than the answers to this node's queries.
         let slow = SiteLink { bytes_per_s: Some(30_000), ..link(1, 4) };
         let slow = vec![link(1, 2), link(2, 3), link(3, 1), link(4, 1), slow];
@@ -61,7 +61,7 @@ fn a_node_that_joins_serves_a_namespace_only_when_it_has_received_it() {
             if state(&world, 4) == ReplicaState::Receiving {
                 assert_eq!(answer.unwrap_err(), WriteError::Receiving);
                 assert!(state(&world, 4).check_read().is_err());
-                let reason = world.life(4).streams.obstacle().unwrap();
+                let reason = world.run(4).streams.obstacle().unwrap();
                 assert!(reason.contains("1 left, now \"space\""), "{reason}");
                 refused += 1;
             }
@@ -72,15 +72,14 @@ fn a_node_that_joins_serves_a_namespace_only_when_it_has_received_it() {
         println!("received after {:?}", start.elapsed());
         has_all(&world, 4, 300);
         assert!(refused > 0, "it was never incomplete: the test shows nothing");
-        assert_eq!(world.life(4).streams.obstacle(), None);
+        assert_eq!(world.run(4).streams.obstacle(), None);
         world.put(4, "k0", "from the new one").await;
         world.converge().await;
     });
 }
 
 #[test]
-fn a_restart_during_the_first_sync_does_not_make_the_replica_complete_and_a_later_one_does_not_matter()
- {
+fn first_sync_state_survives_restarts() {
     for_seeds(0..6, |seed| async move {
         let mut world = World::new(seed, 2, DataType::Lww, Topology::Mesh).await;
         put_many(&world, 2, 300).await;
@@ -96,12 +95,12 @@ fn a_restart_during_the_first_sync_does_not_make_the_replica_complete_and_a_late
         world.start(3).await;
         world.pass(Duration::from_secs(60)).await;
         assert_eq!(state(&world, 3), ReplicaState::Receiving);
-        let reason = world.life(3).streams.obstacle().unwrap();
+        let reason = world.run(3).streams.obstacle().unwrap();
         assert!(reason.contains("one of the nodes 1, 2, of which none answers"), "{reason}");
         world.network.heal_all();
         until("it is received", || state(&world, 3) == ReplicaState::Complete).await;
         has_all(&world, 3, 300);
-        let reason = world.life(3).streams.obstacle();
+        let reason = world.run(3).streams.obstacle();
         assert_eq!(reason, None);
 
         isolate(&world, 3);
@@ -114,7 +113,7 @@ fn a_restart_during_the_first_sync_does_not_make_the_replica_complete_and_a_late
 }
 
 #[test]
-fn founding_members_and_later_namespaces_are_served_without_any_other_node() {
+fn founders_and_later_namespaces_need_no_first_sync() {
     for_seeds(0..2, |seed| async move {
         let mut world = World::new(seed, 2, DataType::Lww, Topology::Mesh).await;
         isolate(&world, 1);
@@ -130,13 +129,13 @@ fn founding_members_and_later_namespaces_are_served_without_any_other_node() {
             catalog.namespaces.insert("later".to_owned(), entry);
             catalog.next_namespace = NamespaceId(7);
         });
-        let shards = std::sync::Arc::clone(&world.life(3).shards);
+        let shards = std::sync::Arc::clone(&world.run(3).shards);
         until("it is open", || shards.get(later).is_some()).await;
         assert_eq!(shards.get(later).unwrap().replica_state(), ReplicaState::Complete);
         assert_eq!(state(&world, 3), ReplicaState::Receiving);
         world.kill(3).await;
         world.start(3).await;
-        let shards = std::sync::Arc::clone(&world.life(3).shards);
+        let shards = std::sync::Arc::clone(&world.run(3).shards);
         until("it is open", || shards.get(later).is_some()).await;
         assert_eq!(shards.get(later).unwrap().replica_state(), ReplicaState::Complete);
         assert_eq!(state(&world, 3), ReplicaState::Receiving);
@@ -144,7 +143,7 @@ fn founding_members_and_later_namespaces_are_served_without_any_other_node() {
 }
 
 #[test]
-fn two_new_nodes_do_not_take_each_other_for_complete_until_there_is_no_other_left() {
+fn new_nodes_complete_each_other_only_when_alone() {
     for_seeds(0..3, |seed| async move {
         let mut world = World::new(seed, 1, DataType::Lww, Topology::Mesh).await;
         put_many(&world, 1, 10).await;
@@ -168,7 +167,7 @@ fn two_new_nodes_do_not_take_each_other_for_complete_until_there_is_no_other_lef
 }
 
 #[test]
-fn a_namespace_without_a_link_to_the_new_node_is_served_by_the_others() {
+fn unlinked_namespace_is_served_by_other_nodes() {
     for_seeds(0..2, |seed| async move {
         let both = vec![link(1, 2), link(2, 1)];
         let mut world = World::new(seed, 2, DataType::Lww, Topology::Links(both.clone())).await;
@@ -177,7 +176,7 @@ fn a_namespace_without_a_link_to_the_new_node_is_served_by_the_others() {
         world.pass(Duration::from_secs(5)).await;
         let refused = world.write(3, "k", KeyChange::Delete).await.unwrap_err();
         assert_eq!(refused, WriteError::Unlinked);
-        assert_eq!(world.life(3).streams.obstacle(), None, "other namespaces are not affected");
+        assert_eq!(world.run(3).streams.obstacle(), None, "other namespaces are not affected");
         // A node that only sends has nothing to wait for.
         world.relink(Topology::Links([both.clone(), vec![link(3, 1)]].concat()));
         until("it is open", || state(&world, 3) == ReplicaState::Complete).await;
@@ -194,7 +193,7 @@ fn a_namespace_without_a_link_to_the_new_node_is_served_by_the_others() {
 }
 
 #[test]
-fn no_loss_is_final_before_a_new_node_has_received_the_namespace() {
+fn loss_is_not_final_before_first_sync() {
     for_seeds(0..3, |seed| async move {
         let mut world = World::new(seed, 2, DataType::Lww, Topology::Mesh).await;
         put_many(&world, 2, 10).await;
@@ -210,4 +209,16 @@ fn no_loss_is_final_before_a_new_node_has_received_the_namespace() {
         assert_eq!(state(&world, 3), ReplicaState::Complete);
         world.converge().await;
     });
+}
+
+#[test]
+#[ignore = "long: runs the tests of this file with all of their seeds"]
+fn all_seeds() {
+    with_all_seeds(&[
+        first_sync_state_survives_restarts,
+        founders_and_later_namespaces_need_no_first_sync,
+        new_nodes_complete_each_other_only_when_alone,
+        unlinked_namespace_is_served_by_other_nodes,
+        loss_is_not_final_before_first_sync,
+    ]);
 }

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::for_seeds;
 use super::world::{World, cut, until};
+use super::{for_cases, for_seeds, with_all_seeds};
 use crate::ReplicaState;
 use crate::shard::types::WriteError;
 use tetrarch_model::NodeId;
@@ -12,12 +12,12 @@ use tetrarch_model::eventual::{DataType, KeyChange};
 use tetrarch_placement::{LinkMode, NodeState, SiteLink, Topology};
 
 fn has_handed_over(world: &World, node: u64) -> bool {
-    world.life(node).streams.has_handed_over()
+    world.run(node).streams.has_handed_over()
 }
 
 #[test]
-fn a_node_leaves_without_taking_writes_with_it_in_every_topology() {
-    for_seeds(0..6, |seed| async move {
+fn leaving_node_hands_over_in_every_topology() {
+    for_cases(3, 0..6, |seed| async move {
         let topology = [Topology::Mesh, Topology::Ring, Topology::Hub(NodeId(3))];
         let topology = topology[usize::try_from(seed % 3).unwrap()].clone();
         let mut world = World::new(seed, 5, DataType::Counter, topology).await;
@@ -37,7 +37,7 @@ fn a_node_leaves_without_taking_writes_with_it_in_every_topology() {
         let refused = world.write(3, "k", KeyChange::Add(1)).await.unwrap_err();
         assert_eq!(refused, WriteError::Leaving);
         assert!(world.value(3, "k").is_some(), "it still serves reads");
-        assert!(world.life(3).streams.obstacle().unwrap().contains("leaving"));
+        assert!(world.run(3).streams.obstacle().unwrap().contains("leaving"));
         for _ in 0..20 {
             world.pass(Duration::from_secs(1)).await;
             assert!(!has_handed_over(&world, 3), "nobody else has the last writes");
@@ -64,9 +64,9 @@ fn a_node_leaves_without_taking_writes_with_it_in_every_topology() {
 }
 
 #[test]
-fn a_write_that_is_under_way_when_the_node_begins_to_leave_is_handed_over() {
+fn write_in_flight_is_handed_over() {
     let accepted = AtomicU64::new(0);
-    for_seeds(0..10, |seed| {
+    for_cases(10, 0..10, |seed| {
         let accepted = &accepted;
         async move {
             let world = World::new(seed, 3, DataType::Counter, Topology::Mesh).await;
@@ -98,7 +98,7 @@ fn a_write_that_is_under_way_when_the_node_begins_to_leave_is_handed_over() {
 }
 
 #[test]
-fn a_node_with_nothing_to_hand_over_may_leave_at_once() {
+fn node_without_writes_leaves_at_once() {
     for_seeds(0..2, |seed| async move {
         let mut world = World::new(seed, 3, DataType::Lww, Topology::Mesh).await;
         assert!(has_handed_over(&world, 3), "nothing was accepted");
@@ -116,7 +116,7 @@ fn a_node_with_nothing_to_hand_over_may_leave_at_once() {
 }
 
 #[test]
-fn the_only_node_with_the_writes_of_a_failed_one_does_not_leave_before_it_has_passed_them_on() {
+fn leaving_node_hands_over_writes_of_failed_node() {
     for_seeds(0..3, |seed| async move {
         let mut world = World::new(seed, 4, DataType::Lww, Topology::Mesh).await;
         [(4, 1), (4, 2), (3, 1), (3, 2)].into_iter().for_each(|(a, b)| cut(&world, a, b));
@@ -138,7 +138,7 @@ fn the_only_node_with_the_writes_of_a_failed_one_does_not_leave_before_it_has_pa
 }
 
 #[test]
-fn stability_acks_do_not_keep_a_node_whose_link_carries_now_and_then() {
+fn stability_acks_do_not_delay_leaving() {
     for_seeds(0..2, |seed| async move {
         let link = |from, to, mode| {
             let (from, to) = (NodeId(from), NodeId(to));
@@ -169,7 +169,7 @@ fn stability_acks_do_not_keep_a_node_whose_link_carries_now_and_then() {
 }
 
 #[test]
-fn a_node_that_stays_answers_for_nodes_without_a_link_to_it_as_well() {
+fn staying_node_confirms_for_unlinked_nodes() {
     for_seeds(0..2, |seed| async move {
         let world = World::new(seed, 5, DataType::Lww, Topology::Ring).await;
         world.put(1, "k", "v").await;
@@ -186,7 +186,7 @@ fn a_node_that_stays_answers_for_nodes_without_a_link_to_it_as_well() {
 }
 
 #[test]
-fn the_copy_of_a_node_that_leaves_does_not_count_for_a_write() {
+fn leaving_replica_does_not_count_for_acks() {
     for_seeds(0..2, |seed| async move {
         let world = World::new(seed, 3, DataType::Lww, Topology::Mesh).await;
         world.mark(3, NodeState::Leaving);
@@ -195,7 +195,7 @@ fn the_copy_of_a_node_that_leaves_does_not_count_for_a_write() {
         cut(&world, 2, 3);
         let wrote = world.put(1, "k", "v").await;
         until("it has arrived", || world.value(3, "k").is_some()).await;
-        let deadline = || world.life(1).env.clock.now() + Duration::from_secs(5);
+        let deadline = || world.run(1).env.clock.now() + Duration::from_secs(5);
         assert!(!world.shard(1).wait_for_acks(wrote.dot, 2, deadline()).await);
         world.network.heal_all();
         until("it has arrived", || world.value(2, "k").is_some()).await;
@@ -204,7 +204,7 @@ fn the_copy_of_a_node_that_leaves_does_not_count_for_a_write() {
 }
 
 #[test]
-fn a_node_that_learns_of_its_removal_accepts_nothing_more() {
+fn removed_node_accepts_no_writes() {
     for_seeds(0..1, |seed| async move {
         let world = World::new(seed, 3, DataType::Lww, Topology::Mesh).await;
         world.put(3, "k", "v").await;
@@ -213,4 +213,17 @@ fn a_node_that_learns_of_its_removal_accepts_nothing_more() {
         let delete = world.write(3, "k", KeyChange::Delete).await;
         assert_eq!(delete.unwrap_err(), WriteError::Leaving);
     });
+}
+
+#[test]
+#[ignore = "long: runs the tests of this file with all of their seeds"]
+fn all_seeds() {
+    with_all_seeds(&[
+        leaving_node_hands_over_in_every_topology,
+        node_without_writes_leaves_at_once,
+        leaving_node_hands_over_writes_of_failed_node,
+        stability_acks_do_not_delay_leaving,
+        staying_node_confirms_for_unlinked_nodes,
+        leaving_replica_does_not_count_for_acks,
+    ]);
 }

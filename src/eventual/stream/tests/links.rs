@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use super::for_seeds;
 use super::world::{SPACE, World, until};
+use super::{for_seeds, with_all_seeds};
 use crate::shard::types::WriteError;
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::{DataType, KeyChange};
@@ -15,7 +15,7 @@ fn link(from: u64, to: u64, mode: LinkMode) -> SiteLink {
 }
 
 #[test]
-fn a_manual_link_carries_when_it_is_asked_to_and_an_interval_link_at_its_times() {
+fn manual_and_interval_links_transfer_when_due() {
     for_seeds(0..2, |seed| async move {
         let topology = Topology::Links(vec![
             link(1, 2, LinkMode::Manual),
@@ -25,10 +25,10 @@ fn a_manual_link_carries_when_it_is_asked_to_and_an_interval_link_at_its_times()
         world.put(1, "k", "v").await;
         world.pass(Duration::from_secs(60)).await;
         assert_eq!(world.value(2, "k"), None, "no pass was requested");
-        let streams = &world.life(2).streams;
+        let streams = &world.run(2).streams;
         assert_eq!(streams.ask_pass(SPACE, NodeId(1)), Some(LinkMode::Manual));
         assert_eq!(streams.ask_pass(SPACE, NodeId(3)), None, "no link leads here from there");
-        let other = world.life(3).streams.ask_pass(SPACE, NodeId(2));
+        let other = world.run(3).streams.ask_pass(SPACE, NodeId(2));
         assert_eq!(other, Some(LinkMode::Interval(20_000)), "it carries by itself");
         until("it was asked", || world.value(2, "k").is_some()).await;
         assert_eq!(world.value(3, "k"), None, "its time has not come");
@@ -41,7 +41,7 @@ fn a_manual_link_carries_when_it_is_asked_to_and_an_interval_link_at_its_times()
 }
 
 #[test]
-fn a_paced_link_takes_its_time() {
+fn rate_limited_link_keeps_its_rate() {
     for_seeds(0..1, |seed| async move {
         let paced = SiteLink { bytes_per_s: Some(10_000), ..link(1, 2, LinkMode::Push) };
         let world = World::new(seed, 2, DataType::Lww, Topology::Links(vec![paced])).await;
@@ -56,7 +56,7 @@ fn a_paced_link_takes_its_time() {
 }
 
 #[test]
-fn an_idle_namespace_costs_a_few_bytes_twice_a_minute() {
+fn idle_namespace_costs_a_few_bytes_twice_a_minute() {
     for_seeds(0..2, |seed| async move {
         let world = World::new(seed, 3, DataType::Lww, Topology::Mesh).await;
         for n in 0..20 {
@@ -64,7 +64,7 @@ fn an_idle_namespace_costs_a_few_bytes_twice_a_minute() {
         }
         world.converge().await;
         world.pass(Duration::from_secs(30)).await;
-        let sent = || world.lives().map(|l| l.streams.metrics().bytes_sent()).collect::<Vec<_>>();
+        let sent = || world.runs().map(|l| l.streams.metrics().bytes_sent()).collect::<Vec<_>>();
         let before = sent();
         world.pass(Duration::from_secs(120)).await;
         for (before, after) in before.iter().zip(sent()) {
@@ -83,9 +83,9 @@ fn each_write_travels_about_once_to_each_node() {
                 world.add(1 + n % 5, &format!("k{}", n % 50), 1).await;
             }
             world.converge().await;
-            let counts = world.lives().map(|life| life.streams.metrics().redundant_and_new());
+            let counts = world.runs().map(|run| run.streams.metrics().redundant_and_new());
             let (redundant, new) = counts.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
-            let bytes: u64 = world.lives().map(|l| l.streams.metrics().bytes_sent()[0]).sum();
+            let bytes: u64 = world.runs().map(|l| l.streams.metrics().bytes_sent()[0]).sum();
             println!("{topology:?}: {redundant} of {new} twice, {} bytes each", bytes / new);
             assert!(redundant * 10 < new, "{topology:?}: {redundant} of {new} came twice");
         }
@@ -93,7 +93,7 @@ fn each_write_travels_about_once_to_each_node() {
 }
 
 #[test]
-fn a_node_that_no_link_leads_from_reads_and_takes_no_writes() {
+fn node_without_outgoing_link_is_read_only() {
     for_seeds(0..1, |seed| async move {
         let topology = Topology::Links(vec![
             link(1, 2, LinkMode::Push),
@@ -111,4 +111,13 @@ fn a_node_that_no_link_leads_from_reads_and_takes_no_writes() {
         let own = world.shard(3).actor();
         assert_eq!(world.shard(3).vector().of(own), 0, "a read replica originates nothing");
     });
+}
+
+#[test]
+#[ignore = "long: runs the tests of this file with all of their seeds"]
+fn all_seeds() {
+    with_all_seeds(&[
+        manual_and_interval_links_transfer_when_due,
+        idle_namespace_costs_a_few_bytes_twice_a_minute,
+    ]);
 }

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use super::for_seeds;
 use super::world::{SPACE, World, until};
+use super::{for_seeds, with_all_seeds};
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::{DataType, KeyChange};
 use tetrarch_placement::Topology;
 
 fn syncs(world: &World, node: u64) -> u64 {
-    world.life(node).streams.metrics().state_syncs.get()
+    world.run(node).streams.metrics().state_syncs.get()
 }
 
 #[test]
-fn a_node_that_was_away_for_longer_than_the_log_receives_rows_and_restores_no_deleted_key() {
+fn state_sync_after_absence_restores_no_deleted_key() {
     for_seeds(0..4, |seed| async move {
         let mut world = World::new(seed, 3, DataType::Lww, Topology::Mesh).await;
         for n in 0..30 {
@@ -47,7 +47,7 @@ fn a_node_that_was_away_for_longer_than_the_log_receives_rows_and_restores_no_de
 }
 
 #[test]
-fn a_state_sync_that_is_cut_anywhere_leaves_an_older_replica_that_converges_later() {
+fn interrupted_state_sync_converges_later() {
     for_seeds(0..8, |seed| async move {
         let mut world = World::new(seed, 3, DataType::Counter, Topology::Mesh).await;
         world.kill(3).await;
@@ -104,13 +104,13 @@ fn rows_that_are_the_same_are_not_sent() {
         world.start(2).await;
         world.converge().await;
         assert_eq!(syncs(&world, 2), 1);
-        let [_, _, rows] = world.life(1).streams.metrics().bytes_sent();
+        let [_, _, rows] = world.run(1).streams.metrics().bytes_sent();
         assert!(rows < 20_000, "300 KB are the same, {rows} bytes were sent");
     });
 }
 
 #[test]
-fn a_sync_under_load_ends_and_does_not_make_others_sync() {
+fn state_sync_under_load_ends_without_spreading() {
     for_seeds(0..3, |seed| async move {
         let mut world = World::new(seed, 3, DataType::Counter, Topology::Ring).await;
         world.kill(3).await;
@@ -138,7 +138,7 @@ fn a_sync_under_load_ends_and_does_not_make_others_sync() {
 }
 
 #[test]
-fn writes_that_stand_on_others_wait_for_them_and_come_to_their_end() {
+fn dependent_writes_wait_and_are_applied() {
     for_seeds(0..2, |seed| async move {
         // Node 2 receives node 1's writes only by way of node 3, whose own writes depend on them.
         let world = World::new(seed, 3, DataType::Lww, Topology::Mesh).await;
@@ -153,8 +153,20 @@ fn writes_that_stand_on_others_wait_for_them_and_come_to_their_end() {
             world.put(3, &format!("k{}", n % 5), &value).await;
         }
         until("2 has it all", || world.shard(2).vector().includes(&world.shard(3).vector())).await;
-        assert_eq!(world.life(2).streams.exchange(SPACE).unwrap().held(), 0);
+        assert_eq!(world.run(2).streams.exchange(SPACE).unwrap().held(), 0);
         world.network.heal_all();
         world.converge().await;
     });
+}
+
+#[test]
+#[ignore = "long: runs the tests of this file with all of their seeds"]
+fn all_seeds() {
+    with_all_seeds(&[
+        state_sync_after_absence_restores_no_deleted_key,
+        interrupted_state_sync_converges_later,
+        rows_that_are_the_same_are_not_sent,
+        state_sync_under_load_ends_without_spreading,
+        dependent_writes_wait_and_are_applied,
+    ]);
 }

@@ -52,7 +52,7 @@ impl Clock for TestClock {
 }
 
 /// One run of a node.
-pub(super) struct Life {
+pub(super) struct NodeRun {
     pub(super) env: Env,
     pub(super) shards: Arc<Shards>,
     pub(super) streams: Arc<Streams>,
@@ -63,7 +63,7 @@ pub(super) struct Life {
 pub(super) struct Node {
     disk: SimDisk,
     clock: Arc<TestClock>,
-    pub(super) life: Option<Life>,
+    pub(super) run: Option<NodeRun>,
 }
 
 /// The test cluster.
@@ -162,7 +162,7 @@ impl World {
     async fn begin(&mut self, nodes: u64) {
         for id in 1..=nodes {
             let clock = Arc::new(TestClock { start: self.began, ahead_ms: AtomicU64::new(0) });
-            self.nodes.insert(id, Node { disk: SimDisk::new(), clock, life: None });
+            self.nodes.insert(id, Node { disk: SimDisk::new(), clock, run: None });
             self.start(id).await;
         }
     }
@@ -197,7 +197,7 @@ impl World {
         let entry = node_entry(id, self.homes, NodeState::Joining);
         self.change(|catalog| drop(catalog.nodes.insert(NodeId(id), entry)));
         let clock = Arc::new(TestClock { start: self.began, ahead_ms: AtomicU64::new(0) });
-        self.nodes.insert(id, Node { disk: SimDisk::new(), clock, life: None });
+        self.nodes.insert(id, Node { disk: SimDisk::new(), clock, run: None });
         self.start(id).await;
     }
 
@@ -255,8 +255,8 @@ impl World {
         peer_pool.set_inbox(Arc::new(EventualRpcServer::new(Arc::clone(&streams))));
         env.tasks.spawn("shards", Arc::clone(&shards).run());
         env.tasks.spawn("streams", Arc::clone(&streams).run());
-        node.life = Some(Life { env, shards, streams, log });
-        until("the shard is open", || self.life(id).shards.get(SPACE).is_some()).await;
+        node.run = Some(NodeRun { env, shards, streams, log });
+        until("the shard is open", || self.run(id).shards.get(SPACE).is_some()).await;
     }
 
     /// Kills the process of a node. The disk keeps a random part of what was not synced.
@@ -264,11 +264,11 @@ impl World {
         self.network.detach(NodeId(id));
         let seed = self.rng.next();
         let node = self.nodes.get_mut(&id).unwrap();
-        let life = node.life.take().unwrap();
-        life.env.tasks.stop();
+        let run = node.run.take().unwrap();
+        run.env.tasks.stop();
         node.disk.die_at_sync(node.disk.syncs() + 1);
-        life.log.drive();
-        drop(life);
+        run.log.drive();
+        drop(run);
         // Everything that the node was doing ends.
         sleep(Duration::from_millis(50)).await;
         node.disk.power_cut(seed);
@@ -279,16 +279,16 @@ impl World {
         u64::from(self.homes)
     }
 
-    pub(super) fn life(&self, id: u64) -> &Life {
-        self.nodes[&id].life.as_ref().unwrap()
+    pub(super) fn run(&self, id: u64) -> &NodeRun {
+        self.nodes[&id].run.as_ref().unwrap()
     }
 
     pub(super) fn shard(&self, id: u64) -> Shard {
-        self.life(id).shards.get(SPACE).unwrap()
+        self.run(id).shards.get(SPACE).unwrap()
     }
 
-    pub(super) fn lives(&self) -> impl Iterator<Item = &Life> {
-        self.nodes.values().filter_map(|node| node.life.as_ref())
+    pub(super) fn runs(&self) -> impl Iterator<Item = &NodeRun> {
+        self.nodes.values().filter_map(|node| node.run.as_ref())
     }
 
     pub(super) fn set_ahead(&self, id: u64, ms: u64) {
@@ -299,15 +299,15 @@ impl World {
         &self,
         id: u64,
         key: &str,
-        ask: KeyChange,
+        change: KeyChange,
     ) -> Result<ShardWriteResult, WriteError> {
         let request = WriteRequest {
             key: Bytes::copy_from_slice(key.as_bytes()),
-            ask,
+            ask: change,
             context: None,
             once: None,
             show: false,
-            deadline: self.life(id).env.clock.now() + Duration::from_secs(60),
+            deadline: self.run(id).env.clock.now() + Duration::from_secs(60),
         };
         self.shard(id).write(request).await
     }
@@ -336,13 +336,13 @@ impl World {
     /// Trims a node's log as far as possible.
     pub(super) fn trim(&self, id: u64) {
         let group = storage_group_id(SPACE);
-        let bytes = self.life(id).log.stats().live_bytes.get(&group).copied().unwrap_or(0);
+        let bytes = self.run(id).log.stats().live_bytes.get(&group).copied().unwrap_or(0);
         self.shard(id).trim(bytes, 1).unwrap();
     }
 
     fn is_equal(&self) -> bool {
         let digests: Vec<_> =
-            self.lives().map(|life| life.shards.get(SPACE).unwrap().digest()).collect();
+            self.runs().map(|run| run.shards.get(SPACE).unwrap().digest()).collect();
         digests.iter().all(|digest| digest.settled && digest.vector == digests[0].vector)
     }
 
@@ -351,8 +351,8 @@ impl World {
         let start = Instant::now();
         while !self.is_equal() {
             if start.elapsed() > PATIENCE {
-                for (id, node) in self.nodes.iter().filter(|(_, node)| node.life.is_some()) {
-                    let held = node.life.as_ref().unwrap().streams.exchange(SPACE).unwrap().held();
+                for (id, node) in self.nodes.iter().filter(|(_, node)| node.run.is_some()) {
+                    let held = node.run.as_ref().unwrap().streams.exchange(SPACE).unwrap().held();
                     println!("node {id}: {held} held, {:?}", self.shard(*id).digest().vector);
                 }
                 panic!("timed out: the vectors are not equal");
@@ -360,17 +360,17 @@ impl World {
             sleep(Duration::from_millis(20)).await;
         }
         let digests: Vec<_> =
-            self.lives().map(|life| life.shards.get(SPACE).unwrap().digest()).collect();
+            self.runs().map(|run| run.shards.get(SPACE).unwrap().digest()).collect();
         for digest in &digests {
             assert_eq!(digest.root, digests[0].root, "equal vectors, unequal rows");
             assert!(digest.losses == digests[0].losses, "equal vectors, unequal losses");
         }
-        for life in self.lives() {
-            let audit = life.shards.get(SPACE).unwrap().audit().await.unwrap();
+        for run in self.runs() {
+            let audit = run.shards.get(SPACE).unwrap().audit().await.unwrap();
             // `None` while stability acks are written.
             assert_eq!(audit.map_or_else(Vec::new, |audit| audit.wrong), Vec::<usize>::new());
-            assert!(life.streams.diverged().is_empty(), "a false alarm");
-            assert_eq!(life.env.tasks.failure(), None);
+            assert!(run.streams.diverged().is_empty(), "a false alarm");
+            assert_eq!(run.env.tasks.failure(), None);
         }
     }
 
