@@ -5,9 +5,8 @@
 //! cargo run --release --example model -- 300000 only     only the design
 //! ```
 //!
-//! Exits with 1 if the design failed, or if a broken variant never did. The histories are those of
-//! `cargo test --test model`: the design starts with seed 0, a broken variant with a seed that is
-//! known to expose it.
+//! Exits with 1 if the design failed, or if a broken variant never did. The design starts with seed 0,
+//! a broken variant with a seed that is known to expose it.
 
 #![allow(
     clippy::unwrap_used,
@@ -19,32 +18,32 @@
     reason = "a command-line tool that is not part of a node"
 )]
 
-#[path = "asks.rs"]
-mod asks;
 #[path = "history.rs"]
 mod history;
-#[path = "judge.rs"]
-mod judge;
 #[path = "replica.rs"]
 mod replica;
 #[path = "rules.rs"]
 mod rules;
+#[path = "stability.rs"]
+mod stability;
 #[path = "sweep.rs"]
 mod sweep;
 #[path = "verdict.rs"]
 mod verdict;
+#[path = "writes.rs"]
+mod writes;
 
 use std::process::ExitCode;
 
 use comfy_table::Table;
 use indicatif::{ProgressBar, ProgressStyle};
-use rules::{BROKEN, Broken};
+use rules::{BROKEN_RULES, BrokenRule};
 
 /// The broken variants run one in so many of the design's histories.
 const PART: u64 = 5;
 
 /// Returns the number of histories, and whether only the design is tested.
-fn asked() -> Result<(u64, bool), String> {
+fn parse_args() -> Result<(u64, bool), String> {
     let mut args = std::env::args().skip(1);
     let runs = args.next().map_or(Ok(20_000), |text| {
         text.parse().map_err(|error| format!("{text:?} is no number of histories: {error}"))
@@ -57,7 +56,7 @@ fn asked() -> Result<(u64, bool), String> {
 }
 
 fn main() -> ExitCode {
-    let (runs, only) = match asked() {
+    let (runs, only) = match parse_args() {
         Ok(asked) => asked,
         Err(why) => {
             eprintln!("{why}");
@@ -67,17 +66,17 @@ fn main() -> ExitCode {
     let mut table = Table::new();
     table.set_header(["variant", "histories", "diverged", "wrong rows", "wrong fates", "first"]);
     let mut as_expected = true;
-    for broken in [Broken::Nothing].into_iter().chain(BROKEN) {
-        if only && broken != Broken::Nothing {
+    for broken in [BrokenRule::Nothing].into_iter().chain(BROKEN_RULES) {
+        if only && broken != BrokenRule::Nothing {
             continue;
         }
-        let part = if broken == Broken::Nothing { runs } else { (runs / PART).max(1) };
+        let part = if broken == BrokenRule::Nothing { runs } else { (runs / PART).max(1) };
         let from = broken.first_seed();
         let style = ProgressStyle::with_template("{msg:20} {wide_bar} {pos}/{len} {eta}").unwrap();
         let bar = ProgressBar::new(part).with_style(style).with_message(format!("{broken:?}"));
         let total = sweep::sweep(broken, from..from + part, u64::MAX, || bar.inc(1));
         bar.finish_and_clear();
-        as_expected &= (total.wrong == 0) == (broken == Broken::Nothing);
+        as_expected &= (total.wrong == 0) == (broken == BrokenRule::Nothing);
         let number = |number: u64| number.to_string();
         table.add_row([
             format!("{broken:?}"),
@@ -87,7 +86,7 @@ fn main() -> ExitCode {
             number(total.wrong_fates),
             total.first.as_ref().map_or_else(String::new, |(seed, _)| format!("seed {seed}")),
         ]);
-        if broken == Broken::Nothing {
+        if broken == BrokenRule::Nothing {
             println!("{:?}", total.counts);
             if let Some((seed, why)) = total.first {
                 println!("seed {seed}: {why}");

@@ -10,10 +10,10 @@ use tetrarch::model::eventual::{
     DataType, Dot, KeyChange, LocalError, Member, Members, Op, OpKind, read,
 };
 
-use crate::asks::{self, type_of};
-use crate::replica::{Place, Replica};
-use crate::rules::Broken;
-use crate::verdict::{Verdict, judge};
+use crate::replica::{CellKey, Replica};
+use crate::rules::BrokenRule;
+use crate::verdict::{Verdict, check};
+use crate::writes::{self, type_of};
 
 /// Counters of events.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,7 +36,7 @@ pub struct World {
     /// Whether two operations have the same dot.
     pub clash: bool,
     /// Losses that some replica has reported as final.
-    pub finals: BTreeSet<(Place, Dot)>,
+    pub finals: BTreeSet<(CellKey, Dot)>,
     pub counts: Counts,
     members: Members,
     seen: Vec<(Bytes, Vec<Dot>)>,
@@ -44,24 +44,24 @@ pub struct World {
     drift_ms: u64,
     now: u64,
     rng: fastrand::Rng,
-    broken: Broken,
+    broken: BrokenRule,
 }
 
 /// The maximum number of contexts that clients may still use.
 const SEEN_MAX: usize = 40;
 
 /// Runs a history to its end.
-pub fn run(seed: u64, broken: Broken) -> (Verdict, Counts) {
+pub fn run(seed: u64, broken: BrokenRule) -> (Verdict, Counts) {
     let mut world = World::new(seed, broken);
     for _ in 0..60 + seed % 120 {
         world.step();
     }
     world.heal();
-    (judge(&world), world.counts)
+    (check(&world), world.counts)
 }
 
 impl World {
-    fn new(seed: u64, broken: Broken) -> Self {
+    fn new(seed: u64, broken: BrokenRule) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let nodes = rng.u64(2..5);
         let all = (1..=nodes).map(|node| Member { node, home: 7 }).collect();
@@ -85,7 +85,7 @@ impl World {
         }
     }
 
-    fn one(&mut self) -> usize {
+    fn any_replica(&mut self) -> usize {
         self.rng.usize(..self.replicas.len())
     }
 
@@ -95,15 +95,15 @@ impl World {
 
     fn step(&mut self) {
         self.now += 1;
-        let at = self.one();
+        let at = self.any_replica();
         match self.rng.u8(..48) {
             0..=17 => self.write(at),
-            18..=20 => self.beat(at),
+            18..=20 => self.acknowledge(at),
             21..=33 => {
-                let from = self.one();
-                self.meet(from, at);
+                let from = self.any_replica();
+                self.replicate(from, at);
             }
-            34..=36 => self.go_on(at),
+            34..=36 => self.continue_sync(at),
             37..=38 => {
                 let count = self.rng.usize(..6);
                 self.replicas[at].truncate(count);
@@ -137,7 +137,7 @@ impl World {
             return;
         }
         let number = self.ops.len() as u64;
-        let write = asks::draw(&mut self.rng, number, &self.seen);
+        let write = writes::draw(&mut self.rng, number, &self.seen);
         let wall = self.wall(at);
         let ty = type_of(&write.key);
         let op = match self.replicas[at].write(ty, &write, wall) {
@@ -168,10 +168,10 @@ impl World {
         }
     }
 
-    fn beat(&mut self, at: usize) {
+    fn acknowledge(&mut self, at: usize) {
         if !self.replicas[at].retired {
             let wall = self.wall(at);
-            let op = self.replicas[at].beat(wall);
+            let op = self.replicas[at].acknowledge(wall);
             self.made(&op);
         }
     }
@@ -184,7 +184,7 @@ impl World {
             && reader.members.all.contains(&source.actor.into())
     }
 
-    fn meet(&mut self, from: usize, to: usize) {
+    fn replicate(&mut self, from: usize, to: usize) {
         if !self.may_serve(from, to) {
             return;
         }
@@ -199,13 +199,13 @@ impl World {
             self.counts.cuts += u64::from(self.replicas[to].sync.is_some());
             let pinned = self.rng.bool();
             self.begin_sync(from, to, pinned);
-            self.go_on(to);
+            self.continue_sync(to);
         }
     }
 
     fn reaches_back(&self, from: usize, to: usize) -> bool {
         let (source, reader) = (&self.replicas[from].state, &self.replicas[to].state);
-        self.broken == Broken::NoBaseCheck || reader.head.vector.includes(&source.base)
+        self.broken == BrokenRule::NoBaseCheck || reader.head.vector.includes(&source.base)
     }
 
     /// Sends everything that the reader lacks, in the order of the source's log; or only the
@@ -241,7 +241,7 @@ impl World {
         reader.begin_sync(from, &source.state, pinned);
     }
 
-    fn go_on(&mut self, to: usize) {
+    fn continue_sync(&mut self, to: usize) {
         let keys = self.rng.usize(..8);
         self.take_keys(to, keys);
     }
@@ -256,7 +256,7 @@ impl World {
         self.replicas[from].before_shipping(true);
         let wall = self.wall(to);
         let source = self.replicas[from].state.clone();
-        self.replicas[to].go_on(&source, keys, wall);
+        self.replicas[to].continue_sync(&source, keys, wall);
     }
 
     /// Adds a node, or removes one whose operations are all elsewhere.
@@ -265,7 +265,7 @@ impl World {
         members.version += 1;
         let leaver = &self.replicas[at];
         // Another replica must have flushed its operations: it cannot be asked again.
-        let heard = self.replicas.iter().position(|other| {
+        let successor = self.replicas.iter().position(|other| {
             other.actor != leaver.actor
                 && !other.retired
                 && other.state.head.vector.includes(&leaver.state.head.vector)
@@ -278,9 +278,9 @@ impl World {
             let replica = Replica::new(node, members.clone(), self.drift_ms, self.broken);
             self.replicas.push(replica);
             self.skew.push(self.rng.u64(..40));
-        } else if let (Some(hearer), true, false) = (heard, staying > 2, leaver.retired) {
+        } else if let (Some(successor), true, false) = (successor, staying > 2, leaver.retired) {
             members.all.remove(&leaver.actor.into());
-            self.replicas[hearer].flush();
+            self.replicas[successor].flush();
             self.counts.left += 1;
             self.replicas[at].retired = true;
         } else {
@@ -312,7 +312,7 @@ impl World {
             for at in &staying {
                 self.replicas[*at].flush();
                 if round > 0 {
-                    self.beat(*at);
+                    self.acknowledge(*at);
                 }
             }
             for _ in 0..3 {

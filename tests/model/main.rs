@@ -7,8 +7,8 @@
 //! members that join and leave. Each rule of the design is also broken once, which the test must
 //! detect.
 //!
-//! `TETRARCH_MODEL_RUNS` sets the number of histories of the design; `TETRARCH_MODEL_SEED` runs
-//! one. `cargo run --release --example model -- 100000` runs the full number.
+//! `TETRARCH_SEED` sets the seed of the first history of the design, `TETRARCH_MODEL_RUNS` their
+//! number. `cargo run --release --example model -- 100000` runs the full number.
 
 #![allow(
     clippy::unwrap_used,
@@ -19,41 +19,53 @@
     reason = "it is a test"
 )]
 
-mod asks;
 mod history;
-mod judge;
-mod others;
+mod reference;
 mod replica;
 mod rules;
+mod stability;
 mod sweep;
 mod verdict;
+mod writes;
 
-use rules::{BROKEN, Broken};
+use rules::{BROKEN_RULES, BrokenRule};
+use tetrarch_testkit::{number, seed};
 
-/// The number of histories of the design in a usual run.
-const RUNS: u64 = 1500;
+/// The number of histories of the design in the short test.
+const RUNS_SHORT: u64 = 200;
+/// Their number in the long test.
+const RUNS_LONG: u64 = 5_000;
 /// The maximum number of histories of a broken variant; each is detected long before.
 const BROKEN_RUNS: u64 = 20_000;
 
-#[test]
-fn replicas_that_met_hold_the_same_and_name_the_same_losses() {
-    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
-    if let Some(seed) = number("TETRARCH_MODEL_SEED") {
-        let (verdict, counts) = history::run(seed, Broken::Nothing);
-        assert!(verdict.is_right(), "seed {seed}, {counts:?}: {verdict:?}");
-        return;
-    }
-    let runs = number("TETRARCH_MODEL_RUNS").unwrap_or(RUNS);
-    let total = sweep::sweep(Broken::Nothing, 0..runs, 1, || {});
+/// Runs histories of the design; fails with the seed of the first wrong one.
+fn check_histories(runs: u64) {
+    let runs = number("TETRARCH_MODEL_RUNS", runs);
+    let from = seed() % (u64::MAX / 2);
+    let total = sweep::sweep(BrokenRule::Nothing, from..from + runs, 1, || {});
     println!("{total:?}");
     if let Some((seed, why)) = total.first {
-        panic!("seed {seed} (replay: TETRARCH_MODEL_SEED={seed} cargo test --test model): {why}");
+        panic!(
+            "seed {seed}: {why}\nrepeat with: TETRARCH_SEED={seed} TETRARCH_MODEL_RUNS=1 cargo test \
+             --test model few_histories"
+        );
     }
 }
 
 #[test]
-fn each_rule_that_is_broken_is_found_out() {
-    for broken in BROKEN {
+fn few_histories_converge_with_the_same_losses() {
+    check_histories(RUNS_SHORT);
+}
+
+#[test]
+#[ignore = "long: runs many histories of eventual replicas"]
+fn many_histories_converge_with_the_same_losses() {
+    check_histories(RUNS_LONG);
+}
+
+#[test]
+fn each_broken_rule_is_detected() {
+    for broken in BROKEN_RULES {
         let from = broken.first_seed();
         let total = sweep::sweep(broken, from..from + BROKEN_RUNS, 1, || {});
         println!("{broken:?}: {total:?}");

@@ -15,10 +15,10 @@ use tetrarch::model::eventual::{
     rows,
 };
 
-use crate::rules::Broken;
+use crate::rules::BrokenRule;
 
 /// The position of a version.
-pub type Place = (Bytes, Field);
+pub type CellKey = (Bytes, Field);
 
 /// The state that follows from the log.
 #[derive(Clone, Default)]
@@ -40,7 +40,7 @@ pub struct State {
 pub struct Sync {
     pub from: usize,
     pub vector: Vector,
-    pub reached: StateSyncDone,
+    pub done: StateSyncDone,
     pub keys: Vec<Bytes>,
     /// The state of the source at the beginning, if it is read from a snapshot.
     pub pinned: Option<State>,
@@ -59,7 +59,7 @@ pub struct Replica {
     flushed: usize,
     /// The version of the member list for which its stability acks count.
     pub(crate) ack_version: Option<u64>,
-    pub(crate) broken: Broken,
+    pub(crate) broken: BrokenRule,
 }
 
 impl CellReader for State {
@@ -150,12 +150,12 @@ impl State {
                     self.change(&key, &field, |state| state.set(&key, &field, cell));
                 }
             }
-            Record::Reached(reached) => {
-                self.head.vector.join(&reached.vector);
-                for beat in reached.beats.into_values() {
-                    record_ack(&mut self.head.beats, beat);
+            Record::Reached(done) => {
+                self.head.vector.join(&done.vector);
+                for ack in done.beats.into_values() {
+                    record_ack(&mut self.head.beats, ack);
                 }
-                self.head.hlc = self.head.hlc.max(reached.hlc);
+                self.head.hlc = self.head.hlc.max(done.hlc);
                 // No log contains operations that came with a state: other replicas must then sync
                 // the state too.
                 self.ops.clear();
@@ -206,7 +206,7 @@ impl State {
 }
 
 impl Replica {
-    pub fn new(node: u64, members: Members, drift_ms: u64, broken: Broken) -> Self {
+    pub fn new(node: u64, members: Members, drift_ms: u64, broken: BrokenRule) -> Self {
         let empty = State { gaps: broken.takes_gaps(), ..State::default() };
         Self {
             actor: Actor { node, short_incarnation: 7, run: 1 },
@@ -258,7 +258,7 @@ impl Replica {
         self.sync = None;
         self.ack_version = None;
         self.clock = HybridClock::new(self.state.head.hlc, 1 << 40);
-        if self.broken != Broken::SameActor {
+        if self.broken != BrokenRule::SameActor {
             self.actor.run += 1;
         }
     }
@@ -274,10 +274,10 @@ impl Replica {
         self.flushed = 0;
     }
 
-    pub(crate) fn next_op(&mut self, act: OpKind, wall_ms: u64) -> Op {
+    pub(crate) fn next_op(&mut self, kind: OpKind, wall_ms: u64) -> Op {
         let hlc = self.clock.tick(wall_ms);
         let counter = self.state.head.vector.of(self.actor) + 1;
-        let op = Op { dot: Dot { actor: self.actor, counter }, hlc, act };
+        let op = Op { dot: Dot { actor: self.actor, counter }, hlc, act: kind };
         self.log(Record::Op(op.clone()));
         op
     }
@@ -290,7 +290,7 @@ impl Replica {
         wall_ms: u64,
     ) -> Result<Op, LocalError<std::convert::Infallible>> {
         let mut vector = self.state.head.vector.clone();
-        if self.broken == Broken::RemovesAboveVector {
+        if self.broken == BrokenRule::RemovesAboveVector {
             for cell in self.state.cells.values().flat_map(BTreeMap::values) {
                 for dot in cell.live.keys() {
                     let known = vector.0.entry(dot.actor).or_default();
@@ -298,20 +298,21 @@ impl Replica {
                 }
             }
         }
-        let witnessed = self.witnessed();
+        let witnessed = self.acknowledged_vector();
         let origin = OpOrigin { actor: self.actor, vector: &vector, witnessed: witnessed.as_ref() };
-        let mut act = match local(ty, &self.state, origin, write) {
+        let mut kind = match local(ty, &self.state, origin, write) {
             Err(LocalError::Refused(OpRejection::Incomplete)) => {
                 self.partial_removal(ty, write, origin)?
             }
-            act => act?,
+            kind => kind?,
         };
-        if let (Broken::SweepsNothing, OpKind::Write { changes, .. }) = (self.broken, &mut act) {
+        if let (BrokenRule::SweepsNothing, OpKind::Write { changes, .. }) = (self.broken, &mut kind)
+        {
             for change in changes {
                 change.removes.retain(|removed| removed.seen);
             }
         }
-        Ok(self.next_op(act, wall_ms))
+        Ok(self.next_op(kind, wall_ms))
     }
 
     /// Returns the operation of a node of release 0.1.0, which does not refuse such a write, but removes
@@ -329,14 +330,14 @@ impl Replica {
                 *known = (*known).max(dot.counter);
             }
         }
-        let mut act = local(ty, &self.state, OpOrigin { vector: &all, ..origin }, write)?;
-        if let OpKind::Write { changes, .. } = &mut act {
+        let mut kind = local(ty, &self.state, OpOrigin { vector: &all, ..origin }, write)?;
+        if let OpKind::Write { changes, .. } = &mut kind {
             for change in &mut *changes {
                 change.removes.retain(|removed| origin.vector.covers(removed.dot));
             }
             changes.retain(|change| change.put.is_some() || !change.removes.is_empty());
         }
-        Ok(act)
+        Ok(kind)
     }
 
     /// Receives an operation of another replica; returns `false` if it is not applicable yet.
@@ -345,8 +346,9 @@ impl Replica {
         if vector.covers(op.dot) {
             return true;
         }
-        let comes_as_state = |sync: &Sync| sync.reached.vector.covers(op.dot);
-        if self.broken != Broken::StreamsIntoSync && self.sync.as_ref().is_some_and(comes_as_state)
+        let comes_as_state = |sync: &Sync| sync.done.vector.covers(op.dot);
+        if self.broken != BrokenRule::StreamsIntoSync
+            && self.sync.as_ref().is_some_and(comes_as_state)
         {
             return false;
         }
@@ -373,7 +375,7 @@ impl Replica {
             let bucket = bucket_of(key);
             let of = |sums: &BTreeMap<usize, (u128, u128)>| sums.get(&bucket).copied();
             let (mine, theirs) = (of(mine).unwrap_or_default(), of(theirs).unwrap_or_default());
-            mine.0 != theirs.0 || (self.broken != Broken::NarrowsByLive && mine.1 != theirs.1)
+            mine.0 != theirs.0 || (self.broken != BrokenRule::NarrowsByLive && mine.1 != theirs.1)
         };
         let both = [&self.state, source];
         let keys = both.iter().flat_map(|state| state.cells.keys().chain(state.lost.keys()));
@@ -382,28 +384,28 @@ impl Replica {
         self.sync = Some(Sync {
             from,
             vector: self.state.head.vector.clone(),
-            reached: StateSyncDone { vector, beats, hlc },
+            done: StateSyncDone { vector, beats, hlc },
             keys: keys.into_iter().rev().collect(),
             pinned: pinned.then(|| source.clone()),
         });
-        if self.broken == Broken::VectorEarly {
-            self.reach();
+        if self.broken == BrokenRule::VectorEarly {
+            self.finish_sync();
         }
     }
 
-    fn reach(&mut self) {
-        let reached = self.sync.as_ref().map(|sync| sync.reached.clone());
-        self.log(Record::Reached(reached.expect("a sync is under way")));
+    fn finish_sync(&mut self) {
+        let done = self.sync.as_ref().map(|sync| sync.done.clone());
+        self.log(Record::Reached(done.expect("a sync is under way")));
     }
 
     /// Syncs some more keys; ends the sync when there are none.
-    pub fn go_on(&mut self, source: &State, keys: usize, wall_ms: u64) {
+    pub fn continue_sync(&mut self, source: &State, keys: usize, wall_ms: u64) {
         for _ in 0..keys {
             let Some(sync) = &mut self.sync else { return };
             let Some(key) = sync.keys.pop() else {
-                self.clock.observe(sync.reached.hlc, wall_ms);
-                if self.broken != Broken::VectorEarly {
-                    self.reach();
+                self.clock.observe(sync.done.hlc, wall_ms);
+                if self.broken != BrokenRule::VectorEarly {
+                    self.finish_sync();
                 }
                 self.sync = None;
                 return;
@@ -415,7 +417,7 @@ impl Replica {
     fn take(&mut self, key: &Bytes, source: &State) {
         let Some(sync) = &self.sync else { return };
         let source = sync.pinned.as_ref().unwrap_or(source);
-        let early = self.broken == Broken::VectorEarly;
+        let early = self.broken == BrokenRule::VectorEarly;
         let to = if early { &sync.vector } else { &self.state.head.vector };
         let lost: Vec<LostRecord> =
             source.lost.get(key).into_iter().flat_map(|lost| lost.values().cloned()).collect();
@@ -428,8 +430,8 @@ impl Replica {
             let (mine, theirs) = (of(&self.state), of(source));
             let marks = mine.iter().chain(&theirs).flat_map(|cell| cell.removed_unseen.clone());
             let marks: BTreeMap<_, _> = marks.collect();
-            let mut merged = merge_cell(mine, to, theirs, &sync.reached.vector);
-            if self.broken == Broken::MarksUnion && (merged.is_some() || !marks.is_empty()) {
+            let mut merged = merge_cell(mine, to, theirs, &sync.done.vector);
+            if self.broken == BrokenRule::MarksUnion && (merged.is_some() || !marks.is_empty()) {
                 let cell = merged.get_or_insert_default();
                 cell.removed_unseen.extend(marks);
             }
@@ -461,8 +463,8 @@ impl Replica {
             .lost
             .iter()
             .flat_map(|(key, lost)| lost.keys().map(|(f, _)| (key.clone(), f.clone())));
-        let places: BTreeSet<Place> = cells.chain(lost).collect();
-        for (key, field) in places {
+        let cell_keys: BTreeSet<CellKey> = cells.chain(lost).collect();
+        for (key, field) in cell_keys {
             let terms = fresh.terms(&key, &field);
             let sums = fresh.sums.entry(bucket_of(&key)).or_default();
             *sums = (sums.0.wrapping_add(terms.0), sums.1.wrapping_add(terms.1));

@@ -4,7 +4,7 @@
 
 /// A broken rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Broken {
+pub enum BrokenRule {
     /// None: the design.
     Nothing,
     /// R1: the vector moves when a state sync begins.
@@ -34,22 +34,22 @@ pub enum Broken {
 }
 
 /// All broken rules.
-pub const BROKEN: [Broken; 12] = [
-    Broken::VectorEarly,
-    Broken::NoBaseCheck,
-    Broken::RemovesAboveVector,
-    Broken::ShipsUnflushed,
-    Broken::SameActor,
-    Broken::SweepsNothing,
-    Broken::FinalEarly,
-    Broken::AnyMembers,
-    Broken::SeesLate,
-    Broken::StreamsIntoSync,
-    Broken::MarksUnion,
-    Broken::NarrowsByLive,
+pub const BROKEN_RULES: [BrokenRule; 12] = [
+    BrokenRule::VectorEarly,
+    BrokenRule::NoBaseCheck,
+    BrokenRule::RemovesAboveVector,
+    BrokenRule::ShipsUnflushed,
+    BrokenRule::SameActor,
+    BrokenRule::SweepsNothing,
+    BrokenRule::FinalEarly,
+    BrokenRule::AnyMembers,
+    BrokenRule::SeesLate,
+    BrokenRule::StreamsIntoSync,
+    BrokenRule::MarksUnion,
+    BrokenRule::NarrowsByLive,
 ];
 
-impl Broken {
+impl BrokenRule {
     pub const fn ships_unflushed(self) -> bool {
         matches!(self, Self::ShipsUnflushed | Self::SameActor)
     }

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::history::{Counts, run};
-use crate::rules::Broken;
+use crate::rules::BrokenRule;
 use crate::verdict::Verdict;
 
 /// The combined results of several histories.
@@ -22,7 +22,7 @@ pub struct Total {
 }
 
 /// Runs these seeds, or fewer once `enough` of them have failed.
-pub fn sweep(broken: Broken, seeds: Range<u64>, enough: u64, done: impl Fn() + Sync) -> Total {
+pub fn sweep(broken: BrokenRule, seeds: Range<u64>, enough: u64, done: impl Fn() + Sync) -> Total {
     let next = AtomicU64::new(seeds.start);
     let total = Mutex::new(Total::default());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);

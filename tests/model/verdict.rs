@@ -10,9 +10,9 @@ use tetrarch::model::eventual::{
     Content, Dot, Fate, FieldKind, Hlc, KeyContent, LostRecord, Op, OpKind, Vector, fate, read,
 };
 
-use crate::asks::type_of;
 use crate::history::World;
-use crate::replica::{Place, State};
+use crate::replica::{CellKey, State};
+use crate::writes::type_of;
 
 /// The result of the checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,15 +40,15 @@ impl Verdict {
     }
 }
 
-type Live = BTreeMap<Place, BTreeMap<Dot, (Hlc, Content)>>;
+type Live = BTreeMap<CellKey, BTreeMap<Dot, (Hlc, Content)>>;
 
 /// The state that the oracle expects.
 struct Expected {
     live: Live,
-    lost: BTreeSet<(Place, Dot)>,
+    lost: BTreeSet<(CellKey, Dot)>,
 }
 
-pub fn judge(world: &World) -> Verdict {
+pub fn check(world: &World) -> Verdict {
     let mut verdict = Verdict::default();
     let staying = world.staying();
     let mut known = Vector::default();
@@ -95,27 +95,28 @@ fn expect<'a>(ops: impl Iterator<Item = &'a Op>) -> Expected {
     for op in ops {
         let OpKind::Write { key, changes, .. } = &op.act else { continue };
         for change in changes {
-            let place = (key.clone(), change.field.clone());
+            let cell_key = (key.clone(), change.field.clone());
             for gone in &change.removes {
-                removed.insert((place.clone(), gone.dot));
+                removed.insert((cell_key.clone(), gone.dot));
                 if gone.seen {
-                    seen.insert((place.clone(), gone.dot));
+                    seen.insert((cell_key.clone(), gone.dot));
                 }
             }
             if let Some(new) = &change.put {
-                put.entry(place).or_default().insert(op.dot, (op.hlc, new.content.clone()));
+                put.entry(cell_key).or_default().insert(op.dot, (op.hlc, new.content.clone()));
             }
         }
     }
     let mut lost = BTreeSet::new();
-    for (place, versions) in &mut put {
+    for (cell_key, versions) in &mut put {
         let written: Vec<Dot> = versions.keys().copied().collect();
-        versions.retain(|dot, _| !removed.contains(&(place.clone(), *dot)));
+        versions.retain(|dot, _| !removed.contains(&(cell_key.clone(), *dot)));
         let shown =
             versions.iter().max_by_key(|(dot, (hlc, _))| (*hlc, **dot)).map(|(dot, _)| *dot);
-        if type_of(&place.0).ranks() && place.1.kind == FieldKind::Register {
-            let is_lost = |dot: &Dot| Some(*dot) != shown && !seen.contains(&(place.clone(), *dot));
-            lost.extend(written.into_iter().filter(is_lost).map(|dot| (place.clone(), dot)));
+        if type_of(&cell_key.0).ranks() && cell_key.1.kind == FieldKind::Register {
+            let is_lost =
+                |dot: &Dot| Some(*dot) != shown && !seen.contains(&(cell_key.clone(), *dot));
+            lost.extend(written.into_iter().filter(is_lost).map(|dot| (cell_key.clone(), dot)));
         }
     }
     put.retain(|_, versions| !versions.is_empty());
@@ -141,8 +142,8 @@ fn rows(state: &State, expected: &Expected, clash: bool, verdict: &mut Verdict) 
         let differ = live
             .keys()
             .chain(expected.live.keys())
-            .find(|place| live.get(place) != expected.live.get(place));
-        let of = |from: &Live| differ.and_then(|place| from.get(place)).cloned();
+            .find(|cell_key| live.get(cell_key) != expected.live.get(cell_key));
+        let of = |from: &Live| differ.and_then(|cell_key| from.get(cell_key)).cloned();
         let (is, not) = (of(&live), of(&expected.live));
         verdict.note(|| {
             format!(
@@ -161,18 +162,18 @@ fn losses(state: &State, first: &State, expected: &Expected, verdict: &mut Verdi
     let records = |state: &State| -> Vec<LostRecord> {
         state.lost.values().flat_map(|lost| lost.values().cloned()).collect()
     };
-    let place = |lost: LostRecord| ((lost.key, lost.field), lost.dot);
-    let named: BTreeSet<(Place, Dot)> = records(state).into_iter().map(place).collect();
+    let id = |lost: LostRecord| ((lost.key, lost.field), lost.dot);
+    let named: BTreeSet<(CellKey, Dot)> = records(state).into_iter().map(id).collect();
     if named != expected.lost {
         verdict.wrong_fates = true;
         let differ: Vec<_> = named.symmetric_difference(&expected.lost).collect();
         verdict.note(|| format!("losses differ by {differ:?}"));
     }
     for ((key, field), dot) in &expected.lost {
-        let place = (field.kind, type_of(key).ranks());
+        let kind = (field.kind, type_of(key).ranks());
         let of = |state: &State| {
             let cell = state.cells.get(key).and_then(|fields| fields.get(field)).cloned();
-            fate(*dot, place, cell.as_ref(), state.record(key, field, *dot), &state.head.vector)
+            fate(*dot, kind, cell.as_ref(), state.record(key, field, *dot), &state.head.vector)
         };
         let (mine, theirs) = (of(state), of(first));
         if !matches!(mine, (Fate::Lost { .. }, true)) || mine != theirs {

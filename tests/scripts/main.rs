@@ -12,7 +12,7 @@ mod placement;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
-type Fault = Box<dyn Error>;
+type ScriptError = Box<dyn Error>;
 
 /// Runs every script of a directory with a new runner. The diff names those that differ.
 #[allow(clippy::panic, reason = "a test fails by panicking")]
@@ -33,7 +33,7 @@ fn run_all<R: goldenscript::Runner>(directory: &str, runner: impl Fn() -> R) {
 }
 
 /// Returns the value of `key=` in a command.
-fn named<T>(args: &mut goldenscript::ArgumentConsumer<'_>, key: &str) -> Result<T, Fault>
+fn named<T>(args: &mut goldenscript::ArgumentConsumer<'_>, key: &str) -> Result<T, ScriptError>
 where
     T: std::str::FromStr<Err: std::fmt::Display>,
 {
@@ -41,7 +41,7 @@ where
 }
 
 /// Returns the next argument without a key.
-fn next<T>(args: &mut goldenscript::ArgumentConsumer<'_>, what: &str) -> Result<T, Fault>
+fn next<T>(args: &mut goldenscript::ArgumentConsumer<'_>, what: &str) -> Result<T, ScriptError>
 where
     T: std::str::FromStr<Err: std::fmt::Display>,
 {
@@ -49,11 +49,11 @@ where
 }
 
 #[test]
-fn the_scripts_of_the_model_give_what_they_gave() {
-    run_all("model", model::Group::default);
+fn model_scripts_match_their_output() {
+    run_all("model", model::GroupRunner::default);
 }
 
 #[test]
-fn the_scripts_of_placement_give_what_they_gave() {
-    run_all("placement", placement::Map::default);
+fn placement_scripts_match_their_output() {
+    run_all("placement", placement::CatalogRunner::default);
 }

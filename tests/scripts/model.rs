@@ -26,10 +26,10 @@ use tetrarch::model::{
     SlotRange, View, ViewError, WriteIndex, WriteOp, apply, split_data_key,
 };
 
-use super::{Fault, named, next};
+use super::{ScriptError, named, next};
 
 #[derive(Debug, Default)]
-pub(crate) struct Group {
+pub(crate) struct GroupRunner {
     /// The commands so far; the first has index 1.
     log: Vec<Bytes>,
     rows: Rows,
@@ -62,7 +62,7 @@ impl Rows {
     }
 
     /// Applies an entry and says what it came to.
-    fn apply(&mut self, index: u64, entry: &Bytes) -> Result<String, Fault> {
+    fn apply(&mut self, index: u64, entry: &Bytes) -> Result<String, ScriptError> {
         let command = Command::decode(entry)?;
         let mut cache = MetadataCache::default();
         let outcome = apply(&mut cache, self, index, &command)?;
@@ -86,8 +86,8 @@ impl Rows {
     }
 }
 
-impl Group {
-    fn propose(&mut self, command: &Command) -> Result<String, Fault> {
+impl GroupRunner {
+    fn propose(&mut self, command: &Command) -> Result<String, ScriptError> {
         let entry = command.encode();
         let index = u64::try_from(self.log.len())? + 1;
         let trace = self.rows.apply(index, &entry)?;
@@ -95,7 +95,7 @@ impl Group {
         Ok(trace)
     }
 
-    fn replay(&self) -> Result<String, Fault> {
+    fn replay(&self) -> Result<String, ScriptError> {
         let mut rows = Rows::default();
         for (index, entry) in (1..).zip(&self.log) {
             rows.apply(index, entry)?;
@@ -105,10 +105,10 @@ impl Group {
     }
 }
 
-impl Runner for Group {
-    fn run(&mut self, command: &goldenscript::Command) -> Result<String, Fault> {
+impl Runner for GroupRunner {
+    fn run(&mut self, command: &goldenscript::Command) -> Result<String, ScriptError> {
         let mut args = command.consume_args();
-        let asked = match command.name.as_str() {
+        let proposal = match command.name.as_str() {
             "own" => {
                 let epoch = named(&mut args, "epoch")?;
                 let ranges = args.rest_pos();
@@ -133,10 +133,10 @@ impl Runner for Group {
                 } else {
                     LockOp::Release { slot, name, by: HolderProof::Lease(lease) }
                 };
-                let space = space(&mut args)?;
-                request(&mut args, Action::Lock(space, op))?
+                let spec = namespace_spec(&mut args)?;
+                request(&mut args, Action::Lock(spec, op))?
             }
-            "tend" => Command::Maintenance(tend(&mut args)?),
+            "tend" => Command::Maintenance(maintenance(&mut args)?),
             "put" | "delete" | "append" | "add" | "merge" => write(&command.name, &mut args)?,
             "catalog" => Command::Catalog(Bytes::from(next::<String>(&mut args, "a text")?)),
             "replay" => return self.replay(),
@@ -152,15 +152,15 @@ impl Runner for Group {
             other => return Err(format!("there is no command {other}").into()),
         };
         args.reject_rest()?;
-        self.propose(&asked)
+        self.propose(&proposal)
     }
 }
 
-fn slot(args: &mut ArgumentConsumer<'_>) -> Result<Slot, Fault> {
+fn slot(args: &mut ArgumentConsumer<'_>) -> Result<Slot, ScriptError> {
     Ok(Slot::try_from(named::<u16>(args, "slot")?)?)
 }
 
-fn space(args: &mut ArgumentConsumer<'_>) -> Result<NamespaceSpec, Fault> {
+fn namespace_spec(args: &mut ArgumentConsumer<'_>) -> Result<NamespaceSpec, ScriptError> {
     Ok(NamespaceSpec {
         id: NamespaceId(args.lookup_parse("ns")?.unwrap_or(1)),
         ordered: args.lookup_parse::<u8>("ordered")?.is_some(),
@@ -170,16 +170,16 @@ fn space(args: &mut ArgumentConsumer<'_>) -> Result<NamespaceSpec, Fault> {
     })
 }
 
-fn request(args: &mut ArgumentConsumer<'_>, action: Action) -> Result<Command, Fault> {
-    let once = args.lookup_parse::<String>("once")?.map(|key| ScopedIdempotencyKey {
+fn request(args: &mut ArgumentConsumer<'_>, action: Action) -> Result<Command, ScriptError> {
+    let idempotency_key = args.lookup_parse::<String>("once")?.map(|key| ScopedIdempotencyKey {
         space: NamespaceId(1),
         key: key.into(),
         fingerprint: [0; 16],
     });
-    Ok(Command::Request(Request { epoch: u64::MAX, at_ms: 0, once, action }))
+    Ok(Command::Request(Request { epoch: u64::MAX, at_ms: 0, once: idempotency_key, action }))
 }
 
-fn tend(args: &mut ArgumentConsumer<'_>) -> Result<Maintenance, Fault> {
+fn maintenance(args: &mut ArgumentConsumer<'_>) -> Result<Maintenance, ScriptError> {
     let expire = match args.lookup_parse("expire")? {
         Some(id) => vec![(id, named(args, "renewed")?)],
         None => Vec::new(),
@@ -194,7 +194,7 @@ fn tend(args: &mut ArgumentConsumer<'_>) -> Result<Maintenance, Fault> {
     })
 }
 
-fn write(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Command, Fault> {
+fn write(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Command, ScriptError> {
     let attach = match (args.lookup_parse("ttl")?, args.lookup_parse("lease")?) {
         (Some(ttl_ms), _) => KeyExpiry::Ttl(ttl_ms),
         (None, Some(lease)) => KeyExpiry::Lease(lease),
@@ -205,7 +205,7 @@ fn write(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Command, Fault> 
         (None, Some(_)) => Precondition::Missing,
         (None, None) => Precondition::None,
     };
-    let (slot, space) = (slot(args)?, space(args)?);
+    let (slot, spec) = (slot(args)?, namespace_spec(args)?);
     let key = Bytes::from(next::<String>(args, "a key")?);
     let op = match name {
         "delete" => WriteOp::Delete,
@@ -221,17 +221,17 @@ fn write(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Command, Fault> 
         }
     };
     let op = KeyOp { slot, key, require, op, give: ReturnRow::Nothing };
-    request(args, Action::Key(space, op))
+    request(args, Action::Key(spec, op))
 }
 
-fn range(text: &str) -> Result<SlotRange, Fault> {
+fn range(text: &str) -> Result<SlotRange, ScriptError> {
     let (first, last) = text.split_once("..").ok_or("a range is FIRST..LAST")?;
-    let slot = |text: &str| Ok::<_, Fault>(Slot::try_from(text.parse::<u16>()?)?);
+    let slot = |text: &str| Ok::<_, ScriptError>(Slot::try_from(text.parse::<u16>()?)?);
     Ok(SlotRange { first: slot(first)?, last: slot(last)? })
 }
 
 /// A row in words; `None` for one that only says again what others say.
-fn shown(row_key: &[u8], value: &Bytes) -> Result<Option<String>, Fault> {
+fn shown(row_key: &[u8], value: &Bytes) -> Result<Option<String>, ScriptError> {
     if row_key == OWNED_KEY {
         let Ownership { ranges, epoch } = Ownership::decode(value)?;
         let ranges: Vec<_> = ranges

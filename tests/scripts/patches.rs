@@ -24,7 +24,7 @@ fn patched(old: &str, patch: Patch) -> Option<Value> {
         attach: KeyExpiry::None,
     };
     let id = NamespaceId(1);
-    let space = NamespaceSpec {
+    let spec = NamespaceSpec {
         id,
         ordered: false,
         recorded: false,
@@ -34,7 +34,7 @@ fn patched(old: &str, patch: Patch) -> Option<Value> {
     let write = |op| {
         let key = Bytes::from_static(b"k");
         let op = KeyOp { slot, key, require: Precondition::None, op, give: ReturnRow::After };
-        let action = Action::Key(space, op);
+        let action = Action::Key(spec, op);
         Command::Request(Request { epoch: 1, at_ms: 0, once: None, action })
     };
     let own =
@@ -84,7 +84,7 @@ fn any_steps() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn another_reader_agrees_on_json_patches(mut old in any_json(), steps in any_steps()) {
+    fn json_patch_agrees_with_another_library(mut old in any_json(), steps in any_steps()) {
         let ours = patched(&old.to_string(), Patch::Json(steps.to_string().into()));
         let theirs: json_patch::Patch = serde_json::from_value(steps).unwrap();
         // The variant of `json-patch` that undoes a failed patch panics on some of these.
@@ -93,7 +93,7 @@ proptest! {
     }
 
     #[test]
-    fn another_reader_agrees_on_merging(mut old in any_json(), patch in any_json(), pretty: bool) {
+    fn merge_patch_agrees_with_another_library(mut old in any_json(), patch in any_json(), pretty: bool) {
         let text = if pretty { format!("{patch:#}") } else { patch.to_string() };
         let ours = patched(&old.to_string(), Patch::Merge(text.into()));
         json_patch::merge(&mut old, &patch);
@@ -101,7 +101,7 @@ proptest! {
     }
 
     #[test]
-    fn another_reader_agrees_on_what_is_json(text in "[\\[\\]{}\",:0-9eE+.tfn ua\\\\-]{0,12}") {
+    fn json_syntax_agrees_with_another_library(text in "[\\[\\]{}\",:0-9eE+.tfn ua\\\\-]{0,12}") {
         let theirs = serde_json::from_str::<Value>(&text);
         // `json-patch` refuses numbers beyond a float, which are valid.
         let beyond = theirs.as_ref().is_err_and(|e| e.to_string().contains("out of range"));

@@ -26,17 +26,17 @@ use tetrarch::placement::{
     transfers,
 };
 
-use super::{Fault, named, next};
+use super::{ScriptError, named, next};
 
 #[derive(Debug, Default)]
-pub(crate) struct Map {
+pub(crate) struct CatalogRunner {
     catalog: Catalog,
 }
 
 const LIMITS: TransferLimits = TransferLimits { stable_ms: 3000, in_flight_max: 2 };
 
-impl Map {
-    fn propose(&mut self, command: &CatalogCommand) -> Result<String, Fault> {
+impl CatalogRunner {
+    fn propose(&mut self, command: &CatalogCommand) -> Result<String, ScriptError> {
         let command = CatalogCommand::decode(&command.encode())?;
         let reply = self.catalog.apply(&command);
         self.catalog.check()?;
@@ -49,7 +49,7 @@ impl Map {
         }
     }
 
-    fn follow(&mut self, count: Option<usize>) -> Result<String, Fault> {
+    fn follow(&mut self, count: Option<usize>) -> Result<String, ScriptError> {
         let mut trace = String::new();
         for _ in 0..count.unwrap_or(usize::MAX) {
             let Some(ReplicaMove { group, from, to }) = next_move(&self.catalog) else { break };
@@ -66,8 +66,8 @@ impl Map {
         )
     }
 
-    fn step(&self, args: &mut ArgumentConsumer<'_>) -> Result<String, Fault> {
-        let set = |list: Option<String>| -> Result<BTreeSet<NodeId>, Fault> {
+    fn step(&self, args: &mut ArgumentConsumer<'_>) -> Result<String, ScriptError> {
+        let set = |list: Option<String>| -> Result<BTreeSet<NodeId>, ScriptError> {
             let list = list.unwrap_or_default();
             list.split(',').filter(|id| !id.is_empty()).map(|id| Ok(NodeId(id.parse()?))).collect()
         };
@@ -77,15 +77,15 @@ impl Map {
             joint: args.lookup_parse("joint")?.unwrap_or(false),
             target_caught_up: args.lookup_parse("caught_up")?.unwrap_or(false),
         };
-        let asked = ReplicaMove {
+        let replica_move = ReplicaMove {
             group: GroupId(next(args, "a group")?),
             from: NodeId(next(args, "a node")?),
             to: NodeId(next(args, "a node")?),
         };
-        Ok(format!("{:?}\n", move_step(&self.catalog, &asked, &facts)))
+        Ok(format!("{:?}\n", move_step(&self.catalog, &replica_move, &facts)))
     }
 
-    fn slots(&self, args: &mut ArgumentConsumer<'_>) -> Result<String, Fault> {
+    fn slots(&self, args: &mut ArgumentConsumer<'_>) -> Result<String, ScriptError> {
         let namespace = NamespaceId(args.lookup_parse("ns")?.unwrap_or(1));
         let layout = layout(args)?;
         let mut trace = String::new();
@@ -97,7 +97,7 @@ impl Map {
         Ok(trace)
     }
 
-    fn nodes(&self) -> Result<String, Fault> {
+    fn nodes(&self) -> Result<String, ScriptError> {
         let mut trace = String::new();
         for (node, entry) in &self.catalog.nodes {
             let led = self.catalog.groups.values().filter(|group| group.preferred == *node).count();
@@ -111,7 +111,7 @@ impl Map {
         Ok(trace)
     }
 
-    fn groups(&self) -> Result<String, Fault> {
+    fn groups(&self) -> Result<String, ScriptError> {
         let mut trace = String::new();
         for (group, entry) in &self.catalog.groups {
             let ids = |nodes: &[NodeId]| -> String {
@@ -135,8 +135,8 @@ impl Map {
     }
 }
 
-impl Map {
-    fn namespaces(&self) -> Result<String, Fault> {
+impl CatalogRunner {
+    fn namespaces(&self) -> Result<String, ScriptError> {
         let mut trace = String::new();
         for (name, entry) in &self.catalog.namespaces {
             let NamespaceLimits { key_bytes_max: key, value_bytes_max: value } = entry.limits;
@@ -154,10 +154,10 @@ impl Map {
     }
 }
 
-impl Runner for Map {
-    fn run(&mut self, command: &goldenscript::Command) -> Result<String, Fault> {
+impl Runner for CatalogRunner {
+    fn run(&mut self, command: &goldenscript::Command) -> Result<String, ScriptError> {
         let mut args = command.consume_args();
-        let asked = match command.name.as_str() {
+        let proposal = match command.name.as_str() {
             "found" => found(&mut args)?,
             "add" => {
                 let (node, address, incarnation) = node(&next::<String>(&mut args, "a node")?)?;
@@ -197,23 +197,23 @@ impl Runner for Map {
             other => return Err(format!("there is no command {other}").into()),
         };
         args.reject_rest()?;
-        self.propose(&asked)
+        self.propose(&proposal)
     }
 }
 
-fn found(args: &mut ArgumentConsumer<'_>) -> Result<CatalogCommand, Fault> {
+fn found(args: &mut ArgumentConsumer<'_>) -> Result<CatalogCommand, ScriptError> {
     let (groups, replicas) = (named(args, "groups")?, named(args, "replicas")?);
     let cluster = ClusterId(args.lookup_parse("cluster")?.unwrap_or(1));
     let nodes = args.rest_pos().iter().map(|arg| node(&arg.value)).collect::<Result<_, _>>()?;
     Ok(CatalogCommand::Found { cluster, nodes, groups, replicas })
 }
 
-fn node(text: &str) -> Result<(NodeId, String, Incarnation), Fault> {
+fn node(text: &str) -> Result<(NodeId, String, Incarnation), ScriptError> {
     let (id, directory) = text.split_once('@').unwrap_or((text, text));
     Ok((NodeId(id.parse()?), format!("node{id}:7101"), Incarnation(directory.parse()?)))
 }
 
-fn layout(args: &mut ArgumentConsumer<'_>) -> Result<Layout, Fault> {
+fn layout(args: &mut ArgumentConsumer<'_>) -> Result<Layout, ScriptError> {
     match args.lookup("layout").map(|arg| arg.value.as_str()) {
         None | Some("spread") => Ok(Layout::Spread),
         Some("ordered") => Ok(Layout::Ordered),
@@ -221,7 +221,7 @@ fn layout(args: &mut ArgumentConsumer<'_>) -> Result<Layout, Fault> {
     }
 }
 
-fn create(args: &mut ArgumentConsumer<'_>) -> Result<CatalogCommand, Fault> {
+fn create(args: &mut ArgumentConsumer<'_>) -> Result<CatalogCommand, ScriptError> {
     let usual = NamespaceLimits::default();
     let mode = match args.lookup("mode").map(|arg| arg.value.as_str()) {
         None | Some("linearizable") => Mode::Linearizable,
@@ -243,7 +243,7 @@ fn create(args: &mut ArgumentConsumer<'_>) -> Result<CatalogCommand, Fault> {
     })
 }
 
-fn change(args: &mut ArgumentConsumer<'_>) -> Result<CatalogCommand, Fault> {
+fn change(args: &mut ArgumentConsumer<'_>) -> Result<CatalogCommand, ScriptError> {
     let quota = match args.lookup("quota").map(|arg| arg.value.as_str()) {
         None => None,
         Some("none") => Some(None),
@@ -260,7 +260,7 @@ fn change(args: &mut ArgumentConsumer<'_>) -> Result<CatalogCommand, Fault> {
     })
 }
 
-fn handed_back(args: &mut ArgumentConsumer<'_>) -> Result<String, Fault> {
+fn handed_back(args: &mut ArgumentConsumer<'_>) -> Result<String, ScriptError> {
     let in_flight = named(args, "in_flight")?;
     let led = args.rest_pos().iter().map(|arg| led(&arg.value)).collect::<Result<Vec<_>, _>>()?;
     let mut trace = String::new();
@@ -270,7 +270,7 @@ fn handed_back(args: &mut ArgumentConsumer<'_>) -> Result<String, Fault> {
     Ok(if trace.is_empty() { "none\n".to_owned() } else { trace })
 }
 
-fn led(text: &str) -> Result<MisplacedLeader, Fault> {
+fn led(text: &str) -> Result<MisplacedLeader, ScriptError> {
     let mut parts = text.split(':');
     let mut part = || parts.next().ok_or("written GROUP:TO:FACTS");
     let (group, preferred, facts) = (part()?, part()?, part()?);

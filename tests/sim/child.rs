@@ -17,7 +17,8 @@ use super::run::{Outcome, run};
 
 const SEED: &str = "TETRARCH_SIM_SEED";
 const FAULTS: &str = "TETRARCH_SIM_FAULTS";
-const TRACE: &str = "TETRARCH_SIM_TRACE";
+/// The variable that names the file for the trace.
+pub const TRACE: &str = "TETRARCH_SIM_TRACE";
 const MARK: &str = "SIM-OUTCOME ";
 
 /// The limit of the processor time of one run. On a busy machine, a run may take much longer.
@@ -28,7 +29,7 @@ const CHECK: Duration = Duration::from_secs(1);
 
 /// The specification of a run.
 #[derive(Clone, Debug)]
-pub struct Order {
+pub struct RunSpec {
     /// The seed.
     pub seed: u64,
     /// The selected faults of the plan; `None`: all.
@@ -39,7 +40,7 @@ pub struct Order {
     pub bug: Option<&'static str>,
 }
 
-impl Order {
+impl RunSpec {
     /// Returns the specification of the whole run of a seed.
     pub fn of(seed: u64) -> Self {
         Self { seed, faults: None, trace: None, bug: None }
@@ -56,10 +57,10 @@ impl Order {
 }
 
 /// Returns the specification of the run, if this process is a child.
-pub fn asked() -> Option<Order> {
+pub fn spec_from_env() -> Option<RunSpec> {
     let seed = std::env::var(SEED).ok()?.parse().ok()?;
     let faults = std::env::var(FAULTS).ok().map(|text| numbers(&text));
-    Some(Order { seed, faults, trace: std::env::var(TRACE).ok(), bug: None })
+    Some(RunSpec { seed, faults, trace: std::env::var(TRACE).ok(), bug: None })
 }
 
 /// Parses numbers separated by commas.
@@ -67,44 +68,76 @@ pub fn numbers(text: &str) -> Vec<usize> {
     text.split(',').filter_map(|number| number.trim().parse().ok()).collect()
 }
 
-/// Executes the run in the child, and prints the result.
-pub fn serve(order: &Order) -> Outcome {
+/// Prints the logs of the nodes, if `TETRARCH_SIM_LOG` names a level.
+pub fn show_logs() {
     if let Ok(level) = std::env::var("TETRARCH_SIM_LOG") {
         let filter = tracing_subscriber::EnvFilter::new(level);
         tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time().init();
     }
-    let outcome = run(order.plan(), order.trace.as_deref());
+}
+
+/// Executes the run in the child, and prints the result.
+pub fn execute(spec: &RunSpec) -> Outcome {
+    show_logs();
+    let outcome = run(spec.plan(), spec.trace.as_deref());
     println!(
         "\n{MARK}{:016x} {} {} {} {} {} {} {} {}",
         outcome.hash,
         outcome.lines,
-        outcome.requests.0,
-        outcome.requests.1,
+        outcome.applied,
+        outcome.sent,
         outcome.lasted.as_millis(),
         outcome.changes.joined,
         outcome.changes.removed,
         outcome.changes.planned,
-        outcome.broken.clone().unwrap_or_default().replace('\n', " ")
+        outcome.violation.clone().unwrap_or_default().replace('\n', " ")
     );
     outcome
 }
 
 /// Starts a child and waits for its result. `command` is this program with the arguments of a
 /// child.
-pub fn order(order: &Order, mut command: Command, entropy: Option<&Path>) -> Outcome {
-    command.env(SEED, order.seed.to_string());
-    if let Some(faults) = &order.faults {
+pub fn run_in_child(spec: &RunSpec, mut command: Command, entropy: Option<&Path>) -> Outcome {
+    command.env(SEED, spec.seed.to_string());
+    if let Some(faults) = &spec.faults {
         let text: Vec<String> = faults.iter().map(usize::to_string).collect();
         command.env(FAULTS, text.join(","));
     }
-    if let Some(trace) = &order.trace {
+    if let Some(trace) = &spec.trace {
         command.env(TRACE, trace);
     }
-    if let Some(bug) = order.bug {
+    let output = spawn_and_wait(command, spec.seed, spec.bug, entropy);
+    let result = output.stdout.lines().find_map(|line| parse_outcome(line.strip_prefix(MARK)?));
+    result.unwrap_or_else(|| {
+        let what = if output.has_hung { "the run hangs" } else { "the run's process ended" };
+        let last: Vec<&str> = output.stderr.lines().rev().take(12).collect();
+        let last: Vec<&str> = last.into_iter().rev().collect();
+        Outcome { violation: Some(format!("{what}: {}", last.join(" | "))), ..Outcome::default() }
+    })
+}
+
+/// What a child has printed.
+pub struct ChildOutput {
+    /// Its standard output.
+    pub stdout: String,
+    /// Its standard error.
+    pub stderr: String,
+    /// Whether it was killed at the limit of its processor time.
+    pub has_hung: bool,
+}
+
+/// Runs a command with the entropy of a seed and with a planted bug, and waits for its end.
+pub fn spawn_and_wait(
+    mut command: Command,
+    seed: u64,
+    bug: Option<&str>,
+    entropy: Option<&Path>,
+) -> ChildOutput {
+    if let Some(bug) = bug {
         command.env("TETRARCH_PLANTED_BUG", bug);
     }
     if let Some(library) = entropy {
-        command.env("LD_PRELOAD", library).env("TETRARCH_SIM_ENTROPY", order.seed.to_string());
+        command.env("LD_PRELOAD", library).env("TETRARCH_SIM_ENTROPY", seed.to_string());
     }
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = child.expect("this program can be started again");
@@ -113,32 +146,20 @@ pub fn order(order: &Order, mut command: Command, entropy: Option<&Path>) -> Out
     let err = std::thread::spawn(move || text(streams.1));
     let started = Instant::now();
     let mut next = CHECK;
-    let mut is_late = false;
+    let mut has_hung = false;
     while child.try_wait().expect("a child can be waited for").is_none() {
         if started.elapsed() > next {
             next += CHECK;
             if processor_time(child.id()).unwrap_or(started.elapsed()) > RUN_MAX {
-                is_late = true;
+                has_hung = true;
                 drop(child.kill());
             }
         }
         std::thread::sleep(Duration::from_millis(5));
     }
-    let out = out.join().expect("a reader does not fail");
-    let err = err.join().expect("a reader does not fail");
-    out.lines().find_map(|line| outcome(line.strip_prefix(MARK)?)).unwrap_or_else(|| {
-        let what = if is_late { "the run hangs" } else { "the run's process ended" };
-        let last: Vec<&str> = err.lines().rev().take(12).collect();
-        let last: Vec<&str> = last.into_iter().rev().collect();
-        Outcome {
-            broken: Some(format!("{what}: {}", last.join(" | "))),
-            hash: 0,
-            lines: 0,
-            requests: (0, 0),
-            changes: Changes::default(),
-            lasted: Duration::ZERO,
-        }
-    })
+    let stdout = out.join().expect("a reader does not fail");
+    let stderr = err.join().expect("a reader does not fail");
+    ChildOutput { stdout, stderr, has_hung }
 }
 
 /// Returns the processor time of a process, where the system shows it.
@@ -158,13 +179,13 @@ fn text(stream: Option<impl Read>) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-fn outcome(line: &str) -> Option<Outcome> {
+fn parse_outcome(line: &str) -> Option<Outcome> {
     let mut words = line.splitn(9, ' ');
     let hash = u64::from_str_radix(words.next()?, 16).ok()?;
     let mut number = || words.next()?.parse::<u64>().ok();
-    let (lines, done, asked, lasted) = (number()?, number()?, number()?, number()?);
+    let (lines, applied, sent, lasted) = (number()?, number()?, number()?, number()?);
     let changes = Changes { joined: number()?, removed: number()?, planned: number()? };
-    let broken = words.next().filter(|text| !text.is_empty()).map(str::to_owned);
+    let violation = words.next().filter(|text| !text.is_empty()).map(str::to_owned);
     let lasted = Duration::from_millis(lasted);
-    Some(Outcome { broken, hash, lines, requests: (done, asked), changes, lasted })
+    Some(Outcome { violation, hash, lines, applied, sent, changes, lasted })
 }

@@ -3,7 +3,7 @@
 //! Promises: each client has one request in flight; its requests and nodes come from its own random
 //! numbers. For registers and pairs, an unknown outcome is final, as for a careful client without
 //! idempotency keys; requests on lists and counters are repeated until their outcome is certain.
-//! Relies on: `ask`, `oracle`.
+//! Relies on: `request`, `oracle`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use axum::http::Request;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::ask::{Answer, Fate, ask};
-use super::oracle::{Counter, List, Pair, Register, Wrote};
+use super::oracle::{Counter, List, Pair, Register, Write};
+use super::request::{RequestOutcome, Response, send};
 use super::world::World;
 
 const NAMESPACE: &str = "/v1/ns/default";
@@ -32,9 +32,9 @@ pub struct Oracle {
     /// By tag.
     pub pairs: BTreeMap<String, Pair>,
     /// The number of requests with a certain effect.
-    pub done: u64,
+    pub applied: u64,
     /// The number of all requests.
-    pub asked: u64,
+    pub sent: u64,
 }
 
 /// One client.
@@ -85,33 +85,33 @@ impl Client {
         format!("v{}-{}", self.id, self.values)
     }
 
-    async fn ask(&mut self, what: &str, node: u64, request: Request<Body>) -> Fate {
+    async fn send(&mut self, what: &str, node: u64, request: Request<Body>) -> RequestOutcome {
         self.world.trace.log(&format!("client {} asks node {node}: {what}", self.id));
-        let fate = ask(&self.world, node, request).await;
-        let result = match &fate {
-            Fate::Done(answer) => {
-                let place = answer.place().map_or(0, |place| place.1);
-                format!("{} at {place} {}", answer.status, answer.text())
+        let outcome = send(&self.world, node, request).await;
+        let result = match &outcome {
+            RequestOutcome::Applied(response) => {
+                let index = response.position().map_or(0, |index| index.1);
+                format!("{} at {index} {}", response.status, response.text())
             }
-            Fate::Not(why) => format!("not: {why}"),
-            Fate::Unknown(why) => format!("unknown: {why}"),
+            RequestOutcome::NotApplied(why) => format!("not: {why}"),
+            RequestOutcome::Unknown(why) => format!("unknown: {why}"),
         };
         self.world.trace.log(&format!("client {} gets for {what}: {result}", self.id));
         let mut oracle = self.oracle.lock();
-        oracle.asked += 1;
-        oracle.done += u64::from(matches!(fate, Fate::Done(_)));
-        fate
+        oracle.sent += 1;
+        oracle.applied += u64::from(matches!(outcome, RequestOutcome::Applied(_)));
+        outcome
     }
 
-    fn judge(&self, key: &str, verdict: Result<(), String>) {
+    fn report(&self, key: &str, verdict: Result<(), String>) {
         if let Err(what) = verdict {
-            self.world.broken(format!("oracle: client {}, key {key}: {what}", self.id));
+            self.world.fail(format!("oracle: client {}, key {key}: {what}", self.id));
         }
     }
 
-    fn acknowledged(&self, answer: &Answer) -> u64 {
-        let Some((group, index)) = answer.place() else {
-            self.world.broken(format!("an answer without a place: {answer:?}"));
+    fn acknowledged(&self, response: &Response) -> u64 {
+        let Some((group, index)) = response.position() else {
+            self.world.fail(format!("a response without a log position: {response:?}"));
             return 0;
         };
         self.world.acknowledged(group, index);
@@ -128,7 +128,7 @@ impl Client {
                 let newest = {
                     let mut oracle = self.oracle.lock();
                     let register = oracle.registers.entry(key.clone()).or_default();
-                    register.newest().map(|(place, _)| place)
+                    register.newest().map(|(index, _)| index)
                 };
                 self.write_register(&key, node, Some(value), newest).await;
             }
@@ -143,17 +143,17 @@ impl Client {
     pub async fn read_register(&mut self, key: &str, node: u64) {
         let floor = self.oracle.lock().registers.entry(key.to_owned()).or_default().floor();
         let uri = format!("{NAMESPACE}/keys/{key}");
-        let fate = self.ask(&format!("read {key}"), node, get(&uri)).await;
-        let Fate::Done(answer) = fate else { return };
-        let index = answer.place().map_or(0, |(_, index)| index);
-        let text = answer.text();
-        let shown =
-            (answer.status == 200).then(|| (text.as_str(), answer.written().unwrap_or_default()));
+        let outcome = self.send(&format!("read {key}"), node, get(&uri)).await;
+        let RequestOutcome::Applied(response) = outcome else { return };
+        let index = response.position().map_or(0, |(_, index)| index);
+        let text = response.text();
+        let shown = (response.status == 200)
+            .then(|| (text.as_str(), response.revision().unwrap_or_default()));
         let mut oracle = self.oracle.lock();
         let register = oracle.registers.entry(key.to_owned()).or_default();
         let verdict = register.read(shown, index, floor);
         drop(oracle);
-        self.judge(key, verdict);
+        self.report(key, verdict);
     }
 
     async fn write_register(
@@ -166,11 +166,11 @@ impl Client {
         let group = self.group_of(key);
         let Some(group) = group.filter(|_| follows.is_some()).or(Some(0)) else { return };
         let follows = follows.filter(|_| group != 0);
-        let wrote = Wrote { value: value.clone(), follows };
+        let write = Write { value: value.clone(), follows };
         let floor = {
             let mut oracle = self.oracle.lock();
             let register = oracle.registers.entry(key.to_owned()).or_default();
-            register.begin(&wrote);
+            register.begin(&write);
             register.floor()
         };
         let method = if value.is_some() { "PUT" } else { "DELETE" };
@@ -180,30 +180,30 @@ impl Client {
         }
         let request = request.body(Body::from(value.unwrap_or_default()));
         let request = request.expect("the request is well formed");
-        let fate = self.ask(&format!("write {key} {wrote:?}"), node, request).await;
-        let verdict = match fate {
-            Fate::Done(answer) if answer.status == 404 => {
-                let index = answer.place().map_or(0, |(_, index)| index);
+        let outcome = self.send(&format!("write {key} {write:?}"), node, request).await;
+        let verdict = match outcome {
+            RequestOutcome::Applied(response) if response.status == 404 => {
+                let index = response.position().map_or(0, |(_, index)| index);
                 let mut oracle = self.oracle.lock();
                 let register = oracle.registers.entry(key.to_owned()).or_default();
-                if wrote.value.is_none() {
+                if write.value.is_none() {
                     register.nothing_to_delete(index, floor)
                 } else {
-                    register.not_done(&wrote)
+                    register.not_done(&write)
                 }
             }
-            Fate::Done(answer) => {
-                let index = self.acknowledged(&answer);
+            RequestOutcome::Applied(response) => {
+                let index = self.acknowledged(&response);
                 let mut oracle = self.oracle.lock();
-                oracle.registers.entry(key.to_owned()).or_default().done(&wrote, index, floor)
+                oracle.registers.entry(key.to_owned()).or_default().done(&write, index, floor)
             }
-            Fate::Not(_) => {
+            RequestOutcome::NotApplied(_) => {
                 let mut oracle = self.oracle.lock();
-                oracle.registers.entry(key.to_owned()).or_default().not_done(&wrote)
+                oracle.registers.entry(key.to_owned()).or_default().not_done(&write)
             }
-            Fate::Unknown(_) => Ok(()),
+            RequestOutcome::Unknown(_) => Ok(()),
         };
-        self.judge(key, verdict);
+        self.report(key, verdict);
     }
 
     /// Returns the group of a key, as any running node routes it.
@@ -226,26 +226,28 @@ impl Client {
         let token = self.fresh();
         self.oracle.lock().lists.entry(key.clone()).or_default().begin(&token);
         let body = format!("{{\"append\":\"{token},\"}}");
-        let Some(answer) = self.insist(&key, &token, &body).await else { return };
-        self.acknowledged(&answer);
+        let Some(response) = self.patch_until_applied(&key, &token, &body).await else { return };
+        self.acknowledged(&response);
         let mut oracle = self.oracle.lock();
-        let verdict = oracle.lists.entry(key.clone()).or_default().done(&token, &answer.text());
+        let verdict = oracle.lists.entry(key.clone()).or_default().done(&token, &response.text());
         drop(oracle);
-        self.judge(&key, verdict);
+        self.report(&key, verdict);
     }
 
     /// Reads a list at a node, linearizably.
     pub async fn read_list(&mut self, key: &str, node: u64) {
         let floor = self.oracle.lock().lists.entry(key.to_owned()).or_default().floor();
         let uri = format!("{NAMESPACE}/keys/{key}");
-        let Fate::Done(answer) = self.ask(&format!("read {key}"), node, get(&uri)).await else {
+        let RequestOutcome::Applied(response) =
+            self.send(&format!("read {key}"), node, get(&uri)).await
+        else {
             return;
         };
-        let text = if answer.status == 200 { answer.text() } else { String::new() };
+        let text = if response.status == 200 { response.text() } else { String::new() };
         let mut oracle = self.oracle.lock();
         let verdict = oracle.lists.entry(key.to_owned()).or_default().read(&text, &floor);
         drop(oracle);
-        self.judge(key, verdict);
+        self.report(key, verdict);
     }
 
     async fn counter(&mut self, key: String) {
@@ -258,32 +260,34 @@ impl Client {
         self.oracle.lock().counters.entry(key.clone()).or_default().begin(amount);
         let name = self.fresh();
         let body = format!("{{\"add\":{amount}}}");
-        let Some(answer) = self.insist(&key, &name, &body).await else { return };
-        self.acknowledged(&answer);
-        let sum = answer.text().parse().unwrap_or(0);
+        let Some(response) = self.patch_until_applied(&key, &name, &body).await else { return };
+        self.acknowledged(&response);
+        let sum = response.text().parse().unwrap_or(0);
         let mut oracle = self.oracle.lock();
         let verdict = oracle.counters.entry(key.clone()).or_default().done(amount, sum);
         drop(oracle);
-        self.judge(&key, verdict);
+        self.report(&key, verdict);
     }
 
     /// Reads a counter at a node, linearizably; returns the sum, if there was a response.
     pub async fn read_counter(&mut self, key: &str, node: u64) -> Option<u64> {
         let floor = self.oracle.lock().counters.entry(key.to_owned()).or_default().floor();
         let uri = format!("{NAMESPACE}/keys/{key}");
-        let Fate::Done(answer) = self.ask(&format!("read {key}"), node, get(&uri)).await else {
+        let RequestOutcome::Applied(response) =
+            self.send(&format!("read {key}"), node, get(&uri)).await
+        else {
             return None;
         };
-        let sum = if answer.status == 200 { answer.text().parse().unwrap_or(0) } else { 0 };
+        let sum = if response.status == 200 { response.text().parse().unwrap_or(0) } else { 0 };
         let mut oracle = self.oracle.lock();
         let verdict = oracle.counters.entry(key.to_owned()).or_default().read(sum, floor);
         drop(oracle);
-        self.judge(key, verdict);
+        self.report(key, verdict);
         Some(sum)
     }
 
     /// Repeats a patch with its idempotency key, at any node, until its outcome is certain.
-    async fn insist(&mut self, key: &str, name: &str, body: &str) -> Option<Answer> {
+    async fn patch_until_applied(&mut self, key: &str, name: &str, body: &str) -> Option<Response> {
         while !self.world.over.is_cancelled() {
             let node = self.node();
             let request = Request::builder()
@@ -294,9 +298,9 @@ impl Client {
                 .header("request-timeout", "2s")
                 .body(Body::from(body.to_owned()))
                 .expect("the request is well formed");
-            match self.ask(&format!("patch {key} {name} {body}"), node, request).await {
-                Fate::Done(answer) => return Some(answer),
-                Fate::Not(_) | Fate::Unknown(_) => {
+            match self.send(&format!("patch {key} {name} {body}"), node, request).await {
+                RequestOutcome::Applied(response) => return Some(response),
+                RequestOutcome::NotApplied(_) | RequestOutcome::Unknown(_) => {
                     sleep(Duration::from_millis(self.rng.u64(10..300))).await;
                 }
             }
@@ -320,33 +324,33 @@ impl Client {
         let body = format!(
             r#"{{"then":[{{"put":"{tag}a","value":"{value}"}},{{"put":"{tag}b","value":"{value}"}}]}}"#
         );
-        let fate = self.ask(&format!("write {tag} {value}"), node, txn(&body)).await;
-        let Fate::Done(answer) = fate else { return };
-        let index = self.acknowledged(&answer);
+        let outcome = self.send(&format!("write {tag} {value}"), node, txn(&body)).await;
+        let RequestOutcome::Applied(response) = outcome else { return };
+        let index = self.acknowledged(&response);
         let mut oracle = self.oracle.lock();
         let verdict = oracle.pairs.entry(tag.clone()).or_default().done(&value, index, floor);
         drop(oracle);
-        self.judge(&tag, verdict);
+        self.report(&tag, verdict);
     }
 
     /// Reads both keys of a pair in one transaction.
     pub async fn read_pair(&mut self, tag: &str, node: u64) {
         let floor = self.oracle.lock().pairs.entry(tag.to_owned()).or_default().floor();
         let body = format!(r#"{{"then":[{{"get":"{tag}a"}},{{"get":"{tag}b"}}]}}"#);
-        let fate = self.ask(&format!("read {tag}"), node, txn(&body)).await;
-        let Fate::Done(answer) = fate else { return };
-        let index = answer.place().map_or(0, |(_, index)| index);
-        let json: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+        let outcome = self.send(&format!("read {tag}"), node, txn(&body)).await;
+        let RequestOutcome::Applied(response) = outcome else { return };
+        let index = response.position().map_or(0, |(_, index)| index);
+        let json: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let shown = |at: usize| {
             let row = json.get("results")?.get(at)?.get("row")?;
-            let place = row.get("etag")?.as_str()?.trim_matches('"').split_once('-')?.1;
-            Some((row.get("value")?.as_str()?, place.parse().ok()?))
+            let index = row.get("etag")?.as_str()?.trim_matches('"').split_once('-')?.1;
+            Some((row.get("value")?.as_str()?, index.parse().ok()?))
         };
         let both = [shown(0), shown(1)];
         let mut oracle = self.oracle.lock();
         let verdict = oracle.pairs.entry(tag.to_owned()).or_default().read(both, index, floor);
         drop(oracle);
-        self.judge(tag, verdict);
+        self.report(tag, verdict);
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::plan::{Death, Fault, Kind, Plan, Target, pick};
+use super::plan::{CrashKind, Fault, FaultKind, Plan, Target, pick};
 
 /// The number of kinds of faults.
 const KINDS: usize = 13;
@@ -34,7 +34,7 @@ pub fn draw_faults(plan: &Plan, rng: &mut fastrand::Rng) -> Vec<Fault> {
     faults
 }
 
-fn draw(plan: &Plan, which: usize, rng: &mut fastrand::Rng) -> Kind {
+fn draw(plan: &Plan, which: usize, rng: &mut fastrand::Rng) -> FaultKind {
     let node = |rng: &mut fastrand::Rng| rng.u64(1..=plan.nodes);
     let pair = |rng: &mut fastrand::Rng| {
         let from = rng.u64(1..=plan.nodes);
@@ -46,27 +46,27 @@ fn draw(plan: &Plan, which: usize, rng: &mut fastrand::Rng) -> Kind {
             rng.shuffle(&mut all);
             all.truncate(rng.usize(1..all.len()));
             all.sort_unstable();
-            Kind::Partition(all)
+            FaultKind::Partition(all)
         }
-        1 => Kind::Isolate(target(plan, rng)),
+        1 => FaultKind::Isolate(target(plan, rng)),
         2 => {
             let (from, to) = pair(rng);
-            Kind::OneWay(from, to)
+            FaultKind::OneWay(from, to)
         }
-        3 => Kind::Mute(target(plan, rng)),
+        3 => FaultKind::Mute(target(plan, rng)),
         4 => {
             let (from, to) = pair(rng);
-            Kind::Slow(from, to, Duration::from_millis(rng.u64(20..800)))
+            FaultKind::Slow(from, to, Duration::from_millis(rng.u64(20..800)))
         }
-        5 => Kind::Loss(*pick(rng, &[200, 2_000, 20_000])),
-        6 => Kind::Crash(target(plan, rng), Death::Kill),
-        7 => Kind::Crash(target(plan, rng), death(rng)),
-        8 => Kind::CrashAll(*pick(rng, &[Death::Kill, Death::Power])),
-        9 => Kind::SlowSync(target(plan, rng), Duration::from_millis(rng.u64(20..600))),
-        10 => Kind::FailSync(target(plan, rng)),
-        11 => Kind::FullDisk(target(plan, rng), rng.u64(0..60_000)),
-        _ if rng.bool() => Kind::HandOver(rng.u64(0..=plan.groups), node(rng)),
-        _ => Kind::WallJump(node(rng), rng.i64(-100_000..100_000)),
+        5 => FaultKind::Loss(*pick(rng, &[200, 2_000, 20_000])),
+        6 => FaultKind::Crash(target(plan, rng), CrashKind::Kill),
+        7 => FaultKind::Crash(target(plan, rng), crash_kind(rng)),
+        8 => FaultKind::CrashAll(*pick(rng, &[CrashKind::Kill, CrashKind::Power])),
+        9 => FaultKind::SlowSync(target(plan, rng), Duration::from_millis(rng.u64(20..600))),
+        10 => FaultKind::FailSync(target(plan, rng)),
+        11 => FaultKind::FullDisk(target(plan, rng), rng.u64(0..60_000)),
+        _ if rng.bool() => FaultKind::TransferLeader(rng.u64(0..=plan.groups), node(rng)),
+        _ => FaultKind::WallJump(node(rng), rng.i64(-100_000..100_000)),
     }
 }
 
@@ -78,8 +78,8 @@ fn target(plan: &Plan, rng: &mut fastrand::Rng) -> Target {
     }
 }
 
-fn death(rng: &mut fastrand::Rng) -> Death {
-    if rng.bool() { Death::Power } else { Death::MidWrite(rng.u64(1..40)) }
+fn crash_kind(rng: &mut fastrand::Rng) -> CrashKind {
+    if rng.bool() { CrashKind::Power } else { CrashKind::MidWrite(rng.u64(1..40)) }
 }
 
 /// The number of kinds of membership faults.
@@ -121,14 +121,18 @@ pub fn draw_membership_faults(plan: &mut Plan, rng: &mut fastrand::Rng) {
         let kind = match *pick(rng, &on) {
             0 if last < plan.nodes + JOINS_MAX => {
                 last += 1;
-                if rng.u8(0..5) == 0 { Kind::JoinAsReader(last) } else { Kind::Join(last) }
+                if rng.u8(0..5) == 0 {
+                    FaultKind::JoinAsReader(last)
+                } else {
+                    FaultKind::Join(last)
+                }
             }
-            0 | 1 => Kind::Leave(any),
-            2 => Kind::Replace(any, if rng.bool() { last } else { rng.u64(1..=last) }),
-            3 => Kind::Move(rng.u64(0..=plan.groups), rng.usize(0..60), rng.usize(0..60)),
-            4 => Kind::Copies(rng.u64(1..=5)),
-            _ if rng.bool() => Kind::Isolate(any),
-            _ => Kind::Crash(any, death(rng)),
+            0 | 1 => FaultKind::Leave(any),
+            2 => FaultKind::Replace(any, if rng.bool() { last } else { rng.u64(1..=last) }),
+            3 => FaultKind::Move(rng.u64(0..=plan.groups), rng.usize(0..60), rng.usize(0..60)),
+            4 => FaultKind::Replicas(rng.u64(1..=5)),
+            _ if rng.bool() => FaultKind::Isolate(any),
+            _ => FaultKind::Crash(any, crash_kind(rng)),
         };
         add(at, lasts, kind);
         at += Duration::from_millis(rng.u64(1..2 * apart));
@@ -137,7 +141,7 @@ pub fn draw_membership_faults(plan: &mut Plan, rng: &mut fastrand::Rng) {
     if rng.u8(0..4) == 0 {
         let lasts = REPLACE_AFTER + SILENT_MORE;
         let at = Duration::from_millis(rng.u64(100..6_000));
-        add(at, lasts, Kind::Crash(Target::Node(rng.u64(1..=plan.nodes)), Death::Kill));
+        add(at, lasts, FaultKind::Crash(Target::Node(rng.u64(1..=plan.nodes)), CrashKind::Kill));
         plan.replace_after = Some(REPLACE_AFTER);
         plan.lasts = plan.lasts.max(at + lasts);
     }

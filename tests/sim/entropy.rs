@@ -1,35 +1,42 @@
 //! Makes the entropy of a run's process depend on the seed, if there is a C compiler.
 //!
 //! Why it exists: see `entropy.c`. Without it a run is seeded, but two runs of one seed differ
-//! sooner or later. Promises: it says whether it works.
+//! sooner or later. Promises: only a missing compiler is an error; any other failure panics.
 
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::OnceLock;
 
 const SOURCE: &str = include_str!("entropy.c");
 
-/// Returns the library that must be preloaded, compiled once per process; `None` without a
-/// compiler.
-pub fn library() -> Option<PathBuf> {
-    static MADE: OnceLock<Option<PathBuf>> = OnceLock::new();
-    MADE.get_or_init(make).clone()
+/// Returns the library that must be preloaded, compiled once per process.
+///
+/// # Errors
+///
+/// If there is no compiler.
+pub fn library() -> Result<&'static Path, &'static str> {
+    static LIBRARY: OnceLock<Option<PathBuf>> = OnceLock::new();
+    LIBRARY.get_or_init(compile).as_deref().ok_or("`cc` is not installed")
 }
 
-fn make() -> Option<PathBuf> {
-    let own = std::env::current_exe().ok()?;
-    let directory = own.parent()?;
-    let made = directory.join(format!("libtetrarch_entropy-{}.so", std::process::id()));
-    let source = made.with_extension("c");
-    std::fs::write(&source, SOURCE).ok()?;
-    let compiled = Command::new("cc")
+fn compile() -> Option<PathBuf> {
+    let program = std::env::current_exe().expect("this program has a path");
+    let compiled = program.with_file_name(format!("libtetrarch_entropy-{}.so", std::process::id()));
+    let source = compiled.with_extension("c");
+    std::fs::write(&source, SOURCE).expect("the directory of this program is writable");
+    let output = Command::new("cc")
         .args(["-shared", "-fPIC", "-O1", "-o"])
-        .args([&made, &source])
-        .stderr(Stdio::null())
-        .status();
+        .args([&compiled, &source])
+        .output();
     drop(std::fs::remove_file(&source));
-    let is_made = compiled.is_ok_and(|status| status.success());
+    if output.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+        return None;
+    }
+    let output = output.expect("cc can be started");
+    assert!(output.status.success(), "cc: {}", String::from_utf8_lossy(&output.stderr));
     // One name for all processes: each replaces it by the same file.
-    let library = directory.join("libtetrarch_entropy.so");
-    (is_made && std::fs::rename(&made, &library).is_ok()).then_some(library)
+    let library = program.with_file_name("libtetrarch_entropy.so");
+    std::fs::rename(&compiled, &library).expect("the library can be renamed");
+    Some(library)
 }

@@ -28,7 +28,7 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use simulation::child::{self, Order};
+use simulation::child::{self, RunSpec};
 use simulation::run::Outcome;
 use simulation::shrink::shrink;
 use simulation::sweep::Sweep;
@@ -75,8 +75,8 @@ fn command() -> Command {
 }
 
 fn main() -> ExitCode {
-    if let Some(order) = child::asked() {
-        return code(child::serve(&order).broken.is_none());
+    if let Some(spec) = child::spec_from_env() {
+        return code(child::execute(&spec).violation.is_none());
     }
     let args = Args::parse();
     let mut sweep = Sweep::new(command);
@@ -90,27 +90,27 @@ fn main() -> ExitCode {
     }
 }
 
-fn code(kept: bool) -> ExitCode {
-    if kept { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+fn code(passed: bool) -> ExitCode {
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn one(sweep: &Sweep, seed: u64, args: &Args) -> bool {
     let faults = args.faults.as_deref().map(child::numbers);
-    let order = Order { faults, trace: args.trace.clone(), ..Order::of(seed) };
-    println!("{}", order.plan());
+    let spec = RunSpec { faults, trace: args.trace.clone(), ..RunSpec::of(seed) };
+    println!("{}", spec.plan());
     if std::env::var("TETRARCH_SIM_LOG").is_ok() {
-        return child::serve(&order).broken.is_none();
+        return child::execute(&spec).violation.is_none();
     }
-    let mut kept = true;
+    let mut passed = true;
     for _ in 0..args.times {
-        let outcome = sweep.one(&order);
+        let outcome = sweep.one(&spec);
         show(seed, &outcome);
-        kept &= outcome.broken.is_none();
-        if args.shrink && !kept {
+        passed &= outcome.violation.is_none();
+        if args.shrink && !passed {
             explain(sweep, seed, &outcome);
         }
     }
-    kept
+    passed
 }
 
 fn many(sweep: &Sweep, args: &Args) -> bool {
@@ -145,20 +145,20 @@ fn show(seed: u64, outcome: &Outcome) {
     println!(
         "seed {seed}: {:016x}, {} of {} requests done, {}, {:.0?}: {}",
         outcome.hash,
-        outcome.requests.0,
-        outcome.requests.1,
+        outcome.applied,
+        outcome.sent,
         outcome.changes,
         outcome.lasted,
-        outcome.broken.as_deref().unwrap_or("kept")
+        outcome.violation.as_deref().unwrap_or("passed")
     );
 }
 
 fn explain(sweep: &Sweep, seed: u64, outcome: &Outcome) {
     let (faults, smallest) = shrink(sweep, seed, outcome, SHRINK_TRIES);
-    let order = Order { faults: Some(faults.clone()), ..Order::of(seed) };
+    let spec = RunSpec { faults: Some(faults.clone()), ..RunSpec::of(seed) };
     let numbers: Vec<String> = faults.iter().map(usize::to_string).collect();
-    println!("\nwith fewer faults: {}", smallest.broken.as_deref().unwrap_or_default());
-    println!("{}", order.plan());
+    println!("\nwith fewer faults: {}", smallest.violation.as_deref().unwrap_or_default());
+    println!("{}", spec.plan());
     println!(
         "repeat with: cargo run --release --example sim -- --seed {seed} --faults {} --trace trace.txt",
         numbers.join(",")

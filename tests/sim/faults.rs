@@ -10,7 +10,7 @@ use tetrarch::model::{GroupId, NodeId};
 use tokio::time::{sleep, sleep_until};
 
 use super::membership_faults;
-use super::plan::{Death, Fault, Kind, Target};
+use super::plan::{CrashKind, Fault, FaultKind, Target};
 use super::world::World;
 
 /// Runs all faults of the plan, then ends those that remain.
@@ -27,7 +27,7 @@ pub async fn run(world: &Arc<World>) {
         }
         world.trace.log(&format!("fault {fault}"));
         let world = Arc::clone(world);
-        drop(tokio::spawn(async move { happen(&world, &fault).await }));
+        drop(tokio::spawn(async move { inject(&world, &fault).await }));
     }
     // The last faults end when the plan ends.
     sleep_until(begin + world.plan.lasts + Duration::from_millis(200)).await;
@@ -45,10 +45,10 @@ pub fn end_faults(world: &Arc<World>) {
     }
 }
 
-async fn happen(world: &Arc<World>, fault: &Fault) {
+async fn inject(world: &Arc<World>, fault: &Fault) {
     let lasts = fault.lasts;
     match &fault.kind {
-        Kind::Partition(side) => {
+        FaultKind::Partition(side) => {
             let ids = world.plan.ids().into_iter();
             let other: Vec<u64> = ids.filter(|id| !side.contains(id)).collect();
             let across = |from: &[u64], to: &[u64]| -> Vec<(u64, u64)> {
@@ -58,58 +58,63 @@ async fn happen(world: &Arc<World>, fault: &Fault) {
             pairs.extend(across(&other, side));
             cut(world, &pairs, lasts).await;
         }
-        Kind::Isolate(target) => {
+        FaultKind::Isolate(target) => {
             let Some(id) = world.resolve(*target) else { return };
             let pairs = others(world, id).flat_map(|other| [(id, other), (other, id)]);
             cut(world, &pairs.collect::<Vec<_>>(), lasts).await;
         }
-        Kind::OneWay(from, to) => cut(world, &[(*from, *to)], lasts).await,
-        Kind::Mute(target) => {
+        FaultKind::OneWay(from, to) => cut(world, &[(*from, *to)], lasts).await,
+        FaultKind::Mute(target) => {
             let Some(id) = world.resolve(*target) else { return };
             let pairs = others(world, id).map(|other| (id, other));
             cut(world, &pairs.collect::<Vec<_>>(), lasts).await;
         }
-        Kind::Slow(from, to, time) => {
+        FaultKind::Slow(from, to, time) => {
             let (from, to) = (NodeId(*from), NodeId(*to));
             world.network.set_slow(from, to, Some((*time / 2, *time)));
             sleep(lasts).await;
             world.network.set_slow(from, to, None);
         }
-        Kind::Loss(per_million) => {
+        FaultKind::Loss(per_million) => {
             world.network.set_loss(*per_million);
             sleep(lasts).await;
             world.network.set_loss(0);
         }
-        Kind::HandOver(group, to) => hand_over(world, *group, *to).await,
-        Kind::WallJump(id, ms) => world.wall_off(*id).store(*ms, Ordering::Relaxed),
-        Kind::Crash(..) | Kind::CrashAll(..) => crash(world, fault).await,
-        Kind::SlowSync(..) | Kind::FailSync(..) | Kind::FullDisk(..) => disk(world, fault).await,
-        Kind::Join(id) | Kind::JoinAsReader(id) => world.join(*id),
-        Kind::Leave(..) | Kind::Replace(..) | Kind::Move(..) | Kind::Copies(..) => {
-            membership_faults::happen(world, fault).await;
+        FaultKind::TransferLeader(group, to) => transfer_leader(world, *group, *to).await,
+        FaultKind::WallJump(id, ms) => world.wall_offset(*id).store(*ms, Ordering::Relaxed),
+        FaultKind::Crash(..) | FaultKind::CrashAll(..) => crash(world, fault).await,
+        FaultKind::SlowSync(..) | FaultKind::FailSync(..) | FaultKind::FullDisk(..) => {
+            disk(world, fault).await
+        }
+        FaultKind::Join(id) | FaultKind::JoinAsReader(id) => world.join(*id),
+        FaultKind::Leave(..)
+        | FaultKind::Replace(..)
+        | FaultKind::Move(..)
+        | FaultKind::Replicas(..) => {
+            membership_faults::inject(world, fault).await;
         }
     }
 }
 
 async fn crash(world: &Arc<World>, fault: &Fault) {
     match &fault.kind {
-        Kind::Crash(target, death) => {
+        FaultKind::Crash(target, crash_kind) => {
             let Some(id) = world.resolve(*target) else { return };
-            world.crash(id, *death);
+            world.crash(id, *crash_kind);
             sleep(fault.lasts).await;
-            if matches!(death, Death::MidWrite(_)) {
+            if matches!(crash_kind, CrashKind::MidWrite(_)) {
                 // The write at which the power should fail may not have come; then this is a plain
                 // power failure.
-                world.crash(id, Death::Power);
+                world.crash(id, CrashKind::Power);
                 world.disk(id).die_at_operation(u64::MAX);
-                world.no_excuse(id, "mid write");
+                world.forbid_stop(id, "mid write");
                 sleep(Duration::from_millis(50)).await;
             }
             world.start_node(id);
         }
-        Kind::CrashAll(death) => {
+        FaultKind::CrashAll(crash_kind) => {
             for id in world.used() {
-                world.crash(id, *death);
+                world.crash(id, *crash_kind);
             }
             sleep(fault.lasts).await;
             for id in world.used() {
@@ -122,29 +127,29 @@ async fn crash(world: &Arc<World>, fault: &Fault) {
 
 async fn disk(world: &Arc<World>, fault: &Fault) {
     match &fault.kind {
-        Kind::SlowSync(target, time) => {
+        FaultKind::SlowSync(target, time) => {
             let Some(id) = world.resolve(*target) else { return };
             world.set_slow(id, Some(*time));
             sleep(fault.lasts).await;
             world.set_slow(id, None);
         }
-        Kind::FailSync(target) => {
+        FaultKind::FailSync(target) => {
             let Some(id) = world.resolve(*target) else { return };
-            world.excuse(id, "failing sync");
+            world.allow_stop(id, "failing sync");
             let disk = world.disk(id);
             disk.fail_sync(disk.syncs() + 1);
             sleep(fault.lasts).await;
             disk.fail_sync(u64::MAX);
-            world.no_excuse(id, "failing sync");
+            world.forbid_stop(id, "failing sync");
             world.start_node(id);
         }
-        Kind::FullDisk(target, bytes) => {
+        FaultKind::FullDisk(target, bytes) => {
             let Some(id) = world.resolve(*target) else { return };
-            world.excuse(id, "full disk");
+            world.allow_stop(id, "full disk");
             world.disk(id).set_budget(Some(*bytes));
             sleep(fault.lasts).await;
             world.disk(id).set_budget(None);
-            world.no_excuse(id, "full disk");
+            world.forbid_stop(id, "full disk");
             world.start_node(id);
         }
         _ => {}
@@ -165,7 +170,7 @@ async fn cut(world: &World, pairs: &[(u64, u64)], lasts: Duration) {
     }
 }
 
-async fn hand_over(world: &World, group: u64, to: u64) {
+async fn transfer_leader(world: &World, group: u64, to: u64) {
     let Some(leader) = world.resolve(Target::LeaderOf(group)) else { return };
     let Some(node) = world.node_run(leader).and_then(|node_run| node_run.up()) else { return };
     let Some(group) = node.groups().group(GroupId(group)) else { return };

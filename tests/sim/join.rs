@@ -15,8 +15,8 @@ use tetrarch::model::{ClusterId, Incarnation, NodeId};
 use tetrarch::storage::Disk;
 use tetrarch::wire::{ChangeReply, JoinRequest, KnownNode, NODES_PATH};
 
-use super::ask::{Fate, ask, post};
 use super::node_run::{NodeRun, address, chain};
+use super::request::{RequestOutcome, post, send};
 use super::world::World;
 
 /// The pause between two attempts.
@@ -42,10 +42,12 @@ pub async fn join(world: &World, node_run: &NodeRun, disk: &Arc<dyn Disk>) -> Re
     let body = serde_json::to_string(&request).expect("a request is JSON");
     loop {
         if let Some(member) = world.any_member(node_run.id) {
-            let fate = ask(world, member, post(NODES_PATH, &body)).await;
-            world.trace.log(&format!("node {} asks node {member} to join: {fate:?}", node_run.id));
-            if let Fate::Done(answer) = fate {
-                let joined: ChangeReply = serde_json::from_slice(&answer.body)
+            let outcome = send(world, member, post(NODES_PATH, &body)).await;
+            world
+                .trace
+                .log(&format!("node {} asks node {member} to join: {outcome:?}", node_run.id));
+            if let RequestOutcome::Applied(response) = outcome {
+                let joined: ChangeReply = serde_json::from_slice(&response.body)
                     .map_err(|error| format!("cannot read the answer: {error}"))?;
                 let charter = Some(record(&joined).ok_or("the answer has no cluster")?);
                 let joined = Identity { charter, ..identity };

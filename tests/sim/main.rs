@@ -1,7 +1,8 @@
-//! Seeded simulations of whole clusters in one thread; see `simulation.rs`.
+//! Seeded simulations of whole clusters in one thread: random faults (`simulation.rs`), and
+//! scripted ones (`scenarios`).
 //!
-//! `TETRARCH_SIM_SEEDS` sets the number of seeds, `TETRARCH_SIM_FROM` the first one. A failure
-//! prints its seed, the relevant faults, and the command that repeats it.
+//! `TETRARCH_SEED` sets the first seed, `TETRARCH_SIM_SEEDS` the number of seeds of the long sweep.
+//! A failure prints its seed, the relevant faults, and the command that repeats it.
 
 #![allow(
     clippy::unwrap_used,
@@ -13,128 +14,105 @@
     reason = "a test fails by panicking and prints its progress; it is no part of a node"
 )]
 
-mod disks;
 mod planner_model;
+#[cfg(feature = "planted-bugs")]
+mod planted;
+mod scenarios;
 #[path = "simulation.rs"]
 mod simulation;
 mod thirty_nodes;
 
 use std::process::Command;
 
-use simulation::child::{self, Order};
+use simulation::child::{self, RunSpec};
+use simulation::entropy;
 use simulation::shrink::shrink;
-use simulation::sweep::Sweep;
+use simulation::sweep::{Sweep, Total};
+use tetrarch_testkit::{number, prerequisite, seed};
 
-/// The number of seeds of a usual run.
-const SEEDS: u64 = 20;
+/// The number of seeds of the short sweep.
+const SEEDS_SHORT: u64 = 4;
+
+/// The number of seeds of the long sweep: enough that each kind of membership change occurs.
+const SEEDS_LONG: u64 = 40;
+
+/// Seeds that have shown a fault. After a change of the code they may have another course.
+const REGRESSION_SEEDS: [u64; 7] = [13, 100, 339, 478, 496, 618, 2787];
 
 fn command() -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["one_seed", "--exact", "--nocapture"]);
+    command.args(["child_process", "--exact", "--nocapture"]);
     command
 }
 
-fn number(variable: &str, usual: u64) -> u64 {
-    std::env::var(variable).ok().map_or(usual, |text| text.parse().unwrap())
+/// The entry point of a child process: `TETRARCH_SIM_SEED` names its simulation.
+#[test]
+fn child_process() {
+    let Some(spec) = child::spec_from_env() else { return };
+    let outcome = child::execute(&spec);
+    assert!(outcome.violation.is_none(), "{outcome:?}");
 }
 
-/// The test that a child process runs: `TETRARCH_SIM_SEED` names the simulation, and without it
-/// there is none.
-#[test]
-fn one_seed() {
-    let Some(order) = child::asked() else { return };
-    let outcome = child::serve(&order);
-    assert!(outcome.broken.is_none(), "{outcome:?}");
+/// Returns so many seeds, from that of this run on.
+fn seeds(count: u64) -> impl Iterator<Item = u64> {
+    (0..count).map(|offset| seed().wrapping_add(offset))
 }
 
-#[test]
-fn no_seed_breaks_a_promise() {
+/// Runs seeds; fails with the relevant faults of the first one that violates a guarantee.
+fn check_seeds(seeds: impl Iterator<Item = u64> + Send) -> Total {
     let sweep = Sweep::new(command);
-    let from = number("TETRARCH_SIM_FROM", 1);
-    let seeds = from..from + number("TETRARCH_SIM_SEEDS", SEEDS);
     let total = sweep.run(seeds, None, 1, |seed, outcome| {
-        let verdict = outcome.broken.as_deref().unwrap_or("kept");
+        let verdict = outcome.violation.as_deref().unwrap_or("passed");
         println!(
             "seed {seed}: {:016x}, {} of {} requests done, {}, {:.0?}: {verdict}",
-            outcome.hash, outcome.requests.0, outcome.requests.1, outcome.changes, outcome.lasted
+            outcome.hash, outcome.applied, outcome.sent, outcome.changes, outcome.lasted
         );
     });
     let (seeds, changes) = (total.seeds, total.changes);
     println!("{seeds} seeds, {} requests done, {changes}, {:.0?}", total.done, total.lasted);
     if let Some((seed, outcome)) = total.failed.first() {
         let (faults, smallest) = shrink(&sweep, *seed, outcome, 20);
-        let plan = Order { faults: Some(faults.clone()), ..Order::of(*seed) }.plan();
+        let plan = RunSpec { faults: Some(faults.clone()), ..RunSpec::of(*seed) }.plan();
         panic!(
-            "seed {seed} broke a promise: {}\nwith fewer faults: {}\n{plan}\nrepeat with: cargo run \
-             --release --example sim -- --seed {seed} --faults {} --trace trace.txt",
-            outcome.broken.as_deref().unwrap_or_default(),
-            smallest.broken.as_deref().unwrap_or_default(),
+            "seed {seed} violates a guarantee: {}\nwith fewer faults: {}\n{plan}\nrepeat with: cargo \
+             run --release --example sim -- --seed {seed} --faults {} --trace trace.txt",
+            outcome.violation.as_deref().unwrap_or_default(),
+            smallest.violation.as_deref().unwrap_or_default(),
             faults.iter().map(usize::to_string).collect::<Vec<_>>().join(",")
         );
     }
+    total
+}
+
+#[test]
+fn few_seeds_keep_all_guarantees() {
+    check_seeds(seeds(SEEDS_SHORT));
+}
+
+#[test]
+#[ignore = "long: runs random faults with many seeds, `TETRARCH_SIM_SEEDS` of them"]
+fn many_seeds_keep_all_guarantees() {
+    let Total { seeds, changes, .. } = check_seeds(seeds(number("TETRARCH_SIM_SEEDS", SEEDS_LONG)));
     let has_changed = changes.joined > 0 && changes.removed > 0 && changes.planned > 0;
-    assert!(seeds < SEEDS || has_changed, "the faults changed no membership: {changes}");
-}
-
-/// Seeds that have shown a fault. After a change of the code they may have another course.
-const ONCE_BROKEN: [u64; 7] = [13, 100, 339, 478, 496, 618, 2787];
-
-#[test]
-fn no_seed_that_once_broke_a_promise_does_so_again() {
-    let sweep = Sweep::new(command);
-    for seed in ONCE_BROKEN {
-        let outcome = sweep.one(&Order::of(seed));
-        assert!(outcome.broken.is_none(), "seed {seed}: {outcome:?}");
-    }
+    assert!(seeds < SEEDS_LONG || has_changed, "the faults changed no membership: {changes}");
 }
 
 #[test]
-fn a_seed_that_is_run_twice_is_the_same_run() {
-    let sweep = Sweep::new(command);
-    if sweep.entropy.is_none() {
-        println!("skipped: without a C compiler runs are seeded, but not repeated exactly");
+#[ignore = "long: runs the seeds that have shown a fault"]
+fn regression_seeds_keep_all_guarantees() {
+    check_seeds(REGRESSION_SEEDS.into_iter());
+}
+
+#[test]
+#[ignore = "long: runs two seeds twice and compares their traces"]
+fn same_seed_repeats_a_random_run() {
+    if prerequisite("a C compiler", entropy::library()).is_none() {
         return;
     }
-    for seed in [3, 4] {
-        let (one, other) = (sweep.one(&Order::of(seed)), sweep.one(&Order::of(seed)));
+    let sweep = Sweep::new(command);
+    for seed in seeds(2) {
+        let (one, other) = (sweep.one(&RunSpec::of(seed)), sweep.one(&RunSpec::of(seed)));
+        assert_eq!(one.violation, None, "seed {seed}");
         assert_eq!((one.hash, one.lines), (other.hash, other.lines), "seed {seed}: {other:?}");
     }
-}
-
-/// Planted bugs with a seed that detects each; `docs/testing.md` names the check. After a change of
-/// the code a seed may have another course, so the next few seeds may detect the bug as well.
-#[cfg(feature = "planted-bugs")]
-const FOUND: &[(&str, u64)] = &[
-    ("ack-before-flush", 1),
-    ("ack-before-commit", 1),
-    ("skip-vote-fsync", 1),
-    ("forget-vote", 1),
-    ("lose-last-of-group-commit", 1),
-    ("cas-old-value", 2),
-    ("read-index-without-quorum", 2),
-    ("swapped-answers", 2),
-    ("once-lost-on-failover", 3),
-    ("replica-dropped-early", 4),
-    ("voter-forgotten", 4),
-];
-
-#[cfg(feature = "planted-bugs")]
-const SEEDS_OF_A_BUG: u64 = 6;
-
-#[cfg(feature = "planted-bugs")]
-#[test]
-fn each_planted_bug_is_found_by_its_seed() {
-    let sweep = Sweep::new(command);
-    let mut missed = Vec::new();
-    for (bug, first) in FOUND {
-        let found = (*first..first + SEEDS_OF_A_BUG).any(|seed| {
-            let outcome = sweep.one(&Order { bug: Some(bug), ..Order::of(seed) });
-            println!("{bug}, seed {seed}: {}", outcome.broken.as_deref().unwrap_or("not found"));
-            outcome.broken.is_some()
-        });
-        if !found {
-            missed.push(bug);
-        }
-    }
-    assert!(missed.is_empty(), "not found: {missed:?}");
 }

@@ -1,7 +1,7 @@
 //! Asks the cluster to change its members and where their replicas are, as an operator does.
 //!
 //! Promises: each request is repeated at any node until it is accepted or refused, or its time is
-//! over. Relies on: `ask`.
+//! over. Relies on: `request`.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use tetrarch::model::{GroupId, NodeId};
 use tokio::time::{Instant, sleep};
 
-use super::ask::{Fate, ask, patch, post};
-use super::plan::{Fault, Kind};
+use super::plan::{Fault, FaultKind};
+use super::request::{RequestOutcome, patch, post, send};
 use super::world::World;
 
 const REMOVE: &str = "/v1/cluster/remove";
@@ -22,22 +22,22 @@ const SETTINGS: &str = "/v1/cluster/settings";
 const RETRY: Duration = Duration::from_millis(200);
 
 /// Requests the change that a fault stands for.
-pub async fn happen(world: &World, fault: &Fault) {
+pub async fn inject(world: &World, fault: &Fault) {
     match &fault.kind {
-        Kind::Leave(target) => {
+        FaultKind::Leave(target) => {
             let Some(node) = world.resolve(*target) else { return };
             request(world, REMOVE, &json!({ "node": node }), fault.lasts).await;
         }
-        Kind::Replace(target, new) => {
+        FaultKind::Replace(target, new) => {
             let Some(old) = world.resolve(*target) else { return };
             request(world, REPLACE, &json!({ "old": old, "new": new }), fault.lasts).await;
         }
-        Kind::Move(group, from, to) => {
+        FaultKind::Move(group, from, to) => {
             let Some((from, to)) = ends(world, *group, *from, *to) else { return };
             let body = json!({ "group": group, "from": from, "to": to });
             request(world, MOVE, &body, fault.lasts).await;
         }
-        Kind::Copies(copies) => {
+        FaultKind::Replicas(copies) => {
             request(world, SETTINGS, &json!({ "replicas": copies }), fault.lasts).await;
         }
         _ => {}
@@ -66,9 +66,9 @@ async fn request(world: &World, path: &str, body: &Value, lasts: Duration) {
     while !world.over.is_cancelled() {
         if let Some(node) = world.any_member(0) {
             let change = if path == SETTINGS { patch(path, &text) } else { post(path, &text) };
-            let fate = ask(world, node, change).await;
-            world.trace.log(&format!("node {node} is asked for {path} {text}: {fate:?}"));
-            if matches!(fate, Fate::Done(_)) || fate.is_refusal() {
+            let outcome = send(world, node, change).await;
+            world.trace.log(&format!("node {node} is asked for {path} {text}: {outcome:?}"));
+            if matches!(outcome, RequestOutcome::Applied(_)) || outcome.is_refusal() {
                 return;
             }
         }

@@ -18,27 +18,27 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::voters::Voters;
 
 /// An entry's log id and the hash of its bytes.
-pub type Place = (LogId, u64);
+pub type Fingerprint = (LogId, u64);
 
 /// All groups of a node.
 #[derive(Clone, Debug, Default)]
 pub struct Mirror {
     /// By group.
-    pub groups: BTreeMap<u64, Kept>,
+    pub groups: BTreeMap<u64, DurableLog>,
 }
 
 /// The log of one group.
 #[derive(Clone, Debug, Default)]
-pub struct Kept {
+pub struct DurableLog {
     /// The vote.
     pub vote: Option<Vote>,
     /// The last purged entry.
     pub purged: Option<LogId>,
     /// The entries.
-    pub entries: BTreeMap<u64, Place>,
+    pub entries: BTreeMap<u64, Fingerprint>,
 }
 
-impl Kept {
+impl DurableLog {
     /// Returns whether there are no entries, and never were any.
     fn is_empty(&self) -> bool {
         self.purged.is_none() && self.entries.is_empty()
@@ -57,14 +57,14 @@ impl Kept {
 }
 
 /// Returns log id and hash of an entry.
-pub fn place(entry: &Entry) -> Place {
+pub fn fingerprint(entry: &Entry) -> Fingerprint {
     let id = codec::decode_entry_log_id(&entry.bytes).expect("the log holds what it was given");
     (id, xxh3_64(&entry.bytes))
 }
 
 /// Returns the entries of a group from an index on.
-pub fn entries_from(log: &Log, group: u64, from: u64) -> Vec<(u64, Place)> {
-    read_from(log, group, from).iter().map(|entry| (entry.index, place(entry))).collect()
+pub fn entries_from(log: &Log, group: u64, from: u64) -> Vec<(u64, Fingerprint)> {
+    read_from(log, group, from).iter().map(|entry| (entry.index, fingerprint(entry))).collect()
 }
 
 fn read_from(log: &Log, group: u64, from: u64) -> Vec<Entry> {
@@ -79,7 +79,7 @@ fn read_from(log: &Log, group: u64, from: u64) -> Vec<Entry> {
     }
 }
 
-impl Kept {
+impl DurableLog {
     /// Updates the record of one group, and that of its voters.
     fn refresh(&mut self, log: &Log, group: u64, voters: &mut Voters) {
         let state = log.state(group);
@@ -100,13 +100,13 @@ impl Kept {
         }
         for entry in read_from(log, group, from) {
             voters.note(group, &entry);
-            self.entries.insert(entry.index, place(&entry));
+            self.entries.insert(entry.index, fingerprint(&entry));
         }
     }
 
     fn knows(&self, log: &Log, group: u64, index: u64) -> bool {
         let read = log.read(group, index, index + 1, usize::MAX).unwrap_or_default();
-        let now = read.first().map(place);
+        let now = read.first().map(fingerprint);
         now.is_some() && self.entries.get(&index).copied() == now
     }
 }
@@ -124,7 +124,7 @@ impl Mirror {
         for group in present {
             self.groups.entry(group).or_default().refresh(log, group, voters);
         }
-        let is_deleted = |group: &u64| self.groups.get(group).is_none_or(Kept::is_empty);
+        let is_deleted = |group: &u64| self.groups.get(group).is_none_or(DurableLog::is_empty);
         held.into_iter().filter(is_deleted).collect()
     }
 
@@ -143,7 +143,7 @@ impl Mirror {
         removable: &BTreeSet<u64>,
     ) -> Result<(), String> {
         for (group, before) in &self.groups {
-            let mut found = Kept::default();
+            let mut found = DurableLog::default();
             found.refresh(log, *group, &mut Voters::default());
             if found.vote.is_none() && before.vote.is_some() || found.vote < before.vote {
                 let (was, is) = (before.vote, found.vote);

@@ -48,7 +48,7 @@ pub struct NodeRun {
 #[derive(Debug)]
 struct SimClock {
     start: Instant,
-    wall_off_ms: Arc<AtomicI64>,
+    wall_offset_ms: Arc<AtomicI64>,
 }
 
 impl Clock for SimClock {
@@ -58,7 +58,7 @@ impl Clock for SimClock {
 
     fn wall_ms(&self) -> u64 {
         let elapsed = u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX);
-        (EPOCH_MS + elapsed).saturating_add_signed(self.wall_off_ms.load(Ordering::Relaxed))
+        (EPOCH_MS + elapsed).saturating_add_signed(self.wall_offset_ms.load(Ordering::Relaxed))
     }
 }
 
@@ -176,7 +176,7 @@ fn platform(world: &Arc<World>, node_run: &NodeRun) -> Platform {
 impl NodeRun {
     /// Creates a run that has not begun.
     pub fn new(world: &World, id: u64, number: u64) -> Self {
-        let clock = SimClock { start: world.start, wall_off_ms: world.wall_off(id) };
+        let clock = SimClock { start: world.start, wall_offset_ms: world.wall_offset(id) };
         let seed = world.plan.seed ^ (number << 32) ^ id;
         Self {
             id,

@@ -66,7 +66,7 @@ pub struct Fault {
     /// How long it lasts.
     pub lasts: Duration,
     /// Its kind.
-    pub kind: Kind,
+    pub kind: FaultKind,
 }
 
 /// The node that a fault affects.
@@ -80,7 +80,7 @@ pub enum Target {
 
 /// How a node is stopped.
 #[derive(Clone, Copy, Debug)]
-pub enum Death {
+pub enum CrashKind {
     /// The process ends; all written data stays.
     Kill,
     /// The power fails; unsynced data is lost, in part or completely.
@@ -91,7 +91,7 @@ pub enum Death {
 
 /// The kinds of faults.
 #[derive(Clone, Debug)]
-pub enum Kind {
+pub enum FaultKind {
     /// These nodes and the others are disconnected.
     Partition(Vec<u64>),
     /// The node is disconnected from all others.
@@ -105,9 +105,9 @@ pub enum Kind {
     /// So many of a million messages are lost.
     Loss(u64),
     /// The node is stopped, and starts again at the end.
-    Crash(Target, Death),
+    Crash(Target, CrashKind),
     /// All nodes are stopped at once, and start again at the end.
-    CrashAll(Death),
+    CrashAll(CrashKind),
     /// The node's syncs take this long.
     SlowSync(Target, Duration),
     /// A sync fails; the node stops by itself, and starts again at the end.
@@ -115,7 +115,7 @@ pub enum Kind {
     /// The node's disk has space for only so many more bytes.
     FullDisk(Target, u64),
     /// The group's leader transfers the leadership to this node.
-    HandOver(u64, u64),
+    TransferLeader(u64, u64),
     /// The node's wall clock is wrong by so many milliseconds.
     WallJump(u64, i64),
     /// A new node with this id and an empty disk joins.
@@ -130,7 +130,7 @@ pub enum Kind {
     /// and the one that gets it.
     Move(u64, usize, usize),
     /// Each group should have so many replicas.
-    Copies(u64),
+    Replicas(u64),
 }
 
 impl fmt::Display for Fault {
@@ -184,7 +184,7 @@ impl Plan {
     /// Returns the ids of all nodes that the cluster ever has.
     pub fn ids(&self) -> BTreeSet<u64> {
         let joining = self.faults.iter().filter_map(|fault| match fault.kind {
-            Kind::Join(id) | Kind::JoinAsReader(id) => Some(id),
+            FaultKind::Join(id) | FaultKind::JoinAsReader(id) => Some(id),
             _ => None,
         });
         (1..=self.nodes).chain(joining).collect()
@@ -197,7 +197,7 @@ impl Plan {
 
     /// Returns whether a node holds learners only.
     pub fn is_reader(&self, node: u64) -> bool {
-        let joins = |fault: &Fault| matches!(fault.kind, Kind::JoinAsReader(id) if id == node);
+        let joins = |fault: &Fault| matches!(fault.kind, FaultKind::JoinAsReader(id) if id == node);
         self.faults.iter().any(joins)
     }
 

@@ -154,14 +154,14 @@ fn grow_and_repair(what: &str, groups: u64, bytes: impl Fn(u64) -> u64) -> (Work
 }
 
 #[test]
-fn thirty_nodes_with_a_thousand_large_groups_move_no_more_than_they_must() {
+fn planner_moves_the_minimum_of_1000_groups() {
     let (joined, died, dead) = grow_and_repair("1,000 groups of 1 GiB", 1_000, |_| 1024 * MIB);
     assert!((99..=100).contains(&joined.changes), "30 nodes share 3,000 replicas");
     assert!((dead..=dead + 2).contains(&died.changes), "the dead node held {dead}");
 }
 
 #[test]
-fn groups_of_many_sizes_come_to_rest_without_detours() {
+fn planner_moves_few_bytes_of_unequal_groups() {
     let size = |group: u64| (64 * MIB) << (group * 7 % 13 / 2);
     let share = (1..=300).map(size).sum::<u64>() * 3 / 30;
     let (joined, died, _) = grow_and_repair("300 groups of 64 MiB to 4 GiB", 300, size);

@@ -52,7 +52,7 @@ pub fn work_left(world: &World) -> Option<String> {
             }
         }
     }
-    of_nodes(&catalog, &running).or_else(|| of_groups(world, &catalog, &running))
+    node_work_left(&catalog, &running).or_else(|| group_work_left(world, &catalog, &running))
 }
 
 /// Returns the facts about a cluster whose groups are small and idle.
@@ -70,7 +70,7 @@ fn facts(catalog: &Catalog, running: &BTreeMap<NodeId, Arc<Node>>) -> ClusterFac
     ClusterFacts { nodes, ..ClusterFacts::default() }
 }
 
-fn of_nodes(catalog: &Catalog, running: &BTreeMap<NodeId, Arc<Node>>) -> Option<String> {
+fn node_work_left(catalog: &Catalog, running: &BTreeMap<NodeId, Arc<Node>>) -> Option<String> {
     for (node, entry) in &catalog.nodes {
         let is_running = running.contains_key(node);
         match entry.state {
@@ -101,17 +101,20 @@ fn of_nodes(catalog: &Catalog, running: &BTreeMap<NodeId, Arc<Node>>) -> Option<
     None
 }
 
-fn of_groups(
+fn group_work_left(
     world: &World,
     catalog: &Catalog,
     running: &BTreeMap<NodeId, Arc<Node>>,
 ) -> Option<String> {
-    let homes = homes(catalog, running);
+    let voter_nodes = voter_nodes(catalog, running);
     for (group, entry) in &catalog.groups {
-        let wanted = copies(*group, homes.len(), catalog.replicas);
-        if entry.replicas.len() != wanted || !entry.replicas.iter().all(|n| homes.contains(n)) {
+        let wanted = copies(*group, voter_nodes.len(), catalog.replicas);
+        if entry.replicas.len() != wanted || !entry.replicas.iter().all(|n| voter_nodes.contains(n))
+        {
             let has = &entry.replicas;
-            return Some(format!("group {group} has replicas {has:?}, not {wanted} of {homes:?}"));
+            return Some(format!(
+                "group {group} has replicas {has:?}, not {wanted} of {voter_nodes:?}"
+            ));
         }
         let Some(leader) = world.leader(group.0).map(NodeId) else {
             return Some(format!("group {group} has no leader"));
@@ -145,7 +148,7 @@ fn of_groups(
 }
 
 /// Returns the nodes that should have voters.
-fn homes(catalog: &Catalog, running: &BTreeMap<NodeId, Arc<Node>>) -> BTreeSet<NodeId> {
+fn voter_nodes(catalog: &Catalog, running: &BTreeMap<NodeId, Arc<Node>>) -> BTreeSet<NodeId> {
     let staying = catalog.staying_voters();
     let replaces = catalog.placement.as_ref().and_then(|p| p.settings.replace_after_ms).is_some();
     if staying.len() < REPLACE_NODES_MIN || !replaces {
@@ -155,11 +158,15 @@ fn homes(catalog: &Catalog, running: &BTreeMap<NodeId, Arc<Node>>) -> BTreeSet<N
 }
 
 /// Returns how many replicas a group should have.
-fn copies(group: GroupId, homes: usize, replicas: u64) -> usize {
+fn copies(group: GroupId, voter_nodes: usize, replicas: u64) -> usize {
     if group != GroupId::SYSTEM {
-        return homes.min(usize::try_from(replicas).unwrap_or(usize::MAX));
+        return voter_nodes.min(usize::try_from(replicas).unwrap_or(usize::MAX));
     }
     // An even number tolerates no more failures than one node less. With two nodes there is no choice.
-    let odd = if homes > 2 && homes.is_multiple_of(2) { homes - 1 } else { homes };
+    let odd = if voter_nodes > 2 && voter_nodes.is_multiple_of(2) {
+        voter_nodes - 1
+    } else {
+        voter_nodes
+    };
     odd.min(SYSTEM_REPLICAS_MAX)
 }

@@ -19,8 +19,8 @@ use tokio::time::{sleep, timeout};
 
 use super::clients::{Client, Oracle};
 use super::faults;
-use super::look::{self, Looker};
 use super::members::Changes;
+use super::observer::{self, Observer};
 use super::plan::Plan;
 use super::rest::work_left;
 use super::trace::Trace;
@@ -28,10 +28,13 @@ use super::world::World;
 
 /// The virtual time within which a cluster without faults is bootstrapped, has leaders again, or
 /// answers.
-const LIVELY_MAX: Duration = Duration::from_secs(60);
+const LIVENESS_MAX: Duration = Duration::from_secs(60);
 
 /// The virtual time within which a cluster without faults comes to rest.
 const REST_MAX: Duration = Duration::from_secs(120);
+
+/// The interval between two checks of the invariants.
+const CHECK_EVERY: Duration = Duration::from_millis(25);
 
 /// How often a condition is checked.
 const TICK: Duration = Duration::from_millis(50);
@@ -40,16 +43,18 @@ const TICK: Duration = Duration::from_millis(50);
 const CALM: Duration = Duration::from_secs(2);
 
 /// The result of a simulation.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Outcome {
     /// The violated guarantee, if there is one.
-    pub broken: Option<String>,
+    pub violation: Option<String>,
     /// The hash of all events.
     pub hash: u64,
     /// The number of lines of the trace.
     pub lines: u64,
-    /// The number of requests that were certainly executed, and of all.
-    pub requests: (u64, u64),
+    /// The number of requests that were certainly executed.
+    pub applied: u64,
+    /// The number of all requests.
+    pub sent: u64,
     /// The number of changes of the members.
     pub changes: Changes,
     /// The duration in virtual time.
@@ -75,22 +80,23 @@ async fn simulate(plan: Plan, trace: Option<&str>) -> Outcome {
     for id in 1..=world.plan.nodes {
         world.start_node(id);
     }
-    drop(tokio::spawn(Looker::new(Arc::clone(&world)).run()));
+    drop(tokio::spawn(Observer::new(Arc::clone(&world)).run(CHECK_EVERY)));
     tokio::select! {
         biased;
         () = world.over.cancelled() => {}
         late = phases(&world, &oracle) => if let Some(what) = late {
-            world.broken(format!("liveness: {what}"));
+            world.fail(format!("liveness: {what}"));
         }
     }
     world.over.cancel();
     let (hash, lines) = world.trace.number();
     let oracle = oracle.lock();
     Outcome {
-        broken: world.verdict(),
+        violation: world.violation(),
         hash,
         lines,
-        requests: (oracle.done, oracle.asked),
+        applied: oracle.applied,
+        sent: oracle.sent,
         changes: world.member_history().changes(),
         lasted: world.trace.now(),
     }
@@ -98,7 +104,7 @@ async fn simulate(plan: Plan, trace: Option<&str>) -> Outcome {
 
 /// Runs the phases; returns which condition was not reached in time.
 async fn phases(world: &Arc<World>, oracle: &Arc<Mutex<Oracle>>) -> Option<String> {
-    if !soon(|| are_led(world)).await {
+    if !eventually(|| have_leaders(world)).await {
         return Some("the cluster was not founded".to_owned());
     }
     world.trace.log("founded");
@@ -108,11 +114,11 @@ async fn phases(world: &Arc<World>, oracle: &Arc<Mutex<Oracle>>) -> Option<Strin
         (1..=world.plan.clients).map(|id| tokio::spawn(client(id).run())).collect();
     faults::run(world).await;
     sleep(CALM).await;
-    if !soon(|| are_led(world)).await {
+    if !eventually(|| have_leaders(world)).await {
         return Some("a group has no leader".to_owned());
     }
     stopping.store(true, Ordering::Relaxed);
-    let ended = timeout(LIVELY_MAX, futures_util::future::join_all(clients)).await;
+    let ended = timeout(LIVENESS_MAX, futures_util::future::join_all(clients)).await;
     let Ok(ended) = ended else {
         return Some("requests that are repeated do not come to an end".to_owned());
     };
@@ -124,11 +130,11 @@ async fn phases(world: &Arc<World>, oracle: &Arc<Mutex<Oracle>>) -> Option<Strin
     }
     world.trace.log("at rest");
     if let Some(difference) = compare(world) {
-        world.broken(difference);
+        world.fail(difference);
         return None;
     }
     let mut reader = client(0);
-    match timeout(LIVELY_MAX, read_all(world, oracle, &mut reader)).await {
+    match timeout(LIVENESS_MAX, read_all(world, oracle, &mut reader)).await {
         Ok(()) => None,
         Err(_elapsed) => Some("keys cannot be read at every node".to_owned()),
     }
@@ -167,17 +173,17 @@ async fn steps(world: &World) -> Vec<String> {
 }
 
 /// Waits until a condition holds, within the time limit for a healthy cluster.
-pub async fn soon(is_so: impl Fn() -> bool) -> bool {
+pub async fn eventually(condition: impl Fn() -> bool) -> bool {
     let waited = async {
-        while !is_so() {
+        while !condition() {
             sleep(TICK).await;
         }
     };
-    timeout(LIVELY_MAX, waited).await.is_ok()
+    timeout(LIVENESS_MAX, waited).await.is_ok()
 }
 
 /// Returns whether every group has a leader that owns its slots.
-pub fn are_led(world: &World) -> bool {
+pub fn have_leaders(world: &World) -> bool {
     (0..=world.plan.groups).all(|group| {
         let leader = world.leader(group).and_then(|id| world.node_run(id)?.up());
         let owned = |node: Arc<Node>| {
@@ -196,7 +202,7 @@ fn compare(world: &World) -> Option<String> {
         let state = node.groups().state();
         for group in node.groups().all() {
             let id = group.id().0;
-            let Some(digest) = look::digest(state, id) else { continue };
+            let Some(digest) = observer::digest(state, id) else { continue };
             world.trace.log(&format!("end: node {} group {id}: {digest:?}", node_run.id));
             let known = *seen.entry((id, digest.applied)).or_insert((digest.hash, node_run.id));
             if known.0 != digest.hash {
@@ -241,7 +247,7 @@ async fn read_all(world: &World, oracle: &Mutex<Oracle>, reader: &mut Client) {
             };
             let exact = oracle.lock().counters.get(key).map_or(Ok(()), |c| c.at_end(sum));
             if let Err(what) = exact {
-                world.broken(format!("oracle: counter {key} at node {node}: {what}"));
+                world.fail(format!("oracle: counter {key} at node {node}: {what}"));
             }
         }
     }

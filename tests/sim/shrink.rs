@@ -6,20 +6,20 @@
 //! Promises: the result fails too, with the same kind of violation, and does not fail without any
 //! single one of its faults, unless the tries were used up.
 
-use super::child::Order;
+use super::child::RunSpec;
 use super::run::Outcome;
 use super::sweep::Sweep;
 
 /// Returns the beginning of the violation's text.
 fn kind(outcome: &Outcome) -> Option<String> {
-    let text = outcome.broken.as_deref()?;
+    let text = outcome.violation.as_deref()?;
     Some(text.split(':').next().unwrap_or(text).to_owned())
 }
 
 /// Removes as many faults as possible, in at most so many tries.
 pub fn shrink(sweep: &Sweep, seed: u64, failed: &Outcome, tries: usize) -> (Vec<usize>, Outcome) {
     let wanted = kind(failed);
-    let plan = Order::of(seed).plan();
+    let plan = RunSpec::of(seed).plan();
     let mut left: Vec<usize> = plan.faults.iter().map(|fault| fault.number).collect();
     let mut best = failed.clone();
     let mut tried = 0;
@@ -31,8 +31,8 @@ pub fn shrink(sweep: &Sweep, seed: u64, failed: &Outcome, tries: usize) -> (Vec<
             let mut fewer = left.clone();
             fewer.drain(at..(at + portion).min(left.len()));
             tried += 1;
-            let order = Order { faults: Some(fewer.clone()), ..Order::of(seed) };
-            let outcome = sweep.one(&order);
+            let spec = RunSpec { faults: Some(fewer.clone()), ..RunSpec::of(seed) };
+            let outcome = sweep.one(&spec);
             if kind(&outcome) == wanted {
                 (left, best, is_smaller) = (fewer, outcome, true);
             } else {

@@ -17,7 +17,6 @@
 //! in memory instead of sled. Relies on: tokio's paused clock, `peer::MemoryNetwork`,
 //! `storage::SimDisk`.
 
-pub mod ask;
 pub mod child;
 pub mod clients;
 pub mod draw;
@@ -25,13 +24,14 @@ pub mod entropy;
 pub mod faults;
 pub mod invariants;
 pub mod join;
-pub mod look;
 pub mod members;
 pub mod membership_faults;
 pub mod mirror;
 pub mod node_run;
+pub mod observer;
 pub mod oracle;
 pub mod plan;
+pub mod request;
 pub mod rest;
 pub mod run;
 pub mod shrink;

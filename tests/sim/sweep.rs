@@ -1,13 +1,13 @@
 //! Runs many seeds, as many at a time as there are processors.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::child::{self, Order};
+use super::child::{self, RunSpec};
 use super::members::Changes;
 use super::run::Outcome;
 
@@ -20,7 +20,7 @@ pub struct Sweep {
     /// Returns the command of a child.
     pub command: MakeCommand,
     /// The library that makes runs reproducible.
-    pub entropy: Option<PathBuf>,
+    pub entropy: Option<&'static Path>,
     /// The maximum number of concurrent children.
     pub jobs: usize,
 }
@@ -44,12 +44,12 @@ impl Sweep {
     /// Creates a sweep with as many children as processors.
     pub fn new(command: MakeCommand) -> Self {
         let jobs = std::thread::available_parallelism().map_or(1, usize::from);
-        Self { command, entropy: super::entropy::library(), jobs }
+        Self { command, entropy: super::entropy::library().ok(), jobs }
     }
 
     /// Runs one simulation.
-    pub fn one(&self, order: &Order) -> Outcome {
-        child::order(order, (self.command)(), self.entropy.as_deref())
+    pub fn one(&self, spec: &RunSpec) -> Outcome {
+        child::run_in_child(spec, (self.command)(), self.entropy)
     }
 
     /// Runs seed after seed until there are none, the time is over, or enough have failed; calls
@@ -71,14 +71,14 @@ impl Sweep {
                         && until.is_none_or(|until| Instant::now() < until)
                     {
                         let Some(seed) = seeds.lock().next() else { return };
-                        let outcome = self.one(&Order::of(seed));
+                        let outcome = self.one(&RunSpec::of(seed));
                         each(seed, &outcome);
                         let mut total = total.lock();
                         total.seeds += 1;
-                        total.done += outcome.requests.0;
+                        total.done += outcome.applied;
                         total.changes += outcome.changes;
                         total.lasted += outcome.lasted;
-                        if outcome.broken.is_some() {
+                        if outcome.violation.is_some() {
                             total.failed.push((seed, outcome));
                             enough.fetch_or(total.failed.len() >= failures_max, Ordering::Relaxed);
                         }

@@ -15,11 +15,11 @@ use tetrarch::model::{GroupId, NodeId};
 use tetrarch::storage::state::State;
 use tokio::time::sleep;
 
-use super::simulation::ask::{Fate, ask};
 use super::simulation::membership_faults::replace_after;
-use super::simulation::plan::{Death, Fault, Kind, Plan};
+use super::simulation::plan::{CrashKind, Fault, FaultKind, Plan};
+use super::simulation::request::{RequestOutcome, send};
 use super::simulation::rest::work_left;
-use super::simulation::run::{are_led, virtual_time};
+use super::simulation::run::{have_leaders, virtual_time};
 use super::simulation::trace::Trace;
 use super::simulation::world::World;
 
@@ -33,7 +33,7 @@ const GROUPS: u64 = 200;
 const VALUE_BYTES: usize = 4_000;
 
 /// How often the cluster is asked whether it is at rest.
-const LOOK: Duration = Duration::from_millis(500);
+const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// How often the catalog is read: more often than changes begin and end.
 const TICK: Duration = Duration::from_millis(5);
@@ -42,8 +42,12 @@ const TICK: Duration = Duration::from_millis(5);
 const REST_MAX: Duration = Duration::from_secs(1_800);
 
 fn plan(groups: u64) -> Plan {
-    let join =
-        Fault { number: 0, at: Duration::ZERO, lasts: Duration::ZERO, kind: Kind::Join(NODES) };
+    let join = Fault {
+        number: 0,
+        at: Duration::ZERO,
+        lasts: Duration::ZERO,
+        kind: FaultKind::Join(NODES),
+    };
     Plan {
         nodes: NODES - 1,
         groups,
@@ -59,7 +63,7 @@ fn plan(groups: u64) -> Plan {
         delay: (Duration::ZERO, Duration::from_millis(2)),
         sync: (Duration::from_millis(1), Duration::from_millis(5)),
         faults: vec![join],
-        ..Plan::of(30)
+        ..Plan::of(tetrarch_testkit::seed())
     }
 }
 
@@ -67,14 +71,14 @@ fn plan(groups: u64) -> Plan {
 async fn settle(world: &World, what: &str, least: u64, bytes: &BTreeMap<GroupId, u64>) -> u64 {
     let (begin, real, before) =
         (world.trace.now(), Instant::now(), world.member_history().planned.len());
-    let mut next = begin + LOOK;
+    let mut next = begin + CHECK_EVERY;
     while world.trace.now() < begin + REST_MAX {
         sleep(TICK).await;
         world.observe_members();
         if world.trace.now() < next {
             continue;
         }
-        next = world.trace.now() + LOOK;
+        next = world.trace.now() + CHECK_EVERY;
         let Some(work) = work_left(world) else {
             let planned = world.member_history().planned[before..].to_vec();
             let new = planned.iter().filter(|(_, change)| change.add.is_some());
@@ -99,7 +103,9 @@ async fn fill(world: &World) -> BTreeMap<GroupId, u64> {
         loop {
             let request = Request::put(format!("/v1/ns/default/keys/k{key}"));
             let request = request.body(Body::from(vec![b'x'; VALUE_BYTES])).unwrap();
-            if let Fate::Done(_) = ask(world, key % world.plan.nodes + 1, request).await {
+            if let RequestOutcome::Applied(_) =
+                send(world, key % world.plan.nodes + 1, request).await
+            {
                 break;
             }
             sleep(Duration::from_millis(100)).await;
@@ -122,15 +128,16 @@ fn row_bytes(state: &State, group: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "long: a node joins 29 others, and one dies"]
 fn thirty_nodes() {
-    let groups = std::env::var("TETRARCH_SIM_GROUPS").map_or(GROUPS, |text| text.parse().unwrap());
+    let groups = tetrarch_testkit::number("TETRARCH_SIM_GROUPS", GROUPS);
     virtual_time().block_on(async {
         let world = World::new(
             plan(groups),
             Trace::begin(std::env::var("TETRARCH_SIM_TRACE").ok().as_deref()),
         );
         scenario(&world).await;
-        assert_eq!(world.verdict(), None);
+        assert_eq!(world.violation(), None);
         world.over.cancel();
     });
 }
@@ -140,9 +147,9 @@ async fn scenario(world: &Arc<World>) {
     for id in 1..NODES {
         world.start_node(id);
     }
-    while !are_led(world) {
+    while !have_leaders(world) {
         assert!(world.trace.now() < REST_MAX, "never founded");
-        sleep(LOOK).await;
+        sleep(CHECK_EVERY).await;
     }
     println!("founded after {:.1?}; {:.0?} of real time", world.trace.now(), real.elapsed());
     replace_after(world, Duration::from_secs(10)).await;
@@ -156,7 +163,7 @@ async fn scenario(world: &Arc<World>) {
 
     let catalog = world.catalog().unwrap();
     let held = catalog.groups_on(NodeId(7)).count() as u64;
-    world.crash(7, Death::Kill);
+    world.crash(7, CrashKind::Kill);
     let moved = settle(world, "node 7 dies", held, &bytes).await;
     assert!((held..=held + held / 5 + 1).contains(&moved), "{moved} moves for {held}");
 }

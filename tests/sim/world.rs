@@ -19,9 +19,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::members::Members;
-use super::mirror::{Mirror, Place};
+use super::mirror::{Fingerprint, Mirror};
 use super::node_run::{self, NodeRun};
-use super::plan::{Death, Plan, Target};
+use super::plan::{CrashKind, Plan, Target};
 use super::trace::Trace;
 use super::voters::Voters;
 
@@ -43,8 +43,8 @@ pub struct World {
     members: Mutex<Members>,
     /// Per node and group, the last entry that the node knew to be committed.
     committed: Mutex<BTreeMap<u64, BTreeMap<u64, u64>>>,
-    broken: Mutex<Option<String>>,
-    chance: Mutex<fastrand::Rng>,
+    violation: Mutex<Option<String>>,
+    rng: Mutex<fastrand::Rng>,
     numbers: AtomicU64,
 }
 
@@ -52,11 +52,11 @@ struct Machine {
     /// Whether its node is a founding member or has been told to join.
     is_used: AtomicBool,
     disk: SimDisk,
-    wall_off_ms: Arc<AtomicI64>,
+    wall_offset_ms: Arc<AtomicI64>,
     /// The duration of a sync while the disk is slow.
     slow: Mutex<Option<Duration>>,
     /// Faults of the disk for which the node may stop by itself, and the number of each.
-    excuses: Mutex<BTreeMap<&'static str, u32>>,
+    stop_reasons: Mutex<BTreeMap<&'static str, u32>>,
     /// Whether the last run ended during a write.
     was_cut: Mutex<bool>,
 }
@@ -68,9 +68,9 @@ impl World {
             let machine = Machine {
                 is_used: AtomicBool::new(id <= plan.nodes),
                 disk: SimDisk::new(),
-                wall_off_ms: Arc::default(),
+                wall_offset_ms: Arc::default(),
                 slow: Mutex::default(),
-                excuses: Mutex::default(),
+                stop_reasons: Mutex::default(),
                 was_cut: Mutex::new(false),
             };
             (id, machine)
@@ -87,8 +87,8 @@ impl World {
             mirrors: Mutex::default(),
             members: Mutex::default(),
             committed: Mutex::default(),
-            broken: Mutex::default(),
-            chance: Mutex::new(fastrand::Rng::with_seed(plan.seed ^ 0x5151)),
+            violation: Mutex::default(),
+            rng: Mutex::new(fastrand::Rng::with_seed(plan.seed ^ 0x5151)),
             numbers: AtomicU64::new(0),
             plan,
         })
@@ -100,8 +100,8 @@ impl World {
     }
 
     /// Returns the offset of a node's wall clock.
-    pub fn wall_off(&self, id: u64) -> Arc<AtomicI64> {
-        Arc::clone(&self.machines[&id].wall_off_ms)
+    pub fn wall_offset(&self, id: u64) -> Arc<AtomicI64> {
+        Arc::clone(&self.machines[&id].wall_offset_ms)
     }
 
     /// Makes a node's syncs slow, or ends that.
@@ -110,31 +110,31 @@ impl World {
     }
 
     /// Allows a node to stop by itself, for this reason.
-    pub fn excuse(&self, id: u64, why: &'static str) {
-        *self.machines[&id].excuses.lock().entry(why).or_default() += 1;
+    pub fn allow_stop(&self, id: u64, why: &'static str) {
+        *self.machines[&id].stop_reasons.lock().entry(why).or_default() += 1;
     }
 
     /// Withdraws that.
-    pub fn no_excuse(&self, id: u64, why: &'static str) {
-        let mut excuses = self.machines[&id].excuses.lock();
-        if let Some(count) = excuses.get_mut(why) {
+    pub fn forbid_stop(&self, id: u64, why: &'static str) {
+        let mut stop_reasons = self.machines[&id].stop_reasons.lock();
+        if let Some(count) = stop_reasons.get_mut(why) {
             *count -= 1;
         }
-        excuses.retain(|_, count| *count > 0);
+        stop_reasons.retain(|_, count| *count > 0);
     }
 
     /// Returns a random number below a limit.
-    pub fn chance(&self, below: u64) -> u64 {
-        self.chance.lock().u64(0..below)
+    pub fn random_below(&self, below: u64) -> u64 {
+        self.rng.lock().u64(0..below)
     }
 
     /// Returns the duration of a node's next sync.
     pub fn sync_time(&self, id: u64) -> Duration {
         let (shortest, longest) = self.plan.sync;
         if let Some(slow) = *self.machines[&id].slow.lock() {
-            return slow / 2 + slow.mul_f64(self.chance.lock().f64() / 2.0);
+            return slow / 2 + slow.mul_f64(self.rng.lock().f64() / 2.0);
         }
-        let spread = (longest - shortest).mul_f64(self.chance.lock().f64());
+        let spread = (longest - shortest).mul_f64(self.rng.lock().f64());
         (shortest + spread).max(Duration::from_millis(1))
     }
 
@@ -166,7 +166,7 @@ impl World {
         let running = self.node_runs().into_iter().filter(|run| run.id != except);
         let running: Vec<u64> =
             running.filter(|run| run.up().is_some()).map(|run| run.id).collect();
-        self.chance.lock().choice(running)
+        self.rng.lock().choice(running)
     }
 
     /// Returns the newest catalog of a running node.
@@ -194,15 +194,15 @@ impl World {
     }
 
     /// Ends the simulation after a violation.
-    pub fn broken(&self, what: String) {
+    pub fn fail(&self, what: String) {
         self.trace.log(&format!("BROKEN {what}"));
-        self.broken.lock().get_or_insert(what);
+        self.violation.lock().get_or_insert(what);
         self.over.cancel();
     }
 
     /// Returns the first violation.
-    pub fn verdict(&self) -> Option<String> {
-        self.broken.lock().clone()
+    pub fn violation(&self) -> Option<String> {
+        self.violation.lock().clone()
     }
 
     /// Starts a new node, which joins the cluster.
@@ -229,13 +229,13 @@ impl World {
     }
 
     /// Stops a node, if it runs. `MidWrite` only schedules the power failure.
-    pub fn crash(self: &Arc<Self>, id: u64, death: Death) {
-        match death {
-            Death::Kill => self.end(id, false, "killed"),
-            Death::Power => self.end(id, true, "lost power"),
-            Death::MidWrite(operations) => {
+    pub fn crash(self: &Arc<Self>, id: u64, crash_kind: CrashKind) {
+        match crash_kind {
+            CrashKind::Kill => self.end(id, false, "killed"),
+            CrashKind::Power => self.end(id, true, "lost power"),
+            CrashKind::MidWrite(operations) => {
                 let disk = self.disk(id);
-                self.excuse(id, "mid write");
+                self.allow_stop(id, "mid write");
                 disk.die_at_operation(disk.operations() + operations);
             }
         }
@@ -254,7 +254,7 @@ impl World {
             *machine.was_cut.lock() = true;
         }
         if power {
-            machine.disk.power_cut(self.chance(u64::MAX));
+            machine.disk.power_cut(self.random_below(u64::MAX));
         } else {
             machine.disk.kill();
         }
@@ -264,19 +264,19 @@ impl World {
     /// Handles a run that ended by itself.
     pub fn ended(self: &Arc<Self>, node_run: &NodeRun, reason: &str) {
         let machine = &self.machines[&node_run.id];
-        let excuses = machine.excuses.lock().clone();
+        let stop_reasons = machine.stop_reasons.lock().clone();
         self.observe_members();
         let is_removed = self.members.lock().is_removed(node_run.id);
         if is_removed && reason.contains(&HandshakeRejection::Removed.to_string()) {
             self.end(node_run.id, false, "ended, since it was removed");
             return;
         }
-        if excuses.is_empty() {
-            self.broken(format!("node {} stopped by itself: {reason}", node_run.id));
+        if stop_reasons.is_empty() {
+            self.fail(format!("node {} stopped by itself: {reason}", node_run.id));
             return;
         }
         *machine.was_cut.lock() = true;
-        let power = excuses.contains_key("mid write");
+        let power = stop_reasons.contains_key("mid write");
         self.trace.log(&format!("node {} stops: {reason}", node_run.id));
         self.end(node_run.id, power, "ended by its disk");
     }
@@ -294,7 +294,7 @@ impl World {
         // Nothing can be missing in a new record.
         drop(mirror.refresh(log, voters));
         if let Err(lost) = kept {
-            self.broken(format!("flushed survives: node {}: {lost}", node_run.id));
+            self.fail(format!("flushed survives: node {}: {lost}", node_run.id));
         }
     }
 
@@ -304,12 +304,12 @@ impl World {
         let (mirrors, voters) = &mut *self.mirrors.lock();
         let deleted = mirrors.entry(id).or_default().refresh(log, voters);
         if let Some(group) = deleted.into_iter().find(|group| voters.is_voter(*group, id)) {
-            self.broken(format!("voters keep their logs: node {id} deleted that of group {group}"));
+            self.fail(format!("voters keep their logs: node {id} deleted that of group {group}"));
         }
     }
 
     /// Records that a node knows these entries, and all before the index, to be committed.
-    pub fn knows_committed(&self, id: u64, group: u64, index: u64, entries: &[Place]) {
+    pub fn knows_committed(&self, id: u64, group: u64, index: u64, entries: &[Fingerprint]) {
         let voters = &mut self.mirrors.lock().1;
         for (entry, _) in entries {
             voters.commit(group, *entry);
@@ -343,7 +343,7 @@ impl World {
             })
         });
         if let Err(few) = durable {
-            self.broken(format!(
+            self.fail(format!(
                 "acknowledged is durable: group {group}, entry {index} was acknowledged and is on {few} \
                  disks"
             ));

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use super::{Invariant, View};
-use crate::simulation::mirror::Place;
+use crate::simulation::mirror::Fingerprint;
 
 #[derive(Default)]
 pub(super) struct CommittedStays {
     /// Group and index -> the entry, and the first node that reported it.
-    committed: BTreeMap<(u64, u64), (Place, u64)>,
+    committed: BTreeMap<(u64, u64), (Fingerprint, u64)>,
 }
 
 impl Invariant for CommittedStays {
@@ -18,14 +18,14 @@ impl Invariant for CommittedStays {
 
     fn check(&mut self, view: &View<'_>) -> Result<(), String> {
         for replica in &view.replicas {
-            for place in &replica.commits {
-                let key = (replica.group(), place.0.index);
-                let (first, by) = self.committed.entry(key).or_insert((*place, replica.node));
-                if first != place {
+            for fingerprint in &replica.commits {
+                let key = (replica.group(), fingerprint.0.index);
+                let (first, by) = self.committed.entry(key).or_insert((*fingerprint, replica.node));
+                if first != fingerprint {
                     return Err(format!(
                         "{}: {} is committed, and at node {by} {} was",
                         replica.name(),
-                        place.0,
+                        fingerprint.0,
                         first.0
                     ));
                 }

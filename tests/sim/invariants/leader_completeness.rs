@@ -8,7 +8,7 @@ use tetrarch::consensus::Role;
 use tetrarch::consensus::raft::types::{LeaderId, LogId};
 
 use super::{Invariant, View};
-use crate::simulation::look::Replica;
+use crate::simulation::observer::Replica;
 
 #[derive(Default)]
 pub(super) struct LeaderCompleteness {

@@ -7,7 +7,7 @@
 //! that no voter deletes its log (`World::driven`, after each write to a log). The oracle checks that no idempotent request is applied twice.
 //!
 //! Promises: a check that fails says what has changed, where, and what it was before. Relies on:
-//! `look`.
+//! `check`.
 
 mod committed_on_quorum;
 mod committed_stays;
@@ -22,7 +22,7 @@ mod state_machine_safety;
 #[cfg(test)]
 mod tests;
 
-use super::look::View;
+use super::observer::View;
 
 /// A property of all replicas together.
 pub trait Invariant: Send {

@@ -14,8 +14,8 @@ use tetrarch::storage::log::{Entry as Record, Log, LogMetrics, LogOptions};
 use tetrarch::storage::state::{State, StateMetrics, StateOptions};
 
 use super::{Invariant, View, all};
-use crate::simulation::look::{Digest, Replica};
 use crate::simulation::mirror::Mirror;
+use crate::simulation::observer::{Digest, Replica};
 use crate::simulation::voters::Voters;
 
 fn status(role: Role, term: u64, committed: u64) -> GroupStatus {
@@ -92,10 +92,10 @@ fn digest(replica: &mut Replica, applied: u64, hash: u64) {
 }
 
 /// Returns the results of the invariants for these states, one after the other.
-fn check_all(looks: Vec<(Vec<Replica>, BTreeMap<u64, Mirror>)>) -> Vec<Option<String>> {
+fn check_all(checks: Vec<(Vec<Replica>, BTreeMap<u64, Mirror>)>) -> Vec<Option<String>> {
     let mut invariants: Vec<Box<dyn Invariant>> = all();
     let mut results = Vec::new();
-    for (replicas, mirrors) in looks {
+    for (replicas, mirrors) in checks {
         let view = View { replicas, mirrors: &mirrors, voters: &voters() };
         results.push(invariants.iter_mut().find_map(|invariant| {
             invariant.check(&view).err().map(|what| format!("{}: {what}", invariant.name()))
@@ -131,33 +131,33 @@ fn quiet_then_on_disks(
 }
 
 #[test]
-fn a_leadership_that_comes_again_after_a_restart_is_seen() {
+fn term_led_again_after_a_restart_is_detected() {
     let leader = |node_run| replica(1, node_run, status(Role::Leader, 4, 1), &[(4, 1)]);
     quiet_then("election safety", vec![leader(1)], vec![leader(2)]);
 }
 
 #[test]
-fn logs_that_part_and_meet_again_are_seen() {
+fn mismatched_logs_are_detected() {
     let one = mirrors(&[(1, &[(1, 1), (3, 1)]), (2, &[(1, 1), (2, 2)])]);
     let two = mirrors(&[(1, &[(1, 1), (3, 1), (3, 1)]), (2, &[(1, 1), (2, 2), (3, 1)])]);
     quiet_then_on_disks("log matching", (vec![], one), (vec![], two));
 }
 
 #[test]
-fn two_entries_committed_at_one_place_are_seen() {
+fn two_commits_at_one_index_are_detected() {
     let (mut one, mut other) = (follower(1), follower(2));
     commits(&mut one, &[log_id(1, 1, 1)]);
     commits(&mut other, &[log_id(2, 2, 1)]);
-    let invariant = |looks: Vec<Replica>| {
+    let invariant = |checks: Vec<Replica>| {
         let mut all = super::committed_stays::CommittedStays::default();
         let none = BTreeMap::new();
-        all.check(&View { replicas: looks, mirrors: &none, voters: &voters() })
+        all.check(&View { replicas: checks, mirrors: &none, voters: &voters() })
     };
     assert!(invariant(vec![one, other]).unwrap_err().contains("is committed"));
 }
 
 #[test]
-fn a_commit_on_too_few_disks_is_seen() {
+fn commit_on_too_few_disks_is_detected() {
     let committed = || {
         let mut replica = follower(1);
         commits(&mut replica, &[log_id(1, 1, 1)]);
@@ -169,7 +169,7 @@ fn a_commit_on_too_few_disks_is_seen() {
 }
 
 #[test]
-fn an_entry_needs_a_majority_of_the_voters_before_or_after_a_change() {
+fn commit_needs_a_majority_of_old_or_new_voters() {
     let mut voters = voters();
     voters.commit(1, log_id(0, 0, 0));
     let held_by = |voters: &Voters, index, nodes: &[u64]| {
@@ -186,7 +186,7 @@ fn an_entry_needs_a_majority_of_the_voters_before_or_after_a_change() {
 }
 
 #[test]
-fn a_log_that_is_deleted_is_seen() {
+fn deleted_log_is_detected() {
     let (mut mirror, mut voters, log) = (Mirror::default(), voters(), log(&[(1, 1), (1, 1)]));
     assert!(mirror.refresh(&log, &mut voters).is_empty());
     log.drop_group(1, Box::new(|_| {}));
@@ -196,7 +196,7 @@ fn a_log_that_is_deleted_is_seen() {
 }
 
 #[test]
-fn a_leader_without_a_committed_entry_is_seen() {
+fn leader_without_a_committed_entry_is_detected() {
     let disks = || mirrors(&[(1, &[(1, 1), (1, 1)]), (2, &[(1, 1), (1, 1)])]);
     let mut knowing = replica(1, 1, status(Role::Follower, 1, 2), &[(1, 1), (1, 1)]);
     commits(&mut knowing, &[log_id(1, 1, 1), log_id(1, 1, 2)]);
@@ -205,7 +205,7 @@ fn a_leader_without_a_committed_entry_is_seen() {
 }
 
 #[test]
-fn different_rows_at_one_applied_index_are_seen() {
+fn different_rows_at_one_index_are_detected() {
     let (mut one, mut other) = (follower(1), follower(2));
     digest(&mut one, 7, 1);
     digest(&mut other, 7, 2);
@@ -213,21 +213,21 @@ fn different_rows_at_one_applied_index_are_seen() {
 }
 
 #[test]
-fn marks_out_of_order_are_seen() {
+fn marks_out_of_order_are_detected() {
     let mut wrong = follower(1);
     wrong.status.applied = Some(2);
     quiet_then("marks are in order", vec![follower(1)], vec![wrong]);
 }
 
 #[test]
-fn marks_that_fall_are_seen() {
+fn falling_marks_are_detected() {
     let later = || replica(1, 1, status(Role::Follower, 5, 1), &[(1, 1)]);
     let earlier = || replica(1, 1, status(Role::Follower, 4, 1), &[(1, 1)]);
     quiet_then("marks never fall", vec![later()], vec![earlier()]);
 }
 
 #[test]
-fn a_vote_that_falls_is_seen() {
+fn falling_vote_is_detected() {
     let disk = |term| {
         let mut mirror = Mirror::default();
         let vote = Vote { leader_id: LeaderId { term, node_id: 1 }, committed: false };
@@ -238,7 +238,7 @@ fn a_vote_that_falls_is_seen() {
 }
 
 #[test]
-fn a_slot_of_two_groups_is_seen() {
+fn slot_owned_twice_is_detected() {
     let slot = |number| Slot::new(number).unwrap();
     let owner = |group, first, last| {
         let mut replica = follower(1);

@@ -16,4 +16,4 @@ mod tests;
 pub use counter::Counter;
 pub use list::List;
 pub use pair::Pair;
-pub use register::{Register, Wrote};
+pub use register::{Register, Write};

@@ -26,22 +26,22 @@ impl Pair {
     }
 
     /// Records an acknowledged write with its index.
-    pub fn done(&mut self, value: &str, place: u64, floor: u64) -> Result<(), String> {
-        if place <= floor {
-            return Err(format!("a write has place {place}, and {floor} was complete before"));
+    pub fn done(&mut self, value: &str, index: u64, floor: u64) -> Result<(), String> {
+        if index <= floor {
+            return Err(format!("a write has index {index}, and {floor} was complete before"));
         }
-        self.floor = self.floor.max(place);
-        self.placed(value, place)
+        self.floor = self.floor.max(index);
+        self.record(value, index)
     }
 
-    fn placed(&mut self, value: &str, place: u64) -> Result<(), String> {
+    fn record(&mut self, value: &str, index: u64) -> Result<(), String> {
         match self.asked.get_mut(value) {
             None => Err(format!("{value:?} was never written")),
-            Some(Some(known)) if *known != place => {
-                Err(format!("{value:?} was written at {known} and at {place}"))
+            Some(Some(known)) if *known != index => {
+                Err(format!("{value:?} was written at {known} and at {index}"))
             }
             Some(known) => {
-                *known = Some(place);
+                *known = Some(index);
                 Ok(())
             }
         }
@@ -63,14 +63,14 @@ impl Pair {
             return Err(format!("a transaction was seen in halves: {both:?}"));
         }
         let shown = match both[0] {
-            Some((value, place)) => {
-                self.placed(value, place)?;
-                place
+            Some((value, index)) => {
+                self.record(value, index)?;
+                index
             }
             None => 0,
         };
-        let places = self.asked.values().flatten();
-        match places.copied().find(|place| *place > shown && *place <= upto) {
+        let indexes = self.asked.values().flatten();
+        match indexes.copied().find(|index| *index > shown && *index <= upto) {
             Some(missed) => Err(format!("a read up to {upto} showed {shown}, and missed {missed}")),
             None => Ok(()),
         }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The content of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wrote {
+pub struct Write {
     /// The value; `None` for a deletion.
     pub value: Option<String>,
     /// For a conditional write, the index of the write that it must follow.
@@ -21,9 +21,9 @@ pub struct Wrote {
 #[derive(Debug, Default)]
 pub struct Register {
     /// The writes by index.
-    writes: BTreeMap<u64, Wrote>,
+    writes: BTreeMap<u64, Write>,
     /// Values whose write has no outcome yet, or an unknown one.
-    open: BTreeMap<String, Wrote>,
+    open: BTreeMap<String, Write>,
     /// The number of deletions without a known outcome.
     open_deletes: usize,
     /// Values that were certainly never written.
@@ -41,21 +41,21 @@ impl Register {
     }
 
     /// Returns the newest known write, for a condition.
-    pub fn newest(&self) -> Option<(u64, &Wrote)> {
-        self.writes.last_key_value().map(|(place, wrote)| (*place, wrote))
+    pub fn newest(&self) -> Option<(u64, &Write)> {
+        self.writes.last_key_value().map(|(index, write)| (*index, write))
     }
 
     /// Records the start of a write.
-    pub fn begin(&mut self, wrote: &Wrote) {
-        match &wrote.value {
-            Some(value) => drop(self.open.insert(value.clone(), wrote.clone())),
+    pub fn begin(&mut self, write: &Write) {
+        match &write.value {
+            Some(value) => drop(self.open.insert(value.clone(), write.clone())),
             None => self.open_deletes += 1,
         }
     }
 
     /// Records a write that certainly had no effect.
-    pub fn not_done(&mut self, wrote: &Wrote) -> Result<(), String> {
-        match &wrote.value {
+    pub fn not_done(&mut self, write: &Write) -> Result<(), String> {
+        match &write.value {
             Some(value) => {
                 self.open.remove(value);
                 self.never.insert(value.clone());
@@ -70,54 +70,54 @@ impl Register {
     }
 
     /// Records an acknowledged write with its index; when it began, `floor` was complete.
-    pub fn done(&mut self, wrote: &Wrote, place: u64, floor: u64) -> Result<(), String> {
-        match &wrote.value {
+    pub fn done(&mut self, write: &Write, index: u64, floor: u64) -> Result<(), String> {
+        match &write.value {
             Some(value) => drop(self.open.remove(value)),
             None => self.open_deletes -= 1,
         }
-        if place <= floor {
-            return Err(format!("a write has place {place}, and {floor} was complete before"));
+        if index <= floor {
+            return Err(format!("a write has index {index}, and {floor} was complete before"));
         }
-        self.floor = self.floor.max(place);
-        self.place(wrote.clone(), place)
+        self.floor = self.floor.max(index);
+        self.record(write.clone(), index)
     }
 
     /// Records a deletion that found no value at an index, and hence wrote nothing.
-    pub fn nothing_to_delete(&mut self, place: u64, floor: u64) -> Result<(), String> {
+    pub fn nothing_to_delete(&mut self, index: u64, floor: u64) -> Result<(), String> {
         self.open_deletes -= 1;
-        self.read(None, place, floor)
+        self.read(None, index, floor)
     }
 
-    fn place(&mut self, wrote: Wrote, place: u64) -> Result<(), String> {
-        if let Some(known) = self.writes.get(&place) {
-            let same = known.value == wrote.value;
-            return if same { Ok(()) } else { Err(format!("{place} is {known:?} and {wrote:?}")) };
+    fn record(&mut self, write: Write, index: u64) -> Result<(), String> {
+        if let Some(known) = self.writes.get(&index) {
+            let same = known.value == write.value;
+            return if same { Ok(()) } else { Err(format!("{index} is {known:?} and {write:?}")) };
         }
-        if let Some(upto) = self.shown.range(..place).map(|(_, upto)| *upto).find(|u| *u >= place) {
+        if let Some(upto) = self.shown.range(..index).map(|(_, upto)| *upto).find(|u| *u >= index) {
             return Err(format!(
-                "a read up to {upto} did not show the write at {place}: {wrote:?}"
+                "a read up to {upto} did not show the write at {index}: {write:?}"
             ));
         }
-        if let Some(named) = wrote.follows
-            && let Some((between, other)) = self.writes.range(named + 1..place).next()
+        if let Some(named) = write.follows
+            && let Some((between, other)) = self.writes.range(named + 1..index).next()
         {
             return Err(format!(
-                "{wrote:?} at {place} follows {named}, but {between} is {other:?}"
+                "{write:?} at {index} follows {named}, but {between} is {other:?}"
             ));
         }
-        let after = self.writes.range(place + 1..).next();
+        let after = self.writes.range(index + 1..).next();
         if let Some((later, other)) = after
-            && other.follows.is_some_and(|named| named < place)
+            && other.follows.is_some_and(|named| named < index)
         {
-            return Err(format!("{other:?} at {later} follows another write than that at {place}"));
+            return Err(format!("{other:?} at {later} follows another write than that at {index}"));
         }
-        if let Some(value) = &wrote.value {
+        if let Some(value) = &write.value {
             let twice = self.writes.iter().find(|(_, known)| known.value.as_ref() == Some(value));
             if let Some((other, _)) = twice {
-                return Err(format!("{value:?} was applied at {other} and at {place}"));
+                return Err(format!("{value:?} was applied at {other} and at {index}"));
             }
         }
-        self.writes.insert(place, wrote);
+        self.writes.insert(index, write);
         Ok(())
     }
 
@@ -133,47 +133,47 @@ impl Register {
             return Err(format!("a read looked up to {upto}, and {floor} was complete before"));
         }
         self.floor = self.floor.max(upto);
-        self.look(shown, upto)
+        self.check(shown, upto)
     }
 
     /// Checks a read of any consistency.
-    pub fn look(&mut self, shown: Option<(&str, u64)>, upto: u64) -> Result<(), String> {
+    pub fn check(&mut self, shown: Option<(&str, u64)>, upto: u64) -> Result<(), String> {
         let from = match shown {
-            Some((value, place)) => {
-                if place > upto {
-                    return Err(format!("a read up to {upto} showed the write at {place}"));
+            Some((value, index)) => {
+                if index > upto {
+                    return Err(format!("a read up to {upto} showed the write at {index}"));
                 }
                 if self.never.contains(value) {
                     return Err(format!("{value:?} was refused and is seen"));
                 }
-                let known = self.writes.get(&place).filter(|w| w.value.as_deref() == Some(value));
+                let known = self.writes.get(&index).filter(|w| w.value.as_deref() == Some(value));
                 if known.is_none() {
-                    let Some(wrote) = self.open.get(value).cloned() else {
-                        return Err(format!("{value:?} at {place} was never written there"));
+                    let Some(write) = self.open.get(value).cloned() else {
+                        return Err(format!("{value:?} at {index} was never written there"));
                     };
-                    self.place(wrote, place)?;
+                    self.record(write, index)?;
                 }
-                place
+                index
             }
             // A deletion without a response may be the cause, whatever its index is.
             None if self.open_deletes > 0 => return Ok(()),
             None => {
                 let newest = self.writes.range(..=upto).next_back();
                 match newest {
-                    Some((place, wrote)) if wrote.value.is_some() => {
+                    Some((index, write)) if write.value.is_some() => {
                         return Err(format!(
-                            "a read up to {upto} showed nothing, and {place} is {wrote:?}"
+                            "a read up to {upto} showed nothing, and {index} is {write:?}"
                         ));
                     }
-                    Some((place, _)) => *place,
+                    Some((index, _)) => *index,
                     None => 0,
                 }
             }
         };
-        let missed = self.writes.range(from + 1..).next().filter(|(place, _)| **place <= upto);
-        if let Some((place, wrote)) = missed {
+        let missed = self.writes.range(from + 1..).next().filter(|(index, _)| **index <= upto);
+        if let Some((index, write)) = missed {
             return Err(format!(
-                "a read up to {upto} showed {from}, and missed {place}: {wrote:?}"
+                "a read up to {upto} showed {from}, and missed {index}: {write:?}"
             ));
         }
         let furthest = self.shown.entry(from).or_default();

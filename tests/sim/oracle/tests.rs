@@ -1,29 +1,29 @@
 //! Tests that the oracles accept correct responses and describe wrong ones.
 
-use super::{Counter, List, Pair, Register, Wrote};
+use super::{Counter, List, Pair, Register, Write};
 
-fn put(value: &str) -> Wrote {
-    Wrote { value: Some(value.to_owned()), follows: None }
+fn put(value: &str) -> Write {
+    Write { value: Some(value.to_owned()), follows: None }
 }
 
 /// Returns a register with `a` at 3 and `b` at 7.
 fn register() -> Register {
     let mut register = Register::default();
-    for (value, place) in [("a", 3), ("b", 7)] {
+    for (value, index) in [("a", 3), ("b", 7)] {
         register.begin(&put(value));
-        register.done(&put(value), place, 0).unwrap();
+        register.done(&put(value), index, 0).unwrap();
     }
     register
 }
 
 #[test]
-fn right_reads_of_a_register_pass() {
+fn register_accepts_correct_reads() {
     let mut register = register();
     register.read(Some(("b", 7)), 7, 7).unwrap();
     register.read(Some(("b", 7)), 9, 7).unwrap();
     // An older state, in a read that is not linearizable.
-    register.look(Some(("a", 3)), 6).unwrap();
-    let gone = Wrote { value: None, follows: None };
+    register.check(Some(("a", 3)), 6).unwrap();
+    let gone = Write { value: None, follows: None };
     register.begin(&gone);
     register.done(&gone, 12, 9).unwrap();
     register.read(None, 12, 12).unwrap();
@@ -37,7 +37,7 @@ fn right_reads_of_a_register_pass() {
 }
 
 #[test]
-fn a_stale_read_of_a_register_is_named() {
+fn register_rejects_a_stale_read() {
     let wrong = register().read(Some(("a", 3)), 6, 7).unwrap_err();
     assert!(wrong.contains("7 was complete before"), "{wrong}");
     let wrong = register().read(Some(("a", 3)), 8, 7).unwrap_err();
@@ -47,7 +47,7 @@ fn a_stale_read_of_a_register_is_named() {
 }
 
 #[test]
-fn a_write_that_turns_up_where_a_read_has_looked_is_named() {
+fn register_rejects_a_write_that_a_read_missed() {
     let mut register = register();
     register.begin(&put("late"));
     register.read(Some(("b", 7)), 9, 7).unwrap();
@@ -56,10 +56,10 @@ fn a_write_that_turns_up_where_a_read_has_looked_is_named() {
 }
 
 #[test]
-fn a_write_in_the_past_and_a_refused_one_that_is_seen_are_named() {
+fn register_rejects_past_and_refused_writes() {
     let mut register = register();
     register.begin(&put("c"));
-    assert!(register.done(&put("c"), 5, 7).unwrap_err().contains("has place 5"));
+    assert!(register.done(&put("c"), 5, 7).unwrap_err().contains("has index 5"));
     register.begin(&put("d"));
     register.not_done(&put("d")).unwrap();
     assert!(register.read(Some(("d", 9)), 9, 7).unwrap_err().contains("was refused"));
@@ -67,19 +67,19 @@ fn a_write_in_the_past_and_a_refused_one_that_is_seen_are_named() {
 }
 
 #[test]
-fn a_conditional_write_over_another_one_and_a_value_at_two_places_are_named() {
+fn register_rejects_false_conditions_and_repeats() {
     let mut register = register();
-    let on_a = Wrote { value: Some("c".to_owned()), follows: Some(3) };
+    let on_a = Write { value: Some("c".to_owned()), follows: Some(3) };
     register.begin(&on_a);
     assert!(register.done(&on_a, 9, 7).unwrap_err().contains("but 7 is"));
     register.begin(&put("d"));
-    register.look(Some(("d", 10)), 10).unwrap();
+    register.check(Some(("d", 10)), 10).unwrap();
     let wrong = register.done(&put("d"), 11, 10).unwrap_err();
     assert!(wrong.contains("applied at 10 and at 11"), "{wrong}");
 }
 
 #[test]
-fn lists_are_one_order_without_repeats_or_losses() {
+fn list_has_one_order_without_repeats_or_losses() {
     let mut list = List::default();
     for token in ["x", "y", "z"] {
         list.begin(token);
@@ -96,7 +96,7 @@ fn lists_are_one_order_without_repeats_or_losses() {
 }
 
 #[test]
-fn counters_are_bounded_always_and_exact_at_the_end() {
+fn counter_is_bounded_and_exact_at_the_end() {
     let mut counter = Counter::default();
     counter.begin(3);
     counter.begin(2);
@@ -109,13 +109,13 @@ fn counters_are_bounded_always_and_exact_at_the_end() {
 }
 
 #[test]
-fn halves_of_a_transaction_and_an_old_one_are_named() {
+fn pair_rejects_partial_and_stale_transactions() {
     let mut pair = Pair::default();
-    for (value, place) in [("a", 3), ("b", 7)] {
+    for (value, index) in [("a", 3), ("b", 7)] {
         pair.begin(value);
-        pair.done(value, place, 0).unwrap();
+        pair.done(value, index, 0).unwrap();
     }
-    let both = |value, place| [Some((value, place)); 2];
+    let both = |value, index| [Some((value, index)); 2];
     pair.read(both("b", 7), 8, 7).unwrap();
     let halves = [Some(("a", 3)), Some(("b", 7))];
     assert!(pair.read(halves, 8, 7).unwrap_err().contains("halves"));

@@ -7,19 +7,19 @@ use tetrarch::model::eventual::{
     Dot, LostRecord, Op, OpKind, Record, Vector, can_acknowledge, stable, stable_losses,
 };
 
-use crate::replica::{Place, Replica};
-use crate::rules::Broken;
+use crate::replica::{CellKey, Replica};
+use crate::rules::BrokenRule;
 
 impl Replica {
-    pub(crate) fn witnessed(&self) -> Option<Vector> {
-        if self.broken == Broken::SeesLate {
+    pub(crate) fn acknowledged_vector(&self) -> Option<Vector> {
+        if self.broken == BrokenRule::SeesLate {
             return Some(Vector::default());
         }
         self.ack_version.filter(|version| *version == self.members.version)?;
-        self.state.head.beats.get(&self.actor.into()).map(|beat| beat.vector.clone())
+        self.state.head.beats.get(&self.actor.into()).map(|ack| ack.vector.clone())
     }
 
-    pub fn beat(&mut self, wall_ms: u64) -> Op {
+    pub fn acknowledge(&mut self, wall_ms: u64) -> Op {
         let vector = self.state.head.vector.clone();
         let (me, beats) = (self.actor.into(), &self.state.head.beats);
         if can_acknowledge(me, &vector, beats, &self.members) {
@@ -29,13 +29,13 @@ impl Replica {
     }
 
     /// Records final losses; returns the new ones.
-    pub fn settle_losses(&mut self) -> Vec<(Place, Dot)> {
+    pub fn settle_losses(&mut self) -> Vec<(CellKey, Dot)> {
         let head = &self.state.head;
         let floor = match self.broken {
-            Broken::FinalEarly => Some(head.vector.clone()),
-            Broken::AnyMembers => {
+            BrokenRule::FinalEarly => Some(head.vector.clone()),
+            BrokenRule::AnyMembers => {
                 let mut beats = head.beats.clone();
-                beats.values_mut().for_each(|beat| beat.members = self.members.version);
+                beats.values_mut().for_each(|ack| ack.members = self.members.version);
                 stable(&head.vector, &beats, &self.members)
             }
             _ => stable(&head.vector, &head.beats, &self.members),
@@ -44,7 +44,7 @@ impl Replica {
         let mut lost = Vec::new();
         for (key, fields) in &self.state.cells {
             for (field, cell) in fields {
-                for loss in stable_losses(crate::asks::type_of(key).ranks(), cell, &floor) {
+                for loss in stable_losses(crate::writes::type_of(key).ranks(), cell, &floor) {
                     let known = self.state.record(key, field, loss.loser);
                     if known.is_some_and(|known| known.swept || !loss.swept) {
                         continue;

@@ -46,20 +46,25 @@ struct Both {
 }
 
 impl Both {
-    fn change(&mut self, at: usize, key: u8, ask: KeyChange) {
+    fn change(&mut self, at: usize, key: u8, change: KeyChange) {
         let name = Bytes::from(vec![b'm', key]);
         let context = read(DataType::Mv, &self.ours.fields(&name)).context;
-        let write =
-            KeyWrite { key: name, ask, context: Some(context), once: None, value_bytes_max: 99 };
+        let write = KeyWrite {
+            key: name,
+            ask: change,
+            context: Some(context),
+            once: None,
+            value_bytes_max: 99,
+        };
         let actor = Actor { node: at as u64, short_incarnation: 0, run: 0 };
         let vector = self.ours.head.vector.clone();
-        let act = local(
+        let kind = local(
             DataType::Mv,
             &self.ours,
             OpOrigin { actor, vector: &vector, witnessed: None },
             &write,
         );
-        let Ok(OpKind::Write { key, changes, .. }) = act else { panic!("it is a write") };
+        let Ok(OpKind::Write { key, changes, .. }) = kind else { panic!("it is a write") };
         let dot = Dot { actor, counter: vector.of(actor) + 1 };
         self.ours.head.vector.advance(dot);
         for change in changes {
@@ -116,7 +121,7 @@ impl Both {
 
 proptest! {
     #[test]
-    fn dson_shows_the_same(steps in steps()) {
+    fn registers_agree_with_dson(steps in steps()) {
         let mut replicas: Vec<Both> = (0..REPLICAS).map(|_| Both::default()).collect();
         let keys: BTreeSet<Bytes> = (0..3).map(|key| Bytes::from(vec![b'm', key])).collect();
         for (number, step) in (0_u64..).zip(steps) {

@@ -16,11 +16,11 @@ use tower::ServiceExt;
 use super::world::World;
 
 /// The time limit of a client.
-const ANSWER_MAX: Duration = Duration::from_secs(7);
+const RESPONSE_MAX: Duration = Duration::from_secs(7);
 
 /// A response, whatever its status.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct Response {
     /// The status code.
     pub status: u16,
     /// The headers.
@@ -31,29 +31,29 @@ pub struct Answer {
 
 /// The outcome of a request.
 #[derive(Clone, Debug)]
-pub enum Fate {
+pub enum RequestOutcome {
     /// It was executed.
-    Done(Answer),
+    Applied(Response),
     /// It certainly had no effect.
-    Not(String),
+    NotApplied(String),
     /// It may or may not have taken effect.
     Unknown(String),
 }
 
-impl Answer {
+impl Response {
     /// Returns a header as text.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 
     /// Returns group and index that the response reflects.
-    pub fn place(&self) -> Option<(u64, u64)> {
+    pub fn position(&self) -> Option<(u64, u64)> {
         let number = |name: &str| self.header(name)?.parse().ok();
         Some((number(KV_GROUP)?, number(KV_INDEX)?))
     }
 
     /// Returns the index of the write that the value is from.
-    pub fn written(&self) -> Option<u64> {
+    pub fn revision(&self) -> Option<u64> {
         let tag = self.header("etag")?.trim_matches('"');
         tag.split_once('-')?.1.parse().ok()
     }
@@ -69,10 +69,10 @@ impl Answer {
     }
 }
 
-impl Fate {
+impl RequestOutcome {
     /// Returns whether the request was understood and refused: repeating it is useless.
     pub fn is_refusal(&self) -> bool {
-        matches!(self, Self::Not(reason) if reason.starts_with('4'))
+        matches!(self, Self::NotApplied(reason) if reason.starts_with('4'))
     }
 }
 
@@ -97,43 +97,59 @@ fn json(method: &str, path: &str, body: &str) -> Request<Body> {
 }
 
 /// Sends a request to a node and returns its outcome.
-pub async fn ask(world: &World, node: u64, request: Request<Body>) -> Fate {
-    let node_run = world.node_run(node);
-    let Some((node_run, up)) = node_run.and_then(|run| Some((Arc::clone(&run), run.up()?))) else {
-        return Fate::Not("nobody listens".to_owned());
-    };
-    let router = up.router().clone();
-    drop(up);
-    let answer = async {
-        let Ok(response) = router.oneshot(request).await;
-        let (parts, body) = response.into_parts();
-        let body = to_bytes(body, usize::MAX).await.map_err(|error| error.to_string())?;
-        Ok::<_, String>(Answer { status: parts.status.as_u16(), headers: parts.headers, body })
-    };
-    tokio::select! {
-        biased;
-        () = node_run.ended.cancelled() => Fate::Unknown("the connection broke".to_owned()),
-        answer = answer => match answer {
-            Ok(answer) => fate(answer),
-            Err(error) => Fate::Unknown(error),
-        },
-        () = tokio::time::sleep(ANSWER_MAX) => Fate::Unknown("no answer".to_owned()),
+pub async fn send(world: &World, node: u64, request: Request<Body>) -> RequestOutcome {
+    match tokio::time::timeout(RESPONSE_MAX, exchange(world, node, request)).await {
+        Ok(Ok(response)) => classify(response),
+        Ok(Err(outcome)) => outcome,
+        Err(_elapsed) => RequestOutcome::Unknown("no response".to_owned()),
     }
 }
 
-fn fate(answer: Answer) -> Fate {
-    let is_missing = |problem: &Problem| problem.code == "key_not_found";
-    if answer.status < 400 || answer.problem().as_ref().is_some_and(is_missing) {
-        return Fate::Done(answer);
+/// Sends a request to a node, and waits for the response without a time limit.
+///
+/// # Errors
+///
+/// The outcome of a request whose connection is refused or breaks.
+pub async fn exchange(
+    world: &World,
+    node: u64,
+    request: Request<Body>,
+) -> Result<Response, RequestOutcome> {
+    let node_run = world.node_run(node);
+    let Some((node_run, up)) = node_run.and_then(|run| Some((Arc::clone(&run), run.up()?))) else {
+        return Err(RequestOutcome::NotApplied("the connection was refused".to_owned()));
+    };
+    let router = up.router().clone();
+    drop(up);
+    let response = async {
+        let Ok(response) = router.oneshot(request).await;
+        let (parts, body) = response.into_parts();
+        let body = to_bytes(body, usize::MAX).await;
+        let body = body.map_err(|error| RequestOutcome::Unknown(error.to_string()))?;
+        Ok(Response { status: parts.status.as_u16(), headers: parts.headers, body })
+    };
+    tokio::select! {
+        biased;
+        () = node_run.ended.cancelled() => {
+            Err(RequestOutcome::Unknown("the connection broke".to_owned()))
+        }
+        response = response => response,
     }
-    match answer.problem() {
+}
+
+fn classify(response: Response) -> RequestOutcome {
+    let is_missing = |problem: &Problem| problem.code == "key_not_found";
+    if response.status < 400 || response.problem().as_ref().is_some_and(is_missing) {
+        return RequestOutcome::Applied(response);
+    }
+    match response.problem() {
         Some(problem) => {
             let text = format!("{} {}: {}", problem.status, problem.code, problem.detail);
             match problem.outcome {
-                Outcome::NotApplied => Fate::Not(text),
-                Outcome::Unknown | Outcome::Applied => Fate::Unknown(text),
+                Outcome::NotApplied => RequestOutcome::NotApplied(text),
+                Outcome::Unknown | Outcome::Applied => RequestOutcome::Unknown(text),
             }
         }
-        None => Fate::Unknown(format!("status {} without a problem", answer.status)),
+        None => RequestOutcome::Unknown(format!("status {} without a problem", response.status)),
     }
 }

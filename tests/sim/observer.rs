@@ -20,12 +20,9 @@ use tetrarch::storage::state::State;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::invariants::{self, Invariant};
-use super::mirror::{Mirror, Place, entries_from};
+use super::mirror::{Fingerprint, Mirror, entries_from};
 use super::voters::Voters;
 use super::world::World;
-
-/// The interval between two checks.
-const EVERY: Duration = Duration::from_millis(25);
 
 /// The rows are read only in one check of so many, because that is the most expensive part.
 const DIGEST_EVERY: u64 = 4;
@@ -46,7 +43,7 @@ pub struct Replica {
     /// The state of its node.
     pub state: State,
     /// Entries that it has learnt to be committed since the last check.
-    pub commits: Vec<Place>,
+    pub commits: Vec<Fingerprint>,
     /// Its rows, if they were read.
     pub digest: Option<Digest>,
 }
@@ -83,7 +80,7 @@ impl Replica {
     /// Returns the entry at an index, whether flushed or not.
     pub fn entry(&self, index: u64) -> Option<LogId> {
         let entries = self.log.read(self.group(), index, index + 1, usize::MAX).ok()?;
-        entries.first().map(|entry| super::mirror::place(entry).0)
+        entries.first().map(|entry| super::mirror::fingerprint(entry).0)
     }
 
     /// Returns a name for messages.
@@ -93,10 +90,10 @@ impl Replica {
 }
 
 /// Checks the invariants periodically.
-pub struct Looker {
+pub struct Observer {
     world: Arc<World>,
     invariants: Vec<Box<dyn Invariant>>,
-    looks: u64,
+    checks: u64,
     /// By run and group: the replica and its number.
     known: BTreeMap<(u64, u64), (Weak<Group>, u64)>,
     /// By replica: the last commit index, and the applied index of the last digest.
@@ -104,13 +101,13 @@ pub struct Looker {
     replicas: u64,
 }
 
-impl Looker {
+impl Observer {
     /// Creates a checker without any observations.
     pub fn new(world: Arc<World>) -> Self {
         Self {
             world,
             invariants: invariants::all(),
-            looks: 0,
+            checks: 0,
             known: BTreeMap::new(),
             seen: BTreeMap::new(),
             replicas: 0,
@@ -118,31 +115,31 @@ impl Looker {
     }
 
     /// Checks until the simulation is over.
-    pub async fn run(mut self) {
+    pub async fn run(mut self, interval: Duration) {
         while !self.world.over.is_cancelled() {
-            self.look();
-            tokio::time::sleep(EVERY).await;
+            self.check();
+            tokio::time::sleep(interval).await;
         }
     }
 
-    fn look(&mut self) {
-        self.looks += 1;
+    fn check(&mut self) {
+        self.checks += 1;
         self.world.observe_members();
         self.world.observe_voters();
         let replicas = self.replicas();
-        if self.looks.is_multiple_of(DIGEST_EVERY) {
+        if self.checks.is_multiple_of(DIGEST_EVERY) {
             self.world.trace.log(&summary(&replicas));
         }
         let world = Arc::clone(&self.world);
-        let broken = world.with_mirrors(|mirrors, voters| {
+        let violation = world.with_mirrors(|mirrors, voters| {
             let view = View { replicas, mirrors, voters };
             self.invariants.iter_mut().find_map(|invariant| {
                 let what = invariant.check(&view).err()?;
                 Some(format!("{}: {what}", invariant.name()))
             })
         });
-        if let Some(what) = broken {
-            self.world.broken(what);
+        if let Some(what) = violation {
+            self.world.fail(what);
         }
     }
 
@@ -173,14 +170,14 @@ impl Looker {
 
     /// Returns the number of a replica.
     fn number(&mut self, node_run: u64, group: &Arc<Group>) -> u64 {
-        let place = (node_run, group.id().0);
-        let known = self.known.get(&place);
+        let key = (node_run, group.id().0);
+        let known = self.known.get(&key);
         // The weak reference keeps the address from being used again.
         if let Some((_, number)) = known.filter(|(known, _)| known.as_ptr() == Arc::as_ptr(group)) {
             return *number;
         }
         self.replicas += 1;
-        self.known.insert(place, (Arc::downgrade(group), self.replicas));
+        self.known.insert(key, (Arc::downgrade(group), self.replicas));
         self.replicas
     }
 
@@ -191,11 +188,11 @@ impl Looker {
         if committed > seen.0 {
             let entries = entries_from(&replica.log, group, seen.0 + 1);
             let new = entries.into_iter().take_while(|(index, _)| *index <= committed);
-            replica.commits = new.map(|(_, place)| place).collect();
+            replica.commits = new.map(|(_, fingerprint)| fingerprint).collect();
             seen.0 = committed;
             self.world.knows_committed(replica.node, group, committed, &replica.commits);
         }
-        if self.looks.is_multiple_of(DIGEST_EVERY) {
+        if self.checks.is_multiple_of(DIGEST_EVERY) {
             let applied = replica.state.applied(group).map(|applied| applied.index);
             if applied != seen.1 {
                 replica.digest = digest(&replica.state, group);

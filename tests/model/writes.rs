@@ -32,14 +32,14 @@ pub fn draw(rng: &mut fastrand::Rng, number: u64, seen: &[(Bytes, Vec<Dot>)]) ->
         1 if !known.is_empty() => Some(known[rng.usize(..known.len())].clone()),
         _ => None,
     };
-    let ask = match type_of(&key) {
+    let change = match type_of(&key) {
         DataType::Lww | DataType::Mv => register(rng, number),
         DataType::Counter if rng.u8(..7) == 0 => KeyChange::Delete,
         DataType::Counter => KeyChange::Add(rng.i64(-3..6)),
         DataType::Set => set(rng),
         DataType::Map => document(rng, number),
     };
-    KeyWrite { key, ask, context, once: None, value_bytes_max: 10_000 }
+    KeyWrite { key, ask: change, context, once: None, value_bytes_max: 10_000 }
 }
 
 fn register(rng: &mut fastrand::Rng, number: u64) -> KeyChange {

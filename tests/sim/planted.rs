@@ -1,0 +1,113 @@
+//! The simulation and its scenarios find planted bugs: `cargo test --test sim --features
+//! planted-bugs planted`.
+//!
+//! The seeds are fixed, since not every seed exposes a bug. After a change of the code a seed may
+//! have another course, so the next few seeds may detect the bug as well.
+
+use crate::scenarios::run_in_child;
+use crate::simulation::child::RunSpec;
+use crate::simulation::sweep::Sweep;
+
+/// The number of seeds that may detect a bug.
+const SEEDS_OF_A_BUG: u64 = 6;
+
+/// Planted bugs with a seed of the random simulation that detects each.
+const FOUND_BY_SEED: &[(&str, u64)] = &[
+    ("ack-before-flush", 1),
+    ("ack-before-commit", 1),
+    ("skip-vote-fsync", 1),
+    ("forget-vote", 1),
+    ("lose-last-of-group-commit", 1),
+    ("cas-old-value", 2),
+    ("read-index-without-quorum", 2),
+    ("swapped-answers", 2),
+    ("once-lost-on-failover", 3),
+    ("replica-dropped-early", 4),
+    ("voter-forgotten", 4),
+];
+
+/// A planted bug that a scenario detects.
+struct Detection {
+    bug: &'static str,
+    scenario: &'static str,
+    /// A part of the message of the check that must fail.
+    message: &'static str,
+}
+
+const FOUND_BY_SCENARIO: &[Detection] = &[
+    Detection {
+        bug: "lease-early",
+        scenario: "leases::leases_end_on_time_across_a_crash",
+        message: "ended early",
+    },
+    Detection {
+        bug: "lease-early",
+        scenario: "locks::contended_lock_has_one_holder_at_a_time",
+        message: "two holders",
+    },
+    Detection {
+        bug: "fencing-token-reset",
+        scenario: "locks::waiters_keep_their_order_across_a_crash",
+        message: "a fencing token did not grow",
+    },
+    Detection {
+        bug: "watch-drops-at-failover",
+        scenario: "watches::watchers_receive_each_change_once_in_order",
+        message: "has missed",
+    },
+    Detection {
+        bug: "deleted-namespace-kept",
+        scenario: "namespaces::deletion_survives_a_crash_of_all_nodes",
+        message: "the new namespace has old keys",
+    },
+    Detection {
+        bug: "old-epoch-route",
+        scenario: "namespaces::recreated_namespace_is_new_at_every_node",
+        message: "the new namespace has old keys",
+    },
+    Detection {
+        bug: "once-lost-on-failover",
+        scenario: "increments::increments_are_exact_across_leader_failures",
+        message: "an increment was applied twice",
+    },
+    Detection {
+        bug: "counter-doubled",
+        scenario: "increments::increments_are_exact_across_leader_failures",
+        message: "an increment was applied twice",
+    },
+];
+
+#[test]
+fn random_seeds_find_planted_bugs() {
+    let sweep = Sweep::new(crate::command);
+    let mut missed = Vec::new();
+    for (bug, first) in FOUND_BY_SEED {
+        let found = (*first..first + SEEDS_OF_A_BUG).any(|seed| {
+            let outcome = sweep.one(&RunSpec { bug: Some(bug), ..RunSpec::of(seed) });
+            println!("{bug}, seed {seed}: {}", outcome.violation.as_deref().unwrap_or("not found"));
+            outcome.violation.is_some()
+        });
+        if !found {
+            missed.push(bug);
+        }
+    }
+    assert!(missed.is_empty(), "not found: {missed:?}");
+}
+
+#[test]
+fn scenarios_find_planted_bugs() {
+    let mut missed = Vec::new();
+    for Detection { bug, scenario, message } in FOUND_BY_SCENARIO {
+        let found = (1..=SEEDS_OF_A_BUG).any(|seed| {
+            let failure = run_in_child(&format!("scenarios::{scenario}"), seed, Some(bug)).err();
+            let failure = failure.unwrap_or_else(|| "not found".to_owned());
+            let line = failure.lines().find(|line| line.contains(message));
+            println!("{bug}, {scenario}, seed {seed}: {}", line.unwrap_or(&failure));
+            line.is_some()
+        });
+        if !found {
+            missed.push((bug, scenario));
+        }
+    }
+    assert!(missed.is_empty(), "not found: {missed:?}");
+}
