@@ -84,7 +84,7 @@ async fn inject(world: &Arc<World>, fault: &Fault) {
         FaultKind::WallJump(id, ms) => world.wall_offset(*id).store(*ms, Ordering::Relaxed),
         FaultKind::Crash(..) | FaultKind::CrashAll(..) => crash(world, fault).await,
         FaultKind::SlowSync(..) | FaultKind::FailSync(..) | FaultKind::FullDisk(..) => {
-            disk(world, fault).await
+            disk(world, fault).await;
         }
         FaultKind::Join(id) | FaultKind::JoinAsReader(id) => world.join(*id),
         FaultKind::Leave(..)

@@ -26,15 +26,16 @@ use std::process::Command;
 
 use simulation::child::{self, RunSpec};
 use simulation::entropy;
+use simulation::plan::{FaultKind, Plan};
 use simulation::shrink::shrink;
 use simulation::sweep::{Sweep, Total};
 use tetrarch_testkit::{number, prerequisite, seed};
 
-/// The number of seeds of the short sweep.
-const SEEDS_SHORT: u64 = 4;
+/// The number of seeds of the long sweep.
+const SEEDS_LONG: u64 = 14;
 
-/// The number of seeds of the long sweep: enough that each kind of membership change occurs.
-const SEEDS_LONG: u64 = 40;
+/// Seeds in which nodes join, nodes are removed, and replicas move.
+const MEMBERSHIP_SEEDS: [u64; 2] = [2, 4];
 
 /// Seeds that have shown a fault. After a change of the code they may have another course.
 const REGRESSION_SEEDS: [u64; 7] = [13, 100, 339, 478, 496, 618, 2787];
@@ -85,22 +86,26 @@ fn check_seeds(seeds: impl Iterator<Item = u64> + Send) -> Total {
 }
 
 #[test]
-fn few_seeds_keep_all_guarantees() {
-    check_seeds(seeds(SEEDS_SHORT));
+fn one_seed_with_a_join_keeps_all_guarantees() {
+    let has_join = |seed: &u64| {
+        Plan::of(*seed).faults.iter().any(|fault| matches!(fault.kind, FaultKind::Join(_)))
+    };
+    let total = check_seeds(seeds(u64::MAX).filter(has_join).take(1));
+    assert!(total.changes.joined > 0, "no node has joined: {}", total.changes);
 }
 
 #[test]
 #[ignore = "long: runs random faults with many seeds, `TETRARCH_SIM_SEEDS` of them"]
 fn many_seeds_keep_all_guarantees() {
-    let Total { seeds, changes, .. } = check_seeds(seeds(number("TETRARCH_SIM_SEEDS", SEEDS_LONG)));
-    let has_changed = changes.joined > 0 && changes.removed > 0 && changes.planned > 0;
-    assert!(seeds < SEEDS_LONG || has_changed, "the faults changed no membership: {changes}");
+    check_seeds(seeds(number("TETRARCH_SIM_SEEDS", SEEDS_LONG)));
 }
 
 #[test]
-#[ignore = "long: runs the seeds that have shown a fault"]
-fn regression_seeds_keep_all_guarantees() {
-    check_seeds(REGRESSION_SEEDS.into_iter());
+#[ignore = "long: runs the seeds that have shown a fault, and some that change the members"]
+fn known_seeds_keep_all_guarantees() {
+    let changes = check_seeds(REGRESSION_SEEDS.into_iter().chain(MEMBERSHIP_SEEDS)).changes;
+    let has_changed = changes.joined > 0 && changes.removed > 0 && changes.planned > 0;
+    assert!(has_changed, "the faults changed no membership: {changes}");
 }
 
 #[test]

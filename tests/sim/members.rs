@@ -3,7 +3,7 @@
 //! Why it exists: the newest catalog may be on a node that is stopped, while another node is already
 //! told that it was removed.
 //!
-//! Promises: what was seen once stays recorded. Relies on: `check`, which shows it each new catalog.
+//! Promises: what was seen once stays recorded. Relies on: `observer`, which shows it each new catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

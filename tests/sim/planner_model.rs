@@ -153,11 +153,24 @@ fn grow_and_repair(what: &str, groups: u64, bytes: impl Fn(u64) -> u64) -> (Work
     (joined, died, dead)
 }
 
-#[test]
-fn planner_moves_the_minimum_of_1000_groups() {
-    let (joined, died, dead) = grow_and_repair("1,000 groups of 1 GiB", 1_000, |_| 1024 * MIB);
-    assert!((99..=100).contains(&joined.changes), "30 nodes share 3,000 replicas");
+/// Checks that a join and a replacement move no more replicas than they must.
+fn check_equal_groups(groups: u64) {
+    let (joined, died, dead) =
+        grow_and_repair(&format!("{groups} groups of 1 GiB"), groups, |_| 1024 * MIB);
+    let share = groups * 3 / 30;
+    assert!((share - 1..=share).contains(&joined.changes), "a node's share is {share} replicas");
     assert!((dead..=dead + 2).contains(&died.changes), "the dead node held {dead}");
+}
+
+#[test]
+fn planner_moves_the_minimum_of_200_groups() {
+    check_equal_groups(200);
+}
+
+#[test]
+#[ignore = "long: plans a join and a replacement for 1,000 groups"]
+fn planner_moves_the_minimum_of_1000_groups() {
+    check_equal_groups(1_000);
 }
 
 #[test]

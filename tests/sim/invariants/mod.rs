@@ -7,7 +7,7 @@
 //! that no voter deletes its log (`World::driven`, after each write to a log). The oracle checks that no idempotent request is applied twice.
 //!
 //! Promises: a check that fails says what has changed, where, and what it was before. Relies on:
-//! `check`.
+//! `observer`.
 
 mod committed_on_quorum;
 mod committed_stays;

@@ -7,7 +7,7 @@
 /// The known state of a counter.
 #[derive(Debug, Default)]
 pub struct Counter {
-    asked: u64,
+    sent: u64,
     acknowledged: u64,
     floor: u64,
 }
@@ -20,7 +20,7 @@ impl Counter {
 
     /// Records the start of an addition.
     pub fn begin(&mut self, amount: u64) {
-        self.asked += amount;
+        self.sent += amount;
     }
 
     /// Records an acknowledged addition, with the sum in its response.
@@ -38,8 +38,8 @@ impl Counter {
     }
 
     fn shown(&mut self, sum: u64) -> Result<(), String> {
-        if sum > self.asked {
-            return Err(format!("no request applied twice: {sum} of {} asked for", self.asked));
+        if sum > self.sent {
+            return Err(format!("no request applied twice: {sum} of {} asked for", self.sent));
         }
         self.floor = self.floor.max(sum);
         Ok(())
@@ -47,8 +47,8 @@ impl Counter {
 
     /// Checks the final sum, when every addition was acknowledged.
     pub fn at_end(&self, sum: u64) -> Result<(), String> {
-        if self.asked == self.acknowledged && sum != self.asked {
-            return Err(format!("the sum is {sum}, and {} was added", self.asked));
+        if self.sent == self.acknowledged && sum != self.sent {
+            return Err(format!("the sum is {sum}, and {} was added", self.sent));
         }
         Ok(())
     }

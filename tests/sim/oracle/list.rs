@@ -13,7 +13,7 @@ pub struct List {
     longest: Vec<String>,
     /// Tokens that were acknowledged, and those that were sent.
     acknowledged: BTreeSet<String>,
-    asked: BTreeSet<String>,
+    sent: BTreeSet<String>,
     /// The length of the longest list that any completed operation has returned.
     floor: usize,
 }
@@ -27,7 +27,7 @@ impl List {
 
     /// Records the start of an append.
     pub fn begin(&mut self, token: &str) {
-        self.asked.insert(token.to_owned());
+        self.sent.insert(token.to_owned());
     }
 
     /// Records an acknowledged append, with the list in its response.
@@ -61,7 +61,7 @@ impl List {
             if !seen.insert(token) {
                 return Err(format!("no request applied twice: {token} is twice in {text:?}"));
             }
-            if !self.asked.contains(token) {
+            if !self.sent.contains(token) {
                 return Err(format!("{token} was never appended"));
             }
         }

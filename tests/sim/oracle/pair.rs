@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub struct Pair {
     /// Values that were sent, with their index once it is known.
-    asked: BTreeMap<String, Option<u64>>,
+    sent: BTreeMap<String, Option<u64>>,
     floor: u64,
 }
 
@@ -22,7 +22,7 @@ impl Pair {
 
     /// Records the start of a write of both keys.
     pub fn begin(&mut self, value: &str) {
-        self.asked.insert(value.to_owned(), None);
+        self.sent.insert(value.to_owned(), None);
     }
 
     /// Records an acknowledged write with its index.
@@ -35,7 +35,7 @@ impl Pair {
     }
 
     fn record(&mut self, value: &str, index: u64) -> Result<(), String> {
-        match self.asked.get_mut(value) {
+        match self.sent.get_mut(value) {
             None => Err(format!("{value:?} was never written")),
             Some(Some(known)) if *known != index => {
                 Err(format!("{value:?} was written at {known} and at {index}"))
@@ -48,17 +48,17 @@ impl Pair {
     }
 
     /// Checks a transaction that read both keys; each with the index of its write, all reflecting
-    /// `upto`.
+    /// `up_to`.
     pub fn read(
         &mut self,
         both: [Option<(&str, u64)>; 2],
-        upto: u64,
+        up_to: u64,
         floor: u64,
     ) -> Result<(), String> {
-        if upto < floor {
-            return Err(format!("a read looked up to {upto}, and {floor} was complete before"));
+        if up_to < floor {
+            return Err(format!("a read looked up to {up_to}, and {floor} was complete before"));
         }
-        self.floor = self.floor.max(upto);
+        self.floor = self.floor.max(up_to);
         if both[0] != both[1] {
             return Err(format!("a transaction was seen in halves: {both:?}"));
         }
@@ -69,9 +69,11 @@ impl Pair {
             }
             None => 0,
         };
-        let indexes = self.asked.values().flatten();
-        match indexes.copied().find(|index| *index > shown && *index <= upto) {
-            Some(missed) => Err(format!("a read up to {upto} showed {shown}, and missed {missed}")),
+        let indexes = self.sent.values().flatten();
+        match indexes.copied().find(|index| *index > shown && *index <= up_to) {
+            Some(missed) => {
+                Err(format!("a read up to {up_to} showed {shown}, and missed {missed}"))
+            }
             None => Ok(()),
         }
     }

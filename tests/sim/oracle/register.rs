@@ -93,9 +93,11 @@ impl Register {
             let same = known.value == write.value;
             return if same { Ok(()) } else { Err(format!("{index} is {known:?} and {write:?}")) };
         }
-        if let Some(upto) = self.shown.range(..index).map(|(_, upto)| *upto).find(|u| *u >= index) {
+        if let Some(up_to) =
+            self.shown.range(..index).map(|(_, up_to)| *up_to).find(|u| *u >= index)
+        {
             return Err(format!(
-                "a read up to {upto} did not show the write at {index}: {write:?}"
+                "a read up to {up_to} did not show the write at {index}: {write:?}"
             ));
         }
         if let Some(named) = write.follows
@@ -126,22 +128,22 @@ impl Register {
     pub fn read(
         &mut self,
         shown: Option<(&str, u64)>,
-        upto: u64,
+        up_to: u64,
         floor: u64,
     ) -> Result<(), String> {
-        if upto < floor {
-            return Err(format!("a read looked up to {upto}, and {floor} was complete before"));
+        if up_to < floor {
+            return Err(format!("a read looked up to {up_to}, and {floor} was complete before"));
         }
-        self.floor = self.floor.max(upto);
-        self.check(shown, upto)
+        self.floor = self.floor.max(up_to);
+        self.check(shown, up_to)
     }
 
     /// Checks a read of any consistency.
-    pub fn check(&mut self, shown: Option<(&str, u64)>, upto: u64) -> Result<(), String> {
+    pub fn check(&mut self, shown: Option<(&str, u64)>, up_to: u64) -> Result<(), String> {
         let from = match shown {
             Some((value, index)) => {
-                if index > upto {
-                    return Err(format!("a read up to {upto} showed the write at {index}"));
+                if index > up_to {
+                    return Err(format!("a read up to {up_to} showed the write at {index}"));
                 }
                 if self.never.contains(value) {
                     return Err(format!("{value:?} was refused and is seen"));
@@ -158,11 +160,11 @@ impl Register {
             // A deletion without a response may be the cause, whatever its index is.
             None if self.open_deletes > 0 => return Ok(()),
             None => {
-                let newest = self.writes.range(..=upto).next_back();
+                let newest = self.writes.range(..=up_to).next_back();
                 match newest {
                     Some((index, write)) if write.value.is_some() => {
                         return Err(format!(
-                            "a read up to {upto} showed nothing, and {index} is {write:?}"
+                            "a read up to {up_to} showed nothing, and {index} is {write:?}"
                         ));
                     }
                     Some((index, _)) => *index,
@@ -170,14 +172,14 @@ impl Register {
                 }
             }
         };
-        let missed = self.writes.range(from + 1..).next().filter(|(index, _)| **index <= upto);
+        let missed = self.writes.range(from + 1..).next().filter(|(index, _)| **index <= up_to);
         if let Some((index, write)) = missed {
             return Err(format!(
-                "a read up to {upto} showed {from}, and missed {index}: {write:?}"
+                "a read up to {up_to} showed {from}, and missed {index}: {write:?}"
             ));
         }
         let furthest = self.shown.entry(from).or_default();
-        *furthest = upto.max(*furthest);
+        *furthest = up_to.max(*furthest);
         Ok(())
     }
 }

@@ -21,6 +21,9 @@ use crate::simulation::world::World;
 
 const TICK: Duration = Duration::from_millis(50);
 
+/// The pause between two rounds of writes while a scenario waits for a condition.
+const WAIT_TICK: Duration = Duration::from_millis(500);
+
 fn plan() -> Plan {
     Plan { quiesce: None, ..super::plan() }
 }
@@ -71,20 +74,20 @@ async fn write_until(
             for key in keys {
                 write(world, through, key, vec![b'y'; 500]).await;
             }
-            sleep(TICK).await;
+            sleep(WAIT_TICK).await;
         }
     });
     assert!(done.await.is_ok(), "never: {what}; leaders: {:?}", leaders(world));
 }
 
-#[test]
-fn hanging_disk_moves_leadership_away() {
+/// Lets the disk of node 2 hang; all nodes must take writes for the time `observed`.
+fn hanging_disk(observed: Duration) {
     run_with(plan(), async |cluster| {
         let world = &cluster.world;
         let keys = keys(world).await;
         world.set_slow(2, Some(Duration::from_secs(40)));
         write_until(world, 1, &keys, "the others lead", || !leaders(world).contains(&2)).await;
-        let end = world.start + world.trace.now() + Duration::from_secs(10);
+        let end = world.start + world.trace.now() + observed;
         while tokio::time::Instant::now() < end {
             for key in &keys {
                 for node in 1..=3 {
@@ -99,13 +102,24 @@ fn hanging_disk_moves_leadership_away() {
 }
 
 #[test]
-fn node_with_a_full_disk_wins_no_election() {
+fn hanging_disk_moves_leadership_away() {
+    hanging_disk(Duration::from_millis(500));
+}
+
+#[test]
+#[ignore = "long: writes for ten seconds while a disk hangs"]
+fn hanging_disk_keeps_leadership_away() {
+    hanging_disk(Duration::from_secs(10));
+}
+
+/// Fills the disk of node 2, and lets these other nodes crash, one after the other.
+fn one_full_disk(crashes: &[u64]) {
     run_with(plan(), async |cluster| {
         let world = &cluster.world;
         let keys = keys(world).await;
         world.disk(2).set_budget(Some(0));
         write_until(world, 1, &keys, "the others lead", || !leaders(world).contains(&2)).await;
-        for lost in [1, 3, 1, 3] {
+        for &lost in crashes {
             world.crash(lost, CrashKind::Kill);
             let left = 4 - lost;
             let all = || (0..=3).all(|group| world.leader(group) == Some(left));
@@ -119,7 +133,18 @@ fn node_with_a_full_disk_wins_no_election() {
 }
 
 #[test]
-fn leaders_stay_while_all_disks_are_full() {
+fn node_with_a_full_disk_wins_no_election() {
+    one_full_disk(&[1]);
+}
+
+#[test]
+#[ignore = "long: causes four rounds of elections while a disk is full"]
+fn node_with_a_full_disk_loses_many_elections() {
+    one_full_disk(&[1, 3, 1, 3]);
+}
+
+/// Fills all disks, and counts the elections during the time `observed`.
+fn all_disks_full(observed: Duration) {
     run_with(plan(), async |cluster| {
         let world = &cluster.world;
         let keys = keys(world).await;
@@ -128,7 +153,7 @@ fn leaders_stay_while_all_disks_are_full() {
         }
         let all: Vec<_> = (0..=3).map(|group| world.leader(group)).collect();
         let mut terms = BTreeSet::new();
-        let end = world.trace.now() + Duration::from_secs(30);
+        let end = world.trace.now() + observed;
         while world.trace.now() < end {
             for key in &keys {
                 write(world, 1, key, vec![b'y'; 500]).await;
@@ -141,21 +166,32 @@ fn leaders_stay_while_all_disks_are_full() {
     });
 }
 
+#[test]
+fn leaders_stay_while_all_disks_are_full() {
+    all_disks_full(Duration::from_secs(10));
+}
+
+#[test]
+#[ignore = "long: writes for thirty seconds while all disks are full"]
+fn leaders_stay_while_all_disks_stay_full() {
+    all_disks_full(Duration::from_secs(30));
+}
+
 /// Returns the newest term of a group.
 fn term(world: &World, group: u64) -> u64 {
     let of = |run: Arc<NodeRun>| Some(run.up()?.groups().group(GroupId(group))?.status().term);
     world.node_runs().into_iter().filter_map(of).max().unwrap_or(0)
 }
 
-/// Writes about 100 kB a second while each sync of node 3 takes up to `sync`. Returns the size of
+/// Writes 6 kB in each round, about 100 kB a second, while each sync of node 3 takes up to `sync`. Returns the size of
 /// the largest log of the others, and how many checkpoints they sent meanwhile.
-async fn with_a_slow_follower(cluster: &Cluster, sync: Duration) -> (u64, u64) {
+async fn with_a_slow_follower(cluster: &Cluster, sync: Duration, rounds: u64) -> (u64, u64) {
     let world = &cluster.world;
     let keys = keys(world).await;
     let before = checkpoints_sent(cluster).await;
     world.set_slow(3, Some(sync));
     let mut largest = 0;
-    for _ in 0..400 {
+    for _ in 0..rounds {
         for key in &keys {
             write(world, 1, key, vec![b'y'; 2_000]).await;
         }
@@ -179,24 +215,36 @@ async fn checkpoints_sent(cluster: &Cluster) -> u64 {
     sent(1).await.unwrap_or(0) + sent(2).await.unwrap_or(0)
 }
 
-#[test]
-fn slow_follower_gets_checkpoints() {
+/// Checks that a follower that is too slow gets checkpoints, and the logs of the others stay short.
+fn slow_follower(rounds: u64) {
     // The entries that it lacks exceed the log that may be retained for it.
     let budget = 8 << 10;
     let plan = Plan { checkpoint_after_bytes: budget, keep_entries: 16, ..plan() };
     run_with(plan, async |cluster| {
-        let (largest, sent) = with_a_slow_follower(cluster, Duration::from_secs(3)).await;
+        let (largest, sent) = with_a_slow_follower(cluster, Duration::from_secs(3), rounds).await;
         assert!(largest < 900_000, "{largest} bytes of log, {budget} were allowed");
         assert!(sent > 0, "it got no checkpoint");
     });
 }
 
 #[test]
+fn slow_follower_gets_checkpoints() {
+    slow_follower(80);
+}
+
+#[test]
+#[ignore = "long: writes 2.4 MB while a follower is too slow"]
+fn slow_follower_keeps_no_log_from_being_purged() {
+    slow_follower(400);
+}
+
+#[test]
+#[ignore = "long: writes 2.4 MB while a follower is late"]
 fn late_follower_needs_no_checkpoints() {
     let budget = 256 << 10;
     let plan = Plan { checkpoint_after_bytes: budget, keep_entries: 16, ..plan() };
     run_with(plan, async |cluster| {
-        let (largest, sent) = with_a_slow_follower(cluster, Duration::from_secs(2)).await;
+        let (largest, sent) = with_a_slow_follower(cluster, Duration::from_secs(2), 400).await;
         assert!(largest < 1_300_000, "{largest} bytes of log, {budget} were allowed");
         // A stream that breaks for another reason may cause one.
         assert!(sent <= 1, "{sent} checkpoints were sent");

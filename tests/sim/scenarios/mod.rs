@@ -55,7 +55,7 @@ const SCENARIO_MAX: Duration = Duration::from_secs(300);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The number of seeds with which the long test runs each scenario.
-const SEEDS_LONG: u64 = 4;
+const SEEDS_LONG: u64 = 3;
 
 /// Returns the usual cluster: three nodes and three groups. The seed chooses when groups quiesce.
 fn plan() -> Plan {

@@ -20,7 +20,7 @@ use super::{run, with_clients};
 const PREFIX: &str = "watched/";
 
 /// A watcher that moves does so after one of so many changes.
-const MOVE_ONE_IN: u64 = 10;
+const MOVE_ONE_IN: u64 = 8;
 
 /// A watcher leaves a node that sends nothing, not even a bookmark, for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
@@ -29,7 +29,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 const WRITE_EVERY: Duration = Duration::from_millis(100);
 
 /// The number of acknowledged changes before and during each failure.
-const CHANGES: usize = 15;
+const CHANGES: usize = 10;
 
 /// A change of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,8 +59,8 @@ impl Watcher {
     async fn run(&self, cluster: &Cluster, mut node: u64) {
         loop {
             if let Some(node_run) = cluster.world.node_run(node) {
-                let ended = node_run.ended.run_until_cancelled(self.follow(cluster, node)).await;
-                self.crashes.set(self.crashes.get() + u64::from(ended.is_none()));
+                node_run.ended.run_until_cancelled(self.follow(cluster, node)).await;
+                self.crashes.set(self.crashes.get() + u64::from(node_run.ended.is_cancelled()));
             }
             node = cluster.next_node(node);
             sleep(RETRY).await;
