@@ -86,7 +86,7 @@ impl Lease {
     async fn observe(&self, cluster: &Cluster) {
         join_all(self.paths.iter().map(|path| self.read_until_gone(cluster, path))).await;
         self.has_ended.set(true);
-        std::future::pending().await;
+        std::future::pending::<()>().await;
     }
 
     async fn read_until_gone(&self, cluster: &Cluster, path: &str) {
