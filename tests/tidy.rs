@@ -183,7 +183,9 @@ fn no_test_is_skipped_in_silence(path: &str, text: &str) -> Vec<String> {
     // In parts, since this file is checked too.
     let skips = |line: &&str| line.contains(concat!("print", "ln!(")) && line.contains("skipped");
     let lines = text.lines().filter(|_| is_rust(path)).filter(skips);
-    lines.map(|_| "cargo hides that a test skips: call tetrarch_testkit::prerequisite".into()).collect()
+    lines
+        .map(|_| "cargo hides that a test skips: call tetrarch_testkit::prerequisite".into())
+        .collect()
 }
 
 fn mentions_no_outside_place(_path: &str, text: &str) -> Vec<String> {

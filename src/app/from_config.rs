@@ -45,13 +45,12 @@ pub(super) fn http_options(config: &Config, env: &Env) -> Result<HttpOptions, Ap
 
 /// Warns about settings that differ from those with which the cluster was created.
 pub(super) fn warn_of_other_settings(config: &Config, record: &BootstrapRecord) {
-    let ClusterEntry::Found(bootstrap) = &config.start else { return };
-    let (groups, replicas) = bootstrap.given;
+    let ClusterEntry::Found(bootstrap) = &config.entry else { return };
     // A node that joined does not know with how many replicas the cluster was created.
-    let replicas = replicas && record.replicas != 0;
+    let is_replicas_given = bootstrap.is_replicas_given && record.replicas != 0;
     let settings = [
-        ("groups", groups, bootstrap.groups, record.groups),
-        ("replicas", replicas, bootstrap.replicas, record.replicas),
+        ("groups", bootstrap.is_groups_given, bootstrap.groups, record.groups),
+        ("replicas", is_replicas_given, bootstrap.replicas, record.replicas),
     ];
     for (setting, given, wanted, has) in settings {
         if given && wanted != has {
@@ -77,7 +76,7 @@ pub(super) fn raft_timing(config: &Config, groups: u64) -> RaftTiming {
 
 /// Returns the plan for a new cluster; one without members if this node does not found any.
 pub(super) fn plan(config: &Config) -> BootstrapPlan {
-    match &config.start {
+    match &config.entry {
         ClusterEntry::Found(settings) => BootstrapPlan {
             founders: settings.members.iter().cloned().collect(),
             groups: settings.groups,

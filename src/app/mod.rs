@@ -64,7 +64,7 @@ pub async fn serve(config: Config) -> Result<(), AppError> {
     // receives only the signals that it handles.
     let mut stop_signal = pin!(shutdown_signal()?);
     Descriptors::raise();
-    let lab = config.lab.map(|set| Arc::new(NetworkFaults::new(set.delay, set.seed)));
+    let lab = config.fault_injection.map(|set| Arc::new(NetworkFaults::new(set.delay, set.seed)));
     let env = match &lab {
         None => Env::system(),
         Some(lab) => Env { clock: lab.clock(), ..Env::system() },
@@ -123,8 +123,8 @@ impl HttpServer {
     fn open(listener: TcpListener, tls: Option<http::ServerTls>, env: &Env) -> Self {
         let (starting, closing) = (http::Starting::new(env), CancellationToken::new());
         let serving = env.tasks.spawn_to_end("http", {
-            let (entrance, env, closing) = (starting.entrance(), env.clone(), closing.clone());
-            async move { http::serve_with_tls(listener, entrance, &env, closing, tls).await }
+            let (service, env, closing) = (starting.service(), env.clone(), closing.clone());
+            async move { http::serve_with_tls(listener, service, &env, closing, tls).await }
         });
         Self { starting, closing, serving }
     }
@@ -151,7 +151,7 @@ async fn serve_node(
     stop_signal: impl Future<Output = ()>,
 ) -> Result<(), AppError> {
     let env = node.env.clone();
-    server.starting.is_built(node.router.clone());
+    server.starting.switch_to(node.router.clone());
     let result = tokio::select! {
         result = run(config, node) => result,
         () = stop_signal => Ok(()),

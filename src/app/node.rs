@@ -160,13 +160,13 @@ impl Node {
         &self,
         config: &Config,
     ) -> Result<BootstrapRecord, AppError> {
-        let record = match self.verifier.identity().charter {
+        let record = match self.verifier.identity().bootstrap_record {
             Some(record) => {
                 self.peers.set_peers(&self.verifier.other_members());
                 warn_of_other_settings(config, &record);
                 record
             }
-            None => match &config.start {
+            None => match &config.entry {
                 ClusterEntry::Found(_) => {
                     self.peers.set_peers(&self.verifier.other_members());
                     self.bootstrap.bootstrap_record(&plan(config), &*self.peers).await?
@@ -433,7 +433,7 @@ fn shards(
 ) -> Arc<Shards> {
     let shards = Shards::new(eventual::ShardsConfig {
         node: config.node,
-        home: eventual::short_incarnation(node_storage.identity.incarnation),
+        short_incarnation: eventual::short_incarnation(node_storage.identity.incarnation),
         env: env.clone(),
         log: node_storage.log.clone(),
         state: node_storage.state.clone(),

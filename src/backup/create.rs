@@ -35,7 +35,7 @@ const SYSTEM_GROUP: u64 = 0;
 
 /// Whether all groups have their keys of one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MomentWish {
+pub enum CutPolicy {
     /// Each group has a moment of its own.
     No,
     /// They have one moment, unless the cluster loses the changes that this needs.
@@ -54,7 +54,7 @@ pub struct Source<'a> {
     /// The most bytes that are read in a second.
     pub bytes_per_second: Option<u64>,
     /// Whether all groups have their keys of one moment.
-    pub moment: MomentWish,
+    pub cut_policy: CutPolicy,
     /// Called with the bytes read so far, and with what is read.
     pub progress: &'a (dyn Fn(u64, &str) + Sync),
 }
@@ -83,23 +83,23 @@ pub async fn create(
         source.client.cluster().await.map_err(failed("cannot read the cluster's state"))?;
     let namespaces = source.client.namespaces().await;
     let mut namespaces = namespaces.map_err(failed("cannot list the namespaces"))?;
-    let policy = source.moment;
+    let policy = source.cut_policy;
     let mut reader = BackupReader::new(repository, source, env);
     reader.skip_unrecorded(&namespaces);
     let (mut groups, mut followed) = (Vec::new(), Vec::new());
     let mut followed_at = env.clock.now();
     for group in cluster.groups.iter().filter(|group| group.id != SYSTEM_GROUP) {
         groups.push(reader.group(&cluster, group).await?);
-        if policy != MomentWish::No && env.clock.now().since(followed_at) >= FOLLOW_EVERY {
+        if policy != CutPolicy::No && env.clock.now().since(followed_at) >= FOLLOW_EVERY {
             reader.follow(&groups, &mut followed).await?;
             followed_at = env.clock.now();
         }
     }
     let moment = match policy {
-        MomentWish::No => None,
+        CutPolicy::No => None,
         _ => match reader.first_moment(&cluster, &mut groups, followed).await {
             Err(BackupError::Gone(_) | BackupError::Changing)
-                if policy == MomentWish::IfPossible =>
+                if policy == CutPolicy::IfPossible =>
             {
                 None
             }

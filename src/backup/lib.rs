@@ -31,7 +31,7 @@ mod restore;
 mod schedule;
 mod uploads;
 
-pub use create::{MomentWish, Source, create};
+pub use create::{CutPolicy, Source, create};
 pub use error::BackupError;
 pub use id::{parse_time, time_text};
 pub use manifest::{Chunk, EventualExport, GroupChanges, GroupRows, LateLease, Manifest};

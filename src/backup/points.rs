@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tetrarch_wire::NamespaceView;
 
 use super::changes::settings;
-use super::create::{BackupReader, MomentWish, Source, create, is_recorded};
+use super::create::{BackupReader, CutPolicy, Source, create, is_recorded};
 use super::error::BackupError;
 use super::manifest::{FORMAT, Manifest, Point};
 use super::repository::Repository;
@@ -97,7 +97,7 @@ impl Archive {
         env: &Env,
     ) -> Result<(Self, Archived), BackupError> {
         let made =
-            create(repository, Source { moment: MomentWish::Required, ..source }, env).await?;
+            create(repository, Source { cut_policy: CutPolicy::Required, ..source }, env).await?;
         let id = made.id.clone();
         let archive = Self::of(made).expect("the backup is of one moment");
         Ok((archive, Archived::Backup(id)))

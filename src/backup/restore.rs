@@ -106,7 +106,8 @@ pub type Selection = BTreeMap<String, String>;
 pub async fn restore(
     repository: &Repository,
     manifest: &Manifest,
-    (client, selection): (&Client, &Selection),
+    client: &Client,
+    selection: &Selection,
     progress: &dyn Fn(u64, &str),
     env: &Env,
 ) -> Result<Counts, BackupError> {

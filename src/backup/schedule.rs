@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Unit;
 
-use super::create::{MomentWish, Source, create};
+use super::create::{CutPolicy, Source, create};
 use super::error::BackupError;
 use super::id::{is_of_future, time_of};
 use super::limits::{SCHEDULE_CHECK_EVERY, SCHEDULE_CHOSEN_CHECK_EVERY, SCHEDULE_RETRY};
@@ -185,7 +185,7 @@ impl Schedule {
             client,
             node: &|address| (host.client)(Some(address)),
             bytes_per_second: None,
-            moment: MomentWish::IfPossible,
+            cut_policy: CutPolicy::IfPossible,
             progress: &|_bytes, _what| {},
         };
         let repository = Repository::open_to_change(&self.place, Change::Add, env).await?;

@@ -15,7 +15,7 @@ use super::backup::{failed, usage_error};
 use super::namespaces::ClusterArgs;
 use super::{CommandError, print};
 use tetrarch_backup::{
-    Archive, Archived, BackupError, Change, MomentWish, Place, Repository, Source,
+    Archive, Archived, BackupError, Change, CutPolicy, Place, Repository, Source,
 };
 use tetrarch_client::Client;
 use tetrarch_runtime::{Env, Moment, causes};
@@ -100,7 +100,7 @@ async fn step(
         client: progress.client.clone(),
         node: &node,
         bytes_per_second: None,
-        moment: MomentWish::Required,
+        cut_policy: CutPolicy::Required,
         progress: &|_bytes, _what| {},
     };
     let now = env.clock.now();

@@ -15,7 +15,7 @@ use super::namespaces::ClusterArgs;
 use super::{CommandError, advice, print};
 use crate::units::{MIB, size_in};
 use tetrarch_backup::{
-    BackupError, Change, Counts, Manifest, MomentWish, Place, Repository, Selection, Source,
+    BackupError, Change, Counts, CutPolicy, Manifest, Place, Repository, Selection, Source,
 };
 use tetrarch_runtime::{Env, causes};
 
@@ -103,7 +103,7 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
                 client,
                 node: &node,
                 bytes_per_second: limit,
-                moment: if one_moment { MomentWish::Required } else { MomentWish::No },
+                cut_policy: if one_moment { CutPolicy::Required } else { CutPolicy::No },
                 progress: &|bytes, what| progress.set(bytes, what),
             };
             let manifest = tetrarch_backup::create(&repository, source, env).await;
@@ -212,7 +212,7 @@ async fn restore(args: RestoreArgs, env: &Env) -> Result<(), CommandError> {
     let progress = Progress::new();
     let on_progress = |bytes, what: &str| progress.set(bytes, what);
     let restored =
-        tetrarch_backup::restore(&repository, &backup, (&client, &selection), &on_progress, env)
+        tetrarch_backup::restore(&repository, &backup, &client, &selection, &on_progress, env)
             .await;
     progress.end();
     let restored = restored.map_err(failed)?;

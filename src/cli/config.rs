@@ -67,7 +67,7 @@ pub struct Config {
     /// The node's id, at least 1.
     pub node: NodeId,
     /// How the node enters its cluster.
-    pub start: ClusterEntry,
+    pub entry: ClusterEntry,
     /// The node's zone, such as `north/rack-2`; empty if it has none.
     pub zone: String,
     /// Whether the node holds learners only, and never votes.
@@ -88,7 +88,7 @@ pub struct Config {
     /// The log filter: a level, or directives such as `info,tetrarch::peer=debug`.
     pub log_level: String,
     /// The simulated network and clock of a measurement; `None` in production.
-    pub lab: Option<FaultInjectionSettings>,
+    pub fault_injection: Option<FaultInjectionSettings>,
 }
 
 /// How a node protects its connections. By default it does not.
@@ -169,8 +169,10 @@ pub struct BootstrapSettings {
     pub groups: u64,
     /// Replicas of each group.
     pub replicas: u64,
-    /// Whether `groups` and `replicas` were given explicitly.
-    pub given: (bool, bool),
+    /// Whether `groups` was given explicitly.
+    pub is_groups_given: bool,
+    /// Whether `replicas` was given explicitly.
+    pub is_replicas_given: bool,
 }
 
 /// The limits of the Raft log.

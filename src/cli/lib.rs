@@ -20,6 +20,7 @@ mod cert;
 mod cluster;
 mod cluster_grid;
 pub mod config;
+mod connection;
 mod dev;
 mod eventual;
 mod export;
@@ -40,7 +41,6 @@ mod namespaces;
 mod output;
 mod print;
 mod quote;
-mod reach;
 mod records;
 mod recover;
 mod scan;
@@ -56,7 +56,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use self::reach::ConnectionArgs;
+use self::connection::ConnectionArgs;
 use self::units::duration;
 use crate::config::Config;
 use tetrarch_client::ClientError;
@@ -236,7 +236,7 @@ pub type ServeNode = fn(Config) -> Pin<Box<dyn Future<Output = Result<(), Box<dy
 
 /// Runs the command that the arguments name.
 pub fn run(serve: ServeNode) -> ExitCode {
-    let matches = match reach::without_empty_variables(Cli::command()).try_get_matches() {
+    let matches = match connection::without_empty_variables(Cli::command()).try_get_matches() {
         Ok(matches) => matches,
         Err(error) if error.use_stderr() => error.exit(),
         // Help or the version was requested.
@@ -268,7 +268,7 @@ pub fn run(serve: ServeNode) -> ExitCode {
             return report(&error, wants_json(&matches));
         }
     };
-    reach::set_json_notes(wants_json(&matches));
+    connection::set_json_notes(wants_json(&matches));
     let result = runtime.block_on(async {
         let env = Env::system();
         match (cli.command, config) {

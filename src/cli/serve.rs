@@ -65,7 +65,7 @@ pub(super) fn settings(args: &ServeArgs) -> Result<Option<Config>, CommandError>
     let mut config = resolve(&args.settings.0, file.as_ref(), Machine::read())
         .map_err(|error| CommandError::usage(error.to_string()))?;
     let delay = args.lab_delay_ms;
-    config.lab = args.lab_seed.map(|seed| FaultInjectionSettings { delay, seed });
+    config.fault_injection = args.lab_seed.map(|seed| FaultInjectionSettings { delay, seed });
     Ok(Some(config))
 }
 
@@ -85,7 +85,7 @@ pub(super) async fn run(
     if let Some(warning) = warning {
         tracing::warn!("{warning}");
     }
-    if config.lab.is_some() {
+    if config.fault_injection.is_some() {
         tracing::warn!("fault injection is enabled: do not store data that matters on this node");
     }
     if args.stop_with_stdin {

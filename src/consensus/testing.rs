@@ -80,7 +80,12 @@ pub(super) fn test_node_on(
         catalog: catalog.subscribe(),
         run: node.0,
     };
-    let identity = Identity { node, incarnation: Incarnation(node.0), charter: None, barred: None };
+    let identity = Identity {
+        node,
+        incarnation: Incarnation(node.0),
+        bootstrap_record: None,
+        rejection: None,
+    };
     let peer_verifier =
         Arc::new(PeerVerifier::new(identity, String::new(), BTreeMap::new(), inputs));
     let bootstrap = Bootstrap::new(disk, Arc::clone(&peer_verifier), env.clone());

@@ -38,7 +38,7 @@ pub struct ShardsConfig {
     /// This node.
     pub node: NodeId,
     /// The short incarnation of its data directory.
-    pub home: u32,
+    pub short_incarnation: u32,
     /// Clock, random numbers and tasks.
     pub env: Env,
     /// The node's log.
@@ -77,11 +77,17 @@ fn shard_settings(
     let readers = readers(&entry.topology, &holders(&catalog.nodes));
     let all: BTreeSet<Member> = present
         .filter(|(node, _)| !readers.contains(node))
-        .map(|(node, known)| Member { node: node.0, home: short_incarnation(known.incarnation) })
+        .map(|(node, known)| Member {
+            node: node.0,
+            short_incarnation: short_incarnation(known.incarnation),
+        })
         .collect();
     let gone = catalog.nodes.iter().filter(|(_, known)| known.state == NodeState::Removed);
     let removed = gone
-        .map(|(node, known)| Member { node: node.0, home: short_incarnation(known.incarnation) })
+        .map(|(node, known)| Member {
+            node: node.0,
+            short_incarnation: short_incarnation(known.incarnation),
+        })
         .filter(|member| !all.contains(member))
         .collect();
     let mut hash = Xxh3::new();
@@ -90,7 +96,7 @@ fn shard_settings(
     hash.update(&entry.epoch.to_le_bytes());
     for member in &all {
         hash.update(&member.node.to_le_bytes());
-        hash.update(&member.home.to_le_bytes());
+        hash.update(&member.short_incarnation.to_le_bytes());
     }
     let members = Members { version: hash.digest(), all };
     let nodes = members.all.iter().map(|member| NodeId(member.node));
@@ -261,7 +267,10 @@ impl Shards {
         let shard_config = ShardConfig {
             namespace,
             data_type,
-            member: Member { node: self.config.node.0, home: self.config.home },
+            member: Member {
+                node: self.config.node.0,
+                short_incarnation: self.config.short_incarnation,
+            },
             log: self.config.log.clone(),
             state: self.config.state.clone(),
             env: self.config.env.clone(),

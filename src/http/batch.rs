@@ -192,7 +192,7 @@ impl BatchRun {
             // Each chunk has the timeout of a request; the batch as a whole has none.
             deadline: now + self.request_ctx.timeout,
             request_id: self.request_ctx.id.clone(),
-            once: self.idempotency_key.clone(),
+            idempotency_key: self.idempotency_key.clone(),
             session: self.request_ctx.session.clone(),
         };
         let backend = self.backend.clone();

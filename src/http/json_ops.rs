@@ -40,13 +40,15 @@ impl Verb {
 pub(super) fn parse_op(
     op: Op,
     exact: &Exact<'_>,
-    require: &Condition,
+    precondition: &Condition,
 ) -> Result<(Verb, KeyStep), HttpError> {
     let (verb, key) = verb_and_key(&op)?;
     reject_foreign_members(verb, &op)?;
-    let write = |op, give| Step::Write(KeyRequest { require: require.clone(), op, give });
+    let write = |op, return_row| {
+        Step::Write(KeyRequest { precondition: precondition.clone(), op, return_row })
+    };
     let step = match verb {
-        Verb::Get if *require != Condition::None => {
+        Verb::Get if *precondition != Condition::None => {
             return Err(HttpError::invalid("a get takes no condition"));
         }
         Verb::Get => Step::Get,
@@ -116,13 +118,13 @@ fn required_value(value: Option<String>, value64: Option<String>) -> Result<Byte
 fn put(op: Op) -> Result<WriteOp, HttpError> {
     let value = required_value(op.value, op.value64)?;
     let content_type = op.content_type.as_deref().map(media_type).transpose()?;
-    let attach = match (op.ttl, op.lease) {
+    let expiry = match (op.ttl, op.lease) {
         (None, None) => KeyExpiry::None,
         (Some(ttl), None) => KeyExpiry::Ttl(ttl_ms("ttl", duration_of("ttl", &ttl)?)?),
         (None, Some(lease)) => KeyExpiry::Lease(lease_id(&lease)?),
         (Some(_), Some(_)) => return Err(HttpError::invalid("a put takes ttl or lease, not both")),
     };
-    Ok(WriteOp::Put { value, content_type: content_type.map(str::to_owned), attach })
+    Ok(WriteOp::Put { value, content_type: content_type.map(str::to_owned), expiry })
 }
 
 fn bytes(
@@ -176,7 +178,7 @@ pub(super) fn comparison(condition: wire::Condition) -> Result<Comparison, HttpE
     let ordered = op.is_some();
     let cmp = cmp(op.as_deref())?;
     let value = bytes("value", value, value64)?;
-    let check = match (exists, etag, value, revision, version, created) {
+    let test = match (exists, etag, value, revision, version, created) {
         (Some(exists), None, None, None, None, None) if !ordered => KeyTest::Exists(exists),
         (None, Some(tag), None, None, None, None) if !ordered => KeyTest::Tag(etag::single(&tag)?),
         (None, None, Some(value), None, None, None) => KeyTest::Value(cmp, value),
@@ -189,7 +191,7 @@ pub(super) fn comparison(condition: wire::Condition) -> Result<Comparison, HttpE
             return Err(HttpError::invalid(detail));
         }
     };
-    Ok(Comparison { key, check })
+    Ok(Comparison { key, test })
 }
 
 fn cmp(op: Option<&str>) -> Result<Cmp, HttpError> {

@@ -43,7 +43,7 @@ impl Starting {
     }
 
     /// Returns the service that answers from now on, and switches to the node's own service.
-    pub fn entrance(&self) -> HttpService {
+    pub fn service(&self) -> HttpService {
         let this = self.clone();
         let answer = move |request: Request| {
             let this = this.clone();
@@ -57,7 +57,7 @@ impl Starting {
     /// # Panics
     ///
     /// Panics when called twice.
-    pub fn is_built(&self, service: HttpService) {
+    pub fn switch_to(&self, service: HttpService) {
         assert!(self.built.set(service).is_ok(), "a node is built once");
     }
 
@@ -160,7 +160,7 @@ mod tests {
     async fn a_starting_node_is_alive_and_reports_its_progress() {
         let env = Env::tokio();
         let starting = Starting::new(&env);
-        let service = starting.entrance();
+        let service = starting.service();
         env.tasks.progress().set("reading the log");
         assert_eq!(get(&service, "/livez").await.0, 200);
         assert_eq!(get(&service, "/ui").await.0, 200, "the page says what the node is doing");
@@ -172,7 +172,7 @@ mod tests {
         assert_eq!((status, &body["outcome"]), (503, &Value::from("not_applied")));
         // The other node waits, and is served as soon as this node is built.
         let (peer, ()) = tokio::join!(get(&service, PEER_PATH), async {
-            starting.is_built(Router::new().fallback(|| async { "7" }).into());
+            starting.switch_to(Router::new().fallback(|| async { "7" }).into());
         });
         assert_eq!(peer, (200, Value::from(7)));
         assert_eq!(get(&service, "/v1/cluster").await, (200, Value::from(7)));

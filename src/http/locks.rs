@@ -72,7 +72,7 @@ pub(super) async fn acquire(
 
 fn parse_acquire(requested: LockAcquire) -> Result<LockRequest, HttpError> {
     let LockAcquire { ttl, lease, owner, wait } = requested;
-    let life = match (ttl, lease) {
+    let lifetime = match (ttl, lease) {
         (Some(ttl), None) => {
             let ttl = duration_of("ttl", &ttl)?;
             ttl_ms("ttl", ttl)?;
@@ -86,7 +86,7 @@ fn parse_acquire(requested: LockAcquire) -> Result<LockRequest, HttpError> {
         return Err(HttpError::invalid(format!("owner has at most {LOCK_OWNER_BYTES_MAX} bytes")));
     }
     let wait = wait.map(|wait| duration_of("wait", &wait)).transpose()?.unwrap_or(Duration::ZERO);
-    Ok(LockRequest { life, owner, wait: wait.min(REQUEST_TIMEOUT_MAX) })
+    Ok(LockRequest { lifetime, owner, wait: wait.min(REQUEST_TIMEOUT_MAX) })
 }
 
 /// Reads a lock.

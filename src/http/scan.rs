@@ -141,7 +141,7 @@ fn parse_scan(parts: &Parts) -> Result<ScanParams, HttpError> {
         Fields::Key | Fields::Count => RowFields::Keys,
     };
     let reverse = query.flag(&REVERSE)?;
-    let request = ScanRequest { range, prefix_bytes, reverse, show, delimiter, read };
+    let request = ScanRequest { range, prefix_bytes, reverse, fields: show, delimiter, read };
     Ok(ScanParams { request, fields, limit, cursor: query.get(&CURSOR)? })
 }
 

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use super::*;
-use tetrarch_service::testing::{Way, World};
+use tetrarch_service::testing::{LinkState, World};
 use tetrarch_wire::{KV_GROUP, KV_INDEX, KV_LEADER, KV_READ, KV_SERVED_BY, Problem, REQUEST_ID};
 
 mod access;
@@ -245,8 +245,8 @@ async fn lost_majority_names_the_missing_nodes() {
     let detail =
         async || api.request_with_header("PUT", "request-timeout", "50ms").await.problem().detail;
     assert!(!detail().await.contains("majority"));
-    api.world.set_way(2, Way::Closed);
-    api.world.set_way(3, Way::Closed);
+    api.world.set_link(2, LinkState::Closed);
+    api.world.set_link(3, LinkState::Closed);
     let reason = detail().await;
     assert!(reason.contains("1 of its 3 voters answers and 2 are needed"), "{reason}");
     assert!(reason.contains("node 1 does not reach nodes 2 and 3"), "{reason}");

@@ -61,11 +61,11 @@ pub trait View {
 pub struct ViewError(pub String);
 
 /// Kind of a change in the change history: a put.
-pub const NOTE_PUT: u8 = 0;
+pub const CHANGE_PUT: u8 = 0;
 /// Kind of a change in the change history: a delete that a client requested.
-pub const NOTE_DELETE: u8 = 1;
+pub const CHANGE_DELETE: u8 = 1;
 /// Kind of a change in the change history: a key or a lock queue place removed with its lease.
-pub const NOTE_EXPIRE: u8 = 2;
+pub const CHANGE_EXPIRE: u8 = 2;
 
 /// Why a command could not be applied. Each of these errors stops the shard.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -158,7 +158,7 @@ fn apply_request(
     {
         return Ok(Outcome::unchanged(Reply::NotOwner { epoch: owned.epoch }));
     }
-    if let Some(idempotency_key) = &request.once
+    if let Some(idempotency_key) = &request.idempotency_key
         && !(planted::active(Bug::CounterDoubled) && adds(&request.action))
         && let Some(reply) = idempotency::lookup(view, idempotency_key)?
     {
@@ -180,7 +180,7 @@ fn apply_request(
         Action::Lock(space, op) => Reply::Lock(lock::run(&mut batch, space, op)?),
         Action::Catalog(_) => return Err(ApplyError::NotHere),
     };
-    if let Some(idempotency_key) = request.once.as_ref().filter(|_| !is_full(&reply)) {
+    if let Some(idempotency_key) = request.idempotency_key.as_ref().filter(|_| !is_full(&reply)) {
         idempotency::retain(&mut batch, idempotency_key, &reply)?;
     }
     Ok(batch.finish(reply))

@@ -51,7 +51,7 @@ pub struct Request<B = Bytes> {
     /// The wall clock of the node that accepted it, in milliseconds since 1970. Informational only.
     pub at_ms: u64,
     /// Set when repeated requests must take effect only once.
-    pub once: Option<ScopedIdempotencyKey<B>>,
+    pub idempotency_key: Option<ScopedIdempotencyKey<B>>,
     /// What to do.
     pub action: Action<B>,
 }
@@ -134,7 +134,7 @@ const OP_BYTES_GUESS: usize = 64;
 
 impl Request {
     fn bytes(&self) -> usize {
-        let key_bytes = self.once.as_ref().map_or(0, |scoped| scoped.key.len() + 32);
+        let key_bytes = self.idempotency_key.as_ref().map_or(0, |scoped| scoped.key.len() + 32);
         let action = match &self.action {
             Action::Key(_, op) => op_bytes(op),
             Action::Many(_, ops) => ops.iter().map(op_bytes).sum(),
@@ -166,7 +166,7 @@ impl IntoShared for Request<&[u8]> {
     type Shared = Request;
 
     fn share(self, whole: &Bytes) -> Request {
-        let Self { epoch, at_ms, once, action } = self;
+        let Self { epoch, at_ms, idempotency_key, action } = self;
         let action = match action {
             Action::Key(space, op) => Action::Key(space, op.share(whole)),
             Action::Many(space, ops) => Action::Many(space, ops.share(whole)),
@@ -175,7 +175,7 @@ impl IntoShared for Request<&[u8]> {
             Action::Lease(op) => Action::Lease(op),
             Action::Lock(space, op) => Action::Lock(space, op.share(whole)),
         };
-        Request { epoch, at_ms, once: once.share(whole), action }
+        Request { epoch, at_ms, idempotency_key: idempotency_key.share(whole), action }
     }
 }
 

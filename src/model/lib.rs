@@ -31,14 +31,14 @@ pub mod usage;
 pub mod zone;
 
 pub use apply::{
-    ApplyError, MetadataCache, NOTE_DELETE, NOTE_EXPIRE, NOTE_PUT, Outcome, View, ViewError, apply,
-    idempotency, leases, namespace_has_rows,
+    ApplyError, CHANGE_DELETE, CHANGE_EXPIRE, CHANGE_PUT, MetadataCache, Outcome, View, ViewError,
+    apply, idempotency, leases, namespace_has_rows,
 };
 pub use codec::CodecError;
 pub use command::{Action, Command, Maintenance, Ownership, Request, ScopedIdempotencyKey};
 pub use id::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot, SlotRange};
 pub use lease::{LeaseEvent, LeaseId, LeaseRow, LeaseState};
-pub use lock::{LockPlace, LockRow};
+pub use lock::{LockQueueEntry, LockRow};
 pub use number::{Decimal, NumberError};
 pub use op::{
     Cmp, Compare, HolderProof, KeyExpiry, KeyOp, LeaseOp, LockOp, NamespaceSpec, NumberOp, Patch,
@@ -48,7 +48,8 @@ pub use rejection::{BoundedField, PatchError, WriteRejection};
 pub use reply::{KeyReply, LeaseReply, LockReply, MaintenanceReply, Reply, TxnReply};
 pub use row::Row;
 pub use rows::{
-    CATALOG_KEY, OWNED_KEY, data_key, end_of_prefix, lease_key, lock_key, once_key, split_data_key,
+    CATALOG_KEY, OWNED_KEY, data_key, end_of_prefix, idempotency_row_key, lease_key, lock_key,
+    split_data_key,
 };
 pub use usage::{GroupTotals, NamespaceUsage};
 

@@ -13,12 +13,12 @@ use super::lease::LeaseId;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockRow {
     /// The places in the order in which they were taken. Never empty in a stored row.
-    pub queue: Vec<LockPlace>,
+    pub queue: Vec<LockQueueEntry>,
 }
 
 /// A place in a lock's queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LockPlace {
+pub struct LockQueueEntry {
     /// The lease on which the place depends.
     pub lease: LeaseId,
     /// The log index at which the place was taken.
@@ -31,7 +31,7 @@ const WHAT: &str = "lock";
 
 impl LockRow {
     /// Returns the place that holds the lock.
-    pub fn holder(&self) -> Option<&LockPlace> {
+    pub fn holder(&self) -> Option<&LockQueueEntry> {
         self.queue.first()
     }
 
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn a_lock_reads_back_as_written() {
-        let entry = |token| LockPlace { lease: LeaseId(9), token, owner: "ä".to_owned() };
+        let entry = |token| LockQueueEntry { lease: LeaseId(9), token, owner: "ä".to_owned() };
         let row = LockRow { queue: vec![entry(3), entry(4)] };
         assert_eq!(LockRow::decode(&row.encode()), Ok(row.clone()));
         assert_eq!(row.holder().map(|entry| entry.token), Some(3));

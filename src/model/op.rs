@@ -49,11 +49,11 @@ pub struct KeyOp<B = Bytes> {
     /// The key.
     pub key: B,
     /// The precondition on the row.
-    pub require: Precondition,
+    pub precondition: Precondition,
     /// The operation.
     pub op: WriteOp<B>,
     /// The row that the reply contains.
-    pub give: ReturnRow,
+    pub return_row: ReturnRow,
 }
 
 /// A precondition on a key's row.
@@ -94,7 +94,7 @@ pub enum WriteOp<B = Bytes> {
         /// Its media type; `None` for bytes of no known type.
         content_type: Option<String>,
         /// The new expiry of the key.
-        attach: KeyExpiry,
+        expiry: KeyExpiry,
     },
     /// Removes the key.
     Delete,
@@ -308,8 +308,8 @@ impl IntoShared for KeyOp<&[u8]> {
     type Shared = KeyOp;
 
     fn share(self, whole: &Bytes) -> KeyOp {
-        let Self { slot, key, require, op, give } = self;
-        KeyOp { slot, key: key.share(whole), require, op: op.share(whole), give }
+        let Self { slot, key, precondition, op, return_row } = self;
+        KeyOp { slot, key: key.share(whole), precondition, op: op.share(whole), return_row }
     }
 }
 
@@ -318,8 +318,8 @@ impl IntoShared for WriteOp<&[u8]> {
 
     fn share(self, whole: &Bytes) -> WriteOp {
         match self {
-            Self::Put { value, content_type, attach } => {
-                WriteOp::Put { value: value.share(whole), content_type, attach }
+            Self::Put { value, content_type, expiry } => {
+                WriteOp::Put { value: value.share(whole), content_type, expiry }
             }
             Self::Delete => WriteOp::Delete,
             Self::Patch { patch } => WriteOp::Patch {

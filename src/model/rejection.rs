@@ -112,7 +112,7 @@ pub enum BoundedField {
     /// The owner of a lock.
     Owner,
     /// An idempotency key.
-    OnceKey,
+    IdempotencyKey,
 }
 
 impl std::fmt::Display for BoundedField {
@@ -121,7 +121,7 @@ impl std::fmt::Display for BoundedField {
             Self::Key => "key",
             Self::ContentType => "content type",
             Self::Owner => "owner",
-            Self::OnceKey => "idempotency key",
+            Self::IdempotencyKey => "idempotency key",
         })
     }
 }

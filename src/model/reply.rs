@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::codec::{self, CodecError, IntoShared};
 use super::lease::LeaseId;
-use super::lock::LockPlace;
+use super::lock::LockQueueEntry;
 use super::rejection::WriteRejection;
 use super::row::Row;
 
@@ -41,7 +41,7 @@ pub enum Reply {
     /// Result of the leader's background work.
     Maintenance(MaintenanceReply),
     /// The idempotency key was used for another request. Nothing was changed.
-    OnceMismatch,
+    IdempotencyMismatch,
     /// The request was done before; this is its stored result.
     Replayed {
         /// The log index at which it was done.
@@ -144,7 +144,7 @@ pub enum LeaseReply {
     /// The lease does not exist.
     Missing,
     /// The operation was rejected. Nothing was changed.
-    Denied(WriteRejection),
+    Rejected(WriteRejection),
 }
 
 /// The result of a lock operation.
@@ -165,7 +165,7 @@ pub enum LockReply {
     /// Another client holds the lock, and the requester did not want to wait.
     Busy {
         /// The holder's place.
-        holder: LockPlace,
+        holder: LockQueueEntry,
         /// The number of waiting clients.
         waiting: u64,
     },
@@ -174,7 +174,7 @@ pub enum LockReply {
     /// The requester had no place in the lock's queue.
     NotHeld,
     /// The operation was rejected. Nothing was changed.
-    Denied(WriteRejection),
+    Rejected(WriteRejection),
 }
 
 /// The result of the leader's background work.
@@ -210,7 +210,7 @@ enum Wire<B> {
     Lease(LeaseReply),
     Lock(LockReply),
     Maintenance(MaintenanceReply),
-    OnceMismatch,
+    IdempotencyMismatch,
     // Nested replies are encoded as bytes, so that decoding never recurses more than once.
     Replayed { index: u64, reply: B },
 }
@@ -231,7 +231,7 @@ impl Reply {
             Self::Lease(reply) => Wire::Lease(reply.clone()),
             Self::Lock(reply) => Wire::Lock(reply.clone()),
             Self::Maintenance(reply) => Wire::Maintenance(*reply),
-            Self::OnceMismatch => Wire::OnceMismatch,
+            Self::IdempotencyMismatch => Wire::IdempotencyMismatch,
             Self::Replayed { index, reply } => {
                 Wire::Replayed { index: *index, reply: reply.encode() }
             }
@@ -269,7 +269,7 @@ impl Reply {
             Wire::Lease(reply) => Self::Lease(reply),
             Wire::Lock(reply) => Self::Lock(reply),
             Wire::Maintenance(reply) => Self::Maintenance(reply),
-            Wire::OnceMismatch => Self::OnceMismatch,
+            Wire::IdempotencyMismatch => Self::IdempotencyMismatch,
             Wire::Replayed { .. } => {
                 let reason = "a replayed reply within another".to_owned();
                 return Err(CodecError::Malformed { what: WHAT, reason });
@@ -296,7 +296,7 @@ impl Wire<Bytes> {
             | Self::Lease(_)
             | Self::Lock(_)
             | Self::Maintenance(_)
-            | Self::OnceMismatch => 0,
+            | Self::IdempotencyMismatch => 0,
         }
     }
 }

@@ -42,9 +42,9 @@ pub const FIGURES: u8 = 0x11;
 /// Kind byte of locks.
 pub const LOCK: u8 = 0x12;
 /// Kind byte of idempotency records.
-pub const ONCE: u8 = 0x13;
+pub const IDEMPOTENCY: u8 = 0x13;
 /// Kind byte of the index of idempotency records by log index.
-pub const ONCE_AT: u8 = 0x14;
+pub const IDEMPOTENCY_ORDER: u8 = 0x14;
 /// Kind byte of leases.
 pub const LEASE: u8 = 0x15;
 /// Kind byte of the dependents of leases.
@@ -92,7 +92,7 @@ pub fn end_of_prefix(prefix: &[u8]) -> Option<Bytes> {
     Some(end.into())
 }
 
-/// Returns the range `[from, to)` of the rows of a kind (`DATA`, `LOCK`, `ONCE`) in a namespace.
+/// Returns the range `[from, to)` of the rows of a kind (`DATA`, `LOCK`, `IDEMPOTENCY`) in a namespace.
 pub fn namespace_rows(kind: u8, namespace: NamespaceId) -> (Bytes, Bytes) {
     (numbered(kind, namespace.0, &[]), after(kind, namespace.0))
 }
@@ -103,12 +103,12 @@ pub fn kind_rows(kind: u8) -> (Bytes, Bytes) {
 }
 
 /// Returns the row key of a namespace's usage.
-pub fn figures_key(namespace: NamespaceId) -> Bytes {
+pub fn usage_key(namespace: NamespaceId) -> Bytes {
     numbered(FIGURES, namespace.0, &[])
 }
 
 /// Returns the namespace of a usage row; `None` for a row of another kind.
-pub fn split_figures_key(row_key: &[u8]) -> Option<NamespaceId> {
+pub fn split_usage_key(row_key: &[u8]) -> Option<NamespaceId> {
     split_numbered(FIGURES, row_key).map(|(number, _)| NamespaceId(number))
 }
 
@@ -123,18 +123,18 @@ pub fn split_lock_key(row_key: &[u8]) -> Option<(NamespaceId, &[u8])> {
 }
 
 /// Returns the row key of an idempotency record.
-pub fn once_key(space: NamespaceId, key: &[u8]) -> Bytes {
-    numbered(ONCE, space.0, key)
+pub fn idempotency_row_key(space: NamespaceId, key: &[u8]) -> Bytes {
+    numbered(IDEMPOTENCY, space.0, key)
 }
 
 /// Returns the row key that finds an idempotency record by its log index.
-pub fn once_at_key(index: u64) -> Bytes {
-    numbered(ONCE_AT, index, &[])
+pub fn idempotency_order_key(index: u64) -> Bytes {
+    numbered(IDEMPOTENCY_ORDER, index, &[])
 }
 
 /// Returns the log index in such a row key; `None` for a row of another kind.
-pub fn split_once_at_key(row_key: &[u8]) -> Option<u64> {
-    split_numbered(ONCE_AT, row_key).map(|(index, _)| index)
+pub fn split_idempotency_order_key(row_key: &[u8]) -> Option<u64> {
+    split_numbered(IDEMPOTENCY_ORDER, row_key).map(|(index, _)| index)
 }
 
 /// Returns the row key of a lease.

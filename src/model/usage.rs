@@ -39,7 +39,7 @@ pub struct GroupTotals {
     /// Number of idempotency records.
     pub once_records: u64,
     /// Bytes of the idempotency records.
-    pub once_bytes: u64,
+    pub idempotency_bytes: u64,
     /// Every idempotency record up to this log index was removed.
     pub once_forgotten: u64,
     /// Number of leases, including remote ones.
@@ -73,7 +73,7 @@ mod tests {
             let usage = NamespaceUsage { bytes: a, keys: b, counter: c };
             prop_assert_eq!(NamespaceUsage::decode(&usage.encode()), Ok(usage));
             let totals = GroupTotals {
-                once_records: a, once_bytes: b, once_forgotten: c, leases: d, own_newest: e,
+                once_records: a, idempotency_bytes: b, once_forgotten: c, leases: d, own_newest: e,
             };
             prop_assert_eq!(GroupTotals::decode(&totals.encode()), Ok(totals));
         }

@@ -19,7 +19,7 @@ pub struct Link {
     /// The node that reads.
     pub to: NodeId,
     /// The writes that are sent at once.
-    pub carries: LinkScope,
+    pub scope: LinkScope,
     /// When the link carries writes.
     pub mode: LinkMode,
     /// The highest rate in bytes per second; `None` for no limit.
@@ -40,7 +40,7 @@ pub enum LinkScope {
 
 impl Link {
     const fn at_once(from: NodeId, to: NodeId, scope: LinkScope) -> Self {
-        Self { from, to, carries: scope, mode: LinkMode::Push, bytes_per_s: None, hours: None }
+        Self { from, to, scope, mode: LinkMode::Push, bytes_per_s: None, hours: None }
     }
 }
 
@@ -71,7 +71,7 @@ pub fn links(topology: &Topology, nodes: &BTreeSet<NodeId>) -> Vec<Link> {
             here.map(|link| Link {
                 from: link.from,
                 to: link.to,
-                carries: LinkScope::All,
+                scope: LinkScope::All,
                 mode: link.mode,
                 bytes_per_s: link.bytes_per_s,
                 hours: link.hours,

@@ -128,7 +128,7 @@ impl Catalog {
     }
 
     /// Returns whether a node must run a replica of a group, also one that is only being made.
-    pub fn places(&self, group: GroupId, node: NodeId) -> bool {
+    pub fn assigns_replica(&self, group: GroupId, node: NodeId) -> bool {
         let Some(state) = self.nodes.get(&node).map(|entry| entry.state) else { return false };
         if state == NodeState::Removed {
             return false;

@@ -95,7 +95,8 @@ impl NodeDirectory {
                 .push(Damage { group: None, reason: "the file `identity` is missing".to_owned() });
         }
         let log = OfflineLog::open(&disk, Path::new(LOG))?;
-        let was_member = identity.as_ref().is_none_or(|identity| identity.charter.is_some());
+        let was_member =
+            identity.as_ref().is_none_or(|identity| identity.bootstrap_record.is_some());
         if was_member && log.groups().is_empty() {
             let reason = "log: there are no entries, although the node was part of a cluster";
             damage.push(Damage { group: None, reason: reason.to_owned() });
@@ -169,10 +170,14 @@ impl NodeDirectory {
         let data_type = entry.data_type.filter(|_| entry.mode == Mode::Eventual);
         let data_type =
             data_type.ok_or_else(|| RecoveryError::UnknownNamespace(name.to_owned()))?;
-        let member = self.identity.as_ref().map_or(Member { node: 0, home: 0 }, |identity| {
-            Member { node: identity.node.0, home: short_incarnation(identity.incarnation) }
-        });
-        OfflineShard::open(state, &self.log, (entry.id, data_type), member)
+        let member =
+            self.identity.as_ref().map_or(Member { node: 0, short_incarnation: 0 }, |identity| {
+                Member {
+                    node: identity.node.0,
+                    short_incarnation: short_incarnation(identity.incarnation),
+                }
+            });
+        OfflineShard::open(state, &self.log, entry.id, data_type, member)
             .map_err(|source| RecoveryError::Shard { namespace: name.to_owned(), source })
     }
 }

@@ -143,12 +143,12 @@ impl NodeDirectory {
         let namespaces = self.namespaces(&state, catalog.as_ref(), &keys, &mut damage);
         self.check_unused()?;
         let identity = self.identity.as_ref();
-        let record = identity.and_then(|identity| identity.charter.as_ref());
+        let record = identity.and_then(|identity| identity.bootstrap_record.as_ref());
         Ok(InspectReport {
             node: identity.map(|identity| identity.node.0),
             incarnation: identity.map(|identity| identity.incarnation.to_string()),
             cluster: record.map(|record| record.cluster.to_string()),
-            refused: identity.and_then(|identity| identity.barred.clone()),
+            refused: identity.and_then(|identity| identity.rejection.clone()),
             epoch: catalog.as_ref().map(|catalog| catalog.epoch),
             members: self.members(catalog.as_ref()),
             groups,
@@ -166,7 +166,7 @@ impl NodeDirectory {
                 };
             return catalog.nodes.iter().map(member).collect();
         }
-        let record = self.identity.iter().flat_map(|identity| &identity.charter);
+        let record = self.identity.iter().flat_map(|identity| &identity.bootstrap_record);
         let members = record.flat_map(|record| &record.members);
         let member = |member: &tetrarch_consensus::membership::identity::FoundingMember| {
             let (node, address) = (member.node.0, member.address.clone());

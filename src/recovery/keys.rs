@@ -109,7 +109,7 @@ impl NodeDirectory {
 fn stored_key(namespace: &str, key: &Bytes, view: &KeyView) -> StoredKey {
     let json = || Some("application/json".to_owned());
     let text = || Some("text/plain".to_owned());
-    let (value, content_type, siblings) = match &view.what {
+    let (value, content_type, siblings) = match &view.content {
         KeyContent::Missing => (Bytes::new(), None, Vec::new()),
         KeyContent::Value(value) => (value.value.clone(), value.content_type.clone(), Vec::new()),
         KeyContent::Siblings(all) => {

@@ -26,5 +26,5 @@ pub use inspect::{
 };
 pub use keys::{KeySelection, StoredKey};
 pub use loss::{EventualLoss, GroupLoss, Missing, RecoveryReport, SourceReport, WriterReport};
-pub use owner::{DirectoryOwner, Entered};
+pub use owner::{DirectoryOwner, Origin};
 pub use plan::{RecoveryPlan, RecoveryRequest};

@@ -15,12 +15,12 @@ pub struct DirectoryOwner {
     /// The node's id.
     pub node: NodeId,
     /// How the node entered its cluster; `None` if it has not entered one yet.
-    pub entered: Option<Entered>,
+    pub origin: Option<Origin>,
 }
 
 /// How a node entered its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Entered {
+pub enum Origin {
     /// It created the cluster without other nodes.
     Alone,
     /// It created the cluster with other nodes, or joined it.
@@ -43,10 +43,10 @@ impl DirectoryOwner {
             }
             return Ok(None);
         };
-        let entered = identity.charter.map(|record| match record.members.as_slice() {
-            [only] if record.is_founders() && only.node == identity.node => Entered::Alone,
-            _ => Entered::WithOthers,
+        let origin = identity.bootstrap_record.map(|record| match record.members.as_slice() {
+            [only] if record.is_founders() && only.node == identity.node => Origin::Alone,
+            _ => Origin::WithOthers,
         });
-        Ok(Some(Self { node: identity.node, entered }))
+        Ok(Some(Self { node: identity.node, origin }))
     }
 }

@@ -152,7 +152,7 @@ fn check_one_cluster(directories: &[NodeDirectory]) -> Result<(), RecoveryError>
         let Some(identity) = &directory.identity else {
             return Err(unusable("its file `identity` is missing or damaged"));
         };
-        let Some(record) = &identity.charter else {
+        let Some(record) = &identity.bootstrap_record else {
             return Err(unusable("its node never was part of a cluster"));
         };
         for (other, node, cluster) in &known {

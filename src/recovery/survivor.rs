@@ -40,7 +40,7 @@ impl<'a> Survivor<'a> {
         damage: &mut Vec<Damage>,
     ) -> Result<Option<Self>, RecoveryError> {
         let Some(identity) = &directory.identity else { return Ok(None) };
-        if let Some(reason) = &identity.barred {
+        if let Some(reason) = &identity.rejection {
             let reason = format!("other nodes refuse the directory: {reason}");
             damage.push(Damage { group: None, reason });
         }
@@ -165,7 +165,7 @@ fn count_keys(
     let (figures, _index) = state.scan(group.0, from, to, usize::MAX)?;
     let mut all = 0;
     for (row_key, row) in figures {
-        let Some(namespace) = rows::split_figures_key(&row_key) else { continue };
+        let Some(namespace) = rows::split_usage_key(&row_key) else { continue };
         let usage = NamespaceUsage::decode(&row).map_err(|error| StorageError::Index {
             reason: format!("the usage of namespace {namespace} cannot be decoded: {error}"),
         })?;

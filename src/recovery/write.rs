@@ -48,7 +48,7 @@ pub(super) fn check_empty(root: &Path) -> Result<(), RecoveryError> {
     }
     let disk = RealDisk::new(root).map_err(opened)?;
     match Identity::read(&disk) {
-        Ok(Some(Identity { barred: Some(reason), .. })) if reason == INCOMPLETE => Ok(()),
+        Ok(Some(Identity { rejection: Some(reason), .. })) if reason == INCOMPLETE => Ok(()),
         _ => Err(RecoveryError::NotEmpty(root.to_owned())),
     }
 }
@@ -71,15 +71,15 @@ impl RecoveryPlan {
         let mut identity = Identity {
             node: self.only.node,
             incarnation: self.only.incarnation,
-            charter: None,
-            barred: Some(INCOMPLETE.to_owned()),
+            bootstrap_record: None,
+            rejection: Some(INCOMPLETE.to_owned()),
         };
         identity.save(&*disk).map_err(failed)?;
         remove_parts(root).map_err(opened)?;
         self.write_groups(&disk)?;
         let shards = self.write_shards(&disk)?;
         self.write_log(&disk, &shards).map_err(failed)?;
-        identity.charter = Some(BootstrapRecord {
+        identity.bootstrap_record = Some(BootstrapRecord {
             cluster: self.catalog.cluster,
             members: vec![FoundingMember {
                 node: self.only.node,
@@ -90,7 +90,7 @@ impl RecoveryPlan {
             // As for a node that joins a cluster, which has its groups already.
             replicas: 0,
         });
-        identity.barred = None;
+        identity.rejection = None;
         if let Some(parent) = root.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             let parent = RealDisk::new(parent).map_err(opened)?;
             parent.sync_dir(Path::new("")).map_err(opened)?;
@@ -141,7 +141,7 @@ impl RecoveryPlan {
             {
                 continue;
             }
-            let key = rows::figures_key(entry.id);
+            let key = rows::usage_key(entry.id);
             let stored = state.get(group.0, &key)?.value;
             let usage = stored.map(|row| NamespaceUsage::decode(&row)).transpose();
             let mut usage = usage

@@ -75,8 +75,8 @@ impl Service {
             let reason = format!(
                 "the replica of group {group} has its changes only after index {floor}: read all rows again"
             );
-            let gone = ExpiredCursor::View;
-            ServiceError::from(ErrorKind::CursorGone { gone, reason, restart: None })
+            let expired = ExpiredCursor::View;
+            ServiceError::from(ErrorKind::CursorGone { expired, reason, restart: None })
         })?;
         let changes = found.changes.into_iter().map(KeyChange::from).collect();
         let mut page = ChangePage { group: group.0, last: found.upto, changes };

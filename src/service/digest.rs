@@ -42,7 +42,7 @@ impl Service {
     /// first.
     pub async fn digests(&self, context: &Context) -> Result<Digests, ServiceError> {
         let coordinator = Arc::clone(&self.coordinator);
-        let Ok(permit) = Arc::clone(&coordinator.digesting.0).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&coordinator.digest_limiter.0).try_acquire_owned() else {
             let reason = "this node already computes digests".to_owned();
             return Err(ErrorKind::Overloaded { reason }.into());
         };

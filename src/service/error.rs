@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use tetrarch_model::eventual::Dot;
-use tetrarch_model::{GroupId, LeaseId, LockPlace, NodeId};
+use tetrarch_model::{GroupId, LeaseId, LockQueueEntry, NodeId};
 use tetrarch_placement::RejectionCode;
 
 use super::request::EntityTag;
@@ -124,7 +124,7 @@ pub enum ErrorKind {
     #[error("{reason}")]
     CursorGone {
         /// The kind of data that is missing.
-        gone: ExpiredCursor,
+        expired: ExpiredCursor,
         /// The reason.
         reason: String,
         /// The cursor from which the client can continue, if there is one.
@@ -178,7 +178,7 @@ pub enum ErrorKind {
     )]
     LockBusy {
         /// The holder, when it is known.
-        holder: Option<LockPlace>,
+        holder: Option<LockQueueEntry>,
     },
     /// The client that releases the lock neither holds it nor waits for it.
     #[error("no holder or waiter of the lock has this token or lease")]
@@ -362,8 +362,10 @@ impl ServiceError {
             ErrorKind::PreconditionFailed { .. } => ErrorCode::PreconditionFailed,
             ErrorKind::CrossGroup { .. } => ErrorCode::CrossGroup,
             ErrorKind::DuplicateKey { .. } => ErrorCode::DuplicateKey,
-            ErrorKind::CursorGone { gone: ExpiredCursor::View, .. } => ErrorCode::ViewGone,
-            ErrorKind::CursorGone { gone: ExpiredCursor::History, .. } => ErrorCode::HistoryTrimmed,
+            ErrorKind::CursorGone { expired: ExpiredCursor::View, .. } => ErrorCode::ViewGone,
+            ErrorKind::CursorGone { expired: ExpiredCursor::History, .. } => {
+                ErrorCode::HistoryTrimmed
+            }
             ErrorKind::InvalidCursor { .. } => ErrorCode::InvalidCursor,
             ErrorKind::SessionBehind { .. } | ErrorKind::VectorBehind { .. } => {
                 ErrorCode::SessionBehind
@@ -387,12 +389,12 @@ impl ServiceError {
     }
 
     /// Records whether this is the stored response of an earlier request.
-    pub(super) const fn again(mut self, replayed: bool) -> Self {
+    pub(super) const fn with_replayed(mut self, replayed: bool) -> Self {
         self.replayed = replayed;
         self
     }
 
-    pub(super) fn about(mut self, group: GroupId, leader: Option<NodeId>) -> Self {
+    pub(super) fn with_group(mut self, group: GroupId, leader: Option<NodeId>) -> Self {
         self.group = Some(group);
         self.leader = self.leader.or(leader);
         self

@@ -171,7 +171,7 @@ struct Coordinator {
     catalog_refresher: Arc<CatalogRefresher>,
     access_confirmation: AccessConfirmation,
     read_index: ReadIndexBatcher,
-    digesting: DigestLimiter,
+    digest_limiter: DigestLimiter,
     switch_progress: mode_switch::JobProgress,
     follower_reads: AtomicBool,
 }
@@ -220,7 +220,7 @@ impl Service {
             catalog_refresher: newest,
             access_confirmation: AccessConfirmation::default(),
             read_index: ReadIndexBatcher::default(),
-            digesting: DigestLimiter::default(),
+            digest_limiter: DigestLimiter::default(),
             switch_progress: mode_switch::JobProgress::default(),
             follower_reads: AtomicBool::new(FOLLOWER_READS),
         };
@@ -329,7 +329,7 @@ impl Service {
         let entry = map.namespace(namespace)?;
         check_key(key, entry.limits)?;
         let slot = slot_of(entry.id, entry.layout, key);
-        let (group, place) = map.place(Target::Slot(slot)).ok_or_else(no_catalog)?;
+        let (group, place) = map.group_entry(Target::Slot(slot)).ok_or_else(no_catalog)?;
         let address = |node| map.catalog.nodes.get(&node).map(|known| known.address.clone());
         Ok(Route {
             slot,
@@ -425,7 +425,7 @@ fn no_catalog() -> ServiceError {
 }
 
 fn internal(group: GroupId, reason: &str) -> ServiceError {
-    ServiceError::from(ErrorKind::Internal { reason: reason.to_owned() }).about(group, None)
+    ServiceError::from(ErrorKind::Internal { reason: reason.to_owned() }).with_group(group, None)
 }
 
 fn check_key(key: &[u8], limits: NamespaceLimits) -> Result<(), ServiceError> {

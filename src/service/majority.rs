@@ -23,7 +23,8 @@ impl Service {
     /// Returns the text to add to an error with this code, if the cause is that this node reaches
     /// no majority of the group: the missing voters, and the remedy.
     pub fn missing_majority(&self, code: ErrorCode, group: Option<GroupId>) -> Option<String> {
-        let group = group.filter(|_| matches!(code, ErrorCode::Unavailable | ErrorCode::Undetermined))?;
+        let group =
+            group.filter(|_| matches!(code, ErrorCode::Unavailable | ErrorCode::Undetermined))?;
         let coordinator = &self.coordinator;
         let routes = coordinator.routing_table()?;
         let voters = &routes.catalog.groups.get(&group)?.replicas;

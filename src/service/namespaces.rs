@@ -246,7 +246,7 @@ impl Service {
             Ok(CatalogReply::Refused { code, reason }) => ErrorKind::Refused { code, reason },
             Err(error) => return Err(internal(group, &error.to_string())),
         };
-        Err(ServiceError::from(kind).about(group, Some(by)).again(replayed))
+        Err(ServiceError::from(kind).with_group(group, Some(by)).with_replayed(replayed))
     }
 
     /// Waits until the catalog of this node has reached the epoch: the next request to this node

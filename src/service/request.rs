@@ -52,7 +52,7 @@ pub struct Context {
     /// The id of the request in the logs.
     pub request_id: RequestId,
     /// The idempotency key, which makes a repetition harmless; `None` when the client sent none.
-    pub once: Option<IdempotencyKey>,
+    pub idempotency_key: Option<IdempotencyKey>,
     /// The positions that the client has seen: no read may be older.
     pub session: Session,
 }
@@ -60,7 +60,12 @@ pub struct Context {
 impl Context {
     /// Creates the context of a request without an idempotency key and without a session.
     pub fn new(deadline: Moment, request_id: impl Into<RequestId>) -> Self {
-        Self { deadline, request_id: request_id.into(), once: None, session: Session::default() }
+        Self {
+            deadline,
+            request_id: request_id.into(),
+            idempotency_key: None,
+            session: Session::default(),
+        }
     }
 }
 
@@ -135,16 +140,16 @@ impl EntityTag {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRequest {
     /// The condition of the write.
-    pub require: Condition,
+    pub precondition: Condition,
     /// The operation.
     pub op: WriteOp,
     /// The row that the response carries.
-    pub give: ReturnRow,
+    pub return_row: ReturnRow,
 }
 
 impl From<WriteOp> for KeyRequest {
     fn from(op: WriteOp) -> Self {
-        Self { require: Condition::None, op, give: ReturnRow::Nothing }
+        Self { precondition: Condition::None, op, return_row: ReturnRow::Nothing }
     }
 }
 
@@ -172,7 +177,7 @@ pub struct Comparison {
     /// The key.
     pub key: Bytes,
     /// The test that the key must pass.
-    pub check: KeyTest,
+    pub test: KeyTest,
 }
 
 /// The test of a comparison. A missing key has revision, created and version 0; every comparison
@@ -242,7 +247,7 @@ pub enum ReadMode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockRequest {
     /// The lease that keeps the lock held.
-    pub life: LockLifetime,
+    pub lifetime: LockLifetime,
     /// The name of the client, for people.
     pub owner: String,
     /// How long to wait in the lock queue; zero: acquire the lock only if it is free.

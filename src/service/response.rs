@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use tetrarch_model::eventual::DataType;
-use tetrarch_model::{GroupId, KeyReply, LeaseId, LockPlace, NodeId, Row, Slot, TxnReply};
+use tetrarch_model::{GroupId, KeyReply, LeaseId, LockQueueEntry, NodeId, Row, Slot, TxnReply};
 use tetrarch_placement::{Layout, Mode, NamespaceLimits, Topology};
 
 use super::request::ReadMode;
@@ -213,9 +213,9 @@ pub struct LockAcquired {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockView {
     /// The holder.
-    pub holder: Option<LockPlace>,
+    pub holder: Option<LockQueueEntry>,
     /// The lock queue, in order, without the holder.
-    pub queue: Vec<LockPlace>,
+    pub queue: Vec<LockQueueEntry>,
     /// The lock's group.
     pub group: GroupId,
     /// The group's index that this reflects.

@@ -38,7 +38,7 @@ use super::{LocalGroups, LocalRow, Service, ServiceMetrics, ServiceParts};
 
 /// The state of the connection to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum LinkState {
     Open,
     Closed,
     /// The message arrives and is executed; the response is lost.
@@ -78,7 +78,7 @@ struct State {
     /// The number of replica queries, and of requests for the newest catalog, that went to another
     /// node.
     replica_reads: u64,
-    links: BTreeMap<NodeId, Way>,
+    links: BTreeMap<NodeId, LinkState>,
     services: BTreeMap<NodeId, Service>,
     forwards: Vec<NodeId>,
     age: Option<Duration>,
@@ -231,7 +231,7 @@ impl World {
         self.state.lock().lose_next = proposals;
     }
 
-    pub fn set_way(&self, to: u64, link: Way) {
+    pub fn set_link(&self, to: u64, link: LinkState) {
         self.state.lock().links.insert(NodeId(to), link);
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::testing::{Way, World};
+use super::testing::{LinkState, World};
 use super::*;
 use tetrarch_consensus::ProposeError;
 use tetrarch_model::{Incarnation, KeyExpiry, KeyReply, Slot, WriteOp};
@@ -34,7 +34,7 @@ fn value(text: &'static str) -> WriteOp {
     WriteOp::Put {
         value: Bytes::from_static(text.as_bytes()),
         content_type: None,
-        attach: KeyExpiry::None,
+        expiry: KeyExpiry::None,
     }
 }
 
@@ -115,7 +115,7 @@ async fn write_without_a_leader_is_not_applied() {
 async fn write_with_a_lost_response_is_not_retried() {
     let world = World::new();
     let (_leader, service) = (world.service(1, true), world.service(2, true));
-    world.set_way(1, Way::NoResponse);
+    world.set_link(1, LinkState::NoResponse);
     let error = put(&service, 5_000).await.unwrap_err();
     assert_eq!((error.code(), error.outcome()), ("undetermined", Outcome::Unknown));
     assert_eq!((world.proposals(), world.forwards()), (1, vec![1]));
@@ -125,10 +125,10 @@ async fn write_with_a_lost_response_is_not_retried() {
 async fn read_with_a_lost_response_is_retried() {
     let world = World::new();
     let (_leader, service) = (world.service(1, true), world.service(2, true));
-    world.set_way(1, Way::NoResponse);
+    world.set_link(1, LinkState::NoResponse);
     let heal = async {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        world.set_way(1, Way::Open);
+        world.set_link(1, LinkState::Open);
     };
     let (got, ()) = tokio::join!(get(&service, ReadMode::Linearizable, 5_000), heal);
     assert_eq!(got.unwrap().served_by, NodeId(1));
@@ -140,7 +140,7 @@ async fn unsent_write_follows_the_new_leader() {
     let world = World::new();
     let (_old, _new, service) =
         (world.service(1, true), world.service(3, true), world.service(2, true));
-    world.set_way(1, Way::Closed);
+    world.set_link(1, LinkState::Closed);
     let elect = async {
         tokio::time::sleep(Duration::from_millis(400)).await;
         world.leader.send_replace(Some(NodeId(3)));
@@ -231,7 +231,7 @@ async fn invalid_requests_are_never_proposed() {
     let service = world.service(1, true);
     let write = |namespace, key: usize, value: usize| {
         let value = vec![0; value].into();
-        let op = WriteOp::Put { value, content_type: None, attach: KeyExpiry::None };
+        let op = WriteOp::Put { value, content_type: None, expiry: KeyExpiry::None };
         let context = within(&service, 100);
         let service = service.clone();
         async move { service.write(namespace, vec![b'k'; key].into(), op.into(), context).await }

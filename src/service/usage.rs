@@ -59,7 +59,7 @@ impl UsageSource for Groups {
     }
 
     fn other_nodes(&self) -> Vec<NodeId> {
-        self.door().other_members()
+        self.peer_verifier().other_members()
     }
 
     fn catalog(&self) -> watch::Receiver<Option<Arc<Catalog>>> {

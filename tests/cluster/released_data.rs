@@ -120,7 +120,8 @@ async fn released_data_directories_open_whole() {
         let expected: Vec<Value> = serde_json::from_slice(&fs::read(expected).unwrap()).unwrap();
         let data_dirs: BTreeMap<u64, PathBuf> =
             (1..=3).map(|node| (node, dir.path().join(format!("node-{node}")))).collect();
-        let mut cluster = Cluster::start(&Shape { groups: None, data_dirs, ..Shape::default() }).await;
+        let mut cluster =
+            Cluster::start(&Shape { groups: None, data_dirs, ..Shape::default() }).await;
         compare(&cluster, &expected).await;
 
         let url = cluster.url(2);

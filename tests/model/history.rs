@@ -64,7 +64,7 @@ impl World {
     fn new(seed: u64, broken: BrokenRule) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let nodes = rng.u64(2..5);
-        let all = (1..=nodes).map(|node| Member { node, home: 7 }).collect();
+        let all = (1..=nodes).map(|node| Member { node, short_incarnation: 7 }).collect();
         let members = Members { version: 1, all };
         let drift_ms = if rng.bool() { 5 } else { 1 << 40 };
         let replica = |node| Replica::new(node, members.clone(), drift_ms, broken);
@@ -147,7 +147,7 @@ impl World {
                 return;
             }
         };
-        if let KeyChange::Add(by) = write.ask {
+        if let KeyChange::Add(by) = write.change {
             self.added.insert(op.dot, by);
         }
         let shown = read(ty, &self.replicas[at].state.fields(&write.key));
@@ -273,7 +273,7 @@ impl World {
         let staying = self.replicas.iter().filter(|replica| !replica.retired).count();
         if self.rng.bool() && self.replicas.len() < 6 {
             let node = self.replicas.len() as u64 + 1;
-            members.all.insert(Member { node, home: 7 });
+            members.all.insert(Member { node, short_incarnation: 7 });
             self.counts.joined += 1;
             let replica = Replica::new(node, members.clone(), self.drift_ms, self.broken);
             self.replicas.push(replica);
@@ -347,7 +347,7 @@ impl World {
     pub fn sums(&self, survives: impl Fn(Dot) -> bool) -> BTreeMap<Bytes, i64> {
         let mut sums = BTreeMap::new();
         for op in self.ops.values().filter(|op| survives(op.dot)) {
-            let OpKind::Write { key, .. } = &op.act else { continue };
+            let OpKind::Write { key, .. } = &op.kind else { continue };
             if type_of(key) == DataType::Counter {
                 let sum: &mut Option<i64> = sums.entry(key.clone()).or_insert(Some(0));
                 *sum = sum.and_then(|sum| Some(sum + self.added.get(&op.dot)?));

@@ -51,9 +51,9 @@ impl Both {
         let context = read(DataType::Mv, &self.ours.fields(&name)).context;
         let write = KeyWrite {
             key: name,
-            ask: change,
+            change,
             context: Some(context),
-            once: None,
+            idempotency_key: None,
             value_bytes_max: 99,
         };
         let actor = Actor { node: at as u64, short_incarnation: 0, run: 0 };
@@ -61,7 +61,7 @@ impl Both {
         let kind = local(
             DataType::Mv,
             &self.ours,
-            OpOrigin { actor, vector: &vector, witnessed: None },
+            OpOrigin { actor, vector: &vector, observed: None },
             &write,
         );
         let Ok(OpKind::Write { key, changes, .. }) = kind else { panic!("it is a write") };
@@ -95,7 +95,7 @@ impl Both {
 
     fn ours(&self, key: u8) -> Vec<u64> {
         let shown = read(DataType::Mv, &self.ours.fields(&[b'm', key]));
-        let siblings = match shown.what {
+        let siblings = match shown.content {
             KeyContent::Value(one) => vec![one],
             KeyContent::Siblings(all) => all,
             _ => Vec::new(),

@@ -152,8 +152,8 @@ impl State {
             }
             Record::Reached(done) => {
                 self.head.vector.join(&done.vector);
-                for ack in done.beats.into_values() {
-                    record_ack(&mut self.head.beats, ack);
+                for ack in done.stability_acks.into_values() {
+                    record_ack(&mut self.head.stability_acks, ack);
                 }
                 self.head.hlc = self.head.hlc.max(done.hlc);
                 // No log contains operations that came with a state: other replicas must then sync
@@ -184,7 +184,7 @@ impl State {
             self.head.vector.advance(op.dot);
         }
         self.head.hlc = self.head.hlc.max(op.hlc);
-        match &op.act {
+        match &op.kind {
             OpKind::Write { key, changes, .. } => {
                 for change in changes {
                     let field = &change.field;
@@ -198,7 +198,10 @@ impl State {
             }
             OpKind::StabilityAck { vector, members } => {
                 let (dot, hlc, vector, members) = (op.dot, op.hlc, vector.clone(), *members);
-                record_ack(&mut self.head.beats, StabilityAck { dot, hlc, vector, members });
+                record_ack(
+                    &mut self.head.stability_acks,
+                    StabilityAck { dot, hlc, vector, members },
+                );
             }
         }
         self.ops.push(op);
@@ -277,7 +280,7 @@ impl Replica {
     pub(crate) fn next_op(&mut self, kind: OpKind, wall_ms: u64) -> Op {
         let hlc = self.clock.tick(wall_ms);
         let counter = self.state.head.vector.of(self.actor) + 1;
-        let op = Op { dot: Dot { actor: self.actor, counter }, hlc, act: kind };
+        let op = Op { dot: Dot { actor: self.actor, counter }, hlc, kind };
         self.log(Record::Op(op.clone()));
         op
     }
@@ -298,8 +301,8 @@ impl Replica {
                 }
             }
         }
-        let witnessed = self.acknowledged_vector();
-        let origin = OpOrigin { actor: self.actor, vector: &vector, witnessed: witnessed.as_ref() };
+        let observed = self.acknowledged_vector();
+        let origin = OpOrigin { actor: self.actor, vector: &vector, observed: observed.as_ref() };
         let mut kind = match local(ty, &self.state, origin, write) {
             Err(LocalError::Refused(OpRejection::Incomplete)) => {
                 self.partial_removal(ty, write, origin)?
@@ -357,7 +360,7 @@ impl Replica {
             return false;
         }
         let lenient = in_log_order && self.broken.takes_uncovered();
-        if let (OpKind::Write { changes, .. }, false) = (&op.act, lenient) {
+        if let (OpKind::Write { changes, .. }, false) = (&op.kind, lenient) {
             let mut removes = changes.iter().flat_map(|change| &change.removes);
             if !removes.all(|removed| vector.covers(removed.dot)) {
                 return false;
@@ -380,11 +383,11 @@ impl Replica {
         let both = [&self.state, source];
         let keys = both.iter().flat_map(|state| state.cells.keys().chain(state.lost.keys()));
         let keys: BTreeSet<Bytes> = keys.filter(|key| differs(key)).cloned().collect();
-        let Head { vector, beats, hlc, .. } = source.head.clone();
+        let Head { vector, stability_acks, hlc, .. } = source.head.clone();
         self.sync = Some(Sync {
             from,
             vector: self.state.head.vector.clone(),
-            done: StateSyncDone { vector, beats, hlc },
+            done: StateSyncDone { vector, stability_acks, hlc },
             keys: keys.into_iter().rev().collect(),
             pinned: pinned.then(|| source.clone()),
         });

@@ -16,13 +16,13 @@ impl Replica {
             return Some(Vector::default());
         }
         self.ack_version.filter(|version| *version == self.members.version)?;
-        self.state.head.beats.get(&self.actor.into()).map(|ack| ack.vector.clone())
+        self.state.head.stability_acks.get(&self.actor.into()).map(|ack| ack.vector.clone())
     }
 
     pub fn acknowledge(&mut self, wall_ms: u64) -> Op {
         let vector = self.state.head.vector.clone();
-        let (me, beats) = (self.actor.into(), &self.state.head.beats);
-        if can_acknowledge(me, &vector, beats, &self.members) {
+        let (me, stability_acks) = (self.actor.into(), &self.state.head.stability_acks);
+        if can_acknowledge(me, &vector, stability_acks, &self.members) {
             self.ack_version = Some(self.members.version);
         }
         self.next_op(OpKind::StabilityAck { vector, members: self.members.version }, wall_ms)
@@ -34,11 +34,11 @@ impl Replica {
         let floor = match self.broken {
             BrokenRule::FinalEarly => Some(head.vector.clone()),
             BrokenRule::AnyMembers => {
-                let mut beats = head.beats.clone();
-                beats.values_mut().for_each(|ack| ack.members = self.members.version);
-                stable(&head.vector, &beats, &self.members)
+                let mut stability_acks = head.stability_acks.clone();
+                stability_acks.values_mut().for_each(|ack| ack.members = self.members.version);
+                stable(&head.vector, &stability_acks, &self.members)
             }
-            _ => stable(&head.vector, &head.beats, &self.members),
+            _ => stable(&head.vector, &head.stability_acks, &self.members),
         };
         let Some(floor) = floor else { return Vec::new() };
         let mut lost = Vec::new();

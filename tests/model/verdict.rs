@@ -75,7 +75,7 @@ pub fn check(world: &World) -> Verdict {
         losses(state, first, &expected, &mut verdict);
     }
     for (key, sum) in world.sums(|dot| known.covers(dot)) {
-        if read(type_of(&key), &first.fields(&key)).what != KeyContent::Text(sum.to_string()) {
+        if read(type_of(&key), &first.fields(&key)).content != KeyContent::Text(sum.to_string()) {
             verdict.wrong_rows = true;
             verdict.note(|| format!("counter {key:?} is not {sum}"));
         }
@@ -93,7 +93,7 @@ fn expect<'a>(ops: impl Iterator<Item = &'a Op>) -> Expected {
     let mut put: Live = BTreeMap::new();
     let (mut removed, mut seen) = (BTreeSet::new(), BTreeSet::new());
     for op in ops {
-        let OpKind::Write { key, changes, .. } = &op.act else { continue };
+        let OpKind::Write { key, changes, .. } = &op.kind else { continue };
         for change in changes {
             let cell_key = (key.clone(), change.field.clone());
             for gone in &change.removes {

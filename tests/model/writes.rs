@@ -39,7 +39,7 @@ pub fn draw(rng: &mut fastrand::Rng, number: u64, seen: &[(Bytes, Vec<Dot>)]) ->
         DataType::Set => set(rng),
         DataType::Map => document(rng, number),
     };
-    KeyWrite { key, ask: change, context, once: None, value_bytes_max: 10_000 }
+    KeyWrite { key, change, context, idempotency_key: None, value_bytes_max: 10_000 }
 }
 
 fn register(rng: &mut fastrand::Rng, number: u64) -> KeyChange {

@@ -59,7 +59,7 @@ fn first_pods_found_the_cluster_and_others_join() {
         let config = resolve(&settings(&pod), None, machine).unwrap();
         assert_eq!(config.node.0, ordinal + 1);
         assert_eq!(config.advertise, Some(format!("{pod}.{nodes}:7101")));
-        match config.start {
+        match config.entry {
             ClusterEntry::Found(cluster) => {
                 assert!(ordinal < founders);
                 assert_eq!(u64::try_from(cluster.members.len()).unwrap(), founders);

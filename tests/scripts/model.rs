@@ -18,7 +18,7 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use goldenscript::{ArgumentConsumer, Runner};
-use tetrarch::model::rows::{split_figures_key, split_lease_key, split_lock_key};
+use tetrarch::model::rows::{split_lease_key, split_lock_key, split_usage_key};
 use tetrarch::model::{
     Action, Command, Effect, HolderProof, KeyExpiry, KeyOp, LeaseId, LeaseOp, LeaseRow, LockOp,
     LockRow, Maintenance, MetadataCache, NamespaceId, NamespaceSpec, NamespaceUsage, NumberOp,
@@ -176,7 +176,7 @@ fn request(args: &mut ArgumentConsumer<'_>, action: Action) -> Result<Command, S
         key: key.into(),
         fingerprint: [0; 16],
     });
-    Ok(Command::Request(Request { epoch: u64::MAX, at_ms: 0, once: idempotency_key, action }))
+    Ok(Command::Request(Request { epoch: u64::MAX, at_ms: 0, idempotency_key, action }))
 }
 
 fn maintenance(args: &mut ArgumentConsumer<'_>) -> Result<Maintenance, ScriptError> {
@@ -195,12 +195,12 @@ fn maintenance(args: &mut ArgumentConsumer<'_>) -> Result<Maintenance, ScriptErr
 }
 
 fn write(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Command, ScriptError> {
-    let attach = match (args.lookup_parse("ttl")?, args.lookup_parse("lease")?) {
+    let expiry = match (args.lookup_parse("ttl")?, args.lookup_parse("lease")?) {
         (Some(ttl_ms), _) => KeyExpiry::Ttl(ttl_ms),
         (None, Some(lease)) => KeyExpiry::Lease(lease),
         (None, None) => KeyExpiry::None,
     };
-    let require = match (args.lookup_parse("at")?, args.lookup_parse::<u8>("missing")?) {
+    let precondition = match (args.lookup_parse("at")?, args.lookup_parse::<u8>("missing")?) {
         (Some(at), _) => Precondition::Any(vec![WriteIndex(at)]),
         (None, Some(_)) => Precondition::Missing,
         (None, None) => Precondition::None,
@@ -211,7 +211,7 @@ fn write(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Command, ScriptE
         "delete" => WriteOp::Delete,
         "put" => {
             let value = Bytes::from(next::<String>(args, "a value")?);
-            WriteOp::Put { value, content_type: None, attach }
+            WriteOp::Put { value, content_type: None, expiry }
         }
         "add" => WriteOp::Patch { patch: Patch::Number(NumberOp::Add(next(args, "a number")?)) },
         _ => {
@@ -220,7 +220,7 @@ fn write(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Command, ScriptE
             WriteOp::Patch { patch }
         }
     };
-    let op = KeyOp { slot, key, require, op, give: ReturnRow::Nothing };
+    let op = KeyOp { slot, key, precondition, op, return_row: ReturnRow::Nothing };
     request(args, Action::Key(spec, op))
 }
 
@@ -250,7 +250,7 @@ fn shown(row_key: &[u8], value: &Bytes) -> Result<Option<String>, ScriptError> {
              {version}{lease}"
         )));
     }
-    if let Some(namespace) = split_figures_key(row_key) {
+    if let Some(namespace) = split_usage_key(row_key) {
         let NamespaceUsage { bytes, keys, counter } = NamespaceUsage::decode(value)?;
         return Ok(Some(format!("{namespace}: {keys} keys, {bytes} bytes, counter {counter}")));
     }

@@ -21,7 +21,7 @@ fn patched(old: &str, patch: Patch) -> Option<Value> {
     let put = WriteOp::Put {
         value: Bytes::copy_from_slice(old.as_bytes()),
         content_type: None,
-        attach: KeyExpiry::None,
+        expiry: KeyExpiry::None,
     };
     let id = NamespaceId(1);
     let spec = NamespaceSpec {
@@ -33,9 +33,10 @@ fn patched(old: &str, patch: Patch) -> Option<Value> {
     };
     let write = |op| {
         let key = Bytes::from_static(b"k");
-        let op = KeyOp { slot, key, require: Precondition::None, op, give: ReturnRow::After };
+        let op =
+            KeyOp { slot, key, precondition: Precondition::None, op, return_row: ReturnRow::After };
         let action = Action::Key(spec, op);
-        Command::Request(Request { epoch: 1, at_ms: 0, once: None, action })
+        Command::Request(Request { epoch: 1, at_ms: 0, idempotency_key: None, action })
     };
     let own =
         Command::SetOwnership { ranges: vec![SlotRange { first: slot, last: slot }], epoch: 1 };

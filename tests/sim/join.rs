@@ -31,7 +31,7 @@ const RETRY: Duration = Duration::from_millis(500);
 pub async fn join(world: &World, node_run: &NodeRun, disk: &Arc<dyn Disk>) -> Result<(), String> {
     let identity = Identity::open(&**disk, NodeId(node_run.id), &node_run.env.rng);
     let identity = identity.map_err(|error| chain(&error))?;
-    if identity.charter.is_some() {
+    if identity.bootstrap_record.is_some() {
         return Ok(());
     }
     let request = JoinRequest {
@@ -49,8 +49,8 @@ pub async fn join(world: &World, node_run: &NodeRun, disk: &Arc<dyn Disk>) -> Re
             if let RequestOutcome::Applied(response) = outcome {
                 let joined: ChangeReply = serde_json::from_slice(&response.body)
                     .map_err(|error| format!("cannot read the answer: {error}"))?;
-                let charter = Some(record(&joined).ok_or("the answer has no cluster")?);
-                let joined = Identity { charter, ..identity };
+                let bootstrap_record = Some(record(&joined).ok_or("the answer has no cluster")?);
+                let joined = Identity { bootstrap_record, ..identity };
                 return joined.save(&**disk).map_err(|error| chain(&error));
             }
         }

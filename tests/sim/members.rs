@@ -67,7 +67,7 @@ impl Members {
             if entry.state == NodeState::Removed {
                 self.removed.insert(node.0);
             }
-            let is_elsewhere = |group: &GroupId| !catalog.places(*group, *node);
+            let is_elsewhere = |group: &GroupId| !catalog.assigns_replica(*group, *node);
             let elsewhere = catalog.groups.keys().copied().filter(is_elsewhere);
             self.given_up.entry(node.0).or_default().extend(elsewhere.map(|group| group.0));
         }

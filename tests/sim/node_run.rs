@@ -122,7 +122,8 @@ fn config(plan: &Plan, node: u64) -> Config {
         members,
         groups: plan.groups,
         replicas: plan.replicas,
-        given: (false, false),
+        is_groups_given: false,
+        is_replicas_given: false,
     };
     // A node that joins has the record of its cluster before it is built, and asks no address.
     let is_founder = node <= plan.nodes;
@@ -134,7 +135,7 @@ fn config(plan: &Plan, node: u64) -> Config {
         node: NodeId(node),
         peer_source: None,
         security: SecuritySettings::default(),
-        start: if is_founder { ClusterEntry::Found(founders) } else { joins() },
+        entry: if is_founder { ClusterEntry::Found(founders) } else { joins() },
         heartbeat: Some(plan.heartbeat),
         quiesce: plan.quiesce,
         log: LogSettings {
@@ -150,7 +151,7 @@ fn config(plan: &Plan, node: u64) -> Config {
         finalize_after: None,
         log_format: LogFormat::Text,
         log_level: "info".to_owned(),
-        lab: None,
+        fault_injection: None,
     }
 }
 
@@ -210,7 +211,7 @@ pub async fn execute(world: Arc<World>, node_run: Arc<NodeRun>) {
 async fn run_node(world: &Arc<World>, node_run: &Arc<NodeRun>) -> String {
     let config = config(&world.plan, node_run.id);
     let platform = platform(world, node_run);
-    if matches!(config.start, ClusterEntry::Join(_))
+    if matches!(config.entry, ClusterEntry::Join(_))
         && let Err(error) = join(world, node_run, &platform.disk).await
     {
         return error;

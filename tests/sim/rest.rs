@@ -92,7 +92,8 @@ fn node_work_left(catalog: &Catalog, running: &BTreeMap<NodeId, Arc<Node>>) -> O
             return Some(format!("node {node} has the catalog {epoch:?}, not {}", catalog.epoch));
         }
         let held: Vec<GroupId> = run.groups().all().iter().map(|group| group.id()).collect();
-        let placed = catalog.groups.keys().copied().filter(|group| catalog.places(*group, *node));
+        let placed =
+            catalog.groups.keys().copied().filter(|group| catalog.assigns_replica(*group, *node));
         let placed: Vec<GroupId> = placed.collect();
         if held != placed {
             return Some(format!("node {node} runs the groups {held:?} instead of {placed:?}"));
@@ -136,7 +137,9 @@ fn group_work_left(
             let placed = catalog.learners(*group);
             return Some(format!("group {group} has learners {learners:?} instead of {placed:?}"));
         }
-        for (node, run) in running.iter().filter(|(node, _)| catalog.places(*group, **node)) {
+        for (node, run) in
+            running.iter().filter(|(node, _)| catalog.assigns_replica(*group, **node))
+        {
             let applied = run.groups().state().applied(group.0).map(|applied| applied.index);
             if applied != status.last {
                 let last = status.last;

@@ -95,10 +95,17 @@ impl Cluster {
         let mut cluster = Self { nodes: BTreeMap::new(), api: Api::new(), dir: Some(dir) };
         loop {
             tries += 1;
+            let is_new =
+                shape.program.is_none() && !shape.data_dirs.values().any(|dir| dir.exists());
             cluster.found(shape);
             let lost = cluster.come_up(shape).await;
             match lost {
-                None => return cluster,
+                None => {
+                    if is_new {
+                        cluster.wait_newest_format().await;
+                    }
+                    return cluster;
+                }
                 Some(node) if tries < STARTS_MAX => {
                     println!("node {node} lost its port; the cluster starts again");
                     cluster.clear();
@@ -160,6 +167,15 @@ impl Cluster {
             Ok(None)
         })
         .await
+    }
+
+    /// Waits until a new cluster has the newest format, which takes a moment if a founder was late.
+    async fn wait_newest_format(&self) {
+        wait_until("the cluster has the newest format", async || {
+            let status = self.api.cluster_status(&self.url(1)).await?;
+            status.upgrade.map_or(Ok(()), |upgrade| Err(format!("{upgrade:?}")))
+        })
+        .await;
     }
 
     fn clear(&mut self) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::super::reach::CredentialArgs;
+use super::super::connection::CredentialArgs;
 use super::super::{CommandError, print};
 use super::progress::RunProgressBar;
 use super::{command_line, duration, fail_on_invalid_runs, note_debug_build, table, value_size};

@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::super::reach::CredentialArgs;
+use super::super::connection::CredentialArgs;
 use super::super::{CommandError, print};
 use super::{duration, stopped};
 use crate::limits;

@@ -177,7 +177,7 @@ impl SettingsResolver {
             security,
             backup,
             node: identity.node,
-            start: identity.entry,
+            entry: identity.entry,
             zone: values.zone.unwrap_or_default(),
             is_reader: values.reader,
             finalize_after: values.finalize_after,
@@ -192,7 +192,7 @@ impl SettingsResolver {
             worker_threads: values.worker_threads,
             log_format: values.log_format,
             log_level: values.log_level,
-            lab: None,
+            fault_injection: None,
         }
     }
 

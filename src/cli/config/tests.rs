@@ -42,7 +42,7 @@ fn with(more: &[(&'static str, &'static str)]) -> Result<Config, ConfigError> {
 #[test]
 fn a_founding_node_needs_only_four_settings() {
     let config = with(&[]).unwrap();
-    let ClusterEntry::Found(founding) = &config.start else { panic!("{config:?}") };
+    let ClusterEntry::Found(founding) = &config.entry else { panic!("{config:?}") };
     assert_eq!((founding.groups, founding.replicas), (12, 3));
     assert_eq!(config.advertise.as_deref(), Some("127.0.0.1:7102"));
     assert_eq!(config.heartbeat(300), Duration::from_millis(300));
@@ -54,7 +54,7 @@ fn a_founding_node_needs_only_four_settings() {
 #[test]
 fn a_cluster_of_one_founding_node_can_grow() {
     let config = with(&[("founders", "2=127.0.0.1:7102")]).unwrap();
-    let ClusterEntry::Found(founding) = &config.start else { panic!("{config:?}") };
+    let ClusterEntry::Found(founding) = &config.entry else { panic!("{config:?}") };
     assert_eq!((founding.groups, founding.replicas), (12, 3));
 }
 
@@ -173,7 +173,7 @@ fn joining_node_cannot_set_groups() {
     pairs.push(("join", "http://a:1/, http://[::1]:2"));
     let config = resolved(&flags(&pairs), None).unwrap();
     assert_eq!(
-        config.start,
+        config.entry,
         ClusterEntry::Join(vec!["http://a:1".into(), "http://[::1]:2".into()])
     );
     assert_eq!(config.advertise, None);
@@ -265,7 +265,7 @@ fn security_and_backup_settings_are_checked() {
 
 fn started(pairs: &[(&str, &str)]) -> (NodeId, ClusterEntry) {
     let config = resolved(&flags(pairs), None).unwrap();
-    (config.node, config.start)
+    (config.node, config.entry)
 }
 
 fn members(entry: &ClusterEntry) -> Vec<(u64, &str)> {
@@ -277,7 +277,7 @@ fn members(entry: &ClusterEntry) -> Vec<(u64, &str)> {
 fn node_without_settings_founds_its_own_cluster() {
     let config = resolved(&[], None).unwrap();
     assert_eq!(config.data_dir, PathBuf::from("no-such-directory/tetrarch"));
-    assert_eq!((config.node, members(&config.start)), (NodeId(1), vec![(1, "127.0.0.1:7101")]));
+    assert_eq!((config.node, members(&config.entry)), (NodeId(1), vec![(1, "127.0.0.1:7101")]));
     let (_, entry) = started(&[("listen", "0.0.0.0:7"), ("data-dir", "x"), ("groups", "24")]);
     assert_eq!(members(&entry), [(1, "tetrarch-1:7")], "other machines reach it by its name");
     let (_, entry) = started(&[("listen", "0.0.0.0:7"), ("advertise", "a:8")]);

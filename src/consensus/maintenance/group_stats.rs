@@ -14,7 +14,7 @@ use crate::error::ReadError;
 use crate::limits::NAMESPACE_USAGES_MAX;
 use crate::raft::groups::Groups;
 use crate::raft::state_machine::StoredRows;
-use tetrarch_model::rows::{FIGURES, kind_rows, split_figures_key};
+use tetrarch_model::rows::{FIGURES, kind_rows, split_usage_key};
 use tetrarch_model::{GroupId, LeaseId, NamespaceId, NamespaceUsage, idempotency};
 
 impl Groups {
@@ -53,7 +53,7 @@ impl Groups {
             self.state().scan(group.0, from, to, NAMESPACE_USAGES_MAX).map_err(|e| stopped(&e))?;
         let mut usages = BTreeMap::new();
         for (key, row) in rows {
-            if let Some(namespace) = split_figures_key(&key) {
+            if let Some(namespace) = split_usage_key(&key) {
                 usages.insert(namespace, NamespaceUsage::decode(&row).map_err(|e| stopped(&e))?);
             }
         }

@@ -49,7 +49,7 @@ async fn ask(groups: &Groups, node: NodeId) -> PurgedNamespaces {
 /// Collects the reports and removes from the catalog the namespaces that no group holds. Called on
 /// the system group's leader.
 pub(super) async fn collect_purged(groups: Arc<Groups>, catalog: Arc<Catalog>) {
-    let peers = groups.door().other_members();
+    let peers = groups.peer_verifier().other_members();
     let requests = peers.into_iter().map(|peer| ask(&groups, peer));
     let mut reports = local_purged(&groups);
     for reply in futures_util::future::join_all(requests).await {

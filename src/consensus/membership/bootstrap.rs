@@ -73,7 +73,7 @@ pub struct Bootstrap {
 impl Bootstrap {
     /// Starts from the stored identity.
     pub fn new(disk: Arc<dyn Disk>, verifier: Arc<PeerVerifier>, env: Env) -> Self {
-        let record = verifier.identity().charter;
+        let record = verifier.identity().bootstrap_record;
         Self {
             disk,
             verifier,
@@ -101,7 +101,7 @@ impl Bootstrap {
         let record: BootstrapRecord = codec::decode("bootstrap record", body)
             .map_err(|error| Rejected::new(error.to_string()))?;
         let identity = self.verifier.identity();
-        if let Some(ours) = &identity.charter {
+        if let Some(ours) = &identity.bootstrap_record {
             return if ours.cluster == record.cluster {
                 Ok(Bytes::new())
             } else {
@@ -129,7 +129,8 @@ impl Bootstrap {
         if record.is_founders() {
             self.founding_format().write(record.cluster)?;
         }
-        let identity = Identity { charter: Some(record.clone()), ..self.verifier.identity() };
+        let identity =
+            Identity { bootstrap_record: Some(record.clone()), ..self.verifier.identity() };
         identity.save(&*self.disk)?;
         self.verifier.set_identity(identity);
         tracing::info!(
@@ -148,7 +149,7 @@ impl Bootstrap {
     ///
     /// When the disk fails.
     pub fn mark_rejected(&self, reason: &str) -> Result<(), StorageError> {
-        let identity = Identity { barred: Some(reason.to_owned()), ..self.verifier.identity() };
+        let identity = Identity { rejection: Some(reason.to_owned()), ..self.verifier.identity() };
         identity.save(&*self.disk)?;
         self.verifier.set_identity(identity);
         Ok(())

@@ -56,9 +56,9 @@ pub struct Identity {
     /// The random number of this directory.
     pub incarnation: Incarnation,
     /// `None` until the cluster is bootstrapped or joined.
-    pub charter: Option<BootstrapRecord>,
+    pub bootstrap_record: Option<BootstrapRecord>,
     /// Why this directory may no longer take part, once a peer has recognised it as an old copy.
-    pub barred: Option<String>,
+    pub rejection: Option<String>,
 }
 
 /// Why a data directory cannot be used.
@@ -102,13 +102,13 @@ impl Identity {
             if found.node != node {
                 return Err(IdentityError::OtherNode { found: found.node, asked: node });
             }
-            if let Some(reason) = found.barred {
+            if let Some(reason) = found.rejection {
                 return Err(IdentityError::Barred { reason });
             }
             return Ok(found);
         }
         let incarnation = Incarnation(rng.next());
-        let identity = Self { node, incarnation, charter: None, barred: None };
+        let identity = Self { node, incarnation, bootstrap_record: None, rejection: None };
         identity.save(disk)?;
         Ok(identity)
     }

@@ -77,7 +77,7 @@ async fn reconcile(
         let is_system = *id == GroupId::SYSTEM;
         let is_moving = catalog.change_of(*id).is_some_and(|change| change.remove == Some(node));
         let is_dropped = is_moving && planted::active(Bug::ReplicaDroppedEarly);
-        if !is_system && (!catalog.places(*id, node) || is_dropped) {
+        if !is_system && (!catalog.assigns_replica(*id, node) || is_dropped) {
             if groups.group(*id).is_some() {
                 is_settled = false;
                 if is_removed_from_group(groups, catalog, *id) || is_dropped {

@@ -159,7 +159,7 @@ impl PeerVerifier {
                 .collect();
         }
         let catalog = self.catalog.borrow().clone();
-        let nodes: Vec<NodeId> = match (&catalog, &self.identity.read().charter) {
+        let nodes: Vec<NodeId> = match (&catalog, &self.identity.read().bootstrap_record) {
             (Some(catalog), _) => catalog
                 .nodes
                 .iter()
@@ -226,7 +226,7 @@ impl PeerVerifier {
             Some(system) => system.replicas.clone(),
             None => {
                 let identity = self.identity.read();
-                identity.charter.iter().flat_map(|c| &c.members).map(|m| m.node).collect()
+                identity.bootstrap_record.iter().flat_map(|c| &c.members).map(|m| m.node).collect()
             }
         }
     }
@@ -239,7 +239,7 @@ impl PeerVerifier {
             return Some(NodeRecord { incarnation: entry.incarnation, is_removed });
         }
         let identity = self.identity.read();
-        let member = identity.charter.as_ref()?.members.iter().find(|m| m.node == node)?;
+        let member = identity.bootstrap_record.as_ref()?.members.iter().find(|m| m.node == node)?;
         Some(NodeRecord { incarnation: member.incarnation, is_removed: false })
     }
 
@@ -247,7 +247,8 @@ impl PeerVerifier {
         if theirs.protocol != PROTOCOL {
             return Err(HandshakeRejection::Version { ours: PROTOCOL, theirs: theirs.protocol });
         }
-        let ours = self.identity.read().charter.as_ref().map(|c: &BootstrapRecord| c.cluster);
+        let ours =
+            self.identity.read().bootstrap_record.as_ref().map(|c: &BootstrapRecord| c.cluster);
         let claim = PeerLogClaim {
             incarnation: theirs.incarnation,
             run: theirs.process_id,
@@ -339,7 +340,7 @@ impl HandshakePolicy for PeerVerifier {
         let identity = self.identity.read();
         Hello {
             protocol: PROTOCOL,
-            cluster: identity.charter.as_ref().map(|c| c.cluster),
+            cluster: identity.bootstrap_record.as_ref().map(|c| c.cluster),
             node: identity.node,
             incarnation: identity.incarnation,
             address: self.address.clone(),
@@ -360,7 +361,7 @@ impl HandshakePolicy for PeerVerifier {
 
     fn refused(&self, by: NodeId, rejection: &HandshakeRejection) {
         self.received_rejections.note(by, rejection);
-        let has_cluster = self.identity.read().charter.is_some();
+        let has_cluster = self.identity.read().bootstrap_record.is_some();
         if is_final(rejection, has_cluster) {
             self.rejected.send_if_modified(|rejected| {
                 let is_first = rejected.is_none();
@@ -380,7 +381,8 @@ impl HandshakePolicy for PeerVerifier {
         };
         let recorded = || {
             let identity = self.identity.read();
-            let member = identity.charter.iter().flat_map(|c| &c.members).find(|m| m.node == node);
+            let member =
+                identity.bootstrap_record.iter().flat_map(|c| &c.members).find(|m| m.node == node);
             member.map(|m| m.address.clone())
         };
         // When more than half of the nodes have new addresses, the catalog cannot learn them before

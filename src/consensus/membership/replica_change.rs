@@ -227,7 +227,7 @@ pub(super) async fn add_learner(
 async fn forget_others(catalog: &Catalog, group: &Group, members: &Members) -> MoveReply {
     let belongs = |node: &NodeId| match group.id() {
         // The nodes whose votes have just moved are still voters in the catalog.
-        GroupId::SYSTEM => catalog.places(GroupId::SYSTEM, *node),
+        GroupId::SYSTEM => catalog.assigns_replica(GroupId::SYSTEM, *node),
         id => catalog.learners(id).contains(node),
     };
     let others = members.learners.iter().copied().filter(|node| !belongs(node)).collect();

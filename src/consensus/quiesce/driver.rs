@@ -115,7 +115,7 @@ impl QuiesceDriver {
             }
         }
         self.update();
-        let mut peers = self.groups.door().other_members();
+        let mut peers = self.groups.peer_verifier().other_members();
         peers.retain(|peer| !self.unanswered.contains(peer));
         for peer in peers {
             let quiesced = self.quiesce.rules.lock().quiesced_groups_for(peer);

@@ -176,7 +176,7 @@ impl Groups {
     }
 
     /// Verifies the peers that connect.
-    pub fn door(&self) -> &Arc<PeerVerifier> {
+    pub fn peer_verifier(&self) -> &Arc<PeerVerifier> {
         &self.config.peer_verifier
     }
 

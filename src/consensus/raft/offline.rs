@@ -99,8 +99,9 @@ impl OfflineReplica {
     pub fn read(log: &OfflineLog, state: &State, group: GroupId) -> Result<Self, OfflineError> {
         let logged = log.state(group.0);
         let applied = state.applied(group.0);
-        let applied: Option<AppliedState> =
-            applied.map(|applied| codec::decode("applied log id", &applied.mark)).transpose()?;
+        let applied: Option<AppliedState> = applied
+            .map(|applied| codec::decode("applied log id", &applied.metadata))
+            .transpose()?;
         let checkpoint = applied.as_ref().and_then(|applied| applied.log_id);
         let mut last = checkpoint;
         let mut membership =
@@ -172,10 +173,10 @@ pub fn start_over(
         Membership::new_with_defaults(vec![BTreeSet::from([voter])], members.into_keys());
     let log_id = Some(first.log_id());
     let membership = EncodedMembership::new(StoredMembership::new(log_id, membership));
-    let mark = codec::encode_applied_state(log_id, &membership);
+    let metadata = codec::encode_applied_state(log_id, &membership);
     state.apply(group.0, |applying| {
         applying.put_effects(first.index, effects);
-        applying.set_applied(Applied { index: first.index, mark });
+        applying.set_applied(Applied { index: first.index, metadata });
         Ok(())
     })
 }

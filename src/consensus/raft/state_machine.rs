@@ -95,7 +95,7 @@ impl StateMachine {
     fn load(&mut self) -> Result<(), io::Error> {
         let (log_id, membership) = match self.state.applied(self.group.0) {
             Some(applied) => {
-                let stored = decode_applied_state(&applied.mark)?;
+                let stored = decode_applied_state(&applied.metadata)?;
                 (stored.log_id, stored.membership)
             }
             None => (None, StoredMembership::default()),
@@ -171,8 +171,8 @@ impl StateMachine {
                 }
             }
             applying.put_effects(last.log_id.index, cache.flush());
-            let mark = codec::encode_applied_state(log_id, &membership);
-            applying.set_applied(Applied { index: last.log_id.index, mark });
+            let metadata = codec::encode_applied_state(log_id, &membership);
+            applying.set_applied(Applied { index: last.log_id.index, metadata });
             // Published before the applied index is visible, so that a task that waits for an index
             // finds its leases and its catalog.
             self.leases.apply(&leases);
@@ -216,9 +216,13 @@ impl EntryPosition {
         let mut outcome = match (&command, system) {
             (Command::Catalog(bytes), Some(catalog)) => self.change_catalog(catalog, bytes)?,
             (
-                Command::Request(Request { once, action: Action::Catalog(bytes), .. }),
+                Command::Request(Request {
+                    idempotency_key, action: Action::Catalog(bytes), ..
+                }),
                 Some(catalog),
-            ) => self.change_catalog_once(cache, applying, once.as_ref(), bytes, catalog)?,
+            ) => {
+                self.change_catalog_once(cache, applying, idempotency_key.as_ref(), bytes, catalog)?
+            }
             _ => model::apply(cache, &BatchRows(applying), self.index, &command)
                 .map_err(|error| self.stop(&error))?,
         };
@@ -268,12 +272,14 @@ impl EntryPosition {
     /// earlier leader.
     fn strip_idempotency_key(&self, rows: &BatchRows<'_, '_>, command: &mut Command) {
         let Command::Request(request) = command else { return };
-        let known =
-            request.once.as_ref().and_then(|key| model::idempotency::lookup(rows, key).ok());
+        let known = request
+            .idempotency_key
+            .as_ref()
+            .and_then(|key| model::idempotency::lookup(rows, key).ok());
         if let Some(Some(Reply::Replayed { index, .. })) = known
             && index < self.term_start
         {
-            request.once = None;
+            request.idempotency_key = None;
         }
     }
 
@@ -331,7 +337,7 @@ fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
 ///
 /// When the log id in the checkpoint cannot be read.
 pub fn snapshot_of(checkpoint: Checkpoint) -> Result<Snapshot, io::Error> {
-    let state = decode_applied_state(&checkpoint.applied().mark)?;
+    let state = decode_applied_state(&checkpoint.applied().metadata)?;
     let meta = SnapshotMeta { last_log_id: state.log_id, last_membership: state.membership };
     Ok(Snapshot { meta, snapshot: checkpoint })
 }

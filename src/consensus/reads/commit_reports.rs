@@ -117,7 +117,7 @@ pub async fn run(groups: Arc<Groups>) {
         groups.instants().read(&*groups.env().clock);
         let now = groups.env().clock.now();
         record(&groups, &local_commit_reports(&groups), now);
-        let peers = groups.door().other_members();
+        let peers = groups.peer_verifier().other_members();
         let fetches = peers
             .into_iter()
             .filter(|peer| groups.transport().is_connected(*peer))

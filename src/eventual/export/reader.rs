@@ -234,7 +234,7 @@ impl Importer<'_> {
         head.since = renaming.vector(std::mem::take(&mut head.since));
         head.vector = renaming.vector(std::mem::take(&mut head.vector));
         if let Some(rows) = &mut head.rows {
-            rows.beats = renaming.acks(std::mem::take(&mut rows.beats));
+            rows.stability_acks = renaming.acks(std::mem::take(&mut rows.stability_acks));
         }
         self.renaming = Some(renaming);
         Ok(())

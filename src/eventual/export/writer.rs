@@ -144,8 +144,8 @@ impl NamespaceExport {
             Some(RemainingExport::AllRows { head }) => {
                 let shard = self.shard.clone();
                 let rows = self.shard.tasks().blocking(move || FrozenRows::of(&shard)).await?;
-                let Head { vector, beats, hlc, .. } = rows.head.clone();
-                let heads = Some(Box::new(SyncHeads { beats, hlc }));
+                let Head { vector, stability_acks, hlc, .. } = rows.head.clone();
+                let heads = Some(Box::new(SyncHeads { stability_acks, hlc }));
                 let (writer, begin) =
                     ExportWriter::begin(ExportHeader { vector, rows: heads, ..*head });
                 self.ready.push_back(begin);

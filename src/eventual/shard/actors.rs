@@ -6,7 +6,7 @@ use tetrarch_model::eventual::{Actor, Member, Op, OpKind, Vector};
 /// known.
 pub(crate) fn is_applicable(vector: &Vector, op: &Op) -> bool {
     let is_next = op.dot.counter == vector.of(op.dot.actor) + 1;
-    let knows = match &op.act {
+    let knows = match &op.kind {
         OpKind::Write { changes, .. } => changes
             .iter()
             .flat_map(|change| &change.removes)

@@ -43,7 +43,8 @@ use log_positions::LogPositions;
 use replica_state::ReplicaState;
 use rows::{IdempotencyRow, LocalHead};
 use tetrarch_model::eventual::{
-    Actor, DataType, Dot, Head, Member, Members, Op, StateSyncDone, Vector, digest, rows::once_key,
+    Actor, DataType, Dot, Head, Member, Members, Op, StateSyncDone, Vector, digest,
+    rows::idempotency_row_key,
 };
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::NamespaceLimits;
@@ -214,7 +215,7 @@ impl Shard {
     ///
     /// When the rows cannot be read.
     pub fn remembers(&self, hash: u64) -> Result<bool, ReadError> {
-        let row = self.inner.shard_rows.get(&once_key(hash))?;
+        let row = self.inner.shard_rows.get(&idempotency_row_key(hash))?;
         let record = row.as_ref().map(IdempotencyRow::decode).transpose()?;
         let now_ms = self.inner.env.clock.wall_ms();
         Ok(record.is_some_and(|record| record.hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS >= now_ms))
@@ -286,7 +287,8 @@ impl Shard {
         vector: Vector,
         heads: SyncHeads,
     ) -> Result<(), ShardStopped> {
-        let reached = StateSyncDone { vector, beats: heads.beats, hlc: heads.hlc };
+        let reached =
+            StateSyncDone { vector, stability_acks: heads.stability_acks, hlc: heads.hlc };
         self.request(|answer| ShardCommand::FinishStateSync(reached, answer)).await
     }
 
@@ -320,7 +322,7 @@ impl Shard {
     /// source must take it before the first page.
     pub fn heads(&self) -> SyncHeads {
         let live = self.inner.live.read();
-        SyncHeads { beats: live.head.beats.clone(), hlc: live.head.hlc }
+        SyncHeads { stability_acks: live.head.stability_acks.clone(), hlc: live.head.hlc }
     }
 
     /// Returns the digest of all that is visible.
@@ -426,7 +428,7 @@ impl Shard {
     /// Returns whether this node's last stability ack was made under another list of members.
     fn needs_ack(&self, head: &Head) -> bool {
         let settings = self.inner.settings.read();
-        let ack = head.beats.get(&self.inner.shard_rows.member);
+        let ack = head.stability_acks.get(&self.inner.shard_rows.member);
         !head.vector.0.is_empty() && ack.is_none_or(|ack| ack.members != settings.members.version)
     }
 
@@ -441,7 +443,7 @@ impl Shard {
 impl WriteRequest {
     /// Returns the approximate memory that the request takes.
     fn bytes(&self) -> usize {
-        self.key.len() + worker::change_bytes(&self.ask) + 256
+        self.key.len() + worker::change_bytes(&self.change) + 256
     }
 }
 

@@ -34,7 +34,8 @@ impl OfflineShard {
     pub fn open(
         state: &State,
         log: &OfflineLog,
-        (namespace, data_type): (NamespaceId, DataType),
+        namespace: NamespaceId,
+        data_type: DataType,
         member: Member,
     ) -> Result<Self, ReadError> {
         let group = crate::storage_group_id(namespace);
@@ -66,7 +67,7 @@ impl OfflineShard {
         let mut current: Option<(Bytes, Vec<(Field, Cell)>)> = None;
         let mut show = |(key, cells): (Bytes, Vec<(Field, Cell)>)| {
             let view = read(self.0.data_type, &cells);
-            if view.what != KeyContent::Missing {
+            if view.content != KeyContent::Missing {
                 f(&key, &view);
             }
         };
@@ -113,7 +114,11 @@ impl OfflineShard {
             }
         }
         let mut batch = self.new_batch()?;
-        let reached = StateSyncDone { vector: head.vector, beats: head.beats, hlc: head.hlc };
+        let reached = StateSyncDone {
+            vector: head.vector,
+            stability_acks: head.stability_acks,
+            hlc: head.hlc,
+        };
         batch.apply(&Record::Reached(reached))?;
         batch.local_head.partial_sync.join(&local_head.partial_sync);
         self.commit(batch)
@@ -147,7 +152,7 @@ impl OfflineShard {
     fn commit_at(&self, index: u64, batch: WriteBatch) -> Result<(), ReadError> {
         self.0.state.apply(self.0.group, |applying| {
             applying.put_effects(index, batch.seal().effects);
-            applying.set_applied(Applied { index, mark: Bytes::new() });
+            applying.set_applied(Applied { index, metadata: Bytes::new() });
             Ok(())
         })?;
         Ok(())

@@ -184,7 +184,7 @@ pub(super) fn replay(shard_rows: &ShardRows, log: &impl ShardLog) -> Result<u64,
         }
         shard_rows.state.apply(shard_rows.group, |applying| {
             applying.put_effects(up_to, folding.seal().effects);
-            applying.set_applied(Applied { index: up_to, mark: Bytes::new() });
+            applying.set_applied(Applied { index: up_to, metadata: Bytes::new() });
             Ok(())
         })?;
     }
@@ -257,7 +257,7 @@ fn log_start(
 }
 
 fn actor(shard_rows: &ShardRows, head: &Head, local_head: &LocalHead, wall_ms: u64) -> Actor {
-    let Member { node, home } = shard_rows.member;
+    let Member { node, short_incarnation: home } = shard_rows.member;
     let last = latest_actor(&head.vector, shard_rows.member);
     match last {
         Some(last) if local_head.closed && shard_rows.state.rebuilt().is_none() => last,

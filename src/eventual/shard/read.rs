@@ -333,7 +333,14 @@ impl Shard {
             DataType::Mv => Some(Vec::new()),
             _ => None,
         };
-        let request = WriteRequest { key, ask: change, context, once: None, show: false, deadline };
+        let request = WriteRequest {
+            key,
+            change,
+            context,
+            idempotency_key: None,
+            return_view: false,
+            deadline,
+        };
         self.write(request).await
     }
 }
@@ -409,7 +416,7 @@ impl KeyPageBuilder<'_> {
             cells.reverse();
         }
         let shown = read(self.data_type, &cells);
-        if shown.what != KeyContent::Missing {
+        if shown.content != KeyContent::Missing {
             self.page.push((key, shown));
         }
     }

@@ -111,7 +111,7 @@ pub(crate) fn all_open() -> Range<Bytes> {
 }
 
 /// Returns the key of an idempotency key's row by age.
-pub(crate) fn once_age_key(hlc: Hlc, hash: u64) -> Bytes {
+pub(crate) fn idempotency_age_key(hlc: Hlc, hash: u64) -> Bytes {
     let mut key = BytesMut::with_capacity(17);
     key.put_u8(ONCE_AGE);
     key.put_u64(hlc.0);
@@ -119,14 +119,14 @@ pub(crate) fn once_age_key(hlc: Hlc, hash: u64) -> Bytes {
     key.freeze()
 }
 
-/// Splits a [`once_age_key`] into timestamp and hash.
-pub(crate) fn split_once_age_key(row: &[u8]) -> Option<(Hlc, u64)> {
+/// Splits a [`idempotency_age_key`] into timestamp and hash.
+pub(crate) fn split_idempotency_age_key(row: &[u8]) -> Option<(Hlc, u64)> {
     let (hlc, rest) = row.get(1..)?.split_first_chunk::<8>()?;
     let hash = rest.first_chunk::<8>()?;
     Some((Hlc(u64::from_be_bytes(*hlc)), u64::from_be_bytes(*hash)))
 }
 
-/// Returns the range of all [`once_age_key`] rows, the oldest first.
+/// Returns the range of all [`idempotency_age_key`] rows, the oldest first.
 pub(crate) fn all_once_ages() -> Range<Bytes> {
     Bytes::from_static(&[ONCE_AGE])..Bytes::from_static(&[ONCE_AGE + 1])
 }

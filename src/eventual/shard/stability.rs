@@ -24,12 +24,13 @@ impl ShardWorker {
         let me = self.inner.shard_rows.member;
         let (members, is_member, can_confirm) = {
             let (settings, head) = (self.inner.settings.read(), &batch.writes.head);
-            let can_confirm = can_acknowledge(me, &head.vector, &head.beats, &settings.members);
+            let can_confirm =
+                can_acknowledge(me, &head.vector, &head.stability_acks, &settings.members);
             (settings.members.version, settings.members.all.contains(&me), can_confirm)
         };
         let is_early = self.last_ack_at.is_some_and(|last| now.since(last) < STABILITY_ACK_EVERY);
         let head = &batch.writes.head;
-        let ack = head.beats.get(&self.inner.shard_rows.member);
+        let ack = head.stability_acks.get(&self.inner.shard_rows.member);
         let is_news = self.inner.live.read().needs_ack || batch.writes.is_news;
         let is_due = is_news || ack.is_none_or(|ack| ack.members != members);
         if !is_member || is_early || !is_due || head.vector.0.is_empty() {
@@ -55,7 +56,7 @@ impl ShardWorker {
     ) -> Result<(), ReadError> {
         let members = self.inner.settings.read().members.clone();
         let head = &batch.writes.head;
-        let known = stable(&head.vector, &head.beats, &members);
+        let known = stable(&head.vector, &head.stability_acks, &members);
         let early = planted::active(Bug::EventualFinalEarly).then(|| head.vector.clone());
         let Some(stable) = early.or(known) else {
             // The next stability ack that arrives starts another check.

@@ -23,13 +23,13 @@ pub struct WriteRequest {
     /// The key.
     pub key: Bytes,
     /// The change.
-    pub ask: KeyChange,
+    pub change: KeyChange,
     /// The versions that the client has read, if it sent them.
     pub context: Option<Vec<Dot>>,
     /// Hashes of the idempotency key and of the request's body.
-    pub once: Option<(u64, u64)>,
+    pub idempotency_key: Option<(u64, u64)>,
     /// Whether the result contains the key's content after the write.
-    pub show: bool,
+    pub return_view: bool,
     /// When the client stops waiting for the result.
     pub deadline: Moment,
 }
@@ -59,7 +59,7 @@ pub enum WriteError {
     Refused(#[from] OpRejection),
     /// The idempotency key was used for another request.
     #[error("idempotency mismatch: this key was used for another request")]
-    OnceMismatch,
+    IdempotencyMismatch,
     /// The key or the value is longer than the namespace permits.
     #[error("{what} has {bytes} bytes; the limit is {max}")]
     TooLarge {
@@ -361,7 +361,7 @@ pub struct LossTotals {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncHeads {
     /// The newest stability ack of each member.
-    pub beats: BTreeMap<Member, StabilityAck>,
+    pub stability_acks: BTreeMap<Member, StabilityAck>,
     /// The highest hybrid timestamp that is known.
     pub hlc: Hlc,
 }

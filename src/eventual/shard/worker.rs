@@ -56,7 +56,7 @@ pub(crate) enum ShardCommand {
 impl ShardCommand {
     fn bytes(&self) -> usize {
         match self {
-            Self::Write(request, _, _) => request.key.len() + change_bytes(&request.ask),
+            Self::Write(request, _, _) => request.key.len() + change_bytes(&request.change),
             Self::Receive(ops, _) => ops.iter().map(op_bytes).sum(),
             Self::Merge(..) => EVENTUAL_BATCH_BYTES,
             Self::FinishStateSync(..) | Self::FenceWrites(..) | Self::Tick => 0,
@@ -86,7 +86,7 @@ pub(crate) fn change_bytes(change: &KeyChange) -> usize {
 }
 
 fn op_bytes(op: &Op) -> usize {
-    match &op.act {
+    match &op.kind {
         OpKind::Write { key, changes, .. } => {
             let bytes = |change: &CellChange| {
                 let value = change.put.as_ref().map_or(0, |put| content_bytes(&put.content));
@@ -301,7 +301,7 @@ impl ShardWorker {
             self.last_counter == batch.writes.head.vector.of(actor) + 1,
             "an actor's counters have no gap"
         );
-        Op { dot, hlc: self.clock.tick(self.inner.env.clock.wall_ms()), act: kind }
+        Op { dot, hlc: self.clock.tick(self.inner.env.clock.wall_ms()), kind }
     }
 
     fn write(
@@ -313,15 +313,15 @@ impl ShardWorker {
         if now >= request.deadline {
             return Ok(Err(WriteError::TimeUp));
         }
-        let WriteRequest { key, ask, context, once, show, .. } = request;
-        if let Some((hash, body)) = once
+        let WriteRequest { key, change, context, idempotency_key, return_view, .. } = request;
+        if let Some((hash, body)) = idempotency_key
             && let Some(record) =
                 batch.writes.find_idempotency(hash, self.inner.env.clock.wall_ms())?
         {
             if record.body != body {
-                return Ok(Err(WriteError::OnceMismatch));
+                return Ok(Err(WriteError::IdempotencyMismatch));
             }
-            let shown = self.key_after_write(batch, &key, show)?;
+            let shown = self.key_after_write(batch, &key, return_view)?;
             let wrote =
                 ShardWriteResult { dot: record.dot, hlc: record.hlc, replayed: true, ..shown };
             return Ok(Ok(wrote));
@@ -330,14 +330,14 @@ impl ShardWorker {
             return Ok(Err(error));
         }
         let value_bytes_max = self.inner.settings.read().limits.value_bytes_max;
-        let write = KeyWrite { key, ask, context, once, value_bytes_max };
+        let write = KeyWrite { key, change, context, idempotency_key, value_bytes_max };
         let actor = self.actor(batch);
         let head = &batch.writes.head;
-        let ack = head.beats.get(&self.inner.shard_rows.member);
+        let ack = head.stability_acks.get(&self.inner.shard_rows.member);
         let can_confirm =
             self.confirmed_members == Some(self.inner.settings.read().members.version);
-        let witnessed = ack.filter(|_| can_confirm).map(|ack| &ack.vector);
-        let origin = OpOrigin { actor, vector: &head.vector, witnessed };
+        let observed = ack.filter(|_| can_confirm).map(|ack| &ack.vector);
+        let origin = OpOrigin { actor, vector: &head.vector, observed };
         let kind = match local(self.inner.shard_rows.data_type, &batch.writes, origin, &write) {
             Ok(kind) => kind,
             Err(LocalError::Refused(refusal)) => return Ok(Err(refusal.into())),
@@ -353,7 +353,7 @@ impl ShardWorker {
         }
         let (dot, hlc) = (op.dot, op.hlc);
         batch.record(&Record::Op(op))?;
-        let shown = self.key_after_write(batch, &write.key, show)?;
+        let shown = self.key_after_write(batch, &write.key, return_view)?;
         Ok(Ok(ShardWriteResult { dot, hlc, ..shown }))
     }
 
@@ -455,7 +455,7 @@ impl ShardWorker {
         let mut live = inner.live.write();
         let applied = inner.shard_rows.state.apply(inner.shard_rows.group, |applying| {
             applying.put_effects(last, effects);
-            applying.set_applied(Applied { index: last, mark: Bytes::new() });
+            applying.set_applied(Applied { index: last, metadata: Bytes::new() });
             Ok(())
         });
         applied.map_err(|error| self.storage_failed(&error))?;

@@ -207,8 +207,8 @@ impl WriteBatch {
                     }
                 }
                 self.head.vector.join(&reached.vector);
-                for ack in reached.beats.values() {
-                    record_ack(&mut self.head.beats, ack.clone());
+                for ack in reached.stability_acks.values() {
+                    record_ack(&mut self.head.stability_acks, ack.clone());
                 }
                 self.head.hlc = self.head.hlc.max(reached.hlc);
                 self.is_news = true;
@@ -228,8 +228,8 @@ impl WriteBatch {
     }
 
     fn apply_op(&mut self, op: &Op) -> Result<(), ReadError> {
-        match &op.act {
-            OpKind::Write { key, changes, once, .. } => {
+        match &op.kind {
+            OpKind::Write { key, changes, idempotency_key, .. } => {
                 for delta in changes {
                     let row = rows::cell_key(key, &delta.field);
                     let before = self.get(&row)?;
@@ -237,7 +237,7 @@ impl WriteBatch {
                     let cell = apply(cell, op.dot, op.hlc, delta);
                     self.put_cell((key, &delta.field), before.as_ref(), cell)?;
                 }
-                if let Some((hash, body)) = once {
+                if let Some((hash, body)) = idempotency_key {
                     self.store_idempotency(
                         *hash,
                         IdempotencyRow { body: *body, dot: op.dot, hlc: op.hlc },
@@ -248,7 +248,7 @@ impl WriteBatch {
             OpKind::StabilityAck { vector, members } => {
                 let (vector, members) = (vector.clone(), *members);
                 let ack = StabilityAck { dot: op.dot, hlc: op.hlc, vector, members };
-                record_ack(&mut self.head.beats, ack);
+                record_ack(&mut self.head.stability_acks, ack);
             }
         }
         self.ops += 1;
@@ -256,7 +256,7 @@ impl WriteBatch {
         self.head.hlc = self.head.hlc.max(op.hlc);
         if Member::from(op.dot.actor) == self.shard_rows.member {
             self.local_head.last_hlc = self.local_head.last_hlc.max(op.hlc);
-            if matches!(op.act, OpKind::Write { .. }) {
+            if matches!(op.kind, OpKind::Write { .. }) {
                 self.accepted = Some(op.dot);
             }
         }
@@ -269,34 +269,37 @@ impl WriteBatch {
         hash: u64,
         now_ms: u64,
     ) -> Result<Option<IdempotencyRow>, ReadError> {
-        let record =
-            self.get(&rows::once_key(hash))?.as_ref().map(IdempotencyRow::decode).transpose()?;
+        let record = self
+            .get(&rows::idempotency_row_key(hash))?
+            .as_ref()
+            .map(IdempotencyRow::decode)
+            .transpose()?;
         Ok(record.filter(|record| record.hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS >= now_ms))
     }
 
     fn store_idempotency(&mut self, hash: u64, record: IdempotencyRow) -> Result<(), ReadError> {
-        let row = rows::once_key(hash);
+        let row = rows::idempotency_row_key(hash);
         if let Some(before) = self.get(&row)?.as_ref().map(IdempotencyRow::decode).transpose()? {
             if before.hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS >= record.hlc.ms() {
                 return Ok(());
             }
-            self.put_row(own_rows::once_age_key(before.hlc, hash), None);
+            self.put_row(own_rows::idempotency_age_key(before.hlc, hash), None);
             self.local_head.idempotency_records -= 1;
         }
         self.put_row(row, Some(record.encode()));
-        self.put_row(own_rows::once_age_key(record.hlc, hash), Some(Bytes::new()));
+        self.put_row(own_rows::idempotency_age_key(record.hlc, hash), Some(Bytes::new()));
         self.local_head.idempotency_records += 1;
         // The clock of another node may be far ahead, and must not age the keys of this one.
         let now = record.hlc.min(self.local_head.last_hlc);
         let oldest = self.scan(&own_rows::all_once_ages(), EVENTUAL_IDEMPOTENCY_TRIM)?;
         for (age_row, _) in oldest {
-            let Some((hlc, hash)) = own_rows::split_once_age_key(&age_row) else { continue };
+            let Some((hlc, hash)) = own_rows::split_idempotency_age_key(&age_row) else { continue };
             let is_old = hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS < now.ms();
             if !is_old && self.local_head.idempotency_records <= EVENTUAL_IDEMPOTENCY_MAX {
                 break;
             }
             self.put_row(Bytes::copy_from_slice(&age_row), None);
-            self.put_row(rows::once_key(hash), None);
+            self.put_row(rows::idempotency_row_key(hash), None);
             self.local_head.idempotency_records -= 1;
         }
         Ok(())

@@ -68,7 +68,7 @@ mod tests {
         Op {
             dot,
             hlc: Hlc(stamp_ms << 16),
-            act: OpKind::StabilityAck { vector: Vector::default(), members: 0 },
+            kind: OpKind::StabilityAck { vector: Vector::default(), members: 0 },
         }
     }
 

@@ -64,7 +64,7 @@ pub(super) struct ReplicaStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConvergenceReport {
     /// The state of the namespace.
-    pub verdict: ConvergenceState,
+    pub state: ConvergenceState,
     /// All members.
     pub members: Vec<MemberState>,
     /// Which members lack operations that another one has.
@@ -115,7 +115,7 @@ impl Streams {
         namespace: NamespaceId,
         deadline: Moment,
     ) -> Option<ConvergenceReport> {
-        let sync = self.exchange(namespace)?;
+        let sync = self.namespace_sync(namespace)?;
         let others: Vec<NodeId> = self.others().into_iter().collect();
         let asked = others.iter().map(|&node| async move {
             (
@@ -153,7 +153,7 @@ impl Streams {
             root: state.as_ref().and_then(|state| state.root),
             vector: state.map(|state| state.vector),
         });
-        Some(ConvergenceReport { verdict, members: members.collect(), lags, buckets })
+        Some(ConvergenceReport { state: verdict, members: members.collect(), lags, buckets })
     }
 
     async fn lags(
@@ -261,7 +261,7 @@ fn differing(
 
 fn here(streams: &Streams, namespace: NamespaceId) -> Result<Arc<NamespaceSync>, Rejected> {
     streams
-        .exchange(namespace)
+        .namespace_sync(namespace)
         .ok_or_else(|| Rejected::new(format!("namespace {namespace} is not open here")))
 }
 

@@ -59,7 +59,7 @@ impl Streams {
             staying.filter(|node| self.transport().is_connected(*node)).collect();
         let (mut has_handed_over, mut unknown) = (true, BTreeMap::new());
         for entry in catalog.entries().filter(|entry| entry.mode == Mode::Eventual) {
-            let Some(sync) = self.exchange(entry.id) else {
+            let Some(sync) = self.namespace_sync(entry.id) else {
                 // Its writes of earlier runs are not known yet.
                 has_handed_over = false;
                 continue;
@@ -103,7 +103,7 @@ impl Streams {
 
     async fn ask_node(&self, node: NodeId, namespaces: Vec<NamespaceId>) {
         for namespace in namespaces {
-            let Some(sync) = self.exchange(namespace) else { continue };
+            let Some(sync) = self.namespace_sync(namespace) else { continue };
             let Some((vector, _)) = self.ask_replica(node, namespace).await else { return };
             sync.record_peer_vector(node, &vector);
         }

@@ -106,7 +106,7 @@ impl ReorderBuffer {
 pub(super) fn is_applicable(vector: &Vector, op: &Op) -> bool {
     let is_next = op.dot.counter == vector.of(op.dot.actor) + 1;
     is_next
-        && match &op.act {
+        && match &op.kind {
             OpKind::Write { changes, .. } => {
                 let mut removed = changes.iter().flat_map(|change| &change.removes);
                 removed.all(|removed| vector.covers(removed.dot))
@@ -118,7 +118,7 @@ pub(super) fn is_applicable(vector: &Vector, op: &Op) -> bool {
 /// Returns the approximate memory that an operation takes.
 fn weight(op: &Op) -> usize {
     const SMALL: usize = 128;
-    match &op.act {
+    match &op.kind {
         OpKind::Write { key, changes, .. } => {
             let of_change = |change: &CellChange| {
                 let path: usize = change.field.path.iter().map(Bytes::len).sum();
@@ -150,9 +150,12 @@ mod tests {
     fn op(node: u64, counter: u64, removes: &[Dot]) -> Op {
         let removes = removes.iter().map(|&dot| Removed { dot, seen: true }).collect();
         let change = CellChange { field: Field::default(), removes, put: None };
-        let act =
-            OpKind::Write { key: Bytes::from_static(b"k"), changes: vec![change], once: None };
-        Op { dot: dot(node, counter), hlc: Hlc(1), act }
+        let kind = OpKind::Write {
+            key: Bytes::from_static(b"k"),
+            changes: vec![change],
+            idempotency_key: None,
+        };
+        Op { dot: dot(node, counter), hlc: Hlc(1), kind }
     }
 
     fn dots(ops: &[Op]) -> Vec<Dot> {

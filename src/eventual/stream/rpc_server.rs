@@ -44,7 +44,7 @@ impl EventualRpcServer {
         stream: PeerStream,
     ) -> Result<(), SourceEnd> {
         let subscribe = Subscribe::decode(header)?;
-        let sync = self.streams.exchange(subscribe.namespace).ok_or(SourceEnd::Gone)?;
+        let sync = self.streams.namespace_sync(subscribe.namespace).ok_or(SourceEnd::Gone)?;
         StreamSource::serve(sync, from, subscribe, stream).await
     }
 }

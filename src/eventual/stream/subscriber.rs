@@ -80,7 +80,7 @@ impl Subscriber {
         rank: u32,
     ) -> Self {
         let options = StreamOptions {
-            all: link.carries == LinkScope::All,
+            all: link.scope == LinkScope::All,
             pass: link.mode != LinkMode::Push,
             report_vectors,
             pace: link.bytes_per_s,

@@ -114,7 +114,7 @@ impl Streams {
     }
 
     /// Returns the replication state of a namespace, if its shard is open here.
-    pub fn exchange(&self, namespace: NamespaceId) -> Option<Arc<NamespaceSync>> {
+    pub fn namespace_sync(&self, namespace: NamespaceId) -> Option<Arc<NamespaceSync>> {
         if let Some(running) = self.running.lock().get(&namespace) {
             return Some(Arc::clone(&running.sync));
         }
@@ -128,7 +128,7 @@ impl Streams {
     /// need no request. Returns the mode; `None` if no link leads here from that node.
     pub fn ask_pass(&self, namespace: NamespaceId, from: NodeId) -> Option<LinkMode> {
         // This also finds a namespace that is newer than the last adjustment.
-        drop(self.exchange(namespace)?);
+        drop(self.namespace_sync(namespace)?);
         let running = self.running.lock();
         let running = running.get(&namespace)?;
         let mode = running.reading.get(&from)?.plan.link.mode;

@@ -63,7 +63,7 @@ fn text(text: &str) -> Bytes {
 
 /// Returns the settings for the members 1 to `nodes`.
 fn settings(nodes: u64) -> ShardSettings {
-    let all = (1..=nodes).map(|node| Member { node, home: 7 }).collect();
+    let all = (1..=nodes).map(|node| Member { node, short_incarnation: 7 }).collect();
     ShardSettings {
         members: Members { version: nodes, all },
         nodes: Arc::new((1..=nodes).map(NodeId).collect()),
@@ -118,7 +118,7 @@ impl TestNode {
         let shard_config = ShardConfig {
             namespace: NamespaceId(5),
             data_type: self.data_type,
-            member: Member { node: self.node, home: 7 },
+            member: Member { node: self.node, short_incarnation: 7 },
             log: log.clone(),
             state: state.clone(),
             env: env.clone(),
@@ -153,10 +153,10 @@ impl Replica {
     async fn write(&self, key: &str, change: KeyChange) -> Result<ShardWriteResult, WriteError> {
         let request = WriteRequest {
             key: text(key),
-            ask: change,
+            change,
             context: None,
-            once: None,
-            show: false,
+            idempotency_key: None,
+            return_view: false,
             deadline: self.host.clock.now() + Duration::from_secs(60),
         };
         self.shard.write(request).await
@@ -177,7 +177,7 @@ impl Replica {
     /// Returns the value of a register or the sum of a counter.
     fn value(&self, key: &str) -> Option<String> {
         let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).unwrap();
-        match self.shown(key).what {
+        match self.shown(key).content {
             KeyContent::Missing => None,
             KeyContent::Value(sibling) => Some(text(sibling.value)),
             KeyContent::Siblings(siblings) => {

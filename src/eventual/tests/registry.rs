@@ -50,7 +50,7 @@ fn start(host: &TestNode) -> NodeRun {
     let (_sender, catalog) = watch::channel(None);
     let config = ShardsConfig {
         node: NodeId(1),
-        home: 7,
+        short_incarnation: 7,
         log_bytes: 1 << 20,
         env,
         log: log.clone(),
@@ -64,10 +64,10 @@ impl NodeRun {
     async fn add(&self, host: &TestNode) {
         let request = WriteRequest {
             key: text("k"),
-            ask: KeyChange::Add(1),
+            change: KeyChange::Add(1),
             context: None,
-            once: None,
-            show: false,
+            idempotency_key: None,
+            return_view: false,
             deadline: host.clock.now() + Duration::from_secs(60),
         };
         self.shards.get(ID).unwrap().write(request).await.unwrap();
@@ -96,7 +96,7 @@ async fn shard_survives_restarts_until_dropped() {
     run.shards.reconcile(&catalog(true)).await;
     run.add(&host).await;
     let shown = run.shards.get(ID).unwrap().read(b"k").unwrap().0;
-    assert_eq!(shown.what, KeyContent::Text("2".to_owned()));
+    assert_eq!(shown.content, KeyContent::Text("2".to_owned()));
     run.shards.reconcile(&catalog(false)).await;
     assert!(run.shards.get(ID).is_none() && run.holds_nothing());
     run.driver.cancel();

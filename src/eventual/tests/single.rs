@@ -37,10 +37,10 @@ async fn repeated_request_is_applied_once() {
     let replica = host.open();
     let request = |body| WriteRequest {
         key: text("n"),
-        ask: add(1),
+        change: add(1),
         context: None,
-        once: Some((77, body)),
-        show: true,
+        idempotency_key: Some((77, body)),
+        return_view: true,
         deadline: host.clock.now() + Duration::from_secs(60),
     };
     let first = replica.shard.write(request(1)).await.unwrap();
@@ -48,9 +48,9 @@ async fn repeated_request_is_applied_once() {
     let replica = host.open();
     let again = replica.shard.write(request(1)).await.unwrap();
     assert_eq!((again.dot, again.replayed, first.replayed), (first.dot, true, false));
-    assert!(matches!(again.after.unwrap().what, KeyContent::Text(sum) if sum == "1"));
+    assert!(matches!(again.after.unwrap().content, KeyContent::Text(sum) if sum == "1"));
     let other = replica.shard.write(request(2)).await;
-    assert_eq!(other.unwrap_err(), WriteError::OnceMismatch);
+    assert_eq!(other.unwrap_err(), WriteError::IdempotencyMismatch);
     host.clock.advance(Duration::from_secs(2 * 3600));
     let late = replica.shard.write(request(1)).await.unwrap();
     assert!(!late.replayed, "an hour later it is another request");
@@ -202,10 +202,10 @@ async fn peer_clock_does_not_age_idempotency_keys() {
     let (a, b) = (host.open(), other.open());
     let request = |host: &TestNode, hash| WriteRequest {
         key: text("n"),
-        ask: add(1),
+        change: add(1),
         context: None,
-        once: Some((hash, 1)),
-        show: false,
+        idempotency_key: Some((hash, 1)),
+        return_view: false,
         deadline: host.clock.now() + Duration::from_secs(60),
     };
     a.shard.write(request(&host, 1)).await.unwrap();

@@ -204,8 +204,8 @@ async fn oversized_operation_is_forwarded_and_trimmed() {
         let content = Content::Value { value: text(value), content_type: None };
         let put = Some(Put { content, lineage: 1, write_count: counter });
         let change = CellChange { field: Field::default(), removes: Vec::new(), put };
-        let act = OpKind::Write { key: text("k"), changes: vec![change], once: None };
-        Op { dot: Dot { actor, counter }, hlc: Hlc::at_ms(counter), act }
+        let kind = OpKind::Write { key: text("k"), changes: vec![change], idempotency_key: None };
+        Op { dot: Dot { actor, counter }, hlc: Hlc::at_ms(counter), kind }
     };
     let long = "v".repeat(20_000);
     let received = a.shard.receive(vec![op(1, &long), op(2, "short")]).await.unwrap();

@@ -34,11 +34,22 @@ async fn fence_vector_covers_earlier_writes() {
     let replica = host.open();
     let writes = (0..50).map(|n| {
         let shard = replica.shard.clone();
-        let ask = KeyChange::Put { value: text("v"), content_type: None };
+        let change = KeyChange::Put { value: text("v"), content_type: None };
         let key = text(&format!("k{n}"));
         let deadline = host.clock.now() + Duration::from_secs(5);
-        let (context, once, show) = (None, None, false);
-        async move { shard.write(WriteRequest { key, ask, context, once, show, deadline }).await }
+        let (context, idempotency_key, return_view) = (None, None, false);
+        async move {
+            shard
+                .write(WriteRequest {
+                    key,
+                    change,
+                    context,
+                    idempotency_key,
+                    return_view,
+                    deadline,
+                })
+                .await
+        }
     });
     let close = async {
         replica.shard.set_settings(with_access(AccessMode::ReadOnly, 7));

@@ -70,9 +70,9 @@ impl ParsedOp {
         match self {
             Self::Linearizable(step, _) => rights_of(&step.step),
             Self::Eventual(_, EventualBatchStep::Get) => &[Right::Read],
-            Self::Eventual(_, EventualBatchStep::Write(write, _)) => match &write.ask {
+            Self::Eventual(_, EventualBatchStep::Write(write, _)) => match &write.change {
                 KeyChange::Delete => &[Right::Delete],
-                _ if write.show => &[Right::Read, Right::Write],
+                _ if write.return_view => &[Right::Read, Right::Write],
                 _ => &[Right::Write],
             },
         }
@@ -385,8 +385,8 @@ fn plain(text: &Bytes) -> Option<(Option<String>, KeyStep)> {
     };
     let (key, step) = match (put, delete, get, value) {
         (Some(key), None, None, Some(value)) => {
-            let (value, attach) = (shared(value), KeyExpiry::None);
-            (key, Step::Write(WriteOp::Put { value, content_type: None, attach }.into()))
+            let (value, expiry) = (shared(value), KeyExpiry::None);
+            (key, Step::Write(WriteOp::Put { value, content_type: None, expiry }.into()))
         }
         (None, Some(key), None, None) => (key, Step::Write(WriteOp::Delete.into())),
         (None, None, Some(key), None) => (key, Step::Get),

@@ -195,13 +195,13 @@ mod tests {
             }
             taken
         };
-        let give = async {
+        let return_row = async {
             for bytes in 1..=3 {
                 results.add(lines(bytes));
                 tokio::task::yield_now().await;
             }
             results.end();
         };
-        assert_eq!(tokio::join!(take, give).0, [1, 2, 3]);
+        assert_eq!(tokio::join!(take, return_row).0, [1, 2, 3]);
     }
 }

@@ -25,12 +25,12 @@ pub(in super::super) fn result(
     match done {
         Err(error) => refused_result(number, &error),
         Ok(EventualBatchResult::Missing) => missing(number),
-        Ok(EventualBatchResult::Got(EventualRead { shown: view, .. }))
-            if view.what == KeyContent::Missing =>
+        Ok(EventualBatchResult::Got(EventualRead { view, .. }))
+            if view.content == KeyContent::Missing =>
         {
             missing(number)
         }
-        Ok(EventualBatchResult::Got(EventualRead { shown: view, .. })) => {
+        Ok(EventualBatchResult::Got(EventualRead { view, .. })) => {
             result_with_value(namespace, number, &view)
         }
         Ok(EventualBatchResult::Wrote(done)) => write_result(namespace, number, &done),
@@ -47,7 +47,7 @@ fn write_result(
     number: u64,
     done: &EventualWriteResult,
 ) -> BatchResult {
-    let written = &done.wrote;
+    let written = &done.result;
     let status = if done.created { StatusCode::CREATED } else { StatusCode::NO_CONTENT };
     let result = match &written.after {
         Some(after) => result_with_value(namespace, number, after),
@@ -60,7 +60,7 @@ fn write_result(
 }
 
 fn result_with_value(namespace: &EventualNamespace, number: u64, view: &KeyView) -> BatchResult {
-    let status = match &view.what {
+    let status = match &view.content {
         KeyContent::Missing => StatusCode::NO_CONTENT,
         KeyContent::Siblings(_) => StatusCode::MULTIPLE_CHOICES,
         KeyContent::Value(_) | KeyContent::Text(_) | KeyContent::Json(_) => StatusCode::OK,
@@ -73,7 +73,7 @@ fn result_with_value(namespace: &EventualNamespace, number: u64, view: &KeyView)
         }),
         ..empty_result(number, status)
     };
-    match &view.what {
+    match &view.content {
         KeyContent::Missing => result.etag = None,
         KeyContent::Value(value) => (result.value, result.value64) = text_or_64(&value.value),
         KeyContent::Text(text) => result.value = Some(text.clone()),

@@ -76,7 +76,7 @@ pub(in super::super) async fn pass(
 }
 
 fn view(found: ConvergenceReport) -> wire::Convergence {
-    let ConvergenceReport { verdict, members, lags, buckets } = found;
+    let ConvergenceReport { state: verdict, members, lags, buckets } = found;
     let state = match verdict {
         ConvergenceState::Converged => "converged",
         ConvergenceState::Lagging => "lagging",

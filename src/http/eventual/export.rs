@@ -62,7 +62,7 @@ pub(in super::super) async fn export(
     let since = query.get(&SINCE_VECTOR)?;
     let permit = eventual.state.permits.scan()?;
     let name = namespace_path(parts.uri.path())?;
-    let export = eventual.namespace.give_copy(&name, since.unwrap_or_default()).await?;
+    let export = eventual.namespace.export(&name, since.unwrap_or_default()).await?;
     let vector = export.vector().clone();
     let mut response = Response::new(Body::from_stream(bytes_of(export, permit)));
     let headers = response.headers_mut();
@@ -135,7 +135,7 @@ async fn import_body(
     body: Body,
 ) -> Result<ImportSummary, HttpError> {
     let mut chunks = std::pin::pin!(chunks(body));
-    let summary = eventual.namespace.take_copy(as_new, chunks.as_mut()).await;
+    let summary = eventual.namespace.import(as_new, chunks.as_mut()).await;
     let Err(error) = summary else { return summary.map_err(import_error) };
     // The client is probably still sending, and reads the error only when it has finished.
     let discard = async {

@@ -44,8 +44,8 @@ pub(in super::super) async fn get(
     let conditions = Conditions::of(&parts.headers)?;
     let read =
         eventual.namespace.get(&key, min_vector.as_ref(), &eventual.request_ctx.context()).await?;
-    let EventualRead { shown: view, vector } = read;
-    if view.what == KeyContent::Missing {
+    let EventualRead { view, vector } = read;
+    if view.content == KeyContent::Missing {
         return Err(eventual.missing(&vector));
     }
     let id = eventual.namespace.id();
@@ -81,22 +81,23 @@ pub(in super::super) async fn put(
     let (ack, seen) = (ack(&query)?, parse_header::<Context>(&parts.headers, KV_CONTEXT)?);
     let content_type = content_type(&parts.headers)?;
     let accept = Accept::of(&parts.headers);
-    let show = Prefer::of(&parts.headers)?.representation;
-    if show {
+    let return_view = Prefer::of(&parts.headers)?.representation;
+    if return_view {
         // The response has what others have written at the same time.
         let namespace = namespace_path(parts.uri.path())?;
         check_key(&eventual.request_ctx.access, Right::Read, &namespace, &key)?;
     }
-    eventual.namespace.admit(&key)?;
+    eventual.namespace.check_key(&key)?;
     let limit = eventual.namespace.limits().value_bytes_max;
     let value =
         read_body(&parts.headers, body, limit, &eventual.request_ctx, &eventual.state).await?;
     let context =
         eventual.request_ctx.context_with_idempotency(idempotency::key_of(&parts, &value)?);
-    let write = EventualWrite { ask: KeyChange::Put { value, content_type }, seen, show, ack };
+    let write =
+        EventualWrite { change: KeyChange::Put { value, content_type }, seen, return_view, ack };
     let result = eventual.namespace.write(key.clone(), write, &context).await?;
-    let mut response = match &result.wrote.after {
-        Some(after) if show => {
+    let mut response = match &result.result.after {
+        Some(after) if return_view => {
             let form = accept.form(render::kind(after));
             let mut response = render::response(&key, eventual.namespace.id(), after, form);
             let applied = HeaderValue::from_static("return=representation");
@@ -126,16 +127,16 @@ pub(in super::super) async fn patch(
     reject_unsupported(&parts, &query)?;
     let (ack, seen) = (ack(&query)?, parse_header::<Context>(&parts.headers, KV_CONTEXT)?);
     let accept = Accept::of(&parts.headers);
-    eventual.namespace.admit(&key)?;
+    eventual.namespace.check_key(&key)?;
     let limit = eventual.namespace.limits().value_bytes_max;
     let body =
         read_body(&parts.headers, body, limit, &eventual.request_ctx, &eventual.state).await?;
     let change = write_requests::patch(&parts.headers, &body)?;
     let context =
         eventual.request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
-    let write = EventualWrite { ask: change, seen, show: true, ack };
+    let write = EventualWrite { change, seen, return_view: true, ack };
     let result = eventual.namespace.write(key.clone(), write, &context).await?;
-    let response = match &result.wrote.after {
+    let response = match &result.result.after {
         Some(after) => {
             let form = accept.form(render::kind(after));
             render::response(&key, eventual.namespace.id(), after, form)
@@ -155,7 +156,7 @@ pub(in super::super) async fn delete(
     reject_unsupported(parts, &query)?;
     let (ack, seen) = (ack(&query)?, parse_header::<Context>(&parts.headers, KV_CONTEXT)?);
     let context = eventual.request_ctx.context_with_idempotency(idempotency::key_of(parts, &[])?);
-    let write = EventualWrite { ask: KeyChange::Delete, seen, show: false, ack };
+    let write = EventualWrite { change: KeyChange::Delete, seen, return_view: false, ack };
     match eventual.namespace.delete(key, write, &context).await? {
         Some(result) => Ok(eventual.write_response(empty(), &result)),
         None => Err(eventual.missing(&eventual.namespace.vector())),
@@ -179,7 +180,7 @@ impl EventualRequest {
     /// Completes the response to a write: adds its receipt, and the context for the client's next
     /// write.
     fn write_response(&self, mut response: Response, result: &EventualWriteResult) -> Response {
-        let written = &result.wrote;
+        let written = &result.result;
         let headers = response.headers_mut();
         let mut put = |name: &'static str, value: String| {
             if let Ok(value) = HeaderValue::try_from(value) {

@@ -201,7 +201,7 @@ impl ConflictStream {
             let mut at = self.eventual.namespace.losses_from_now();
             let cursor = self.cursor.as_deref();
             let resumed =
-                cursor.and_then(|text| self.eventual.namespace.losses_place(&self.prefix, text));
+                cursor.and_then(|text| self.eventual.namespace.losses_position(&self.prefix, text));
             let mut more = resumed.is_none();
             at = resumed.unwrap_or(at);
             while more {

@@ -27,7 +27,7 @@ const TEXT: &str = "text/plain";
 
 /// Returns the media type of the content.
 pub(super) fn kind(view: &KeyView) -> &str {
-    match &view.what {
+    match &view.content {
         KeyContent::Value(value) => value.content_type.as_deref().unwrap_or(OCTETS),
         KeyContent::Text(_) => TEXT,
         KeyContent::Missing | KeyContent::Siblings(_) | KeyContent::Json(_) => JSON,
@@ -48,7 +48,7 @@ pub(super) fn tag(namespace: NamespaceId, view: &KeyView) -> EntityTag {
             hash.update(&part.to_be_bytes());
         }
     }
-    match &view.what {
+    match &view.content {
         KeyContent::Missing | KeyContent::Value(_) | KeyContent::Siblings(_) => {}
         KeyContent::Text(text) => hash.update(text.as_bytes()),
         KeyContent::Json(text) => hash.update(text),
@@ -100,7 +100,7 @@ pub(super) fn row(
         partial: view.partial,
         ..EventualRow::default()
     };
-    let (value, kind): (&[u8], &str) = match &view.what {
+    let (value, kind): (&[u8], &str) = match &view.content {
         KeyContent::Missing => return row,
         KeyContent::Siblings(all) => {
             row.siblings = with_value.then(|| all.iter().map(sibling).collect());
@@ -136,7 +136,7 @@ pub(super) fn headers(to: &mut HeaderMap, namespace: NamespaceId, view: &KeyView
     if !view.context.is_empty() {
         put(KV_CONTEXT, context(namespace, view));
     }
-    match &view.what {
+    match &view.content {
         KeyContent::Value(value) => put(KV_RECEIPT, value.dot.to_string()),
         KeyContent::Siblings(all) => put(KV_SIBLINGS, siblings(all.len())),
         KeyContent::Missing | KeyContent::Text(_) | KeyContent::Json(_) => {}
@@ -154,7 +154,7 @@ pub(super) fn siblings(count: usize) -> String {
 /// Renders the content in the form that the client accepts, with its headers. Siblings get status
 /// 300, and always an envelope.
 pub(super) fn response(key: &[u8], namespace: NamespaceId, view: &KeyView, form: Form) -> Response {
-    let raw = match &view.what {
+    let raw = match &view.content {
         KeyContent::Siblings(_) => None,
         _ if form.is_envelope() => None,
         KeyContent::Value(value) => Some(value.value.clone()),
@@ -162,7 +162,7 @@ pub(super) fn response(key: &[u8], namespace: NamespaceId, view: &KeyView, form:
         KeyContent::Json(text) => Some(text.clone()),
         KeyContent::Missing => Some(Bytes::new()),
     };
-    let status = match &view.what {
+    let status = match &view.content {
         KeyContent::Siblings(_) => StatusCode::MULTIPLE_CHOICES,
         KeyContent::Missing => StatusCode::NO_CONTENT,
         _ => StatusCode::OK,
@@ -176,7 +176,7 @@ pub(super) fn response(key: &[u8], namespace: NamespaceId, view: &KeyView, form:
         Some(value) => {
             let mut response = Response::new(Body::from(value));
             *response.status_mut() = status;
-            if view.what != KeyContent::Missing {
+            if view.content != KeyContent::Missing {
                 let kind = HeaderValue::from_str(kind(view));
                 let kind = kind.unwrap_or(HeaderValue::from_static(OCTETS));
                 response.headers_mut().insert(header::CONTENT_TYPE, kind);

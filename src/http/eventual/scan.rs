@@ -66,7 +66,7 @@ pub(in super::super) async fn list(
             let detail = "a stream returns everything: it takes no limit and no cursor";
             return Err(HttpError::invalid(detail));
         }
-        eventual.namespace.reach(scan.need.as_ref(), &context).await?;
+        eventual.namespace.wait_for_vector(scan.need.as_ref(), &context).await?;
         let permit = eventual.state.permits.scan()?;
         let vector = eventual.namespace.vector();
         let body = Body::from_stream(lines(eventual.clone(), scan, fields, permit));
@@ -114,7 +114,7 @@ fn item(namespace: NamespaceId, found: &EventualScanItem, fields: Fields) -> Sca
             let (key, key64) = text_or_64(key);
             ScanItem::Name(ScanName { key, key64, ..ScanName::default() })
         }
-        EventualScanItem::Key { key, shown: view } => {
+        EventualScanItem::Key { key, view } => {
             let with_value = fields == Fields::Value;
             ScanItem::Held(Box::new(render::row(key, namespace, view, with_value)))
         }

@@ -158,8 +158,8 @@ pub(in super::super) fn line(
     };
     let seen = context.map(|text| text.parse::<Context>()).transpose();
     let seen = seen.map_err(|error| HttpError::invalid(format!("context: {error}")))?;
-    let show = verb == Verb::Patch;
-    let order = EventualWrite { seen, show, ..EventualWrite::from(ask) };
+    let return_view = verb == Verb::Patch;
+    let order = EventualWrite { seen, return_view, ..EventualWrite::from(ask) };
     Ok((key, EventualBatchStep::Write(order, content.into())))
 }
 

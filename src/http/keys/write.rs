@@ -64,7 +64,7 @@ pub(crate) async fn put_key(
     let special = special_headers(&parts.headers);
     reject_unknown_conditions(special)?;
     refuse_encodings(special)?;
-    let require = etag::condition(special)?;
+    let precondition = etag::condition(special)?;
     let expiry = expiry(&query, special)?;
     let content_type = parse::content_type(&parts.headers)?;
     let preference = ReturnPreference::of(&query, special, Accept::of(&parts.headers))?;
@@ -73,8 +73,8 @@ pub(crate) async fn put_key(
     let idempotency_key =
         if special.is_empty() { None } else { idempotency::key_of(&parts, &value)? };
     let context = request_ctx.context_with_idempotency(idempotency_key);
-    let op = WriteOp::Put { value, content_type, attach: expiry };
-    let request = KeyRequest { require, op, give: preference.give() };
+    let op = WriteOp::Put { value, content_type, expiry };
+    let request = KeyRequest { precondition, op, return_row: preference.return_row() };
     let result = state.service.write(&namespace, key.clone(), request, context).await?;
     let KeyReply::Put { created, at, revision, row } = result.reply.clone() else {
         return Err(unexpected_reply(&result));
@@ -130,10 +130,10 @@ pub(crate) async fn delete_key(
     }
     let KeyTarget { namespace, key, query } = key_address(&parts.uri, sets::DELETE_KEY.names())?;
     reject_unknown_conditions(&parts.headers)?;
-    let require = etag::condition(&parts.headers)?;
+    let precondition = etag::condition(&parts.headers)?;
     let previous = query.flag(&PREV)?;
-    let give = if previous { ReturnRow::Before } else { ReturnRow::Nothing };
-    let request = KeyRequest { require, op: WriteOp::Delete, give };
+    let return_row = if previous { ReturnRow::Before } else { ReturnRow::Nothing };
+    let request = KeyRequest { precondition, op: WriteOp::Delete, return_row };
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &[])?);
     let result = state.service.write(&namespace, key.clone(), request, context).await?;
     let KeyReply::Deleted { existed, revision, row, .. } = result.reply.clone() else {
@@ -179,14 +179,15 @@ pub(crate) async fn patch_key(
     let KeyTarget { namespace, key, .. } = key_address(&parts.uri, sets::PATCH_KEY.names())?;
     reject_unknown_conditions(&parts.headers)?;
     refuse_encodings(&parts.headers)?;
-    let require = etag::condition(&parts.headers)?;
+    let precondition = etag::condition(&parts.headers)?;
     let accept = Accept::of(&parts.headers);
     let kind = patch::Kind::of(&parts.headers)?;
     let limits = state.service.check_key_and_limits(&namespace, &key)?;
     let body = read_body(&parts.headers, body, limits.value_bytes_max, request_ctx, state).await?;
     let patch = kind.read(&body)?;
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
-    let request = KeyRequest { require, op: WriteOp::Patch { patch }, give: ReturnRow::After };
+    let request =
+        KeyRequest { precondition, op: WriteOp::Patch { patch }, return_row: ReturnRow::After };
     let result = state.service.write(&namespace, key.clone(), request, context).await?;
     let KeyReply::Patched { revision, row, .. } = result.reply.clone() else {
         return Err(unexpected_reply(&result));
@@ -210,7 +211,7 @@ impl ReturnPreference {
         Ok(Self { previous, representation, accept })
     }
 
-    fn give(&self) -> ReturnRow {
+    fn return_row(&self) -> ReturnRow {
         match (self.previous, self.representation) {
             (true, _) => ReturnRow::Before,
             (false, true) => ReturnRow::After,

@@ -56,7 +56,7 @@ pub(crate) async fn check(
     let (requested, _) =
         read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
     let to = parse_switch(state, requested)?;
-    let found = state.service.survey_switch(&name, &to, &request_ctx.context()).await?;
+    let found = state.service.precheck_switch(&name, &to, &request_ctx.context()).await?;
     let service::Precheck { keys, obstacles, named, is_complete } = found;
     let named = named.into_iter().map(|service::BlockedKey { key, why }| {
         let (key, key64) = text_or_64(&key);

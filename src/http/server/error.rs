@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 
-use tetrarch_model::LockPlace;
+use tetrarch_model::LockQueueEntry;
 use tetrarch_model::eventual::Dot;
 use tetrarch_service::{EntityTag, ErrorCode, ErrorKind, Outcome, ServiceError};
 use tetrarch_wire::{self as wire, KV_RECEIPT, KV_REVISION, PROBLEM_JSON, Problem};
@@ -195,7 +195,7 @@ fn extras(kind: ErrorKind) -> ErrorExtras {
         }
         ErrorKind::CursorGone { restart, .. } => ErrorExtras { restart, ..ErrorExtras::default() },
         ErrorKind::LockBusy { holder } => {
-            let holder = holder.map(|LockPlace { token, lease, owner }| wire::LockHolder {
+            let holder = holder.map(|LockQueueEntry { token, lease, owner }| wire::LockHolder {
                 lease: lease.to_string(),
                 token,
                 owner,

@@ -23,7 +23,10 @@ use crate::limits::{
 };
 use crate::rejection::{BoundedField, WriteRejection};
 use crate::reply::{KeyReply, Reply};
-use crate::rows::{ONCE_AT, TOTALS_KEY, kind_rows, once_at_key, once_key, split_once_at_key};
+use crate::rows::{
+    IDEMPOTENCY_ORDER, TOTALS_KEY, idempotency_order_key, idempotency_row_key, kind_rows,
+    split_idempotency_order_key,
+};
 use crate::{GroupTotals, codec};
 
 /// The header of an idempotency record; the reply's bytes follow.
@@ -55,15 +58,17 @@ pub fn lookup(
 ) -> Result<Option<Reply>, ApplyError> {
     if idempotency_key.key.is_empty() || idempotency_key.key.len() > IDEMPOTENCY_KEY_BYTES_MAX {
         let limit = u64::try_from(IDEMPOTENCY_KEY_BYTES_MAX).unwrap_or(u64::MAX);
-        let rejection = WriteRejection::TooLong { what: BoundedField::OnceKey, limit };
+        let rejection = WriteRejection::TooLong { what: BoundedField::IdempotencyKey, limit };
         return Ok(Some(Reply::Key(KeyReply::Rejected(rejection))));
     }
-    let Some(bytes) = view.get(&once_key(idempotency_key.space, &idempotency_key.key))? else {
+    let Some(bytes) =
+        view.get(&idempotency_row_key(idempotency_key.space, &idempotency_key.key))?
+    else {
         return Ok(None);
     };
     let (record, reply) = codec::open::<IdempotencyRecord>(WHAT, &bytes)?;
     if record.fingerprint != idempotency_key.fingerprint {
-        return Ok(Some(Reply::OnceMismatch));
+        return Ok(Some(Reply::IdempotencyMismatch));
     }
     let reply = Box::new(Reply::decode(&reply)?);
     Ok(Some(Reply::Replayed { index: record.index, reply }))
@@ -95,7 +100,7 @@ pub(super) fn retain(
 ) -> Result<(), ApplyError> {
     let index = batch.index;
     let record = IdempotencyRecord { index, fingerprint: idempotency_key.fingerprint };
-    let row_key = once_key(idempotency_key.space, &idempotency_key.key);
+    let row_key = idempotency_row_key(idempotency_key.space, &idempotency_key.key);
     let row = codec::seal(&record, &[&reply.encode()]);
     let bytes = bytes_of(&row_key, &row);
     let order = codec::seal(
@@ -103,10 +108,10 @@ pub(super) fn retain(
         &[&idempotency_key.key],
     );
     batch.put(row_key, Some(row));
-    batch.put(once_at_key(index), Some(order));
+    batch.put(idempotency_order_key(index), Some(order));
     let mut totals = batch.totals()?;
     totals.once_records += 1;
-    totals.once_bytes += bytes;
+    totals.idempotency_bytes += bytes;
     batch.set_totals(totals);
     evict_oldest(batch)
 }
@@ -119,11 +124,12 @@ fn bytes_of(row_key: &Bytes, row: &Bytes) -> u64 {
 /// often.
 fn evict_oldest(batch: &mut EntryWriteBatch<'_>) -> Result<(), ApplyError> {
     let over = |totals: &GroupTotals| {
-        totals.once_records > IDEMPOTENCY_RECORDS_MAX || totals.once_bytes > IDEMPOTENCY_BYTES_MAX
+        totals.once_records > IDEMPOTENCY_RECORDS_MAX
+            || totals.idempotency_bytes > IDEMPOTENCY_BYTES_MAX
     };
     let spare = |totals: &GroupTotals| {
         totals.once_records > IDEMPOTENCY_RECORDS_MAX - IDEMPOTENCY_RECORDS_MAX / 64
-            || totals.once_bytes > IDEMPOTENCY_BYTES_MAX - IDEMPOTENCY_BYTES_MAX / 64
+            || totals.idempotency_bytes > IDEMPOTENCY_BYTES_MAX - IDEMPOTENCY_BYTES_MAX / 64
     };
     if over(&batch.totals()?) {
         // The new record is not visible yet, so the newest one always stays.
@@ -144,8 +150,9 @@ pub(super) fn forget(
         return Ok((0, false));
     }
     // Rows that were removed may still slow down a scan: begin after them.
-    let from = once_at_key(totals.once_forgotten.saturating_add(1));
-    let to = up_to.checked_add(1).map_or_else(|| kind_rows(ONCE_AT).1, once_at_key);
+    let from = idempotency_order_key(totals.once_forgotten.saturating_add(1));
+    let to =
+        up_to.checked_add(1).map_or_else(|| kind_rows(IDEMPOTENCY_ORDER).1, idempotency_order_key);
     let rows = batch.view.scan(&from, &to, IDEMPOTENCY_FORGET_AT_ONCE)?;
     let more = rows.len() == IDEMPOTENCY_FORGET_AT_ONCE;
     let (mut forgotten, mut all) = (0, !more);
@@ -157,13 +164,14 @@ pub(super) fn forget(
         let (order, key) = codec::open::<IdempotencyOrder>(WHAT_ORDER, &order)?;
         // The records of a deleted namespace are removed with it.
         if batch.get(&at_key)?.is_some() {
-            batch.put(once_key(order.space, &key), None);
+            batch.put(idempotency_row_key(order.space, &key), None);
             batch.put(at_key.clone(), None);
             totals.once_records = totals.once_records.saturating_sub(1);
-            totals.once_bytes = totals.once_bytes.saturating_sub(order.bytes);
+            totals.idempotency_bytes = totals.idempotency_bytes.saturating_sub(order.bytes);
             forgotten += 1;
         }
-        totals.once_forgotten = split_once_at_key(&at_key).unwrap_or(totals.once_forgotten);
+        totals.once_forgotten =
+            split_idempotency_order_key(&at_key).unwrap_or(totals.once_forgotten);
     }
     if all {
         // Records that were removed with their namespace left no row to derive the index from. The
@@ -184,10 +192,10 @@ pub(super) fn purge(
     let (record, _) = codec::open::<IdempotencyRecord>(WHAT, row)?;
     let mut totals = batch.totals()?;
     totals.once_records = totals.once_records.saturating_sub(1);
-    totals.once_bytes = totals.once_bytes.saturating_sub(bytes_of(&row_key, row));
+    totals.idempotency_bytes = totals.idempotency_bytes.saturating_sub(bytes_of(&row_key, row));
     batch.set_totals(totals);
     batch.put(row_key, None);
-    batch.put(once_at_key(record.index), None);
+    batch.put(idempotency_order_key(record.index), None);
     Ok(())
 }
 
@@ -208,7 +216,7 @@ pub fn records(view: &dyn View) -> Result<u64, ApplyError> {
 /// When the rows cannot be read.
 pub fn oldest(view: &dyn View) -> Result<Option<u64>, ApplyError> {
     let totals = view.get(TOTALS_KEY)?.map(|bytes| GroupTotals::decode(&bytes)).transpose()?;
-    let from = once_at_key(totals.unwrap_or_default().once_forgotten.saturating_add(1));
-    let rows = view.scan(&from, &kind_rows(ONCE_AT).1, 1)?;
-    Ok(rows.first().and_then(|(key, _)| split_once_at_key(key)))
+    let from = idempotency_order_key(totals.unwrap_or_default().once_forgotten.saturating_add(1));
+    let rows = view.scan(&from, &kind_rows(IDEMPOTENCY_ORDER).1, 1)?;
+    Ok(rows.first().and_then(|(key, _)| split_idempotency_order_key(key)))
 }

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::write_batch::{EntryWriteBatch, LeaseReference, cost};
-use super::{ApplyError, NOTE_DELETE, NOTE_PUT};
+use super::{ApplyError, CHANGE_DELETE, CHANGE_PUT};
 use crate::lease::LeaseId;
 use crate::limits::CONTENT_TYPE_BYTES_MAX;
 use crate::op::{
@@ -61,15 +61,15 @@ pub(super) fn write(
     let before = read(batch, &row_key)?;
     let existing = ExistingKey { row_key, before };
     let late = planted::active(Bug::CasOldValue)
-        && matched_recently(&key_op.require, existing.row(), batch.index);
-    if !late && !check_precondition(&key_op.require, existing.row()) {
+        && matched_recently(&key_op.precondition, existing.row(), batch.index);
+    if !late && !check_precondition(&key_op.precondition, existing.row()) {
         let (row_at, revision) =
             (existing.row().map(|r| r.write_index), existing.row().map(|r| r.revision));
         return Ok(KeyReply::PreconditionFailed { row_at, revision });
     }
     match &key_op.op {
         WriteOp::Delete => delete(batch, space, key_op, existing, revision),
-        WriteOp::Put { value, content_type, attach } => {
+        WriteOp::Put { value, content_type, expiry } => {
             let length = content_type.as_ref().map_or(0, String::len);
             if let Err(rejection) =
                 check_length(BoundedField::ContentType, length, CONTENT_TYPE_BYTES_MAX)
@@ -77,7 +77,7 @@ pub(super) fn write(
                 return Ok(KeyReply::Rejected(rejection));
             }
             let (value, content_type) = (value.clone(), content_type.clone());
-            let next = NewValue { value, content_type, expiry: Some(*attach) };
+            let next = NewValue { value, content_type, expiry: Some(*expiry) };
             set(batch, space, key_op, existing, revision, next)
         }
         WriteOp::Patch { patch } => {
@@ -173,7 +173,7 @@ fn delete(
     };
     batch.remove_data(space.id, &key_op.key, &existing.row_key, &row)?;
     if space.recorded {
-        batch.put_recorded(existing.row_key, Some(bytes), None, NOTE_DELETE);
+        batch.put_recorded(existing.row_key, Some(bytes), None, CHANGE_DELETE);
     } else {
         batch.put(existing.row_key, None);
     }
@@ -182,7 +182,7 @@ fn delete(
         usage.counter = revision;
         batch.set_usage(space.id, usage);
     }
-    let row = (key_op.give == ReturnRow::Before).then_some(row);
+    let row = (key_op.return_row == ReturnRow::Before).then_some(row);
     Ok(KeyReply::Deleted { existed: true, at, revision, row })
 }
 
@@ -230,13 +230,13 @@ fn set(
         value: next.value,
     };
     if space.recorded {
-        batch.put_recorded(row_key, before_bytes, Some(row.encode()), NOTE_PUT);
+        batch.put_recorded(row_key, before_bytes, Some(row.encode()), CHANGE_PUT);
     } else {
         batch.put(row_key, Some(row.encode()));
     }
     batch.set_usage(space.id, usage);
     let (created, at) = (before.is_none(), batch.index);
-    Ok(match (&key_op.op, key_op.give) {
+    Ok(match (&key_op.op, key_op.return_row) {
         (WriteOp::Patch { .. }, ReturnRow::Before) => {
             KeyReply::Patched { created, at, revision, row: before.unwrap_or(row) }
         }

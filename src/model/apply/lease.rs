@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::write_batch::EntryWriteBatch;
-use super::{ApplyError, NOTE_EXPIRE, key, lock};
+use super::{ApplyError, CHANGE_EXPIRE, key, lock};
 use crate::codec;
 use crate::lease::{LeaseId, LeaseRow};
 use crate::limits::LEASE_KEYS_MAX;
@@ -48,13 +48,13 @@ fn grant(
     let at = batch.index;
     if ttl_ms == 0 || id.is_own() {
         let reason = "a lease lives longer than nothing, and its id is not of a key".to_owned();
-        return Ok(LeaseReply::Denied(WriteRejection::Invalid { reason }));
+        return Ok(LeaseReply::Rejected(WriteRejection::Invalid { reason }));
     }
     Ok(match batch.lease(id)? {
         Some(row) if row.ttl_ms == ttl_ms => LeaseReply::Granted { id, ttl_ms, at },
-        Some(row) => LeaseReply::Denied(WriteRejection::LeaseExists { ttl_ms: row.ttl_ms }),
+        Some(row) => LeaseReply::Rejected(WriteRejection::LeaseExists { ttl_ms: row.ttl_ms }),
         None => match batch.check_lease_limit()? {
-            Err(rejection) => LeaseReply::Denied(rejection),
+            Err(rejection) => LeaseReply::Rejected(rejection),
             Ok(()) => {
                 let (granted, renewed) = (at, at);
                 let row = LeaseRow { ttl_ms, granted, renewed, remote: false, keys: 0 };
@@ -108,6 +108,6 @@ fn end_one(
     }
     // The row does not tell whether the namespace keeps a change history. If it does not, nothing
     // reads this record.
-    batch.put_recorded(row_key.clone(), Some(bytes), None, NOTE_EXPIRE);
+    batch.put_recorded(row_key.clone(), Some(bytes), None, CHANGE_EXPIRE);
     Ok(())
 }

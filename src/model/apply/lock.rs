@@ -9,11 +9,11 @@ use bytes::Bytes;
 
 use super::key::check_length;
 use super::write_batch::EntryWriteBatch;
-use super::{ApplyError, NOTE_DELETE, NOTE_EXPIRE, NOTE_PUT};
+use super::{ApplyError, CHANGE_DELETE, CHANGE_EXPIRE, CHANGE_PUT};
 use crate::id::NamespaceId;
 use crate::lease::{LeaseId, LeaseRow};
 use crate::limits::{LOCK_OWNER_BYTES_MAX, LOCK_QUEUE_MAX};
-use crate::lock::{LockPlace, LockRow};
+use crate::lock::{LockQueueEntry, LockRow};
 use crate::op::{HolderProof, LockOp, NamespaceSpec};
 use crate::rejection::{BoundedField, WriteRejection};
 use crate::reply::LockReply;
@@ -52,14 +52,14 @@ pub(super) fn run(
                     check_length(BoundedField::Owner, owner.len(), LOCK_OWNER_BYTES_MAX)
                 });
             if let Err(rejection) = checked {
-                return Ok(LockReply::Denied(rejection));
+                return Ok(LockReply::Rejected(rejection));
             }
             let existing = find(batch, space.id, name)?;
             let mut token = batch.index;
             if planted::active(Bug::FencingTokenReset) {
                 token = existing.row.queue.last().map_or(1, |last| last.token + 1);
             }
-            let entry = LockPlace { lease: *lease, token, owner: owner.clone() };
+            let entry = LockQueueEntry { lease: *lease, token, owner: owner.clone() };
             acquire(batch, existing, entry, *queue)
         }
         LockOp::Release { name, by, .. } => {
@@ -72,7 +72,7 @@ pub(super) fn run(
 fn acquire(
     batch: &mut EntryWriteBatch<'_>,
     mut existing: ExistingLock,
-    entry: LockPlace,
+    entry: LockQueueEntry,
     queue: bool,
 ) -> Result<LockReply, ApplyError> {
     let entries = &existing.row.queue;
@@ -82,7 +82,7 @@ fn acquire(
     }
     let reference = match batch.lease_reference(entry.lease)? {
         Ok(reference) => reference,
-        Err(rejection) => return Ok(LockReply::Denied(rejection)),
+        Err(rejection) => return Ok(LockReply::Rejected(rejection)),
     };
     if let (Some(holder), false) = (existing.row.holder(), queue) {
         let waiting = u64::try_from(entries.len() - 1).unwrap_or(u64::MAX);
@@ -90,13 +90,13 @@ fn acquire(
     }
     if entries.len() >= LOCK_QUEUE_MAX {
         let limit = u64::try_from(LOCK_QUEUE_MAX).unwrap_or(u64::MAX);
-        return Ok(LockReply::Denied(WriteRejection::LockQueueFull { limit }));
+        return Ok(LockReply::Rejected(WriteRejection::LockQueueFull { limit }));
     }
     batch.attach(reference, &existing.row_key, false)?;
     let reply = position_reply(entry.token, entries.len());
     existing.row.queue.push(entry);
     let value = Some(existing.row.encode());
-    batch.put_recorded(existing.row_key, existing.before, value, NOTE_PUT);
+    batch.put_recorded(existing.row_key, existing.before, value, CHANGE_PUT);
     Ok(reply)
 }
 
@@ -112,7 +112,7 @@ fn release(
     existing: ExistingLock,
     by: HolderProof,
 ) -> Result<LockReply, ApplyError> {
-    let is_it = |entry: &LockPlace| match by {
+    let is_it = |entry: &LockQueueEntry| match by {
         HolderProof::Token(token) => entry.token == token,
         HolderProof::Lease(lease) => entry.lease == lease,
     };
@@ -121,7 +121,7 @@ fn release(
     };
     let lease = entry.lease;
     batch.detach(lease, &existing.row_key)?;
-    leave(batch, existing, lease, NOTE_DELETE)?;
+    leave(batch, existing, lease, CHANGE_DELETE)?;
     Ok(LockReply::Released)
 }
 
@@ -133,7 +133,7 @@ pub(super) fn remove_lease(
     lease: LeaseId,
 ) -> Result<(), ApplyError> {
     let existing = find(batch, namespace, name)?;
-    leave(batch, existing, lease, NOTE_EXPIRE)
+    leave(batch, existing, lease, CHANGE_EXPIRE)
 }
 
 /// Removes a lease's place from the queue. `note` is the kind of change recorded if the queue
@@ -155,7 +155,7 @@ fn leave(
         renew(batch, holder.lease)?;
     }
     let value = Some(row.encode());
-    batch.put_recorded(row_key, before, value, NOTE_PUT);
+    batch.put_recorded(row_key, before, value, CHANGE_PUT);
     Ok(())
 }
 

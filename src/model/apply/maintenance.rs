@@ -20,8 +20,8 @@ use crate::lock::LockRow;
 use crate::reply::MaintenanceReply;
 use crate::row::Row;
 use crate::rows::{
-    DATA, LEASE, LOCK, ONCE, figures_key, kind_rows, namespace_rows, purged_to_key, split_data_key,
-    split_lease_key,
+    DATA, IDEMPOTENCY, LEASE, LOCK, kind_rows, namespace_rows, purged_to_key, split_data_key,
+    split_lease_key, usage_key,
 };
 use crate::usage::NamespaceUsage;
 
@@ -62,7 +62,7 @@ pub(super) fn run(
 }
 
 /// The kinds of rows that belong to a namespace, in their order.
-const KINDS: [u8; 3] = [DATA, LOCK, ONCE];
+const KINDS: [u8; 3] = [DATA, LOCK, IDEMPOTENCY];
 
 /// Removes some of a namespace's rows. Each call continues after the last removed row, since
 /// removed rows slow down a scan until the next checkpoint.
@@ -130,7 +130,7 @@ fn remove(
             }
             batch.put(row_key.clone(), None);
         }
-        Some(&ONCE) => idempotency::purge(batch, row_key.clone(), &bytes)?,
+        Some(&IDEMPOTENCY) => idempotency::purge(batch, row_key.clone(), &bytes)?,
         _ => {
             let row = Row::decode(&bytes)?;
             let key = split_data_key(row_key).map_or(&[][..], |(_, key)| key);
@@ -158,7 +158,7 @@ fn has_keyed_rows(view: &dyn View, namespace: NamespaceId) -> Result<bool, Apply
 ///
 /// When the rows cannot be read.
 pub fn namespace_has_rows(view: &dyn View, namespace: NamespaceId) -> Result<bool, ApplyError> {
-    Ok(view.get(&figures_key(namespace))?.is_some()
+    Ok(view.get(&usage_key(namespace))?.is_some()
         || view.get(&purged_to_key(namespace))?.is_some()
         || has_keyed_rows(view, namespace)?)
 }

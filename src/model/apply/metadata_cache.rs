@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::{ApplyError, View};
 use crate::command::Ownership;
 use crate::id::NamespaceId;
-use crate::rows::{OWNED_KEY, TOTALS_KEY, figures_key};
+use crate::rows::{OWNED_KEY, TOTALS_KEY, usage_key};
 use crate::usage::{GroupTotals, NamespaceUsage};
 use tetrarch_runtime::Effect;
 
@@ -59,7 +59,7 @@ impl MetadataCache {
         if let Some(page) = self.usage.get(&namespace) {
             return Ok(page.now);
         }
-        let stored = match view.get(&figures_key(namespace))? {
+        let stored = match view.get(&usage_key(namespace))? {
             Some(bytes) => NamespaceUsage::decode(&bytes)?,
             None => NamespaceUsage::default(),
         };
@@ -99,7 +99,7 @@ impl MetadataCache {
             if page.now != page.stored {
                 page.stored = page.now;
                 let row = (page.now != NamespaceUsage::default()).then(|| page.now.encode());
-                effects.push(Effect::plain(figures_key(*namespace), row));
+                effects.push(Effect::plain(usage_key(*namespace), row));
             }
         }
         if let Some(page) = &mut self.totals

@@ -143,19 +143,25 @@ pub(super) fn ordered() -> NamespaceSpec {
 }
 
 pub(super) fn request(action: Action) -> Command {
-    Command::Request(Request { epoch: 1, at_ms: 7, once: None, action })
+    Command::Request(Request { epoch: 1, at_ms: 7, idempotency_key: None, action })
 }
 
 pub(super) fn request_once(key: &str, fingerprint: u8, action: Action) -> Command {
     let key = Bytes::copy_from_slice(key.as_bytes());
-    let once =
+    let idempotency_key =
         Some(ScopedIdempotencyKey { space: NamespaceId(1), key, fingerprint: [fingerprint; 16] });
-    Command::Request(Request { epoch: 1, at_ms: 7, once, action })
+    Command::Request(Request { epoch: 1, at_ms: 7, idempotency_key, action })
 }
 
 pub(super) fn on(key: &str, op: WriteOp) -> KeyOp {
     let key = Bytes::copy_from_slice(key.as_bytes());
-    KeyOp { slot: slot(3), key, require: Precondition::None, op, give: ReturnRow::Nothing }
+    KeyOp {
+        slot: slot(3),
+        key,
+        precondition: Precondition::None,
+        op,
+        return_row: ReturnRow::Nothing,
+    }
 }
 
 pub(super) fn put(key: &str, value: &str) -> KeyOp {
@@ -164,7 +170,7 @@ pub(super) fn put(key: &str, value: &str) -> KeyOp {
 
 pub(super) fn put_on(key: &str, value: &str, expiry: KeyExpiry) -> KeyOp {
     let value = Bytes::copy_from_slice(value.as_bytes());
-    on(key, WriteOp::Put { value, content_type: None, attach: expiry })
+    on(key, WriteOp::Put { value, content_type: None, expiry })
 }
 
 pub(super) fn delete(key: &str) -> KeyOp {

@@ -40,7 +40,7 @@ fn any_space() -> impl Strategy<Value = NamespaceSpec> {
 }
 
 fn any_write_op() -> impl Strategy<Value = WriteOp> {
-    let attach = prop_oneof![
+    let expiry = prop_oneof![
         Just(KeyExpiry::None),
         any_lease().prop_map(KeyExpiry::Lease),
         any::<u64>().prop_map(KeyExpiry::Ttl),
@@ -53,8 +53,8 @@ fn any_write_op() -> impl Strategy<Value = WriteOp> {
         number.prop_map(|number| Patch::Number(NumberOp::Add(number))),
     ];
     prop_oneof![
-        (any_bytes(), any::<Option<String>>(), attach)
-            .prop_map(|(value, content_type, attach)| WriteOp::Put { value, content_type, attach }),
+        (any_bytes(), any::<Option<String>>(), expiry)
+            .prop_map(|(value, content_type, expiry)| WriteOp::Put { value, content_type, expiry }),
         Just(WriteOp::Delete),
         patch.prop_map(|patch| WriteOp::Patch { patch }),
     ]
@@ -62,16 +62,24 @@ fn any_write_op() -> impl Strategy<Value = WriteOp> {
 
 fn any_key_op() -> impl Strategy<Value = KeyOp> {
     let tags = || prop::collection::vec(any::<u64>().prop_map(WriteIndex), 0..3);
-    let require = prop_oneof![
+    let precondition = prop_oneof![
         Just(Precondition::None),
         Just(Precondition::Exists),
         Just(Precondition::Missing),
         tags().prop_map(Precondition::Any),
         tags().prop_map(Precondition::NoneOf),
     ];
-    let give = prop::sample::select(vec![ReturnRow::Nothing, ReturnRow::Before, ReturnRow::After]);
-    (any_slot(), any_bytes(), require, any_write_op(), give)
-        .prop_map(|(slot, key, require, op, give)| KeyOp { slot, key, require, op, give })
+    let return_row =
+        prop::sample::select(vec![ReturnRow::Nothing, ReturnRow::Before, ReturnRow::After]);
+    (any_slot(), any_bytes(), precondition, any_write_op(), return_row).prop_map(
+        |(slot, key, precondition, op, return_row)| KeyOp {
+            slot,
+            key,
+            precondition,
+            op,
+            return_row,
+        },
+    )
 }
 
 fn any_txn() -> impl Strategy<Value = Txn> {
@@ -119,12 +127,18 @@ fn any_action() -> impl Strategy<Value = Action> {
 }
 
 fn any_command() -> impl Strategy<Value = Command> {
-    let once =
+    let idempotency_key =
         (any::<u64>(), any_bytes(), any::<[u8; 16]>()).prop_map(|(space, key, fingerprint)| {
             ScopedIdempotencyKey { space: NamespaceId(space), key, fingerprint }
         });
-    let request = (any::<(u64, u64)>(), prop::option::of(once), any_action())
-        .prop_map(|((epoch, at_ms), once, action)| Request { epoch, at_ms, once, action });
+    let request = (any::<(u64, u64)>(), prop::option::of(idempotency_key), any_action()).prop_map(
+        |((epoch, at_ms), idempotency_key, action)| Request {
+            epoch,
+            at_ms,
+            idempotency_key,
+            action,
+        },
+    );
     let expire = prop::collection::vec((any_lease(), any::<u64>()), 0..3);
     let work =
         (expire, prop::collection::vec(any_lease(), 0..3), any::<(u64, Option<(u64, u32)>)>())
@@ -193,12 +207,18 @@ fn write(op: WriteOp) -> Command {
     let space =
         NamespaceSpec { id, ordered: false, recorded: true, quota: None, value_bytes_max: 300 };
     let (slot, key) = (Slot::new(5).unwrap(), Bytes::from_static(b"k"));
-    let op = KeyOp { slot, key, require: Precondition::None, op, give: ReturnRow::Nothing };
-    Command::Request(Request { epoch: 2, at_ms: 3, once: None, action: Action::Key(space, op) })
+    let op =
+        KeyOp { slot, key, precondition: Precondition::None, op, return_row: ReturnRow::Nothing };
+    Command::Request(Request {
+        epoch: 2,
+        at_ms: 3,
+        idempotency_key: None,
+        action: Action::Key(space, op),
+    })
 }
 
 fn put(value: Bytes) -> Command {
-    write(WriteOp::Put { value, content_type: None, attach: KeyExpiry::None })
+    write(WriteOp::Put { value, content_type: None, expiry: KeyExpiry::None })
 }
 
 #[test]

@@ -184,7 +184,7 @@ pub(super) fn change(
 ) -> Result<(), OpRejection> {
     let tree = DocumentTree::of(cells);
     let write = builder.write;
-    let added = match &write.ask {
+    let added = match &write.change {
         KeyChange::Put { value, .. } => {
             let document = object(value, builder)?;
             tree.clear(&[], builder);

@@ -38,12 +38,12 @@ pub struct Member {
     /// The node's id.
     pub node: u64,
     /// The random number of its data directory.
-    pub home: u32,
+    pub short_incarnation: u32,
 }
 
 impl From<Actor> for Member {
     fn from(actor: Actor) -> Self {
-        Self { node: actor.node, home: actor.short_incarnation }
+        Self { node: actor.node, short_incarnation: actor.short_incarnation }
     }
 }
 
@@ -91,8 +91,8 @@ pub struct LostRecord {
 }
 
 /// Stores a stability ack, unless a newer one is known.
-pub fn record_ack(beats: &mut BTreeMap<Member, StabilityAck>, ack: StabilityAck) {
-    let known = beats.entry(ack.dot.actor.into()).or_insert_with(|| ack.clone());
+pub fn record_ack(stability_acks: &mut BTreeMap<Member, StabilityAck>, ack: StabilityAck) {
+    let known = stability_acks.entry(ack.dot.actor.into()).or_insert_with(|| ack.clone());
     if known.dot < ack.dot {
         *known = ack;
     }
@@ -103,11 +103,11 @@ pub fn record_ack(beats: &mut BTreeMap<Member, StabilityAck>, ack: StabilityAck)
 /// vector of this replica.
 pub fn stable(
     own: &Vector,
-    beats: &BTreeMap<Member, StabilityAck>,
+    stability_acks: &BTreeMap<Member, StabilityAck>,
     members: &Members,
 ) -> Option<Vector> {
     let acks: Vec<&StabilityAck> =
-        members.all.iter().map(|member| beats.get(member)).collect::<Option<_>>()?;
+        members.all.iter().map(|member| stability_acks.get(member)).collect::<Option<_>>()?;
     let writing: BTreeSet<Actor> = acks.iter().map(|ack| ack.dot.actor).collect();
     let complete = acks.iter().all(|ack| {
         ack.members == members.version
@@ -136,13 +136,13 @@ pub fn stable(
 pub fn can_acknowledge(
     me: Member,
     own: &Vector,
-    beats: &BTreeMap<Member, StabilityAck>,
+    stability_acks: &BTreeMap<Member, StabilityAck>,
     members: &Members,
 ) -> bool {
     let mut others = members.all.iter().filter(|member| **member != me);
     members.all.contains(&me)
         && others.all(|member| {
-            beats.get(member).is_some_and(|ack| {
+            stability_acks.get(member).is_some_and(|ack| {
                 ack.members == members.version && own.covers(ack.dot) && own.includes(&ack.vector)
             })
         })

@@ -101,7 +101,7 @@ impl<'a> OpBuilder<'a> {
         Ok(OpKind::Write {
             key: self.write.key.clone(),
             changes: self.changes.into_values().collect(),
-            once: self.write.once,
+            idempotency_key: self.write.idempotency_key,
         })
     }
 
@@ -212,7 +212,7 @@ fn register<V: CellReader>(
     let write = builder.write;
     let field = Field::default();
     let cell = view.cell(&write.key, &field).map_err(LocalError::View)?;
-    let value = match &write.ask {
+    let value = match &write.change {
         KeyChange::Put { value, content_type } => {
             builder.fits("value", value.len())?;
             Some(Content::Value { value: value.clone(), content_type: content_type.clone() })
@@ -227,7 +227,7 @@ fn register<V: CellReader>(
             let origin = builder.origin;
             let late = |dot: Dot| {
                 let is_named = write.context.as_ref().is_some_and(|dots| dots.contains(&dot));
-                is_named && origin.witnessed.is_some_and(|witnessed| !witnessed.covers(dot))
+                is_named && origin.observed.is_some_and(|observed| !observed.covers(dot))
             };
             let is_seen = |dot| (Some(dot) == shown && known(dot)) || late(dot);
             builder.remove(&field, cell, is_seen);
@@ -276,7 +276,7 @@ fn counter<V: CellReader>(
 ) -> Result<(), LocalError<V::Error>> {
     let field = Field { path: Vec::new(), kind: FieldKind::Counter };
     let cell = view.cell(&builder.write.key, &field).map_err(LocalError::View)?;
-    match (&builder.write.ask, &cell) {
+    match (&builder.write.change, &cell) {
         (KeyChange::Add(by), cell) => builder.add(&field, cell.as_ref(), *by)?,
         (KeyChange::Delete, Some(cell)) => builder.remove(&field, cell, |_| true),
         (KeyChange::Delete, None) => {}
@@ -287,7 +287,7 @@ fn counter<V: CellReader>(
 
 fn set<V: CellReader>(view: &V, builder: &mut OpBuilder<'_>) -> Result<(), LocalError<V::Error>> {
     let write = builder.write;
-    match &write.ask {
+    match &write.change {
         KeyChange::SetEdit { add, remove } => {
             if add.len() + remove.len() > OP_CELLS_MAX {
                 return Err(OpRejection::TooMany { limit: OP_CELLS_MAX }.into());

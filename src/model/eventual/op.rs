@@ -21,7 +21,7 @@ pub struct Op {
     /// The time by its origin's hybrid clock.
     pub hlc: Hlc,
     /// The effect of the operation.
-    pub act: OpKind,
+    pub kind: OpKind,
 }
 
 /// The effect of an operation.
@@ -35,7 +35,7 @@ pub enum OpKind {
         changes: Vec<CellChange>,
         /// Hashes of the client's idempotency key and of the request's body, to recognise a
         /// repeated request.
-        once: Option<(u64, u64)>,
+        idempotency_key: Option<(u64, u64)>,
     },
     /// Reports what its origin had applied when it was written. Final losses are derived from these
     /// acks.

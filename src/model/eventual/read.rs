@@ -16,7 +16,7 @@ use crate::json::Json;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyView {
     /// The content.
-    pub what: KeyContent,
+    pub content: KeyContent,
     /// For a register, the versions that were returned: the context of the next write.
     pub context: Vec<Dot>,
     /// Whether the key is a document that was deleted while some of its fields were written.
@@ -58,7 +58,7 @@ pub fn read(ty: DataType, cells: &[(Field, Cell)]) -> KeyView {
     let live = || cells.iter().flat_map(|(_, cell)| &cell.live);
     let latest = live().map(|(dot, version)| (*dot, version.hlc)).max_by_key(|(d, h)| (*h, *d));
     let mut shown =
-        KeyView { what: KeyContent::Missing, context: Vec::new(), partial: false, latest };
+        KeyView { content: KeyContent::Missing, context: Vec::new(), partial: false, latest };
     match ty {
         DataType::Lww | DataType::Mv => {
             let cell = cells.iter().find(|(field, _)| *field == Field::default());
@@ -67,7 +67,7 @@ pub fn read(ty: DataType, cells: &[(Field, Cell)]) -> KeyView {
                 siblings.truncate(1);
             }
             shown.context = siblings.iter().map(|sibling| sibling.dot).collect();
-            shown.what = match siblings.pop() {
+            shown.content = match siblings.pop() {
                 None => KeyContent::Missing,
                 Some(only) if siblings.is_empty() => KeyContent::Value(only),
                 Some(last) => {
@@ -78,7 +78,7 @@ pub fn read(ty: DataType, cells: &[(Field, Cell)]) -> KeyView {
         }
         DataType::Counter => {
             if let Some(sum) = cells.iter().find_map(|(_, cell)| sum(cell)) {
-                shown.what = KeyContent::Text(sum.to_string());
+                shown.content = KeyContent::Text(sum.to_string());
             }
         }
         DataType::Set => {
@@ -87,13 +87,13 @@ pub fn read(ty: DataType, cells: &[(Field, Cell)]) -> KeyView {
             if !names.is_empty() {
                 let mut text = Vec::new();
                 Json::Array(names).write(&mut text);
-                shown.what = KeyContent::Json(text.into());
+                shown.content = KeyContent::Json(text.into());
             }
         }
         DataType::Map => {
             let tree = DocumentTree::of(cells.to_vec());
             if let Some(text) = tree.json() {
-                shown.what = KeyContent::Json(text);
+                shown.content = KeyContent::Json(text);
                 shown.partial = !tree.is_whole();
             }
         }

@@ -70,7 +70,7 @@ pub struct StateSyncDone {
     /// The operations that the source had applied when the sync began.
     pub vector: Vector,
     /// The stability acks that the source knew then.
-    pub beats: BTreeMap<Member, StabilityAck>,
+    pub stability_acks: BTreeMap<Member, StabilityAck>,
     /// The highest timestamp that the source knew.
     pub hlc: Hlc,
 }
@@ -81,7 +81,7 @@ pub struct Head {
     /// The operations that are applied.
     pub vector: Vector,
     /// The newest stability ack of each member.
-    pub beats: BTreeMap<Member, StabilityAck>,
+    pub stability_acks: BTreeMap<Member, StabilityAck>,
     /// The highest timestamp that was assigned or observed.
     pub hlc: Hlc,
     /// Totals of lost writes.

@@ -56,7 +56,7 @@ impl Renaming {
     /// Renames the dots in an operation.
     pub fn op(self, op: &mut Op) {
         op.dot = self.dot(op.dot);
-        match &mut op.act {
+        match &mut op.kind {
             OpKind::Write { changes, .. } => {
                 for removed in changes.iter_mut().flat_map(|change| &mut change.removes) {
                     removed.dot = self.dot(removed.dot);

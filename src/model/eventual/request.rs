@@ -105,11 +105,11 @@ pub struct KeyWrite {
     /// The key.
     pub key: Bytes,
     /// The change.
-    pub ask: KeyChange,
+    pub change: KeyChange,
     /// The versions that the client has seen, if it sent them. Used for registers only.
     pub context: Option<Vec<Dot>>,
     /// Hashes of the client's idempotency key and of its request.
-    pub once: Option<(u64, u64)>,
+    pub idempotency_key: Option<(u64, u64)>,
     /// Longest value that the namespace accepts.
     pub value_bytes_max: u64,
 }
@@ -123,7 +123,7 @@ pub struct OpOrigin<'a> {
     pub vector: &'a Vector,
     /// The operations that the node's last stability ack covers, if no member can have made a
     /// decision about any other write ([`can_acknowledge()`](super::fate::can_acknowledge)).
-    pub witnessed: Option<&'a Vector>,
+    pub observed: Option<&'a Vector>,
 }
 
 /// Why a write was rejected.

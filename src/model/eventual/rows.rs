@@ -32,7 +32,7 @@ pub const LOST: u8 = 0x20;
 /// Kind byte of lost writes by key.
 pub const LOST_AT: u8 = 0x28;
 /// Kind byte of idempotency records.
-pub const ONCE: u8 = 0x30;
+pub const IDEMPOTENCY: u8 = 0x30;
 
 const NAME_END: [u8; 2] = [0, 1];
 const PATH_END: [u8; 2] = [0, 0];
@@ -175,8 +175,8 @@ pub fn prefix_lost(prefix: &[u8]) -> Range<Bytes> {
 }
 
 /// Returns the row key of an idempotency record.
-pub fn once_key(hash: u64) -> Bytes {
-    let mut row_key = vec![ONCE];
+pub fn idempotency_row_key(hash: u64) -> Bytes {
+    let mut row_key = vec![IDEMPOTENCY];
     row_key.extend_from_slice(&hash.to_be_bytes());
     row_key.into()
 }

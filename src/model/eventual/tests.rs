@@ -55,23 +55,28 @@ impl Replica {
         change: KeyChange,
         context: Option<Vec<Dot>>,
     ) -> Result<Op, OpRejection> {
-        let write =
-            KeyWrite { key: Bytes::new(), ask: change, context, once: None, value_bytes_max: 1000 };
+        let write = KeyWrite {
+            key: Bytes::new(),
+            change,
+            context,
+            idempotency_key: None,
+            value_bytes_max: 1000,
+        };
         let actor = Actor { node: self.node, short_incarnation: 1, run: 1 };
-        let origin = OpOrigin { actor, vector: &self.vector, witnessed: None };
-        let act = local(ty, self, origin, &write).map_err(|error| match error {
+        let origin = OpOrigin { actor, vector: &self.vector, observed: None };
+        let kind = local(ty, self, origin, &write).map_err(|error| match error {
             LocalError::Refused(refusal) => refusal,
             LocalError::View(never) => match never {},
         })?;
         let counter = self.vector.of(actor) + 1;
-        let op = Op { dot: Dot { actor, counter }, hlc: Hlc(counter * 10 + self.node), act };
+        let op = Op { dot: Dot { actor, counter }, hlc: Hlc(counter * 10 + self.node), kind };
         self.take(&op);
         Ok(op)
     }
 
     fn take(&mut self, op: &Op) {
         self.vector.advance(op.dot);
-        let OpKind::Write { changes, .. } = &op.act else { return };
+        let OpKind::Write { changes, .. } = &op.kind else { return };
         for change in changes {
             let cell = self.cells.get(&change.field).cloned();
             self.set(change.field.clone(), apply(cell, op.dot, op.hlc, change));
@@ -91,7 +96,7 @@ impl Replica {
     }
 
     fn shown(&self, ty: DataType) -> String {
-        match read(ty, &self.all()).what {
+        match read(ty, &self.all()).content {
             KeyContent::Missing => "nothing".to_owned(),
             KeyContent::Value(one) => String::from_utf8_lossy(&one.value).into_owned(),
             KeyContent::Siblings(all) => {
@@ -233,12 +238,15 @@ fn field_concurrent_with_delete_survives_as_partial() {
     a.merge(&b);
     let shown = read(DataType::Map, &a.all());
     assert_eq!(
-        (shown.what, shown.partial),
+        (shown.content, shown.partial),
         (KeyContent::Json(Bytes::from_static(b"{\"y\":3}")), true)
     );
     a.write(DataType::Map, put("{}")).unwrap();
     let shown = read(DataType::Map, &a.all());
-    assert_eq!((shown.what, shown.partial), (KeyContent::Json(Bytes::from_static(b"{}")), false));
+    assert_eq!(
+        (shown.content, shown.partial),
+        (KeyContent::Json(Bytes::from_static(b"{}")), false)
+    );
 }
 
 #[test]

@@ -56,18 +56,18 @@ fn any_txn_reply() -> impl Strategy<Value = TxnReply> {
 }
 
 fn any_plain_reply() -> impl Strategy<Value = Reply> {
-    let entry = |(lease, token, owner)| LockPlace { lease: LeaseId(lease), token, owner };
+    let entry = |(lease, token, owner)| LockQueueEntry { lease: LeaseId(lease), token, owner };
     prop_oneof![
         Just(Reply::Owned),
         Just(Reply::None),
-        Just(Reply::OnceMismatch),
+        Just(Reply::IdempotencyMismatch),
         any::<u64>().prop_map(|epoch| Reply::NotOwner { epoch }),
         any::<Vec<u8>>().prop_map(|bytes| Reply::Catalog(Bytes::from(bytes))),
         any_key_reply().prop_map(Reply::Key),
         prop::collection::vec(any_key_reply(), 0..4).prop_map(Reply::Many),
         any_txn_reply().prop_map(Reply::Txn),
         any::<(u64, u64)>().prop_map(|(keys, at)| Reply::Lease(LeaseReply::Revoked { keys, at })),
-        any_rejection().prop_map(|rejection| Reply::Lease(LeaseReply::Denied(rejection))),
+        any_rejection().prop_map(|rejection| Reply::Lease(LeaseReply::Rejected(rejection))),
         any::<(u64, u64)>()
             .prop_map(|(token, ahead)| Reply::Lock(LockReply::Queued { token, ahead })),
         (any::<(u64, u64, String)>(), any::<u64>()).prop_map(move |(holder, waiting)| {

@@ -61,7 +61,7 @@ proptest! {
 fn a_ring_has_two_neighbours_for_each_node() {
     let links = links(&Topology::Ring, &nodes(1..=5));
     assert_eq!(links.len(), 10);
-    assert!(links.iter().all(|link| link.carries == LinkScope::All));
+    assert!(links.iter().all(|link| link.scope == LinkScope::All));
     let of_one: Vec<_> = links.iter().filter(|l| l.to == NodeId(1)).map(|l| l.from.0).collect();
     assert_eq!(of_one, [2, 5]);
 }

@@ -1,7 +1,7 @@
 //! Tests of the merged cluster status.
 
 use super::*;
-use crate::testing::{Way, World, status};
+use crate::testing::{LinkState, World, status};
 
 fn report(groups: Vec<GroupStatus>) -> NodeReport {
     NodeReport { uptime_ms: 1, version: "0".into(), groups }
@@ -60,7 +60,7 @@ async fn silent_node_is_shown_without_a_report() {
     let world = World::new();
     let service = world.service(1, true);
     drop((world.service(2, true), world.service(3, true)));
-    world.set_way(3, Way::Closed);
+    world.set_link(3, LinkState::Closed);
     let view = service.cluster().await;
     let answered: Vec<_> = view.nodes.iter().map(|node| node.answered.is_some()).collect();
     assert_eq!(answered, [true, true, false]);

@@ -93,11 +93,11 @@ impl EventualNamespace {
                 self.get(&key, None, context).await.map(EventualBatchResult::Got)
             }
             EventualBatchStep::Write(write, content) => {
-                let idempotency_key = context.once.clone();
+                let idempotency_key = context.idempotency_key.clone();
                 let idempotency_key = idempotency_key
                     .map(|idempotency_key| idempotency_key.part("op", number).of_content(&content));
-                let context = Context { once: idempotency_key, ..context.clone() };
-                let result = match write.ask {
+                let context = Context { idempotency_key, ..context.clone() };
+                let result = match write.change {
                     KeyChange::Delete => self.delete(key, write, &context).await?,
                     _ => Some(self.write(key, write, &context).await?),
                 };

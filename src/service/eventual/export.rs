@@ -21,11 +21,7 @@ impl EventualNamespace {
     /// # Errors
     ///
     /// When this node has not received the namespace yet, or its disk has no room for a copy of it.
-    pub async fn give_copy(
-        &self,
-        name: &str,
-        since: Vector,
-    ) -> Result<NamespaceExport, ServiceError> {
+    pub async fn export(&self, name: &str, since: Vector) -> Result<NamespaceExport, ServiceError> {
         self.check_received()?;
         let (shard, name, cluster) = (self.shard.clone(), name.to_owned(), self.cluster);
         let begin = move || NamespaceExport::begin(shard, &name, cluster, since);
@@ -39,7 +35,7 @@ impl EventualNamespace {
     /// # Errors
     ///
     /// [`ImportErrorKind`] lists them.
-    pub async fn take_copy(
+    pub async fn import(
         &self,
         as_new: bool,
         pieces: impl Stream<Item = Result<Bytes, String>> + Unpin,

@@ -21,7 +21,7 @@ use super::EventualNamespace;
 #[derive(Clone, Debug)]
 pub struct EventualRead {
     /// The contents of the key.
-    pub shown: KeyView,
+    pub view: KeyView,
     /// The vector of the operations that the contents reflect, exactly.
     pub vector: Arc<Vector>,
 }
@@ -30,11 +30,11 @@ pub struct EventualRead {
 #[derive(Clone, Debug)]
 pub struct EventualWrite {
     /// The change.
-    pub ask: KeyChange,
+    pub change: KeyChange,
     /// The versions that the client had read.
     pub seen: Option<Seen>,
     /// Whether the response shows the key.
-    pub show: bool,
+    pub return_view: bool,
     /// The number of nodes that must have flushed the write before the response; this node is the
     /// first.
     pub ack: usize,
@@ -42,7 +42,7 @@ pub struct EventualWrite {
 
 impl From<KeyChange> for EventualWrite {
     fn from(change: KeyChange) -> Self {
-        Self { ask: change, seen: None, show: false, ack: 1 }
+        Self { change, seen: None, return_view: false, ack: 1 }
     }
 }
 
@@ -50,7 +50,7 @@ impl From<KeyChange> for EventualWrite {
 #[derive(Clone, Debug)]
 pub struct EventualWriteResult {
     /// The result from the shard.
-    pub wrote: ShardWriteResult,
+    pub result: ShardWriteResult,
     /// Whether the key did not exist on this node before.
     pub created: bool,
 }
@@ -67,11 +67,11 @@ impl EventualNamespace {
         need: Option<&Vector>,
         context: &Context,
     ) -> Result<EventualRead, ServiceError> {
-        self.admit(key)?;
-        self.reach(need, context).await?;
+        self.check_key(key)?;
+        self.wait_for_vector(need, context).await?;
         let held = self.shard.get(key).await.map_err(read_failed)?;
         let (view, vector) = held.ok_or_else(too_many)?;
-        Ok(EventualRead { shown: view, vector })
+        Ok(EventualRead { view, vector })
     }
 
     /// Writes a key. Dropping the future does not cancel the write.
@@ -85,23 +85,23 @@ impl EventualNamespace {
         write: EventualWrite,
         context: &Context,
     ) -> Result<EventualWriteResult, ServiceError> {
-        self.admit(&key)?;
+        self.check_key(&key)?;
         let seen = write.seen.map(|seen| self.context_dots(seen)).transpose()?;
         self.check_ack_count(write.ack)?;
-        self.reach(None, context).await?;
+        self.wait_for_vector(None, context).await?;
         // Only the response to a PUT says whether it created the key.
-        let is_put = matches!(write.ask, KeyChange::Put { .. });
+        let is_put = matches!(write.change, KeyChange::Put { .. });
         let new = (is_put && !self.shard.exists(&key).map_err(read_failed)?).then(|| key.clone());
         let request = WriteRequest {
             key,
-            ask: write.ask,
+            change: write.change,
             context: seen,
-            once: context
-                .once
+            idempotency_key: context
+                .idempotency_key
                 .as_ref()
                 .map(|idempotency_key| self.hashes(idempotency_key))
                 .transpose()?,
-            show: write.show,
+            return_view: write.return_view,
             deadline: context.deadline,
         };
         let result = self.shard.write(request).await.map_err(rejected)?;
@@ -109,7 +109,7 @@ impl EventualNamespace {
         // A set that was put without elements does not exist.
         let exists = |key: Bytes| self.shard.exists(&key).map_err(read_failed);
         let created = new.map(exists).transpose()?.unwrap_or(false);
-        Ok(EventualWriteResult { wrote: result, created })
+        Ok(EventualWriteResult { result, created })
     }
 
     /// Deletes a key; returns `None` when it does not exist on this node and nothing was written.
@@ -125,9 +125,9 @@ impl EventualNamespace {
         write: EventualWrite,
         context: &Context,
     ) -> Result<Option<EventualWriteResult>, ServiceError> {
-        if context.once.is_none() {
-            self.admit(&key)?;
-            self.reach(None, context).await?;
+        if context.idempotency_key.is_none() {
+            self.check_key(&key)?;
+            self.wait_for_vector(None, context).await?;
             if !self.shard.exists(&key).map_err(read_failed)? {
                 return Ok(None);
             }
@@ -179,7 +179,7 @@ impl EventualNamespace {
             return Ok(());
         }
         let kind = ErrorKind::Unacknowledged { dot: result.dot, nodes: ack };
-        Err(ServiceError::from(kind).again(result.replayed))
+        Err(ServiceError::from(kind).with_replayed(result.replayed))
     }
 }
 
@@ -200,11 +200,13 @@ pub(super) fn rejected(error: WriteError) -> ServiceError {
     let reason = error.to_string();
     let kind = match error {
         WriteError::Refused(rejection) => rejection_kind(&rejection),
-        WriteError::OnceMismatch => ErrorKind::IdempotencyMismatch,
+        WriteError::IdempotencyMismatch => ErrorKind::IdempotencyMismatch,
         WriteError::TooLarge { max, .. } => ErrorKind::TooLarge { limit: max },
         WriteError::Reader => ErrorKind::Rejected { code: ErrorCode::ReadReplica, reason },
         WriteError::Switching => ErrorKind::Switching,
-        WriteError::Restore { .. } => ErrorKind::Rejected { code: ErrorCode::NothingToRestore, reason },
+        WriteError::Restore { .. } => {
+            ErrorKind::Rejected { code: ErrorCode::NothingToRestore, reason }
+        }
         WriteError::Overloaded => ErrorKind::Overloaded { reason },
         WriteError::Receiving
         | WriteError::Unlinked

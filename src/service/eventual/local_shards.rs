@@ -61,7 +61,7 @@ impl LocalShards for (Arc<Shards>, Arc<Streams>) {
     }
 
     fn exchange(&self, namespace: NamespaceId) -> Option<Arc<NamespaceSync>> {
-        self.1.exchange(namespace)
+        self.1.namespace_sync(namespace)
     }
 
     fn obstacle(&self) -> Option<String> {
@@ -71,7 +71,7 @@ impl LocalShards for (Arc<Shards>, Arc<Streams>) {
     fn health(&self) -> Vec<EventualHealth> {
         let state = |shard: Shard| {
             let (namespace, stats) = (shard.namespace(), shard.stats());
-            let exchange = self.1.exchange(namespace);
+            let exchange = self.1.namespace_sync(namespace);
             EventualHealth {
                 namespace,
                 lag_ops: shard.lag_ops(),

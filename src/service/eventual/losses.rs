@@ -39,8 +39,8 @@ impl EventualNamespace {
         key: &Bytes,
         context: &Context,
     ) -> Result<WriteFate, ServiceError> {
-        self.admit(key)?;
-        self.reach(None, context).await?;
+        self.check_key(key)?;
+        self.wait_for_vector(None, context).await?;
         let (shard, key) = (self.shard.clone(), key.clone());
         self.coordinator
             .env
@@ -62,7 +62,7 @@ impl EventualNamespace {
         cursor: Option<&str>,
         context: &Context,
     ) -> Result<LossPage, ServiceError> {
-        self.reach(None, context).await?;
+        self.wait_for_vector(None, context).await?;
         let query = query_hash(&[b"conflicts", prefix]);
         let from = cursor.map(|text| ScanCursor::decode(text, self.scope(), query));
         let from = from
@@ -92,7 +92,7 @@ impl EventualNamespace {
     }
 
     /// Returns the position of such a cursor, if it belongs to this node.
-    pub fn losses_place(&self, prefix: &Bytes, cursor: &str) -> Option<u64> {
+    pub fn losses_position(&self, prefix: &Bytes, cursor: &str) -> Option<u64> {
         let query = self.log_query_hash(prefix);
         let cursor = ScanCursor::decode(cursor, self.scope(), query).ok()?;
         cursor.edge.first_chunk::<8>().map(|at| u64::from_be_bytes(*at))
@@ -101,8 +101,13 @@ impl EventualNamespace {
     /// Returns the hash of the query for losses in the log of this node: each log has an order of
     /// its own.
     fn log_query_hash(&self, prefix: &Bytes) -> u64 {
-        let Member { node, home } = self.shard.member();
-        query_hash(&[b"conflicts of a log", prefix, &node.to_be_bytes(), &home.to_be_bytes()])
+        let Member { node, short_incarnation } = self.shard.member();
+        query_hash(&[
+            b"conflicts of a log",
+            prefix,
+            &node.to_be_bytes(),
+            &short_incarnation.to_be_bytes(),
+        ])
     }
 
     /// Returns the losses that were recorded on this node since a position, and the position from
@@ -125,7 +130,7 @@ impl EventualNamespace {
             let reason = gone.to_string();
             match gone {
                 LogUnavailable::Trimmed => {
-                    ErrorKind::CursorGone { gone: ExpiredCursor::History, reason, restart: None }
+                    ErrorKind::CursorGone { expired: ExpiredCursor::History, reason, restart: None }
                         .into()
                 }
                 LogUnavailable::Unreadable(error) => read_failed(error),
@@ -143,7 +148,7 @@ impl EventualNamespace {
         prefix: &Bytes,
         context: &Context,
     ) -> Result<LossTotals, ServiceError> {
-        self.reach(None, context).await?;
+        self.wait_for_vector(None, context).await?;
         self.shard.totals(prefix.clone()).await.map_err(read_failed)
     }
 
@@ -158,8 +163,8 @@ impl EventualNamespace {
         dot: Dot,
         context: &Context,
     ) -> Result<ShardWriteResult, ServiceError> {
-        self.admit(&key)?;
-        self.reach(None, context).await?;
+        self.check_key(&key)?;
+        self.wait_for_vector(None, context).await?;
         self.shard.restore(key, dot, context.deadline).await.map_err(rejected)
     }
 }

@@ -175,7 +175,7 @@ impl EventualNamespace {
     /// # Errors
     ///
     /// When it is empty or too long.
-    pub fn admit(&self, key: &[u8]) -> Result<(), ServiceError> {
+    pub fn check_key(&self, key: &[u8]) -> Result<(), ServiceError> {
         check_key(key, self.limits)
     }
 
@@ -190,7 +190,7 @@ impl EventualNamespace {
     ///
     /// `Unavailable` while this node has not received the namespace that it got by joining the
     /// cluster; `VectorBehind` when the operations do not arrive in time.
-    pub async fn reach(
+    pub async fn wait_for_vector(
         &self,
         need: Option<&Vector>,
         context: &Context,

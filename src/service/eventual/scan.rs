@@ -46,7 +46,7 @@ pub enum EventualScanItem {
         /// The key.
         key: Bytes,
         /// Its contents.
-        shown: KeyView,
+        view: KeyView,
     },
     /// All keys with a common prefix.
     Folded {
@@ -122,7 +122,7 @@ impl EventualNamespace {
         cursor: Option<&str>,
         context: &Context,
     ) -> Result<EventualScanPage, ServiceError> {
-        self.reach(scan.need.as_ref(), context).await?;
+        self.wait_for_vector(scan.need.as_ref(), context).await?;
         let mut remaining = self.remaining_range(scan, cursor)?;
         let (items, more, vector) = self.items(scan, &mut remaining, limit).await?;
         let next = more.then(|| self.cursor(scan, &remaining).encode());
@@ -139,7 +139,7 @@ impl EventualNamespace {
         scan: &EventualScanRequest,
         context: &Context,
     ) -> Result<(u64, Arc<Vector>), ServiceError> {
-        self.reach(scan.need.as_ref(), context).await?;
+        self.wait_for_vector(scan.need.as_ref(), context).await?;
         let mut remaining = self.remaining_range(scan, None)?;
         let first = self.shard.vector();
         let mut count = 0;
@@ -163,7 +163,7 @@ impl EventualNamespace {
         range: KeyRange,
         context: &Context,
     ) -> Result<(u64, Arc<Vector>), ServiceError> {
-        self.reach(None, context).await?;
+        self.wait_for_vector(None, context).await?;
         let scan = EventualScanRequest { range, ..EventualScanRequest::default() };
         let mut remaining = self.remaining_range(&scan, None)?;
         let mut deleted = 0;
@@ -231,7 +231,7 @@ impl EventualNamespace {
                     }
                     None => {
                         remaining.advance_past(&key);
-                        items.push(EventualScanItem::Key { key, shown: view });
+                        items.push(EventualScanItem::Key { key, view });
                     }
                 }
             }

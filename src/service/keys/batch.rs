@@ -184,7 +184,7 @@ impl Batch {
             }
         }
         let writes = async {
-            match &context.once {
+            match &context.idempotency_key {
                 Some(_) => self.write_each(writes, context).await,
                 None => self.write_all(writes, context).await,
             }
@@ -211,7 +211,7 @@ impl Batch {
     async fn write_each(&self, writes: Vec<IndexedWrite>, context: &Context) -> Vec<IndexedResult> {
         let each = writes.into_iter().map(|write| async move {
             let mut context = context.clone();
-            context.once = context.once.map(|idempotency_key| {
+            context.idempotency_key = context.idempotency_key.map(|idempotency_key| {
                 idempotency_key.part("op", write.number).of_content(&content(&write))
             });
             let written =
@@ -345,7 +345,7 @@ fn op_result(
     reply: KeyReply,
 ) -> BatchResult {
     let reply = check_reply(namespace, group, reply)
-        .map_err(|error| error.about(group, None).again(replayed))?;
+        .map_err(|error| error.with_group(group, None).with_replayed(replayed))?;
     Ok(BatchOpResult { reply, group, index, replayed })
 }
 
@@ -359,9 +359,9 @@ fn content(write: &IndexedWrite) -> Bytes {
     let op = KeyOp {
         slot: Slot::of_hash(0),
         key: write.key.clone(),
-        require: write.request.require.of_any(),
+        precondition: write.request.precondition.of_any(),
         op: write.earlier.as_ref().unwrap_or(&write.request.op).clone(),
-        give: write.request.give,
+        return_row: write.request.return_row,
     };
     let spec = NamespaceSpec {
         id: NamespaceId(0),
@@ -370,7 +370,8 @@ fn content(write: &IndexedWrite) -> Bytes {
         quota: None,
         value_bytes_max: 0,
     };
-    let request = Request { epoch: 0, at_ms: 0, once: None, action: Action::Key(spec, op) };
+    let request =
+        Request { epoch: 0, at_ms: 0, idempotency_key: None, action: Action::Key(spec, op) };
     Command::Request(request).encode()
 }
 

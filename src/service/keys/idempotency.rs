@@ -10,7 +10,9 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use tetrarch_model::{Action, Command, NamespaceId, Request, ScopedIdempotencyKey, Slot, once_key};
+use tetrarch_model::{
+    Action, Command, NamespaceId, Request, ScopedIdempotencyKey, Slot, idempotency_row_key,
+};
 
 use crate::error::{ErrorKind, ServiceError};
 use crate::request::IdempotencyKey;
@@ -74,7 +76,7 @@ impl Coordinator {
     /// Returns the key of the request, or a generated one: for commands whose result must be found
     /// again after a lost response.
     pub(crate) fn idempotency_key(&self, context: &Context) -> IdempotencyKey {
-        context.once.clone().unwrap_or_else(|| {
+        context.idempotency_key.clone().unwrap_or_else(|| {
             let mut key = vec![DERIVED];
             key.extend_from_slice(&self.env.rng.next().to_be_bytes());
             key.extend_from_slice(&self.env.rng.next().to_be_bytes());
@@ -103,7 +105,7 @@ impl Coordinator {
         let mut command = Command::Request(Request {
             epoch: routes.catalog.epoch,
             at_ms: self.env.clock.wall_ms(),
-            once: idempotency_key
+            idempotency_key: idempotency_key
                 .map(|idempotency_key| named(&idempotency_key.key, idempotency_key)),
             action,
         });
@@ -111,10 +113,10 @@ impl Coordinator {
         let earlier = idempotency_key.and_then(|idempotency_key| {
             let quoted = idempotency_key.quoted.as_ref()?;
             if let Command::Request(request) = &mut command {
-                request.once = Some(named(quoted, idempotency_key));
+                request.idempotency_key = Some(named(quoted, idempotency_key));
             }
             let request = GroupRequest::Propose(command.encode());
-            Some(Box::new(QuotedKeyRequest { row: once_key(scope, quoted), request }))
+            Some(Box::new(QuotedKeyRequest { row: idempotency_row_key(scope, quoted), request }))
         });
         Ok(RoutedRequest { target, request, repeatable: idempotency_key.is_some(), earlier })
     }

@@ -35,9 +35,18 @@ pub(crate) fn rejection_kind(
         rejection @ (WriteRejection::TooLong { .. } | WriteRejection::DuplicateKey) => {
             ErrorKind::Invalid { reason: rejection.to_string() }
         }
-        WriteRejection::LeaseExists { .. } => { ErrorKind::Rejected { code: ErrorCode::LeaseExists, reason: rejection.to_string() } }
-WriteRejection::TooManyKeys { .. } => { ErrorKind::Rejected { code: ErrorCode::LeaseKeysExceeded, reason: rejection.to_string() } }
-WriteRejection::TooManyLeases { .. } => { ErrorKind::Rejected { code: ErrorCode::LeasesExceeded, reason: rejection.to_string() } }
-WriteRejection::LockQueueFull { .. } => { ErrorKind::Rejected { code: ErrorCode::LockQueueFull, reason: rejection.to_string() } }
+        WriteRejection::LeaseExists { .. } => {
+            ErrorKind::Rejected { code: ErrorCode::LeaseExists, reason: rejection.to_string() }
+        }
+        WriteRejection::TooManyKeys { .. } => ErrorKind::Rejected {
+            code: ErrorCode::LeaseKeysExceeded,
+            reason: rejection.to_string(),
+        },
+        WriteRejection::TooManyLeases { .. } => {
+            ErrorKind::Rejected { code: ErrorCode::LeasesExceeded, reason: rejection.to_string() }
+        }
+        WriteRejection::LockQueueFull { .. } => {
+            ErrorKind::Rejected { code: ErrorCode::LockQueueFull, reason: rejection.to_string() }
+        }
     }
 }

@@ -52,7 +52,7 @@ impl Service {
                 Target::Slot(slot),
                 entry.id,
                 action,
-                context.once.as_ref(),
+                context.idempotency_key.as_ref(),
             )
         };
         let result =
@@ -61,8 +61,8 @@ impl Service {
         let Reply::Txn(mut reply) = result.reply else { return Err(result.unexpected()) };
         if let Some((op, rejection)) = reply.failed.take() {
             let error = ServiceError::from(rejection_kind(namespace, group, rejection))
-                .about(group, Some(by));
-            let error = self.coordinator.add_quota_usage(error).again(replayed);
+                .with_group(group, Some(by));
+            let error = self.coordinator.add_quota_usage(error).with_replayed(replayed);
             return Err(ServiceError { op: Some(op), ..error });
         }
         Ok(TxnResult { reply, group, index, leader: Some(by), replayed })
@@ -89,7 +89,7 @@ impl Coordinator {
             };
             steps.iter().enumerate().map(op).collect()
         };
-        let compare = |Comparison { key, check: test }: &Comparison| Compare {
+        let compare = |Comparison { key, test }: &Comparison| Compare {
             slot: slot(key),
             key: key.clone(),
             test: test_of(test, group),
@@ -148,7 +148,7 @@ fn check_bounds(request: &TxnRequest) -> Result<(), ServiceError> {
         );
         return Err(ErrorKind::Invalid { reason }.into());
     }
-    let compared = request.compare.iter().map(|comparison| match &comparison.check {
+    let compared = request.compare.iter().map(|comparison| match &comparison.test {
         KeyTest::Value(_, value) => value.len(),
         _ => 0,
     });

@@ -41,8 +41,8 @@ impl GroupResult {
             return Err(internal(group, "a write got the response of a read"));
         };
         match reply {
-            Reply::OnceMismatch => {
-                Err(ServiceError::from(ErrorKind::IdempotencyMismatch).about(group, Some(by)))
+            Reply::IdempotencyMismatch => {
+                Err(ServiceError::from(ErrorKind::IdempotencyMismatch).with_group(group, Some(by)))
             }
             Reply::Replayed { index, reply } => {
                 Ok(ProposalResult { group, by, index, reply: *reply, replayed: true })
@@ -77,14 +77,23 @@ impl Service {
             let (entry, op) = self.coordinator.key_op(routes, namespace, &key, &request)?;
             let target = Target::Slot(op.slot);
             let action = Action::Key(self.coordinator.namespace_spec(entry), op);
-            self.coordinator.proposal(routes, target, entry.id, action, context.once.as_ref())
+            self.coordinator.proposal(
+                routes,
+                target,
+                entry.id,
+                action,
+                context.idempotency_key.as_ref(),
+            )
         };
         let result =
             execute_with_retry(&self.coordinator, &context, &router).await?.proposal_result()?;
         let ProposalResult { group, by, index, replayed, .. } = result;
         let Reply::Key(reply) = result.reply else { return Err(result.unexpected()) };
         let reply = check_reply(namespace, group, reply).map_err(|error| {
-            self.coordinator.add_quota_usage(error).about(group, Some(by)).again(replayed)
+            self.coordinator
+                .add_quota_usage(error)
+                .with_group(group, Some(by))
+                .with_replayed(replayed)
         })?;
         Ok(WriteResult { reply, group, index, leader: Some(by), replayed })
     }
@@ -99,11 +108,13 @@ impl Service {
         op: &WriteOp,
         context: &Context,
     ) -> Result<(), ServiceError> {
-        let WriteOp::Put { attach: KeyExpiry::Lease(id), .. } = op else { return Ok(()) };
+        let WriteOp::Put { expiry: KeyExpiry::Lease(id), .. } = op else { return Ok(()) };
         let entry = routes.namespace(namespace)?;
         let slot = slot_of(entry.id, entry.layout, key);
         let target = NamespaceSlot { namespace: entry.id, slot };
-        self.check_lease_exists(routes, *id, target, context.once.as_ref(), context).boxed().await
+        self.check_lease_exists(routes, *id, target, context.idempotency_key.as_ref(), context)
+            .boxed()
+            .await
     }
 }
 
@@ -124,9 +135,9 @@ impl Coordinator {
         let op = KeyOp {
             slot,
             key: key.clone(),
-            require: request.require.of_group(group),
+            precondition: request.precondition.of_group(group),
             op: request.op.clone(),
-            give: request.give,
+            return_row: request.return_row,
         };
         Ok((entry, op))
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use tetrarch_model::{
-    Action, LeaseId, LeaseOp, LeaseReply, LeaseRow, NamespaceId, Reply, Slot, once_key,
+    Action, LeaseId, LeaseOp, LeaseReply, LeaseRow, NamespaceId, Reply, Slot, idempotency_row_key,
 };
 use tetrarch_placement::slot_of;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
@@ -152,7 +152,7 @@ impl Service {
             return Err(internal(group, "a lease read got a response of another kind"));
         };
         let Some(row) = row else {
-            return Err(ServiceError::from(ErrorKind::NoLease { id }).about(group, Some(by)));
+            return Err(ServiceError::from(ErrorKind::NoLease { id }).with_group(group, Some(by)));
         };
         let row = LeaseRow::decode(&row).map_err(|error| internal(group, &error.to_string()))?;
         Ok(LeaseView { id, ttl: Duration::from_millis(row.ttl_ms), remaining, group, index })
@@ -177,7 +177,7 @@ impl Service {
         else {
             return Err(error);
         };
-        let key = once_key(namespace, &idempotency_key.key);
+        let key = idempotency_row_key(namespace, &idempotency_key.key);
         let row_read_for = |_: &RoutingTable| {
             Ok(RowRead {
                 slot,
@@ -220,8 +220,8 @@ fn lease_error(id: LeaseId, result: ProposalResult) -> ServiceError {
     let (group, by, replayed) = (result.group, result.by, result.replayed);
     let kind = match result.reply {
         Reply::Lease(LeaseReply::Missing) => ErrorKind::NoLease { id },
-        Reply::Lease(LeaseReply::Denied(rejection)) => rejection_kind("", group, rejection),
+        Reply::Lease(LeaseReply::Rejected(rejection)) => rejection_kind("", group, rejection),
         _ => return result.unexpected(),
     };
-    ServiceError::from(kind).about(group, Some(by)).again(replayed)
+    ServiceError::from(kind).with_group(group, Some(by)).with_replayed(replayed)
 }

@@ -51,7 +51,7 @@ impl Service {
         let routes = self.coordinator.linearizable_routing_table(namespace, &context).await?;
         let target = lock_slot(&routes, namespace, &name)?;
         let idempotency_key = self.coordinator.idempotency_key(&context);
-        let ttl = match request.life {
+        let ttl = match request.lifetime {
             LockLifetime::Lease(id) => {
                 let idempotency_key = idempotency_key.part("lock", 0);
                 self.check_lease_exists(&routes, id, target, Some(&idempotency_key), &context)
@@ -111,7 +111,7 @@ impl Service {
             }
             Reply::Lock(LockReply::NotHeld) => {
                 let error = ServiceError::from(ErrorKind::LockNotHeld);
-                Err(error.about(group, Some(by)).again(replayed))
+                Err(error.with_group(group, Some(by)).with_replayed(replayed))
             }
             _ => Err(result.unexpected()),
         }

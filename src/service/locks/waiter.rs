@@ -13,7 +13,9 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::limits::{LOCK_LEAVE_MARGIN, LOCK_LEAVE_MAX};
-use tetrarch_model::{GroupId, HolderProof, LeaseId, LockOp, LockPlace, LockReply, LockRow, Reply};
+use tetrarch_model::{
+    GroupId, HolderProof, LeaseId, LockOp, LockQueueEntry, LockReply, LockRow, Reply,
+};
 use tetrarch_runtime::Moment;
 
 use crate::Service;
@@ -83,7 +85,7 @@ impl LockWaiter {
         idempotency_key: &IdempotencyKey,
         context: &Context,
     ) -> Result<LockAcquired, ServiceError> {
-        self.is_repeatable = context.once.is_some();
+        self.is_repeatable = context.idempotency_key.is_some();
         let result = self.enqueue_and_wait(request, idempotency_key, context).await;
         let error = match result {
             Ok(acquired) => {
@@ -206,7 +208,7 @@ impl LockWaiter {
     /// request finds its queue entry again by the idempotency key, so the entry is kept until its
     /// lease ends; any other client's entry is removed.
     fn stopping_error(&self, context: &Context) -> ServiceError {
-        let kind = if context.once.is_some() {
+        let kind = if context.idempotency_key.is_some() {
             let reason = "the node is stopping: repeat the request, with the same Idempotency-Key, at \
                 another node to keep the queue entry; otherwise the entry ends with its lease";
             ErrorKind::OutcomeUnknown { reason: reason.to_owned() }
@@ -218,8 +220,11 @@ impl LockWaiter {
 
     async fn renew(&self, timeout: Duration, context: &Context) -> Result<(), ServiceError> {
         let deadline = self.service.coordinator.env.clock.now() + timeout;
-        let step =
-            Context { deadline: deadline.min(context.deadline), once: None, ..context.clone() };
+        let step = Context {
+            deadline: deadline.min(context.deadline),
+            idempotency_key: None,
+            ..context.clone()
+        };
         match self.service.lease_renew(self.lease, step).await {
             Ok(_) => Ok(()),
             Err(error @ ServiceError { kind: ErrorKind::NoLease { .. }, .. }) => Err(error),
@@ -277,11 +282,11 @@ impl LockWaiter {
 }
 
 /// Returns the error for a lock that was not released in time.
-fn lock_held_error(ahead: Option<(LockPlace, GroupId)>) -> ServiceError {
+fn lock_held_error(ahead: Option<(LockQueueEntry, GroupId)>) -> ServiceError {
     let (holder, group) = ahead.unzip();
     let error = ServiceError::from(ErrorKind::LockBusy { holder });
     match group {
-        Some(group) => error.about(group, None),
+        Some(group) => error.with_group(group, None),
         None => error,
     }
 }
@@ -313,8 +318,8 @@ fn enqueue_result(result: ProposalResult) -> Result<EnqueueResult, ServiceError>
         Reply::Lock(LockReply::Held { token }) => return Ok(EnqueueResult::Held { token }),
         Reply::Lock(LockReply::Queued { token, .. }) => return Ok(EnqueueResult::Waits { token }),
         Reply::Lock(LockReply::Busy { holder, .. }) => ErrorKind::LockBusy { holder: Some(holder) },
-        Reply::Lock(LockReply::Denied(rejection)) => rejection_kind("", group, rejection),
+        Reply::Lock(LockReply::Rejected(rejection)) => rejection_kind("", group, rejection),
         _ => return Err(result.unexpected()),
     };
-    Err(ServiceError::from(kind).about(group, Some(by)).again(replayed))
+    Err(ServiceError::from(kind).with_group(group, Some(by)).with_replayed(replayed))
 }

@@ -40,7 +40,7 @@ pub(super) fn to_plain_value(
     };
     let one =
         |sibling: Sibling| PlainValue { value: sibling.value, content_type: sibling.content_type };
-    Ok(match view.what {
+    Ok(match view.content {
         KeyContent::Missing => None,
         KeyContent::Value(only) => Some(one(only)),
         KeyContent::Siblings(all) => {
@@ -100,9 +100,9 @@ impl SeedSettings {
             _ => KeyChange::Put { value: row.value, content_type: row.content_type },
         };
         let value_bytes_max = self.value_bytes_max;
-        let write = KeyWrite { key, ask: change, context: None, once: None, value_bytes_max };
+        let write = KeyWrite { key, change, context: None, idempotency_key: None, value_bytes_max };
         let vector = Vector([(self.actor, nth.saturating_sub(1))].into());
-        let origin = OpOrigin { actor: self.actor, vector: &vector, witnessed: None };
+        let origin = OpOrigin { actor: self.actor, vector: &vector, observed: None };
         let kind = match local(self.data_type, &EmptyNamespace, origin, &write) {
             Ok(kind) => kind,
             Err(LocalError::Refused(rejection)) => return Err(rejection.to_string()),
@@ -112,7 +112,7 @@ impl SeedSettings {
             return Err("an eventual namespace cannot hold an empty set".to_owned());
         }
         let dot = Dot { actor: self.actor, counter: nth };
-        let op = Op { dot, hlc: Hlc::at_ms(self.began_ms), act: kind };
+        let op = Op { dot, hlc: Hlc::at_ms(self.began_ms), kind };
         let bytes = encode_op(&op).len();
         if bytes > SWITCH_OP_BYTES_MAX {
             return Err(format!(
@@ -125,7 +125,7 @@ impl SeedSettings {
 
     /// Returns the state of a key after this operation created it.
     pub(super) fn key_view(&self, op: &Op) -> KeyView {
-        let OpKind::Write { changes, .. } = &op.act else { return read(self.data_type, &[]) };
+        let OpKind::Write { changes, .. } = &op.kind else { return read(self.data_type, &[]) };
         let cells: Vec<(Field, Cell)> = changes
             .iter()
             .filter_map(|change| Some((change.field.clone(), apply(None, op.dot, op.hlc, change)?)))

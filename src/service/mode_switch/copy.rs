@@ -129,13 +129,13 @@ impl CopyJob<'_> {
             let op = |(key, plain): &(Bytes, PlainValue)| KeyOp {
                 slot: slot_of(to.id, to.layout, key),
                 key: key.clone(),
-                require: Precondition::None,
+                precondition: Precondition::None,
                 op: WriteOp::Put {
                     value: plain.value.clone(),
                     content_type: plain.content_type.clone(),
-                    attach: KeyExpiry::None,
+                    expiry: KeyExpiry::None,
                 },
-                give: ReturnRow::Nothing,
+                return_row: ReturnRow::Nothing,
             };
             let ops: Vec<KeyOp> = rows.iter().map(op).collect();
             let slot = ops.first().map(|op| op.slot).ok_or_else(no_catalog)?;

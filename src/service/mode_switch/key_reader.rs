@@ -56,7 +56,7 @@ impl KeyReader {
         let namespace =
             NamespaceGroups { recorded: false, ..NamespaceGroups::of_entry(catalog, name, entry) };
         let request = ScanRequest {
-            show: RowFields::Rows,
+            fields: RowFields::Rows,
             read: ReadMode::Linearizable,
             ..Default::default()
         };

@@ -123,7 +123,7 @@ impl Service {
         to: ModeSwitchTarget,
         context: Context,
     ) -> Result<SwitchView, ServiceError> {
-        let precheck = self.survey_switch(name, &to, &context).await?;
+        let precheck = self.precheck_switch(name, &to, &context).await?;
         if let Some(first) = precheck.named.first() {
             let reason = format!(
                 "{} keys block the switch, the first is {:?}: {}; …/switch/check lists more",

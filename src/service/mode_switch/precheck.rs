@@ -45,7 +45,7 @@ impl Service {
     /// # Errors
     ///
     /// When the namespace does not exist, or it cannot be read.
-    pub async fn survey_switch(
+    pub async fn precheck_switch(
         &self,
         name: &str,
         to: &ModeSwitchTarget,

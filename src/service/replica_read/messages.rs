@@ -204,19 +204,21 @@ mod changes {
     type Wire = (u64, u32, Bytes, Option<Bytes>, Option<Bytes>, u8);
 
     pub(super) fn serialize<S: Serializer>(changes: &[Change], to: S) -> Result<S::Ok, S::Error> {
-        let wire: Vec<_> =
-            changes.iter().map(|c| (c.index, c.seq, &c.key, &c.before, &c.after, c.note)).collect();
+        let wire: Vec<_> = changes
+            .iter()
+            .map(|c| (c.index, c.seq, &c.key, &c.before, &c.after, c.change_kind))
+            .collect();
         wire.serialize(to)
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Change>, D::Error> {
-        let change = |(index, seq, key, before, after, note): Wire| Change {
+        let change = |(index, seq, key, before, after, change_kind): Wire| Change {
             index,
             seq,
             key,
             before,
             after,
-            note,
+            change_kind,
         };
         Ok(Vec::<Wire>::deserialize(from)?.into_iter().map(change).collect())
     }
@@ -263,7 +265,7 @@ mod tests {
             key: key.clone(),
             before: None,
             after: Some(Bytes::from_static(b"v")),
-            note: 2,
+            change_kind: 2,
         };
         let row = PageItem { key: key.clone(), row: Some(Bytes::new()) };
         let folded = PageItem { key: key.clone(), row: None };

@@ -71,13 +71,13 @@ pub(super) fn scan_error(error: ReplicaReadError) -> ServiceError {
     let reason = error.to_string();
     let (kind, group) = match error {
         ReplicaReadError::Gone { group, .. } => {
-            let gone = ExpiredCursor::View;
-            (ErrorKind::CursorGone { gone, reason, restart: None }, group)
+            let expired = ExpiredCursor::View;
+            (ErrorKind::CursorGone { expired, reason, restart: None }, group)
         }
         ReplicaReadError::Unavailable { group, .. } => (ErrorKind::Unavailable { reason }, group),
         ReplicaReadError::Broken { group, .. } => (ErrorKind::Internal { reason }, group),
     };
-    ServiceError::from(kind).about(group, None)
+    ServiceError::from(kind).with_group(group, None)
 }
 
 /// Reads of groups, wherever their replicas are.

@@ -79,5 +79,5 @@ impl CatalogRefresher {
 
 fn unavailable(reason: &str) -> ServiceError {
     let kind = ErrorKind::Unavailable { reason: reason.to_owned() };
-    ServiceError::from(kind).about(GroupId::SYSTEM, None)
+    ServiceError::from(kind).with_group(GroupId::SYSTEM, None)
 }

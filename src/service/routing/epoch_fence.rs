@@ -77,7 +77,7 @@ impl Coordinator {
         context: &Context,
     ) -> Result<(), ServiceError> {
         let router = |routes: &RoutingTable| {
-            let (_, entry) = routes.place(Target::Group(group)).ok_or_else(no_catalog)?;
+            let (_, entry) = routes.group_entry(Target::Group(group)).ok_or_else(no_catalog)?;
             let command = Command::SetOwnership { ranges: entry.ranges.clone(), epoch };
             let request = GroupRequest::Propose(command.encode());
             Ok(RoutedRequest {

@@ -225,7 +225,7 @@ impl RetryLoop<'_> {
         routed: &RoutedRequest,
     ) -> Result<Option<GroupResult>, ServiceError> {
         self.epoch_seen = routes.catalog.epoch;
-        let Some((group, entry)) = routes.place(routed.target) else {
+        let Some((group, entry)) = routes.group_entry(routed.target) else {
             self.wait(None).await?;
             return Ok(None);
         };
@@ -255,7 +255,7 @@ impl RetryLoop<'_> {
             AttemptResult::Final(kind) => {
                 let leader = self.coordinator.groups.leader(group);
                 let node = self.likely_node(routes, routed, group, leader);
-                return Err(ServiceError::from(kind).about(group, node));
+                return Err(ServiceError::from(kind).with_group(group, node));
             }
             AttemptResult::Next(rejection) => rejection,
         };
@@ -317,7 +317,7 @@ impl RetryLoop<'_> {
         }
         let bound = Duration::from_millis(bound_ms);
         let error = ServiceError::from(ErrorKind::TooStale { bound });
-        Err(error.about(group, self.coordinator.groups.leader(group)))
+        Err(error.with_group(group, self.coordinator.groups.leader(group)))
     }
 
     async fn attempt(
@@ -470,7 +470,7 @@ impl RetryLoop<'_> {
         };
         let error = ServiceError::from(kind);
         match group {
-            Some(group) => error.about(group, self.coordinator.groups.leader(group)),
+            Some(group) => error.with_group(group, self.coordinator.groups.leader(group)),
             None => error,
         }
     }

@@ -37,7 +37,7 @@ impl RoutingTable {
     }
 
     /// Returns the group of a target, with its entry.
-    pub(crate) fn place(&self, target: Target) -> Option<(GroupId, &GroupEntry)> {
+    pub(crate) fn group_entry(&self, target: Target) -> Option<(GroupId, &GroupEntry)> {
         let group = match target {
             Target::Slot(slot) => self.table.group_of(slot)?,
             Target::System => GroupId::SYSTEM,

@@ -68,7 +68,7 @@ impl Service {
         let mut namespace = self.query_context.namespace_groups(name, context.deadline).await?;
         let request = ScanRequest {
             range,
-            show: RowFields::Keys,
+            fields: RowFields::Keys,
             read: ReadMode::Linearizable,
             ..ScanRequest::default()
         };
@@ -94,9 +94,12 @@ impl Service {
             let mut ops = Vec::with_capacity(taken.len());
             for merged in taken {
                 if let Item::Key { key, .. } = item(merged)? {
-                    let require = Condition::None;
-                    let request =
-                        KeyRequest { require, op: WriteOp::Delete, give: ReturnRow::Nothing };
+                    let precondition = Condition::None;
+                    let request = KeyRequest {
+                        precondition,
+                        op: WriteOp::Delete,
+                        return_row: ReturnRow::Nothing,
+                    };
                     let step = KeyStep { key, step: Step::Write(request) };
                     ops.push(BatchOp::new(ops.len() as u64, step));
                 }

@@ -53,7 +53,7 @@ pub struct ScanRequest {
     /// Whether the order is descending.
     pub reverse: bool,
     /// The requested fields of each row.
-    pub show: RowFields,
+    pub fields: RowFields,
     /// The delimiter: keys that are equal up to its first occurrence after the prefix become one
     /// item.
     pub delimiter: Option<Bytes>,
@@ -175,7 +175,7 @@ impl Service {
         request: ScanRequest,
         context: Context,
     ) -> Result<CountResult, ServiceError> {
-        let request = ScanRequest { show: RowFields::Keys, ..request };
+        let request = ScanRequest { fields: RowFields::Keys, ..request };
         loop {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
             let scan = Scan {
@@ -259,7 +259,7 @@ impl Scan<'_> {
             from,
             to,
             reverse: self.request.reverse,
-            fields: self.request.show,
+            fields: self.request.fields,
             grouping: delimiter.map(|delimiter| PrefixGrouping { skip, delimiter }),
             views: self.namespace.recorded,
             hint,
@@ -319,7 +319,11 @@ impl Scan<'_> {
             .map_err(|error| ErrorKind::InvalidCursor { reason: error.to_string() })?;
         let gone = |reason: &str| {
             let reason = reason.to_owned();
-            ErrorKind::CursorGone { gone: super::error::ExpiredCursor::View, reason, restart: None }
+            ErrorKind::CursorGone {
+                expired: super::error::ExpiredCursor::View,
+                reason,
+                restart: None,
+            }
         };
         let same = cursor.scope.recorded_since == self.namespace.recorded_since;
         match (&cursor.view, self.namespace.recorded) {
@@ -453,7 +457,8 @@ async fn count_group(
 pub(super) fn item(merged: MergedItem) -> Result<Item, ServiceError> {
     let MergedItem { group, item } = merged;
     let broken = |reason: &str| {
-        ServiceError::from(ErrorKind::Internal { reason: reason.to_owned() }).about(group, None)
+        ServiceError::from(ErrorKind::Internal { reason: reason.to_owned() })
+            .with_group(group, None)
     };
     let (_, key) =
         split_data_key(&item.key).ok_or_else(|| broken("a scan found a row that is not a key"))?;

@@ -61,7 +61,7 @@ impl World {
         let shards = Shards::new(ShardsConfig {
             node,
             // The value that the catalog of this test cluster has.
-            home: u32::try_from(node.0).unwrap(),
+            short_incarnation: u32::try_from(node.0).unwrap(),
             env: env.clone(),
             log,
             state,

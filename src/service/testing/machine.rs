@@ -34,9 +34,7 @@ impl Group<'_> {
         let outcome = match command {
             Command::Catalog(bytes) => change(catalog, bytes),
             Command::Request(Request {
-                once: idempotency_key,
-                action: Action::Catalog(bytes),
-                ..
+                idempotency_key, action: Action::Catalog(bytes), ..
             }) => self.change_idempotently(&mut metadata, idempotency_key.as_ref(), bytes, catalog),
             _ => model::apply(&mut metadata, self, self.index, command).unwrap(),
         };
@@ -65,8 +63,9 @@ impl Group<'_> {
         for Effect { key, value, history: recorded } in effects {
             if let Some(recorded) = recorded {
                 let (index, before, after) = (self.index, recorded.before, value.clone());
-                let (key, note) = (key.clone(), recorded.change_kind);
-                self.history.push((self.id, Change { index, seq, key, before, after, note }));
+                let (key, change_kind) = (key.clone(), recorded.change_kind);
+                self.history
+                    .push((self.id, Change { index, seq, key, before, after, change_kind }));
                 seq += 1;
             }
             match value {

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 
-use super::{Way, World};
+use super::{LinkState, World};
 use crate::ServiceRpcServer;
 use tetrarch_consensus::{FORWARD, HEALTH_REPORT, MODE_SWITCH, REPLICA_READ};
 use tetrarch_model::NodeId;
@@ -36,11 +36,11 @@ impl Transport for FakeTransport {
                 state.forwards.push(to);
             }
             state.replica_reads += u64::from(channel == REPLICA_READ);
-            let link = state.links.get(&to).copied().unwrap_or(Way::Open);
+            let link = state.links.get(&to).copied().unwrap_or(LinkState::Open);
             (state.services.get(&to).cloned(), link)
         };
         let closed = || PeerError::NotSent { reason: "no connection".into() };
-        let service = service.filter(|_| link != Way::Closed).ok_or_else(closed)?;
+        let service = service.filter(|_| link != LinkState::Closed).ok_or_else(closed)?;
         let rpc_server = ServiceRpcServer::new(service);
         let answer = if channel == FORWARD {
             rpc_server.handle(self.node, body).await.unwrap()
@@ -54,8 +54,10 @@ impl Transport for FakeTransport {
             rpc_server.status()
         };
         match link {
-            Way::NoResponse => Err(PeerError::Unknown { reason: "the connection broke".into() }),
-            Way::Open | Way::Closed => Ok(answer),
+            LinkState::NoResponse => {
+                Err(PeerError::Unknown { reason: "the connection broke".into() })
+            }
+            LinkState::Open | LinkState::Closed => Ok(answer),
         }
     }
 
@@ -80,7 +82,7 @@ impl Transport for FakeTransport {
     }
 
     fn is_connected(&self, to: NodeId) -> bool {
-        self.world.state.lock().links.get(&to) != Some(&Way::Closed)
+        self.world.state.lock().links.get(&to) != Some(&LinkState::Closed)
     }
 
     fn connected_since(&self, _: NodeId) -> Option<Moment> {

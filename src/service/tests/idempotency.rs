@@ -14,7 +14,8 @@ async fn put_idempotent(
     key: &'static str,
     fingerprint: u8,
 ) -> Result<WriteResult, ServiceError> {
-    let context = Context { once: idempotency_key(key, fingerprint), ..within(service, 5_000) };
+    let context =
+        Context { idempotency_key: idempotency_key(key, fingerprint), ..within(service, 5_000) };
     service.write("default", Bytes::from_static(b"k"), value("v").into(), context).await
 }
 
@@ -26,12 +27,12 @@ async fn version(service: &Service) -> u64 {
 async fn idempotent_write_is_retried_and_applies_once() {
     let world = World::new();
     let (leader, service) = (world.service(1, true), world.service(2, true));
-    world.set_way(1, Way::NoResponse);
+    world.set_link(1, LinkState::NoResponse);
     let heal = async {
         while world.proposals() == 0 {
             tokio::task::yield_now().await;
         }
-        world.set_way(1, Way::Open);
+        world.set_link(1, LinkState::Open);
     };
     let (written, ()) = tokio::join!(put_idempotent(&service, "a", 1), heal);
     let written = written.unwrap();
@@ -65,7 +66,7 @@ async fn quoted_key_finds_results_of_an_older_release() {
     let add = async |idempotency_key: IdempotencyKey| {
         let patch = Patch::Number(NumberOp::Add("1".parse().unwrap()));
         let request = WriteOp::Patch { patch }.into();
-        let context = Context { once: Some(idempotency_key), ..within(&service, 5_000) };
+        let context = Context { idempotency_key: Some(idempotency_key), ..within(&service, 5_000) };
         let written = service.write("default", Bytes::from_static(b"n"), request, context).await;
         written.unwrap().replayed
     };
@@ -82,8 +83,8 @@ async fn quoted_key_finds_results_of_an_older_release() {
 async fn lost_responses_end_as_undetermined() {
     let world = World::new();
     let (_leader, service) = (world.service(1, true), world.service(2, true));
-    world.set_way(1, Way::NoResponse);
-    let context = Context { once: idempotency_key("a", 1), ..within(&service, 600) };
+    world.set_link(1, LinkState::NoResponse);
+    let context = Context { idempotency_key: idempotency_key("a", 1), ..within(&service, 600) };
     let key = Bytes::from_static(b"k");
     let error = service.write("default", key, value("v").into(), context).await.unwrap_err();
     assert_eq!((error.code(), error.outcome()), ("undetermined", Outcome::Unknown));

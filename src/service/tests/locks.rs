@@ -9,7 +9,7 @@ const TTL: Duration = Duration::from_secs(10);
 
 fn lock_request(owner: &str, wait_ms: u64) -> LockRequest {
     let wait = Duration::from_millis(wait_ms);
-    LockRequest { life: LockLifetime::Ttl(TTL), owner: owner.into(), wait }
+    LockRequest { lifetime: LockLifetime::Ttl(TTL), owner: owner.into(), wait }
 }
 
 async fn acquire(service: &Service, request: LockRequest) -> Result<LockAcquired, ServiceError> {
@@ -98,7 +98,8 @@ async fn enqueue_with_a_lost_response_is_queued_once() {
     let service = world.service(1, true);
     let granted = service.lease_grant(TTL, None, within(&service, 1_000)).await.unwrap();
     world.lose_next(1);
-    let request = LockRequest { life: LockLifetime::Lease(granted.id), ..lock_request("one", 0) };
+    let request =
+        LockRequest { lifetime: LockLifetime::Lease(granted.id), ..lock_request("one", 0) };
     let done = acquire(&service, request).await.unwrap();
     let view = lock_view(&service).await;
     assert_eq!((view.holder.unwrap().token, view.queue.len()), (done.token, 0));
@@ -111,7 +112,8 @@ async fn lease_grant_is_idempotent_and_revocable() {
     let key = Bytes::from_static(b"lease-1");
     let idempotency_key = Some(IdempotencyKey::new(key, [0; 16]));
     let grant = || {
-        let context = Context { once: idempotency_key.clone(), ..within(&service, 1_000) };
+        let context =
+            Context { idempotency_key: idempotency_key.clone(), ..within(&service, 1_000) };
         service.lease_grant(TTL, None, context)
     };
     let granted = grant().await.unwrap();
@@ -131,7 +133,7 @@ async fn attached_lease_must_exist_in_any_group() {
     let granted = service.lease_grant(TTL, None, within(&service, 1_000)).await.unwrap();
     let attach = |key: String, id: LeaseId| {
         let op =
-            WriteOp::Put { value: Bytes::new(), content_type: None, attach: KeyExpiry::Lease(id) };
+            WriteOp::Put { value: Bytes::new(), content_type: None, expiry: KeyExpiry::Lease(id) };
         let (service, context) = (service.clone(), within(&service, 1_000));
         async move { service.write("default", key.into(), op.into(), context).await }
     };
@@ -150,7 +152,7 @@ async fn replayed_acquire_does_not_retake_the_lock() {
     let key = Bytes::from_static(b"lock-1");
     let context = || {
         let idempotency_key = Some(IdempotencyKey::new(key.clone(), [0; 16]));
-        Context { once: idempotency_key, ..within(&service, 2_000) }
+        Context { idempotency_key, ..within(&service, 2_000) }
     };
     let send_acquire = || {
         service.lock_acquire("default", Bytes::from_static(b"l"), lock_request("one", 0), context())
@@ -172,7 +174,8 @@ async fn node_stop_keeps_only_idempotent_waiters() {
     let first = acquire(&leader, lock_request("one", 0)).await.unwrap();
     let idempotency_key = Some(IdempotencyKey::new(Bytes::from_static(b"lock-2"), [0; 16]));
     let repeat = |service: &Service| {
-        let context = Context { once: idempotency_key.clone(), ..within(service, 10_000) };
+        let context =
+            Context { idempotency_key: idempotency_key.clone(), ..within(service, 10_000) };
         let service = service.clone();
         async move {
             let name = Bytes::from_static(b"l");
@@ -201,9 +204,9 @@ async fn abandoned_attempt_does_not_release_the_lock() {
     let granted = service.lease_grant(TTL, None, within(&service, 1_000)).await.unwrap();
     let idempotency_key = Some(IdempotencyKey::new(Bytes::from_static(b"lock-3"), [0; 16]));
     let send_acquire = |ms: u64| {
-        let context = Context { once: idempotency_key.clone(), ..within(&service, ms) };
+        let context = Context { idempotency_key: idempotency_key.clone(), ..within(&service, ms) };
         let request =
-            LockRequest { life: LockLifetime::Lease(granted.id), ..lock_request("one", 0) };
+            LockRequest { lifetime: LockLifetime::Lease(granted.id), ..lock_request("one", 0) };
         service.lock_acquire("default", Bytes::from_static(b"l"), request, context)
     };
     world.lose_next(u64::MAX);

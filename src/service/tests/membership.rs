@@ -24,7 +24,7 @@ async fn add(service: &Service) -> Result<(), ServiceError> {
 
 async fn sum(service: &Service) -> Result<KeyContent, ServiceError> {
     let held = namespace(service).await.get(&"k".into(), None, &within(service, 5_000)).await;
-    held.map(|held| held.shown.what)
+    held.map(|held| held.view.content)
 }
 
 /// Asserts that the client may ask another node, and is told why.
@@ -81,7 +81,7 @@ async fn joining_and_leaving_nodes_refuse_clients() {
     assert_ask_another_node(
         of_joined.scan(&EventualScanRequest::default(), 10, None, &context).await,
     );
-    assert_ask_another_node(of_joined.give_copy(NAME, Vector::default()).await);
+    assert_ask_another_node(of_joined.export(NAME, Vector::default()).await);
     assert_ask_another_node(of_joined.totals(&Bytes::new(), &context).await);
     let readiness = joined.readiness();
     assert!(!readiness.eventual);

@@ -42,7 +42,7 @@ async fn a_txn_compares_and_takes_one_of_its_branches() {
     let service = world.service(1, true);
     let key = Bytes::from_static(b"k");
     let request = TxnRequest {
-        compare: vec![Comparison { key, check: KeyTest::Version(Cmp::Eq, 0) }],
+        compare: vec![Comparison { key, test: KeyTest::Version(Cmp::Eq, 0) }],
         then: vec![write("k", "new")],
         or_else: vec![read("k")],
     };
@@ -73,8 +73,8 @@ async fn failed_precondition_returns_the_entity_tag() {
     let mine = EntityTag { group: written.group, at: written.index };
     let others = EntityTag { group: GroupId(written.group.0 + 1), ..mine };
     let on = |tag| {
-        let require = Condition::Any(vec![tag]);
-        let request = KeyRequest { require, ..KeyRequest::from(value("w")) };
+        let precondition = Condition::Any(vec![tag]);
+        let request = KeyRequest { precondition, ..KeyRequest::from(value("w")) };
         let (service, context) = (service.clone(), within(&service, 1_000));
         async move { service.write("default", Bytes::from_static(b"k"), request, context).await }
     };
@@ -179,7 +179,7 @@ async fn idempotent_batch_applies_once() {
     let run = |ops: Vec<BatchOp>| {
         let key = Bytes::from_static(b"batch-1");
         let idempotency_key = Some(IdempotencyKey::new(key, [3; 16]));
-        let context = Context { once: idempotency_key, ..within(&service, 2_000) };
+        let context = Context { idempotency_key, ..within(&service, 2_000) };
         let batch = service.batch("default");
         async move { batch.run(ops, context).await }
     };

@@ -129,8 +129,8 @@ async fn unknown_namespace_refreshes_the_catalog() {
         other.batch(NAME).run(ops, within(&other, 5_000)).await
     };
     let lock = async {
-        let life = LockLifetime::Ttl(Duration::from_secs(10));
-        let request = LockRequest { life, owner: "o".into(), wait: Duration::ZERO };
+        let lifetime = LockLifetime::Ttl(Duration::from_secs(10));
+        let request = LockRequest { lifetime, owner: "o".into(), wait: Duration::ZERO };
         let context = within(&other, 5_000);
         other.lock_acquire(NAME, Bytes::from_static(b"l"), request, context).await
     };
@@ -211,7 +211,10 @@ async fn stalled_deletion_is_unknown_and_blocks_no_group() {
 
 fn idempotent_context(service: &Service, key: &'static str, fingerprint: u8) -> Context {
     let key = Bytes::from_static(key.as_bytes());
-    Context { once: Some(IdempotencyKey::new(key, [fingerprint; 16])), ..within(service, 2_000) }
+    Context {
+        idempotency_key: Some(IdempotencyKey::new(key, [fingerprint; 16])),
+        ..within(service, 2_000)
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -262,8 +265,8 @@ async fn rejection_is_replayed() {
     let world = World::new();
     let service = world.service(1, true);
     let refused = |key| {
-        let require = Condition::Exists;
-        let request = KeyRequest { require, ..KeyRequest::from(value("v")) };
+        let precondition = Condition::Exists;
+        let request = KeyRequest { precondition, ..KeyRequest::from(value("v")) };
         service.write(
             "default",
             Bytes::from_static(b"k"),

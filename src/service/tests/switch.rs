@@ -108,7 +108,7 @@ async fn precheck_names_unconvertible_keys() {
     put_number(&service, "one").await.unwrap();
     put(&service, 1_000).await.unwrap();
     let precheck =
-        service.survey_switch(NAME, &to_counter(), &within(&service, 5_000)).await.unwrap();
+        service.precheck_switch(NAME, &to_counter(), &within(&service, 5_000)).await.unwrap();
     assert_eq!((precheck.keys, precheck.obstacles, precheck.is_complete), (2, 1, true));
     assert_eq!(precheck.named[0].key, "k");
     let refused = begin(&service).await.unwrap_err();

@@ -181,7 +181,7 @@ async fn switch_to_eventual_copies_counters_once() {
     for number in 0..KEYS {
         let key = Bytes::from(format!("k{number:03}"));
         let value = Bytes::from(number.to_string());
-        let op = WriteOp::Put { value, content_type: None, attach: KeyExpiry::None };
+        let op = WriteOp::Put { value, content_type: None, expiry: KeyExpiry::None };
         let context = within(&services[0], 5_000);
         services[0].write(NAME, key.clone(), op.into(), context).await.unwrap();
         expected.insert(key, number.to_string());
@@ -192,9 +192,9 @@ async fn switch_to_eventual_copies_counters_once() {
         let namespace = service.eventual(NAME, &context).await.unwrap().expect("it is eventual");
         for (key, value) in &expected {
             let held = namespace.get(key, None, &context).await.unwrap();
-            assert_eq!(held.shown.what, KeyContent::Text(value.clone()), "{key:?}");
+            assert_eq!(held.view.content, KeyContent::Text(value.clone()), "{key:?}");
         }
         let missing = namespace.get(&Bytes::from_static(b"other"), None, &context).await.unwrap();
-        assert_eq!(missing.shown.what, KeyContent::Missing);
+        assert_eq!(missing.view.content, KeyContent::Missing);
     }
 }

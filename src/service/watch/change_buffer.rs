@@ -97,7 +97,7 @@ mod tests {
 
     fn change(index: u64, seq: u32, bytes: usize) -> Change {
         let after = Some(Bytes::from(vec![0; bytes]));
-        Change { index, seq, key: Bytes::from_static(b"k"), before: None, after, note: 0 }
+        Change { index, seq, key: Bytes::from_static(b"k"), before: None, after, change_kind: 0 }
     }
 
     fn read(

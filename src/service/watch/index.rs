@@ -109,7 +109,7 @@ mod tests {
 
     fn change(namespace: u64, key: &[u8], index: u64) -> Change {
         let key = data_key(NamespaceId(namespace), key);
-        Change { index, seq: 0, key, before: None, after: None, note: 0 }
+        Change { index, seq: 0, key, before: None, after: None, change_kind: 0 }
     }
 
     fn text() -> impl Strategy<Value = Vec<u8>> {

@@ -100,7 +100,7 @@ impl Service {
         let now =
             registration.follow(&namespace.groups, context.deadline).await.map_err(|group| {
                 let reason = format!("group {group} cannot be followed now");
-                ServiceError::from(ErrorKind::Unavailable { reason }).about(group, None)
+                ServiceError::from(ErrorKind::Unavailable { reason }).with_group(group, None)
             })?;
         let start = WatchStart {
             service: self,
@@ -235,7 +235,7 @@ impl WatchStart<'_> {
             let reason = "the history was disabled and enabled since the cursor".to_owned();
             let restart = Some(Position::at(now.clone()).cursor(self.namespace).encode());
             return Err(
-                ErrorKind::CursorGone { gone: ExpiredCursor::History, reason, restart }.into()
+                ErrorKind::CursorGone { expired: ExpiredCursor::History, reason, restart }.into()
             );
         }
         let position = Position::of(&cursor, self.namespace).ok_or_else(|| {
@@ -249,7 +249,7 @@ impl WatchStart<'_> {
             range: self.request.range.clone(),
             prefix_bytes: 0,
             reverse: false,
-            show: RowFields::Rows,
+            fields: RowFields::Rows,
             delimiter: None,
             read: ReadMode::Linearizable,
         }
@@ -346,8 +346,8 @@ impl WatchStart<'_> {
         }
         let Some((group, reason)) = lost else { return Ok(()) };
         let restart = Some(restart.cursor(self.namespace).encode());
-        let kind = ErrorKind::CursorGone { gone: ExpiredCursor::History, reason, restart };
-        Err(ServiceError::from(kind).about(group, None))
+        let kind = ErrorKind::CursorGone { expired: ExpiredCursor::History, reason, restart };
+        Err(ServiceError::from(kind).with_group(group, None))
     }
 
     fn changes_query(&self, after: u64) -> ChangesQuery {

@@ -16,13 +16,13 @@ fn context() -> Context {
 }
 
 fn write(op: WriteOp) -> KeyRequest {
-    KeyRequest { require: Condition::None, op, give: ReturnRow::Nothing }
+    KeyRequest { precondition: Condition::None, op, return_row: ReturnRow::Nothing }
 }
 
 fn put(value: &str) -> KeyRequest {
     let value = Bytes::copy_from_slice(value.as_bytes());
-    let attach = tetrarch_model::KeyExpiry::None;
-    write(WriteOp::Put { value, content_type: None, attach })
+    let expiry = tetrarch_model::KeyExpiry::None;
+    write(WriteOp::Put { value, content_type: None, expiry })
 }
 
 fn request(prefix: &str, since: Since) -> WatchRequest {
@@ -236,7 +236,7 @@ async fn trimmed_history_returns_a_restart_cursor() {
     set(&service, "k", "2").await;
     world.trim(world.index());
     let refused = service.watch("default", request("", old), context()).await.unwrap_err();
-    let ErrorKind::CursorGone { gone: ExpiredCursor::History, restart: Some(restart), .. } =
+    let ErrorKind::CursorGone { expired: ExpiredCursor::History, restart: Some(restart), .. } =
         refused.kind
     else {
         panic!("{refused:?}")

@@ -336,7 +336,7 @@ impl Watch {
     /// be decoded.
     fn event(&self, group: GroupId, change: &Change) -> Option<Option<Watched>> {
         let Some((namespace, key)) = split_data_key(&change.key) else { return Some(None) };
-        let Some(kind) = Kind::of(change.note) else { return Some(None) };
+        let Some(kind) = Kind::of(change.change_kind) else { return Some(None) };
         if namespace != self.namespace.id
             || !self.filter.range.contains(key)
             || !self.filter.kinds.contains(kind)

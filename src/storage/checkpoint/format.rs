@@ -77,13 +77,13 @@ pub(super) fn length(len: usize) -> u32 {
 }
 
 pub(super) fn encode_header(group: GroupId, applied: &Applied) -> Bytes {
-    let mut out = BytesMut::with_capacity(HEADER_FIXED + applied.mark.len() + 4);
+    let mut out = BytesMut::with_capacity(HEADER_FIXED + applied.metadata.len() + 4);
     out.put_slice(MAGIC);
     out.put_u8(VERSION);
     out.put_u64_le(group);
     out.put_u64_le(applied.index);
-    out.put_u32_le(length(applied.mark.len()));
-    out.put_slice(&applied.mark);
+    out.put_u32_le(length(applied.metadata.len()));
+    out.put_slice(&applied.metadata);
     out.put_u32_le(crc32c::crc32c(&out));
     out.freeze()
 }
@@ -129,12 +129,12 @@ pub(super) fn decode_header(
     let (group, index, mark_len) = (rest.get_u64_le(), rest.get_u64_le(), rest.get_u32_le());
     let mark_len = part_length(path, 25, mark_len)?;
     let mut tail = read(HEADER_FIXED as u64, mark_len + 4)?;
-    let mark = tail.split_to(mark_len);
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&fixed), &mark);
+    let metadata = tail.split_to(mark_len);
+    let crc = crc32c::crc32c_append(crc32c::crc32c(&fixed), &metadata);
     if crc != tail.get_u32_le() {
         return Err(corrupt(path, 0, "the header's checksum does not match"));
     }
-    Ok((group, Applied { index, mark }, (HEADER_FIXED + mark_len + 4) as u64))
+    Ok((group, Applied { index, metadata }, (HEADER_FIXED + mark_len + 4) as u64))
 }
 
 /// Decodes the footer, which was read at `offset`.

@@ -48,7 +48,7 @@ pub struct Applied {
     /// The index of the last applied entry.
     pub index: u64,
     /// Data that the caller stores with the index (log id, membership); opaque here.
-    pub mark: Bytes,
+    pub metadata: Bytes,
 }
 
 /// A complete file, under its temporary or final name.

@@ -136,7 +136,7 @@ mod tests {
     use crate::disk::SimDisk;
 
     fn publish(checkpoints: &CheckpointStore, group: u64, index: u64) -> Checkpoint {
-        let applied = Applied { index, mark: Bytes::new() };
+        let applied = Applied { index, metadata: Bytes::new() };
         let path = checkpoints.temporary(group).unwrap();
         let mut writer = Writer::create(&*checkpoints.disk(), path, group, applied).unwrap();
         writer.push(b"k", format!("{group}-{index}").as_bytes()).unwrap();

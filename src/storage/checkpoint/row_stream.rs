@@ -273,7 +273,7 @@ mod tests {
 
     fn stream(rows: &Rows) -> Vec<u8> {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
-        let applied = Applied { index: 9, mark: Bytes::from_static(b"mark") };
+        let applied = Applied { index: 9, metadata: Bytes::from_static(b"mark") };
         let mut writer = Writer::create(&*disk, "file".into(), 7, applied).unwrap();
         for (key, value) in rows {
             writer.push(key, value).unwrap();

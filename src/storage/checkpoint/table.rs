@@ -289,7 +289,7 @@ mod tests {
 
     fn table(rows: &[(Vec<u8>, Vec<u8>)]) -> Table {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
-        let applied = Applied { index: 1, mark: Bytes::new() };
+        let applied = Applied { index: 1, metadata: Bytes::new() };
         let mut writer = Writer::create(&*disk, "file".into(), 1, applied).unwrap();
         for (key, value) in rows {
             writer.push(key, value).unwrap();

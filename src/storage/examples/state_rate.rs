@@ -214,7 +214,7 @@ impl<'a> Writer<'a> {
             if work != Work::Read {
                 applying.put_effects(index, effects);
             }
-            applying.set_applied(Applied { index, mark: Bytes::new() });
+            applying.set_applied(Applied { index, metadata: Bytes::new() });
             Ok(())
         })?;
         self.worst = self.worst.max(started.elapsed());

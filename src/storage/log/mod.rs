@@ -50,7 +50,7 @@ use parking_lot::{Condvar, Mutex};
 
 pub use metrics::LogMetrics;
 pub use offline::OfflineLog;
-pub use trouble::DiskTrouble;
+pub use trouble::DiskProblem;
 pub use types::{EncodedLogId, Entry, FlushCallback, GroupState, LogOptions, LogStats};
 
 use crate::limits::LOG_DEFERRED_WRITE;

@@ -10,7 +10,7 @@ use crate::limits::LOG_STALL_MAX;
 
 /// A problem of the disk that holds the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DiskTrouble {
+pub enum DiskProblem {
     /// The next segment cannot be allocated.
     #[error("the disk has no room for the next log segment")]
     Full,
@@ -21,13 +21,13 @@ pub enum DiskTrouble {
 
 impl Log {
     /// Returns the current problem of the disk, if there is one.
-    pub fn trouble(&self) -> Option<DiskTrouble> {
+    pub fn disk_problem(&self) -> Option<DiskProblem> {
         let (is_full, waits_since) = {
             let queue = self.shared.queue.lock();
             (queue.full, queue.waits_since)
         };
         let is_stalled = |since| self.shared.clock.now().since(since) > LOG_STALL_MAX;
-        let stalled = waits_since.is_some_and(is_stalled).then_some(DiskTrouble::Stalled);
-        stalled.or(is_full.then_some(DiskTrouble::Full))
+        let stalled = waits_since.is_some_and(is_stalled).then_some(DiskProblem::Stalled);
+        stalled.or(is_full.then_some(DiskProblem::Full))
     }
 }

@@ -43,7 +43,7 @@ pub struct Change {
     /// The new value; `None` when the row was removed.
     pub after: Option<Bytes>,
     /// The kind of change, defined by the caller.
-    pub note: u8,
+    pub change_kind: u8,
 }
 
 impl Change {
@@ -159,8 +159,8 @@ impl History {
     ) {
         let (last, seq) = self.newest;
         let seq = if index == last && last > 0 { seq + 1 } else { 0 };
-        let Recorded { before, change_kind: note } = recorded;
-        self.push(Change { index, seq, key, before, after, note });
+        let Recorded { before, change_kind } = recorded;
+        self.push(Change { index, seq, key, before, after, change_kind });
     }
 
     /// Adds a change, which must be newer than all others.

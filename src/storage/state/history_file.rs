@@ -75,7 +75,7 @@ fn encode(change: &Change, out: &mut BytesMut) {
     let (before, after) = (change.before.as_deref(), change.after.as_deref());
     let flag = |part: Option<&[u8]>, flag| if part.is_some() { flag } else { 0 };
     out.clear();
-    out.put_u8(change.note);
+    out.put_u8(change.change_kind);
     out.put_u8(flag(before, BEFORE) | flag(after, AFTER));
     out.put_u32(length(change.key.len()));
     out.put_u32(length(before.map_or(0, <[u8]>::len)));
@@ -96,7 +96,7 @@ fn decode(mut key: &[u8], mut value: Bytes) -> Option<HistoryRow> {
         HISTORY => Some(HistoryRow::Floor(value.try_get_u64().ok()?)),
         CHANGE => {
             let (index, seq) = (key.try_get_u64().ok()?, key.try_get_u32().ok()?);
-            let (note, flags) = (value.try_get_u8().ok()?, value.try_get_u8().ok()?);
+            let (change_kind, flags) = (value.try_get_u8().ok()?, value.try_get_u8().ok()?);
             let mut length = || usize::try_from(value.try_get_u32().ok()?).ok();
             let (key_len, before_len) = (length()?, length()?);
             if value.len() < key_len.checked_add(before_len)? {
@@ -105,7 +105,7 @@ fn decode(mut key: &[u8], mut value: Bytes) -> Option<HistoryRow> {
             let (key, before) = (value.split_to(key_len), value.split_to(before_len));
             let part = |bytes, flag| (flags & flag != 0).then_some(bytes);
             let (before, after) = (part(before, BEFORE), part(value, AFTER));
-            Some(HistoryRow::Change(Change { index, seq, key, before, after, note }))
+            Some(HistoryRow::Change(Change { index, seq, key, before, after, change_kind }))
         }
         _ => None,
     }
@@ -135,7 +135,7 @@ pub(super) fn write_stop(
     disk: &dyn Disk,
     groups: &[(GroupId, FrozenHistory, (u64, u64))],
 ) -> Result<(), StorageError> {
-    let none = Applied { index: 0, mark: Bytes::new() };
+    let none = Applied { index: 0, metadata: Bytes::new() };
     let mut writer = Writer::create(disk, TEMPORARY.into(), 0, none)?;
     // Groups are in the order of their ids, so keys ascend.
     for (group, history, (after, up_to)) in groups {

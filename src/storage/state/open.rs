@@ -40,7 +40,7 @@ const GENERATION: &[u8] = b"generation";
 #[derive(Debug, Serialize, Deserialize)]
 struct IndexTotals {
     index: u64,
-    mark: Bytes,
+    metadata: Bytes,
     /// Applied index of the checkpoint that the rows are based on.
     base: Option<u64>,
     rows: u64,
@@ -95,7 +95,7 @@ impl State {
         let reusable = !index.group_totals.is_empty();
         for (group, totals) in index.group_totals {
             let layers: &mut Layers = groups.entry(group).or_default();
-            layers.applied = Some(Applied { index: totals.index, mark: totals.mark });
+            layers.applied = Some(Applied { index: totals.index, metadata: totals.metadata });
             layers.delta =
                 RowTotals { rows: totals.rows, digest: totals.digest, bytes: totals.bytes };
         }
@@ -153,11 +153,11 @@ impl State {
             inner.flush_frozen(&group)?;
             let base = inner.checkpoints.current(group.id).map(|base| base.applied().index);
             let mut layers = group.layers.write();
-            let Some(Applied { index, mark }) = layers.applied.clone() else { continue };
+            let Some(Applied { index, metadata }) = layers.applied.clone() else { continue };
             let history = FrozenHistory::of(&mut layers.history);
             histories.push((group.id, history, (base.unwrap_or(0), index)));
             let RowTotals { rows, digest, bytes } = layers.delta;
-            let totals = IndexTotals { index, mark, base, rows, digest, bytes };
+            let totals = IndexTotals { index, metadata, base, rows, digest, bytes };
             let encoded = postcard::to_stdvec(&totals).expect("totals are plain data");
             inner.engine.insert(META, &group.id.to_be_bytes(), &encoded)?;
         }

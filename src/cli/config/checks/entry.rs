@@ -15,7 +15,7 @@ use crate::config::{BootstrapSettings, ClusterEntry};
 use crate::units::number;
 use tetrarch_model::limits::{REPLICAS_DEFAULT, REPLICAS_MAX};
 use tetrarch_model::{NodeId, Slot};
-use tetrarch_recovery::{DirectoryOwner, Entered};
+use tetrarch_recovery::{DirectoryOwner, Origin};
 use tetrarch_runtime::causes;
 
 /// The text of `node` that takes the id from the host name.
@@ -140,10 +140,10 @@ impl SettingsResolver {
         let listen = values.listen;
         let node = match owner {
             None => NodeId(1),
-            Some(DirectoryOwner { node, entered: Some(Entered::Alone) }) => node,
+            Some(DirectoryOwner { node, origin: Some(Origin::Alone) }) => node,
             // A first start that was interrupted.
-            Some(DirectoryOwner { node: NodeId(1), entered: None }) => NodeId(1),
-            Some(DirectoryOwner { node, entered: None }) => {
+            Some(DirectoryOwner { node: NodeId(1), origin: None }) => NodeId(1),
+            Some(DirectoryOwner { node, origin: None }) => {
                 let problem = format!(
                     "the data directory belongs to node {node}, which is in no cluster yet"
                 );
@@ -151,7 +151,7 @@ impl SettingsResolver {
                 self.problem("founders", problem, remedy);
                 return ClusterEntry::Recover;
             }
-            Some(DirectoryOwner { entered: Some(Entered::WithOthers), .. }) => {
+            Some(DirectoryOwner { origin: Some(Origin::WithOthers), .. }) => {
                 self.refuse_bootstrap_settings();
                 return ClusterEntry::Recover;
             }
@@ -279,7 +279,8 @@ impl SettingsResolver {
             members: members.into_iter().collect(),
             groups: groups.unwrap_or_else(|| default_groups(nodes).min(groups_max)),
             replicas: replicas.unwrap_or(REPLICAS_DEFAULT),
-            given: (groups.is_some(), replicas.is_some()),
+            is_groups_given: groups.is_some(),
+            is_replicas_given: replicas.is_some(),
         }
     }
 

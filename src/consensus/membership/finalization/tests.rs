@@ -85,8 +85,9 @@ fn record() -> BootstrapRecord {
 /// Lets a node of this release store the bootstrap record; returns whether it has done so.
 async fn store_record(disk: &SimDisk, node: NodeId, release: Release) -> bool {
     if release != Release::Current {
-        let charter = Some(record());
-        let identity = Identity { node, incarnation: Incarnation(node.0), charter, barred: None };
+        let bootstrap_record = Some(record());
+        let identity =
+            Identity { node, incarnation: Incarnation(node.0), bootstrap_record, rejection: None };
         return identity.save(disk).is_ok();
     }
     let env = test_env();

@@ -127,10 +127,16 @@ fn put(key: &'static [u8]) -> Command {
     let id = NamespaceId(9);
     let space =
         NamespaceSpec { id, ordered: false, recorded: true, quota: None, value_bytes_max: 300 };
-    let op = WriteOp::Put { value: "v".into(), content_type: None, attach: KeyExpiry::None };
+    let op = WriteOp::Put { value: "v".into(), content_type: None, expiry: KeyExpiry::None };
     let (slot, key) = (Slot::new(5).unwrap(), key.into());
-    let op = KeyOp { slot, key, require: Precondition::None, op, give: ReturnRow::Nothing };
-    Command::Request(Request { epoch: 1, at_ms: 3, once: None, action: Action::Key(space, op) })
+    let op =
+        KeyOp { slot, key, precondition: Precondition::None, op, return_row: ReturnRow::Nothing };
+    Command::Request(Request {
+        epoch: 1,
+        at_ms: 3,
+        idempotency_key: None,
+        action: Action::Key(space, op),
+    })
 }
 
 #[tokio::test(start_paused = true)]

@@ -116,7 +116,7 @@ fn buffered_operations_survive_cancellation() {
         }
         let logged = world.shard(1).read_ops(1, 1 << 20).unwrap().ops;
         let mut ops: Vec<_> = logged.iter().map(|op| decode_op(&op.bytes).unwrap()).collect();
-        let sync = world.run(2).streams.exchange(SPACE).unwrap();
+        let sync = world.run(2).streams.namespace_sync(SPACE).unwrap();
         let first = ops.remove(0);
         sync.take(NodeId(1), ops).await.unwrap();
         let held = sync.held();
@@ -151,7 +151,7 @@ fn slow_import_does_not_block_other_syncs() {
             copy.extend_from_slice(&bytes);
         }
         let copy = Bytes::from(copy);
-        let sync = other.run(1).streams.exchange(SPACE).unwrap();
+        let sync = other.run(1).streams.namespace_sync(SPACE).unwrap();
         // Never silent for long.
         let trickle = stream::unfold(0, |at| {
             let copy = copy.clone();
@@ -188,7 +188,7 @@ fn lag_of_steady_peer_does_not_accumulate() {
     for_seeds(0..1, |seed| async move {
         let world = World::new(seed, 2, DataType::Lww, Topology::Mesh).await;
         let run = world.run(1);
-        let sync = run.streams.exchange(SPACE).unwrap();
+        let sync = run.streams.namespace_sync(SPACE).unwrap();
         let behind = || {
             let since = sync.lags().get(&NodeId(2)).and_then(|(_, since)| *since);
             since.map_or(Duration::ZERO, |since| run.env.clock.now().since(since))

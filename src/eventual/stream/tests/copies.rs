@@ -27,7 +27,7 @@ async fn export(world: &World, node: u64, since: &Vector) -> Vec<Bytes> {
 }
 
 async fn import(world: &World, node: u64, copy: &[Bytes]) -> Result<ImportSummary, ImportError> {
-    let sync = world.run(node).streams.exchange(SPACE).unwrap();
+    let sync = world.run(node).streams.namespace_sync(SPACE).unwrap();
     let pieces = copy.iter().cloned().map(Ok::<_, String>);
     take(&sync, world.homes(), false, stream::iter(pieces.collect::<Vec<_>>())).await
 }

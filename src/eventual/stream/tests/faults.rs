@@ -151,11 +151,7 @@ fn convergence_report_names_lagging_and_unreachable() {
         })
         .await;
         let found = ask(&world).await;
-        assert_eq!(
-            (found.verdict, found.lags.len()),
-            (ConvergenceState::Converged, 0),
-            "{found:?}"
-        );
+        assert_eq!((found.state, found.lags.len()), (ConvergenceState::Converged, 0), "{found:?}");
         world.kill(3).await;
         world.put(1, "k", "w").await;
         world.converge().await;
@@ -173,7 +169,7 @@ fn convergence_report_names_lagging_and_unreachable() {
         }
         world.pass(Duration::from_secs(30)).await;
         let found = ask(&world).await;
-        assert_eq!(found.verdict, ConvergenceState::Lagging);
+        assert_eq!(found.state, ConvergenceState::Lagging);
         let lag = found.lags.iter().find(|l| (l.from, l.to) == (NodeId(2), NodeId(1))).unwrap();
         assert!(lag.missing >= 7, "{lag:?}");
         assert!(lag.age.unwrap() >= Duration::from_secs(30), "{lag:?}");
@@ -196,7 +192,7 @@ fn future_writes_are_delayed_but_not_dropped() {
         world.add(1, "k", 1).await;
         world.add(2, "k", 1).await;
         until("it was waited long enough", || world.value(2, "k") == Some("3".to_owned())).await;
-        let ahead = world.run(2).streams.exchange(SPACE).unwrap().skewed();
+        let ahead = world.run(2).streams.namespace_sync(SPACE).unwrap().skewed();
         assert!(ahead.values().all(|skewed| skewed.passes) && ahead.len() == 1, "{ahead:?}");
         world.set_ahead(1, 0);
         world.converge().await;

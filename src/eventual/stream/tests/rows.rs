@@ -153,7 +153,7 @@ fn dependent_writes_wait_and_are_applied() {
             world.put(3, &format!("k{}", n % 5), &value).await;
         }
         until("2 has it all", || world.shard(2).vector().includes(&world.shard(3).vector())).await;
-        assert_eq!(world.run(2).streams.exchange(SPACE).unwrap().held(), 0);
+        assert_eq!(world.run(2).streams.namespace_sync(SPACE).unwrap().held(), 0);
         world.network.heal_all();
         world.converge().await;
     });

@@ -240,7 +240,7 @@ impl World {
         });
         let shards = Shards::new(ShardsConfig {
             node: NodeId(id),
-            home: self.homes + u32::try_from(id).unwrap(),
+            short_incarnation: self.homes + u32::try_from(id).unwrap(),
             env: env.clone(),
             log: log.clone(),
             state,
@@ -303,10 +303,10 @@ impl World {
     ) -> Result<ShardWriteResult, WriteError> {
         let request = WriteRequest {
             key: Bytes::copy_from_slice(key.as_bytes()),
-            ask: change,
+            change,
             context: None,
-            once: None,
-            show: false,
+            idempotency_key: None,
+            return_view: false,
             deadline: self.run(id).env.clock.now() + Duration::from_secs(60),
         };
         self.shard(id).write(request).await
@@ -324,7 +324,7 @@ impl World {
     /// Returns the value of a register or a counter.
     pub(super) fn value(&self, id: u64, key: &str) -> Option<String> {
         let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).unwrap();
-        match self.shard(id).read(key.as_bytes()).unwrap().0.what {
+        match self.shard(id).read(key.as_bytes()).unwrap().0.content {
             KeyContent::Missing => None,
             KeyContent::Value(sibling) => Some(text(sibling.value)),
             KeyContent::Text(sum) => Some(sum),
@@ -352,7 +352,8 @@ impl World {
         while !self.is_equal() {
             if start.elapsed() > PATIENCE {
                 for (id, node) in self.nodes.iter().filter(|(_, node)| node.run.is_some()) {
-                    let held = node.run.as_ref().unwrap().streams.exchange(SPACE).unwrap().held();
+                    let held =
+                        node.run.as_ref().unwrap().streams.namespace_sync(SPACE).unwrap().held();
                     println!("node {id}: {held} held, {:?}", self.shard(*id).digest().vector);
                 }
                 panic!("timed out: the vectors are not equal");

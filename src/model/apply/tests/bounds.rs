@@ -8,7 +8,7 @@ use crate::limits::{
 };
 use crate::op::{LeaseOp, Patch};
 use crate::reply::{LeaseReply, LockReply, MaintenanceReply};
-use crate::rows::{DATA, ONCE_AT, TOTALS_KEY, figures_key, kind_rows, lock_key};
+use crate::rows::{DATA, IDEMPOTENCY_ORDER, TOTALS_KEY, kind_rows, lock_key, usage_key};
 use crate::{GroupTotals, Maintenance, NamespaceUsage, idempotency};
 
 fn totals(group: &Group) -> GroupTotals {
@@ -88,7 +88,7 @@ fn leases_per_group_are_limited() {
     let full = WriteRejection::TooManyLeases { limit: LEASES_MAX };
     let id = LeaseId::new(slot(3), 2);
     let reply = lease(&mut group, LeaseOp::Grant { id, ttl_ms: 5 });
-    assert_eq!(reply, LeaseReply::Denied(full.clone()));
+    assert_eq!(reply, LeaseReply::Rejected(full.clone()));
     for expiry in [KeyExpiry::Ttl(9), KeyExpiry::Lease(LeaseId::new(slot(7000), 1))] {
         let reply = group.key(&spread(), put_on("b", "1", expiry));
         assert_eq!(reply, KeyReply::Rejected(full.clone()));
@@ -102,11 +102,11 @@ fn lock_queue_is_limited() {
     let mut group = Group::new();
     for number in 0..LOCK_QUEUE_MAX {
         let id = granted(&mut group, u64::try_from(number).unwrap());
-        assert!(!matches!(lock(&mut group, acquire(id, true)), LockReply::Denied(_)));
+        assert!(!matches!(lock(&mut group, acquire(id, true)), LockReply::Rejected(_)));
     }
     let id = granted(&mut group, 9999);
     let limit = u64::try_from(LOCK_QUEUE_MAX).unwrap();
-    let full = LockReply::Denied(WriteRejection::LockQueueFull { limit });
+    let full = LockReply::Rejected(WriteRejection::LockQueueFull { limit });
     assert_eq!(lock(&mut group, acquire(id, true)), full);
     assert!(matches!(lock(&mut group, acquire(id, false)), LockReply::Busy { .. }));
 }
@@ -115,7 +115,8 @@ fn lock_queue_is_limited() {
 fn oldest_results_are_evicted_at_the_limit() {
     let over_records =
         GroupTotals { once_records: IDEMPOTENCY_RECORDS_MAX, ..GroupTotals::default() };
-    let over_bytes = GroupTotals { once_bytes: IDEMPOTENCY_BYTES_MAX, ..GroupTotals::default() };
+    let over_bytes =
+        GroupTotals { idempotency_bytes: IDEMPOTENCY_BYTES_MAX, ..GroupTotals::default() };
     for over in [over_records, over_bytes] {
         let mut group = Group::new();
         let write = |key: &str| Action::Key(spread(), put(key, "1"));
@@ -123,8 +124,8 @@ fn oldest_results_are_evicted_at_the_limit() {
         group.run(&request_once("l", 1, write("b")));
         let known = totals(&group);
         let once_records = over.once_records.max(known.once_records);
-        let once_bytes = over.once_bytes.max(known.once_bytes);
-        set_totals(&mut group, GroupTotals { once_records, once_bytes, ..known });
+        let idempotency_bytes = over.idempotency_bytes.max(known.idempotency_bytes);
+        set_totals(&mut group, GroupTotals { once_records, idempotency_bytes, ..known });
         group.run(&request_once("m", 1, write("c")));
         assert_eq!(idempotency::oldest(&group.rows), Ok(Some(group.index)), "the newest stays");
         assert!(matches!(group.run(&request_once("k", 1, write("a"))), Reply::Key(_)));
@@ -163,7 +164,7 @@ fn eviction_resumes_and_skips_no_later_result() {
     group.rows.scans.0.take();
     assert_eq!(idempotency::oldest(&group.rows), Ok(Some(group.index)));
     let scans = group.rows.scans.0.take();
-    assert!(scans[0] > kind_rows(ONCE_AT).0 && scans.len() == 1);
+    assert!(scans[0] > kind_rows(IDEMPOTENCY_ORDER).0 && scans.len() == 1);
 }
 
 #[test]
@@ -224,7 +225,7 @@ fn rows_purged_per_entry_are_limited() {
     let purge = Some((NamespaceId(1), u32::MAX));
     let reply = maintain(&mut group, Maintenance { purge, ..Maintenance::default() });
     assert_eq!((reply.purged, reply.purged_all), (u64::from(PURGE_ROWS_MAX), false));
-    let remaining = NamespaceUsage::decode(&group.rows.rows[&figures_key(NamespaceId(1))]).unwrap();
+    let remaining = NamespaceUsage::decode(&group.rows.rows[&usage_key(NamespaceId(1))]).unwrap();
     assert_eq!(remaining.keys, 1);
 }
 

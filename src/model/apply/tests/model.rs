@@ -9,8 +9,8 @@ use crate::lease::LeaseRow;
 use crate::lock::LockRow;
 use crate::op::{Compare, HolderProof, LeaseOp, LockOp, NumberOp, Patch, RowTest, Txn, TxnOp};
 use crate::rows::{
-    ATTACHED, LEASE, LOCK, ONCE, ONCE_AT, TOTALS_KEY, attached_key, figures_key, kind_rows,
-    split_attached_key, split_data_key, split_lease_key,
+    ATTACHED, IDEMPOTENCY, IDEMPOTENCY_ORDER, LEASE, LOCK, TOTALS_KEY, attached_key, kind_rows,
+    split_attached_key, split_data_key, split_lease_key, usage_key,
 };
 use crate::{GroupTotals, Maintenance, NamespaceUsage};
 
@@ -34,25 +34,26 @@ fn any_lease() -> impl Strategy<Value = LeaseId> {
 fn any_key_op() -> impl Strategy<Value = KeyOp> {
     let key = prop::sample::select(vec!["a", "b", "c", "d"]);
     let value = prop::sample::select(vec!["", "1", "12345", "x"]);
-    let attach = prop_oneof![
+    let expiry = prop_oneof![
         3 => Just(KeyExpiry::None),
         3 => any_lease().prop_map(KeyExpiry::Lease),
         2 => (0u64..3).prop_map(KeyExpiry::Ttl),
     ];
     let op = prop_oneof![
-        5 => (value.clone(), attach).prop_map(|(value, attach)| WriteOp::Put {
+        5 => (value.clone(), expiry).prop_map(|(value, expiry)| WriteOp::Put {
             value: value.into(),
             content_type: None,
-            attach,
+            expiry,
         }),
         2 => Just(WriteOp::Delete),
         1 => value.prop_map(|more| WriteOp::Patch { patch: Patch::Append(more.into()) }),
         1 => Just(WriteOp::Patch { patch: Patch::Number(NumberOp::Add("7".parse().unwrap())) }),
     ];
-    let require = prop_oneof![
+    let precondition = prop_oneof![
         4 => Just(Precondition::None), 1 => Just(Precondition::Exists), 1 => Just(Precondition::Missing),
     ];
-    (key, op, require).prop_map(|(key, op, require)| KeyOp { require, ..on(key, op) })
+    (key, op, precondition)
+        .prop_map(|(key, op, precondition)| KeyOp { precondition, ..on(key, op) })
 }
 
 fn any_action() -> impl Strategy<Value = Action> {
@@ -131,7 +132,7 @@ fn check(group: &Group) {
     }
     for space in [spread(), ordered()] {
         let stored =
-            rows.rows.get(&figures_key(space.id)).map(|row| NamespaceUsage::decode(row).unwrap());
+            rows.rows.get(&usage_key(space.id)).map(|row| NamespaceUsage::decode(row).unwrap());
         let stored = stored.unwrap_or_default();
         let counted = usage.remove(&space.id).unwrap_or_default();
         assert_eq!((stored.bytes, stored.keys), (counted.bytes, counted.keys), "a recount");
@@ -159,11 +160,11 @@ fn check(group: &Group) {
     assert!(counts.is_empty(), "without a lease: {counts:?}");
     let known: Vec<_> = group.leases.values().copied().collect();
     assert_eq!(super::super::leases(rows).unwrap(), known, "as the events reported");
-    let records = all(ONCE);
+    let records = all(IDEMPOTENCY);
     let bytes: usize = records.iter().map(|(key, row)| key.len() + row.len()).sum();
     assert_eq!(totals.once_records, u64::try_from(records.len()).unwrap());
-    assert_eq!(totals.once_bytes, u64::try_from(bytes).unwrap());
-    assert_eq!(all(ONCE_AT).len(), records.len());
+    assert_eq!(totals.idempotency_bytes, u64::try_from(bytes).unwrap());
+    assert_eq!(all(IDEMPOTENCY_ORDER).len(), records.len());
 }
 
 /// Checks that the effects change each row once and agree with the reply.
@@ -172,7 +173,7 @@ fn check_outcome(before: &Rows, outcome: &Outcome, command: &Command) {
     assert_eq!(keys.len(), outcome.effects.len(), "each row changes once");
     if matches!(
         outcome.reply,
-        Reply::Replayed { .. } | Reply::OnceMismatch | Reply::NotOwner { .. }
+        Reply::Replayed { .. } | Reply::IdempotencyMismatch | Reply::NotOwner { .. }
     ) {
         assert!(outcome.effects.is_empty());
     }
@@ -183,7 +184,7 @@ fn check_outcome(before: &Rows, outcome: &Outcome, command: &Command) {
         assert!(!data || purged || effect.history.is_some());
         if let Some(recorded) = &effect.history {
             assert_eq!(recorded.before, before.rows.get(&effect.key).cloned());
-            assert_eq!(recorded.change_kind == NOTE_PUT, effect.value.is_some());
+            assert_eq!(recorded.change_kind == CHANGE_PUT, effect.value.is_some());
         }
     }
 }
@@ -204,7 +205,7 @@ proptest! {
             }
             let before = group.rows.clone();
             let used = |rows: &Rows| {
-                let row = rows.rows.get(&figures_key(spread().id));
+                let row = rows.rows.get(&usage_key(spread().id));
                 row.map_or(0, |row| NamespaceUsage::decode(row).unwrap().bytes)
             };
             let outcome = group.outcome(command);
@@ -217,13 +218,13 @@ proptest! {
                 let last = holders.insert(key, token).unwrap_or(0);
                 prop_assert!(last <= token, "tokens of holders grow");
             }
-            let Command::Request(Request { once: Some(once), .. }) = command else { continue };
-            let name = (once.key.clone(), once.fingerprint);
+            let Command::Request(Request { idempotency_key: Some(idempotency_key), .. }) = command else { continue };
+            let name = (idempotency_key.key.clone(), idempotency_key.fingerprint);
             match outcome.reply {
                 Reply::Replayed { index, reply } => {
                     prop_assert_eq!(remembered.get(&name), Some(&(index, *reply)));
                 }
-                Reply::NotOwner { .. } | Reply::OnceMismatch => {}
+                Reply::NotOwner { .. } | Reply::IdempotencyMismatch => {}
                 // A rejection for lack of space is not stored: each retry is applied.
                 reply if is_full(&reply) => {}
                 reply => {

@@ -48,7 +48,7 @@ fn a_put_creates_once_and_counts_its_writes() {
     let reply = group.key(&spread(), put("a", "one"));
     assert_eq!(reply, KeyReply::Put { created: true, at: 2, revision: 2, row: None });
     let before = group.row(&spread(), "a");
-    let again = KeyOp { give: ReturnRow::Before, ..put("a", "two") };
+    let again = KeyOp { return_row: ReturnRow::Before, ..put("a", "two") };
     let reply = group.key(&spread(), again);
     assert_eq!(reply, KeyReply::Put { created: false, at: 3, revision: 3, row: before });
     let row = group.row(&spread(), "a").unwrap();
@@ -60,7 +60,7 @@ fn preconditions_check_the_current_row() {
     let mut group = Group::new();
     group.key(&spread(), put("a", "one"));
     let unmet = KeyReply::PreconditionFailed { row_at: Some(2), revision: Some(2) };
-    for (require, holds) in [
+    for (precondition, holds) in [
         (Precondition::Exists, true),
         (Precondition::Missing, false),
         (Precondition::Any(vec![WriteIndex(2)]), true),
@@ -69,11 +69,12 @@ fn preconditions_check_the_current_row() {
         (Precondition::NoneOf(vec![WriteIndex(1)]), true),
     ] {
         let mut group = Group { rows: group.rows.clone(), index: 2, leases: BTreeMap::new() };
-        let reply = group.key(&spread(), KeyOp { require: require.clone(), ..put("a", "x") });
-        assert_eq!(reply != unmet, holds, "{require:?}");
-        assert_eq!(group.value(&spread(), "a").unwrap() == "x", holds, "{require:?}");
+        let reply =
+            group.key(&spread(), KeyOp { precondition: precondition.clone(), ..put("a", "x") });
+        assert_eq!(reply != unmet, holds, "{precondition:?}");
+        assert_eq!(group.value(&spread(), "a").unwrap() == "x", holds, "{precondition:?}");
     }
-    let reply = group.key(&spread(), KeyOp { require: Precondition::Exists, ..delete("b") });
+    let reply = group.key(&spread(), KeyOp { precondition: Precondition::Exists, ..delete("b") });
     assert_eq!(reply, KeyReply::PreconditionFailed { row_at: None, revision: None });
 }
 
@@ -82,8 +83,12 @@ fn old_epochs_and_foreign_slots_change_nothing() {
     let mut group = Group::new();
     group.run(&own(0, 99, 5));
     let before = group.rows.clone();
-    let asked =
-        Request { epoch: 4, at_ms: 0, once: None, action: Action::Key(spread(), put("a", "")) };
+    let asked = Request {
+        epoch: 4,
+        at_ms: 0,
+        idempotency_key: None,
+        action: Action::Key(spread(), put("a", "")),
+    };
     assert_eq!(group.run(&Command::Request(asked.clone())), Reply::NotOwner { epoch: 5 });
     let elsewhere = Action::Key(spread(), KeyOp { slot: slot(100), ..put("a", "") });
     let moved = Request { epoch: 9, action: elsewhere, ..asked.clone() };
@@ -165,7 +170,7 @@ fn request_with_idempotency_key_applies_once() {
     let again = group.outcome(&request_once("k", 1, action("one")));
     assert_eq!(again.reply, Reply::Replayed { index: 2, reply: Box::new(first) });
     assert!(again.effects.is_empty());
-    assert_eq!(group.run(&request_once("k", 2, action("one"))), Reply::OnceMismatch);
+    assert_eq!(group.run(&request_once("k", 2, action("one"))), Reply::IdempotencyMismatch);
     assert_eq!(idempotency::oldest(&group.rows), Ok(Some(2)));
     let Reply::Maintenance(report) = group
         .run(&Command::Maintenance(Maintenance { idempotency_up_to: 2, ..Maintenance::default() }))
@@ -215,7 +220,7 @@ fn keys_expire_with_their_lease_in_one_entry() {
     let outcome = group.outcome(&Command::Maintenance(over));
     let notes: Vec<_> =
         outcome.effects.iter().filter_map(|e| e.history.as_ref().map(|r| r.change_kind)).collect();
-    assert_eq!(notes, [NOTE_EXPIRE]);
+    assert_eq!(notes, [CHANGE_EXPIRE]);
     assert_eq!(
         (group.value(&spread(), "a"), group.value(&spread(), "b").as_deref()),
         (None, Some("free"))

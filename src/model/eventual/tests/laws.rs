@@ -103,7 +103,7 @@ proptest! {
         prop_assert_eq!(Record::decode(&encoded), Ok(merge));
         let ack = StabilityAck { dot: op.dot, hlc: op.hlc, vector: b.vector.clone(), members: 3 };
         let mut head = Head { vector: a.vector.clone(), ..Head::default() };
-        record_ack(&mut head.beats, ack);
+        record_ack(&mut head.stability_acks, ack);
         prop_assert_eq!(Head::decode(&head.encode()), Ok(head));
     }
 
@@ -144,7 +144,7 @@ proptest! {
 }
 
 fn member(node: u64) -> Member {
-    Member { node, home: 1 }
+    Member { node, short_incarnation: 1 }
 }
 
 #[test]
@@ -159,20 +159,20 @@ fn stability_needs_the_ack_of_every_member() {
         vector: Vector(known.iter().copied().collect()),
         members,
     };
-    let mut beats = BTreeMap::new();
-    record_ack(&mut beats, ack(1, 5, &[(actor(1), 4), (actor(2), 3)], 3));
-    assert_eq!(stable(&own, &beats, &members), None, "node 2 has sent no ack");
-    record_ack(&mut beats, ack(2, 3, &[(actor(1), 2), (actor(2), 2)], 2));
-    assert_eq!(stable(&own, &beats, &members), None, "node 2 used another member list");
-    record_ack(&mut beats, ack(2, 4, &[(actor(1), 3), (actor(2), 3), (actor(7), 1)], 3));
+    let mut stability_acks = BTreeMap::new();
+    record_ack(&mut stability_acks, ack(1, 5, &[(actor(1), 4), (actor(2), 3)], 3));
+    assert_eq!(stable(&own, &stability_acks, &members), None, "node 2 has sent no ack");
+    record_ack(&mut stability_acks, ack(2, 3, &[(actor(1), 2), (actor(2), 2)], 2));
+    assert_eq!(stable(&own, &stability_acks, &members), None, "node 2 used another member list");
+    record_ack(&mut stability_acks, ack(2, 4, &[(actor(1), 3), (actor(2), 3), (actor(7), 1)], 3));
     assert_eq!(
-        stable(&own, &beats, &members),
+        stable(&own, &stability_acks, &members),
         None,
         "an operation of an actor that is no member's is missing"
     );
     own.0.insert(actor(7), 1);
-    let least = stable(&own, &beats, &members).unwrap();
+    let least = stable(&own, &stability_acks, &members).unwrap();
     assert_eq!(least, Vector(BTreeMap::from([(actor(1), 3), (actor(2), 3)])));
-    record_ack(&mut beats, ack(2, 3, &[], 3));
-    assert_eq!(stable(&own, &beats, &members), Some(least), "older acks are ignored");
+    record_ack(&mut stability_acks, ack(2, 3, &[], 3));
+    assert_eq!(stable(&own, &stability_acks, &members), Some(least), "older acks are ignored");
 }

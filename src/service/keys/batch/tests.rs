@@ -46,7 +46,7 @@ fn different_operations_have_different_content() {
         request: KeyRequest::from(WriteOp::Put {
             value: Bytes::from_static(value.as_bytes()),
             content_type: None,
-            attach: tetrarch_model::KeyExpiry::None,
+            expiry: tetrarch_model::KeyExpiry::None,
         }),
         earlier: None,
     };

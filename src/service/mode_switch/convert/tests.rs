@@ -77,8 +77,8 @@ fn siblings_are_refused_unless_latest_is_chosen() {
         value: Bytes::from_static(value.as_bytes()),
         content_type: None,
     };
-    let what = KeyContent::Siblings(vec![sibling(9, "late"), sibling(3, "early")]);
-    let view = KeyView { what, context: Vec::new(), partial: false, latest: None };
+    let content = KeyContent::Siblings(vec![sibling(9, "late"), sibling(3, "early")]);
+    let view = KeyView { content, context: Vec::new(), partial: false, latest: None };
     assert!(
         to_plain_value(view.clone(), Siblings::Refuse).unwrap_err().contains("2 concurrent values")
     );

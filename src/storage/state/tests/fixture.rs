@@ -68,7 +68,7 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 pub(super) fn applied(index: u64) -> Applied {
-    Applied { index, mark: Bytes::from(format!("mark {index}")) }
+    Applied { index, metadata: Bytes::from(format!("mark {index}")) }
 }
 
 pub(super) fn put(state: &State, group: u64, index: u64, key: &str, value: Option<&str>) {

@@ -88,9 +88,9 @@ impl Model {
                 None => rows.remove(&key(*number)),
             };
             let seq = u32::try_from(effects.len()).unwrap();
-            let (key, after, note) = (key(*number), value.clone(), *number);
-            let change = Change { index, seq, key: key.clone(), before, after, note };
-            let recorded = Some(Recorded { before: change.before.clone(), change_kind: note });
+            let (key, after, change_kind) = (key(*number), value.clone(), *number);
+            let change = Change { index, seq, key: key.clone(), before, after, change_kind };
+            let recorded = Some(Recorded { before: change.before.clone(), change_kind });
             self.changes.push(change);
             effects.push(Effect { key, value, history: recorded });
         }
@@ -104,7 +104,10 @@ impl Model {
         let effect = |change: &Change| Effect {
             key: change.key.clone(),
             value: change.after.clone(),
-            history: Some(Recorded { before: change.before.clone(), change_kind: change.note }),
+            history: Some(Recorded {
+                before: change.before.clone(),
+                change_kind: change.change_kind,
+            }),
         };
         changes.map(effect).collect()
     }

@@ -357,7 +357,7 @@ fn nothing_is_applied_after_a_close() {
     state.close().unwrap();
     let late = state.apply(1, |a| {
         a.put_effects(2, vec![Effect::plain("k".into(), None)]);
-        a.set_applied(Applied { index: 2, mark: Bytes::new() });
+        a.set_applied(Applied { index: 2, metadata: Bytes::new() });
         Ok(())
     });
     assert!(matches!(late, Err(StorageError::Index { .. })));
