@@ -19,10 +19,9 @@ const FOUND_BY_SEED: &[(&str, u64)] = &[
     ("forget-vote", 1),
     ("lose-last-of-group-commit", 1),
     ("cas-old-value", 2),
-    ("read-index-without-quorum", 2),
     ("swapped-answers", 2),
     ("once-lost-on-failover", 3),
-    ("replica-dropped-early", 4),
+    ("replica-dropped-early", 7),
     ("voter-forgotten", 4),
 ];
 
@@ -35,6 +34,16 @@ struct Detection {
 }
 
 const FOUND_BY_SCENARIO: &[Detection] = &[
+    Detection {
+        bug: "read-index-without-quorum",
+        scenario: "reads::partitioned_leader_serves_no_stale_read",
+        message: "a stale read",
+    },
+    Detection {
+        bug: "stale-read",
+        scenario: "reads::partitioned_leader_serves_no_stale_read",
+        message: "a stale read",
+    },
     Detection {
         bug: "lease-early",
         scenario: "leases::leases_end_on_time_across_a_crash",

@@ -25,6 +25,7 @@ mod increments;
 mod leases;
 mod locks;
 mod namespaces;
+mod reads;
 mod watches;
 
 use std::process::Command;
