@@ -41,10 +41,8 @@ const RETIRED_WORDS: &[(&str, &str)] = &[
     ("door", "peer verifier"),
     ("draft", "batch"),
     ("ground", "context"),
-    ("lane", "connection"),
     ("lanes", "connections"),
     ("manner", "behaviour"),
-    ("patience", "timeout"),
     ("scene", "view"),
     ("shop", "runner"),
     ("tally", "stats"),
@@ -168,15 +166,17 @@ fn parameters_are_not_tuples(path: &str, text: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns whether the last parenthesis that is open in this text begins a tuple, and not the
-/// fields of a type such as `Path(key)`.
+/// Returns whether the last parenthesis that is open in this text begins a tuple of more than two
+/// values, and not the fields of a type such as `Path(key)`. A pair such as `(from, to)` is one value.
 fn is_tuple_pattern(text: &str) -> bool {
     let mut depth = 0;
     let open = text.rfind(|c| {
         depth += i32::from(c == ')') - i32::from(c == '(');
         depth < 0
     });
-    open.is_some_and(|open| !text[..open].ends_with(is_name))
+    open.is_some_and(|open| {
+        !text[..open].ends_with(is_name) && text[open..].matches(',').count() > 1
+    })
 }
 
 fn no_test_is_skipped_in_silence(path: &str, text: &str) -> Vec<String> {

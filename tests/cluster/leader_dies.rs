@@ -110,7 +110,6 @@ fn report(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: a paused process under load"]
 async fn paused_leader_is_replaced_and_returns() {
     let mut rng = seeded();
     let cluster = Cluster::start(&Shape::default()).await;

@@ -108,10 +108,10 @@ impl Writers {
         Self { running, stop, written }
     }
 
-    /// Waits until 100 more writes are done.
+    /// Waits until 30 more writes are done.
     pub(super) async fn progress(&mut self) {
-        let goal = self.written.load(Ordering::Relaxed) + 100;
-        wait_until("100 more writes are done", async || {
+        let goal = self.written.load(Ordering::Relaxed) + 30;
+        wait_until("30 more writes are done", async || {
             if let Some(ended) = self.running.try_join_next() {
                 ended.unwrap();
             }

@@ -122,10 +122,13 @@ fn a_long_test_name_is_caught() {
 #[test]
 fn a_tuple_parameter_is_caught() {
     let rule = parameters_are_not_tuples;
-    for text in ["fn f((a, b): (A, B)) {}", "fn f(\n    &self,\n    (a, (b, c)): Nested,\n);"] {
+    for text in ["fn f((a, b, c): (A, B, C)) {}", "fn f(\n    &self,\n    (a, (b, c)): Nested,\n);"]
+    {
         caught(rule, "src/lib.rs", text, "f takes a tuple");
     }
-    for text in ["fn f(Path((a, b)): Path<P>) {}", "fn f(a: (A, B)) { let (b, c): T = a; }"] {
+    for text in
+        ["fn f(Path((a, b, c)): P, (from, to): R) {}", "fn f(a: T) { let (b, c, d): T = a; }"]
+    {
         passes(rule, "src/lib.rs", text);
     }
 }

@@ -163,7 +163,8 @@ pub(super) fn label(operation: &Operation<'_>) -> String {
         .filter(|answer| *answer != asked);
     if let Some(steps) = steps(asked) {
         let known = answered.and_then(self::steps).unwrap_or(steps);
-        let words: Vec<String> = known.into_iter().map(|step| step_label(&step)).collect();
+        let words: Vec<String> =
+            known.into_iter().map(|(f, key, result)| step_label(f, key, result)).collect();
         return words.join(" · ");
     }
     if let Some((key, argument)) = keyed(f, asked) {
@@ -190,8 +191,8 @@ fn tail(f: &str, argument: &Value, answer: Option<&Value>) -> String {
     text
 }
 
-fn step_label((f, key, result): &(&str, &Value, &Value)) -> String {
-    match (*f, result) {
+fn step_label(f: &str, key: &Value, result: &Value) -> String {
+    match (f, result) {
         ("r" | "read", Value::Nil) => format!("r {}", value(key)),
         ("r" | "read", _) => format!("r {} → {}", value(key), value(result)),
         ("w" | "write", _) => format!("w {} = {}", value(key), value(result)),

@@ -151,29 +151,26 @@ mod tests {
         builder.op((at, at + 5), thread, "write", asked, done.with("session", thread_value));
     }
 
-    fn read(
-        at: u64,
-        thread: u64,
-        value: Option<i64>,
-        written: u64,
-        index: u64,
-    ) -> (u64, u64, BuiltOperation) {
+    fn read(at: u64, thread: u64, value: Option<i64>, written: u64, index: u64) -> PlannedRead {
         let done = BuiltOperation::ok(Value::keyed(1, value))
             .at(1, index)
             .with("thread", i64::try_from(thread).unwrap());
         let done =
             if value.is_some() { done.with("etag", format!("\"1-{written}\"")) } else { done };
-        (at, thread, done)
+        PlannedRead { at, thread, done }
     }
 
-    fn reads(
-        builder: &mut HistoryBuilder,
-        (at, thread, done): (u64, u64, BuiltOperation),
-        session: bool,
-    ) {
+    fn reads(builder: &mut HistoryBuilder, read: PlannedRead, session: bool) {
+        let PlannedRead { at, thread, done } = read;
         let thread_value = i64::try_from(thread).unwrap();
         let done = if session { done.with("session", thread_value) } else { done };
         builder.op((at, at + 5), thread, "read", Value::keyed(1, Value::Nil), done);
+    }
+
+    struct PlannedRead {
+        at: u64,
+        thread: u64,
+        done: BuiltOperation,
     }
 
     fn kinds(builder: &HistoryBuilder) -> Vec<String> {
