@@ -4,12 +4,12 @@
 #   tests/long.sh [PART...]               all parts, or these
 #   TETRARCH_SEED=N tests/long.sh PART    repeats the random choices of a run
 #
-#   unit        the unit tests of all packages, with their long forms
+#   unit        the unit tests of all packages, with their long forms; each fault of the harness
 #   processes   the tests with real processes, with their long forms; power cuts; the page
 #   upgrades    rolling upgrades from each release
 #   packages    the tarball, and the installation of the Debian package
 #   simulation  all tests of the simulation and of the model, and sweeps over many seeds
-#   harness     the tests of tetrarch-jepsen, and each of its workloads under each fault
+#   harness     each workload of tetrarch-jepsen under each fault
 #   planted     the planted bugs, which simulation, unit tests and harness must find
 #   scripts     anomalies, an import with a crash, a million keys, fuzzing of the API, and measurements
 # shellcheck disable=SC2317 # `step` and the loop at the end call the functions.
@@ -48,11 +48,11 @@ jepsen() {
 }
 
 part_unit() {
-  step "unit tests" all_tests --lib --exclude tetrarch-jepsen --test scripts
+  step "unit tests" all_tests --lib --test scripts
 }
 
 part_processes() {
-  TETRARCH_ROUNDS=20 TETRARCH_POWER_ROUNDS=10 \
+  TETRARCH_ROUNDS=${TETRARCH_ROUNDS:-20} TETRARCH_POWER_ROUNDS=${TETRARCH_POWER_ROUNDS:-10} \
     step "real processes" all_tests --test cluster --test api --test power_cut --test ui
 }
 
@@ -73,8 +73,8 @@ part_simulation() {
 }
 
 part_harness() {
-  step "build of the server" cargo build --workspace --locked --bin tetrarch --test matrix &&
-    step "tests of the harness" cargo test --locked --no-fail-fast --package tetrarch-jepsen -- --include-ignored
+  # Cargo builds the server only if a test of its package is selected too.
+  step "short runs of the harness" all_tests --test matrix --test tidy
   step "optimized server" build tetrarch &&
     step "matrix" jepsen test-all --binary "$programs/tetrarch" --http2 --nodes 3 --time-limit 30s --seed "$seed"
 }

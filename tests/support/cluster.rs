@@ -172,6 +172,11 @@ impl Cluster {
     /// Waits until a new cluster has the newest format, which takes a moment if a founder was late.
     async fn wait_newest_format(&self) {
         wait_until("the cluster has the newest format", async || {
+            // Only a cluster in the newest format can require a token.
+            let probe = self.api.get_path(&self.url(1), "/v1/cluster").await;
+            if probe.is_ok_and(|answer| answer.status == 401) {
+                return Ok(());
+            }
             let status = self.api.cluster_status(&self.url(1)).await?;
             status.upgrade.map_or(Ok(()), |upgrade| Err(format!("{upgrade:?}")))
         })
