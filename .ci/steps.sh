@@ -6,6 +6,12 @@ command -v cargo >/dev/null || { echo "no cargo: install Rust 1.90 or newer (htt
 host=$(rustc -vV | sed -n 's/^host: //p' | tr 'a-z.-' 'A-Z__')
 export "CARGO_TARGET_${host}_RUNNER=$PWD/.ci/watchdog"
 
+# A missing prerequisite fails its test, unless CI is set to the empty text.
+export CI=${CI-true}
+# Where .ci/run puts programs that it does not install.
+tools=${XDG_CACHE_HOME:-$HOME/.cache}/tetrarch/tools
+export PATH=$PATH:$tools/usr/bin
+
 summary=()
 failures=0
 

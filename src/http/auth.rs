@@ -3,8 +3,6 @@
 //! Promises: a token is sent back only by the request that creates it, and never logged. Every change
 //! may be repeated.
 
-use std::time::Duration;
-
 use axum::extract::Request;
 use axum::http::Uri;
 use axum::response::Response;
@@ -12,7 +10,7 @@ use bytes::Bytes;
 
 use tetrarch_placement::{AccessCommand, AccessState, Right, Rule, TokenEntry, TokenHash};
 use tetrarch_runtime::random_token;
-use tetrarch_service::{Access, ErrorCode, token_hash};
+use tetrarch_service::{Access, ErrorCode, ceil_ms, token_hash};
 use tetrarch_wire::{
     AUTH_PATH, AuthRole, AuthRule, AuthSelf, AuthToken, AuthUser, AuthView, ChangeReply,
     RoleChange, TokenCreated, TokenRequest, UserChange,
@@ -202,12 +200,11 @@ async fn create(
     };
     let created_ms = state.service.env().clock.wall_ms();
     let ttl = ttl.map(|ttl| duration_of("ttl", &ttl)).transpose()?;
-    let ms = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     let entry = TokenEntry {
         user: user.clone(),
         label: label.unwrap_or_default(),
         created_ms,
-        expires_ms: ttl.map(|ttl| created_ms.saturating_add(ms(ttl))),
+        expires_ms: ttl.map(|ttl| created_ms.saturating_add(ceil_ms(ttl))),
     };
     let hash = token_hash(token.as_bytes());
     state.service.change_access(command(hash, entry), &request_ctx.context()).await?;

@@ -9,7 +9,7 @@
 //! does not contain the names. With it, the version and the first log line say so. Relies on:
 //! nothing.
 
-/// The planted bugs. `docs/testing.md` lists the workload that finds each.
+/// The planted bugs. `jepsen/src/selftest/cases.rs` lists the workload that finds each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(clippy::missing_docs_in_private_items, reason = "`NAMES` has the name of each bug")]
 pub enum Bug {

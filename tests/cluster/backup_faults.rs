@@ -53,19 +53,10 @@ fn start_create(cluster: &Cluster, variables: &Variables, location: &str, flags:
 }
 
 /// Kills a command that must still be running.
-fn kill(child: Child) {
-    assert!(is_killed(child), "it ended before it was killed");
-}
-
-/// Kills a command, and reports whether it was still running; otherwise it must have succeeded.
-fn is_killed(mut child: Child) -> bool {
-    if let Some(ended) = child.try_wait().unwrap() {
-        assert!(ended.success(), "{ended}");
-        return false;
-    }
+fn kill(mut child: Child) {
+    assert_eq!(child.try_wait().unwrap(), None, "it ended before it was killed");
     child.kill().unwrap();
     child.wait().unwrap();
-    true
 }
 
 /// Returns the number of files below a directory, without the internal ones of the S3 server.
@@ -100,20 +91,17 @@ async fn is_completed_with(cluster: &Cluster, variables: &Variables, location: &
 async fn killed_backup_to_a_directory_is_completed() {
     let cluster = filled().await;
     let variables = Vec::new();
-    // On a machine that stands still for seconds, the backup ends before this test sees its first chunk.
-    let (root, location) = wait_until("a backup is killed while it runs", async || {
-        let root = TempDir::with_prefix("tetrarch-test-").unwrap();
-        let location = root.path().display().to_string();
-        let running = start_create(&cluster, &variables, &location, &["--limit", "1"]);
-        let chunks = root.path().join("chunks");
-        wait_until("a chunk is stored", async || match files(&chunks) {
-            0 => Err("none".to_owned()),
-            _ => Ok(()),
-        })
-        .await;
-        if is_killed(running) { Ok((root, location)) } else { Err("it has ended".to_owned()) }
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let location = root.path().display().to_string();
+    // The limit of the rate leaves several seconds between the first chunk and the end.
+    let running = start_create(&cluster, &variables, &location, &["--limit", "1"]);
+    let chunks = root.path().join("chunks");
+    wait_until("a chunk is stored", async || match files(&chunks) {
+        0 => Err("none".to_owned()),
+        _ => Ok(()),
     })
     .await;
+    kill(running);
     is_cut_off(&variables, &location, root.path()).await;
     is_completed(&cluster, &variables, &location).await;
 }

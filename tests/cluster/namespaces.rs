@@ -104,7 +104,7 @@ async fn quota_refuses_writes_until_there_is_room() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: a new namespace on real processes"]
 async fn recreated_namespace_is_equal_at_all_nodes() {
-    let cluster = Cluster::start(&Shape::steady()).await;
+    let cluster = Cluster::start(&Shape::default()).await;
     cluster.wait_leaders_home(1).await;
     for round in 0..ROUNDS {
         let layout = if round % 2 == 0 { "spread" } else { "ordered" };

@@ -5,8 +5,8 @@
 //! cargo run --release --example model -- 300000 only     only the design
 //! ```
 //!
-//! Exits with 1 if the design failed, or if a broken variant never did. The design starts with seed 0,
-//! a broken variant with a seed that is known to expose it.
+//! Exits with 1 if the design failed, or if a broken variant never did. The design starts with
+//! `TETRARCH_SEED`, a broken variant with a seed that is known to expose it.
 
 #![allow(
     clippy::unwrap_used,
@@ -71,7 +71,8 @@ fn main() -> ExitCode {
             continue;
         }
         let part = if broken == BrokenRule::Nothing { runs } else { (runs / PART).max(1) };
-        let from = broken.first_seed();
+        let is_design = broken == BrokenRule::Nothing;
+        let from = if is_design { tetrarch_testkit::seed() } else { broken.first_seed() };
         let style = ProgressStyle::with_template("{msg:20} {wide_bar} {pos}/{len} {eta}").unwrap();
         let bar = ProgressBar::new(part).with_style(style).with_message(format!("{broken:?}"));
         let total = sweep::sweep(broken, from..from + part, u64::MAX, || bar.inc(1));

@@ -127,8 +127,16 @@ impl Finalizer {
     }
 
     /// Finalizes the upgrade if its time has come, or if there is no older release to go back to.
-    pub(super) async fn finalize_when_due(&mut self, groups: &Groups, pending: &PendingUpgrade) {
-        if !pending.older.is_empty() {
+    pub(super) async fn finalize_when_due(
+        &mut self,
+        groups: &Groups,
+        catalog: &Catalog,
+        pending: &PendingUpgrade,
+    ) {
+        // A founder that was removed can never say which format it knew.
+        let is_present = |founder| catalog.present_nodes().any(|(node, _)| node == founder);
+        let lacks_founder = !self.record.members.iter().all(|member| is_present(member.node));
+        if lacks_founder || !pending.older.is_empty() {
             self.treat_as_upgrade(groups).await;
         }
         if pending.ms_left == Some(0) {

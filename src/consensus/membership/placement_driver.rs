@@ -140,7 +140,11 @@ impl Driver {
         self.request_reports(catalog);
         if catalog.format() < CATALOG_FORMAT {
             finalizer
-                .finalize_when_due(&self.groups, &self.observations.pending_upgrade(catalog))
+                .finalize_when_due(
+                    &self.groups,
+                    catalog,
+                    &self.observations.pending_upgrade(catalog),
+                )
                 .await;
         }
         if catalog.placement.is_none() {

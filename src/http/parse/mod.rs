@@ -24,8 +24,8 @@ use tetrarch_model::LeaseId;
 use tetrarch_model::limits::CONTENT_TYPE_BYTES_MAX;
 use tetrarch_placement::catalog::DEFAULT_NAMESPACE;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
-use tetrarch_service::ReadMode;
 use tetrarch_service::limits::REQUEST_TIMEOUT_MAX;
+use tetrarch_service::{ReadMode, ceil_ms};
 use tetrarch_wire::{REQUEST_ID, REQUEST_TIMEOUT};
 
 use super::server::error::HttpError;
@@ -316,7 +316,7 @@ pub(super) fn ttl_ms(name: &str, ttl: Duration) -> Result<u64, HttpError> {
         let (least, max) = (time::duration_text(LEASE_TTL_MIN), time::duration_text(LEASE_TTL_MAX));
         return Err(HttpError::invalid(format!("{name} is between {least} and {max}")));
     }
-    Ok(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
+    Ok(ceil_ms(ttl))
 }
 
 /// Parses the id of a lease: 16 hexadecimal digits.

@@ -300,6 +300,21 @@ async fn silent_joined_node_prevents_finalization() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn removed_founder_is_not_waited_for() {
+    let cluster = Cluster::without_third(Release::Current).await;
+    let groups = &cluster.running[&1];
+    let catalog = groups.catalog().borrow().clone().unwrap();
+    let file = FoundingFormatFile::new(Arc::new(cluster.disks[&1].clone()));
+    let mut record = record();
+    record.members[2].node = NodeId(9);
+    assert_eq!(file.read(record.cluster).unwrap(), Some(CATALOG_FORMAT));
+    let mut finalizer = Finalizer::new(record.clone(), file.clone());
+    finalizer.finalize_when_due(groups, &catalog, &PendingUpgrade::default()).await;
+    assert_eq!(file.read(record.cluster).unwrap(), None, "no later leader asks either");
+    cluster.assert_stays_in_oldest_format().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn stored_record_implies_file_after_power_cut() {
     for operation in 1.. {
         let (disk, env) = (SimDisk::new(), test_env());
