@@ -116,6 +116,11 @@ pub(crate) fn duration_in(
     move |text| unit.parse(text, &range).map(Duration::from_millis)
 }
 
+/// Parses a duration to milliseconds, including zero. A number without a unit is milliseconds.
+pub(crate) fn duration_ms(text: &str) -> Result<u64, ValueError> {
+    MS.parse(text, &(0..=u64::MAX))
+}
+
 /// Returns a parser of sizes whose plain numbers and range are in `unit`. It returns bytes.
 pub(crate) fn size_in(
     unit: Unit,
@@ -131,6 +136,12 @@ mod tests {
 
     use super::*;
     use crate::Cli;
+
+    #[test]
+    fn round_trip_times_may_have_a_unit() {
+        assert_eq!(["0", "80", "80ms", "0.2s"].map(duration_ms), [0, 80, 80, 200].map(Ok));
+        Cli::try_parse_from(["tetrarch", "bench", "compare", "--rtt-ms", "0,80ms"]).unwrap();
+    }
 
     #[test]
     fn durations_are_positive_whole_milliseconds() {
