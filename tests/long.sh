@@ -80,7 +80,7 @@ part_harness() {
 }
 
 part_planted() {
-  step "planted bugs in the simulation" cargo test --locked --features planted-bugs --test sim -- --include-ignored planted
+  step "planted bugs in the simulation" cargo test --workspace --locked --features planted-bugs --test sim planted
   local bug
   for bug in quiet-lagging quiet-forgotten; do
     step "planted bug $bug" is_found_by_unit_tests "$bug"
@@ -93,7 +93,7 @@ part_planted() {
 is_found_by_unit_tests() {
   local output
   output=$(TETRARCH_PLANTED_BUG=$1 cargo test --locked --features planted-bugs \
-    --package tetrarch --package tetrarch-consensus --lib quiesce::)
+    --workspace --lib quiesce::)
   grep -E '^test .* FAILED$' <<<"$output" | sed -E 's/^test (.*) \.\.\. FAILED$/found by \1/'
 }
 
