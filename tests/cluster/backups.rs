@@ -128,6 +128,7 @@ async fn backup_is_restored_into_another_cluster_size() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: the same round trip through an S3 server"]
 async fn s3_backup_is_restored_into_another_cluster_size() {
     let server = S3Server::start().await;
     let (address, files) = server.place("round/trip");

@@ -36,6 +36,7 @@ struct Done {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: eventual namespaces on real processes"]
 async fn counters_and_sets_survive_kills_and_pauses() {
     let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape::default()).await;

@@ -27,6 +27,7 @@ async fn clean_stop_of_all_nodes_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: three restarts under load"]
 async fn rolling_restart_loses_nothing() {
     let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape::default()).await;

@@ -113,7 +113,7 @@ fn a_retired_word_is_caught() {
 fn a_long_test_name_is_caught() {
     let rule = test_names_are_short;
     let (longest, too_long) = ("a".repeat(TEST_NAME_MAX), "a".repeat(TEST_NAME_MAX + 1));
-    for attribute in ["#[test]\n", "#[tokio::test(start_paused = true)]\n#[ignore]\nasync "] {
+    for attribute in ["#[test]\n", "#[tokio::test(start_paused = true)]\n#[should_panic]\nasync "] {
         caught(rule, "src/lib.rs", &format!("{attribute}fn {too_long}() {{}}"), "characters");
         passes(rule, "src/lib.rs", &format!("{attribute}fn {longest}() {{}} fn {too_long}()"));
     }
