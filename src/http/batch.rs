@@ -191,9 +191,7 @@ impl BatchRun {
         let context = Context {
             // Each chunk has the timeout of a request; the batch as a whole has none.
             deadline: now + self.request_ctx.timeout,
-            request_id: self.request_ctx.id.clone(),
-            idempotency_key: self.idempotency_key.clone(),
-            session: self.request_ctx.session.clone(),
+            ..self.request_ctx.context_with_idempotency(self.idempotency_key.clone())
         };
         let backend = self.backend.clone();
         Box::pin(async move { backend.run(chunk.lines, context).await })

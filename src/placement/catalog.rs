@@ -44,6 +44,9 @@ pub struct Catalog {
     /// Who may do what. Empty while `placement` is `None`.
     #[serde(skip)]
     pub access: AccessState,
+    /// The format to which the catalog was finalized; it counts only once `placement` is set.
+    #[serde(skip)]
+    pub(super) finalized_format: u8,
 }
 
 /// The catalog's entry for a node.
@@ -187,10 +190,15 @@ const WHAT: &str = "catalog";
 /// The format says what every node must understand, in the catalog and elsewhere: a release writes
 /// and sends what an older one does not know only after
 /// [`CatalogCommand::Finalize`](super::CatalogCommand::Finalize) has changed the catalog to the
-/// format that goes with it. Release 0.1.0 knows format 1.
-pub const CATALOG_FORMAT: u64 = 2;
+/// format that goes with it. Release 0.1.0 knows format 1, and release 0.2.0 format 2. Format 3 has
+/// the fields of format 2, and allows version 2 of the commands and rows of groups.
+pub const CATALOG_FORMAT: u64 = 3;
 
-/// The version byte of format 2: a [`PlacementState`] and an [`AccessState`] follow the other fields.
+/// The first format that allows version 2 of the commands and rows of groups.
+const FORMAT_WITH_COMMANDS_2: u64 = 3;
+
+/// The version byte of format 2. From this format on, a [`PlacementState`] and an [`AccessState`]
+/// follow the other fields.
 const VERSION_WITH_PLACEMENT: u8 = 2;
 
 impl Default for Catalog {
@@ -214,6 +222,7 @@ impl Catalog {
             next_namespace: NamespaceId(1),
             placement: None,
             access: AccessState::default(),
+            finalized_format: VERSION_WITH_PLACEMENT,
         }
     }
 
@@ -223,8 +232,14 @@ impl Catalog {
     }
 
     /// Returns the format of the catalog, see [`CATALOG_FORMAT`].
-    pub const fn format(&self) -> u64 {
-        if self.placement.is_some() { 2 } else { 1 }
+    pub fn format(&self) -> u64 {
+        if self.placement.is_some() { u64::from(self.finalized_format) } else { 1 }
+    }
+
+    /// Returns whether every node knows version 2 of the commands, rows and messages of groups.
+    /// Release 0.2.0 knows only version 1.
+    pub fn allows_commands_2(&self) -> bool {
+        self.format() >= FORMAT_WITH_COMMANDS_2
     }
 
     /// Returns the catalog's bytes.
@@ -232,7 +247,7 @@ impl Catalog {
         match &self.placement {
             None => codec::seal(self, &[]),
             Some(placement) => {
-                codec::seal_as(VERSION_WITH_PLACEMENT, &(self, placement, &self.access))
+                codec::seal_as(self.finalized_format, &(self, placement, &self.access))
             }
         }
     }
@@ -244,15 +259,15 @@ impl Catalog {
         {
             return Err(CodecError::Newer { what: WHAT, found, known: CATALOG_FORMAT });
         }
-        if bytes.first() != Some(&VERSION_WITH_PLACEMENT) {
+        let Some(&version) = bytes.first().filter(|found| **found >= VERSION_WITH_PLACEMENT) else {
             let (catalog, tail) = codec::open(WHAT, bytes)?;
             codec::no_tail(WHAT, &tail)?;
-            return Ok(catalog);
-        }
+            return Ok(Self { finalized_format: VERSION_WITH_PLACEMENT, ..catalog });
+        };
         let ((catalog, placement, access), tail): ((Self, PlacementState, AccessState), Bytes) =
-            codec::open_as(VERSION_WITH_PLACEMENT, WHAT, bytes)?;
+            codec::open_as(version, WHAT, bytes)?;
         codec::no_tail(WHAT, &tail)?;
-        Ok(Self { placement: Some(placement), access, ..catalog })
+        Ok(Self { placement: Some(placement), access, finalized_format: version, ..catalog })
     }
 
     /// Returns the group that owns a slot. This is a linear search: routing uses a

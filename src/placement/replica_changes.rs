@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use super::catalog::{Catalog, NodeState};
 use super::change::{CatalogRejection, Change, refuse, removed_node};
 use super::command::{PlacementCommand, RejectionCode};
-use super::placement_state::{NodeAttributes, PlacementSettings, ReplicaChange};
+use super::placement_state::{NodeAttributes, PlacementSettings, PlacementState, ReplicaChange};
 use crate::limits::{COPY_BYTES_PER_S_MIN, REPLACE_AFTER_MS_MIN};
 use tetrarch_model::limits::{REPLICAS_DEFAULT, REPLICAS_MAX};
 use tetrarch_model::zone::{check_node_zone, check_zone};
@@ -74,7 +74,12 @@ impl Catalog {
         if format <= self.format() {
             return Change::None;
         }
-        self.placement.get_or_insert_default();
+        // A command with an unknown format does not decode.
+        self.finalized_format = u8::try_from(format).unwrap_or(u8::MAX);
+        if self.placement.is_some() {
+            return Change::Made;
+        }
+        self.placement = Some(PlacementState::default());
         // Release 0.1.0 stored the number of founding nodes if it was lower, and it did not matter
         // then whether that number was wanted or the only one possible.
         let founders = self.groups.get(&GroupId::SYSTEM).map_or(0, |system| system.founders.len());

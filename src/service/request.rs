@@ -18,6 +18,7 @@ use tetrarch_model::{
 use tetrarch_placement::{Layout, Mode, NamespaceEntry, NamespaceLimits, Topology};
 use tetrarch_runtime::Moment;
 
+use super::access::Access;
 use super::session::Session;
 
 /// The id of a request in the logs.
@@ -55,16 +56,19 @@ pub struct Context {
     pub idempotency_key: Option<IdempotencyKey>,
     /// The positions that the client has seen: no read may be older.
     pub session: Session,
+    /// Who the client is, and what it may do.
+    pub access: Access,
 }
 
 impl Context {
-    /// Creates the context of a request without an idempotency key and without a session.
+    /// Creates the context of a request without an idempotency key, a session and a user.
     pub fn new(deadline: Moment, request_id: impl Into<RequestId>) -> Self {
         Self {
             deadline,
             request_id: request_id.into(),
             idempotency_key: None,
             session: Session::default(),
+            access: Access::Open,
         }
     }
 }

@@ -59,7 +59,8 @@ impl RequestContext {
     /// Returns the context of a call that the client may repeat under an idempotency key.
     pub(crate) fn context_with_idempotency(&self, key: Option<IdempotencyKey>) -> Context {
         let (deadline, request_id) = (self.deadline, self.id.clone());
-        Context { deadline, request_id, idempotency_key: key, session: self.session.clone() }
+        let (session, access) = (self.session.clone(), self.access.clone());
+        Context { deadline, request_id, idempotency_key: key, session, access }
     }
 }
 
