@@ -31,6 +31,7 @@ pub mod limits;
 mod local_groups;
 mod locks;
 mod majority;
+pub mod memory;
 pub mod metrics;
 pub mod mode_switch;
 mod namespaces;
@@ -101,6 +102,7 @@ pub use watch::{EndReason, Kind, Kinds, Since, Watch, WatchEvent, WatchRequest, 
 
 use digest::DigestLimiter;
 use health::{DescribeMachine, MachineReport};
+use memory::MemoryBudget;
 use overview::OverviewCache;
 use request_counts::{CountedNamespace, RequestCounts};
 use routing::catalog_refresh::CatalogRefresher;
@@ -159,6 +161,7 @@ struct Coordinator {
     groups: Arc<dyn LocalGroups>,
     shards: Arc<dyn LocalShards>,
     transport: Arc<dyn Transport>,
+    memory: MemoryBudget,
     metrics: ServiceMetrics,
     health: HealthCheck,
     machine: DescribeMachine,
@@ -208,6 +211,7 @@ impl Service {
             groups: local_groups,
             shards: eventual,
             transport,
+            memory: MemoryBudget::with_metrics(metrics.memory.clone()),
             metrics,
             health: parts.health,
             machine: parts.machine,
@@ -231,6 +235,11 @@ impl Service {
     /// forward them to the leader: for measuring both in turn.
     pub fn read_by_followers(&self, on: bool) {
         self.coordinator.follower_reads.store(on, Ordering::Relaxed);
+    }
+
+    /// Returns the memory budget of this node.
+    pub fn memory(&self) -> &MemoryBudget {
+        &self.coordinator.memory
     }
 
     /// Returns the usage of the namespaces, as far as this node knows it.

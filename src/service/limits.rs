@@ -9,6 +9,12 @@ pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// they do not count as requests.
 pub const WATCHES_MAX: usize = 20_000;
 
+/// The memory budget of a node whose memory is unknown, and the largest one by default.
+pub const MEMORY_BUDGET_BYTES_DEFAULT: usize = 256 * 1024 * 1024;
+
+/// The largest reservation that may use the last quarter of the memory budget.
+pub const MEMORY_SMALL_BYTES: usize = 256 * 1024;
+
 /// The first pause of a request that waits for a leader; changes that this node sees end it early.
 pub const RETRY_PAUSE_FIRST: Duration = Duration::from_millis(50);
 

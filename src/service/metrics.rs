@@ -6,6 +6,8 @@ use prometheus_client::metrics::family::Family;
 
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
 
+use crate::memory::MemoryMetrics;
+
 /// The outcome of a forwarded request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ForwardOutcome {
@@ -27,6 +29,7 @@ pub struct ServiceMetrics {
     unknown: Counter,
     waits: Counter,
     overviews: Counter,
+    pub(crate) memory: MemoryMetrics,
 }
 
 impl ServiceMetrics {
@@ -50,6 +53,7 @@ impl ServiceMetrics {
             unknown: counter("unknown"),
             waits,
             overviews,
+            memory: metrics.register(MemoryMetrics::new),
         }
     }
 
