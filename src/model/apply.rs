@@ -23,6 +23,7 @@
 pub mod idempotency;
 mod key;
 mod lease;
+mod lease_clock;
 mod lock;
 mod maintenance;
 pub(crate) mod metadata_cache;
@@ -122,6 +123,11 @@ pub fn apply(
             let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
             let reply = maintenance::run(&mut batch, maintenance)?;
             Ok(batch.finish(Reply::Maintenance(reply)))
+        }
+        Command::LeaseClock(record) => {
+            let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
+            lease_clock::record(&mut batch, record)?;
+            Ok(batch.finish(Reply::None))
         }
         Command::Catalog(_) => Err(ApplyError::NotHere),
     }

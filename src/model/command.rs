@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::codec::{self, CodecError, IntoShared};
 use super::id::{NamespaceId, Slot, SlotRange};
 use super::lease::LeaseId;
+use super::lease_clock::ClockRecord;
 use super::op::{KeyOp, LeaseOp, LockOp, NamespaceSpec, Patch, Txn, TxnOp, WriteOp};
 
 /// One log entry of a group.
@@ -31,6 +32,8 @@ pub enum Command<B = Bytes> {
     Request(Request<B>),
     /// Background work of the leader.
     Maintenance(Maintenance),
+    /// Records the lease clock. Needs catalog format 3.
+    LeaseClock(ClockRecord),
 }
 
 /// The slots that a group owns, as `SetOwnership` stores them in a row.
@@ -111,6 +114,7 @@ impl Command {
     fn bytes(&self) -> usize {
         match self {
             Self::SetOwnership { .. } => 0,
+            Self::LeaseClock(record) => 8 * record.unused_marks.len(),
             Self::Catalog(bytes) => bytes.len(),
             Self::Request(request) => request.bytes(),
             Self::Maintenance(work) => 16 * (work.expired_leases.len() + work.remote_expired.len()),
@@ -125,6 +129,7 @@ impl Command {
             Command::Catalog(catalog) => Self::Catalog(catalog.share(bytes)),
             Command::Request(request) => Self::Request(request.share(bytes)),
             Command::Maintenance(work) => Self::Maintenance(work),
+            Command::LeaseClock(record) => Self::LeaseClock(record),
         })
     }
 }

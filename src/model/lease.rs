@@ -105,6 +105,17 @@ impl LeaseRow {
     }
 }
 
+/// The user who owns a lease: the first 16 bytes of the SHA-256 of the user's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseUser(pub [u8; 16]);
+
+impl LeaseUser {
+    /// Returns the bytes of the row that names this user as the owner of a lease.
+    pub fn encode(&self) -> Bytes {
+        codec::seal(self, &[])
+    }
+}
+
 /// The state of a lease that the leader needs to count down its time to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseState {

@@ -16,6 +16,7 @@ pub mod eventual;
 pub mod id;
 mod json;
 pub mod lease;
+pub mod lease_clock;
 pub mod limits;
 pub mod lock;
 pub mod number;
@@ -37,7 +38,8 @@ pub use apply::{
 pub use codec::CodecError;
 pub use command::{Action, Command, Maintenance, Ownership, Request, ScopedIdempotencyKey};
 pub use id::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot, SlotRange};
-pub use lease::{LeaseEvent, LeaseId, LeaseRow, LeaseState};
+pub use lease::{LeaseEvent, LeaseId, LeaseRow, LeaseState, LeaseUser};
+pub use lease_clock::{ClockReading, ClockRecord, StoredClock};
 pub use lock::{LockQueueEntry, LockRow};
 pub use number::{Decimal, NumberError};
 pub use op::{

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::codec::IntoShared;
 use super::id::{NamespaceId, Slot};
-use super::lease::LeaseId;
+use super::lease::{LeaseId, LeaseUser};
 use super::number::Decimal;
 
 /// The settings of a namespace, as the sender of the request knew them.
@@ -247,13 +247,25 @@ pub enum LeaseOp {
         /// The lease.
         id: LeaseId,
     },
+    /// Creates the lease as `Grant` does, and stores the user who owns it. Needs catalog format 3.
+    GrantTo {
+        /// Chosen by the requester; its slot determines the owner group.
+        id: LeaseId,
+        /// The time to live after each renewal, in milliseconds.
+        ttl_ms: u64,
+        /// The user.
+        user: LeaseUser,
+    },
 }
 
 impl LeaseOp {
     /// Returns the id of the lease.
     pub const fn id(&self) -> LeaseId {
         match self {
-            Self::Grant { id, .. } | Self::Renew { id } | Self::Revoke { id } => *id,
+            Self::Grant { id, .. }
+            | Self::Renew { id }
+            | Self::Revoke { id }
+            | Self::GrantTo { id, .. } => *id,
         }
     }
 }

@@ -18,6 +18,9 @@
 //! | `0x15` | lease | id 8 |
 //! | `0x16` | dependent of a lease | id 8, kind 1, namespace 8, key |
 //! | `0x17` | purge progress of a deleted namespace | namespace 8 |
+//! | `0x18` | reading of the lease clock | |
+//! | `0x19` | mark of the lease clock | index 8 |
+//! | `0x1a` | user who owns a lease | id 8 |
 //!
 //! Kinds are never reused. Kinds from `0x80` on belong to `storage`.
 
@@ -51,6 +54,12 @@ pub const LEASE: u8 = 0x15;
 pub const ATTACHED: u8 = 0x16;
 /// Kind byte of the purge progress of deleted namespaces.
 pub const PURGED_TO: u8 = 0x17;
+/// Row key of the reading of the lease clock. The marks follow it directly.
+pub const LEASE_CLOCK_KEY: &[u8] = &[0x18];
+/// Kind byte of the marks of the lease clock.
+pub const LEASE_MARK: u8 = 0x19;
+/// Kind byte of the users who own leases.
+pub const LEASE_USER: u8 = 0x1a;
 
 fn numbered(kind: u8, number: u64, rest: &[u8]) -> Bytes {
     let mut row_key = Vec::with_capacity(1 + 8 + rest.len());
@@ -145,6 +154,21 @@ pub fn lease_key(id: LeaseId) -> Bytes {
 /// Returns the id of a lease's row; `None` for a row of another kind.
 pub fn split_lease_key(row_key: &[u8]) -> Option<LeaseId> {
     split_numbered(LEASE, row_key).map(|(id, _)| LeaseId(id))
+}
+
+/// Returns the row key of the user who owns a lease.
+pub fn lease_user_key(id: LeaseId) -> Bytes {
+    numbered(LEASE_USER, id.0, &[])
+}
+
+/// Returns the row key of a mark of the lease clock.
+pub fn lease_mark_key(index: u64) -> Bytes {
+    numbered(LEASE_MARK, index, &[])
+}
+
+/// Returns the log index of a mark's row; `None` for a row of another kind.
+pub fn split_lease_mark_key(row_key: &[u8]) -> Option<u64> {
+    split_numbered(LEASE_MARK, row_key).map(|(index, _)| index)
 }
 
 /// Returns the row key that records the dependence of a row (data or lock) on a lease: the id, then

@@ -8,18 +8,21 @@ use bytes::Bytes;
 use super::write_batch::EntryWriteBatch;
 use super::{ApplyError, CHANGE_EXPIRE, key, lock};
 use crate::codec;
-use crate::lease::{LeaseId, LeaseRow};
+use crate::lease::{LeaseId, LeaseRow, LeaseUser};
 use crate::limits::LEASE_KEYS_MAX;
 use crate::op::LeaseOp;
 use crate::rejection::WriteRejection;
 use crate::reply::LeaseReply;
-use crate::rows::{attached_rows, split_attached_key, split_data_key, split_lock_key};
+use crate::rows::{
+    attached_rows, lease_user_key, split_attached_key, split_data_key, split_lock_key,
+};
 
 /// Applies an operation on a lease.
 pub(super) fn run(batch: &mut EntryWriteBatch<'_>, op: &LeaseOp) -> Result<LeaseReply, ApplyError> {
     let at = batch.index;
     match *op {
-        LeaseOp::Grant { id, ttl_ms } => grant(batch, id, ttl_ms),
+        LeaseOp::Grant { id, ttl_ms } => grant(batch, id, ttl_ms, None),
+        LeaseOp::GrantTo { id, ttl_ms, user } => grant(batch, id, ttl_ms, Some(user)),
         LeaseOp::Renew { id } => Ok(match local_lease(batch, id)? {
             Some(row) => {
                 batch.set_lease(id, Some(LeaseRow { renewed: at, ..row }))?;
@@ -44,14 +47,22 @@ fn grant(
     batch: &mut EntryWriteBatch<'_>,
     id: LeaseId,
     ttl_ms: u64,
+    user: Option<LeaseUser>,
 ) -> Result<LeaseReply, ApplyError> {
     let at = batch.index;
     if ttl_ms == 0 || id.is_own() {
         let reason = "a lease lives longer than nothing, and its id is not of a key".to_owned();
         return Ok(LeaseReply::Rejected(WriteRejection::Invalid { reason }));
     }
+    let user = user.map(|user| user.encode());
     Ok(match batch.lease(id)? {
-        Some(row) if row.ttl_ms == ttl_ms => LeaseReply::Granted { id, ttl_ms, at },
+        // A user does not get the lease of another user by a grant with the same id.
+        Some(row)
+            if row.ttl_ms == ttl_ms
+                && (user.is_none() || batch.get(&lease_user_key(id))? == user) =>
+        {
+            LeaseReply::Granted { id, ttl_ms, at }
+        }
         Some(row) => LeaseReply::Rejected(WriteRejection::LeaseExists { ttl_ms: row.ttl_ms }),
         None => match batch.check_lease_limit()? {
             Err(rejection) => LeaseReply::Rejected(rejection),
@@ -59,6 +70,9 @@ fn grant(
                 let (granted, renewed) = (at, at);
                 let row = LeaseRow { ttl_ms, granted, renewed, remote: false, keys: 0 };
                 batch.set_lease(id, Some(row))?;
+                if user.is_some() {
+                    batch.put(lease_user_key(id), user);
+                }
                 LeaseReply::Granted { id, ttl_ms, at }
             }
         },
@@ -86,6 +100,9 @@ pub(super) fn end(batch: &mut EntryWriteBatch<'_>, id: LeaseId) -> Result<u64, A
         keys += 1;
     }
     batch.set_lease(id, None)?;
+    if !id.is_own() && batch.get(&lease_user_key(id))?.is_some() {
+        batch.put(lease_user_key(id), None);
+    }
     Ok(keys)
 }
 

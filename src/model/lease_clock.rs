@@ -1,0 +1,108 @@
+//! The lease clock of a group, as its rows store it.
+//!
+//! Why it exists: a time to live must survive changes of leader and restarts, and no wall clock can
+//! be trusted. So each group has a clock of its own, which its leader advances and records in the
+//! log. *Marks* tie log indexes to this clock: a lease counts from the first mark at or after its
+//! newest renewal.
+//!
+//! Promises: the entries up to a mark were committed at least `time_ms` of the reading minus the
+//! time of the mark ago. Relies on leaders never to advance the clock faster than time passes.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::apply::{ApplyError, View};
+use super::codec::{self, CodecError};
+use super::rows::{LEASE_CLOCK_KEY, LEASE_MARK, kind_rows, split_lease_mark_key};
+
+/// The command by which a leader records the lease clock.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockRecord {
+    /// The log index of the reading from which the leader has counted. If the group has another
+    /// reading, the command has no effect: the times of two leaders cannot be compared.
+    pub previous: u64,
+    /// The time of the clock, in milliseconds.
+    pub time_ms: u64,
+    /// A new mark: a log index, and a time at which that entry had been applied.
+    pub mark: Option<(u64, u64)>,
+    /// The indexes of marks from which no lease counts any more.
+    pub unused_marks: Vec<u64>,
+}
+
+/// The newest recorded reading of the lease clock; the default value before the first one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockReading {
+    /// The log index of the command that recorded it.
+    pub index: u64,
+    /// The time of the clock, in milliseconds.
+    pub time_ms: u64,
+}
+
+impl ClockReading {
+    /// Reads the newest reading from the rows of a group.
+    ///
+    /// # Errors
+    ///
+    /// When the row cannot be read.
+    pub fn read(view: &dyn View) -> Result<Self, ApplyError> {
+        let row = view.get(LEASE_CLOCK_KEY)?;
+        Ok(row.as_ref().map(Self::decode).transpose()?.unwrap_or_default())
+    }
+
+    fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
+        codec::open_whole("lease clock", bytes)
+    }
+}
+
+/// The reading and all marks of a lease clock, at one log index.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredClock {
+    /// The newest reading.
+    pub reading: ClockReading,
+    /// The time of each mark, in milliseconds, by its log index.
+    pub marks: BTreeMap<u64, u64>,
+}
+
+impl StoredClock {
+    /// Reads the clock from the rows of a group.
+    ///
+    /// # Errors
+    ///
+    /// When the rows cannot be read.
+    pub fn read(view: &dyn View) -> Result<Self, ApplyError> {
+        let mut clock = Self::default();
+        // One scan, so that reading and marks are of the same index. There are about as many marks
+        // as leases at most.
+        for (key, value) in view.scan(LEASE_CLOCK_KEY, &kind_rows(LEASE_MARK).1, usize::MAX)? {
+            clock.add_row(&key, &value)?;
+        }
+        Ok(clock)
+    }
+
+    /// Adds a row of the clock; ignores a row of another kind.
+    ///
+    /// # Errors
+    ///
+    /// When the row cannot be decoded.
+    pub fn add_row(&mut self, key: &[u8], value: &Bytes) -> Result<(), CodecError> {
+        if key == LEASE_CLOCK_KEY {
+            self.reading = ClockReading::decode(value)?;
+        } else if let Some(index) = split_lease_mark_key(key) {
+            self.marks.insert(index, codec::open_whole("mark of the lease clock", value)?);
+        }
+        Ok(())
+    }
+
+    /// Returns the time from which a lease counts that was renewed at a log index; `None` if no
+    /// mark is that new.
+    pub fn start_ms(&self, renewed: u64) -> Option<u64> {
+        self.marks.range(renewed..).next().map(|(_, time_ms)| *time_ms)
+    }
+
+    /// Returns the least time that had passed at the reading since a renewal at a log index.
+    pub fn age_ms(&self, renewed: u64) -> u64 {
+        self.start_ms(renewed).map_or(0, |start_ms| self.reading.time_ms.saturating_sub(start_ms))
+    }
+}
