@@ -104,9 +104,47 @@ pub const HTTP_WRITE_STALL_MAX: Duration = Duration::from_secs(30);
 /// Headers of one request.
 pub const HTTP_HEADERS_MAX: usize = 100;
 
-/// Requests at the same time on one HTTP/2 connection; the client delays one more. Enough to fill
-/// packets and group commits; a client with more uses several connections.
-pub const HTTP2_STREAMS_MAX: u32 = 256;
+/// How long a refusal waits for the rest of its request's body, which keeps the connection usable.
+pub const HTTP_DISCARD_FIRST: Duration = Duration::from_millis(250);
+
+/// How long the rest of a refused request is read and dropped after the response: some clients read
+/// only when they have sent everything.
+pub const HTTP_DISCARD_MAX: Duration = Duration::from_secs(60);
+
+/// The same for HTTP/1.1 when the node stops.
+pub const HTTP_DISCARD_STOP_MAX: Duration = Duration::from_secs(1);
+
+/// Longest body with a `Content-Length` that an HTTP/1.1 connection reads to its end before it begins
+/// a streamed response, as long as the handler goes on reading.
+pub const HTTP_READ_FIRST_BYTES: u64 = 16 * 1024 * 1024;
+
+/// Length of a response's head beyond which optional headers are left out: the buffer of nginx.
+pub const RESPONSE_HEAD_BYTES: usize = 4 * 1024;
+
+/// Longest `X-Forwarded-Prefix`; a longer one is ignored.
+pub const FORWARDED_PREFIX_BYTES_MAX: usize = 256;
+
+/// Requests at the same time on one HTTP/2 connection; the client delays one more. A client with
+/// more uses several connections.
+pub const HTTP2_STREAMS_MAX: u32 = 1024;
+
+/// How many of them may wait for changes or for locks; one more gets 503. The rest is enough for
+/// short requests to fill packets and group commits.
+pub const HTTP2_WAITS_MAX: usize = HTTP2_STREAMS_MAX as usize / 4 * 3;
+
+/// Other reads of one HTTP/2 connection that are served at the same time; one more waits. Each may
+/// hold the longest value until its client has read it.
+pub const HTTP2_READS_MAX: usize = 256;
+
+/// How long an HTTP/2 connection ignores the frames of a stream that the node has reset.
+pub const HTTP2_RESET_MEMORY: Duration = Duration::from_secs(10);
+
+/// Violations of the protocol that end only their streams, in the life of an HTTP/2 connection; with
+/// one more it is closed. Each queues a frame, even if the client reads nothing.
+pub const HTTP2_STREAM_ERRORS_MAX: usize = 16 * 1024;
+
+/// Bytes that an HTTP/2 connection reads before its requests take their frames.
+pub const HTTP2_READ_BYTES: usize = 64 * 1024;
 
 /// Requests that a client may cancel before the node has seen them; with one more the connection is
 /// closed. A client whose timeout ends all its requests at once is no attack.

@@ -57,8 +57,14 @@ fn view() -> LimitsView {
     let view = |(name, value, unit, what): LimitEntry| {
         (name.to_owned(), LimitView { value, unit: unit.to_owned(), what: what.to_owned() })
     };
-    let limits =
-        sizes().into_iter().chain(counts()).chain([overviews()]).chain(times()).map(view).collect();
+    let limits = sizes()
+        .into_iter()
+        .chain(counts())
+        .chain([overviews()])
+        .chain(http2())
+        .chain(times())
+        .map(view)
+        .collect();
     LimitsView { limits }
 }
 
@@ -166,6 +172,15 @@ fn counts() -> Vec<LimitEntry> {
             "requests",
             "Whose bodies are still coming, at a node; for more, the oldest is refused",
         ),
+    ]
+}
+
+fn http2() -> [LimitEntry; 2] {
+    let waits = u64::try_from(limits::HTTP2_WAITS_MAX).unwrap_or(u64::MAX);
+    let streams = u64::from(limits::HTTP2_STREAMS_MAX);
+    [
+        ("http2_streams", streams, "requests", "On one HTTP/2 connection at the same time"),
+        ("http2_waits", waits, "requests", "Watches and waits for locks on one HTTP/2 connection"),
     ]
 }
 
