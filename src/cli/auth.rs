@@ -369,7 +369,7 @@ fn show(view: &AuthView) {
         let mut table = Table::new();
         table.load_preset(comfy_table::presets::NOTHING).set_header(header).add_rows(rows);
         print::line("");
-        print::line(table);
+        print::lines(table);
     };
     let users = view.users.iter().map(|user| vec![user.user.clone(), user.roles.join(", ")]);
     table(&["USER", "ROLES"], users.collect());

@@ -186,7 +186,7 @@ async fn list(StoredArgs { json, place }: StoredArgs) -> Result<(), CommandError
         let moments = moments(&repository, backup).await?;
         table.add_row([backup.id.clone(), namespaces, rows(backup).to_string(), size, moments]);
     }
-    print::line(table);
+    print::lines(table);
     damage(damaged)
 }
 

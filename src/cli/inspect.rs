@@ -165,7 +165,7 @@ fn show(report: &InspectReport) {
         ]);
     }
     for table in [members, groups, namespaces] {
-        print::line(format!("\n{table}"));
+        print::lines(format!("\n{table}"));
     }
     for damage in &report.damage {
         print::line(format!("damaged: {}", damage.reason));

@@ -212,7 +212,7 @@ fn show(namespaces: &[NamespaceView], as_json: bool) {
             namespace.groups.to_string(),
         ]);
     }
-    print::line(table);
+    print::lines(table);
 }
 
 /// `tetrarch limits`: prints the limits that the server enforces.

@@ -33,6 +33,11 @@ pub(super) fn line(text: impl Display) {
     bytes(format!("{text}\n").as_bytes());
 }
 
+/// Prints several lines of the result that the command has laid out, such as a table.
+pub(super) fn lines(text: impl Display) {
+    bytes(format!("{text}\n").as_bytes());
+}
+
 /// Prints text of the result with colours.
 pub(super) fn coloured(text: &str) {
     match anstream::AutoStream::choice(&io::stdout()) {

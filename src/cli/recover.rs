@@ -82,7 +82,7 @@ fn show(report: &RecoveryReport) {
     for note in &report.notes {
         print::line(format!("note: {note}"));
     }
-    print::line(match report.is_complete() {
+    print::lines(match report.is_complete() {
         true => "\nEvery acknowledged write is there.",
         false => "\nOther nodes may have acknowledged writes that are missing, as listed above.",
     });

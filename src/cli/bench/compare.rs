@@ -157,7 +157,7 @@ async fn execute(settings: Settings, as_json: bool, env: &Env) -> Result<(), Com
         print::json(&json!(report));
     } else {
         conclusion(&report).iter().for_each(print::line);
-        print::line(table::draw(&report));
+        print::lines(table::draw(&report));
         report.remarks.iter().for_each(print::note);
         if let Some(cost) = &report.generator {
             print::note(format!(

@@ -85,7 +85,7 @@ fn show(report: &GrowthReport) {
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
-    print::line(table);
+    print::lines(table);
     report.remarks.iter().for_each(print::note);
     print::note(format!(
         "Latencies in ms; CPU of the three nodes per operation; own: that of the load generator, PUT and GET; {} \

@@ -188,7 +188,7 @@ fn show(report: &PeerReport) {
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
-    print::line(table);
+    print::lines(table);
     report.remarks.iter().for_each(print::note);
     print::note(format!(
         "Medians of {} pairs, in brackets the minimum and maximum; {} on {} cores.",

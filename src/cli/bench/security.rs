@@ -110,7 +110,7 @@ fn show(report: &SecurityReport) {
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
-    print::line(table);
+    print::lines(table);
     report.remarks.iter().for_each(print::note);
     print::note(format!(
         "Medians; ratio: to the plain cluster in the same round, with the range; CPU of the three nodes per \

@@ -157,7 +157,7 @@ async fn watch(children: &mut [NodeProcess]) -> Result<(), CommandError> {
         let waits = living.iter_mut().map(|child| Box::pin(child.wait()));
         let (status, index, _) = select_all(waits).await;
         if let Some(child) = living.get(index) {
-            print::note(child.exit_message(&status.map_err(failed)?));
+            child.exit_message(&status.map_err(failed)?).lines().for_each(print::note);
         }
     }
 }

@@ -47,8 +47,8 @@ pub(super) fn print(
         let led = format!("{} of {groups}", leads(child.node));
         table.add_row([child.node.to_string(), url(child.node), child.pid.to_string(), led]);
     }
-    print::line(table);
-    print::line(advice(
+    print::lines(table);
+    print::lines(advice(
         &url(1),
         secure.as_ref().map(|(ca, token)| (ca.as_path(), token.as_path())),
     ));
