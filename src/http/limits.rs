@@ -92,6 +92,10 @@ pub const TLS_HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// How long a client may still take for its TLS handshake when the node stops.
 pub const TLS_CLOSING_MAX: Duration = Duration::from_secs(1);
 
+/// How long before the end of a client's certificate its connection begins to close. Less than
+/// [`HTTP_DRAIN_MAX`], so that requests that wait until the end get their response.
+pub const TLS_CLOSE_BEFORE_END: Duration = Duration::from_secs(2);
+
 /// Bytes of a response that TLS takes before its client reads them.
 pub const TLS_UNREAD_BYTES_MAX: usize = 64 * 1024;
 

@@ -62,6 +62,12 @@ pub const PEER_BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// time.
 pub const PEER_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
+/// Shortest pause between two attempts to replace a connection by one with renewed certificates.
+pub const PEER_RENEW_PAUSE_MIN: Duration = Duration::from_millis(250);
+
+/// How often a node checks whether the calls of a replaced connection have their results.
+pub const PEER_REPLACED_CHECK: Duration = Duration::from_millis(100);
+
 /// Most handshakes in progress, with nodes that are not verified yet; further connections get 503.
 pub const PEER_HANDSHAKES_MAX: usize = 64;
 
