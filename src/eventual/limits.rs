@@ -86,6 +86,12 @@ pub const SNAPSHOT_PAGE_BYTES: usize = 1024 * 1024;
 /// Rows that one step of a scan over a shard reads.
 pub const SHARD_SCAN_ROWS: usize = 512;
 
+/// Bytes of rows that a client's request reads at a time.
+pub const SHARD_SCAN_BYTES: usize = 1024 * 1024;
+
+/// Bytes after which a page of losses ends.
+pub const CONFLICT_PAGE_BYTES: usize = 4 * 1024 * 1024;
+
 /// Rows that are read for one page of keys or conflicts. At this limit the page is returned
 /// although it is not full.
 pub const SHARD_PAGE_ROWS_MAX: usize = 65_536;

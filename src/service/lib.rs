@@ -175,6 +175,7 @@ struct Coordinator {
     access_confirmation: AccessConfirmation,
     read_index: ReadIndexBatcher,
     digest_limiter: DigestLimiter,
+    large_key_reads: tokio::sync::Semaphore,
     switch_progress: mode_switch::JobProgress,
     follower_reads: AtomicBool,
 }
@@ -225,6 +226,7 @@ impl Service {
             access_confirmation: AccessConfirmation::default(),
             read_index: ReadIndexBatcher::default(),
             digest_limiter: DigestLimiter::default(),
+            large_key_reads: tokio::sync::Semaphore::new(limits::LARGE_KEY_READS_MAX),
             switch_progress: mode_switch::JobProgress::default(),
             follower_reads: AtomicBool::new(FOLLOWER_READS),
         };

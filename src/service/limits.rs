@@ -9,11 +9,40 @@ pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// they do not count as requests.
 pub const WATCHES_MAX: usize = 20_000;
 
-/// The memory budget of a node whose memory is unknown, and the largest one by default.
+/// The memory budget of a node whose memory is unknown, or between 1 and 8 GiB.
 pub const MEMORY_BUDGET_BYTES_DEFAULT: usize = 256 * 1024 * 1024;
 
-/// The largest reservation that may use the last quarter of the memory budget.
+/// The smallest memory budget: the longest request and its result fit.
+pub const MEMORY_BUDGET_BYTES_MIN: usize = 16 * 1024 * 1024;
+
+/// The longest body or result that is not reserved: the limit on requests bounds their memory, and
+/// they never wait.
+pub const MEMORY_UNRESERVED_BYTES: usize = 16 * 1024;
+
+/// The longest body or result that does not wait behind longer ones.
 pub const MEMORY_SMALL_BYTES: usize = 256 * 1024;
+
+/// The time for which work for another node waits for memory; then that node tries again.
+pub const MEMORY_PEER_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// The most bytes that a scan reserves before it reads a page.
+pub const MEMORY_SCAN_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// The bytes that are reserved for a page of an eventual namespace: the page, and the rows that are
+/// read at a time.
+pub const MEMORY_EVENTUAL_PAGE_BYTES: usize = SCAN_PAGE_BYTES_MAX + 2 * 1024 * 1024;
+
+/// The most elements or fields of a key that is read beside any number of others.
+pub const SMALL_KEY_CELLS: usize = 1024;
+
+/// The most larger keys that a node reads at a time: each is built in memory from all of its rows.
+pub const LARGE_KEY_READS_MAX: usize = 2;
+
+/// The bytes of dropped values after which a portion of a batch starts no further read.
+pub const BATCH_DROPPED_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// The most bytes of changes in one frame to another node; one log entry can change more.
+pub const CHANGES_PART_BYTES: usize = 4 * 1024 * 1024;
 
 /// The first pause of a request that waits for a leader; changes that this node sees end it early.
 pub const RETRY_PAUSE_FIRST: Duration = Duration::from_millis(50);
