@@ -29,6 +29,12 @@ pub const IMPORT_END_MAX: Duration = Duration::from_millis(500);
 /// Failed lines that an import lists; the others are only counted.
 pub const IMPORT_FAILURES_SHOWN: usize = 20;
 
+/// How often an export reads a lease whose remaining time a new leader does not know yet.
+pub const EXPORT_LEASE_TRIES: u32 = 20;
+
+/// The pause between two such reads.
+pub const EXPORT_LEASE_PAUSE: Duration = Duration::from_millis(100);
+
 /// Maximum number of nodes that `dev` starts.
 pub const DEV_NODES_MAX: u64 = 15;
 

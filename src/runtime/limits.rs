@@ -53,8 +53,8 @@ pub const SESSION_SPACES_MAX: usize = 8;
 /// are renewed in time.
 pub const LEASE_TTL_MIN: Duration = Duration::from_secs(1);
 
-/// Longest time to live of a lease.
-pub const LEASE_TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// Longest time to live of a lease: a leap year.
+pub const LEASE_TTL_MAX: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 
 /// Longest time between two reads of the clock while waiting for a moment. Timers stop while the
 /// machine is suspended, so the end of the wait may be noticed this much later.

@@ -307,3 +307,16 @@ pub const OVERVIEW_PAUSE_FACTOR: u32 = 100;
 
 /// The share of a quota in percent from which on this is a problem.
 pub const HEALTH_QUOTA_PERCENT: u64 = 90;
+
+/// The groups that are asked at the same time what is attached to a lease.
+pub const LEASE_GROUPS_AT_ONCE: usize = 32;
+
+/// The approximate bytes of attached keys in one response of such a group.
+pub const LEASE_PAGE_BYTES: usize = 64 * 1024;
+
+/// How long a node remembers that a user has the rights to what is attached to a lease, for further
+/// keys that the user attaches. A change of the user's rights ends this at once.
+pub const LEASE_APPROVAL_KEEP: Duration = Duration::from_secs(1);
+
+/// The most such approvals of a node; beyond them each request is checked anew.
+pub const LEASE_APPROVALS_MAX: usize = 1024;
