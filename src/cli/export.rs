@@ -214,10 +214,17 @@ impl Source<'_> {
     }
 
     /// The time at which a lease ends unless it is renewed, in milliseconds since 1970.
-    async fn end_of(&self, lease: &str) -> Result<u64, ClientError> {
-        let lease = self.client.lease(lease).await?;
+    async fn end_of(&self, id: &str) -> Result<u64, ClientError> {
+        let mut lease = self.client.lease(id).await?;
         // The remaining time is briefly unknown after a change of the leader; the time to live is
         // its upper limit.
+        for _ in 1..limits::EXPORT_LEASE_TRIES {
+            if lease.expires_in_ms.is_some() {
+                break;
+            }
+            tokio::time::sleep(limits::EXPORT_LEASE_PAUSE).await;
+            lease = self.client.lease(id).await?;
+        }
         let remaining = lease.expires_in_ms.unwrap_or(lease.ttl_ms);
         Ok(self.env.clock.wall_ms().saturating_add(remaining))
     }

@@ -7,7 +7,8 @@ use bytes::Bytes;
 
 use crate::limits::ADMIN_BODY_BYTES_MAX;
 use tetrarch_model::{GroupId, LeaseId};
-use tetrarch_service::{LeaseGranted, LeaseView, ceil_ms};
+use tetrarch_placement::Right;
+use tetrarch_service::{ErrorCode, LeaseGranted, LeaseView, ceil_ms};
 use tetrarch_wire::{self as wire, LEASES_PATH, LeaseEnded, LeaseGrant};
 
 use super::access::check_known;
@@ -59,6 +60,15 @@ pub(super) async fn get(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
+    // Whoever is shown the lease of a key or a lock may learn when it ends.
+    if !request_ctx.access.has_any(&[Right::Read, Right::Watch, Right::Write, Right::Lock]) {
+        let detail = format!(
+            "user {} lacks the right `read`, `watch`, `write` or `lock` in any namespace: an \
+             administrator can give it with a role",
+            request_ctx.access.user().unwrap_or_default()
+        );
+        return Err(HttpError::refused(ErrorCode::Forbidden, detail));
+    }
     let lease = state.service.lease_get(id(&parts.uri, "")?, request_ctx.context()).await?;
     Ok(lease_view(&lease, state, request_ctx))
 }

@@ -161,7 +161,7 @@ table! {
         post mode_switch::check => Need::Namespace(Right::Admin);
     LEASES_PATH, Request: post leases::grant => Need::Lease;
     "/v1/leases/{id}", Request:
-        get leases::get => Need::Lease,
+        get leases::get => Need::Body,
         delete leases::end => Need::Lease;
     "/v1/leases/{id}/renew", Request: post leases::renew => Need::Lease;
     LIMITS_PATH, Request: get limits_endpoint::limits => Need::Status;

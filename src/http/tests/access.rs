@@ -71,7 +71,10 @@ const DECISIONS: [(Who, &[&str]); 7] = [
             "get_auth_self",
         ],
     ),
-    (Who::Known, &["get_namespace", "get_switch", "get_convergence", "get_vector", "get_route"]),
+    (
+        Who::Known,
+        &["get_namespace", "get_switch", "get_convergence", "get_vector", "get_route", "get_lease"],
+    ),
     (
         Who::Reader,
         &[
@@ -84,7 +87,7 @@ const DECISIONS: [(Who, &[&str]); 7] = [
             "export_copy",
         ],
     ),
-    (Who::Writer, &["grant_lease", "get_lease", "renew_lease", "end_lease"]),
+    (Who::Writer, &["grant_lease", "renew_lease", "end_lease"]),
     (
         Who::Nobody,
         &[
