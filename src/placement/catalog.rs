@@ -46,7 +46,7 @@ pub struct Catalog {
     pub access: AccessState,
     /// The format to which the catalog was finalized; it counts only once `placement` is set.
     #[serde(skip)]
-    pub(super) finalized_format: u8,
+    pub finalized_format: u8,
 }
 
 /// The catalog's entry for a node.

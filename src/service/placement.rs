@@ -157,8 +157,9 @@ impl Service {
     ) -> (Option<PlacementInfo>, Option<UpgradeInfo>) {
         let Some(catalog) = self.catalog() else { return (None, None) };
         let report = if is_leader_old { None } else { self.coordinator.groups.placement().await };
-        let upgrade = self.upgrade(&catalog, report.as_ref());
-        let waits_for = upgrade.as_ref().map(|upgrade| {
+        let upgrade = self.upgrade(&catalog, report.as_ref()).await;
+        // Replicas move in every format but the first.
+        let waits_for = upgrade.as_ref().filter(|_| catalog.placement.is_none()).map(|upgrade| {
             let finalize = "the upgrade is not finalized: run `tetrarch cluster finalize`";
             upgrade.waits_for.clone().unwrap_or_else(|| finalize.to_owned())
         });

@@ -10,6 +10,7 @@ use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand, NOT_FINALIZED, RejectionCode};
 
 use super::error::{ErrorKind, ServiceError};
+use super::limits::STATUS_TIMEOUT;
 use super::request::Context;
 use super::{Service, no_catalog};
 
@@ -76,7 +77,7 @@ impl Service {
 
     /// Returns the upgrade that is not finalized, if there is one. `report` is that of the driver, if
     /// it answers.
-    pub(super) fn upgrade(
+    pub(super) async fn upgrade(
         &self,
         catalog: &Catalog,
         report: Option<&PlacementReport>,
@@ -85,11 +86,15 @@ impl Service {
         if !catalog.is_founded() || format >= CATALOG_FORMAT {
             return None;
         }
-        let pending = match report {
-            // The leader has finalized it already.
-            Some(report) if report.upgrade.is_none() => return None,
-            other => other.and_then(|report| report.upgrade.clone()),
-        };
+        let pending = report.and_then(|report| report.upgrade.clone());
+        if report.is_some() && pending.is_none() {
+            // The leader has finalized it already, or its release knows no newer format.
+            let deadline = self.coordinator.env.clock.now() + STATUS_TIMEOUT;
+            let newest = self.coordinator.catalog_refresher.catalog(deadline).await;
+            if newest.is_ok_and(|newest| newest.format() >= CATALOG_FORMAT) {
+                return None;
+            }
+        }
         let waits_for = match &pending {
             Some(pending) => pending.obstacle(None),
             None => Some(match self.coordinator.groups.leader(GroupId::SYSTEM) {

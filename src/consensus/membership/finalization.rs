@@ -109,7 +109,7 @@ impl Finalizer {
         let silent = reports.iter().filter(|(_, report)| is_silent(report));
         let silent: Vec<NodeId> = silent.map(|(node, _)| *node).collect();
         observations.record_all(now, reports);
-        if observations.has_older_node() {
+        if observations.common_format() < CATALOG_FORMAT {
             self.treat_as_upgrade(groups).await;
         }
         if !silent.is_empty() && now.since(since) < FOUND_REPORTS_MAX {
@@ -122,8 +122,8 @@ impl Finalizer {
                  in the format of that release, and leaves it when the member answers and runs this one"
             );
         }
-        let is_newest = silent.is_empty() && !observations.has_older_node();
-        propose(groups, &first_catalog(&self.record, is_newest)).await;
+        let format = if silent.is_empty() { observations.common_format() } else { 1 };
+        propose(groups, &first_catalog(&self.record, format)).await;
     }
 
     /// Finalizes the upgrade if its time has come, or if there is no older release to go back to.
@@ -203,12 +203,12 @@ impl Finalizer {
     }
 }
 
-/// Returns the command that makes the first catalog, in the newest format or in the oldest.
-fn first_catalog(record: &BootstrapRecord, is_newest: bool) -> CatalogCommand {
+/// Returns the command that makes the first catalog in this format.
+fn first_catalog(record: &BootstrapRecord, format: u64) -> CatalogCommand {
     let nodes = record.members.iter().map(|m| (m.node, m.address.clone(), m.incarnation)).collect();
     let (cluster, groups, replicas) = (record.cluster, record.groups, record.replicas);
-    if is_newest {
-        CatalogCommand::FoundInFormat { format: CATALOG_FORMAT, cluster, nodes, groups, replicas }
+    if format > 1 {
+        CatalogCommand::FoundInFormat { format, cluster, nodes, groups, replicas }
     } else {
         CatalogCommand::Found { cluster, nodes, groups, replicas }
     }

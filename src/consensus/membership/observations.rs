@@ -113,9 +113,15 @@ impl Observations {
         self.nodes.get(&node)?.report.as_ref().ok()
     }
 
-    /// Returns whether a node answers, but does not know what it is asked for.
-    pub(super) fn has_older_node(&self) -> bool {
-        self.nodes.values().any(|node| is_older(&node.report))
+    /// Returns the newest catalog format that all nodes that answer know.
+    pub(super) fn common_format(&self) -> u64 {
+        let formats = self.nodes.values().filter_map(|node| known_format(&node.report));
+        formats.fold(CATALOG_FORMAT, u64::min)
+    }
+
+    /// Returns whether a node runs release 0.1.0, which does not know the request for its report.
+    pub(super) fn has_first_release(&self) -> bool {
+        self.common_format() == 1
     }
 
     /// Returns what an upgrade waits for that is not finalized.
@@ -177,12 +183,17 @@ impl Observations {
     }
 }
 
+/// Returns the newest catalog format that a node knows, if it has answered.
+fn known_format(report: &Result<NodeReport, PeerError>) -> Option<u64> {
+    match report {
+        Ok(report) => Some(report.format),
+        Err(error) => node_report::is_from_older_release(error).then_some(1),
+    }
+}
+
 /// Returns whether a node has answered that it does not know the request, or the newest format.
 fn is_older(report: &Result<NodeReport, PeerError>) -> bool {
-    match report {
-        Ok(report) => report.format < CATALOG_FORMAT,
-        Err(error) => node_report::is_from_older_release(error),
-    }
+    known_format(report).is_some_and(|format| format < CATALOG_FORMAT)
 }
 
 #[cfg(test)]
@@ -246,12 +257,22 @@ mod tests {
     fn removed_node_no_longer_counts() {
         let mut observations = Observations::default();
         observations.record_all(at(1), vec![(NodeId(1), report(None)), (NodeId(2), older())]);
-        assert!(observations.has_older_node());
+        assert!(observations.has_first_release());
         observations.record_all(at(2), vec![(NodeId(1), report(None))]);
         assert!(
-            !observations.has_older_node()
+            !observations.has_first_release()
                 && !observations.facts(at(2)).nodes.contains_key(&NodeId(2))
         );
+    }
+
+    #[test]
+    fn common_format_is_that_of_the_oldest_node() {
+        let second = || report(None).map(|report| NodeReport { format: 2, ..report });
+        for (other, format) in [(silent(), CATALOG_FORMAT), (second(), 2), (older(), 1)] {
+            let mut observations = Observations::default();
+            observations.record_all(at(1), vec![(NodeId(1), report(None)), (NodeId(2), other)]);
+            assert_eq!(observations.common_format(), format);
+        }
     }
 
     #[test]

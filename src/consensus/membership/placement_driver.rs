@@ -169,7 +169,7 @@ impl Driver {
             || catalog.present_nodes().any(|(_, entry)| entry.state != NodeState::Active);
         let every = match is_moving {
             // Such a node logs each request as a mistake.
-            _ if self.observations.has_older_node() => OLDER_NODE_REST,
+            _ if self.observations.has_first_release() => OLDER_NODE_REST,
             true => NODE_REPORT_TICK,
             false => NODE_REPORT_REST,
         };
