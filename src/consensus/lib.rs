@@ -46,4 +46,5 @@ pub use membership::placement_view::PlacementReport;
 pub use raft::groups::{Groups, GroupsConfig};
 pub use raft::proposal_queue::Proposed;
 pub use raft::status::{GroupStatus, Role};
+pub use reads::newest_commits::ConfirmedCommit;
 pub use rpc_channels::{FORWARD, HEALTH_REPORT, MODE_SWITCH, REPLICA_READ, STATUS};

@@ -34,6 +34,7 @@ use crate::membership::rollback_detector::RollbackDetector;
 use crate::metrics::ConsensusMetrics;
 use crate::quiesce::service::QuiesceService;
 use crate::reads::check_leader::LeadershipChecker;
+use crate::reads::newest_commits::NewestCommits;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_placement::Catalog;
@@ -109,6 +110,7 @@ pub struct Groups {
     lease_notify: Arc<Notify>,
     quiesce: Option<Arc<QuiesceService>>,
     instants: Instants,
+    pub(crate) newest_commits: NewestCommits,
     fitness: Fitness,
     /// The newest epoch to which the replicas here correspond.
     reconciled_epoch: AtomicU64,
@@ -140,6 +142,7 @@ impl Groups {
             leadership_checker: OnceLock::new(),
             lease_notify: Arc::default(),
             instants: Instants::default(),
+            newest_commits: NewestCommits::default(),
             fitness: Fitness::default(),
             reconciled_epoch: AtomicU64::new(0),
             placement_view: PlacementView::default(),

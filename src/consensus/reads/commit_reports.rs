@@ -16,6 +16,7 @@ use crate::raft::codec;
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::raft::types::LeaderId;
+use crate::reads::newest_commits::ConfirmedCommit;
 use crate::rpc_channels::COMMIT_REPORTS;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Priority;
@@ -102,8 +103,11 @@ fn record(groups: &Groups, reports: &[CommitReport], requested_at: Moment) {
         // A moment before this node's clock began cannot be represented.
         let age = report.age_us.checked_mul(1000);
         let moment = age.and_then(|age| requested_at.0.checked_sub(age));
-        if let (Some(group), Some(moment)) = (groups.group(report.group), moment) {
-            group.staleness().record_report(report.committed, Moment(moment));
+        let Some(at) = moment.map(Moment) else { continue };
+        let commit = ConfirmedCommit { index: report.committed, at };
+        groups.newest_commits().record(report.group, commit);
+        if let Some(group) = groups.group(report.group) {
+            group.staleness().record_report(report.committed, at);
         }
     }
 }
@@ -185,6 +189,15 @@ mod tests {
         let reports = local_commit_reports(&groups);
         let ages: Vec<u64> = reports.iter().map(|report| report.age_us).collect();
         assert!(ages.iter().all(|age| *age >= micros(minute)), "{ages:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn report_of_a_group_without_a_replica_is_kept() {
+        let (config, _rpc_server) = test_node(&MemoryNetwork::new(1), NodeId(1), test_env());
+        let groups = Groups::new(config).unwrap();
+        record(&groups, &[CommitReport { group: ID, committed: 7, age_us: 1 }], Moment(3_000));
+        let commit = ConfirmedCommit { index: 7, at: Moment(2_000) };
+        assert_eq!(groups.newest_commits().of(ID), Some(commit));
     }
 
     #[tokio::test(start_paused = true)]
