@@ -18,6 +18,7 @@ mod eventual;
 mod keys;
 mod leases;
 mod limits;
+mod members;
 mod mode_switch;
 mod namespaces;
 mod ops;
@@ -50,6 +51,7 @@ pub use leases::{
     LockView,
 };
 pub use limits::{LimitView, LimitsView};
+pub use members::{MEMBERS_PATH, MembersView};
 pub use mode_switch::{SwitchObstacle, SwitchRequest, SwitchSurvey, SwitchView};
 pub use namespaces::{
     LinkMode, NamespaceChange, NamespaceCreate, NamespaceDeleted, NamespaceLimits, NamespaceView,
