@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,12 @@ pub struct TokenHash(pub [u8; 32]);
 const TOKEN_ID_BYTES: usize = 6;
 
 impl TokenHash {
+    /// Returns whether a text has the form of an [id](Self::id).
+    pub fn is_id(text: &str) -> bool {
+        let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+        text.len() == 2 * TOKEN_ID_BYTES && text.bytes().all(is_digit)
+    }
+
     /// Returns the name of the token in lists and commands. It says nothing about the token.
     pub fn id(&self) -> String {
         self.0.iter().take(TOKEN_ID_BYTES).map(|byte| format!("{byte:02x}")).collect()
@@ -144,12 +151,31 @@ fn matches_pattern(pattern: &str, name: &str) -> bool {
     name.ends_with(last)
 }
 
+/// A role with its rules.
+#[derive(Debug, PartialEq, Eq)]
+struct Role {
+    name: String,
+    rules: Vec<Rule>,
+}
+
+/// The rules of the roles of a user, in the order of their names. Users share the roles that they have in
+/// common.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rules(Vec<Arc<Role>>);
+
+impl Rules {
+    /// Returns all rules.
+    pub fn iter(&self) -> impl Iterator<Item = &Rule> {
+        self.0.iter().flat_map(|role| &role.rules)
+    }
+}
+
 /// Everything that one user may do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The user's name.
     pub user: String,
-    rules: Vec<Rule>,
+    rules: Rules,
 }
 
 impl Grant {
@@ -198,23 +224,47 @@ impl Grant {
     }
 
     /// Returns the rules, for people.
-    pub fn rules(&self) -> &[Rule] {
+    pub fn rules(&self) -> &Rules {
         &self.rules
+    }
+
+    /// Returns whether this is the same user as in an earlier grant, with every role and rule of that one.
+    pub fn includes(&self, earlier: &Self) -> bool {
+        let roles = &self.rules.0;
+        let is_kept = |old: &Arc<Role>| {
+            let found = roles.binary_search_by(|role| role.name.cmp(&old.name));
+            let role = found.ok().and_then(|at| roles.get(at));
+            role.is_some_and(|role| old.rules.iter().all(|rule| role.rules.contains(rule)))
+        };
+        self.user == earlier.user && earlier.rules.0.iter().all(is_kept)
     }
 }
 
 impl AccessState {
     /// Returns what a user may do; `None` if there is no such user.
     pub fn grant(&self, user: &str) -> Option<Grant> {
-        let roles = self.users.get(user)?;
-        let mut rules = Vec::new();
-        for role in roles {
-            if role == ADMIN_ROLE {
-                rules.push(Rule::all());
+        let roles = self.users.get(user)?.iter().map(|role| self.role(role));
+        Some(Grant { user: user.to_owned(), rules: Rules(roles.collect()) })
+    }
+
+    /// Returns what each user may do. The rules of a role are in memory once, however many users have it.
+    pub fn grants(&self) -> impl Iterator<Item = Grant> {
+        let mut shared: BTreeMap<&str, Arc<Role>> = BTreeMap::new();
+        self.users.iter().map(move |(user, names)| {
+            let mut roles = Vec::with_capacity(names.len());
+            for name in names {
+                roles.push(Arc::clone(shared.entry(name).or_insert_with(|| self.role(name))));
             }
-            rules.extend(self.roles.get(role).into_iter().flatten().cloned());
-        }
-        Some(Grant { user: user.to_owned(), rules })
+            Grant { user: user.clone(), rules: Rules(roles) }
+        })
+    }
+
+    fn role(&self, name: &str) -> Arc<Role> {
+        let rules = match name {
+            ADMIN_ROLE => vec![Rule::all()],
+            _ => self.roles.get(name).cloned().unwrap_or_default(),
+        };
+        Arc::new(Role { name: name.to_owned(), rules })
     }
 
     /// Returns whether a user has [`ADMIN_ROLE`].

@@ -13,7 +13,7 @@ use super::change::{CatalogRejection, Change, refuse};
 use super::command::RejectionCode;
 use super::replica_changes::NOT_FINALIZED;
 use crate::limits::{
-    ACCESS_LABEL_BYTES_MAX, ACCESS_NAME_BYTES_MAX, ACCESS_PREFIX_BYTES_MAX,
+    ACCESS_LABEL_BYTES_MAX, ACCESS_NAME_BYTES_MAX, ACCESS_PREFIX_BYTES_MAX, ACCESS_RESERVE,
     NAMESPACE_NAME_BYTES_MAX, ROLES_MAX, RULES_MAX, TOKENS_MAX, USERS_MAX,
 };
 
@@ -65,6 +65,33 @@ pub enum AccessCommand {
         /// Its id, see [`TokenHash::id`].
         id: String,
     },
+    /// Does what [`AccessCommand::Require`] does, also at the limits of users and tokens: it is the way back
+    /// when every token is lost. The catalog must have format 3.
+    RequireFromReserve {
+        /// The token's hash.
+        hash: TokenHash,
+        /// The token; its user is created if there is none.
+        token: TokenEntry,
+    },
+}
+
+impl AccessCommand {
+    /// Returns whether a command of this kind can take a right from a client.
+    pub fn can_take_rights(&self) -> bool {
+        !matches!(self, Self::Open | Self::DeleteRole { .. } | Self::AddToken { .. })
+    }
+
+    /// Returns whether the command changes this state, and only adds to it.
+    pub fn only_adds_to(&self, access: &AccessState) -> bool {
+        match self {
+            Self::SetUser { name, roles } => {
+                access.users.get(name).is_none_or(|old| old != roles && old.is_subset(roles))
+            }
+            Self::SetRole { name, rules } => (access.roles.get(name))
+                .is_none_or(|old| old != rules && old.iter().all(|rule| rules.contains(rule))),
+            _ => false,
+        }
+    }
 }
 
 impl Catalog {
@@ -93,8 +120,10 @@ impl Catalog {
 
 impl AccessState {
     fn apply(&mut self, command: &AccessCommand) -> Result<(), CatalogRejection> {
+        let before = self.sizes();
         match command {
-            AccessCommand::Require { hash, token } => {
+            AccessCommand::Require { hash, token }
+            | AccessCommand::RequireFromReserve { hash, token } => {
                 check_name("user", &token.user)?;
                 let roles = self.users.entry(token.user.clone()).or_default();
                 roles.insert(ADMIN_ROLE.to_owned());
@@ -152,7 +181,8 @@ impl AccessState {
                 }
             }
         }
-        self.check_sizes()
+        let has_reserve = matches!(command, AccessCommand::RequireFromReserve { .. });
+        self.check_sizes(before, if has_reserve { ACCESS_RESERVE } else { 0 })
     }
 
     /// Adds a token, unless it is there already: a repeated request must not change its dates.
@@ -179,13 +209,19 @@ impl AccessState {
         Ok(())
     }
 
-    fn check_sizes(&self) -> Result<(), CatalogRejection> {
-        for (what, count, max) in [
-            ("roles", self.roles.len(), ROLES_MAX),
-            ("users", self.users.len(), USERS_MAX),
-            ("tokens", self.tokens.len(), TOKENS_MAX),
-        ] {
-            if count > max {
+    /// Returns the numbers of roles, users and tokens.
+    fn sizes(&self) -> [usize; 3] {
+        [self.roles.len(), self.users.len(), self.tokens.len()]
+    }
+
+    /// Refuses a number that has grown beyond its limit. One that the reserve has raised beyond it must not
+    /// prevent other changes.
+    fn check_sizes(&self, before: [usize; 3], reserve: usize) -> Result<(), CatalogRejection> {
+        let limits = [("roles", ROLES_MAX), ("users", USERS_MAX), ("tokens", TOKENS_MAX)];
+        for ((what, max), (count, before)) in
+            limits.into_iter().zip(self.sizes().into_iter().zip(before))
+        {
+            if count > max + reserve && count > before {
                 let reason = format!("a cluster has at most {max} {what}; delete some first");
                 return refuse(RejectionCode::TooMany, reason);
             }

@@ -67,6 +67,9 @@ impl Catalog {
             CatalogCommand::Placement(command) => self.apply_to_placement(command),
             CatalogCommand::Access(command) => self.apply_to_access(command),
             CatalogCommand::Finalize { format } => Ok(self.finalize(*format)),
+            CatalogCommand::Authorized { by, command } => {
+                return self.apply_authorized(by, command);
+            }
             of_namespaces => self.apply_to_namespaces(of_namespaces),
         };
         match change {
@@ -151,6 +154,7 @@ impl Catalog {
             | CatalogCommand::Moved { .. }
             | CatalogCommand::Placement(_)
             | CatalogCommand::Access(_)
+            | CatalogCommand::Authorized { .. }
             | CatalogCommand::Finalize { .. }
             | CatalogCommand::FoundInFormat { .. } => Ok(Change::None),
         }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::access_changes::AccessCommand;
+use super::authorized::Proof;
 use super::catalog::{CATALOG_FORMAT, Layout, Mode, NamespaceEntry, NamespaceLimits};
 use super::mode_switch::{ModeSwitchStep, ModeSwitchTarget};
 use super::placement_state::{NodeAttributes, ReplicaChange};
@@ -152,6 +153,13 @@ pub enum CatalogCommand {
         /// The number of replicas of each group, if there are enough nodes.
         replicas: u64,
     },
+    /// Applies a command if its client may still make it. The catalog must have format 3.
+    Authorized {
+        /// What the client has presented.
+        by: Proof,
+        /// The command.
+        command: Box<Self>,
+    },
 }
 
 /// A change that moves replicas. The catalog must have format 2.
@@ -291,6 +299,8 @@ pub enum RejectionCode {
     TooFewNodes,
     /// The user, role or token does not exist.
     UnknownName,
+    /// The client of [`CatalogCommand::Authorized`] may not make the change.
+    NotAllowed,
 }
 
 const WHAT_COMMAND: &str = "catalog command";
@@ -306,13 +316,20 @@ impl CatalogCommand {
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         let (command, tail) = codec::open(WHAT_COMMAND, bytes)?;
         codec::no_tail(WHAT_COMMAND, &tail)?;
-        match command {
-            Self::Finalize { format: found } | Self::FoundInFormat { format: found, .. }
-                if found > CATALOG_FORMAT =>
-            {
+        match Self::new_format(&command) {
+            Some(found) if found > CATALOG_FORMAT => {
                 Err(CodecError::Newer { what: WHAT_COMMAND, found, known: CATALOG_FORMAT })
             }
-            known => Ok(known),
+            _ => Ok(command),
+        }
+    }
+
+    /// Returns the format that the command gives the catalog.
+    fn new_format(&self) -> Option<u64> {
+        match self {
+            Self::Finalize { format } | Self::FoundInFormat { format, .. } => Some(*format),
+            Self::Authorized { command, .. } => command.new_format(),
+            _ => None,
         }
     }
 }

@@ -15,6 +15,7 @@
 pub mod access;
 pub mod access_changes;
 pub mod assign;
+mod authorized;
 pub mod catalog;
 pub mod change;
 pub mod command;
@@ -30,8 +31,9 @@ mod replica_changes;
 pub mod slots;
 pub mod topology;
 
-pub use access::{ADMIN_ROLE, AccessState, Grant, Right, Rule, TokenEntry, TokenHash};
+pub use access::{ADMIN_ROLE, AccessState, Grant, Right, Rule, Rules, TokenEntry, TokenHash};
 pub use access_changes::AccessCommand;
+pub use authorized::Proof;
 pub use catalog::{
     CATALOG_FORMAT, Catalog, GroupEntry, Layout, Mode, NamespaceEntry, NamespaceLimits, NodeEntry,
     NodeState,

@@ -96,6 +96,9 @@ pub const USERS_MAX: usize = 1024;
 /// Most tokens of a cluster.
 pub const TOKENS_MAX: usize = 4096;
 
+/// Tokens, and users, beyond their limits that `--admin-token-file` can add: one for each node.
+pub const ACCESS_RESERVE: usize = NODES_MAX;
+
 /// Longest name of a user or role, in bytes: log lines contain it.
 pub const ACCESS_NAME_BYTES_MAX: usize = 64;
 

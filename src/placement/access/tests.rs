@@ -10,7 +10,10 @@ fn rule(namespace: &str, prefix: &str, rights: &[Right]) -> Rule {
 }
 
 fn grant(rules: Vec<Rule>) -> Grant {
-    Grant { user: "u".to_owned(), rules }
+    Grant {
+        user: "u".to_owned(),
+        rules: Rules(vec![Arc::new(Role { name: "role".to_owned(), rules })]),
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::{CATALOG_FORMAT, CatalogCommand, CatalogReply, Right};
+use crate::{CATALOG_FORMAT, CatalogCommand, CatalogReply, Proof, Right};
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
 
 fn founded() -> Catalog {
@@ -129,4 +129,70 @@ fn tokens_are_revoked_by_id_and_expire() {
     assert_eq!(apply(&mut catalog, revoke()), None);
     refused(&mut catalog, revoke(), "no token");
     assert_eq!(catalog.access.tokens.len(), 1);
+}
+
+#[test]
+fn the_way_back_is_exempt_from_the_limits_of_tokens_and_users() {
+    let mut catalog = founded();
+    assert_eq!(apply(&mut catalog, require(255)), None);
+    for number in 1..TOKENS_MAX {
+        let mut hash = [0; 32];
+        hash[..4].copy_from_slice(&u32::try_from(number).unwrap().to_be_bytes());
+        catalog.access.tokens.insert(TokenHash(hash), token("root", 5, None));
+    }
+    catalog.access.users.extend((1..USERS_MAX).map(|n| (format!("u{n}"), BTreeSet::new())));
+    refused(&mut catalog, require(1), "at most 4096 tokens");
+    for byte in [1, 2] {
+        let (hash, token) = (TokenHash([byte; 32]), token("admin", 5, None));
+        assert_eq!(apply(&mut catalog, AccessCommand::RequireFromReserve { hash, token }), None);
+    }
+    assert_eq!(catalog.access.sizes(), [0, USERS_MAX + 1, TOKENS_MAX + 2]);
+    let id = TokenHash([255; 32]).id();
+    assert_eq!(apply(&mut catalog, AccessCommand::RevokeToken { id }), None);
+    refused(&mut catalog, require(3), "at most 4096 tokens");
+    refused(&mut catalog, user("more", &[]), "at most 1024 users");
+}
+
+#[test]
+fn a_change_that_follows_a_revocation_in_the_log_is_refused() {
+    let mut catalog = founded();
+    let is_made = |catalog: &mut Catalog, by: Proof, name: &str| {
+        let command = Box::new(CatalogCommand::Access(user(name, &[])));
+        let command = CatalogCommand::Authorized { by, command };
+        let reply = catalog.apply(&CatalogCommand::decode(&command.encode()).unwrap());
+        let is_made = catalog.access.users.contains_key(name);
+        let is_refused =
+            matches!(reply, CatalogReply::Refused { code: RejectionCode::NotAllowed, .. });
+        assert_ne!(is_made, is_refused, "{reply:?}");
+        is_made
+    };
+    let (first, root) = (TokenHash([1; 32]), "root".to_owned());
+    assert!(is_made(&mut catalog, Proof::None, "a"));
+    assert_eq!(apply(&mut catalog, require(1)), None);
+    assert!(!is_made(&mut catalog, Proof::None, "b"));
+    assert!(is_made(&mut catalog, Proof::Token(first), "c"));
+    assert_eq!(apply(&mut catalog, AccessCommand::RevokeToken { id: first.id() }), None);
+    assert!(!is_made(&mut catalog, Proof::Token(first), "d"));
+    assert!(is_made(&mut catalog, Proof::Certificate(root), "e"));
+    assert!(!is_made(&mut catalog, Proof::Certificate("a".to_owned()), "f"));
+}
+
+#[test]
+fn users_share_the_rules_of_their_roles() {
+    let mut catalog = founded();
+    for command in [role("clerk", "orders"), user("ann", &["clerk"]), user("bob", &["clerk"])] {
+        assert_eq!(apply(&mut catalog, command), None);
+    }
+    let grants: Vec<_> = catalog.access.grants().collect();
+    let rule = |user: usize| grants[user].rules().iter().next().unwrap();
+    assert!(std::ptr::eq(rule(0), rule(1)));
+    assert_eq!(grants[0], catalog.access.grant("ann").unwrap());
+
+    assert!(user("ann", &["admin", "clerk"]).only_adds_to(&catalog.access));
+    assert!(!user("ann", &["clerk"]).only_adds_to(&catalog.access), "it may be a repetition");
+    assert!(!role("clerk", "logs").only_adds_to(&catalog.access));
+    assert_eq!(apply(&mut catalog, user("ann", &["admin", "clerk"])), None);
+    let wider = catalog.access.grant("ann").unwrap();
+    assert!(wider.includes(&grants[0]) && !grants[0].includes(&wider));
+    assert!(!wider.includes(&grants[1]), "another user");
 }
