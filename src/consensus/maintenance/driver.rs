@@ -1,8 +1,8 @@
 //! The maintenance task of a node: checks the groups, decides and proposes, and never waits for one
 //! group while another one needs something.
 //!
-//! Promises: per group, at most one proposal and one request about remote leases at a time. The
-//! state of a group that is no longer here is dropped. While no group has a lease, the task checks
+//! Promises: per group, at most one step, one record of the lease clock and one request about remote
+//! leases at a time. The state of a group that is no longer here is dropped. While no group has a lease, the task checks
 //! once a second. Relies on: `group_tasks` for every decision.
 
 use std::collections::BTreeMap;
@@ -22,9 +22,10 @@ use crate::maintenance::limits::{
 };
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
+use crate::raft::state_machine::StoredRows;
 use tetrarch_model::{
-    self as model, Command, GroupId, LeaseEvent, LeaseId, LeaseState, MaintenanceReply, Ownership,
-    Reply,
+    self as model, ClockReading, ClockRecord, Command, GroupId, LeaseEvent, LeaseId, LeaseState,
+    MaintenanceReply, Ownership, Reply, StoredClock,
 };
 use tetrarch_placement::{Catalog, SlotTable};
 use tetrarch_runtime::Moment;
@@ -82,6 +83,7 @@ impl TaskSchedule {
 /// A task that has finished.
 enum FinishedTask {
     Stepped { group: GroupId, step: MaintenanceStep, reply: Option<MaintenanceReply> },
+    Recorded { group: GroupId, record: ClockRecord, index: Option<u64> },
     Checked { group: GroupId, expired: Vec<LeaseId> },
     Collected,
 }
@@ -145,6 +147,9 @@ impl MaintenanceDriver {
             .or_insert_with(|| GroupMaintenance::new(clock.now(), Arc::clone(group.deadlines())));
         let facts = LocalReplica { groups: &self.groups, group };
         state.observe(&facts, &*clock);
+        if let Some(record) = state.next_record(catalog) {
+            self.running.push(Box::pin(propose_record(Arc::clone(&self.groups), id, record)));
+        }
         let Some(step) = state.next_step(&facts, catalog, clock.now()) else { return };
         state.step_started();
         self.running.push(Box::pin(propose(Arc::clone(&self.groups), id, step)));
@@ -153,6 +158,14 @@ impl MaintenanceDriver {
     fn end(&mut self, finished: FinishedTask) {
         match finished {
             FinishedTask::Collected => self.collecting = false,
+            FinishedTask::Recorded { group: id, record, index } => {
+                if let (Some(state), Some(group)) =
+                    (self.group_states.get_mut(&id), self.groups.group(id))
+                {
+                    let facts = LocalReplica { groups: &self.groups, group: &group };
+                    state.record_finished(&facts, &record, index);
+                }
+            }
             FinishedTask::Checked { group, expired } => {
                 if let Some(state) = self.group_states.get_mut(&group) {
                     state.remove_expired_remote(expired);
@@ -170,7 +183,7 @@ impl MaintenanceDriver {
                     // There may be more to expire or purge. A step without effect waits for the
                     // next round, because entries without effect must not follow each other without
                     // a pause.
-                    let progress = reply.expired > 0 || reply.purged > 0;
+                    let progress = reply.expired > 0 || reply.purged > 0 || reply.forgotten > 0;
                     let catalog = self.groups.catalog().borrow().clone();
                     if let Some(catalog) = catalog.filter(|_| progress) {
                         self.run_group(&group, &catalog);
@@ -269,6 +282,19 @@ async fn propose(groups: Arc<Groups>, group: GroupId, step: MaintenanceStep) -> 
     FinishedTask::Stepped { group, step, reply }
 }
 
+async fn propose_record(groups: Arc<Groups>, group: GroupId, record: ClockRecord) -> FinishedTask {
+    let command = Command::LeaseClock(record.clone());
+    let deadline = groups.env().clock.now() + MAINTENANCE_PROPOSE_MAX;
+    let index = match groups.propose(group, command.encode(), deadline).await {
+        Ok(proposed) => Some(proposed.index),
+        Err(error) => {
+            tracing::debug!(%group, %error, "cannot record the lease clock, retrying");
+            None
+        }
+    };
+    FinishedTask::Recorded { group, record, index }
+}
+
 /// A replica, as input of the decisions.
 struct LocalReplica<'a> {
     groups: &'a Groups,
@@ -302,6 +328,14 @@ impl ReplicaFacts for LocalReplica<'_> {
                 Some(changes.into_iter().map(event).collect())
             }
         }
+    }
+
+    fn clock_reading(&self) -> Option<ClockReading> {
+        ClockReading::read(&StoredRows { state: self.groups.state(), group: self.group.id() }).ok()
+    }
+
+    fn stored_clock(&self) -> Option<StoredClock> {
+        StoredClock::read(&StoredRows { state: self.groups.state(), group: self.group.id() }).ok()
     }
 
     fn ownership(&self) -> Option<Ownership> {

@@ -23,12 +23,12 @@ impl Groups {
         self.lease_table(group)
     }
 
-    /// Returns about how long a lease still lives, if its owner group is led here.
+    /// Returns about how long a lease still lives, if its owner group is led here and its leader
+    /// has computed the deadlines.
     pub fn lease_remaining(&self, group: GroupId, lease: LeaseId) -> Option<Duration> {
         let lease = self.lease_table(group)?.get(lease).filter(|lease| !lease.remote)?;
         let group = self.group(group).filter(|group| group.is_leader())?;
-        let remaining = group.deadlines().lock().remaining(&lease);
-        Some(remaining)
+        group.deadlines().lock().remaining(&lease)
     }
 
     /// Returns how many idempotency records all groups here hold.

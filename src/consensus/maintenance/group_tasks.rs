@@ -10,14 +10,14 @@ use std::sync::Arc;
 
 use super::entry_age::EntryAges;
 use super::lease_deadlines::{LeaseDeadlines, SharedLeaseDeadlines};
-use super::pause_aware_clock::PauseAwareClock;
+use super::lease_timer::LeaseTimer;
 use crate::maintenance::limits::{
     IDEMPOTENCY_KEEP, IDEMPOTENCY_TRIM_TICK, MAINTENANCE_EXPIRE_MAX, MAINTENANCE_PURGE_ROWS_MAX,
     SAMPLE_TICK,
 };
 use tetrarch_model::{
-    GroupId, LeaseEvent, LeaseId, LeaseState, Maintenance, MaintenanceReply, NamespaceId,
-    Ownership, SlotRange,
+    ClockReading, ClockRecord, GroupId, LeaseEvent, LeaseId, LeaseState, Maintenance,
+    MaintenanceReply, NamespaceId, Ownership, SlotRange, StoredClock,
 };
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::planted::{self, Bug};
@@ -35,6 +35,10 @@ pub trait ReplicaFacts {
     fn leases(&self) -> Vec<LeaseState>;
     /// Returns the leases that changed since the last call; `None` when all leases must be read.
     fn lease_changes(&self) -> Option<Vec<LeaseEvent>>;
+    /// Returns the newest reading of the lease clock; `None` when the rows cannot be read.
+    fn clock_reading(&self) -> Option<ClockReading>;
+    /// Returns the lease clock with its marks; `None` when the rows cannot be read.
+    fn stored_clock(&self) -> Option<StoredClock>;
     /// Returns the slots that the group owns, and the minimum epoch of requests that it accepts.
     fn ownership(&self) -> Option<Ownership>;
     /// Returns the log index of the oldest idempotency record.
@@ -58,9 +62,8 @@ pub enum MaintenanceStep {
 /// The maintenance state of one group.
 #[derive(Debug)]
 pub struct GroupMaintenance {
-    clock: PauseAwareClock,
+    timer: LeaseTimer,
     term: Option<u64>,
-    time: Moment,
     deadlines: SharedLeaseDeadlines,
     expired_remote: BTreeSet<LeaseId>,
     entry_ages: EntryAges,
@@ -77,9 +80,8 @@ impl GroupMaintenance {
     /// are written here.
     pub fn new(now: Moment, deadlines: SharedLeaseDeadlines) -> Self {
         Self {
-            clock: PauseAwareClock::new(now),
+            timer: LeaseTimer::new(now),
             term: None,
-            time: Moment::default(),
             deadlines,
             expired_remote: BTreeSet::new(),
             entry_ages: EntryAges::default(),
@@ -97,11 +99,13 @@ impl GroupMaintenance {
     pub fn observe(&mut self, facts: &dyn ReplicaFacts, clock: &dyn Clock) {
         let term = facts.led_term();
         let changes = facts.lease_changes();
-        let is_new = term != self.term;
+        self.timer.read(facts);
+        let is_new = term.is_some() && (term != self.term || self.timer.is_outdated());
+        let stored = is_new.then(|| facts.stored_clock().unwrap_or_default());
         let all = (term.is_some() && (is_new || changes.is_none())).then(|| facts.leases());
         let now = clock.now();
-        self.time = self.clock.update(now);
-        self.sample(facts, now);
+        self.timer.update(now);
+        self.sample(facts, clock, now);
         self.term = term;
         let mut deadlines = self.deadlines.lock();
         if term.is_none() {
@@ -109,30 +113,32 @@ impl GroupMaintenance {
             self.expired_remote.clear();
             return;
         }
-        match (is_new, all, changes) {
-            (true, Some(all), _) => {
+        match (stored, all, changes) {
+            (Some(stored), Some(all), _) => {
                 self.expired_remote.clear();
-                deadlines.reset(self.time, all);
+                self.timer.start(&stored, &all);
+                deadlines.reset(self.timer.time(), all, stored.marks);
             }
-            (false, Some(all), _) => deadlines.replace(self.time, all),
+            (None, Some(all), _) => deadlines.replace(self.timer.time(), all),
             (_, None, changes) => {
                 for event in changes.into_iter().flatten() {
-                    deadlines.record(self.time, event);
+                    deadlines.record(self.timer.time(), event);
                 }
             }
         }
-        deadlines.set_now(self.time);
+        deadlines.set_now(self.timer.time());
         let remote = deadlines.remote();
         self.expired_remote.retain(|id| remote.contains(id));
     }
 
-    fn sample(&mut self, facts: &dyn ReplicaFacts, now: Moment) {
+    fn sample(&mut self, facts: &dyn ReplicaFacts, clock: &dyn Clock, now: Moment) {
         if self.sampled.is_some_and(|last| now.since(last) < SAMPLE_TICK) {
             return;
         }
         self.sampled = Some(now);
         if let Some(applied) = facts.applied() {
-            self.entry_ages.record(now, applied);
+            // Read after the index: an entry must not count as older than it is.
+            self.entry_ages.record(clock.now(), applied);
         }
     }
 
@@ -163,7 +169,7 @@ impl GroupMaintenance {
         let purge =
             catalog.deleted_namespaces.keys().find(|id| may_purge && !self.purged.contains(id));
         let purge = purge.filter(|_| !planted::active(Bug::DeletedNamespaceKept));
-        let expire = self.deadlines.lock().expired(self.time, MAINTENANCE_EXPIRE_MAX);
+        let expire = self.deadlines.lock().expired(self.timer.time(), MAINTENANCE_EXPIRE_MAX);
         let maintenance = Maintenance {
             expired_leases: expire,
             remote_expired: self
@@ -201,12 +207,38 @@ impl GroupMaintenance {
     pub fn step_finished(&mut self, step: &MaintenanceStep, reply: Option<MaintenanceReply>) {
         self.in_flight = false;
         let Some(reply) = reply else { return };
+        if reply.more {
+            // The removal of idempotency records continues at once.
+            self.idempotency_trimmed = None;
+        }
         // This holds for a reply from any leader: the step was applied after the minimum epoch was
         // raised, so no row can reappear.
         if let MaintenanceStep::Maintain(Maintenance { purge: Some((namespace, _)), .. }) = step
             && reply.purged_all
         {
             self.purged.insert(*namespace);
+        }
+    }
+
+    /// Returns the record of the lease clock that is due, if this node leads the group and all nodes
+    /// can apply such a record. The next one waits for [`Self::record_finished`].
+    pub fn next_record(&mut self, catalog: &Catalog) -> Option<ClockRecord> {
+        if self.term.is_none() || !catalog.allows_commands_2() {
+            return None;
+        }
+        self.timer.next_record(&self.deadlines.lock())
+    }
+
+    /// Notes that the proposal of a record has finished; `index` is `None` when its effect is not
+    /// known.
+    pub fn record_finished(
+        &mut self,
+        facts: &dyn ReplicaFacts,
+        record: &ClockRecord,
+        index: Option<u64>,
+    ) {
+        if self.timer.finish(facts, record, index) {
+            self.deadlines.lock().note_stored(record);
         }
     }
 

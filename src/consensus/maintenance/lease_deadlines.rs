@@ -1,7 +1,7 @@
 //! The deadlines of one group's leases, at its leader.
 //!
-//! Promises: a lease expires no earlier than its full ttl after this leader saw its newest renewal
-//! applied, or saw itself elected, whichever is later; every lease that is not renewed expires. The
+//! Promises: a lease expires no earlier than its full ttl after a leader saw its newest renewal
+//! applied, by the lease clock of the group; every lease that is not renewed expires. The
 //! cost of a check depends on the number of changed and expired leases, not on the number of all
 //! leases. Remote leases have no deadline here: their owner group decides. Relies on: the caller
 //! reads the time *after* the leases, because a renewal must never count as older than it is.
@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use tetrarch_model::{LeaseEvent, LeaseId, LeaseState};
+use super::lease_marks::LeaseMarks;
+use tetrarch_model::{ClockRecord, LeaseEvent, LeaseId, LeaseState};
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -25,20 +26,25 @@ pub struct LeaseDeadlines {
     held: BTreeMap<LeaseId, LeaseDeadline>,
     due: BTreeSet<(Moment, LeaseId)>,
     remote: BTreeSet<LeaseId>,
-    /// The time of the newest update.
-    time: Moment,
+    marks: LeaseMarks,
+    /// The number of leases in `held` with each ttl in milliseconds.
+    ttls: BTreeMap<u64, usize>,
+    /// The time of the newest update; `None` before the first one of this leader.
+    time: Option<Moment>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct LeaseDeadline {
     renewed: u64,
+    ttl_ms: u64,
     due: Moment,
 }
 
 impl LeaseDeadlines {
-    /// Gives every lease its full ttl from now, because this node has just become the leader.
-    pub fn reset(&mut self, time: Moment, leases: Vec<LeaseState>) {
-        *self = Self::default();
+    /// Computes all deadlines from the stored marks, because this node begins to count as the
+    /// leader. A lease without a mark gets its full ttl from now.
+    pub fn reset(&mut self, time: Moment, leases: Vec<LeaseState>, marks: BTreeMap<u64, u64>) {
+        *self = Self { marks: LeaseMarks::of(marks), ..Self::default() };
         for mut lease in leases {
             if planted::active(Bug::LeaseEarly) {
                 lease.ttl_ms = 0;
@@ -81,27 +87,51 @@ impl LeaseDeadlines {
             return;
         }
         self.forget(id);
-        let due = time + Duration::from_millis(lease.ttl_ms);
-        self.held.insert(id, LeaseDeadline { renewed: lease.renewed, due });
+        let LeaseState { renewed, ttl_ms, .. } = lease;
+        let due = self.marks.add(renewed, time) + Duration::from_millis(ttl_ms);
+        *self.ttls.entry(ttl_ms).or_default() += 1;
+        self.held.insert(id, LeaseDeadline { renewed, ttl_ms, due });
         self.due.insert((due, id));
     }
 
     /// Sets the time of the newest update; all changes up to `time` must be recorded.
     pub fn set_now(&mut self, time: Moment) {
-        self.time = time;
+        self.time = Some(time);
     }
 
     /// Returns how long a lease that this group owns still lived at the newest update. A renewal
     /// that this update did not see yet gives the lease its full ttl, which is also how its
-    /// deadline will be computed.
-    pub fn remaining(&self, lease: &LeaseState) -> Duration {
+    /// deadline will be computed. `None` before the first update.
+    pub fn remaining(&self, lease: &LeaseState) -> Option<Duration> {
+        let time = self.time?;
         let held = self.held.get(&lease.id).filter(|held| held.renewed == lease.renewed);
-        held.map_or(Duration::from_millis(lease.ttl_ms), |held| held.due.since(self.time))
+        let ttl = Duration::from_millis(lease.ttl_ms);
+        Some(held.map_or(ttl, |held| held.due.since(time).min(ttl)))
+    }
+
+    /// Returns the shortest ttl of the leases that this group owns, in milliseconds.
+    pub fn shortest_ttl_ms(&self) -> Option<u64> {
+        self.ttls.keys().next().copied()
+    }
+
+    /// Returns the marks of the lease clock.
+    pub fn marks(&self) -> &LeaseMarks {
+        &self.marks
+    }
+
+    /// Notes a record of this leader that the group has stored.
+    pub fn note_stored(&mut self, record: &ClockRecord) {
+        self.marks.apply(record);
     }
 
     fn forget(&mut self, id: LeaseId) {
         if let Some(known) = self.held.remove(&id) {
             self.due.remove(&(known.due, id));
+            self.marks.remove(known.renewed);
+            match self.ttls.get_mut(&known.ttl_ms) {
+                Some(leases) if *leases > 1 => *leases -= 1,
+                _ => drop(self.ttls.remove(&known.ttl_ms)),
+            }
         }
     }
 
@@ -147,17 +177,14 @@ mod tests {
     #[test]
     fn lease_time_counts_from_newest_update() {
         let mut deadlines = LeaseDeadlines::default();
-        assert_eq!(
-            deadlines.remaining(&lease(1, 100, 5)),
-            Duration::from_millis(100),
-            "not recorded yet"
-        );
+        let ms = |ms| Some(Duration::from_millis(ms));
+        assert_eq!(deadlines.remaining(&lease(1, 100, 5)), None, "no update yet");
         deadlines.record(at(10), lives(1, 100, 5));
         deadlines.set_now(at(40));
-        assert_eq!(deadlines.remaining(&lease(1, 100, 5)), Duration::from_millis(70));
-        assert_eq!(deadlines.remaining(&lease(1, 100, 8)), Duration::from_millis(100), "renewed");
+        assert_eq!(deadlines.remaining(&lease(1, 100, 5)), ms(70));
+        assert_eq!(deadlines.remaining(&lease(1, 100, 8)), ms(100), "renewed");
         deadlines.set_now(at(500));
-        assert_eq!(deadlines.remaining(&lease(1, 100, 5)), Duration::ZERO);
+        assert_eq!(deadlines.remaining(&lease(1, 100, 5)), ms(0));
     }
 
     #[test]
@@ -180,10 +207,10 @@ mod tests {
     }
 
     #[test]
-    fn new_leader_gives_every_lease_its_full_time() {
+    fn new_leader_gives_leases_without_a_mark_their_full_time() {
         let mut deadlines = LeaseDeadlines::default();
         deadlines.record(at(0), lives(1, 100, 5));
-        deadlines.reset(at(90), vec![lease(1, 100, 5), lease(2, 50, 6)]);
+        deadlines.reset(at(90), vec![lease(1, 100, 5), lease(2, 50, 6)], BTreeMap::new());
         assert_eq!(deadlines.expired(at(139), 9), []);
         assert_eq!(deadlines.expired(at(200), 9), [(LeaseId(2), 6), (LeaseId(1), 5)]);
         assert_eq!(deadlines.expired(at(200), 1), [(LeaseId(2), 6)], "at most `max` leases");
@@ -206,7 +233,7 @@ mod tests {
     fn leases_are_checked_only_when_they_are_due() {
         let mut deadlines = LeaseDeadlines::default();
         let leases = (0..100_000).map(|id| lease(id, 60_000 + id, 1)).collect();
-        deadlines.reset(at(0), leases);
+        deadlines.reset(at(0), leases, BTreeMap::new());
         // A scan of all leases at each of these checks would take minutes.
         for look in 0..10_000 {
             assert_eq!(deadlines.expired(at(look), 256).len(), 0);

@@ -20,6 +20,20 @@ pub const MAINTENANCE_PURGE_ROWS_MAX: u32 = 512;
 /// How long a leader waits until its own maintenance step is applied before it checks again.
 pub const MAINTENANCE_PROPOSE_MAX: Duration = Duration::from_secs(5);
 
+/// How often a leader records the lease clock within the shortest ttl of its group. A change of
+/// leader delays the end of a lease by one such interval at most, besides the time without a leader.
+pub const LEASE_RECORDS_PER_TTL: u32 = 20;
+
+/// Shortest interval between two records of the lease clock: each is a log entry.
+pub const LEASE_RECORD_MIN: Duration = Duration::from_secs(1);
+
+/// Longest interval between two records of the lease clock. A group that has only long leases is
+/// quiesced for nearly all of it.
+pub const LEASE_RECORD_MAX: Duration = Duration::from_secs(60);
+
+/// Unused marks of the lease clock that one record removes. It adds one at most.
+pub const LEASE_MARKS_FORGET_MAX: usize = 256;
+
 /// How often the owner groups of remote leases are asked whether these still exist.
 pub const LEASE_CHECK_TICK: Duration = Duration::from_secs(2);
 

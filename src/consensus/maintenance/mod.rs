@@ -14,10 +14,11 @@
 //! * *A renewal that is in flight at `n2`.* The proposal to end the lease names the renewal on
 //!   which it is based. Entries have one order, and a proposal that follows a newer renewal has no
 //!   effect.
-//! * *Another leader.* A renewal that the old leader acknowledged was stored by a quorum before a
-//!   quorum elected the new leader. The new leader gives every lease its full ttl from the moment
-//!   at which it knows that it is elected, which is later. The old leader's proposals can no longer
-//!   be committed. A node that leads in two terms counts as two leaders, even if it did not notice
+//! * *Another leader.* The new leader continues the clock from the newest reading in the log, and
+//!   adds only time that has passed since it applied that reading ([`lease_timer`]). It counts a
+//!   lease from a mark that was set after the renewal, or else from the moment at which it sees the
+//!   renewal. The old leader's proposals can no longer be committed.
+//!   A node that leads in two terms counts as two leaders, even if it did not notice
 //!   the time between them.
 //! * *A node that was paused* and still leads: its clock advanced, and renewals that were sent in
 //!   time are unread in its sockets. A late check adds nothing to the driver's time, and the next
@@ -25,8 +26,8 @@
 //! * *Clocks that run at different rates*: the rates are assumed to be equal, as everywhere in this
 //!   package.
 //!
-//! **Every lease that is not renewed ends**, unless the group has no leader: each leader computes
-//! the deadlines again, a proposal that failed is repeated, and the driver's time always advances.
+//! **Every lease that is not renewed ends**, unless the group has no leader: each leader continues
+//! the recorded time, a proposal that failed is repeated, and the driver's time always advances.
 //!
 //! **The data of a deleted namespace is removed for good**: first the group's minimum epoch is
 //! raised, so that no request routed by an older catalog can write to the namespace, then its rows
@@ -38,7 +39,9 @@ pub mod entry_age;
 pub(crate) mod group_stats;
 pub mod group_tasks;
 pub mod lease_deadlines;
+pub mod lease_marks;
 pub mod lease_table;
+pub mod lease_timer;
 pub mod limits;
 pub mod log_gc;
 pub mod namespace_purge;

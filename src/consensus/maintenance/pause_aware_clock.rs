@@ -30,6 +30,11 @@ impl PauseAwareClock {
         Self { seen: now, time: Moment::default(), was_late: false }
     }
 
+    /// Sets the time that the clock had at its newest update.
+    pub fn set(&mut self, time: Moment) {
+        self.time = time;
+    }
+
     /// Updates the clock at `now`; returns the time by which leases are measured.
     pub fn update(&mut self, now: Moment) -> Moment {
         let gap = now.since(self.seen);

@@ -13,6 +13,8 @@ use tetrarch_model::{ClusterId, Incarnation, NodeId};
 use tetrarch_placement::CatalogCommand;
 use tetrarch_runtime::clock::ManualClock;
 
+mod lease_clock;
+
 /// The replicated state of a group, and the renewals that were acknowledged to the owners of
 /// leases.
 #[derive(Debug, Default)]
@@ -20,7 +22,7 @@ struct World {
     index: u64,
     term: u64,
     leader: usize,
-    elected_at: Moment,
+    clock: StoredClock,
     leases: BTreeMap<LeaseId, Lease>,
     epoch: u64,
     rows: BTreeMap<NamespaceId, u32>,
@@ -61,6 +63,12 @@ impl ReplicaFacts for NodeView<'_> {
     fn lease_changes(&self) -> Option<Vec<LeaseEvent>> {
         Some(self.1.events.take())
     }
+    fn clock_reading(&self) -> Option<ClockReading> {
+        Some(self.0.clock.reading)
+    }
+    fn stored_clock(&self) -> Option<StoredClock> {
+        Some(self.0.clock.clone())
+    }
     fn ownership(&self) -> Option<Ownership> {
         Some(Ownership { ranges: Vec::new(), epoch: self.0.epoch })
     }
@@ -76,6 +84,8 @@ struct Group {
     catalog: Catalog,
     /// Proposed steps that are not applied yet, with the proposing node and its term.
     in_flight: Vec<(usize, u64, MaintenanceStep)>,
+    /// Proposed records of the lease clock that are not applied yet, with the proposing node.
+    records: Vec<(usize, ClockRecord)>,
     ended: Vec<LeaseId>,
 }
 
@@ -104,6 +114,7 @@ impl Group {
             nodes,
             catalog,
             in_flight: Vec::new(),
+            records: Vec::new(),
             ended: Vec::new(),
         };
         group.elect(0);
@@ -118,7 +129,6 @@ impl Group {
     fn elect(&mut self, node: usize) {
         self.world.term += 1;
         self.world.leader = node;
-        self.world.elected_at = self.now();
     }
 
     fn notify(&self, event: LeaseEvent) {
@@ -146,6 +156,7 @@ impl Group {
         let seen = NodeView(&self.world, node);
         let mut maintenance = node.maintenance.borrow_mut();
         maintenance.observe(&seen, &self.clock);
+        self.records.extend(maintenance.next_record(&self.catalog).map(|record| (number, record)));
         if let Some(step) = maintenance.next_step(&seen, &self.catalog, self.now()) {
             maintenance.step_started();
             let term =
@@ -159,6 +170,7 @@ impl Group {
 
     /// Applies the proposed steps, or drops those of an earlier term.
     fn deliver(&mut self) -> Result<(), TestCaseError> {
+        self.deliver_records();
         for (number, term, step) in std::mem::take(&mut self.in_flight) {
             let reply = if term == self.world.term { Some(self.apply(&step)?) } else { None };
             self.nodes[number].maintenance.borrow_mut().step_finished(&step, reply);
@@ -183,8 +195,6 @@ impl Group {
                     let lived = self.now().since(lease.renewed_at);
                     let ttl = Duration::from_millis(lease.state.ttl_ms);
                     prop_assert!(lived >= ttl, "{id} ended after {lived:?} of {ttl:?}");
-                    let led = self.now().since(self.world.elected_at);
-                    prop_assert!(led >= ttl, "{id} ended after {led:?} under a new leader");
                     self.world.leases.remove(id);
                     self.notify(LeaseEvent::Ended(*id));
                     self.ended.push(*id);
@@ -226,7 +236,7 @@ fn lease_ends_soon_after_its_time_and_not_before() {
 }
 
 #[test]
-fn new_leader_gives_every_lease_its_full_ttl_again() {
+fn new_leader_gives_the_full_ttl_until_the_upgrade_is_finalized() {
     let mut group = Group::new();
     group.pass(2).unwrap();
     group.renew(1, 1000);
@@ -380,6 +390,12 @@ impl ReplicaFacts for Slow<'_> {
         let state = LeaseState { id, ttl_ms: 100, renewed: 1, remote: false, single_key: false };
         Some(vec![LeaseEvent::Renewed(state)])
     }
+    fn clock_reading(&self) -> Option<ClockReading> {
+        None
+    }
+    fn stored_clock(&self) -> Option<StoredClock> {
+        None
+    }
     fn ownership(&self) -> Option<Ownership> {
         None
     }
@@ -402,57 +418,4 @@ fn renewal_never_counts_as_older_than_it_is() {
         maintenance.observe(&slow, &group.clock);
     }
     assert_eq!(group.now().since(renewed_at), Duration::from_millis(100));
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Act {
-    Pass(u32),
-    Renew(u64, u64),
-    Elect(usize),
-    /// Pauses a node for so many milliseconds.
-    Stop(usize, u64),
-    /// Advances the time and lets a node check, but does not apply what it proposes.
-    Slow(usize, u64),
-}
-
-fn any_act() -> impl Strategy<Value = Act> {
-    prop_oneof![
-        4 => (1u32..20).prop_map(Act::Pass),
-        4 => (0u64..5, 200u64..3000).prop_map(|(id, ttl)| Act::Renew(id, ttl)),
-        1 => (0usize..3).prop_map(Act::Elect),
-        1 => (0usize..3, 1u64..8000).prop_map(|(node, ms)| Act::Stop(node, ms)),
-        3 => (0usize..3, 0u64..900).prop_map(|(node, ms)| Act::Slow(node, ms)),
-    ]
-}
-
-proptest! {
-    // A failure prints its schedule, which is kept in proptest-regressions and run again.
-    #![proptest_config(ProptestConfig { cases: 500, ..ProptestConfig::default() })]
-
-    #[test]
-    fn no_lease_ends_early_and_every_lease_ends(
-        acts in prop::collection::vec(any_act(), 1..80),
-    ) {
-        let mut group = Group::new();
-        for act in acts {
-            match act {
-                Act::Pass(ticks) => group.pass(ticks)?,
-                Act::Renew(id, ttl) => group.renew(id, ttl),
-                Act::Elect(node) => group.elect(node),
-                Act::Stop(node, ms) => {
-                    let until = group.now() + Duration::from_millis(ms);
-                    group.nodes[node].paused_until = until;
-                }
-                Act::Slow(node, ms) => {
-                    group.clock.advance(Duration::from_millis(ms));
-                    group.check(node);
-                }
-            }
-        }
-        // No lease is renewed any more, and the leader runs again after the longest pause.
-        let timeout = Duration::from_millis(8000 + 3000) + MAINTENANCE_LATE * 2;
-        let ticks = timeout.as_millis() / MAINTENANCE_TICK.as_millis() + 10;
-        group.pass(u32::try_from(ticks).unwrap())?;
-        prop_assert!(group.world.leases.is_empty(), "{:?} never end", group.world.leases);
-    }
 }

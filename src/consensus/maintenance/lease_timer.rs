@@ -1,0 +1,157 @@
+//! Runs the lease clock of a group at its leader, and decides when the leader records it.
+//!
+//! ```text
+//!   leader:      ...--record--------record----x
+//!   next leader:                       '--credit--'  (no leader)  record--record----record--...
+//! ```
+//!
+//! A new leader continues from the newest recorded reading. It adds the time since it applied that
+//! reading, but at most one interval between records: so a failover costs a holder that could not
+//! renew at most a twentieth of its ttl, however long the election takes.
+//!
+//! Promises: between two readings the clock advances no more than time passes, whichever nodes
+//! record them. A change of leader sets the clock back by one interval at most, and a leader that
+//! lasts for two seconds advances it. Relies on: the state machine, which ignores a record that was
+//! counted from an outdated reading.
+
+use std::time::Duration;
+
+use super::group_tasks::ReplicaFacts;
+use super::lease_deadlines::LeaseDeadlines;
+use super::lease_marks::NANOS_PER_MS;
+use super::pause_aware_clock::PauseAwareClock;
+use crate::maintenance::limits::{LEASE_RECORD_MAX, LEASE_RECORD_MIN, LEASE_RECORDS_PER_TTL};
+use tetrarch_model::{ClockReading, ClockRecord, LeaseState, StoredClock};
+use tetrarch_runtime::Moment;
+
+/// The lease clock of one replica. Only at the leader is its time that of the group.
+#[derive(Debug)]
+pub struct LeaseTimer {
+    clock: PauseAwareClock,
+    time: Moment,
+    /// The applied index at which `newest` was read.
+    applied: Option<u64>,
+    /// The newest reading that the replica has applied.
+    newest: ClockReading,
+    /// When `newest` was first seen; `None` until the next update of the time.
+    newest_seen: Option<Moment>,
+    /// The log index of the reading from which this leader counts.
+    base: u64,
+    /// When this leader began to count.
+    started: Moment,
+    /// When the interval until the next record began; `None` if a record is due at once.
+    recorded: Option<Moment>,
+    /// The record in flight, if this leader still counts as it did when it made the record.
+    proposed: Option<ClockRecord>,
+    in_flight: bool,
+}
+
+impl LeaseTimer {
+    /// Creates the timer of a replica that was not observed yet.
+    pub fn new(now: Moment) -> Self {
+        Self {
+            clock: PauseAwareClock::new(now),
+            time: Moment::default(),
+            applied: None,
+            newest: ClockReading::default(),
+            newest_seen: None,
+            base: 0,
+            started: Moment::default(),
+            recorded: None,
+            proposed: None,
+            in_flight: false,
+        }
+    }
+
+    /// Returns the time at the newest update.
+    pub fn time(&self) -> Moment {
+        self.time
+    }
+
+    /// Reads the newest reading of the replica. The caller updates the time afterwards.
+    pub fn read(&mut self, facts: &dyn ReplicaFacts) {
+        let applied = facts.applied();
+        if applied != self.applied
+            && let Some(reading) = facts.clock_reading()
+        {
+            self.applied = applied;
+            if reading != self.newest {
+                (self.newest, self.newest_seen) = (reading, None);
+            }
+        }
+    }
+
+    /// Returns whether the group has a reading that this leader is not known to have recorded, so
+    /// that the leader must start again from it.
+    pub fn is_outdated(&self) -> bool {
+        !self.in_flight && self.newest.index > self.base
+    }
+
+    /// Advances the time to `now`.
+    pub fn update(&mut self, now: Moment) {
+        self.time = self.clock.update(now);
+        self.newest_seen.get_or_insert(self.time);
+    }
+
+    /// Continues the stored clock as its leader. It was read before the newest update.
+    pub fn start(&mut self, stored: &StoredClock, leases: &[LeaseState]) {
+        let seen = self.newest_seen.filter(|_| stored.reading == self.newest);
+        let passed = seen.map_or(Duration::ZERO, |seen| self.time.since(seen));
+        let shortest = leases.iter().filter(|lease| !lease.remote).map(|lease| lease.ttl_ms).min();
+        let credit = passed.min(part_of(shortest.unwrap_or(0)));
+        let reading = Moment::default() + Duration::from_millis(stored.reading.time_ms);
+        self.time = reading + credit;
+        self.clock.set(self.time);
+        (self.newest, self.newest_seen) = (stored.reading, Some(reading));
+        (self.base, self.started) = (stored.reading.index, self.time);
+        (self.recorded, self.proposed) = (None, None);
+    }
+
+    /// Returns the record that the leader must propose now, if one is due.
+    pub fn next_record(&mut self, deadlines: &LeaseDeadlines) -> Option<ClockRecord> {
+        if self.in_flight {
+            return None;
+        }
+        let (marks, shortest) = (deadlines.marks(), deadlines.shortest_ttl_ms());
+        if let Some(recorded) = self.recorded {
+            // The intervals of a new leader double, so that short terms add up too.
+            let interval = part_of(shortest.unwrap_or(u64::MAX)).min(recorded.since(self.started));
+            if self.time.since(recorded) < interval.max(LEASE_RECORD_MIN) {
+                return None;
+            }
+        }
+        self.recorded = Some(self.time);
+        let unused_marks = marks.unused();
+        if shortest.is_none() && unused_marks.is_empty() {
+            return None;
+        }
+        let time_ms = self.time.0 / NANOS_PER_MS;
+        let record =
+            ClockRecord { previous: self.base, time_ms, mark: marks.missing(), unused_marks };
+        (self.proposed, self.in_flight) = (Some(record.clone()), true);
+        Some(record)
+    }
+
+    /// Notes that the proposal of a record has finished, with the log index at which it was applied
+    /// if that is known. Returns whether the group has stored it as this leader's newest reading.
+    pub fn finish(
+        &mut self,
+        facts: &dyn ReplicaFacts,
+        record: &ClockRecord,
+        index: Option<u64>,
+    ) -> bool {
+        self.in_flight = false;
+        self.read(facts);
+        let is_own = self.proposed.take().is_some_and(|proposed| proposed == *record);
+        let is_stored = is_own && index == Some(self.newest.index);
+        if is_stored {
+            self.base = self.newest.index;
+        }
+        is_stored
+    }
+}
+
+/// Returns the part of a ttl that may pass between two records.
+fn part_of(ttl_ms: u64) -> Duration {
+    (Duration::from_millis(ttl_ms) / LEASE_RECORDS_PER_TTL).min(LEASE_RECORD_MAX)
+}
