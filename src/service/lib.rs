@@ -102,6 +102,7 @@ pub use watch::{EndReason, Kind, Kinds, Since, Watch, WatchEvent, WatchRequest, 
 
 use digest::DigestLimiter;
 use health::{DescribeMachine, MachineReport};
+use locks::lease_access::LeaseApprovals;
 use memory::MemoryBudget;
 use overview::OverviewCache;
 use request_counts::{CountedNamespace, RequestCounts};
@@ -175,6 +176,7 @@ struct Coordinator {
     access_confirmation: AccessConfirmation,
     read_index: ReadIndexBatcher,
     digest_limiter: DigestLimiter,
+    lease_approvals: LeaseApprovals,
     large_key_reads: tokio::sync::Semaphore,
     switch_progress: mode_switch::JobProgress,
     follower_reads: AtomicBool,
@@ -226,6 +228,7 @@ impl Service {
             access_confirmation: AccessConfirmation::default(),
             read_index: ReadIndexBatcher::default(),
             digest_limiter: DigestLimiter::default(),
+            lease_approvals: LeaseApprovals::default(),
             large_key_reads: tokio::sync::Semaphore::new(limits::LARGE_KEY_READS_MAX),
             switch_progress: mode_switch::JobProgress::default(),
             follower_reads: AtomicBool::new(FOLLOWER_READS),

@@ -11,6 +11,7 @@ use tetrarch_model::{Incarnation, KeyExpiry, KeyReply, Slot, WriteOp};
 use tetrarch_placement::RejectionCode;
 
 mod idempotency;
+mod lease_access;
 mod locks;
 mod membership;
 mod multi_key;

@@ -3,12 +3,13 @@
 //! Promises: a repeated grant finds the lease that the first one created (the id derives from the
 //! idempotency key, and it identifies the owner group). That a lease has ended is reported only
 //! after a barrier of the owner group. Does not promise exact remaining times: leaders measure them
-//! by their own clocks, and restart them when they take over. Relies on the leader of the owner
+//! by their own clocks, which stand still between two leaders. Relies on the leader of the owner
 //! group to end a lease, and on ids never being reused.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 
 use tetrarch_model::{
     Action, LeaseId, LeaseOp, LeaseReply, LeaseRow, NamespaceId, Reply, Slot, idempotency_row_key,
@@ -16,6 +17,7 @@ use tetrarch_model::{
 use tetrarch_placement::slot_of;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 
+use super::lease_access::{LeaseCheck, LeaseUse, lease_user};
 use crate::error::{ErrorKind, ServiceError};
 use crate::keys::rejection::rejection_kind;
 use crate::keys::write::ProposalResult;
@@ -77,7 +79,12 @@ impl Service {
             return Err(ErrorKind::Invalid { reason }.into());
         }
         let id = LeaseId::new(slot, idempotency_key.number());
-        let op = LeaseOp::Grant { id, ttl_ms: ceil_ms(ttl) };
+        let routes = self.coordinator.wait_for_catalog(context).await?;
+        let ttl_ms = ceil_ms(ttl);
+        let op = match context.access.user().filter(|_| routes.catalog.allows_commands_2()) {
+            Some(user) => LeaseOp::GrantTo { id, ttl_ms, user: lease_user(user) },
+            None => LeaseOp::Grant { id, ttl_ms },
+        };
         let result = self.lease_op(id, op, Some(idempotency_key), context).await?;
         let (group, index) = (result.group, result.index);
         match &result.reply {
@@ -93,12 +100,16 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// `NoLease` when it has ended. Renewing twice is harmless.
+    /// `NoLease` when it has ended, `forbidden` when it is not the client's. Renewing twice is harmless.
     pub async fn lease_renew(
         &self,
         id: LeaseId,
         context: Context,
     ) -> Result<LeaseGranted, ServiceError> {
+        if self.check_lease_use(id, LeaseUse::Renew, &context).boxed().await? == LeaseCheck::Missing
+        {
+            return Err(ErrorKind::NoLease { id }.into());
+        }
         // Its result is not stored: no client asks for it again, and it would displace others.
         let result = self.lease_op(id, LeaseOp::Renew { id }, None, &context).await?;
         let (group, index) = (result.group, result.index);
@@ -122,8 +133,13 @@ impl Service {
         context: Context,
     ) -> Result<LeaseRevoked, ServiceError> {
         let idempotency_key = self.coordinator.idempotency_key(&context);
-        let result =
-            self.lease_op(id, LeaseOp::Revoke { id }, Some(&idempotency_key), &context).await?;
+        let op = match self.check_lease_use(id, LeaseUse::End, &context).boxed().await? {
+            LeaseCheck::Allowed => LeaseOp::Revoke { id },
+            // No lease ever has this id: the request ends nothing, but a repetition gets its stored
+            // response.
+            LeaseCheck::Missing => LeaseOp::Revoke { id: LeaseId::own(id.slot(), 0) },
+        };
+        let result = self.lease_op(id, op, Some(&idempotency_key), &context).await?;
         let (group, index) = (result.group, result.index);
         match &result.reply {
             Reply::Lease(LeaseReply::Revoked { keys, .. }) => {
@@ -158,8 +174,9 @@ impl Service {
         Ok(LeaseView { id, ttl: Duration::from_millis(row.ttl_ms), remaining, group, index })
     }
 
-    /// Rejects a lease that has ended, if another group than that of the slot owns it: only the
-    /// owner group knows. A request that was executed before passes: it gets its stored response.
+    /// Rejects a lease to which the client may not attach. Also rejects a lease that has ended, if
+    /// another group than that of the slot owns it: only the owner group knows.
+    /// A request that was executed before passes: it gets its stored response.
     pub(crate) async fn check_lease_exists(
         &self,
         routes: &RoutingTable,
@@ -168,10 +185,14 @@ impl Service {
         idempotency_key: Option<&IdempotencyKey>,
         context: &Context,
     ) -> Result<(), ServiceError> {
-        if routes.group(id.slot()) == routes.group(slot) {
-            return Ok(());
-        }
-        let Err(error) = self.lease_get(id, context.clone()).await else { return Ok(()) };
+        let error = match self.check_lease_use(id, LeaseUse::Attach, context).boxed().await? {
+            _ if routes.group(id.slot()) == routes.group(slot) => return Ok(()),
+            LeaseCheck::Missing => ServiceError::from(ErrorKind::NoLease { id }),
+            LeaseCheck::Allowed => match self.lease_get(id, context.clone()).await {
+                Ok(_) => return Ok(()),
+                Err(error) => error,
+            },
+        };
         let Some(idempotency_key) =
             idempotency_key.filter(|_| matches!(error.kind, ErrorKind::NoLease { .. }))
         else {

@@ -1,5 +1,6 @@
 //! Leases and locks.
 
 pub(crate) mod lease;
+pub(crate) mod lease_access;
 pub(crate) mod lock;
 pub(crate) mod waiter;

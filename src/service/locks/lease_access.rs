@@ -1,0 +1,286 @@
+//! Decides who may renew a lease, end it, or attach to it.
+//!
+//! | the lease | may be used by |
+//! |---|---|
+//! | any | an administrator of the cluster |
+//! | has an owner | the owner; a user with the rights to everything that is attached, if something is |
+//! | has none | a user with the rights to everything that is attached; renewed by one with the rights to a part |
+//!
+//! A lease has no owner if it is that of one key, or if it was granted without a user or before the
+//! cluster had catalog format 3. Whoever may write its keys may have granted it, so `write` is then
+//! enough to end it, where otherwise `delete` is needed. Several users may have attached to it, so
+//! each of them can keep it alive.
+//!
+//! Promises: a refusal names no key, and rests on the newest rows. Relies on: the owner of a lease
+//! never changes, so any replica can confirm it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+
+use tetrarch_model::limits::LEASE_KEYS_MAX;
+use tetrarch_model::rows::{attached_rows, lease_user_key, split_attached_key, split_lock_key};
+use tetrarch_model::{GroupId, LeaseId, LeaseUser, NamespaceId, lease_key, split_data_key};
+use tetrarch_placement::Right;
+use tetrarch_runtime::Moment;
+
+use crate::access::{Access, token_hash};
+use crate::error::{ErrorCode, ErrorKind, ServiceError};
+use crate::limits::{
+    LEASE_APPROVAL_KEEP, LEASE_APPROVALS_MAX, LEASE_GROUPS_AT_ONCE, LEASE_PAGE_BYTES,
+};
+use crate::replica_read::{PageQuery, ReplicaQuery, RowFields, read_index, read_page, scan_error};
+use crate::request::Context;
+use crate::routing::forward::{GroupResponse, RowRead, StalenessBound};
+use crate::routing::route::RoutingTable;
+use crate::{Service, internal};
+
+/// What a client wants to do with a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaseUse {
+    Renew,
+    Attach,
+    End,
+}
+
+/// The result of a check that did not refuse the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaseCheck {
+    /// The client may use the lease.
+    Allowed,
+    /// The lease does not exist. A lease that gets this id later is not the client's.
+    Missing,
+}
+
+/// Who may attach to leases of which they are not the owner, as found a moment ago. Without it each
+/// write of a batch would read all groups.
+#[derive(Debug, Default)]
+pub(crate) struct LeaseApprovals(Mutex<BTreeMap<(LeaseId, String), (Access, Moment)>>);
+
+impl LeaseApprovals {
+    fn has(&self, key: &(LeaseId, String), access: &Access, now: Moment) -> bool {
+        self.0.lock().get(key).is_some_and(|(known, until)| now < *until && known == access)
+    }
+
+    fn add(&self, key: (LeaseId, String), access: &Access, now: Moment) {
+        let mut approvals = self.0.lock();
+        approvals.retain(|_, (_, until)| now < *until);
+        if approvals.len() < LEASE_APPROVALS_MAX {
+            approvals.insert(key, (access.clone(), now + LEASE_APPROVAL_KEEP));
+        }
+    }
+}
+
+/// Returns the form in which a user is stored as the owner of a lease.
+pub(crate) fn lease_user(name: &str) -> LeaseUser {
+    let hash = token_hash(name.as_bytes()).0;
+    LeaseUser(*hash.first_chunk().expect("a SHA-256 has 32 bytes"))
+}
+
+/// The test of the keys and locks that are attached to a lease.
+struct AttachmentTest<'a> {
+    id: LeaseId,
+    context: &'a Context,
+    /// The names of the namespaces that exist.
+    names: BTreeMap<NamespaceId, &'a str>,
+    /// The client needs one of these for each key.
+    key_rights: &'static [Right],
+    /// The finding that decides, whatever else is attached.
+    decisive: Attached,
+    /// Whether the newest state of each group is tested, or that of any replica.
+    is_newest: bool,
+}
+
+impl AttachmentTest<'_> {
+    /// Tests an attached row; `None` if the row is of a deleted namespace.
+    fn of(&self, attached: &[u8]) -> Option<Attached> {
+        let (_, row_key) = split_attached_key(attached)?;
+        let (rights, (namespace, key)) = match split_lock_key(row_key) {
+            Some(lock) => (&[Right::Lock][..], lock),
+            None => (self.key_rights, split_data_key(row_key)?),
+        };
+        let name = self.names.get(&namespace)?;
+        let is_allowed =
+            rights.iter().any(|right| self.context.access.allows_key(*right, name, key));
+        Some(if is_allowed { Attached::Allowed } else { Attached::Forbidden })
+    }
+}
+
+/// What the test has found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Attached {
+    Nothing,
+    Allowed,
+    Forbidden,
+}
+
+impl Service {
+    /// Refuses a client that may not use a lease in this way.
+    pub(crate) async fn check_lease_use(
+        &self,
+        id: LeaseId,
+        wanted: LeaseUse,
+        context: &Context,
+    ) -> Result<LeaseCheck, ServiceError> {
+        let access = &context.access;
+        let Some(name) = access.user().filter(|_| !access.allows_cluster()) else {
+            return Ok(LeaseCheck::Allowed);
+        };
+        let (user, user_key) = (Some(lease_user(name).encode()), lease_user_key(id));
+        if self.lease_row(id, &user_key, StalenessBound::Stale, context).await? == user {
+            return Ok(LeaseCheck::Allowed);
+        }
+        let (approvals, approval) = (&self.coordinator.lease_approvals, (id, name.to_owned()));
+        let now = self.coordinator.env.clock.now();
+        if wanted == LeaseUse::Attach && approvals.has(&approval, access, now) {
+            return Ok(LeaseCheck::Allowed);
+        }
+        // The lease first: if it exists, the row of its owner is stored too.
+        let newest = StalenessBound::Linearizable;
+        if self.lease_row(id, &lease_key(id), newest, context).await?.is_none() {
+            return Ok(LeaseCheck::Missing);
+        }
+        let owner = self.lease_row(id, &user_key, newest, context).await?;
+        if owner == user {
+            return Ok(LeaseCheck::Allowed);
+        }
+        if !self.has_rights_to_attached(id, wanted, owner.is_some(), context).await? {
+            return Err(forbidden(name, id, wanted));
+        }
+        if wanted == LeaseUse::Attach {
+            approvals.add(approval, access, now);
+        }
+        Ok(LeaseCheck::Allowed)
+    }
+
+    /// Reads a row from the owner group of a lease.
+    async fn lease_row(
+        &self,
+        id: LeaseId,
+        key: &Bytes,
+        staleness: StalenessBound,
+        context: &Context,
+    ) -> Result<Option<Bytes>, ServiceError> {
+        let row_read_for = |_: &RoutingTable| {
+            Ok(RowRead { slot: id.slot(), key: key.clone(), staleness, min_index: 0 })
+        };
+        let result = self.read_row(&row_read_for, context).await?;
+        match result.response {
+            GroupResponse::Read { row, .. } => Ok(row),
+            _ => Err(internal(result.group, "a lease read got a response of another kind")),
+        }
+    }
+
+    async fn has_rights_to_attached(
+        &self,
+        id: LeaseId,
+        wanted: LeaseUse,
+        has_owner: bool,
+        context: &Context,
+    ) -> Result<bool, ServiceError> {
+        let key_rights: &[Right] = match (wanted, has_owner) {
+            (LeaseUse::Renew | LeaseUse::Attach, _) => &[Right::Write],
+            (LeaseUse::End, true) => &[Right::Delete],
+            (LeaseUse::End, false) => &[Right::Delete, Right::Write],
+        };
+        let needs_part = wanted == LeaseUse::Renew && !has_owner;
+        let decisive = if needs_part { Attached::Allowed } else { Attached::Forbidden };
+        // The holder of a lease without an owner can renew it while other groups have no leader.
+        if needs_part && self.attached(id, key_rights, decisive, false, context).await? == decisive
+        {
+            return Ok(true);
+        }
+        let found = self.attached(id, key_rights, decisive, true, context).await?;
+        Ok(found == Attached::Allowed || (found == Attached::Nothing && !has_owner))
+    }
+
+    /// Tests what is attached to a lease in all groups.
+    async fn attached(
+        &self,
+        id: LeaseId,
+        key_rights: &'static [Right],
+        decisive: Attached,
+        is_newest: bool,
+        context: &Context,
+    ) -> Result<Attached, ServiceError> {
+        let routes = if is_newest {
+            self.newest_routes(context).await?
+        } else {
+            self.coordinator.wait_for_catalog(context).await?
+        };
+        let catalog = &routes.catalog;
+        let names = catalog.namespaces.iter().map(|(name, entry)| (entry.id, name.as_str()));
+        let test =
+            AttachmentTest { id, context, names: names.collect(), key_rights, decisive, is_newest };
+        let groups: Vec<GroupId> = if id.is_own() {
+            routes.group(id.slot()).into_iter().collect()
+        } else {
+            catalog.groups.keys().copied().filter(|group| *group != GroupId::SYSTEM).collect()
+        };
+        let tests: Vec<_> =
+            groups.into_iter().map(|group| self.attached_in(group, &test)).collect();
+        let mut results = stream::iter(tests).buffer_unordered(LEASE_GROUPS_AT_ONCE);
+        let mut found = Attached::Nothing;
+        while found != decisive
+            && let Some(result) = results.try_next().await?
+        {
+            if result != Attached::Nothing {
+                found = result;
+            }
+        }
+        Ok(found)
+    }
+
+    async fn attached_in(
+        &self,
+        group: GroupId,
+        test: &AttachmentTest<'_>,
+    ) -> Result<Attached, ServiceError> {
+        let (reader, deadline) = (self.query_context.reader.as_ref(), test.context.deadline);
+        let at_least = if test.is_newest {
+            read_index(reader, group, deadline).await.map_err(scan_error)?
+        } else {
+            0
+        };
+        let (mut from, to) = attached_rows(test.id);
+        let mut found = Attached::Nothing;
+        loop {
+            let query = ReplicaQuery::Page(PageQuery {
+                from,
+                to: to.clone(),
+                reverse: false,
+                at: None,
+                at_least,
+                limit: usize::try_from(LEASE_KEYS_MAX).unwrap_or(usize::MAX),
+                bytes_max: LEASE_PAGE_BYTES,
+                fields: RowFields::Keys,
+                grouping: None,
+            });
+            let page = read_page(reader, group, query, deadline).await.map_err(scan_error)?;
+            for result in page.items.iter().filter_map(|item| test.of(&item.key)) {
+                if result == test.decisive {
+                    return Ok(result);
+                }
+                found = result;
+            }
+            let Some(next) = page.next else { return Ok(found) };
+            from = next;
+        }
+    }
+}
+
+fn forbidden(user: &str, id: LeaseId, wanted: LeaseUse) -> ServiceError {
+    let (verb, right) = match wanted {
+        LeaseUse::Renew => ("renew", Right::Write),
+        LeaseUse::Attach => ("attach to", Right::Write),
+        LeaseUse::End => ("end", Right::Delete),
+    };
+    let reason = format!(
+        "user {user} may not {verb} lease {id}: that needs the user who granted it, or the right \
+         `{}` for all its keys and `lock` for all its locks; use a lease of your own",
+        right.name()
+    );
+    ErrorKind::Rejected { code: ErrorCode::Forbidden, reason }.into()
+}

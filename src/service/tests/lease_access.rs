@@ -1,0 +1,155 @@
+//! Tests of who may renew a lease, end it, and attach to it.
+
+use std::sync::Arc;
+
+use super::*;
+use tetrarch_model::LeaseId;
+use tetrarch_placement::{AccessState, Right, Rule};
+
+const TTL: Duration = Duration::from_secs(10);
+
+/// A user at one node.
+struct User {
+    service: Service,
+    access: Access,
+}
+
+impl User {
+    /// Creates a user who may read all keys, and has these rights for one prefix.
+    fn new(service: &Service, name: &str, prefix: &'static str, rights: &[Right]) -> Self {
+        let rule = |prefix: &'static str, rights: &[Right]| Rule {
+            namespace: "*".to_owned(),
+            prefix: prefix.into(),
+            rights: rights.iter().copied().collect(),
+        };
+        let mut state = AccessState::default();
+        state.roles.insert(name.to_owned(), vec![rule("", &[Right::Read]), rule(prefix, rights)]);
+        state.users.insert(name.to_owned(), [name.to_owned()].into());
+        Self { service: service.clone(), access: Access::Of(Arc::new(state.grant(name).unwrap())) }
+    }
+
+    fn context(&self) -> Context {
+        Context { access: self.access.clone(), ..within(&self.service, 1_000) }
+    }
+
+    async fn grant(&self) -> LeaseId {
+        self.service.lease_grant(TTL, None, self.context()).await.unwrap().id
+    }
+
+    async fn put(&self, key: &str, expiry: KeyExpiry) -> &'static str {
+        let op = WriteOp::Put { value: Bytes::new(), content_type: None, expiry };
+        code(self.service.write("default", key.to_owned().into(), op.into(), self.context()).await)
+    }
+
+    async fn lock(&self, name: &str, lifetime: LockLifetime) -> Result<LockAcquired, ServiceError> {
+        let request = LockRequest { lifetime, owner: String::new(), wait: Duration::ZERO };
+        self.service.lock_acquire("default", name.to_owned().into(), request, self.context()).await
+    }
+
+    async fn renew(&self, id: LeaseId) -> &'static str {
+        code(self.service.lease_renew(id, self.context()).await)
+    }
+
+    async fn end(&self, id: LeaseId) -> &'static str {
+        code(self.service.lease_revoke(id, self.context()).await)
+    }
+
+    /// Asserts that the user can do nothing with a lease, although the user has rights for `key`.
+    async fn assert_refused(&self, id: LeaseId, key: &'static str) {
+        assert_eq!([self.renew(id).await, self.end(id).await], ["forbidden"; 2]);
+        assert_eq!(self.put(key, KeyExpiry::Lease(id)).await, "forbidden");
+        assert_eq!(code(self.lock(key, LockLifetime::Lease(id)).await), "forbidden");
+        let expiry = KeyExpiry::Lease(id);
+        let op = WriteOp::Put { value: Bytes::new(), content_type: None, expiry };
+        let then = vec![KeyStep { key: key.into(), step: Step::Write(op.into()) }];
+        let txn = TxnRequest { then, ..TxnRequest::default() };
+        assert_eq!(code(self.service.txn("default", txn, self.context()).await), "forbidden");
+        assert_eq!(code(self.service.lease_get(id, self.context()).await), "ok");
+    }
+}
+
+fn code<T>(result: Result<T, ServiceError>) -> &'static str {
+    result.map_or_else(|error| error.code(), |_| "ok")
+}
+
+const WORKER: &[Right] = &[Right::Write, Right::Lock];
+
+#[tokio::test(start_paused = true)]
+async fn lease_is_used_only_by_its_owner_or_with_the_rights() {
+    let world = World::new();
+    let (leader, outside) = (world.service(1, true), world.service(9, false));
+    let ann = User::new(&leader, "ann", "ann/", WORKER);
+    let bob = User::new(&outside, "bob", "bob/", &Right::ALL);
+    let peer = User::new(&outside, "peer", "ann/", WORKER);
+    let id = ann.grant().await;
+    peer.assert_refused(id, "ann/x").await;
+    for number in 0..20 {
+        assert_eq!(ann.put(&format!("ann/{number}"), KeyExpiry::Lease(id)).await, "ok");
+    }
+    bob.assert_refused(id, "bob/x").await;
+    let partly = User::new(&leader, "partly", "ann/1", &Right::ALL);
+    partly.assert_refused(id, "ann/1").await;
+    assert_eq!([ann.renew(id).await, peer.renew(id).await], ["ok"; 2]);
+    assert_eq!(peer.put("ann/x", KeyExpiry::Lease(id)).await, "ok");
+    assert_eq!(peer.end(id).await, "forbidden", "it needs `delete`");
+    assert_eq!(User::new(&leader, "cleaner", "ann/", &[Right::Delete]).end(id).await, "ok");
+    assert_eq!([ann.renew(id).await, bob.end(id).await], ["lease_not_found"; 2]);
+
+    let admin = User::new(&leader, "admin", "", &[Right::Admin]);
+    assert_eq!([ann.end(ann.grant().await).await, admin.end(ann.grant().await).await], ["ok"; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leases_of_a_ttl_and_of_a_lock_are_protected() {
+    let world = World::new();
+    let service = world.service(1, true);
+    let ann = User::new(&service, "ann", "ann/", WORKER);
+    let bob = User::new(&service, "bob", "bob/", &Right::ALL);
+    assert_eq!(ann.put("ann/key", KeyExpiry::Ttl(10_000)).await, "ok");
+    let read = service.get("default", "ann/key".into(), ReadMode::Linearizable, bob.context());
+    let of_key = read.await.unwrap().row.unwrap().lease.unwrap();
+    let of_lock = ann.lock("ann/lock", LockLifetime::Ttl(TTL)).await.unwrap().lease;
+    let writer = User::new(&service, "writer", "ann/", &[Right::Write, Right::Delete]);
+    assert_eq!([writer.renew(of_lock).await, writer.end(of_lock).await], ["forbidden"; 2]);
+    for id in [of_key, of_lock] {
+        bob.assert_refused(id, "bob/x").await;
+        assert_eq!([ann.renew(id).await, ann.end(id).await], ["ok"; 2]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lease_without_an_owner_serves_those_with_the_rights() {
+    let world = World::new();
+    let service = world.service(1, true);
+    let ann = User::new(&service, "ann", "ann/", WORKER);
+    let bob = User::new(&service, "bob", "bob/", &Right::ALL);
+    let before_tokens = service.lease_grant(TTL, None, within(&service, 1_000)).await.unwrap().id;
+    world.begin_upgrade(tetrarch_consensus::PendingUpgrade::default());
+    world.edit_catalog(|catalog| catalog.epoch += 1);
+    let before_upgrade = ann.grant().await;
+    for (id, name) in [(before_tokens, "ann/a"), (before_upgrade, "ann/b")] {
+        assert_eq!([ann.renew(id).await, bob.renew(id).await], ["ok"; 2], "nothing is attached");
+        assert_eq!(ann.put(name, KeyExpiry::Lease(id)).await, "ok");
+        ann.lock(name, LockLifetime::Lease(id)).await.unwrap();
+        bob.assert_refused(id, "bob/x").await;
+    }
+    let open = User { service: service.clone(), access: Access::Open };
+    assert_eq!(open.put("bob/shared", KeyExpiry::Lease(before_tokens)).await, "ok");
+    for user in [&ann, &bob] {
+        let results = [user.renew(before_tokens).await, user.end(before_tokens).await];
+        assert_eq!(results, ["ok", "forbidden"], "each keeps a shared lease alive");
+    }
+    assert_eq!([ann.renew(before_upgrade).await, ann.end(before_upgrade).await], ["ok"; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_end_of_a_lease_gets_the_first_response() {
+    let world = World::new();
+    let ann = User::new(&world.service(1, true), "ann", "ann/", WORKER);
+    let id = ann.grant().await;
+    for replayed in [false, true] {
+        let idempotency_key = Some(IdempotencyKey::new("end".into(), [0; 16]));
+        let ended = ann.service.lease_revoke(id, Context { idempotency_key, ..ann.context() });
+        assert_eq!(ended.await.unwrap().replayed, replayed);
+    }
+}
