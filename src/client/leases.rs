@@ -22,8 +22,8 @@
 //! # Ok(()) }
 //! ```
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use reqwest::Method;
@@ -32,6 +32,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::call::{Call, Idempotency, Repeat};
 use super::encoding::{duration_text, segment};
+use super::locks::HeldLock;
 use super::{Client, ClientError};
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::clock::sleep_until;
@@ -61,6 +62,8 @@ pub struct LeaseKeeper {
     state: watch::Receiver<LeaseState>,
     /// The time until which the lease is certainly live, in nanoseconds of a [`Moment`].
     until: Arc<AtomicU64>,
+    /// The lock that the lease holds. A renewal counts only if this lock is still held after it.
+    lock: Arc<OnceLock<HeldLock>>,
     /// Stops the task when dropped.
     _stop: DropGuard,
 }
@@ -152,24 +155,26 @@ impl Client {
         let (sender, state) = watch::channel(LeaseState::Live { until: asked + ttl });
         let until = Arc::new(AtomicU64::new((asked + ttl).0));
         let (client, lease, stopped) = (self.clone(), id.clone(), stop.clone());
-        let renewed = Arc::clone(&until);
+        let lock = Arc::new(OnceLock::new());
+        let (renewed, held) = (Arc::clone(&until), Arc::clone(&lock));
         self.inner.env.tasks.spawn("lease-keeper", async move {
             tokio::select! {
                 () = stopped.cancelled() => {}
-                () = keep(&client, &lease, ttl, &sender, &renewed) => {}
+                () = keep(&client, &lease, ttl, &sender, &renewed, &held) => {}
             }
         });
-        LeaseKeeper { client: self.clone(), id, ttl, state, until, _stop: stop.drop_guard() }
+        LeaseKeeper { client: self.clone(), id, ttl, state, until, lock, _stop: stop.drop_guard() }
     }
 }
 
-/// Renews the lease until it is lost.
+/// Renews the lease until it or its lock is lost.
 async fn keep(
     client: &Client,
     id: &str,
     ttl: Duration,
     state: &watch::Sender<LeaseState>,
     lives_until: &AtomicU64,
+    lock: &OnceLock<HeldLock>,
 ) {
     let clock = &*client.inner.env.clock;
     let lose = |reason: &str| {
@@ -181,7 +186,11 @@ async fn keep(
         let renewal = async {
             sleep_until(clock, clock.now() + pause).await;
             let asked = clock.now();
-            (asked, client.renew_within(id, until.since(asked)).await)
+            let loss = match (client.renew_within(id, until.since(asked)).await, lock.get()) {
+                (Ok(_), Some(lock)) => lock.loss(client, until.since(clock.now())).await,
+                (renewed, _) => renewed.map(|_| None),
+            };
+            (asked, loss)
         };
         let (asked, renewed) = tokio::select! {
             biased;
@@ -189,7 +198,8 @@ async fn keep(
             renewed = renewal => renewed,
         };
         pause = match renewed {
-            Ok(_) => {
+            Ok(Some(reason)) => return lose(&reason),
+            Ok(None) => {
                 lives_until.store((asked + ttl).0, Ordering::SeqCst);
                 state.send_replace(LeaseState::Live { until: asked + ttl });
                 ttl / 3
@@ -202,6 +212,12 @@ async fn keep(
 }
 
 impl LeaseKeeper {
+    /// Makes the keeper report the loss of this lock as that of the lease. It keeps the first lock
+    /// that it is given.
+    pub(super) fn hold(&self, lock: HeldLock) {
+        self.lock.get_or_init(|| lock);
+    }
+
     /// The id of the lease.
     pub fn id(&self) -> &str {
         &self.id

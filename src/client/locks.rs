@@ -1,7 +1,8 @@
 //! Locks: one holder at a time, in the order of the requests, each with a fencing token greater
 //! than all before.
 //!
-//! Promises: a [`LockGuard`] renews its lease and reports its loss. The token lets the protected
+//! Promises: a [`LockGuard`] renews its lease, and reads the lock after each renewal. So it reports
+//! the loss of the lock within one time to live, also when the lease outlives the lock. The token lets the protected
 //! resource reject a former holder. The client creates the lease before it requests the lock and
 //! renews it while waiting in the queue, so the place in the queue ends with the process. After a
 //! drop without [`LockGuard::release`] the lock ends with its lease, some seconds later.
@@ -30,7 +31,7 @@ use super::call::{Call, Idempotency};
 use super::encoding::{Query, duration_text, encode, space_path};
 use super::{Client, ClientError, LeaseKeeper};
 use crate::limits;
-use tetrarch_wire::{KV_REPLAYED, LockAcquire, LockHeld, LockView};
+use tetrarch_wire::{KV_REPLAYED, LockAcquire, LockHeld, LockHolder, LockView};
 
 /// How to request a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +58,44 @@ pub struct LockGuard {
     name: String,
     held: LockHeld,
     keeper: LeaseKeeper,
+}
+
+/// One acquisition of a lock.
+#[derive(Debug)]
+pub(super) struct HeldLock {
+    path: String,
+    held: LockHeld,
+}
+
+impl HeldLock {
+    /// Returns how the lock was lost; `None` if it is still held.
+    pub(super) async fn loss(
+        &self,
+        client: &Client,
+        time: Duration,
+    ) -> Result<Option<String>, ClientError> {
+        let mut call = Call::read(self.path.clone());
+        call.timeout = Some(time.min(client.inner.options.timeout));
+        let how = match client.call(call).await {
+            Ok(answer) => match answer.json::<LockView>()?.holder {
+                Some(holder) if is_same(&holder, &self.held) => return Ok(None),
+                Some(_) => "another client holds it",
+                None => "it was released, or its namespace was replaced",
+            },
+            Err(error) => match error.code() {
+                Some("namespace_not_found") => "its namespace was deleted",
+                Some("mode_unsupported") => "its namespace has become eventual",
+                _ => return Err(error),
+            },
+        };
+        Ok(Some(format!("it no longer holds the lock {:?}: {how}", self.held.name)))
+    }
+}
+
+/// Returns whether a holder is that of an acquisition. The token alone does not tell: it may repeat
+/// in a namespace that was deleted and created again.
+fn is_same(holder: &LockHolder, held: &LockHeld) -> bool {
+    holder.token == held.token && holder.lease == held.lease
 }
 
 impl Client {
@@ -87,7 +126,7 @@ impl Client {
         options: &LockOptions,
         given_up: impl Future<Output = ()>,
     ) -> Result<LockGuard, ClientError> {
-        lock_path(ns, name)?;
+        let path = lock_path(ns, name)?;
         let mut given_up = std::pin::pin!(given_up);
         let keeper = tokio::select! {
             keeper = self.keep_lease(options.ttl, Some((ns, name))) => keeper?,
@@ -101,6 +140,7 @@ impl Client {
         };
         match held {
             Ok(held) => {
+                keeper.hold(HeldLock { path, held: held.clone() });
                 let (client, ns, name) = (self.clone(), ns.to_owned(), name.to_owned());
                 Ok(LockGuard { client, ns, name, held, keeper })
             }
@@ -172,7 +212,7 @@ impl Client {
 
     async fn holds(&self, ns: &str, name: &str, held: &LockHeld) -> Result<bool, ClientError> {
         let holder = self.lock_state(ns, name).await?.holder;
-        Ok(holder.is_some_and(|holder| holder.token == held.token))
+        Ok(holder.is_some_and(|holder| is_same(&holder, held)))
     }
 
     /// The holder of a lock and the length of its queue.
@@ -190,8 +230,18 @@ impl Client {
     ///
     /// 409 `lock_not_held` when the holder with this token no longer has the lock.
     pub async fn release_lock(&self, ns: &str, name: &str, token: u64) -> Result<(), ClientError> {
+        self.release_by(ns, name, "token", token.to_string()).await
+    }
+
+    async fn release_by(
+        &self,
+        ns: &str,
+        name: &str,
+        by: &'static str,
+        value: String,
+    ) -> Result<(), ClientError> {
         let mut query = Query::after(lock_path(ns, name)?);
-        query.add("token", token.to_string());
+        query.add(by, value);
         let repeat = Idempotency::Generated.repeat(&self.inner.env);
         self.call(Call::new(Method::DELETE, query.path(), repeat)).await.map(drop)
     }
@@ -208,7 +258,7 @@ impl LockGuard {
         self.keeper.id()
     }
 
-    /// Whether the lock is certainly held now.
+    /// Whether the lock is held now, unless a client has ended it since the last renewal.
     pub fn is_held(&self) -> bool {
         self.keeper.is_live()
     }
@@ -229,8 +279,8 @@ impl LockGuard {
         self.keeper.ttl()
     }
 
-    /// Waits until the lock is lost and returns the cause. A release by another process is not
-    /// noticed.
+    /// Waits until the lock is lost and returns the cause. A release by another client, and the
+    /// end of the namespace, are noticed at the next renewal.
     pub async fn lost(&self) -> ClientError {
         self.keeper.lost().await
     }
@@ -241,7 +291,9 @@ impl LockGuard {
     ///
     /// As [`Client::put`]; also when the lock was lost before.
     pub async fn release(self) -> Result<(), ClientError> {
-        let released = self.client.release_lock(&self.ns, &self.name, self.held.token).await;
+        // By the lease: in a namespace that was created again, the token may be another holder's.
+        let lease = self.lease().to_owned();
+        let released = self.client.release_by(&self.ns, &self.name, "lease", lease).await;
         let revoked = self.keeper.revoke().await;
         released.and(revoked.map(drop))
     }

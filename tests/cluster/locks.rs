@@ -6,9 +6,12 @@
 
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
+use tetrarch::client::{Client, ClientOptions};
+use tetrarch::runtime::Env;
 
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::tetrarch;
@@ -121,6 +124,28 @@ async fn command_ends_with_its_lock() {
     let revoked = tetrarch(&["lease", "revoke", lease.trim(), "--endpoint", &cluster.url(1)]).await;
     assert!(revoked.success, "{}", revoked.stderr);
     assert_eq!(locked.end("the loss of its lease").await.code(), Some(70));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_ends_when_its_lock_is_gone_but_not_its_lease() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    let at = cluster.url(1);
+    let flags = ["--ns", "jobs", "--ttl", "4s"];
+    let options = ClientOptions {
+        endpoints: vec![at.clone()],
+        timeout: Duration::from_secs(30),
+        pinned: false,
+    };
+    let client = Client::new(options, &Env::system()).unwrap();
+    assert!(tetrarch(&["ns", "create", "jobs", "--endpoint", &at]).await.success);
+    let locked = Locked::start(&cluster, WAIT, &flags).await;
+    let holder = client.lock_state("jobs", "job").await.unwrap().holder.unwrap();
+    client.release_lock("jobs", "job", holder.token).await.unwrap();
+    assert_eq!(locked.end("a release by another client").await.code(), Some(70));
+
+    let locked = Locked::start(&cluster, WAIT, &flags).await;
+    assert!(tetrarch(&["ns", "delete", "jobs", "--yes", "--endpoint", &at]).await.success);
+    assert_eq!(locked.end("the end of its namespace").await.code(), Some(70));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -38,6 +38,31 @@ async fn a_guard_reports_the_loss_of_its_lease() {
 }
 
 #[tokio::test]
+async fn a_guard_reports_the_loss_of_its_lock_while_the_lease_lives() {
+    let holder = |lease: &str, token: u64| {
+        let holder = format!(r#"{{"lease":"00000000000000{lease}","token":{token},"owner":""}}"#);
+        Step::Answer(200, format!(r#"{{"name":"l","holder":{holder},"waiting":0}}"#).leak())
+    };
+    let renewed = || Step::Answer(200, lease(3_600_000).leak());
+    for (found, reason) in [
+        (Step::Answer(200, r#"{"name":"l","holder":null,"waiting":0}"#), "it was released"),
+        (holder("bb", 41), "another client holds it"),
+        (holder("aa", 42), "another client holds it"),
+        (Step::Problem(404, "namespace_not_found", "not_applied"), "was deleted"),
+        (Step::Problem(422, "mode_unsupported", "not_applied"), "has become eventual"),
+    ] {
+        let steps = vec![granted(3_600_000), Step::Answer(200, HELD), renewed(), found];
+        let (url, script) = serve(steps).await;
+        let (client, clock) = client_with_clock(&[&url]);
+        let guard = client.lock("default", "l", &LockOptions::default()).await.unwrap();
+        advance_to_renewal(&clock).await;
+        let lost = tokio::time::timeout(HUNG_AFTER, guard.lost()).await.unwrap();
+        assert!(lost.to_string().contains(reason) && !guard.is_held(), "{lost}");
+        assert_eq!(script.seen.lock()[3], "GET /v1/ns/default/locks/l");
+    }
+}
+
+#[tokio::test]
 async fn unrenewed_lease_is_lost_by_the_local_clock() {
     let (url, _script) = serve(vec![granted(40), Step::Hang, Step::Hang, Step::Hang]).await;
     let keeper = client(&[&url], 60_000).keep_lease(Duration::from_millis(40), None).await.unwrap();
@@ -113,7 +138,7 @@ async fn a_keeper_renews_until_the_lease_does_not_exist() {
 }
 
 #[tokio::test]
-async fn lock_is_acquired_by_lease_and_released_by_token() {
+async fn lock_is_acquired_by_lease_and_released_by_it() {
     let (url, script) = serve(vec![
         granted(60_000),
         Step::Lose,
@@ -129,7 +154,7 @@ async fn lock_is_acquired_by_lease_and_released_by_token() {
     assert_eq!(script.bodies.lock()[1], r#"{"lease":"00000000000000aa"}"#);
     let keys = script.keys.lock().clone();
     assert_eq!(keys[1], keys[2]);
-    assert_eq!(script.queries.lock()[3], "token=41");
+    assert_eq!(script.queries.lock()[3], "lease=00000000000000aa");
     assert_eq!(script.seen.lock()[4], "DELETE /v1/leases/00000000000000aa");
 }
 
