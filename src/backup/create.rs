@@ -22,6 +22,7 @@ use tetrarch_wire::{ClusterView, GroupView, NamespaceView};
 
 use super::error::BackupError;
 use super::id::new_id;
+use super::lease_rows::LeaseRows;
 use super::limits::{
     CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, CHUNK_CUT_ONE_IN, EVENTUAL_WAIT_MAX, EVENTUAL_WAIT_TICK,
     FOLLOW_EVERY,
@@ -265,7 +266,7 @@ impl<'a> BackupReader<'a> {
             leases: Vec::new(),
         };
         let (mut keys, mut leases) = (Chunker::default(), Chunker::default());
-        let mut kept = RowTotals::default();
+        let (mut kept, mut lease_rows) = (RowTotals::default(), LeaseRows::default());
         let mut is_whole = false;
         loop {
             let read = rows.next().await;
@@ -278,19 +279,16 @@ impl<'a> BackupReader<'a> {
                     RowPart::Head { applied, .. } => stored.applied = applied,
                     RowPart::Rows(rows) => {
                         for (key, value) in rows {
-                            let noted = self.note(&key, &value);
+                            let noted =
+                                lease_rows.add(&key, &value).and_then(|()| self.note(&key, &value));
                             let is_kept = noted
                                 .map_err(|source| BackupError::Row { group: group.id, source })?;
-                            if !is_kept {
+                            if !is_kept || key.first() == Some(&LEASE) {
                                 continue;
                             }
-                            let (chunker, chunks) = match key.first() {
-                                Some(&LEASE) => (&mut leases, &mut stored.leases),
-                                _ => (&mut keys, &mut stored.keys),
-                            };
                             kept.add(&key, &value);
-                            if let Some(chunk) = chunker.add(&key, &value) {
-                                chunks.push(self.uploads.add(self.repository, chunk).await?);
+                            if let Some(chunk) = keys.add(&key, &value) {
+                                stored.keys.push(self.uploads.add(self.repository, chunk).await?);
                             }
                         }
                     }
@@ -300,6 +298,12 @@ impl<'a> BackupReader<'a> {
         }
         if !is_whole {
             return Err(lost(None));
+        }
+        for (key, value) in lease_rows.into_rows() {
+            kept.add(&key, &value);
+            if let Some(chunk) = leases.add(&key, &value) {
+                stored.leases.push(self.uploads.add(self.repository, chunk).await?);
+            }
         }
         for (chunker, chunks) in [(keys, &mut stored.keys), (leases, &mut stored.leases)] {
             if let Some(chunk) = chunker.rest() {

@@ -19,6 +19,7 @@ mod create;
 mod error;
 mod http;
 mod id;
+mod lease_rows;
 pub mod limits;
 mod manifest;
 mod moments;

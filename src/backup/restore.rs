@@ -2,7 +2,7 @@
 //!
 //! Promises: everything that a restore needs is read and checked before it writes anything. It writes only
 //! into namespaces without keys. Keys have new ETags and revisions, as in a new cluster, and a key with a
-//! lease lives as long as that lease was granted for.
+//! lease lives as long as the backup says of that lease (`lease_rows`).
 
 use std::collections::BTreeMap;
 

@@ -1,0 +1,64 @@
+//! The lease rows of a group as a backup stores them: each with the time that its keys have left.
+//!
+//! Promises: a key lives no shorter after a restore than it had left when its group was read. A lease
+//! that was renewed keeps its whole ttl, since its holder was about to renew it again.
+
+use bytes::Bytes;
+
+use tetrarch_model::rows::LEASE;
+use tetrarch_model::{CodecError, LeaseRow, StoredClock};
+use tetrarch_runtime::limits::LEASE_TTL_MIN;
+
+/// Collects the leases of a group, of which there are at most `LEASES_MAX`, and its lease clock, which
+/// follows them in the rows.
+#[derive(Debug, Default)]
+pub(super) struct LeaseRows {
+    leases: Vec<(Bytes, LeaseRow)>,
+    clock: StoredClock,
+}
+
+impl LeaseRows {
+    /// Adds a row of a lease or of the lease clock; ignores a row of another kind.
+    pub(super) fn add(&mut self, key: &[u8], value: &Bytes) -> Result<(), CodecError> {
+        if key.first() == Some(&LEASE) {
+            self.leases.push((Bytes::copy_from_slice(key), LeaseRow::decode(value)?));
+        }
+        self.clock.add_row(key, value)
+    }
+
+    /// Returns the rows to store, in the order in which they were added.
+    pub(super) fn into_rows(self) -> impl Iterator<Item = (Bytes, Bytes)> {
+        let Self { leases, clock } = self;
+        let least_ms = u64::try_from(LEASE_TTL_MIN.as_millis()).unwrap_or(u64::MAX);
+        leases.into_iter().map(move |(key, mut lease)| {
+            if !lease.remote && lease.renewed == lease.granted {
+                lease.ttl_ms =
+                    lease.ttl_ms.saturating_sub(clock.age_ms(lease.renewed)).max(least_ms);
+            }
+            (key, lease.encode())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tetrarch_model::rows::{LEASE_CLOCK_KEY, lease_key, lease_mark_key};
+    use tetrarch_model::{ClockReading, LeaseId, codec};
+
+    #[test]
+    fn backup_stores_the_remaining_time_of_a_ttl() {
+        let mut rows = LeaseRows::default();
+        // Half over, over, renewed, and newer than the mark.
+        let leases = [(60_000, 1, 1), (5_000, 2, 2), (60_000, 3, 4), (60_000, 6, 6)];
+        for (ttl_ms, granted, renewed) in leases {
+            let row = LeaseRow { ttl_ms, granted, renewed, remote: false, keys: 1 };
+            rows.add(&lease_key(LeaseId(granted)), &row.encode()).unwrap();
+        }
+        let reading = ClockReading { index: 7, time_ms: 40_000 };
+        rows.add(LEASE_CLOCK_KEY, &codec::seal(&reading, &[])).unwrap();
+        rows.add(&lease_mark_key(5), &codec::seal(&10_000_u64, &[])).unwrap();
+        let ttls = rows.into_rows().map(|(_, row)| LeaseRow::decode(&row).unwrap().ttl_ms);
+        assert_eq!(ttls.collect::<Vec<_>>(), [30_000, 1_000, 60_000, 60_000]);
+    }
+}
