@@ -166,3 +166,30 @@ fn leases_end_on_time_across_a_pause() {
 fn leases_end_on_time_across_a_partition() {
     run(async |cluster| leases_across(cluster, Failure::Partition).await);
 }
+
+#[test]
+fn ttl_ends_although_all_nodes_crash_again_and_again() {
+    const LONG_TTL: Duration = Duration::from_secs(12);
+    const UPTIME: Duration = Duration::from_secs(5);
+    run(async |cluster| {
+        let path = key_path("brief");
+        let put = Call::put(&format!("{path}?ttl={}", duration_text(LONG_TTL)), "x");
+        let sent = Instant::now();
+        cluster.expect(201, &put).await;
+        // Each crash may cost one second between two records of the lease clock.
+        for _ in 0..4 {
+            sleep(UPTIME).await;
+            if cluster.decide(&Call::get(&path)).await.status == 404 {
+                assert!(sent.elapsed() >= LONG_TTL, "it ended after {:?}", sent.elapsed());
+                return;
+            }
+            let outages: Vec<_> =
+                cluster.nodes().map(|node| cluster.fail(node, Failure::Crash)).collect();
+            for outage in outages {
+                cluster.end(outage);
+            }
+            cluster.decide(&Call::get(&path)).await;
+        }
+        panic!("the key outlives its ttl");
+    });
+}
