@@ -27,7 +27,7 @@ use tetrarch_tls::CertificateOwner;
 use tetrarch_wire::{FINALIZE_PATH, NODES_PATH};
 
 use super::keys::read::key_of;
-use super::parse::{Query, lock_path, namespace_text, segment};
+use super::parse::{Query, lock_of, namespace_text, segment};
 use super::routes::{KEYS_ROUTE, RouteEntry};
 use super::server::concurrency_limits::LimitClass;
 use super::server::error::HttpError;
@@ -52,7 +52,7 @@ pub(super) enum Need {
     Patch,
     /// A right for the key that `?key=` or `?key64=` names.
     QueryKey(Right),
-    /// A right for the lock of the path, as for a key.
+    /// A right for the lock of the path or of `?name64=`, as for a key.
     Lock,
     /// A right for all keys of the range in the query.
     Range(Right),
@@ -383,7 +383,7 @@ fn check(access: &Access, need: Need, uri: &Uri) -> Result<(), HttpError> {
             check_key(access, right, &namespace_text(path)?, &key)
         }
         Need::Lock => {
-            let (namespace, name) = lock_path(path)?;
+            let (namespace, name) = lock_of(uri)?;
             check_key(access, Right::Lock, &namespace, name.as_bytes())
         }
         Need::Range(right) => {

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use axum::extract::Request;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use bytes::Bytes;
 
@@ -22,13 +22,13 @@ use super::idempotency;
 use super::keys::envelope::json;
 use super::leases::add_headers;
 use super::parse::time::duration_of;
-use super::parse::{Query, lease_id, lock_path, refuse_query, ttl_ms};
+use super::parse::{Query, lease_id, lock_of, names_lock, ttl_ms};
 use super::server::body::read_json_and_bytes;
 use super::server::connection_activity::MayWait;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
-use crate::parameters::query::{LEASE, TOKEN};
-use crate::parameters::sets;
+use crate::parameters::query::{LEASE, NAME64, TOKEN};
+use crate::parameters::{Names, sets};
 
 /// Acquires a lock; waits in its queue if requested.
 #[utoipa::path(post, path = "/v1/ns/{ns}/locks/{name}", operation_id = "acquire_lock", tag = "locks",
@@ -39,19 +39,15 @@ pub(super) async fn acquire(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    refuse_query(request.uri().query())?;
-    let (namespace, name) = lock(request.uri().path())?;
+    let (namespace, name, _) = lock(request.uri(), std::iter::empty())?;
     let (parts, body) = request.into_parts();
     let (requested, body) =
         read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
     let requested = parse_acquire(requested)?;
     let mut context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
     let waits = (!requested.wait.is_zero()).then(|| state.permits.lock_wait()).transpose()?;
-    if waits.is_some()
-        && let Some(client) = parts.extensions.get::<MayWait>()
-    {
-        client.waits();
-    }
+    let client = parts.extensions.get::<MayWait>().filter(|_| waits.is_some());
+    let _stream_permit = client.map(MayWait::waits).transpose()?;
     // The client requested the wait, so it is added to the timeout of the request.
     context.deadline = context.deadline + requested.wait;
     let owner = requested.owner.clone();
@@ -99,8 +95,7 @@ pub(super) async fn get(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
-    refuse_query(parts.uri.query())?;
-    let (namespace, name) = lock(parts.uri.path())?;
+    let (namespace, name, _) = lock(&parts.uri, std::iter::empty())?;
     let bytes = Bytes::from(name.clone());
     let found = state.service.lock_get(&namespace, bytes, request_ctx.context()).await?;
     let holder = found.holder.map(|holder| LockHolder {
@@ -123,9 +118,8 @@ pub(super) async fn release(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (namespace, name) = lock(request.uri().path())?;
     let (parts, _) = request.into_parts();
-    let query = Query::of(parts.uri.query(), sets::RELEASE_LOCK.names())?;
+    let (namespace, name, query) = lock(&parts.uri, sets::RELEASE_LOCK.names())?;
     let claim = match (query.get(&TOKEN)?, query.get(&LEASE)?) {
         (Some(token), None) => HolderProof::Token(token),
         (None, Some(lease)) => HolderProof::Lease(lease),
@@ -139,11 +133,14 @@ pub(super) async fn release(
     Ok(response)
 }
 
-fn lock(path: &str) -> Result<(String, String), HttpError> {
-    let (namespace, name) = lock_path(path)?;
+/// Returns the namespace and the name of the lock, and the query, which may have `known` besides.
+fn lock(uri: &Uri, known: impl Names) -> Result<(String, String, Query<'_>), HttpError> {
+    let name64 = (!names_lock(uri.path())).then(|| NAME64.name());
+    let query = Query::of(uri.query(), known.chain(name64))?;
+    let (namespace, name) = lock_of(uri)?;
     if name.len() > KEY_BYTES_MAX {
         let detail = format!("a lock's name has at most {KEY_BYTES_MAX} bytes");
         return Err(HttpError::refused(ErrorCode::KeyTooLong, detail));
     }
-    Ok((namespace, name))
+    Ok((namespace, name, query))
 }

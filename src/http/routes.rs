@@ -146,6 +146,10 @@ table! {
         get locks::get => Need::Lock,
         post locks::acquire => Need::Lock,
         delete locks::release => Need::Lock;
+    "/v1/ns/{ns}/lock", Request:
+        get locks::get => Need::Lock,
+        post locks::acquire => Need::Lock,
+        delete locks::release => Need::Lock;
     NAMESPACES_PATH, Request:
         get namespaces::list => Need::User,
         post namespaces::create => Need::Create;

@@ -73,7 +73,9 @@ pub(super) async fn root(
     _request_ctx: &RequestContext,
     _request: Request,
 ) -> Result<Response, HttpError> {
-    Ok((StatusCode::SEE_OTHER, [(header::LOCATION, PAGE_PATH)]).into_response())
+    // Relative, so that it is right under the sub-path of a proxy too.
+    let page = PAGE_PATH.trim_start_matches('/');
+    Ok((StatusCode::SEE_OTHER, [(header::LOCATION, page)]).into_response())
 }
 
 /// Returns the response with the page. A node that is starting answers with it too.

@@ -7,6 +7,7 @@
 //! Promises: OpenAPI 3.1; all routes of the table and no others; every response is declared.
 
 mod errors;
+mod security;
 
 #[cfg(test)]
 pub(super) mod tests;
@@ -29,7 +30,7 @@ use super::parameters::{Declaration, documented};
 use super::parse::refuse_query;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
-use crate::parameters::query::TARGET_KEY64;
+use crate::parameters::query::{NAME64, TARGET_KEY64};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -149,7 +150,8 @@ pub(super) fn document() -> Value {
     }
     if let Some(paths) = document.get_mut("paths").and_then(Value::as_object_mut) {
         add_parameters(paths);
-        also_by_key64(paths);
+        also_by_query(paths, "key", TARGET_KEY64.declaration);
+        also_by_query(paths, "lock", NAME64.declaration);
         for (path, item) in paths.iter_mut() {
             for (method, operation) in item.as_object_mut().into_iter().flatten() {
                 finish(path, method, operation);
@@ -167,6 +169,7 @@ pub(super) fn document() -> Value {
     one_of(&mut document, "BatchLine", &OP_VERBS);
     one_of(&mut document, "KvOp", &["add", "max", "min", "append"]);
     with_sets(&mut document);
+    security::add(&mut document);
     document
 }
 
@@ -219,18 +222,20 @@ fn add_parameters(paths: &mut Map<String, Value>) {
     }
 }
 
-/// Adds the operations on a key a second time, with the key in `?key64=`.
-fn also_by_key64(paths: &mut Map<String, Value>) {
-    let Some(mut item) = paths.get("/v1/ns/{ns}/keys/{key}").cloned() else { return };
+/// Adds the operations on a key or a lock a second time, with its name in a query parameter.
+fn also_by_query(paths: &mut Map<String, Value>, kind: &str, in_query: Declaration) {
+    let in_path = if kind == "key" { "key" } else { "name" };
+    let by_path = format!("/v1/ns/{{ns}}/{kind}s/{{{in_path}}}");
+    let Some(mut item) = paths.get(&by_path).cloned() else { return };
     for operation in item.as_object_mut().into_iter().flat_map(Map::values_mut) {
         let id = operation["operationId"].as_str().unwrap_or_default();
         operation["operationId"] = json!(format!("{id}64"));
         let parameters = operation["parameters"].as_array_mut().into_iter().flatten();
-        for parameter in parameters.filter(|parameter| parameter["name"] == "key") {
-            *parameter = TARGET_KEY64.declaration.to_openapi();
+        for parameter in parameters.filter(|parameter| parameter["name"] == in_path) {
+            *parameter = in_query.to_openapi();
         }
     }
-    paths.insert("/v1/ns/{ns}/key".to_owned(), item);
+    paths.insert(format!("/v1/ns/{{ns}}/{kind}"), item);
 }
 
 /// Returns the errors of an operation by status.
@@ -397,6 +402,7 @@ fn headers_of(path: &str, method: &str, status: &str) -> Value {
     add("Request-Id", text("Names the request in logs."));
     add("Cache-Control", text("`no-cache` on reads of keys, `no-store` on everything else."));
     if path.contains("/key") && matches!(status, "200" | "201" | "300" | "304") {
+        add("Content-Security-Policy", text("`sandbox`: a browser runs no stored value."));
         add("Vary", text("`accept`: it selects the form of the response."));
     }
     if method == "patch" && status == "415" {
@@ -428,7 +434,7 @@ fn headers_of(path: &str, method: &str, status: &str) -> Value {
         add("KV-Partial", text("`?1`: the key was deleted while its fields were written."));
     }
     if status == "201" {
-        add("Location", text("The URL of the new resource."));
+        add("Location", text("The URL of the new resource, unless it is very long."));
     }
     if status == "503" {
         add("Retry-After", number("Seconds to wait before a retry."));

@@ -114,3 +114,14 @@ fn openapi_is_well_formed() {
         assert!(document.pointer(pointer).is_some(), "{reference} leads nowhere");
     }
 }
+
+#[test]
+fn tokens_are_declared_for_all_but_the_open_routes() {
+    let document = document();
+    assert_eq!(document["components"]["securitySchemes"]["token"]["scheme"], "bearer");
+    assert_eq!(document["security"][0], json!({ "token": [] }));
+    let all = operations(&document).into_iter();
+    let open = all.filter(|(_, _, operation)| operation["security"] == json!([]));
+    let open: BTreeSet<String> = open.map(|(path, _, _)| path).collect();
+    assert_eq!(Vec::from_iter(open), ["/", "/livez", "/openapi.json", "/readyz", "/ui"]);
+}

@@ -137,6 +137,13 @@ pub(crate) const TARGET_KEY64: QueryParameter<Bytes> = KEY64
     .pattern("^[A-Za-z0-9_-]+=*$")
     .required();
 
+/// The name of a lock that is not in the path.
+pub(crate) const NAME64: QueryParameter<Bytes> = key64("name64")
+    .describe("The lock's name in base64url, with or without padding.")
+    .min(2)
+    .pattern("^[A-Za-z0-9_-]+=*$")
+    .required();
+
 /// Which part of each key a scan returns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Fields {

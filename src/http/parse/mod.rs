@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 use base64::alphabet;
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
 use base64::engine::{DecodePaddingMode, Engine};
@@ -29,7 +29,7 @@ use tetrarch_service::{ReadMode, ceil_ms};
 use tetrarch_wire::{REQUEST_ID, REQUEST_TIMEOUT};
 
 use super::server::error::HttpError;
-use crate::parameters::query::{KEY, MAX_STALENESS, NAMESPACE, READ};
+use crate::parameters::query::{KEY, MAX_STALENESS, NAME64, NAMESPACE, READ};
 use crate::parameters::{Names, QueryParameter, sets};
 
 /// Returns whether a path contains a key (`/v1/ns/{ns}/keys/{key…}`), rather than `?key64=`.
@@ -43,10 +43,22 @@ pub(super) fn key_path(path: &str) -> Result<(Cow<'_, str>, Bytes), HttpError> {
     parse_path(path, "/keys/", "the key")
 }
 
-/// Returns the namespace and name of `/v1/ns/{ns}/locks/{name…}`. Names are UTF-8, since JSON
-/// contains them.
-pub(super) fn lock_path(path: &str) -> Result<(String, String), HttpError> {
-    let (namespace, name) = parse_path(path, "/locks/", "the lock's name")?;
+/// Returns whether a path contains the name of a lock, rather than `?name64=`.
+pub(super) fn names_lock(path: &str) -> bool {
+    let behind = path.strip_prefix("/v1/ns/").and_then(|rest| rest.split_once('/'));
+    behind.is_some_and(|(_namespace, rest)| rest.starts_with("locks/"))
+}
+
+/// Returns the namespace and name of `/v1/ns/{ns}/locks/{name…}` or `/v1/ns/{ns}/lock?name64=`. Names
+/// are UTF-8, since JSON contains them.
+pub(super) fn lock_of(uri: &Uri) -> Result<(String, String), HttpError> {
+    let (namespace, name) = if names_lock(uri.path()) {
+        parse_path(uri.path(), "/locks/", "the lock's name")?
+    } else {
+        let name = Query::any(uri.query()).get(&NAME64)?.filter(|name| !name.is_empty());
+        let name = name.ok_or_else(|| HttpError::invalid("the query needs a name in name64="))?;
+        (namespace_text(uri.path())?, name)
+    };
     let name = String::from_utf8(name.into())
         .map_err(|error| HttpError::invalid(format!("the lock's name is not UTF-8: {error}")))?;
     Ok((namespace.into_owned(), name))

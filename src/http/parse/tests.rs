@@ -167,6 +167,6 @@ proptest::proptest! {
 
     #[test]
     fn any_path_is_a_key_or_an_error(path in "/v1/ns/[ -~]{0,20}/keys/[ -~]{0,20}") {
-        drop((key_path(&path), lock_path(&path), namespace_path(&path)));
+        drop((key_path(&path), path.parse().map(|uri| lock_of(&uri)), namespace_path(&path)));
     }
 }

@@ -15,15 +15,17 @@
 //! HTTP/2 client begins here too; `http2` continues it.
 
 mod connection_limits;
+mod empty_frames;
 mod http2;
 mod http2_socket;
+mod linger;
 mod stream_set;
 mod tls;
 
 use std::future::{Future, poll_fn};
 use std::io;
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -51,6 +53,7 @@ use super::connection_activity::{
 use super::dispatch::HttpService;
 use crate::limited::without_permit;
 use connection_limits::ConnectionLimits;
+use linger::linger;
 use tls::TlsListener;
 
 pub use tls::ServerTls;
@@ -229,7 +232,7 @@ async fn serve_client<S: ClientStream>(stream: S, client: Client) {
 async fn serve_http1<S: ClientStream>(stream: S, http2: &Http2Start<S>, client: &Client) {
     let Client { service, from, identity, closing, tracked, limits, .. } = client;
     let (activity, limits) = (tracked.activity(), *limits);
-    let connection = http1::Builder::new()
+    let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(limits.idle)
         .max_buf_size(HTTP_HEAD_BYTES_MAX)
@@ -238,38 +241,45 @@ async fn serve_http1<S: ClientStream>(stream: S, http2: &Http2Start<S>, client: 
             ActivityService::new(service.clone(), *from, identity.clone(), Arc::clone(activity)),
         )
         .with_upgrades();
-    let mut connection = pin!(connection);
     let ended = tokio::select! {
-        ended = with_timeouts(connection.as_mut(), activity, limits) => ended,
-        () = tracked.must_close() => Ok(()),
+        ended = with_timeouts(Pin::new(&mut connection), activity, limits) => ended,
+        () = tracked.must_close() => None,
         () = closing.cancelled() => {
-            connection.as_mut().graceful_shutdown();
+            Pin::new(&mut connection).graceful_shutdown();
             let timeout: Duration = HTTP_DRAIN_MAX;
-            match tokio::time::timeout(timeout, connection).await {
-                Ok(ended) => ended,
-                Err(_) => return,
-            }
+            tokio::time::timeout(timeout, &mut connection).await.ok()
         }
     };
-    if let Err(error) = ended
-        && !http2.has_begun()
-    {
+    let Some(ended) = ended.filter(|_| !http2.has_begun()) else { return };
+    if let Err(error) = &ended {
         // Clients that disconnect or send something other than HTTP are not the node's fault.
         tracing::debug!(%error, "connection ended early");
     }
+    // hyper has refused a head that it could not parse, without reading the rest.
+    if ended.map_or_else(|error| error.is_parse(), |()| activity.must_linger())
+        && let Some(stream) =
+            connection.into_parts().and_then(|parts| parts.io.into_inner().into_stream())
+    {
+        activity.set_busy(false);
+        tokio::select! {
+            // Boxed, so that it adds nothing to the memory of other connections.
+            () = Box::pin(linger(stream, limits.idle, closing)) => {}
+            () = tracked.must_close() => {}
+        }
+    }
 }
 
-/// Drives a connection, and ends it when its client is too slow with a head or a response. A timer
+/// Drives a connection; returns `None` when its client is too slow with a head or a response. A timer
 /// exists only while the client is late: a busy or idle connection needs none.
 async fn with_timeouts<C: Future<Output = hyper::Result<()>>>(
     mut connection: Pin<&mut C>,
     activity: &ConnectionActivity,
     limits: ConnectionLimits,
-) -> hyper::Result<()> {
+) -> Option<hyper::Result<()>> {
     let mut timeout: Option<Pin<Box<tokio::time::Sleep>>> = None;
     poll_fn(|cx| {
         if let Poll::Ready(ended) = connection.as_mut().poll(cx) {
-            return Poll::Ready(ended);
+            return Poll::Ready(Some(ended));
         }
         loop {
             let Some(remaining) = activity.time_left(limits.head, limits.stall) else {
@@ -277,7 +287,7 @@ async fn with_timeouts<C: Future<Output = hyper::Result<()>>>(
                 return Poll::Pending;
             };
             if remaining.is_zero() {
-                return Poll::Ready(Ok(()));
+                return Poll::Ready(None);
             }
             let sleep = timeout.get_or_insert_with(|| Box::pin(tokio::time::sleep(remaining)));
             if sleep.as_mut().poll(cx).is_pending() {

@@ -10,6 +10,8 @@
 mod header_index;
 mod host;
 pub(crate) mod http2;
+mod http2_response;
+mod http2_upload;
 mod protocol;
 mod request;
 
@@ -34,6 +36,7 @@ use tokio_util::sync::CancellationToken;
 use super::client_certificate::ClientIdentity;
 use super::client_stream::ClientStream;
 use super::dispatch::HttpService;
+use super::error::HttpError;
 use tetrarch_runtime::{Clock, Moment};
 
 use crate::limits::HTTP_FIRST_REQUEST_MIN;
@@ -97,6 +100,10 @@ pub(crate) struct ConnectionActivity {
     reader: AtomicWaker,
     /// The task that waits for more of the request's body.
     receiver: AtomicWaker,
+    /// The number of parts of request bodies that handlers have read, without the last of each.
+    body_frames: AtomicU64,
+    /// Whether the client may still be sending when the connection ends.
+    must_linger: AtomicBool,
 }
 
 impl ConnectionActivity {
@@ -111,6 +118,8 @@ impl ConnectionActivity {
             ended: AtomicBool::new(false),
             reader: AtomicWaker::new(),
             receiver: AtomicWaker::new(),
+            body_frames: AtomicU64::new(0),
+            must_linger: AtomicBool::new(false),
         };
         this.set_phase(Phase::Idle);
         this
@@ -176,6 +185,11 @@ impl ConnectionActivity {
             Phase::Bound => false,
             Phase::Idle | Phase::Head => self.stalled.load(Ordering::Relaxed) != 0,
         }
+    }
+
+    /// Returns whether the last response may have preceded the end of its request.
+    pub(crate) fn must_linger(&self) -> bool {
+        self.must_linger.load(Ordering::Relaxed)
     }
 
     fn end(&self) {
@@ -303,6 +317,11 @@ impl<S: ClientStream> ActivityStream<S> {
         Self { stream: Some(stream), activity, first_bytes: FirstBytes::default(), http2 }
     }
 
+    /// Returns the stream, unless HTTP/2 has it.
+    pub(crate) fn into_stream(self) -> Option<S> {
+        self.stream
+    }
+
     fn record_write<T>(&self, poll: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if !S::RECORDS_WRITES {
             self.activity.record_write(poll.is_ready());
@@ -414,7 +433,7 @@ impl hyper::service::Service<Request<Incoming>> for ActivityService {
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        let mut request = request::begun(request, &self.activity);
+        let (mut request, body_end) = request::begun(request, &self.activity);
         if let Some(identity) = &self.identity {
             identity.insert(request.extensions_mut());
         }
@@ -423,10 +442,13 @@ impl hyper::service::Service<Request<Incoming>> for ActivityService {
         }
         let (service, activity) = (self.service.current().clone(), Arc::clone(&self.activity));
         Box::pin(async move {
-            let response = match host::fault(&request) {
+            let mut response = match host::fault(&request) {
                 None => service.handle(request).await,
-                Some(fault) => service.refuse(request, fault).await,
+                Some(fault) => service.refuse(request, Box::new(HttpError::invalid(fault))).await,
             };
+            if let Some(body_end) = body_end {
+                body_end.precede(&mut response, &activity).await;
+            }
             Ok(response.map(|body| ActivityBody { body, activity }))
         })
     }

@@ -16,13 +16,14 @@ use std::task::{Context, Poll};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{Method, StatusCode};
+use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use tokio::sync::SetOnce;
 use tower::ServiceExt;
 
-use super::error::{HttpError, rendered};
+use super::error::{HttpError, rendered, status};
 use super::middleware::{self, RequestInProgress, has_spans};
+use super::response_head::{Prefix, adapt};
 use crate::ApiState;
 use crate::access::authorize;
 use crate::keys::{read, write};
@@ -68,9 +69,11 @@ impl HttpService {
     pub fn handle(&self, mut request: Request) -> impl Future<Output = Response> + Send {
         let state = self.0.state.as_ref().filter(|_| !has_spans());
         let fast_path = state.zip(fast_path_route(&request));
+        let prefix = Prefix::of(request.headers());
         async move {
             let Some((state, entry)) = fast_path else {
-                let Ok(response) = self.0.router.clone().oneshot(request).await;
+                let Ok(mut response) = self.0.router.clone().oneshot(request).await;
+                adapt(response.headers_mut(), prefix.as_ref());
                 return response;
             };
             let (mut handling, admitted) =
@@ -91,18 +94,18 @@ impl HttpService {
                     rendered(result, state, &request_ctx)
                 }
             };
-            handling.finish(response)
+            let mut response = handling.finish(response);
+            adapt(response.headers_mut(), prefix.as_ref());
+            response
         }
     }
 
     /// Refuses a request before any handler sees it.
-    pub(crate) async fn refuse(&self, request: Request, detail: &'static str) -> Response {
+    pub(crate) async fn refuse(&self, request: Request, refusal: Box<HttpError>) -> Response {
         let Some(state) = &self.0.state else {
-            return (StatusCode::BAD_REQUEST, detail).into_response();
+            return (status(refusal.code), refusal.detail).into_response();
         };
-        let serve = |request_ctx, _request| async move {
-            HttpError::invalid(detail).response(state, &request_ctx)
-        };
+        let serve = |request_ctx, _request| async move { refusal.response(state, &request_ctx) };
         middleware::handle_with_limits(state, None, request, serve).await
     }
 }

@@ -10,4 +10,5 @@ pub(crate) mod dispatch;
 pub(crate) mod error;
 pub(crate) mod header_text;
 pub(crate) mod middleware;
+mod response_head;
 pub(crate) mod response_headers;

@@ -164,6 +164,7 @@ async fn every_operation_is_decided_for_every_kind_of_token() {
             match operation {
                 "get_route" => uri += "?ns=default&key=k",
                 _ if path.ends_with("/key") => uri += "?key64=aw",
+                _ if path.ends_with("/lock") => uri += "?name64=aw",
                 _ if path.contains("{receipt}") => uri += "?key=k",
                 _ => {}
             }

@@ -61,7 +61,7 @@ pub(super) fn op(route: &str, method: &Method) -> Option<&'static str> {
         ("batch", _) => "batch",
         ("txn", _) => "txn",
         ("watch", _) => "watch",
-        ("locks/{*name}", _) => "lock",
+        ("locks/{*name}" | "lock", _) => "lock",
         _ => return None,
     })
 }

@@ -20,7 +20,8 @@ async function ask(path, { method = "GET", headers = {}, body, signal } = {}) {
   const sent = token ? { ...headers, authorization: `Bearer ${token}` } : headers;
   let response;
   try {
-    response = await fetch(path, { method, headers: sent, body, signal, cache: "no-store" });
+    // Relative to the page, which a proxy may serve under a sub-path.
+    response = await fetch(`.${path}`, { method, headers: sent, body, signal, cache: "no-store" });
   } catch (error) {
     if (signal?.aborted) throw error;
     throw new Refused(0, { detail: "the node does not answer: it is down, or the network is" });

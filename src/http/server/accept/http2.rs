@@ -1,7 +1,7 @@
 //! Serves a connection whose client uses HTTP/2.
 //!
 //! ```text
-//!   serve: a turn = poll the requests that are ready ---> poll hyper: frames in and out, new requests
+//!   serve: a turn = poll the requests that are ready ---> poll h2: frames in and out, new requests
 //!          nothing is ready ---> write all frames at once ---> wait
 //! ```
 //!
@@ -17,11 +17,11 @@
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use hyper::server::conn::http2::{Builder, Connection};
-use hyper_util::rt::TokioIo;
+use bytes::Bytes;
+use h2::server::{Builder, Connection, Handshake};
 use tetrarch_runtime::Moment;
 use tokio::task::coop::has_budget_remaining;
 use tokio::time::{Instant, Sleep};
@@ -29,16 +29,22 @@ use tokio_util::sync::CancellationToken;
 
 use super::connection_limits::ConnectionLimits;
 use super::http2_socket::Http2Socket;
-use super::stream_set::{CONNECTION, Spawner, StreamSet, TIMER};
+use super::stream_set::{CONNECTION, StreamSet, TIMER};
 use crate::limits::{
     HTTP_DRAIN_MAX, HTTP_HEAD_BYTES_MAX, HTTP2_CONNECTION_WINDOW_BYTES, HTTP2_GOODBYE_MAX,
-    HTTP2_RESETS_PENDING_MAX, HTTP2_STREAM_WINDOW_BYTES, HTTP2_STREAMS_MAX, HTTP2_UNREAD_BYTES_MAX,
+    HTTP2_RESET_MEMORY, HTTP2_RESETS_PENDING_MAX, HTTP2_STREAM_ERRORS_MAX,
+    HTTP2_STREAM_WINDOW_BYTES, HTTP2_STREAMS_MAX, HTTP2_UNREAD_BYTES_MAX,
 };
 use crate::server::client_stream::ClientStream;
 use crate::server::connection_activity::http2::{Http2Requests, Http2Service};
 use crate::server::connection_activity::{BegunStream, ConnectionActivity, TrackedConnection};
 
-type HyperConnection<S> = Connection<TokioIo<Http2Socket<S>>, Http2Service, Spawner>;
+/// The connection of the HTTP/2 library.
+enum Protocol<S> {
+    /// The first bytes of the client are not complete yet.
+    Beginning(Box<Handshake<Http2Socket<S>>>),
+    Open(Box<Connection<Http2Socket<S>, Bytes>>),
+}
 
 /// Turns after which other tasks run, however much there is to do.
 const TURNS_MAX: usize = 64;
@@ -55,14 +61,20 @@ pub(super) async fn serve<S: ClientStream>(
     activity.set_busy(false);
     let socket = Http2Socket::new(start, Arc::clone(activity));
     let streams = StreamSet::new(Arc::clone(&requests));
-    let connection = Builder::new(streams.spawner())
+    let connection = Builder::new()
         .max_concurrent_streams(HTTP2_STREAMS_MAX)
         .max_pending_accept_reset_streams(HTTP2_RESETS_PENDING_MAX)
+        .max_concurrent_reset_streams(HTTP2_RESETS_PENDING_MAX)
+        .reset_stream_duration(HTTP2_RESET_MEMORY)
+        .max_local_error_reset_streams(Some(HTTP2_STREAM_ERRORS_MAX))
+        // The library's own limit on unread short frames closes the connection. It holds only those of
+        // one turn here: each request takes its frames and joins them.
+        .data_frame_budget(usize::MAX)
         .max_header_list_size(u32::try_from(HTTP_HEAD_BYTES_MAX).unwrap_or(u32::MAX))
-        .initial_stream_window_size(HTTP2_STREAM_WINDOW_BYTES)
+        .initial_window_size(HTTP2_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(HTTP2_CONNECTION_WINDOW_BYTES)
-        .max_send_buf_size(HTTP2_UNREAD_BYTES_MAX)
-        .serve_connection(TokioIo::new(socket.clone()), Http2Service::new(requests));
+        .max_send_buffer_size(HTTP2_UNREAD_BYTES_MAX)
+        .handshake(socket.clone());
     let must_close = async {
         tokio::select! {
             () = closing.cancelled() => {}
@@ -70,7 +82,8 @@ pub(super) async fn serve<S: ClientStream>(
         }
     };
     let mut driver = Driver {
-        connection: pin!(connection),
+        protocol: Protocol::Beginning(Box::new(connection)),
+        service: Http2Service::new(requests),
         must_close: pin!(must_close),
         timer: pin!(tokio::time::sleep(limits.idle.min(limits.stall))),
         streams,
@@ -85,7 +98,8 @@ pub(super) async fn serve<S: ClientStream>(
 
 /// A connection and its requests.
 struct Driver<'a, M, S: ClientStream> {
-    connection: Pin<&'a mut HyperConnection<S>>,
+    protocol: Protocol<S>,
+    service: Http2Service,
     /// Resolves when the connection must close.
     must_close: Pin<&'a mut M>,
     /// Runs at least as often as the shortest limit, so it never misses one.
@@ -135,16 +149,13 @@ impl<M: Future<Output = ()>, S: ClientStream> Driver<'_, M, S> {
         Poll::Pending
     }
 
-    /// Polls hyper: it reads frames, begins requests, and hands frames to the socket. Ready when
+    /// Polls h2: it reads frames, begins requests, and hands frames to the socket. Ready when
     /// the connection has ended.
     fn poll_connection(&mut self) -> Poll<()> {
-        let mut cx = Context::from_waker(self.streams.waker(CONNECTION));
-        let ended = self.connection.as_mut().poll(&mut cx);
-        if self.streams.add_spawned() {
-            self.was_used = true;
-            if self.limits.has_one_request {
-                self.close();
-            }
+        self.socket.begin_turn();
+        let ended = self.accept();
+        if self.was_used && self.limits.has_one_request {
+            self.close();
         }
         ended.map(|ended| {
             if let Err(error) = ended {
@@ -152,6 +163,30 @@ impl<M: Future<Output = ()>, S: ClientStream> Driver<'_, M, S> {
                 tracing::debug!(%error, "HTTP/2 connection ended early");
             }
         })
+    }
+
+    /// Adds the requests that have arrived. Ready when the connection has ended.
+    fn accept(&mut self) -> Poll<Result<(), h2::Error>> {
+        let waker = self.streams.waker(CONNECTION).clone();
+        let mut cx = Context::from_waker(&waker);
+        loop {
+            match &mut self.protocol {
+                Protocol::Beginning(handshake) => {
+                    let mut connection = ready!(Pin::new(&mut **handshake).poll(&mut cx))?;
+                    if self.closing_since.is_some() {
+                        connection.graceful_shutdown();
+                    }
+                    self.protocol = Protocol::Open(Box::new(connection));
+                }
+                Protocol::Open(connection) => {
+                    let Some((request, respond)) = ready!(connection.poll_accept(&mut cx)?) else {
+                        return Poll::Ready(Ok(()));
+                    };
+                    self.streams.add(Box::pin(self.service.begin(request, respond)));
+                    self.was_used = true;
+                }
+            }
+        }
     }
 
     /// Writes the collected frames. Ready when the connection is broken.
@@ -194,7 +229,9 @@ impl<M: Future<Output = ()>, S: ClientStream> Driver<'_, M, S> {
         if self.closing_since.is_none() {
             self.closing_since = Some(self.activity.now());
             self.socket.forget_received();
-            self.connection.as_mut().graceful_shutdown();
+            if let Protocol::Open(connection) = &mut self.protocol {
+                connection.graceful_shutdown();
+            }
             self.streams.set(CONNECTION);
             self.timer.as_mut().reset(Instant::now());
             self.streams.set(TIMER);

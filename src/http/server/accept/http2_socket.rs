@@ -4,6 +4,8 @@
 //! frames are collected, and the task of the connection writes them together.
 //!
 //! Promises: holds at most about [`HTTP2_WRITE_BYTES`], and reports when the client does not read.
+//! Reads at most about [`HTTP2_READ_BYTES`] in a turn, so that the requests take their frames before
+//! the library holds many.
 
 use std::io;
 use std::pin::Pin;
@@ -13,7 +15,8 @@ use std::task::{Context, Poll, ready};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::limits::HTTP2_WRITE_BYTES;
+use super::empty_frames::EmptyFrames;
+use crate::limits::{HTTP2_READ_BYTES, HTTP2_WRITE_BYTES};
 use crate::server::client_stream::ClientStream;
 use crate::server::connection_activity::{BegunStream, ConnectionActivity};
 
@@ -32,6 +35,9 @@ struct State<S> {
     stream: S,
     /// Bytes that were read before the protocol was known.
     first: Vec<u8>,
+    /// Bytes that were read in this turn.
+    read: usize,
+    empty_frames: EmptyFrames,
     unsent: Vec<u8>,
     /// How many of the unsent bytes are sent.
     sent: usize,
@@ -48,6 +54,8 @@ impl<S: ClientStream> Http2Socket<S> {
         let state = State {
             stream,
             first,
+            read: 0,
+            empty_frames: EmptyFrames::default(),
             unsent: Vec::new(),
             sent: 0,
             has_sent: false,
@@ -55,6 +63,11 @@ impl<S: ClientStream> Http2Socket<S> {
             activity,
         };
         Self(Arc::new(Mutex::new(state)))
+    }
+
+    /// Begins a turn: the library may read again.
+    pub(super) fn begin_turn(&self) {
+        self.0.lock().read = 0;
     }
 
     /// Writes what has been collected.
@@ -134,15 +147,22 @@ impl<S: ClientStream> AsyncRead for Http2Socket<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut state = self.0.lock();
-        if state.first.is_empty() {
-            let before = buffer.filled().len();
-            let poll = Pin::new(&mut state.stream).poll_read(cx, buffer);
-            state.has_received |= buffer.filled().len() > before;
-            return poll;
+        if state.read >= HTTP2_READ_BYTES {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
         }
-        let count = state.first.len().min(buffer.remaining());
-        let rest = state.first.split_off(count);
-        buffer.put_slice(&std::mem::replace(&mut state.first, rest));
+        let before = buffer.filled().len();
+        if state.first.is_empty() {
+            ready!(Pin::new(&mut state.stream).poll_read(cx, buffer))?;
+            state.has_received |= buffer.filled().len() > before;
+        } else {
+            let count = state.first.len().min(buffer.remaining());
+            let rest = state.first.split_off(count);
+            buffer.put_slice(&std::mem::replace(&mut state.first, rest));
+        }
+        let read = buffer.filled_mut().get_mut(before..).unwrap_or_default();
+        state.read += read.len();
+        state.empty_frames.hide(read);
         Poll::Ready(Ok(()))
     }
 }

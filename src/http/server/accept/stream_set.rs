@@ -1,10 +1,10 @@
 //! The requests of one HTTP/2 connection, all driven by the connection's task.
 //!
-//! Why it exists: hyper spawns a task for each HTTP/2 request. Each of these tasks would wake the
+//! Why it exists: with a task for each HTTP/2 request, each of these tasks would wake the
 //! connection's task for its own response, and each response would be written by itself. Here one
 //! task polls all requests that are ready, and then writes their responses together.
 //!
-//! Promises: polls only what has been woken. Beyond the allocation of hyper's future, a request
+//! Promises: polls only what has been woken. Beyond the allocation of its future, a request
 //! costs none. Relies on: the driver polls until [`StreamSet::rest`] finds nothing ready.
 
 use std::future::Future;
@@ -15,7 +15,6 @@ use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
-use parking_lot::Mutex;
 use tetrarch_runtime::Moment;
 
 use crate::limits::HTTP2_STREAMS_MAX;
@@ -43,8 +42,9 @@ struct Wakes {
 }
 
 impl Wakes {
-    fn any(&self) -> bool {
-        self.ready.iter().any(|word| word.load(Ordering::SeqCst) != 0)
+    /// Returns whether a bit is set in the first `words`.
+    fn any(&self, words: usize) -> bool {
+        self.ready.iter().take(words).any(|word| word.load(Ordering::SeqCst) != 0)
     }
 
     fn set(&self, bit: usize) {
@@ -72,16 +72,6 @@ impl Wake for BitWaker {
     }
 }
 
-/// Takes the futures that hyper spawns.
-#[derive(Clone, Default)]
-pub(super) struct Spawner(Arc<Mutex<Vec<BoxedStream>>>);
-
-impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Spawner {
-    fn execute(&self, stream: F) {
-        self.0.lock().push(Box::pin(stream));
-    }
-}
-
 #[derive(Default)]
 struct Slot {
     stream: Option<BoxedStream>,
@@ -97,7 +87,6 @@ pub(super) struct StreamSet {
     wakes: Arc<Wakes>,
     /// One for each bit that has been used.
     wakers: Vec<Waker>,
-    spawner: Spawner,
     slots: Vec<Slot>,
     free: Vec<usize>,
 }
@@ -108,7 +97,6 @@ impl StreamSet {
             requests,
             wakes: Arc::default(),
             wakers: Vec::new(),
-            spawner: Spawner::default(),
             slots: Vec::new(),
             free: Vec::new(),
         };
@@ -119,12 +107,13 @@ impl StreamSet {
         this
     }
 
-    pub(super) fn spawner(&self) -> Spawner {
-        self.spawner.clone()
-    }
-
     fn add_waker(&mut self, bit: usize) {
         self.wakers.push(Arc::new(BitWaker { wakes: Arc::clone(&self.wakes), bit }).into());
+    }
+
+    /// Returns the number of words whose bits have been used.
+    fn words(&self) -> usize {
+        self.wakers.len().div_ceil(BITS)
     }
 
     /// Returns the waker of a bit.
@@ -143,7 +132,7 @@ impl StreamSet {
 
     /// Returns whether a turn would find something.
     pub(super) fn is_ready(&self) -> bool {
-        self.wakes.any()
+        self.wakes.any(self.words())
     }
 
     /// Begins a poll of the task.
@@ -157,13 +146,13 @@ impl StreamSet {
     pub(super) fn rest(&self) -> bool {
         self.wakes.is_awake.store(false, Ordering::SeqCst);
         // If another thread wakes the task now, the poll may end: another one follows.
-        !self.wakes.any() || self.wakes.is_awake.swap(true, Ordering::SeqCst)
+        !self.wakes.any(self.words()) || self.wakes.is_awake.swap(true, Ordering::SeqCst)
     }
 
     /// Polls the requests that have been woken. Returns whether the connection and the timer have.
     pub(super) fn turn(&mut self) -> (bool, bool) {
         let (mut connection, mut timer) = (false, false);
-        for word in 0..WORDS {
+        for word in 0..self.words() {
             let Some(ready) = self.wakes.ready.get(word) else { continue };
             if ready.load(Ordering::Relaxed) == 0 {
                 continue;
@@ -205,29 +194,20 @@ impl StreamSet {
         }
     }
 
-    /// Adds the requests that hyper has spawned. Returns whether there are any.
-    pub(super) fn add_spawned(&mut self) -> bool {
-        let mut spawned = self.spawner.0.lock();
-        if spawned.is_empty() {
-            return false;
+    /// Adds a request; the next turn polls it.
+    pub(super) fn add(&mut self, stream: BoxedStream) {
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(Slot::default());
+            self.slots.len() - 1
+        });
+        let bit = FIRST_STREAM + index % STREAM_BITS;
+        if self.wakers.len() == bit {
+            self.add_waker(bit);
         }
-        let streams = std::mem::take(&mut *spawned);
-        drop(spawned);
-        for stream in streams {
-            let index = self.free.pop().unwrap_or_else(|| {
-                self.slots.push(Slot::default());
-                self.slots.len() - 1
-            });
-            let bit = FIRST_STREAM + index % STREAM_BITS;
-            if self.wakers.len() == bit {
-                self.add_waker(bit);
-            }
-            if let Some(slot) = self.slots.get_mut(index) {
-                slot.stream = Some(stream);
-            }
-            self.wakes.set(bit);
+        if let Some(slot) = self.slots.get_mut(index) {
+            slot.stream = Some(stream);
         }
-        true
+        self.wakes.set(bit);
     }
 
     /// Drops the requests whose clients have not read the response for `stall`, which resets their
@@ -257,13 +237,5 @@ impl StreamSet {
             }
         }
         next
-    }
-}
-
-impl Drop for StreamSet {
-    fn drop(&mut self) {
-        // These hold the spawner, which holds them.
-        let spawned = std::mem::take(&mut *self.spawner.0.lock());
-        drop(spawned);
     }
 }

@@ -10,7 +10,9 @@ use crate::tests::sockets;
 use tetrarch_runtime::clock::ManualClock;
 
 mod http2;
+mod http2_load;
 mod tls;
+mod uploads;
 
 async fn exchange(stream: &mut impl ClientStream, request: &str) -> String {
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -301,7 +303,7 @@ async fn a_request_that_waits_ends_with_its_client() {
     let waits = move |client: axum::Extension<super::super::connection_activity::MayWait>,
                       _: String| async move {
         let _ends = ends.drop_guard();
-        client.waits();
+        let _permit = client.waits().unwrap();
         begins.cancel();
         std::future::pending::<()>().await;
     };

@@ -1,7 +1,8 @@
 //! Checks the `Host` header as RFC 9112 section 3.2 demands.
 //!
 //! Promises: an HTTP/1.1 request has one, no request has two, and the value can be an authority.
-//! Whether it names this node is not checked here.
+//! Whether it names this node is not checked here. Probes need none: the health checks of load
+//! balancers often send none.
 
 use axum::http::{Request, Version, header};
 
@@ -9,6 +10,7 @@ use axum::http::{Request, Version, header};
 pub(super) fn fault<B>(request: &Request<B>) -> Option<&'static str> {
     let mut hosts = request.headers().get_all(header::HOST).iter();
     match (hosts.next(), hosts.next()) {
+        (None, _) if matches!(request.uri().path(), "/livez" | "/readyz") => None,
         (None, _) if request.version() >= Version::HTTP_2 => {
             Some("an HTTP/2 request needs :authority or a Host header")
         }
@@ -36,6 +38,18 @@ const fn is_of_authority(byte: u8) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_probe_needs_no_host() {
+        for version in [Version::HTTP_11, Version::HTTP_2] {
+            for (path, is_valid) in
+                [("/livez", true), ("/readyz?a=1", true), ("/v1/cluster", false)]
+            {
+                let request = Request::builder().version(version).uri(path).body(()).unwrap();
+                assert_eq!(fault(&request).is_none(), is_valid, "{path}");
+            }
+        }
+    }
 
     #[test]
     fn a_request_names_its_host_once() {

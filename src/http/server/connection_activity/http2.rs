@@ -1,20 +1,16 @@
 //! The requests of an HTTP/2 connection: what they get and report beyond those of HTTP/1.1.
 //!
-//! Why it exists: an HTTP/2 connection has many requests at a time, and hyper drops a request as
-//! soon as its client resets the stream or disconnects. A client of HTTP/1.1 cannot cancel: a
-//! request that has arrived is executed.
+//! Why it exists: an HTTP/2 connection has many requests at a time, and its client can cancel each.
+//! A client of HTTP/1.1 cannot cancel: a request that has arrived is executed.
 //!
 //! Promises: a request that may change something is executed to its end when its client leaves,
 //! unless it only waits for a lock. Handlers see the same request as with HTTP/1.1: a path without
-//! an authority, and a `Host` header. A body that its client has cut off is an error, never a
-//! shorter body.
+//! an authority, and a `Host` header. Requests that wait get only a part of the streams, so that they
+//! never keep out short ones. The client of a refused request can send its body to the end.
 
-use std::cell::RefCell;
-use std::convert::Infallible;
-use std::future::Future;
-use std::io;
+use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
@@ -22,13 +18,22 @@ use std::task::{Context, Poll, ready};
 use axum::body::{Body, Bytes};
 use axum::http::uri::Authority;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
-use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
+use h2::RecvStream;
+use h2::server::SendResponse;
 use tetrarch_runtime::{Moment, Tasks};
+use tetrarch_service::ErrorCode;
+use tetrarch_wire::OVERVIEW_PATH;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use super::header_index::HeaderIndex;
+use super::http2_response::{Broken, send_body, send_continue, send_head};
+use super::http2_upload::Upload;
 use super::request::{MayWait, Waits, resource};
 use super::{ClientIdentity, ConnectionActivity, HttpService, Phase, host};
-use crate::limits::{HTTP_HEADERS_MAX, HTTP2_BODY_PART_BYTES};
+use crate::limits::{HTTP_DISCARD_FIRST, HTTP_HEADERS_MAX, HTTP2_READS_MAX, HTTP2_WAITS_MAX};
+use crate::parameters::query::FOLLOW;
+use crate::parse::Query;
+use crate::server::error::HttpError;
 use crate::{audit, trace};
 
 impl ConnectionActivity {
@@ -79,6 +84,10 @@ pub(crate) struct Http2Requests {
     /// When a client sent data that may come before it reads the response.
     received: AtomicU64,
     headers: HeaderIndex,
+    /// A permit for each request that may wait for changes or for a lock.
+    waits: Arc<Semaphore>,
+    /// A permit for each other read whose response may be in memory.
+    reads: Semaphore,
 }
 
 impl Http2Requests {
@@ -89,9 +98,18 @@ impl Http2Requests {
         activity: Arc<ConnectionActivity>,
         tasks: Tasks,
     ) -> Arc<Self> {
-        let (step, received) = (AtomicU8::new(0), AtomicU64::new(0));
-        let headers = HeaderIndex::default();
-        Arc::new(Self { service, from, identity, activity, tasks, step, received, headers })
+        Arc::new(Self {
+            service,
+            from,
+            identity,
+            activity,
+            tasks,
+            step: AtomicU8::new(0),
+            received: AtomicU64::new(0),
+            headers: HeaderIndex::default(),
+            waits: Arc::new(Semaphore::new(HTTP2_WAITS_MAX)),
+            reads: Semaphore::new(HTTP2_READS_MAX),
+        })
     }
 
     pub(crate) fn now(&self) -> Moment {
@@ -117,7 +135,7 @@ impl Http2Requests {
         Moment(self.received.load(Ordering::Relaxed))
     }
 
-    fn set_received(&self) {
+    pub(super) fn set_received(&self) {
         let now = self.activity.now().0;
         self.received.store(now, Ordering::Relaxed);
         if self.activity.stalled.load(Ordering::Relaxed) != 0 {
@@ -131,17 +149,17 @@ impl Http2Requests {
 pub(crate) struct Http2Service {
     requests: Arc<Http2Requests>,
     /// The `Host` header of the last request: a client sends the same authority each time.
-    host: RefCell<Option<(Authority, HeaderValue)>>,
+    host: Option<(Authority, HeaderValue)>,
 }
 
 impl Http2Service {
     pub(crate) fn new(requests: Arc<Http2Requests>) -> Self {
-        Self { requests, host: RefCell::default() }
+        Self { requests, host: None }
     }
 
     /// Gives a request the form that it has with HTTP/1.1. Returns what is wrong with it, if
     /// anything is.
-    fn convert(&self, request: &mut Request<Incoming>) -> Option<&'static str> {
+    fn convert(&mut self, request: &mut Request<RecvStream>) -> Option<&'static str> {
         let mut parts = std::mem::take(request.uri_mut()).into_parts();
         parts.scheme = None;
         let authority = parts.authority.take();
@@ -160,34 +178,42 @@ impl Http2Service {
         host::fault(request)
     }
 
-    fn host_of(&self, authority: Authority) -> Option<HeaderValue> {
-        let mut last = self.host.borrow_mut();
-        if let Some((known, host)) = &*last
+    fn host_of(&mut self, authority: Authority) -> Option<HeaderValue> {
+        if let Some((known, host)) = &self.host
             && known.as_str() == authority.as_str()
         {
             return Some(host.clone());
         }
         let host = HeaderValue::from_str(authority.as_str()).ok()?;
-        *last = Some((authority, host.clone()));
+        self.host = Some((authority, host.clone()));
         Some(host)
     }
-}
 
-impl hyper::service::Service<Request<Incoming>> for Http2Service {
-    type Response = Response<Http2Body>;
-    type Error = Infallible;
-    type Future = Http2Request;
-
-    fn call(&self, mut request: Request<Incoming>) -> Http2Request {
+    /// Begins a request. The future answers it; dropping the future resets its stream.
+    pub(crate) fn begin(
+        &mut self,
+        mut request: Request<RecvStream>,
+        respond: SendResponse<Bytes>,
+    ) -> impl Future<Output = ()> + Send + use<> {
         let requests = Arc::clone(&self.requests);
-        let fault = self.convert(&mut request);
-        let has_too_many_headers = request.headers().len() > HTTP_HEADERS_MAX;
-        let is_head = *request.method() == Method::HEAD;
-        let is_batch = *request.method() == Method::POST && resource(&request) == "batch";
+        let mut refusal =
+            self.convert(&mut request).map(|fault| Box::new(HttpError::invalid(fault)));
+        let kind = if *request.method() == Method::POST && resource(&request) == "batch" {
+            Kind::Batch
+        } else if *request.method() != Method::GET {
+            Kind::Other
+        } else if let Some(code) = code_if_endless(&request) {
+            let permit = wait_permit(&requests.waits, code);
+            let permit = permit.map_err(|full| refusal = Some(Box::new(full))).ok();
+            Kind::Endless { _permit: permit }
+        } else {
+            Kind::Read
+        };
         let mut on_disconnect =
             if request.method().is_safe() { OnDisconnect::Ends } else { OnDisconnect::GoesOn };
         if Waits::of(&request) == Waits::ForLock {
-            let (may_wait, activity) = MayWait::of_stream(Arc::clone(&requests.activity.clock));
+            let clock = Arc::clone(&requests.activity.clock);
+            let (may_wait, activity) = MayWait::of_stream(clock, Arc::clone(&requests.waits));
             request.extensions_mut().insert(may_wait);
             on_disconnect = OnDisconnect::EndsIfItWaits(activity);
         }
@@ -197,32 +223,141 @@ impl hyper::service::Service<Request<Incoming>> for Http2Service {
         if trace::is_on() || audit::is_on() {
             request.extensions_mut().insert(trace::RequestOrigin(requests.from));
         }
-        let received = is_batch.then(|| Arc::clone(&requests));
-        let request = request.map(|body| {
-            if body.is_end_stream() {
-                Body::empty()
-            } else {
-                Body::new(Received { body, received })
+        let (head, stream) = request.into_parts();
+        let batch_of = matches!(kind, Kind::Batch).then(|| Arc::clone(&requests));
+        let (upload, body) = Upload::new(stream, &head.headers, batch_of);
+        let answer = answer(Arc::clone(&requests), Request::from_parts(head, body), refusal);
+        let request = Http2Request { answer: Some(Box::pin(answer)), on_disconnect, requests };
+        async move {
+            let mut exchange = pin!(exchange(request, kind, &upload, respond));
+            let sent = poll_fn(|cx| {
+                upload.receive(cx);
+                exchange.as_mut().poll(cx)
+            });
+            // Nobody is left to be told.
+            let _broken = sent.await;
+        }
+    }
+}
+
+/// What a request needs from its connection.
+#[derive(Debug)]
+enum Kind {
+    /// A read that may wait for long, with its permit unless it is refused.
+    Endless {
+        _permit: Option<OwnedSemaphorePermit>,
+    },
+    /// Any other read.
+    Read,
+    /// A batch: its client may send before it reads.
+    Batch,
+    Other,
+}
+
+/// Returns the code with which a read is refused that may wait for long; `None` for other reads.
+fn code_if_endless<B>(request: &Request<B>) -> Option<ErrorCode> {
+    let follows = || matches!(Query::any(request.uri().query()).flag(&FOLLOW), Ok(true));
+    match resource(request) {
+        "watch" => Some(ErrorCode::TooManyWatches),
+        "conflicts" if follows() => Some(ErrorCode::TooManyWatches),
+        "trace" => Some(ErrorCode::Overloaded),
+        "" if request.uri().path() == OVERVIEW_PATH && follows() => Some(ErrorCode::Overloaded),
+        _ => None,
+    }
+}
+
+/// Returns a permit of a connection for a request that waits.
+pub(super) fn wait_permit(
+    waits: &Arc<Semaphore>,
+    code: ErrorCode,
+) -> Result<OwnedSemaphorePermit, HttpError> {
+    Arc::clone(waits).try_acquire_owned().map_err(|_full| {
+        let detail = format!(
+            "{HTTP2_WAITS_MAX} requests of this HTTP/2 connection already wait for changes or locks: \
+             open another connection"
+        );
+        HttpError::refused(code, detail)
+    })
+}
+
+/// Returns the response to a request. Not an `async fn`, because its future would hold the request
+/// twice.
+#[expect(clippy::manual_async_fn, reason = "see above")]
+fn answer(
+    requests: Arc<Http2Requests>,
+    request: Request<Body>,
+    refusal: Option<Box<HttpError>>,
+) -> impl Future<Output = Response<Body>> + Send {
+    async move {
+        let service = requests.service.current();
+        let is_head = *request.method() == Method::HEAD;
+        let mut response = match refusal {
+            // As hyper answers with HTTP/1.1.
+            _ if request.headers().len() > HTTP_HEADERS_MAX => {
+                let mut response = Response::new(Body::empty());
+                *response.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+                response
             }
-        });
-        let shared = Arc::clone(&requests);
-        let answer = Box::pin(async move {
-            let service = shared.service.current();
-            let mut response = match fault {
-                // As hyper answers with HTTP/1.1.
-                _ if has_too_many_headers => {
-                    let mut response = Response::new(Body::empty());
-                    *response.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-                    response
-                }
-                None => service.handle(request).await,
-                Some(fault) => service.refuse(request, fault).await,
-            };
-            shared.headers.prepare(response.headers_mut(), &*shared.activity.clock);
-            // hyper omits the body of a response to HEAD only with HTTP/1.1.
-            if is_head { response.map(|_body| Body::empty()) } else { response }
-        });
-        Http2Request { answer: Some(answer), on_disconnect, is_batch, requests }
+            None => service.handle(request).await,
+            Some(refusal) => service.refuse(request, refusal).await,
+        };
+        requests.headers.prepare(response.headers_mut(), &*requests.activity.clock);
+        if is_head { response.map(|_body| Body::empty()) } else { response }
+    }
+}
+
+/// Waits for the response and sends it.
+async fn exchange(
+    mut request: Http2Request,
+    kind: Kind,
+    upload: &Upload,
+    mut respond: SendResponse<Bytes>,
+) -> Result<(), Broken> {
+    let requests = Arc::clone(&request.requests);
+    let read_permit = match kind {
+        Kind::Read => Some(read_permit(&requests.reads, &mut respond).await?),
+        Kind::Endless { .. } | Kind::Batch | Kind::Other => None,
+    };
+    let answered = poll_fn(|cx| {
+        if let Poll::Ready(response) = Pin::new(&mut request).poll(cx) {
+            return Poll::Ready(Ok(response));
+        }
+        if upload.take_continue(false) {
+            send_continue(&mut respond)?;
+        }
+        respond.poll_reset(cx).map(|_reason| Err(Broken))
+    });
+    let response = answered.await?;
+    if upload.is_refused() {
+        // Some clients fail if the response arrives before they have sent a short body.
+        let _late = Box::pin(tokio::time::timeout(HTTP_DISCARD_FIRST, upload.discard())).await;
+    } else if response.status().is_success() && upload.take_continue(true) {
+        send_continue(&mut respond)?;
+    }
+    if let Some((body, stream)) = send_head(&mut respond, response)? {
+        let record = |step| {
+            let is_receiving = step == BodyStep::Gave && matches!(kind, Kind::Batch);
+            let step = if is_receiving { BodyStep::GaveWhileReceiving } else { step };
+            requests.step.store(step as u8, Ordering::Relaxed);
+        };
+        send_body(body, stream, record).await?;
+    }
+    drop((read_permit, kind));
+    upload.discard().await;
+    Ok(())
+}
+
+/// Waits until a read may begin, unless its client cancels it.
+async fn read_permit<'a>(
+    reads: &'a Semaphore,
+    respond: &mut SendResponse<Bytes>,
+) -> Result<SemaphorePermit<'a>, Broken> {
+    if let Ok(permit) = reads.try_acquire() {
+        return Ok(permit);
+    }
+    tokio::select! {
+        permit = reads.acquire() => Ok(permit.expect("the semaphore of reads is never closed")),
+        _ = poll_fn(|cx| respond.poll_reset(cx)) => Err(Broken),
     }
 }
 
@@ -237,28 +372,21 @@ enum OnDisconnect {
 }
 
 /// A request that is being answered.
-pub(crate) struct Http2Request {
+struct Http2Request {
     /// `None` once there is a response.
     answer: Option<Pin<Box<dyn Future<Output = Response<Body>> + Send>>>,
     on_disconnect: OnDisconnect,
-    is_batch: bool,
     requests: Arc<Http2Requests>,
 }
 
 impl Future for Http2Request {
-    type Output = Result<Response<Http2Body>, Infallible>;
+    type Output = Response<Body>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let Some(answer) = &mut self.answer else { return Poll::Pending };
         let response = ready!(answer.as_mut().poll(cx));
         self.answer = None;
-        let (requests, is_batch) = (Arc::clone(&self.requests), self.is_batch);
-        Poll::Ready(Ok(response.map(|body| Http2Body {
-            body,
-            rest: Bytes::new(),
-            is_batch,
-            requests,
-        })))
+        Poll::Ready(response)
     }
 }
 
@@ -276,94 +404,5 @@ impl Drop for Http2Request {
                 drop(answer.await);
             });
         }
-    }
-}
-
-/// The body of a request.
-#[derive(Debug)]
-struct Received {
-    body: Incoming,
-    /// Set if the client may send before it reads the response.
-    received: Option<Arc<Http2Requests>>,
-}
-
-impl HttpBody for Received {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        if let Some(requests) = &self.received {
-            requests.set_received();
-        }
-        // hyper ends the body without an error when the client resets the stream with `NO_ERROR`.
-        if frame.is_none() && !self.body.is_end_stream() {
-            let error = io::Error::new(io::ErrorKind::UnexpectedEof, "the client reset the stream");
-            return Poll::Ready(Some(Err(axum::Error::new(error))));
-        }
-        Poll::Ready(frame.map(|frame| frame.map_err(axum::Error::new)))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-/// The body of a response. It gives its data in small parts: what the HTTP/2 connection holds of a
-/// body whose client does not read is not watched.
-#[derive(Debug)]
-pub(crate) struct Http2Body {
-    body: Body,
-    /// What is left of the last frame of `body`.
-    rest: Bytes,
-    is_batch: bool,
-    requests: Arc<Http2Requests>,
-}
-
-impl Http2Body {
-    fn record(&self, step: BodyStep) {
-        self.requests.step.store(step as u8, Ordering::Relaxed);
-    }
-}
-
-impl HttpBody for Http2Body {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        if self.rest.is_empty() {
-            let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
-                self.record(BodyStep::Waits);
-                return Poll::Pending;
-            };
-            match frame.map(|frame| frame.map(Frame::into_data)) {
-                Some(Ok(Ok(data))) => self.rest = data,
-                Some(Ok(Err(other))) => return Poll::Ready(Some(Ok(other))),
-                Some(Err(error)) => return Poll::Ready(Some(Err(error))),
-                None => return Poll::Ready(None),
-            }
-        }
-        let length = self.rest.len().min(HTTP2_BODY_PART_BYTES);
-        let part = self.rest.split_to(length);
-        self.record(if self.is_batch { BodyStep::GaveWhileReceiving } else { BodyStep::Gave });
-        Poll::Ready(Some(Ok(Frame::data(part))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.rest.is_empty() && self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        if self.rest.is_empty() { self.body.size_hint() } else { SizeHint::default() }
     }
 }

@@ -1,21 +1,34 @@
-//! Decides what happens to a request when its client closes its sending side.
+//! Decides what happens to a request when its client closes its sending side, and to a body that
+//! has not been read to its end when the response is ready.
 //!
 //! Why it exists: some clients close their sending side after a request (`nc -N`, some proxies) and
 //! wait for the response. A client that has disconnected looks the same. So a request that arrived
 //! whole is answered in both cases. A request that waits for something (a lock, a change) ends,
 //! because it must not hold a permit for a client that has disconnected. A request with an
 //! incomplete body ends too.
+//!
+//! Promises: a response that precedes the end of an abandoned body says `Connection: close`, and the
+//! connection lingers, so that the client can finish sending and read the response.
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, Bytes};
-use axum::http::{Method, Request};
+use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, header};
+use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
+use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 
+use super::http2::wait_permit;
 use super::{ConnectionActivity, Phase};
+use crate::limits::{HTTP_BODY_STALL_MAX, HTTP_DISCARD_FIRST, HTTP_READ_FIRST_BYTES};
+use crate::server::error::HttpError;
 use tetrarch_runtime::Clock;
+use tetrarch_service::ErrorCode;
 
 /// The request that a connection is serving.
 #[derive(Clone, Debug)]
@@ -36,19 +49,31 @@ impl Current {
 /// Given to a handler that may wait for long; the handler calls [`Self::waits`] when it begins to
 /// wait.
 #[derive(Clone, Debug)]
-pub(crate) struct MayWait(Current);
+pub(crate) struct MayWait {
+    current: Current,
+    /// The permits of an HTTP/2 connection for requests that wait.
+    permits: Option<Arc<Semaphore>>,
+}
 
 impl MayWait {
     /// Creates the handle of an HTTP/2 request, and what tells whether the request waits.
-    pub(super) fn of_stream(clock: Arc<dyn Clock>) -> (Self, Arc<ConnectionActivity>) {
+    pub(super) fn of_stream(
+        clock: Arc<dyn Clock>,
+        permits: Arc<Semaphore>,
+    ) -> (Self, Arc<ConnectionActivity>) {
         let activity = Arc::new(ConnectionActivity::new(clock));
         let begun = activity.set_phase(Phase::Answering);
-        (Self(Current { activity: Arc::clone(&activity), begun }), activity)
+        let current = Current { activity: Arc::clone(&activity), begun };
+        (Self { current, permits: Some(permits) }, activity)
     }
 
-    /// Makes the request end when its client closes its sending side.
-    pub(crate) fn waits(&self) {
-        self.0.ends_with_client();
+    /// Makes the request end when its client closes its sending side. The handler holds the result
+    /// while it waits. Fails if too many requests of the connection wait.
+    pub(crate) fn waits(&self) -> Result<Option<OwnedSemaphorePermit>, HttpError> {
+        let permit = self.permits.as_ref().map(|all| wait_permit(all, ErrorCode::Overloaded));
+        let permit = permit.transpose()?;
+        self.current.ends_with_client();
+        Ok(permit)
     }
 }
 
@@ -68,7 +93,8 @@ impl Waits {
         let (method, resource) = (request.method(), resource(request));
         if *method == Method::GET && resource == "watch" {
             Self::ForChanges
-        } else if *method == Method::POST && resource.starts_with("locks/") {
+        } else if *method == Method::POST && (resource == "lock" || resource.starts_with("locks/"))
+        {
             Self::ForLock
         } else {
             Self::No
@@ -82,29 +108,112 @@ pub(super) fn resource<B>(request: &Request<B>) -> &str {
     rest.map_or("", |(_, resource)| resource)
 }
 
-/// Records the beginning of a request.
+/// Returns whether the client sends the body only after `100 Continue`.
+pub(super) fn expects_continue(headers: &HeaderMap) -> bool {
+    let expected = headers.get(header::EXPECT);
+    expected.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
+}
+
+/// Records the beginning of a request. Returns what tells the end of its body, if it has one.
 pub(super) fn begun(
     mut request: Request<Incoming>,
     activity: &Arc<ConnectionActivity>,
-) -> Request<Body> {
+) -> (Request<Body>, Option<BodyEnd>) {
     let waits = Waits::of(&request);
     let is_watch = waits == Waits::ForChanges;
     let begun = activity.set_phase(if is_watch { Phase::Bound } else { Phase::Answering });
-    if is_watch || (waits == Waits::No && request.body().is_end_stream()) {
-        return request.map(Body::new);
-    }
-    let current = Current { begun, activity: Arc::clone(activity) };
+    activity.must_linger.store(false, Ordering::Relaxed);
+    let current = || Current { begun, activity: Arc::clone(activity) };
     if waits == Waits::ForLock {
-        request.extensions_mut().insert(MayWait(current.clone()));
+        request.extensions_mut().insert(MayWait { current: current(), permits: None });
     }
-    request.map(|body| Body::new(Received { body, current }))
+    if request.body().is_end_stream() {
+        return (request.map(Body::new), None);
+    }
+    let (sender, abandoned) = oneshot::channel();
+    let length = request.body().size_hint().exact();
+    let end = BodyEnd { abandoned, length, expects_continue: expects_continue(request.headers()) };
+    let received = |body| Received { unread: Some((body, sender)), current: current() };
+    (request.map(|body| Body::new(received(body))), Some(end))
+}
+
+/// Tells how a handler has left the body of its request.
+#[derive(Debug)]
+pub(super) struct BodyEnd {
+    /// Gets the rest of the body if the handler drops it, and is closed when all is read.
+    abandoned: oneshot::Receiver<Incoming>,
+    length: Option<u64>,
+    expects_continue: bool,
+}
+
+impl BodyEnd {
+    /// Prepares the response if it is ready before the body has been read.
+    pub(super) async fn precede(
+        mut self,
+        response: &mut Response<Body>,
+        activity: &ConnectionActivity,
+    ) {
+        // nginx stops sending a body when it gets the head of the response. It always sends the
+        // length, and a client that knows the length needs no result to go on.
+        let reads_first = self.length.is_some_and(|length| length <= HTTP_READ_FIRST_BYTES);
+        let mut frames = None;
+        let rest = loop {
+            match self.abandoned.try_recv() {
+                Ok(rest) => break rest,
+                Err(TryRecvError::Closed) => return,
+                Err(TryRecvError::Empty) => {}
+            }
+            let now = Some(activity.body_frames.load(Ordering::Relaxed));
+            if !reads_first || std::mem::replace(&mut frames, now) == now {
+                // The handler goes on reading, but may not reach the end.
+                return activity.must_linger.store(true, Ordering::Relaxed);
+            }
+            match timeout(HTTP_BODY_STALL_MAX, &mut self.abandoned).await {
+                Ok(Ok(rest)) => break rest,
+                Ok(Err(_all_is_read)) => return,
+                Err(_late) => {}
+            }
+        };
+        // Reading would ask a client for a body that it has not sent yet.
+        if self.expects_continue || timeout(HTTP_DISCARD_FIRST, discard(rest)).await != Ok(true) {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            activity.must_linger.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Reads a body and drops it. Returns whether it was complete.
+async fn discard(mut body: Incoming) -> bool {
+    while let Some(frame) = body.frame().await {
+        if frame.is_err() {
+            return false;
+        }
+    }
+    true
 }
 
 /// A request body that fails when the client closes its sending side before the body is complete.
 #[derive(Debug)]
 struct Received {
-    body: Incoming,
+    /// The body and who gets it if it is dropped; `None` once it is read to its end.
+    unread: Option<(Incoming, oneshot::Sender<Incoming>)>,
     current: Current,
+}
+
+impl Received {
+    fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        let Some((body, _)) = &mut self.unread else { return Poll::Ready(None) };
+        let frame = ready!(Pin::new(&mut *body).poll_frame(cx));
+        if frame.is_none() || body.is_end_stream() {
+            self.unread = None;
+        } else {
+            self.current.activity.body_frames.fetch_add(1, Ordering::Relaxed);
+            if matches!(frame, Some(Err(_))) {
+                self.current.activity.must_linger.store(true, Ordering::Relaxed);
+            }
+        }
+        Poll::Ready(frame)
+    }
 }
 
 impl HttpBody for Received {
@@ -115,18 +224,18 @@ impl HttpBody for Received {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let poll = Pin::new(&mut self.body).poll_frame(cx);
+        let poll = self.poll_body(cx);
         if poll.is_ready() {
             return poll;
         }
-        let activity = Arc::clone(&self.current.activity);
+        let activity = &self.current.activity;
         activity.receiver.register(cx.waker());
         if !activity.has_ended() {
             return Poll::Pending;
         }
         // All bytes sent before the end have arrived by now. If the body is incomplete, it stays
         // so.
-        let poll = Pin::new(&mut self.body).poll_frame(cx);
+        let poll = self.poll_body(cx);
         if poll.is_pending() {
             self.current.ends_with_client();
         }
@@ -134,10 +243,19 @@ impl HttpBody for Received {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.unread.is_none()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        self.unread.as_ref().map_or(SizeHint::with_exact(0), |(body, _)| body.size_hint())
+    }
+}
+
+impl Drop for Received {
+    fn drop(&mut self) {
+        if let Some((body, abandoned)) = self.unread.take() {
+            // After the head of the response nobody waits for it.
+            drop(abandoned.send(body));
+        }
     }
 }

@@ -14,7 +14,7 @@ use hyper_util::rt::TokioExecutor;
 use super::*;
 use crate::limits::{HTTP2_GOODBYE_MAX, HTTP2_STREAMS_MAX};
 
-type H2Sender = h2::client::SendRequest<Bytes>;
+pub(super) type H2Sender = h2::client::SendRequest<Bytes>;
 
 /// Connects a client, whose connection is driven by a task. The token is cancelled when the
 /// connection has ended.
@@ -31,14 +31,14 @@ async fn connected(stream: impl ClientStream) -> (SendRequest<Body>, Cancellatio
 }
 
 /// Connects a client that reads at most `window` bytes of each response.
-async fn connected_with_window(stream: impl ClientStream, window: u32) -> H2Sender {
+pub(super) async fn connected_with_window(stream: impl ClientStream, window: u32) -> H2Sender {
     let mut builder = h2::client::Builder::new();
     let (sender, connection) = builder.initial_window_size(window).handshake(stream).await.unwrap();
     Env::tokio().tasks.spawn("a client under test", async move { drop(connection.await) });
     sender.ready().await.unwrap()
 }
 
-fn request(method: &str, path: &str) -> axum::http::request::Builder {
+pub(super) fn request(method: &str, path: &str) -> axum::http::request::Builder {
     Request::builder().method(method).uri(format!("http://node.example:7101{path}"))
 }
 
@@ -343,7 +343,7 @@ async fn a_wait_for_a_lock_ends_with_its_client() {
     let (begins, ends) = (begun.clone(), dropped.clone());
     let waits = move |client: axum::Extension<crate::server::connection_activity::MayWait>| async move {
         let _ends = ends.drop_guard();
-        client.waits();
+        let _permit = client.waits().unwrap();
         begins.cancel();
         pending::<()>().await;
     };

@@ -1,0 +1,104 @@
+//! Sends the response to an HTTP/2 request.
+//!
+//! Promises: a body goes to the connection in small parts, each when the client has read enough, so
+//! that a client that does not read is noticed. A body that fails resets its stream: the client
+//! never takes a part of it for the whole.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Poll, ready};
+
+use axum::body::{Body, Bytes};
+use axum::http::{Response, StatusCode, header};
+use h2::server::SendResponse;
+use h2::{Reason, SendStream};
+use hyper::body::Body as _;
+
+use super::http2::BodyStep;
+use crate::limits::HTTP2_BODY_PART_BYTES;
+
+/// The client has reset the stream or has disconnected, or the body has failed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Broken;
+
+impl From<h2::Error> for Broken {
+    fn from(error: h2::Error) -> Self {
+        tracing::debug!(%error, "HTTP/2 response ended early");
+        Self
+    }
+}
+
+/// Asks a client that has sent `Expect: 100-continue` for the body.
+pub(super) fn send_continue(respond: &mut SendResponse<Bytes>) -> Result<(), Broken> {
+    let mut response = Response::new(());
+    *response.status_mut() = StatusCode::CONTINUE;
+    Ok(respond.send_informational(response)?)
+}
+
+/// Sends the head of a response. Returns its body and the stream for it, unless it is empty.
+pub(super) fn send_head(
+    respond: &mut SendResponse<Bytes>,
+    response: Response<Body>,
+) -> Result<Option<(Body, SendStream<Bytes>)>, Broken> {
+    let (mut head, body) = response.into_parts();
+    // HTTP/2 forbids the headers that concern a connection.
+    if head.headers.remove(header::CONNECTION).is_some() {
+        head.headers.remove(header::UPGRADE);
+    }
+    let is_empty = body.is_end_stream();
+    if !is_empty && let Some(length) = body.size_hint().exact() {
+        head.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
+    }
+    let stream = respond.send_response(Response::from_parts(head, ()), is_empty)?;
+    Ok((!is_empty).then_some((body, stream)))
+}
+
+/// Sends a body. `record` is told [`BodyStep::Waits`] or [`BodyStep::Gave`] at each step.
+pub(super) async fn send_body(
+    mut body: Body,
+    mut stream: SendStream<Bytes>,
+    record: impl Fn(BodyStep),
+) -> Result<(), Broken> {
+    loop {
+        let next = poll_fn(|cx| {
+            if stream.poll_reset(cx).is_ready() {
+                return Poll::Ready(Err(Broken));
+            }
+            record(BodyStep::Waits);
+            Pin::new(&mut body).poll_frame(cx).map(Ok)
+        });
+        let mut data = match next.await? {
+            None => return Ok(stream.send_data(Bytes::new(), true)?),
+            // No response has trailers.
+            Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
+            Some(Err(_)) => {
+                stream.send_reset(Reason::INTERNAL_ERROR);
+                return Err(Broken);
+            }
+        };
+        while !data.is_empty() {
+            record(BodyStep::Gave);
+            room(&mut stream).await?;
+            let part = data.split_to(data.len().min(HTTP2_BODY_PART_BYTES));
+            let is_last = data.is_empty() && body.is_end_stream();
+            stream.send_data(part, is_last)?;
+            if is_last {
+                record(BodyStep::Waits);
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Waits until a stream may send. Only one byte is reserved: what a waiting stream reserves of the
+/// connection's window is missing for the others.
+async fn room(stream: &mut SendStream<Bytes>) -> Result<(), Broken> {
+    stream.reserve_capacity(1);
+    poll_fn(|cx| {
+        while stream.capacity() == 0 {
+            ready!(stream.poll_capacity(cx)).ok_or(Broken)??;
+        }
+        Poll::Ready(Ok(()))
+    })
+    .await
+}

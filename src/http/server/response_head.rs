@@ -1,0 +1,114 @@
+//! Adapts the head of a response to reverse proxies: to their sub-path, and to their buffers.
+//!
+//! Promises: with `X-Forwarded-Prefix` the paths in `Location` and `Link` begin with that prefix,
+//! and never name another host. A head has at most [`RESPONSE_HEAD_BYTES`] if that can be reached by
+//! leaving out [`OPTIONAL`] headers.
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
+use tetrarch_wire::KV_VECTOR;
+
+use crate::limits::{FORWARDED_PREFIX_BYTES_MAX, RESPONSE_HEAD_BYTES};
+
+const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+
+/// The headers that can be long and that a client can do without, in the order in which they are left
+/// out: it knows the key, the body has the cursor, and a route returns the vector.
+const OPTIONAL: [HeaderName; 3] =
+    [header::LOCATION, header::LINK, HeaderName::from_static(KV_VECTOR)];
+
+/// Room for the status line and for the headers that the HTTP library adds.
+const LIBRARY_BYTES: usize = 160;
+
+/// The path under which a proxy serves the node, without a slash at its end.
+#[derive(Debug)]
+pub(super) struct Prefix(Box<str>);
+
+impl Prefix {
+    /// Returns the prefix that a request names; `None` also if that is no plain path.
+    pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
+        let text = headers.get(FORWARDED_PREFIX)?.to_str().ok()?.trim_end_matches('/');
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~%@:+=".contains(&byte);
+        let is_segment =
+            |part: &str| !matches!(part, "" | "." | "..") && part.bytes().all(is_plain);
+        let is_path = text.strip_prefix('/')?.split('/').all(is_segment);
+        (is_path && text.len() <= FORWARDED_PREFIX_BYTES_MAX).then(|| Self(text.into()))
+    }
+
+    /// Puts the prefix before the path that follows `before` in a header.
+    fn insert(&self, headers: &mut HeaderMap, name: HeaderName, before: &str) {
+        if let Some(value) = headers.get_mut(name)
+            && let Some(path) = value.as_bytes().strip_prefix(before.as_bytes())
+            && path.starts_with(b"/")
+            && let Ok(longer) =
+                HeaderValue::from_bytes(&[before.as_bytes(), self.0.as_bytes(), path].concat())
+        {
+            *value = longer;
+        }
+    }
+}
+
+/// Adapts the headers of a response.
+pub(super) fn adapt(headers: &mut HeaderMap, prefix: Option<&Prefix>) {
+    if let Some(prefix) = prefix {
+        prefix.insert(headers, header::LOCATION, "");
+        prefix.insert(headers, header::LINK, "<");
+    }
+    let all: usize = headers.iter().map(|(name, value)| line_bytes(name, value)).sum();
+    let mut excess = (all + LIBRARY_BYTES).saturating_sub(RESPONSE_HEAD_BYTES);
+    if excess == 0 {
+        return;
+    }
+    let optional = OPTIONAL.map(|name| {
+        let bytes = headers.get(&name).map_or(0, |value| line_bytes(&name, value));
+        (name, bytes)
+    });
+    // A client whose session is too long for the limit has no proxy with that limit.
+    if optional.iter().map(|(_, bytes)| bytes).sum::<usize>() < excess {
+        return;
+    }
+    for (name, bytes) in optional {
+        if excess > 0 {
+            headers.remove(name);
+            excess = excess.saturating_sub(bytes);
+        }
+    }
+}
+
+fn line_bytes(name: &HeaderName, value: &HeaderValue) -> usize {
+    name.as_str().len() + ": ".len() + value.len() + "\r\n".len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(all: &[(&'static str, &str)]) -> HeaderMap {
+        let pair = |(name, value): &(&'static str, &str)| {
+            (HeaderName::from_static(name), value.parse().unwrap())
+        };
+        all.iter().map(pair).collect()
+    }
+
+    #[test]
+    fn a_prefix_is_a_plain_path() {
+        let prefix = |text: &str| Prefix::of(&headers(&[("x-forwarded-prefix", text)]));
+        assert_eq!(&*prefix("/a/kv/").unwrap().0, "/a/kv");
+        let long = format!("/{}", "a".repeat(FORWARDED_PREFIX_BYTES_MAX));
+        for text in ["", "/", "kv", "//host", "/\\host", "http://host", "/a>", "/a/..", &long] {
+            assert!(prefix(text).is_none(), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_optional_headers_are_left_out_and_only_if_it_helps() {
+        let kept = |session: usize, link: usize| {
+            let (session, link) = ("s".repeat(session), "l".repeat(link));
+            let mut all = headers(&[("kv-session", &session), ("link", &link), (KV_VECTOR, "v")]);
+            adapt(&mut all, None);
+            ["kv-session", "link", KV_VECTOR].map(|name| all.contains_key(name))
+        };
+        assert_eq!(kept(100, 3_000), [true, true, true]);
+        assert_eq!(kept(1_000, 3_000), [true, false, true]);
+        assert_eq!(kept(5_000, 100), [true, true, true]);
+    }
+}
