@@ -19,6 +19,7 @@ mod cors;
 mod keys;
 mod namespaces;
 mod parameters;
+mod proxies;
 pub(crate) mod sockets;
 
 pub(super) struct TestApi {

@@ -16,7 +16,7 @@ use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_service::EntityTag;
 use tetrarch_wire::{self as wire, EventualRow, KV_CONTEXT, KV_PARTIAL, KV_RECEIPT, KV_SIBLINGS};
 
-use super::super::keys::envelope::{json_as, text_or_64};
+use super::super::keys::envelope::{json_as, sandbox, text_or_64};
 use super::super::parse::accept::Form;
 use super::super::parse::etag;
 use super::super::parse::time::{http_date, rfc3339};
@@ -123,6 +123,7 @@ pub(super) fn row(
 /// Adds the headers that do not depend on the form of the value. They are also sent without a body
 /// (304).
 pub(super) fn headers(to: &mut HeaderMap, namespace: NamespaceId, view: &KeyView) {
+    sandbox(to);
     to.insert(header::VARY, HeaderValue::from_static("accept"));
     to.insert(header::ETAG, etag::header_value(tag(namespace, view)));
     let mut put = |name: &'static str, value: String| {

@@ -25,7 +25,7 @@ use crate::server::response_headers::{REVISION, VERSION, response_with_room};
 const OCTETS: &str = "application/octet-stream";
 const JSON: &str = "application/json";
 /// The greatest number of headers that [`row_response`] adds.
-const ROW_HEADERS: usize = 8;
+const ROW_HEADERS: usize = 9;
 
 /// Returns bytes as text, or in base64url if they are not UTF-8; the other element is `None`.
 pub(crate) fn text_or_64(bytes: &[u8]) -> (Option<String>, Option<String>) {
@@ -64,9 +64,16 @@ pub(crate) fn envelope(key: &[u8], group: GroupId, row: &Row, with_value: bool) 
     }
 }
 
+/// Keeps a browser from running a stored value as a page of the node, with the rights of its viewer:
+/// the value gets an origin of its own, and neither scripts nor forms.
+pub(crate) fn sandbox(headers: &mut HeaderMap) {
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+}
+
 /// Adds the headers that do not depend on the form of the value. They are also sent without a body
 /// (304).
 pub(crate) fn row_headers(headers: &mut HeaderMap, group: GroupId, row: &Row) {
+    sandbox(headers);
     headers.insert(header::VARY, HeaderValue::from_static("accept"));
     headers.insert(header::ETAG, etag::header_value(tag(group, row)));
     if let Some(date) = formatted(format_args!("{}", http_date(row.modified_ms))) {

@@ -1,0 +1,91 @@
+//! Tests of what proxies and browsers need from responses.
+
+use serde_json::Value;
+
+use super::*;
+use crate::limits::RESPONSE_HEAD_BYTES;
+
+/// Returns an API with the namespace `default` and the eventual namespace `e`.
+async fn both_modes() -> TestApi {
+    let api = TestApi::of_both();
+    let eventual = r#"{"name":"e","mode":"eventual","type":"lww"}"#;
+    assert_eq!(api.request("POST", "/v1/namespaces", eventual).await.status, 201);
+    api
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_response_with_a_stored_value_is_sandboxed() {
+    let api = both_modes().await;
+    let page = [("content-type", "text/html"), ("prefer", "return=representation")];
+    let mut answers = Vec::new();
+    for uri in ["/v1/ns/default/keys/k", "/v1/ns/e/keys/k", "/v1/ns/e/key?key64=aw"] {
+        answers.push(api.with("PUT", uri, &page, "<script></script>").await);
+        let read = api.request("GET", uri, "").await;
+        // A browser updates the headers of what an earlier release has put into its cache.
+        answers.push(api.with("GET", uri, &[("if-none-match", read.header("etag"))], "").await);
+        answers.extend([read, api.request("HEAD", uri, "").await]);
+    }
+    let append = [("content-type", "application/kv-op+json")];
+    answers.push(api.with("PATCH", "/v1/ns/default/keys/k", &append, r#"{"append":"x"}"#).await);
+    for answer in answers {
+        assert!(answer.status < 400, "{:?}", answer.body);
+        assert_eq!(answer.header("content-security-policy"), "sandbox", "{:?}", answer.headers);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn paths_in_responses_begin_with_the_forwarded_prefix() {
+    let api = both_modes().await;
+    let prefix = [("x-forwarded-prefix", "/kv")];
+    for namespace in ["default", "e"] {
+        let keys = format!("/v1/ns/{namespace}/keys");
+        for key in ["a", "b"] {
+            let made = api.with("PUT", &format!("{keys}/{key}"), &prefix, "v").await;
+            assert_eq!(made.header("location"), format!("/kv{keys}/{key}"));
+        }
+        let page = api.with("GET", &format!("{keys}?limit=1"), &prefix, "").await;
+        assert!(page.header("link").starts_with(&format!("</kv{keys}?limit=1&cursor=")));
+    }
+    let made = api.with("POST", "/v1/namespaces", &prefix, r#"{"name":"n"}"#).await;
+    assert_eq!(made.header("location"), "/kv/v1/namespaces/n");
+    assert_eq!(api.with("GET", "/", &prefix, "").await.header("location"), "ui");
+}
+
+#[tokio::test(start_paused = true)]
+async fn heads_stay_short_with_long_keys() {
+    let api = both_modes().await;
+    for namespace in ["default", "e"] {
+        let keys = format!("/v1/ns/{namespace}/keys");
+        let mut answers = Vec::new();
+        for key in ["a".repeat(4_000), "%D1%8F".repeat(700)] {
+            answers.push(api.request("PUT", &format!("{keys}/{key}"), "v").await);
+        }
+        let page = api.request("GET", &format!("{keys}?limit=1"), "").await;
+        assert!(serde_json::from_slice::<Value>(&page.body).unwrap()["next"].is_string());
+        for answer in answers.into_iter().chain([page]) {
+            let lines =
+                answer.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+            assert!(answer.status < 300 && lines.sum::<usize>() < RESPONSE_HEAD_BYTES);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_is_the_same_by_path_and_by_name64() {
+    let api = TestApi::new(8);
+    let json = |answer: Answer| serde_json::from_slice::<Value>(&answer.body).unwrap();
+    let (by_query, by_path) = ("/v1/ns/default/lock?name64=L2EvL2I", "/v1/ns/default/locks//a//b");
+    let held = json(api.request("POST", by_query, r#"{"ttl":"60s"}"#).await);
+    assert_eq!(held["name"], "/a//b");
+    for uri in [by_path, by_query] {
+        assert_eq!(json(api.request("GET", uri, "").await)["holder"]["token"], held["token"]);
+    }
+    let release = format!("{by_query}&token={}", held["token"]);
+    assert_eq!(api.request("DELETE", &release, "").await.status, 200);
+    for wrong in
+        ["lock", "lock?name64=", "lock?name64=_w", "lock?name64=YQ&x=1", "locks/a?name64=YQ"]
+    {
+        let answer = api.request("GET", &format!("/v1/ns/default/{wrong}"), "").await;
+        assert_eq!(answer.problem().code, "invalid", "{wrong}");
+    }
+}
