@@ -9,7 +9,9 @@
 //! a moment, unless there is no other. An address that only the nodes have named is used only after
 //! a check: behind a tunnel or a container it can lead nowhere, or to another cluster.
 
-use std::collections::HashMap;
+mod members;
+
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -49,6 +51,12 @@ struct Known {
     cluster: Option<String>,
     /// The checks of addresses that are not configured endpoints.
     checks: HashMap<String, Check>,
+    /// The URLs of the members that are not configured endpoints.
+    members: Vec<String>,
+    /// The newest epoch of a list of members.
+    members_epoch: u64,
+    /// The addresses that could not serve their last request.
+    failed: HashSet<String>,
 }
 
 /// The result of checking that an address leads to a node of the same cluster.
@@ -56,7 +64,7 @@ struct Known {
 enum Check {
     Running,
     Passed,
-    /// It does not; the next check is not before this moment.
+    /// It did not at this moment.
     Failed(Moment),
 }
 
@@ -111,13 +119,15 @@ impl EndpointSelector {
     }
 
     /// The next available endpoint in turn, except the one to avoid. When there is none, the
-    /// endpoint that is available first.
+    /// endpoint that is available first. Members take the place of endpoints that have all failed.
     pub(super) fn next_endpoint(&self, now: Moment, avoid: Option<&str>) -> String {
         let mut known = self.known.lock();
         let turn = known.turn;
         known.turn = turn.wrapping_add(1);
-        let count = self.endpoints.len();
-        let in_turn = || self.endpoints.iter().cycle().skip(turn % count).take(count);
+        let substitutes = self.substitutes(&known);
+        let endpoints = substitutes.as_ref().unwrap_or(&self.endpoints);
+        let count = endpoints.len();
+        let in_turn = || endpoints.iter().cycle().skip(turn % count).take(count);
         let free = || in_turn().filter(|endpoint| !known.is_unavailable(endpoint, now));
         free()
             .find(|endpoint| avoid != Some(endpoint.as_str()))
@@ -141,7 +151,9 @@ impl EndpointSelector {
     pub(super) fn shortest_wait(&self, now: Moment) -> Duration {
         let mut known = self.known.lock();
         known.retry_after.retain(|_, until| *until > now);
-        let waits = self.endpoints.iter().map(|endpoint| known.retry_after.get(endpoint));
+        let substitutes = self.substitutes(&known);
+        let endpoints = substitutes.as_ref().unwrap_or(&self.endpoints);
+        let waits = endpoints.iter().map(|endpoint| known.retry_after.get(endpoint));
         let waits = waits.map(|until| until.map_or(Duration::ZERO, |until| until.since(now)));
         waits.min().unwrap_or_default()
     }
@@ -166,7 +178,9 @@ impl EndpointSelector {
         match known.checks.get(address) {
             Some(Check::Passed) => Advertised::Usable,
             Some(Check::Running) => Advertised::Unusable,
-            Some(Check::Failed(until)) if *until > now => Advertised::Unusable,
+            Some(Check::Failed(at)) if now.since(*at) < limits::CLIENT_ADDRESS_RETRY => {
+                Advertised::Unusable
+            }
             Some(Check::Failed(_)) | None => {
                 known.checks.insert(address.to_owned(), Check::Running);
                 Advertised::Unchecked
@@ -178,8 +192,7 @@ impl EndpointSelector {
     pub(super) fn checked(&self, address: &str, leads_to: Option<&str>, now: Moment) {
         let mut known = self.known.lock();
         let is_same = leads_to.is_some() && known.cluster.as_deref() == leads_to;
-        let until = now + limits::CLIENT_ADDRESS_RETRY;
-        let check = if is_same { Check::Passed } else { Check::Failed(until) };
+        let check = if is_same { Check::Passed } else { Check::Failed(now) };
         known.checks.insert(address.to_owned(), check);
     }
 
@@ -241,6 +254,6 @@ impl EndpointSelector {
             .filter_map(|g| Some((g.id, self.url(addresses.get(&g.leader?)?))))
             .collect();
         known.outdated = known.ranges.is_empty();
-        known.cluster.clone_from(&view.cluster);
+        known.set_cluster(view.cluster.as_ref());
     }
 }

@@ -9,7 +9,8 @@
 //!
 //! Promises: a call ends within its timeout. The client skips an unreachable endpoint for a moment
 //! and sends an endpoint nothing before its `Retry-After` is over. Requests go straight to the
-//! group's leader once the routes are known, and to any endpoint before.
+//! group's leader once the routes are known, and to any endpoint before. A client that lives
+//! for longer than a second learns the members, and uses them while all its endpoints fail.
 //!
 //! Relies on: [`tetrarch_wire`] for the names and types of the API, `placement::slots` for the slot
 //! of a key, reqwest.
@@ -77,6 +78,7 @@ mod leases;
 pub mod limits;
 mod lines;
 mod locks;
+mod members;
 mod mode_switch;
 mod namespaces;
 mod patch;
@@ -154,8 +156,8 @@ pub struct ClientOptions {
     pub endpoints: Vec<String>,
     /// The timeout of a call, with all its tries.
     pub timeout: Duration,
-    /// Sends requests only to the endpoints, in turn, and learns no leaders: to see what *this*
-    /// node answers.
+    /// Sends requests only to the endpoints, in turn, and learns neither leaders nor members: to see
+    /// what *this* node answers.
     pub pinned: bool,
 }
 
@@ -197,6 +199,7 @@ struct Inner {
     http2: Http2,
     options: ClientOptions,
     selector: EndpointSelector,
+    members: members::MemberFollower,
     session: Session,
     env: Env,
     /// Whether an endpoint has ever answered.
@@ -286,6 +289,7 @@ impl Client {
             http2,
             options,
             selector,
+            members: members::MemberFollower::default(),
             session: Session::default(),
             env: env.clone(),
             has_answered: AtomicBool::new(false),

@@ -44,6 +44,22 @@ pub const CLIENT_ADDRESS_CHECK: Duration = Duration::from_secs(3);
 /// How long the client does not use an address that leads nowhere or to another cluster.
 pub const CLIENT_ADDRESS_RETRY: Duration = Duration::from_secs(30);
 
+/// Age of a client at which it first reads the members of the cluster.
+pub const CLIENT_MEMBERS_FIRST: Duration = Duration::from_secs(1);
+
+/// Interval at which the client reads the members again.
+pub const CLIENT_MEMBERS_EVERY: Duration = Duration::from_secs(5);
+
+/// The same for a node of release 0.2.0 or earlier, which asks all other nodes to answer.
+pub const CLIENT_MEMBERS_EVERY_OLDER: Duration = Duration::from_secs(30);
+
+/// Pause before the client reads the members or checks one again after a failure.
+pub const CLIENT_MEMBER_RETRY: Duration = Duration::from_secs(2);
+
+/// How long a watch may be silent before the client continues at another node: longer than a node
+/// waits for a group or for memory.
+pub const CLIENT_WATCH_SILENCE_MAX: Duration = Duration::from_secs(15);
+
 /// Duration of a call after which the client reports why it takes long.
 pub const CLIENT_NOTE_AFTER: Duration = Duration::from_secs(1);
 

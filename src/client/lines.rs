@@ -35,6 +35,11 @@ impl Lines {
         Ok(Self { response, endpoint, held, searched: 0, silence_max })
     }
 
+    /// Sets the silence after which the stream counts as broken.
+    pub(super) fn with_silence_max(self, silence_max: Duration) -> Self {
+        Self { silence_max, ..self }
+    }
+
     pub(super) fn endpoint(&self) -> &str {
         &self.endpoint
     }

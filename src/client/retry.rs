@@ -25,8 +25,8 @@ use super::{Client, ClientError, LogPosition, endpoint};
 use crate::limits;
 use tetrarch_runtime::Moment;
 use tetrarch_wire::{
-    CLUSTER_PATH, ClusterView, IDEMPOTENCY_KEY, KV_CLUSTER, KV_GROUP, KV_INDEX, KV_LEADER,
-    KV_SERVED_BY, KV_SESSION, Outcome, REQUEST_TIMEOUT,
+    CLUSTER_PATH, IDEMPOTENCY_KEY, KV_GROUP, KV_INDEX, KV_LEADER, KV_SERVED_BY, KV_SESSION,
+    Outcome, REQUEST_TIMEOUT,
 };
 
 /// An HTTP response, read to its end.
@@ -115,7 +115,11 @@ impl Client {
                 None => self.choose(&call, now, state.avoid.as_deref()),
             };
             let error = match self.attempt(&endpoint, &call, remaining).await {
-                Ok(answer) if answer.status < 400 => return Ok(answer),
+                Ok(answer) if answer.status < 400 => {
+                    inner.selector.set_working(&endpoint, true);
+                    self.follow_members();
+                    return Ok(answer);
+                }
                 Ok(answer) => self.handle_error_response(&mut state, &endpoint, &call, &answer),
                 Err(error) => {
                     inner.selector.back_off(&endpoint, clock.now());
@@ -123,6 +127,9 @@ impl Client {
                     error
                 }
             };
+            if error.is_transient() {
+                self.note_failure(&endpoint);
+            }
             if !may_repeat(&call, &error) {
                 return Err(state.end(error));
             }
@@ -167,44 +174,10 @@ impl Client {
             Advertised::Usable => true,
             Advertised::Unusable => false,
             Advertised::Unchecked => {
-                let (client, address) = (self.clone(), address.to_owned());
-                let check = async move { client.check_address(&address).await };
-                self.inner.env.tasks.spawn("address-check", check);
+                self.check(address.to_owned());
                 false
             }
         }
-    }
-
-    async fn check_address(&self, address: &str) {
-        let (selector, clock) = (&self.inner.selector, &self.inner.env.clock);
-        if !selector.knows_cluster()
-            && let Some(view) = self.view_of(&selector.next_endpoint(clock.now(), None)).await
-        {
-            selector.take(&view);
-        }
-        let found = if self.authorization.is_some() && !address.starts_with("https:") {
-            self.cluster_without_token(address).await
-        } else {
-            self.view_of(address).await.and_then(|view| view.cluster)
-        };
-        selector.checked(address, found.as_deref(), clock.now());
-    }
-
-    /// Returns the cluster of the node at an address. Without TLS nothing proves that one is there,
-    /// so it does not get the token.
-    async fn cluster_without_token(&self, address: &str) -> Option<String> {
-        let http = &self.inner.http;
-        let request = http.request(Method::GET, format!("{address}/livez"));
-        let response = http.send(request.timeout(limits::CLIENT_ADDRESS_CHECK)).await.ok()?;
-        response.headers().get(KV_CLUSTER)?.to_str().ok().map(str::to_owned)
-    }
-
-    /// Reads a node's view of its cluster, in one try that updates no routes.
-    async fn view_of(&self, address: &str) -> Option<ClusterView> {
-        let ask = Call::read(CLUSTER_PATH.to_owned());
-        let request = self.request(&self.inner.http, address, &ask, limits::CLIENT_ADDRESS_CHECK);
-        let response = self.inner.http.send(request).await.ok()?;
-        Answer::read(response, address).await.ok()?.json().ok()
     }
 
     /// Records when and where to try again, according to an error response.
@@ -351,7 +324,7 @@ impl Client {
         }
     }
 
-    fn request(
+    pub(super) fn request(
         &self,
         http: &HttpClient,
         endpoint: &str,

@@ -18,6 +18,7 @@ use tetrarch_wire::{
 
 mod http2;
 mod leases;
+mod members;
 mod released_names;
 mod retries;
 mod streams;
@@ -52,12 +53,26 @@ struct Script {
     view_requests: Arc<Mutex<u64>>,
     /// The number of requests with a token.
     with_token: Arc<Mutex<u64>>,
+    /// Whether the server lacks the list of members, as release 0.2.0 does.
+    is_older: Arc<Mutex<bool>>,
+}
+
+fn members_of(script: &Script) -> Response {
+    if *script.is_older.lock() {
+        return axum::http::StatusCode::NOT_FOUND.into_response();
+    }
+    let ClusterView { cluster, epoch, nodes, .. } = script.view.lock().clone().unwrap_or_default();
+    let addresses = nodes.into_iter().map(|node| node.address).collect();
+    axum::Json(wire::MembersView { cluster, epoch, addresses }).into_response()
 }
 
 async fn answer(State(script): State<Script>, request: Request) -> Response {
     let path = request.uri().path().to_owned();
     *script.with_token.lock() += u64::from(request.headers().contains_key("authorization"));
-    if path == "/livez" {
+    if path == wire::MEMBERS_PATH {
+        return members_of(&script);
+    }
+    if path == "/livez" || path == "/readyz" {
         let cluster = script.view.lock().clone().and_then(|view| view.cluster).unwrap();
         return [(KV_CLUSTER, cluster)].into_response();
     }

@@ -159,6 +159,7 @@ struct Line {
     #[serde(default)]
     initial: bool,
     previous: Option<Fields>,
+    reason: Option<String>,
     #[serde(flatten)]
     fields: Fields,
 }
@@ -172,6 +173,8 @@ struct Position {
     returned: BTreeMap<u64, (u64, u64)>,
     /// Whether existing rows are still being returned.
     returns_existing: bool,
+    /// The cursor with which a node ended the watch among the existing rows; the rest follows it.
+    rest_of_existing: Option<String>,
 }
 
 impl Position {
@@ -188,7 +191,12 @@ impl Position {
                 Ok(Some(Event::Synced { cursor }))
             }
             "bookmark" => Ok(cursor.map(|cursor| Event::Bookmark { cursor })),
-            "end" => Err(()),
+            "end" => {
+                // After other ends the view of the rows is gone.
+                let moves = matches!(line.reason.as_deref(), Some("unavailable" | "node_stopping"));
+                self.rest_of_existing = cursor.filter(|_| self.returns_existing && moves);
+                Err(())
+            }
             kind => Ok(ChangeKind::of(kind).and_then(|kind| self.change(kind, line))),
         }
     }
@@ -239,13 +247,14 @@ impl WatchRequest {
         if let Some(end) = &self.end {
             query.add_bytes("end", end);
         }
-        match (&position.cursor, &self.since) {
-            (Some(cursor), _) if position.is_known() => query.add("since", cursor),
+        let known = position.cursor.as_ref().filter(|_| position.is_known());
+        match (known.or(position.rest_of_existing.as_ref()), &self.since) {
+            (Some(cursor), _) => query.add("since", cursor),
             (_, Since::Cursor(cursor)) => query.add("since", cursor),
             (_, Since::Start) => query.add("since", "start"),
             (_, Since::Now) => query.add("since", "now"),
         }
-        if position.returns_existing {
+        if position.returns_existing && position.rest_of_existing.is_none() {
             query.add("initial", "1");
         }
         if self.previous {
@@ -303,6 +312,7 @@ impl Client {
                 }
                 // Another endpoint may work better.
                 client.inner.selector.back_off(lines.endpoint(), client.inner.env.clock.now());
+                client.note_failure(lines.endpoint());
                 tokio::time::sleep(Duration::from_millis(limits::CLIENT_BACKOFF_MS.0)).await;
             }
         }
@@ -316,18 +326,34 @@ impl Client {
         position: &mut Position,
         begun: bool,
     ) -> Result<(Lines, bool), ClientError> {
+        if position.rest_of_existing.is_some() {
+            match self.request_watch(ns, request, position).await {
+                Err(ClientError::Gone { .. }) => position.rest_of_existing = None,
+                opened => return Ok((opened?, false)),
+            }
+        }
         let fixed = matches!(request.since, Since::Start | Since::Cursor(_)) && !request.initial;
         let restarted = begun && !position.is_known() && !fixed;
         if !position.is_known() {
             position.cursor = None;
             position.returned.clear();
         }
+        Ok((self.request_watch(ns, request, position).await?, restarted))
+    }
+
+    async fn request_watch(
+        &self,
+        ns: &str,
+        request: &WatchRequest,
+        position: &mut Position,
+    ) -> Result<Lines, ClientError> {
         let path = request.path(ns, position);
         let answer = self.call(Call::read(path).header("accept", NDJSON).stream()).await?;
+        position.rest_of_existing = None;
         if position.cursor.is_none() {
             position.cursor = answer.header(KV_CURSOR);
         }
-        Ok((Lines::of(answer)?, restarted))
+        Ok(Lines::of(answer)?.with_silence_max(limits::CLIENT_WATCH_SILENCE_MAX))
     }
 }
 

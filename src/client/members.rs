@@ -1,0 +1,168 @@
+//! Follows the members of the cluster in the background, and checks the addresses that nodes name.
+//!
+//! Why it exists: a lock, a watch or an archive can outlive all nodes that it was started with.
+//! Promises: a client that ends within a second sends no request for this, and a pinned client never
+//! does. An address gets the token only after it has shown the id of the cluster. No call waits for
+//! any of this. The task ends with the last clone of the client.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use reqwest::Method;
+
+use super::auth::Authorization;
+use super::call::Call;
+use super::{Answer, Client, HttpVersion, Inner, RetryPolicy};
+use crate::limits;
+use tetrarch_wire::{CLUSTER_PATH, ClusterView, KV_CLUSTER, MEMBERS_PATH, MembersView};
+
+/// What the clones of a client share with the task that follows the members.
+#[derive(Debug, Default)]
+pub(super) struct MemberFollower {
+    pub(super) is_running: AtomicBool,
+    /// The credentials of the last call that succeeded; `None` once a node has refused them.
+    credentials: Mutex<Option<Credentials>>,
+}
+
+#[derive(Clone, Debug)]
+struct Credentials(Option<Authorization>);
+
+async fn follow(inner: Weak<Inner>) {
+    let mut pause = limits::CLIENT_MEMBERS_FIRST;
+    loop {
+        tokio::time::sleep(pause).await;
+        let Some(inner) = inner.upgrade() else { return };
+        let credentials = inner.members.credentials.lock().clone();
+        let Some(Credentials(authorization)) = credentials else { continue };
+        let (policy, http_version) = (RetryPolicy::default(), HttpVersion::Http1);
+        pause = Client { inner, policy, http_version, authorization }.refresh_members().await;
+    }
+}
+
+impl Client {
+    /// Makes the client learn the members of the cluster from now on, unless it is pinned. Every
+    /// call that succeeds does this too.
+    pub fn follow_members(&self) {
+        let inner = &self.inner;
+        if inner.options.pinned {
+            return;
+        }
+        *inner.members.credentials.lock() = Some(Credentials(self.authorization.clone()));
+        if !inner.members.is_running.swap(true, Ordering::Relaxed) {
+            inner.env.tasks.spawn("members", follow(Arc::downgrade(inner)));
+        }
+    }
+
+    /// Returns the base URLs of the members that the client has learned, that are not among its
+    /// endpoints, and that lead to the same cluster at this moment.
+    pub async fn reachable_members(&self) -> Vec<String> {
+        let selector = &self.inner.selector;
+        let mut members = selector.checked_members();
+        members.extend(selector.members_to_check(self.inner.env.clock.now()));
+        join_all(members.iter().map(|member| self.check_address(member))).await;
+        selector.checked_members()
+    }
+
+    /// Records that an address could not serve a request. If no endpoint can, the members are
+    /// checked in the background.
+    pub(super) fn note_failure(&self, address: &str) {
+        let (selector, env) = (&self.inner.selector, &self.inner.env);
+        selector.set_working(address, false);
+        if selector.needs_members() {
+            selector.members_to_check(env.clock.now()).into_iter().for_each(|at| self.check(at));
+        }
+    }
+
+    /// Checks an address in the background.
+    pub(super) fn check(&self, address: String) {
+        let client = self.clone();
+        let check = async move { client.check_address(&address).await };
+        self.inner.env.tasks.spawn("address-check", check);
+    }
+
+    /// Reads the members from one node, and returns the pause before the next time.
+    pub(super) async fn refresh_members(&self) -> Duration {
+        let (selector, clock) = (&self.inner.selector, &self.inner.env.clock);
+        if selector.needs_members() && !selector.checked_members().is_empty() {
+            join_all(self.endpoints().iter().map(|endpoint| self.probe_endpoint(endpoint))).await;
+        }
+        let address = selector.working_endpoint(clock.now());
+        let mut answer = self.ask(&address, MEMBERS_PATH).await;
+        // Releases up to 0.2.0 have only the view of the cluster, for which a node asks all others.
+        let is_older = answer.as_ref().is_some_and(|answer| answer.status == 404);
+        if is_older {
+            answer = self.ask(&address, CLUSTER_PATH).await;
+        }
+        let Some(answer) = answer.filter(|answer| answer.status < 500) else {
+            if !self.endpoints().contains(&address) {
+                // The address needs a new check: another program may answer there next.
+                selector.back_off(&address, clock.now());
+            }
+            self.note_failure(&address);
+            return limits::CLIENT_MEMBER_RETRY;
+        };
+        if answer.status == 401 {
+            *self.inner.members.credentials.lock() = None;
+        }
+        let view = if is_older { answer.json().map(members_of) } else { answer.json() };
+        match view {
+            Ok(view) => selector.take_members(&view),
+            Err(_) => return limits::CLIENT_MEMBERS_EVERY_OLDER,
+        }
+        if is_older { limits::CLIENT_MEMBERS_EVERY_OLDER } else { limits::CLIENT_MEMBERS_EVERY }
+    }
+
+    /// Returns to an endpoint that is ready again, if it still belongs to the cluster.
+    async fn probe_endpoint(&self, endpoint: &str) {
+        let selector = &self.inner.selector;
+        let is_ready = self.probe(endpoint, "/readyz").await.is_some_and(|a| a.status == 200);
+        if is_ready && selector.is_own_cluster(self.cluster_at(endpoint).await.as_deref()) {
+            selector.set_working(endpoint, true);
+        }
+    }
+
+    async fn check_address(&self, address: &str) {
+        let (selector, clock) = (&self.inner.selector, &self.inner.env.clock);
+        if !selector.knows_cluster()
+            && let Some(answer) =
+                self.ask(&selector.next_endpoint(clock.now(), None), CLUSTER_PATH).await
+            && let Ok(view) = answer.json()
+        {
+            selector.take(&view);
+        }
+        selector.checked(address, self.cluster_at(address).await.as_deref(), clock.now());
+    }
+
+    /// Returns the cluster of the node at an address, which does not get the token.
+    async fn cluster_at(&self, address: &str) -> Option<String> {
+        if let Some(cluster) = self.probe(address, "/livez").await?.header(KV_CLUSTER) {
+            return Some(cluster);
+        }
+        // Release 0.1.0 does not send the header, and needs no token.
+        self.probe(address, CLUSTER_PATH).await?.json::<ClusterView>().ok()?.cluster
+    }
+
+    /// Sends one request without the token.
+    async fn probe(&self, address: &str, path: &str) -> Option<Answer> {
+        let http = &self.inner.http;
+        let request = http.request(Method::GET, format!("{address}{path}"));
+        let response = http.send(request.timeout(limits::CLIENT_ADDRESS_CHECK)).await.ok()?;
+        Answer::read(response, address).await.ok()
+    }
+
+    /// Sends one request with the token, which updates no routes.
+    async fn ask(&self, address: &str, path: &str) -> Option<Answer> {
+        let (http, call) = (&self.inner.http, Call::read(path.to_owned()));
+        let request = self.request(http, address, &call, limits::CLIENT_ADDRESS_CHECK);
+        Answer::read(http.send(request).await.ok()?, address).await.ok()
+    }
+}
+
+fn members_of(view: ClusterView) -> MembersView {
+    let members = view.nodes.into_iter().filter(|node| node.state != "removed");
+    let addresses = members.map(|node| node.address).collect();
+    MembersView { cluster: view.cluster, epoch: view.epoch, addresses }
+}
