@@ -3,7 +3,7 @@
 //! Promises: every error states its outcome. The outcome is `NotApplied` only where nothing was
 //! proposed to a group, or where the group surely rejected the command. Every other outcome is
 //! `Unknown`, except that of a write that is done but lacks the acknowledgements that were
-//! requested.
+//! requested, or its result.
 
 mod code;
 
@@ -165,6 +165,16 @@ pub enum ErrorKind {
     /// The idempotency key was used for another request.
     #[error("this Idempotency-Key was used for another request")]
     IdempotencyMismatch,
+    /// The request was executed, and its result was too large to keep.
+    #[error(
+        "the request was executed once and {}, but its result was too large to keep: read the keys \
+         to see their values",
+        if *changed { "took effect" } else { "changed nothing" }
+    )]
+    ResultNotKept {
+        /// Whether it changed a key.
+        changed: bool,
+    },
     /// The lease does not exist, or has ended.
     #[error("lease {id} does not exist or has ended")]
     NoLease {
@@ -290,7 +300,9 @@ impl ServiceError {
     /// Returns what the client may conclude about the effect of its request.
     pub fn outcome(&self) -> Outcome {
         match &self.kind {
-            ErrorKind::Unacknowledged { .. } => Outcome::Applied,
+            ErrorKind::Unacknowledged { .. } | ErrorKind::ResultNotKept { changed: true } => {
+                Outcome::Applied
+            }
             ErrorKind::OutcomeUnknown { .. }
             | ErrorKind::Internal { .. }
             | ErrorKind::NamespaceDeleted { .. } => Outcome::Unknown,
@@ -321,6 +333,7 @@ impl ServiceError {
             | ErrorKind::TooManyWatches { .. }
             | ErrorKind::Rejected { .. }
             | ErrorKind::IdempotencyMismatch
+            | ErrorKind::ResultNotKept { changed: false }
             | ErrorKind::LockNotHeld => Outcome::NotApplied,
         }
     }
@@ -373,6 +386,7 @@ impl ServiceError {
             ErrorKind::Unacknowledged { .. } => ErrorCode::Unacknowledged,
             ErrorKind::TooStale { .. } => ErrorCode::TooStale,
             ErrorKind::IdempotencyMismatch => ErrorCode::IdempotencyMismatch,
+            ErrorKind::ResultNotKept { .. } => ErrorCode::ResultNotKept,
             ErrorKind::NoLease { .. } => ErrorCode::LeaseNotFound,
             ErrorKind::LockBusy { .. } => ErrorCode::LockHeld,
             ErrorKind::LockNotHeld => ErrorCode::LockNotHeld,

@@ -20,7 +20,7 @@ const READ: &[Code] = &[Code::KeyNotFound, Code::SessionBehind, Code::TooStale];
 /// Errors of conditional requests.
 const CONDITION: &[Code] = &[Code::PreconditionFailed];
 /// Errors of requests that accept an idempotency key.
-const IDEMPOTENCY: &[Code] = &[Code::IdempotencyMismatch];
+const IDEMPOTENCY: &[Code] = &[Code::IdempotencyMismatch, Code::ResultNotKept];
 /// Errors of requests that add data, or attach keys to leases.
 const GROW: &[Code] = &[Code::LeaseNotFound, Code::LeaseKeysExceeded, Code::QuotaExceeded];
 /// Errors of patches.
@@ -30,7 +30,7 @@ const LEASE: &[Code] = &[Code::LeaseNotFound];
 /// Errors of requests that create leases.
 const NEW_LEASE: &[Code] = &[Code::LeaseExists, Code::LeasesExceeded];
 /// Errors of transactions.
-const TXN: &[Code] = &[Code::CrossGroup, Code::DuplicateKey];
+const TXN: &[Code] = &[Code::CrossGroup, Code::DuplicateKey, Code::ResultTooLarge];
 /// Errors of watches.
 const WATCH: &[Code] = &[
     Code::InvalidCursor,

@@ -79,6 +79,8 @@ error_codes! {
     CopyGap = "copy_gap", 409, "The copy begins after what is here";
     LinkNotManual = "link_not_manual", 409, "The link does not wait to be asked";
     ReadReplica = "read_replica", 409, "The node only reads this namespace";
+    ResultNotKept = "result_not_kept", 409,
+        "The request was executed, and its result was too large to keep";
     ViewGone = "view_gone", 410, "The view that the cursor belongs to is gone";
     HistoryTrimmed = "history_trimmed", 410, "Changes since the cursor are not kept any more";
     PreconditionFailed = "precondition_failed", 412, "The condition does not hold";
@@ -91,6 +93,7 @@ error_codes! {
     IdempotencyMismatch = "idempotency_mismatch", 422,
         "The idempotency key was used for another request";
     PatchInvalid = "patch_invalid", 422, "The patch is invalid";
+    ResultTooLarge = "result_too_large", 422, "The result would be too large";
     WatchOff = "watch_off", 422, "The namespace keeps no history";
     ModeUnsupported = "mode_unsupported", 422, "The namespace's mode or type does not promise this";
     CopyDamaged = "copy_damaged", 422, "The copy is damaged, or of an unknown form";
