@@ -45,10 +45,10 @@ impl AdminToken {
 /// Reads the token in the file that a setting names.
 pub(super) fn read_token(file: &Path, setting: &'static str) -> Result<String, AppError> {
     let failed = |reason| AppError::Token { setting, file: file.display().to_string(), reason };
-    let read = read_secret(file, 2 * TOKEN_BYTES_MAX);
+    let read = read_secret(file, 4 * TOKEN_BYTES_MAX);
     let token = read.map_err(|error| failed(causes(&error)))?;
-    match String::from_utf8(token) {
-        Ok(token) if is_token(token.as_bytes()) => Ok(token),
+    match token.text() {
+        Some(token) if is_token(token.as_bytes()) => Ok(token),
         _ => Err(failed(format!(
             "it must have one line of {TOKEN_BYTES_MIN} to {TOKEN_BYTES_MAX} printable characters \
              without spaces, such as `openssl rand -hex 32` prints"

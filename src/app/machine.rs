@@ -31,7 +31,7 @@ pub(super) fn describe(
             disk_total_bytes: space.map(|space| space.total_bytes),
             disk_trouble: disk_trouble(&groups),
             log_failure: groups.log().poisoned(),
-            certificate_ends_ms: certificate.as_ref().map(NodeTls::ends_ms),
+            certificate_ends_ms: certificate.as_ref().map(|tls| tls.end().0),
             backups: backups.as_ref().map(backup_report),
         }
     })

@@ -84,6 +84,7 @@ impl Platform {
         let root = config.data_dir.clone();
         let directory = |source| AppError::Directory { path: root.display().to_string(), source };
         let lock = DirectoryLock::take(&root).map_err(directory)?;
+        super::security::restrict_data(&root);
         let disk = Arc::new(RealDisk::new(&root).map_err(directory)?);
         let fault_routes = faults.as_ref().map(NetworkFaults::routes).unwrap_or_default();
         let certificate = security.tls.clone();

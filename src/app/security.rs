@@ -1,12 +1,14 @@
-//! Loads the certificates and the secret of a node, and warns if it has none.
+//! Loads the certificates and the secret of a node, warns if it has none, and protects its files.
 
 use std::net::SocketAddr;
+use std::path::Path;
 
 use super::error::AppError;
 use tetrarch_cli::config::Config;
 use tetrarch_http::ServerTls;
 use tetrarch_peer::{ClusterSecret, PeerSecurity};
 use tetrarch_runtime::Env;
+use tetrarch_runtime::private_files::restrict_to_owner;
 use tetrarch_tls::{ClientFiles, ClientTls, NodeTls, TlsError};
 
 /// Reads the files that the settings name. New certificates are used without a restart.
@@ -26,6 +28,20 @@ pub(super) fn load(config: &Config, env: &Env) -> Result<PeerSecurity, AppError>
         secret: secret.transpose()?,
         accepts_unproven: settings.secret.as_ref().is_some_and(|secret| secret.accepts_unproven),
     })
+}
+
+/// What a node keeps in its data directory, which may also have files of others.
+const DATA: [&str; 8] =
+    ["LOCK", "identity", "founded", "state.clean", "state.history", "log", "checkpoints", "index"];
+
+/// Keeps other users from the data that an earlier release has written, or that was copied.
+pub(super) fn restrict_data(root: &Path) {
+    for path in DATA.map(|name| root.join(name)) {
+        if let Err(error) = restrict_to_owner(&path) {
+            let path = path.display();
+            tracing::warn!(%path, %error, "other users may read data of this node: run `chmod go=` on it");
+        }
+    }
 }
 
 /// Returns how the HTTP server uses TLS.

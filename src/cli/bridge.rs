@@ -19,6 +19,7 @@ use serde_json::json;
 
 use super::key::NameArgs;
 use super::namespaces::ClusterArgs;
+use super::other_cluster::{self, OtherClusterArgs};
 use super::{CommandError, duration, print};
 use crate::limits::BRIDGE_PAUSE_MAX;
 use tetrarch_client::{Client, ClientError, lacks};
@@ -32,6 +33,8 @@ pub(super) struct BridgeArgs {
     /// Addresses of nodes of the other cluster.
     #[arg(long, value_name = "URL", value_delimiter = ',', required = true)]
     to: Vec<String>,
+    #[command(flatten)]
+    other: OtherClusterArgs,
     /// The namespace's name in the other cluster, if it differs.
     #[arg(long, value_name = "NAME")]
     to_ns: Option<String>,
@@ -73,13 +76,12 @@ struct Bridge {
 
 pub(super) async fn run(args: BridgeArgs, env: &Env) -> Result<(), CommandError> {
     let connection = &args.cluster.connection;
-    let side = |ns: &str, endpoints: &[String]| -> Result<BridgeEnd, CommandError> {
-        let clients = endpoints.iter().map(|endpoint| connection.client_at(env, endpoint));
-        Ok(BridgeEnd { ns: ns.to_owned(), clients: clients.collect::<Result<_, _>>()?, current: 0 })
-    };
+    let side = |ns: &str, clients| BridgeEnd { ns: ns.to_owned(), clients, current: 0 };
+    let here = connection.endpoints.iter().map(|endpoint| connection.client_at(env, endpoint));
+    let there = args.other.clients(connection, &args.to, env)?;
     let mut bridge = Bridge {
-        here: side(args.name.get(), &connection.endpoints)?,
-        there: side(args.to_ns.as_deref().unwrap_or(args.name.get()), &args.to)?,
+        here: side(args.name.get(), here.collect::<Result<_, _>>()?),
+        there: side(args.to_ns.as_deref().unwrap_or(args.name.get()), there),
         as_json: args.cluster.json,
         waiting: [0; 2],
     };
@@ -95,7 +97,12 @@ pub(super) async fn run(args: BridgeArgs, env: &Env) -> Result<(), CommandError>
                 backoff.reset();
             }
             Err(error) => {
-                let text = error.cause().to_string();
+                let text = match &error {
+                    BridgeError::Here(cause) => cause.to_string(),
+                    BridgeError::There(cause) => {
+                        other_cluster::error_text(bridge.there.name(), cause)
+                    }
+                };
                 if args.once || error.is_permanent() {
                     return Err(CommandError::failed(text));
                 }

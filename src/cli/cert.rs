@@ -66,14 +66,13 @@ pub(super) fn run(command: CertCommand, env: &Env) -> Result<(), CommandError> {
             let created = directory(&dir).create_authority().map_err(failed)?;
             report(&created.certificate, &created.key);
             let dir = dir.display();
-            print::note(format!(
-                "keep ca-key.pem secret: its owner can pose as any node and user\n\
-                 next: tetrarch cert node 1 --host NAME_OR_IP {dir}"
-            ));
+            print::note("keep ca-key.pem secret: its owner can pose as any node and user");
+            print::note(format!("next: tetrarch cert node 1 --host NAME_OR_IP {dir}"));
         }
         CertCommand::Node(NodeArgs { node, dir, hosts, validity }) => {
             let created = directory(&dir).create_node(NodeId(node), &hosts, validity.days);
             let created = created.map_err(failed)?;
+            note_shorter_validity(&directory(&dir), validity.days);
             report(&created.certificate, &created.key);
             print::note(format!(
                 "next: tetrarch serve --node {node} --tls-cert {} --tls-key {} --tls-ca {} ...",
@@ -85,6 +84,7 @@ pub(super) fn run(command: CertCommand, env: &Env) -> Result<(), CommandError> {
         CertCommand::Client(ClientArgs { user, dir, validity }) => {
             let directory = directory(&dir);
             let created = directory.create_client(&user, validity.days).map_err(failed)?;
+            note_shorter_validity(&directory, validity.days);
             report(&created.certificate, &created.key);
             print::note(format!(
                 "next: tetrarch cluster status --endpoint https://HOST:PORT --ca-file {} --cert-file {} \
@@ -96,6 +96,14 @@ pub(super) fn run(command: CertCommand, env: &Env) -> Result<(), CommandError> {
         }
     }
     Ok(())
+}
+
+/// Prints a note if a new certificate ends earlier than was asked for.
+fn note_shorter_validity(directory: &CertificateDirectory, wanted: Duration) {
+    if let Some(left) = directory.authority_left().filter(|left| *left < wanted) {
+        let days = left.as_secs() / 86_400;
+        print::note(format!("the certificate ends with its authority, in {days} days"));
+    }
 }
 
 /// Prints the names of new files.

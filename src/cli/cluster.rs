@@ -247,7 +247,7 @@ async fn explain(client: &Client, group: u64, json: bool) -> Result<(), CommandE
     if json {
         print::json(&json!(explained));
     } else {
-        print::line(explanation(&explained));
+        print::lines(explanation(&explained));
     }
     Ok(())
 }
@@ -333,7 +333,9 @@ async fn watch_status(client: &Client, json: bool) -> Result<(), CommandError> {
         }
         // While no node answers, the error is shown instead.
         let text = status_text(client, json).await.unwrap_or_else(|error| error.text);
-        let clear = if json { "" } else { "\x1b[2J\x1b[H" };
-        print::coloured(&format!("{clear}{text}\n"));
+        if !json {
+            print::clear_screen();
+        }
+        print::coloured(&format!("{text}\n"));
     }
 }

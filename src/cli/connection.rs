@@ -4,7 +4,7 @@
 //! endpoints all refuse connections ends after a second, unless `--timeout` is given. A command
 //! that takes long prints the reason.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use tetrarch_client::{
     Client, ClientError, ClientFiles, ClientOptions, ClientTls, ConnectionOptions, RetryPolicy,
 };
 use tetrarch_local_cluster::Credentials;
-use tetrarch_runtime::{Env, causes};
+use tetrarch_runtime::{Env, SecretFile, causes};
 
 /// The default timeout of a request.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,36 +26,36 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Args)]
 pub(super) struct ConnectionArgs {
     /// Nodes of the cluster, as HOST:PORT or URLs, separated by commas or given several times.
+    /// With --ca-file or --cert-file, HOST:PORT means https://, and a token is only sent with TLS.
     #[arg(long = "endpoint", env = "TETRARCH_ENDPOINTS", value_delimiter = ',')]
-    #[arg(default_value = "http://127.0.0.1:7101")]
+    #[arg(default_value = "127.0.0.1:7101")]
     pub(super) endpoints: Vec<String>,
     /// Sends requests only to the endpoints, never to the addresses that the nodes advertise.
     #[arg(long, env = "TETRARCH_ENDPOINTS_ONLY", value_parser = FalseyValueParser::new())]
     endpoints_only: bool,
     #[command(flatten)]
-    credentials: CredentialArgs,
+    pub(super) credentials: CredentialArgs,
     /// The timeout of a request with all its retries: `500ms`, `5s` or seconds [default: 5s, but 1s
     /// when no node listens].
     #[arg(long, value_parser = super::duration)]
     timeout: Option<Duration>,
 }
 
-/// The files for endpoints that begin with `https://`, and the file with the token.
+/// The files for TLS, and the file with the token.
 #[derive(Clone, Debug, Args)]
 pub(super) struct CredentialArgs {
-    /// The certificates of the authorities to trust, for endpoints with https:// [default: those of
-    /// the system].
+    /// The certificates of the authorities to trust [default: those of the system].
     #[arg(long, env = "TETRARCH_CA_FILE", value_name = "FILE")]
-    ca_file: Option<PathBuf>,
-    /// The certificate of the user, for endpoints with https://.
+    pub(super) ca_file: Option<PathBuf>,
+    /// The certificate of the user.
     #[arg(long, env = "TETRARCH_CERT_FILE", value_name = "FILE", requires = "key_file")]
-    cert_file: Option<PathBuf>,
+    pub(super) cert_file: Option<PathBuf>,
     /// The key of the certificate.
     #[arg(long, env = "TETRARCH_KEY_FILE", value_name = "FILE", requires = "cert_file")]
-    key_file: Option<PathBuf>,
+    pub(super) key_file: Option<PathBuf>,
     /// A file with the token that proves who you are [default: the token in TETRARCH_TOKEN].
     #[arg(long, env = "TETRARCH_TOKEN_FILE", value_name = "FILE")]
-    token_file: Option<PathBuf>,
+    pub(super) token_file: Option<PathBuf>,
 }
 
 impl CredentialArgs {
@@ -65,7 +65,7 @@ impl CredentialArgs {
     }
 
     /// Reads the files for TLS. Without any, clients trust the authorities of the system.
-    fn connections(&self) -> Result<ConnectionOptions, CommandError> {
+    pub(super) fn connections(&self) -> Result<ConnectionOptions, CommandError> {
         let mut connections = ConnectionOptions::default();
         let mut files = ClientFiles::default();
         files.authority.clone_from(&self.ca_file);
@@ -82,24 +82,33 @@ impl CredentialArgs {
     /// Returns the token. There is no flag for it: every user of a machine sees the arguments of
     /// its processes.
     fn token(&self) -> Result<Option<String>, CommandError> {
-        let Some(path) = &self.token_file else {
-            return Ok(std::env::var("TETRARCH_TOKEN").ok().filter(|token| !token.is_empty()));
-        };
-        let read = std::fs::read_to_string(path);
-        let token = read.map_err(|error| CommandError {
-            code: 2,
-            ..CommandError::file("read", path, &error)
-        })?;
-        match token.trim() {
-            "" => Err(CommandError::usage(format!("{} has no token: it is empty", path.display()))),
-            token => Ok(Some(token.to_owned())),
+        if let Some(path) = &self.token_file {
+            return read_token(path).map(Some);
         }
+        // The variable may have been filled from a file with a byte-order mark.
+        let token = std::env::var("TETRARCH_TOKEN").ok().filter(|token| !token.is_empty());
+        Ok(token.and_then(|token| SecretFile::from(token.into_bytes()).text()))
+    }
+}
+
+/// Reads the token in a file.
+pub(super) fn read_token(path: &Path) -> Result<String, CommandError> {
+    let bytes = std::fs::read(path)
+        .map_err(|error| CommandError { code: 2, ..CommandError::file("read", path, &error) })?;
+    let refused = |why| CommandError::usage(format!("{} has no token: {why}", path.display()));
+    match SecretFile::from(bytes).text() {
+        None => Err(refused("it is neither UTF-8 nor UTF-16")),
+        Some(token) if token.is_empty() => Err(refused("it is empty")),
+        Some(token) if !token.bytes().all(|byte| byte.is_ascii_graphic()) => {
+            Err(refused("a token is one line of printable characters without spaces"))
+        }
+        Some(token) => Ok(token),
     }
 }
 
 impl ConnectionArgs {
     pub(super) fn client(&self, env: &Env) -> Result<Client, CommandError> {
-        self.build(env, self.endpoints.clone(), self.endpoints_only)
+        self.build(env, &self.credentials()?, self.endpoints.clone(), self.endpoints_only)
     }
 
     /// Reads the files for TLS and the token.
@@ -109,28 +118,32 @@ impl ConnectionArgs {
 
     /// Creates a client that sends requests only to this node.
     pub(super) fn client_at(&self, env: &Env, endpoint: &str) -> Result<Client, CommandError> {
-        self.build(env, vec![endpoint.to_owned()], true)
+        self.build(env, &self.credentials()?, vec![endpoint.to_owned()], true)
     }
 
     /// Creates a client that sends requests only to the node with this address.
     pub(super) fn node(&self, env: &Env, address: &str) -> Result<Client, ClientError> {
-        let is_tls = self.endpoints.iter().any(|endpoint| endpoint.starts_with("https://"));
+        let uses_tls =
+            |client: Client| client.endpoints().iter().any(|url| url.starts_with("https://"));
+        let is_tls = self.client(env).map_or(true, uses_tls);
         let scheme = if is_tls { "https" } else { "http" };
         let endpoint = format!("{scheme}://{address}");
         // The files were read for the client of the cluster, so this fails only for the address.
         self.client_at(env, &endpoint).map_err(|_error| ClientError::Endpoint { endpoint })
     }
 
-    fn build(
+    /// Creates a client with the timeout of the command.
+    pub(super) fn build(
         &self,
         env: &Env,
+        credentials: &Credentials,
         endpoints: Vec<String>,
         pinned: bool,
     ) -> Result<Client, CommandError> {
         let options = ClientOptions { endpoints, timeout: self.timeout.unwrap_or(TIMEOUT), pinned };
         let refused_for = self.timeout.is_none().then_some(limits::COMMAND_REFUSED_MAX);
         let policy = RetryPolicy { refused_for, notify: Some(print_cause) };
-        let client = self.credentials()?.client(options, env);
+        let client = credentials.client(options, env);
         let client = client.map_err(|error| CommandError::usage(error.to_string()))?;
         Ok(client.with_retry_policy(policy))
     }
@@ -141,6 +154,15 @@ static HAS_JSON_NOTES: AtomicBool = AtomicBool::new(false);
 /// Selects JSON for notes, as for the results and errors of the chosen command.
 pub(super) fn set_json_notes(is_json: bool) {
     HAS_JSON_NOTES.store(is_json, Ordering::Relaxed);
+}
+
+/// Prints a warning, in the format of the chosen command.
+pub(super) fn print_warning(text: &str) {
+    if HAS_JSON_NOTES.load(Ordering::Relaxed) {
+        print::note(serde_json::json!({"warning": text}));
+    } else {
+        print::note(format!("warning: {text}"));
+    }
 }
 
 /// Prints why a request takes long.

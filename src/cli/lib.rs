@@ -38,6 +38,7 @@ mod lock;
 mod mode_switch;
 mod namespace_export;
 mod namespaces;
+mod other_cluster;
 mod output;
 mod print;
 mod quote;
@@ -250,6 +251,10 @@ pub fn run(serve: ServeNode) -> ExitCode {
         Ok(cli) => cli,
         Err(error) => error.exit(),
     };
+    // The command that a lock runs keeps the user's umask. Certificates and reports are for others too.
+    if !matches!(cli.command, Command::Lock(_) | Command::Cert(_) | Command::Bench(_)) {
+        tetrarch_runtime::private_files::create_for_owner_only();
+    }
     let config = match &cli.command {
         Command::Serve(args) => match serve::settings(args) {
             Ok(config) => config,

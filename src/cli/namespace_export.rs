@@ -15,6 +15,7 @@ use tokio_util::io::ReaderStream;
 
 use super::key::NameAndFile;
 use super::namespaces::ClusterArgs;
+use super::other_cluster::{self, OtherClusterArgs};
 use super::{CommandError, bridge, print};
 use tetrarch_client::{Client, ClientError, Copy};
 use tetrarch_runtime::Env;
@@ -56,6 +57,8 @@ pub(super) struct ExportArgs {
     #[arg(long, value_name = "URL")]
     since_of: Option<String>,
     #[command(flatten)]
+    other: OtherClusterArgs,
+    #[command(flatten)]
     operands: NameAndFile,
 }
 
@@ -83,11 +86,12 @@ pub(super) async fn run(command: CopyCommand, env: &Env) -> Result<(), CommandEr
 async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
     let connection = &args.cluster.connection;
     let (ns, target) = args.operands.get();
-    let read = |error| CommandError::read(&error);
     let since = match (args.since, &args.since_of) {
-        (None, Some(other)) => {
-            let other = connection.client_at(env, other)?;
-            Some(other.vector(&ns).await.map_err(read)?.vector)
+        (None, Some(endpoint)) => {
+            let clients = args.other.clients(connection, std::slice::from_ref(endpoint), env)?;
+            let other = clients.first().expect("each endpoint has a client");
+            let failed = |error| CommandError::failed(other_cluster::error_text(endpoint, &error));
+            Some(other.vector(&ns).await.map_err(failed)?.vector)
         }
         (since, _) => since,
     };

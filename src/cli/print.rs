@@ -1,13 +1,17 @@
 //! All output of the command line to the terminal.
 //!
-//! Promises: results go to standard output unchanged, notes to standard error. Colours appear only
+//! Promises: results go to standard output, notes to standard error. No text of a server or of another user
+//! can control the terminal: all control characters but tabs are escaped here. Only [`bytes`] is exact, and
+//! only where standard output is no terminal. Colours appear only
 //! where the stream is a terminal that supports them (`anstream` decides). The first failed write
 //! to standard output is recorded, and later output is dropped: [`written`] and [`lost`] report it.
 //! A closed pipe is not an error, since its reader needs no more.
 
+use std::borrow::Cow;
 use std::fmt::Display;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use anstyle::{AnsiColor, Style};
@@ -18,6 +22,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
 
 use super::CommandError;
+use tetrarch_runtime::text::escaped;
 
 /// The pause before a retry when standard output is full and non-blocking.
 const FULL_PAUSE: Duration = Duration::from_millis(5);
@@ -28,28 +33,69 @@ static BROKEN: Mutex<Option<io::Error>> = Mutex::new(None);
 /// Notified when that error occurs.
 static BREAKS: Notify = Notify::const_new();
 
+/// Whether standard output is a terminal.
+static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+
 /// Prints a line of the result.
 pub(super) fn line(text: impl Display) {
-    bytes(format!("{text}\n").as_bytes());
+    exact(format!("{}\n", one_line(&text.to_string())).as_bytes());
 }
 
 /// Prints several lines of the result that the command has laid out, such as a table.
 pub(super) fn lines(text: impl Display) {
-    bytes(format!("{text}\n").as_bytes());
+    exact(format!("{}\n", several_lines(&text.to_string())).as_bytes());
+}
+
+fn one_line(text: &str) -> Cow<'_, str> {
+    escaped(text, &['\t'])
+}
+
+fn several_lines(text: &str) -> Cow<'_, str> {
+    escaped(text, &['\t', '\n'])
 }
 
 /// Prints text of the result with colours.
 pub(super) fn coloured(text: &str) {
+    let text = with_styles(text);
     match anstream::AutoStream::choice(&io::stdout()) {
         anstream::ColorChoice::Never => {
-            bytes(anstream::adapter::strip_str(text).to_string().as_bytes());
+            exact(anstream::adapter::strip_str(&text).to_string().as_bytes());
         }
-        _ => bytes(text.as_bytes()),
+        _ => exact(text.as_bytes()),
     }
 }
 
-/// Prints bytes of the result unchanged.
+/// Escapes the control characters of several lines, except the styles that hide nothing.
+fn with_styles(text: &str) -> String {
+    let is_style = |code: &str| matches!(code.parse::<u8>(), Ok(0..=4 | 31..=36));
+    let mut parts = text.split("\x1b[");
+    let mut shown = several_lines(parts.next().unwrap_or_default()).into_owned();
+    for part in parts {
+        let is_kept = part.split_once('m').is_some_and(|(code, _)| is_style(code));
+        shown.push_str(if is_kept { "\x1b[" } else { "\\u001b[" });
+        shown.push_str(&several_lines(part));
+    }
+    shown
+}
+
+/// Clears the screen, if standard output gets colours.
+pub(super) fn clear_screen() {
+    if anstream::AutoStream::choice(&io::stdout()) != anstream::ColorChoice::Never {
+        exact(b"\x1b[2J\x1b[H");
+    }
+}
+
+/// Prints bytes of the result: unchanged, unless standard output is a terminal.
 pub(super) fn bytes(bytes: &[u8]) {
+    if *IS_TERMINAL {
+        let text = String::from_utf8_lossy(bytes).replace("\r\n", "\n");
+        exact(several_lines(&text).as_bytes());
+    } else {
+        exact(bytes);
+    }
+}
+
+fn exact(bytes: &[u8]) {
     let mut broken = BROKEN.lock();
     if broken.is_none()
         && let Err(error) = write(bytes)
@@ -120,18 +166,31 @@ pub(super) fn json(value: &serde_json::Value) {
     line(value);
 }
 
-/// Prints a note to standard error.
+/// Prints a note of one line to standard error.
 pub(super) fn note(text: impl Display) {
-    drop(writeln!(anstream::stderr().lock(), "{text}"));
+    drop(writeln!(io::stderr().lock(), "{}", one_line(&text.to_string())));
 }
 
-/// Prints an error to standard error.
+/// Prints an error, which may have several lines, to standard error.
 pub(super) fn error(text: &str) {
     let style = AnsiColor::Red.on_default().bold();
-    note(format!("{style}error:{style:#} {text}"));
+    drop(writeln!(anstream::stderr().lock(), "{style}error:{style:#} {}", several_lines(text)));
 }
 
 /// Adds a style to text; it is dropped where colours are not supported.
 pub(super) fn styled(style: Style, text: impl Display) -> String {
-    format!("{style}{text}{style:#}")
+    format!("{style}{}{style:#}", one_line(&text.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn coloured_text_keeps_only_its_styles() {
+        let own = styled(AnsiColor::Red.on_default().bold(), "a\n");
+        let shown = with_styles(&format!("{own}\n\x1b[2Jm\x1b[8m\x1b]0;b\x07"));
+        assert_eq!(shown, format!("{own}\n\\u001b[2Jm\\u001b[8m\\u001b]0;b\\u0007"));
+        assert!(own.contains("a\\n"), "{own}");
+    }
 }

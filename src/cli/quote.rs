@@ -6,6 +6,8 @@
 
 use std::fmt::Write;
 
+use tetrarch_runtime::text::is_unseen;
+
 /// Formats a key as an argument for a command.
 pub(super) fn key(bytes: &[u8]) -> String {
     if bytes.contains(&0) || bytes.starts_with(HEX.as_bytes()) {
@@ -23,13 +25,6 @@ pub(super) fn value(bytes: &[u8]) -> String {
 }
 
 const HEX: &str = "--key-hex ";
-
-/// Whether a terminal does not show a character, or reorders other characters because of it.
-fn is_unseen(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{feff}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}')
-        || matches!(c, '\u{2060}'..='\u{2069}')
-}
 
 fn quoted(bytes: &[u8], is_escaped: impl Fn(char) -> bool) -> String {
     if let Ok(text) = std::str::from_utf8(bytes)

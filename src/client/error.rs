@@ -8,6 +8,7 @@ use std::error::Error;
 use super::http_client::tls_advice;
 use super::retry::Answer;
 use super::{LogPosition, endpoint};
+use tetrarch_runtime::text::escaped;
 use tetrarch_wire::{Outcome, Problem};
 
 /// A token has characters that no token has.
@@ -48,7 +49,7 @@ pub enum ClientError {
         reason: String,
     },
     /// The node answered with an error.
-    #[error("{} ({}, HTTP {})", problem.detail, problem.code, problem.status)]
+    #[error("{} ({}, HTTP {})", escaped(&problem.detail, &[]), problem.code, problem.status)]
     Refused {
         /// The node's problem document.
         problem: Box<Problem>,
@@ -79,7 +80,7 @@ pub enum ClientError {
     },
     /// The required history is no longer kept. A watch can start over from `restart` after the
     /// caller has read the keys again; a scan must start over.
-    #[error("{} ({})", problem.detail, problem.code)]
+    #[error("{} ({})", escaped(&problem.detail, &[]), problem.code)]
     Gone {
         /// The node's problem document.
         problem: Box<Problem>,

@@ -5,7 +5,8 @@
 //! panic unless it installs a provider of cryptography. So requests over TLS go through hyper, with
 //! reqwest's types.
 //!
-//! Promises: the same limits of time hold on both paths.
+//! Promises: the same limits of time hold on both paths. A client with files for TLS sends and receives
+//! tokens only with TLS, also at an endpoint that begins with `http://`.
 
 use std::error::Error;
 use std::fmt;
@@ -29,7 +30,8 @@ use tokio::net::TcpStream;
 use tower::Service;
 
 use crate::limits;
-use tetrarch_tls::ClientTls;
+use tetrarch_tls::{ClientTls, refusal_reason};
+use tetrarch_wire::AUTH_PATH;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -40,7 +42,8 @@ pub struct ConnectionOptions {
     /// The local address of the connections; `None` leaves the choice to the system.
     pub source: Option<IpAddr>,
     /// Whom the client trusts, and its certificate; `None` for the authorities of the system and no
-    /// certificate.
+    /// certificate. If it has files, an endpoint without a scheme uses TLS, and so does every request with a
+    /// token.
     pub tls: Option<ClientTls>,
 }
 
@@ -48,8 +51,10 @@ pub struct ConnectionOptions {
 #[derive(Clone, Debug)]
 pub(super) struct HttpClient {
     plain: reqwest::Client,
-    /// `None` if no endpoint uses TLS.
+    /// `None` if the client has no files for TLS and no endpoint uses TLS.
     tls: Option<Client<TimedConnector, Body>>,
+    /// Whether requests with a token use TLS at every endpoint.
+    protects_tokens: bool,
 }
 
 impl HttpClient {
@@ -61,6 +66,7 @@ impl HttpClient {
         source: Option<IpAddr>,
         options: impl FnOnce(&mut Builder),
     ) -> Self {
+        let protects_tokens = tls.is_some_and(|(tls, _)| tls.has_files());
         let tls = tls.map(|(tls, protocol)| {
             let mut builder = Client::builder(TokioExecutor::new());
             builder
@@ -70,7 +76,7 @@ impl HttpClient {
             options(&mut builder);
             builder.build(TimedConnector::new(tls, protocol, source))
         });
-        Self { plain, tls }
+        Self { plain, tls, protects_tokens }
     }
 
     pub(super) fn request(&self, method: Method, url: String) -> RequestBuilder {
@@ -79,7 +85,10 @@ impl HttpClient {
 
     /// Sends a request of [`Self::request`], and returns the head of its response.
     pub(super) async fn send(&self, request: RequestBuilder) -> Result<Response, SendError> {
-        let request = request.build().map_err(SendError::Plain)?;
+        let mut request = request.build().map_err(SendError::Plain)?;
+        if self.protects_tokens && request.url().scheme() == "http" && carries_token(&request) {
+            request.url_mut().set_scheme("https").expect("each URL with http can have https");
+        }
         let Some(tls) = self.tls.as_ref().filter(|_| request.url().scheme() == "https") else {
             return self.plain.execute(request).await.map_err(SendError::Plain);
         };
@@ -97,6 +106,12 @@ impl HttpClient {
         let response = response.map_err(SendError::Tls)?;
         Ok(response.map(|body| Body::wrap(TimedBody { body, sleep })).into())
     }
+}
+
+/// Returns whether a request or its response has a token.
+fn carries_token(request: &reqwest::Request) -> bool {
+    request.headers().contains_key(reqwest::header::AUTHORIZATION)
+        || (request.method() == Method::POST && request.url().path().contains(AUTH_PATH))
 }
 
 /// Why a request got no response.
@@ -226,8 +241,14 @@ pub(super) fn tls_advice(error: &(dyn Error + 'static)) -> Option<String> {
                 .to_owned(),
         ),
         TlsError::InvalidMessage(_) => {
-            Some("it does not speak TLS: use http:// instead of https://".to_owned())
+            Some("it does not speak TLS: use http:// instead of https://, and give no TLS files with a token"
+                    .to_owned())
         }
+        other @ TlsError::InvalidCertificate(
+            CertificateError::Other(_)
+            | CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => Some(format!("its certificate is refused, because {}", refusal_reason(other))),
         other => Some(other.to_string()),
     }
 }

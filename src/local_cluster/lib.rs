@@ -16,7 +16,7 @@ mod secure_files;
 
 use std::path::PathBuf;
 
-pub use credentials::{Credentials, CredentialsError};
+pub use credentials::{Credentials, CredentialsError, plain_address};
 pub use node_process::{NodeCommand, NodeProcess, processors_of_node};
 pub use secure_files::{Protection, SecureFiles, SecureFilesError};
 

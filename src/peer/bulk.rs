@@ -65,7 +65,7 @@ async fn exchange(
     open: Frame,
     body: BoxStream<'static, io::Result<Bytes>>,
 ) -> Result<Bytes, PeerError> {
-    let UpgradedConnection { mut reader, mut writer } = upgraded;
+    let UpgradedConnection { mut reader, mut writer, .. } = upgraded;
     let answer = last_frame(&mut reader);
     tokio::pin!(answer);
     let sent = tokio::select! {
@@ -149,7 +149,7 @@ pub(super) async fn receive(
     handler: Arc<dyn PeerRequestHandler>,
     permit: Option<OwnedSemaphorePermit>,
 ) -> Result<(), String> {
-    let UpgradedConnection { mut reader, mut writer } = upgraded;
+    let UpgradedConnection { mut reader, mut writer, .. } = upgraded;
     let open = next(&mut reader).await?;
     if open.kind != Kind::BulkOpen {
         return Err(format!("the peer started a bulk transfer with {:?}", open.kind));

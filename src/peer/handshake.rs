@@ -27,7 +27,8 @@ use super::security::PeerIdentity;
 use super::{HandshakePolicy, NetworkFaults, PeerOptions, Priority};
 use hello::{HandshakeRejection, Hello, HelloError, PROTOCOL};
 use tetrarch_model::NodeId;
-use tetrarch_runtime::Tasks;
+use tetrarch_runtime::{Env, Tasks};
+use tetrarch_tls::CertificateEnd;
 
 /// The HTTP path at which a node accepts connections from other nodes.
 pub const PEER_PATH: &str = "/internal/peer";
@@ -37,6 +38,9 @@ pub(super) const UPGRADE: &str = "tetrarch-peer";
 
 /// The header that names the purpose of the connection.
 pub(super) const PURPOSE: &str = "tetrarch-purpose";
+
+/// The header of a connection that replaces one whose certificates end earlier.
+pub(super) const RENEWS: &str = "tetrarch-renews";
 
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +105,8 @@ pub(super) enum ConnectError {
     Refused(HandshakeRejection),
     #[error("the peer is not admitted: {0}")]
     NotAdmitted(HandshakeRejection),
+    #[error("the certificates end no later than those of the present connection")]
+    NotRenewed,
     #[error("no connection within the time limit")]
     TimedOut,
 }
@@ -146,6 +152,8 @@ fn advice(status: StatusCode) -> &'static str {
 pub(super) struct UpgradedConnection {
     pub(super) reader: FrameReader<ReadHalf>,
     pub(super) writer: WriteHalf,
+    /// The time at which it must close; `None` if it relies on no certificate.
+    pub(super) end: Option<CertificateEnd>,
 }
 
 impl UpgradedConnection {
@@ -156,7 +164,8 @@ impl UpgradedConnection {
             tracing::warn!(%error, "cannot set TCP_NODELAY");
         }
         let (read, write) = stream.into_split();
-        Self { reader: FrameReader::new(Box::new(read), already_read), writer: Box::new(write) }
+        let reader = FrameReader::new(Box::new(read) as ReadHalf, already_read);
+        Self { reader, writer: Box::new(write), end: None }
     }
 
     /// Takes the TCP socket back from hyper; any other I/O object is used as it is.
@@ -170,7 +179,7 @@ impl UpgradedConnection {
             Err(upgraded) => {
                 let (read, write) = tokio::io::split(TokioIo::new(upgraded));
                 let reader = FrameReader::new(Box::new(read) as ReadHalf, &[]);
-                Self { reader, writer: Box::new(write) }
+                Self { reader, writer: Box::new(write), end: None }
             }
         }
     }
@@ -223,22 +232,24 @@ fn check_hello(
 }
 
 /// Connects to a node, upgrades the connection and does the handshake. The caller limits the time.
+/// `renews` is the end of the connection that the new one is to replace: it is made only if it ends later.
 pub(super) async fn connect(
-    tasks: &Tasks,
+    env: &Env,
     policy: &Arc<dyn HandshakePolicy>,
     to: NodeId,
     kind: ConnectionKind,
     options: &PeerOptions,
+    renews: Option<CertificateEnd>,
 ) -> Result<UpgradedConnection, ConnectError> {
     if let Some(faults) = &options.faults {
         faults.whole(to).await;
     }
     let address = policy.address(to).ok_or(ConnectError::NoAddress)?;
     let hello = Hello { wanted: Some(to), ..policy.hello() };
-    let wanted = upgrade::Wanted { kind, from: hello.node, to, address: &address };
-    let (mut upgraded, is_proven, position) = wanted.connect(tasks, options).await?;
+    let wanted = upgrade::Wanted { kind, from: hello.node, to, address: &address, renews };
+    let (mut upgraded, is_proven, position) = wanted.connect(env, options).await?;
     let is_trusted = options.security.trusts(is_proven);
-    if let Some(end) = upgraded.apply_delay(options.faults.as_ref(), tasks) {
+    if let Some(end) = upgraded.apply_delay(options.faults.as_ref(), &env.tasks) {
         end.get_or_init(|| to);
     }
     upgraded.client_handshake(Kind::Hello, hello.encode()).await?;

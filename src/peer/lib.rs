@@ -31,6 +31,7 @@ pub mod memory;
 pub mod metrics;
 mod options;
 mod pool;
+mod renewal;
 mod secret;
 mod security;
 mod send_queue;

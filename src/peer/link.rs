@@ -3,7 +3,7 @@
 //! Promises: at most one attempt to connect runs at a time. Pauses between attempts grow from
 //! `PEER_BACKOFF_MIN` to `PEER_BACKOFF_MAX` with jitter, so that nodes that lost the same peer do
 //! not all return at once. Attempts continue as long as the node's address is known. Relies on
-//! `handshake` to connect, and on `connection` to transfer frames.
+//! `handshake` to connect, on `connection` to transfer frames, and on `renewal` for new certificates.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::connection::Connection;
 use super::handshake::{self, ConnectError, ConnectionKind};
-use super::{HandshakePolicy, PeerError, PeerMetrics, PeerOptions};
+use super::{HandshakePolicy, PeerError, PeerMetrics, PeerOptions, renewal};
 use crate::limits::{
     PEER_BACKOFF_MAX, PEER_BACKOFF_MIN, PEER_CONNECT_TIMEOUT, PEER_CONNECT_WAIT_MAX,
 };
@@ -171,12 +171,34 @@ impl PeerLink {
 
     /// Connects and transfers frames until the connection ends; returns the reason.
     async fn attempt(self: &Arc<Self>) -> Result<String, ConnectError> {
-        let Shared { env, policy, metrics, options } = &*self.shared;
+        let Shared { env, policy, options, .. } = &*self.shared;
         let connect =
-            handshake::connect(&env.tasks, policy, self.node, ConnectionKind::Frames, options);
+            handshake::connect(env, policy, self.node, ConnectionKind::Frames, options, None);
         let upgraded = tokio::time::timeout(PEER_CONNECT_TIMEOUT, connect)
             .await
             .unwrap_or(Err(ConnectError::TimedOut))?;
+        let (mut connection, mut end) = (self.up(), upgraded.end);
+        tracing::info!(peer = %self.node, "connected to a peer");
+        let run = |connection: &Arc<Connection>, upgraded| {
+            Box::pin(renewal::run_until_end(Arc::clone(connection), upgraded, None))
+        };
+        let mut running = run(&connection, upgraded);
+        loop {
+            let renewed = tokio::select! {
+                biased;
+                renewed = renewal::renewed(&self.shared, self.node, end) => renewed,
+                reason = &mut running => return Ok(reason),
+            };
+            env.tasks.spawn("peer-drain", renewal::drain(connection, running));
+            (connection, end) = (self.up(), renewed.end);
+            running = run(&connection, renewed);
+            tracing::info!(peer = %self.node, "connected to a peer with renewed certificates");
+        }
+    }
+
+    /// Creates the connection that calls use from now on.
+    fn up(&self) -> Arc<Connection> {
+        let Shared { env, metrics, options, .. } = &*self.shared;
         let connection = Connection::new(self.node, env.clone(), options, metrics.clone());
         *self.current.write() = Some(Arc::clone(&connection));
         metrics.set_connected(self.node, true);
@@ -188,8 +210,7 @@ impl PeerLink {
             s.lost_since = None;
             s.connections += 1;
         });
-        tracing::info!(peer = %self.node, "connected to a peer");
-        Ok(connection.run(upgraded.reader, upgraded.writer, None).await)
+        connection
     }
 
     fn down(&self, phase: Phase, error: String) {

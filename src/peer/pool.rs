@@ -2,12 +2,12 @@
 //!
 //! Promises: there is one connection per pair of nodes and direction. A newer connection from a
 //! node replaces its older one, so that a peer never holds more than one here besides its bulk
-//! transfers. Relies on an HTTP server that passes `GET /internal/peer` to `accept`, and on a
+//! transfers and the one that a renewal has replaced. Relies on an HTTP server that passes `GET /internal/peer` to `accept`, and on a
 //! `HandshakePolicy`.
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -20,17 +20,20 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::connection::Connection;
-use super::handshake::{self, ConnectError, ConnectionKind, PURPOSE, UPGRADE, UpgradedConnection};
+use super::handshake::{
+    self, ConnectError, ConnectionKind, PURPOSE, RENEWS, UPGRADE, UpgradedConnection,
+};
 use super::link::{PeerLink, Shared};
 use super::security::{PeerIdentity, PeerRecognizer};
 use super::serve::RequestServer;
 use super::{
     Channel, HandshakePolicy, LinkStatus, PeerError, PeerMetrics, PeerOptions, PeerPool,
-    PeerRequestHandler, PeerStream, Priority, Transport, bulk,
+    PeerRequestHandler, PeerStream, Priority, Transport, bulk, renewal,
 };
 use crate::limits::{PEER_BULK_RECEIVES_MAX, PEER_CONNECT_TIMEOUT, PEER_HANDSHAKES_MAX};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::{Env, Moment};
+use tetrarch_tls::CertificateEnd;
 
 /// All connections of a node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -43,11 +46,34 @@ struct Inner {
     shared: Arc<Shared>,
     handler: OnceLock<Arc<dyn PeerRequestHandler>>,
     links: RwLock<HashMap<NodeId, Arc<PeerLink>>>,
-    /// The connections that other nodes made to this one, and whether this node believes them.
-    served: Mutex<HashMap<NodeId, (Arc<Connection>, bool)>>,
+    /// The connections that other nodes made to this one.
+    served: Mutex<HashMap<NodeId, Served>>,
     recognizer: PeerRecognizer,
     handshakes: Arc<Semaphore>,
     bulk_receives: Arc<Semaphore>,
+}
+
+/// The connection that another node made to this one.
+#[derive(Debug)]
+struct Served {
+    connection: Arc<Connection>,
+    /// Whether this node believes the other one.
+    is_trusted: bool,
+    /// The connection that this one renews. The other node closes it when its calls are answered.
+    replaced: Weak<Connection>,
+}
+
+impl Served {
+    fn close_replaced(&self) {
+        if let Some(replaced) = self.replaced.upgrade() {
+            replaced.close();
+        }
+    }
+
+    fn close(&self) {
+        self.close_replaced();
+        self.connection.close();
+    }
 }
 
 /// A connection that another node made, after its handshake.
@@ -57,6 +83,8 @@ struct AcceptedPeer {
     kind: ConnectionKind,
     /// Whether this node believes what the other one says of the cluster.
     is_trusted: bool,
+    /// Whether it replaces a connection whose certificates end earlier.
+    is_renewal: bool,
 }
 
 impl TcpPeerPool {
@@ -108,8 +136,8 @@ impl TcpPeerPool {
     /// Closes the connections with a node in both directions, so that the next handshake checks it
     /// again.
     pub fn disconnect(&self, node: NodeId) {
-        if let Some((connection, _)) = self.inner.served.lock().get(&node) {
-            connection.close();
+        if let Some(served) = self.inner.served.lock().get(&node) {
+            served.close();
         }
         if let Some(connection) = self.current(node) {
             connection.close();
@@ -162,16 +190,19 @@ impl TcpPeerPool {
         let Ok(permit) = Arc::clone(&self.inner.handshakes).try_acquire_owned() else {
             return busy();
         };
+        let end = self.end_of(&request);
+        let is_renewal = end.is_some() && request.headers().contains_key(RENEWS);
         let upgrade = hyper::upgrade::on(&mut request);
         let peers = self.clone();
         self.inner.shared.env.tasks.spawn("peer-accept", async move {
             let handshake = async {
                 let Shared { env, policy, options, .. } = &*peers.inner.shared;
-                let mut upgraded = UpgradedConnection::of_upgraded(upgrade.await?);
+                let mut upgraded =
+                    UpgradedConnection { end, ..UpgradedConnection::of_upgraded(upgrade.await?) };
                 let line = upgraded.apply_delay(options.faults.as_ref(), &env.tasks);
                 let is_trusted = options.security.trusts(identity.is_proven());
                 let is_proven =
-                    |node| matches!(peers.inner.served.lock().get(&node), Some((_, true)));
+                    |node| peers.inner.served.lock().get(&node).is_some_and(|s| s.is_trusted);
                 let accepted = handshake::accept_upgrade(
                     &mut upgraded,
                     &**policy,
@@ -183,7 +214,7 @@ impl TcpPeerPool {
                 if let Some(end) = line {
                     end.get_or_init(|| node);
                 }
-                Ok(AcceptedPeer { upgraded, node, kind, is_trusted })
+                Ok(AcceptedPeer { upgraded, node, kind, is_trusted, is_renewal })
             };
             match tokio::time::timeout(PEER_CONNECT_TIMEOUT, handshake).await {
                 Ok(Ok(peer)) => peers.serve(peer, handler, permit).await,
@@ -196,6 +227,12 @@ impl TcpPeerPool {
             (header::UPGRADE, HeaderValue::from_static(UPGRADE)),
         ];
         (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
+    }
+
+    /// Returns the earlier end of the certificates of a connection; `None` if the other node has none.
+    fn end_of(&self, request: &Request<Body>) -> Option<CertificateEnd> {
+        let own = self.inner.shared.options.security.tls.as_ref()?.end();
+        Some(own.min(*request.extensions().get()?))
     }
 
     /// Returns what the other end of a connection has proven, or the response to it.
@@ -211,7 +248,7 @@ impl TcpPeerPool {
 
     async fn serve(
         &self,
-        AcceptedPeer { upgraded, node, kind, is_trusted }: AcceptedPeer,
+        AcceptedPeer { upgraded, node, kind, is_trusted, is_renewal }: AcceptedPeer,
         handler: Arc<dyn PeerRequestHandler>,
         handshake: OwnedSemaphorePermit,
     ) {
@@ -222,35 +259,49 @@ impl TcpPeerPool {
             if permit.is_none() {
                 metrics.overloaded.inc();
             }
-            let received = bulk::receive(upgraded, options, node, handler, permit).await;
+            let received = tokio::select! {
+                () = renewal::ended(upgraded.end, &*env.clock) => Err(renewal::ENDED.to_owned()),
+                received = bulk::receive(upgraded, options, node, handler, permit) => received,
+            };
             if let Err(reason) = received {
                 tracing::warn!(peer = %node, reason, "bulk transfer from a peer failed");
             }
             return;
         }
         let connection = Connection::new(node, env.clone(), options, metrics.clone());
-        let older = {
+        {
             let mut served = self.inner.served.lock();
             // The node itself may have connected since the handshake began.
-            if !is_trusted && matches!(served.get(&node), Some((_, true))) {
+            if !is_trusted && served.get(&node).is_some_and(|older| older.is_trusted) {
                 drop(served);
                 return log_failed_handshake(&ConnectError::Unproven(node));
             }
-            served.insert(node, (Arc::clone(&connection), is_trusted))
-        };
-        if let Some((older, _)) = older {
-            older.close();
+            let replaced = match served.get(&node) {
+                Some(older) if is_renewal => {
+                    older.close_replaced();
+                    Arc::downgrade(&older.connection)
+                }
+                Some(older) => {
+                    older.close();
+                    Weak::new()
+                }
+                None => Weak::new(),
+            };
+            served
+                .insert(node, Served { connection: Arc::clone(&connection), is_trusted, replaced });
         }
         let server = RequestServer::new(
             handler,
             is_trusted.then(|| Arc::clone(policy)),
             options.calls_running,
         );
-        let reason = connection.run(upgraded.reader, upgraded.writer, Some(server)).await;
+        let reason = renewal::run_until_end(Arc::clone(&connection), upgraded, Some(server)).await;
         tracing::info!(peer = %node, reason, "connection from a peer ended");
         let mut served = self.inner.served.lock();
-        if served.get(&node).is_some_and(|(c, _)| Arc::ptr_eq(c, &connection)) {
-            served.remove(&node);
+        if served.get(&node).is_some_and(|newest| Arc::ptr_eq(&newest.connection, &connection))
+            && let Some(ended) = served.remove(&node)
+        {
+            ended.close_replaced();
         }
     }
 }
@@ -314,12 +365,15 @@ impl Transport for TcpPeerPool {
         body: BoxStream<'static, io::Result<Bytes>>,
     ) -> Result<Bytes, PeerError> {
         let Shared { env, policy, options, .. } = &*self.inner.shared;
-        let connect = handshake::connect(&env.tasks, policy, to, ConnectionKind::Bulk, options);
+        let connect = handshake::connect(env, policy, to, ConnectionKind::Bulk, options, None);
         let upgraded = tokio::time::timeout(PEER_CONNECT_TIMEOUT, connect)
             .await
             .unwrap_or(Err(ConnectError::TimedOut))
             .map_err(|error| PeerError::not_sent(error.to_string()))?;
-        bulk::send(upgraded, options, channel, header, body).await
+        tokio::select! {
+            () = renewal::ended(upgraded.end, &*env.clock) => Err(PeerError::unknown(renewal::ENDED)),
+            sent = bulk::send(upgraded, options, channel, header, body) => sent,
+        }
     }
 
     fn is_connected(&self, to: NodeId) -> bool {

@@ -49,8 +49,11 @@ pub enum SecretError {
 }
 
 /// The secret that all nodes of a cluster know.
+///
+/// A file with a byte-order mark or in UTF-16 gives two keys: its bytes, which release 0.2.0 uses, and its
+/// text, which nodes have whose file is in another encoding.
 #[derive(Clone, Debug)]
-pub struct ClusterSecret(hmac::Key);
+pub struct ClusterSecret(Vec<hmac::Key>);
 
 impl ClusterSecret {
     /// Reads the secret from a file. White space around it does not count.
@@ -59,11 +62,17 @@ impl ClusterSecret {
     ///
     /// When the file cannot be read, other users can read it, or the secret has a wrong length.
     pub fn load(path: &Path) -> Result<Self, SecretError> {
-        let secret = read_secret(path, 2 * CLUSTER_SECRET_BYTES_MAX)?;
-        if !(CLUSTER_SECRET_BYTES_MIN..=CLUSTER_SECRET_BYTES_MAX).contains(&secret.len()) {
-            return Err(SecretError::Length { path: path.to_owned(), bytes: secret.len() });
+        let file = read_secret(path, 4 * CLUSTER_SECRET_BYTES_MAX)?;
+        let text = file.text();
+        let text = text.as_ref().map(String::as_bytes).filter(|text| *text != file.bytes());
+        let lengths = CLUSTER_SECRET_BYTES_MIN..=CLUSTER_SECRET_BYTES_MAX;
+        let forms = std::iter::once(file.bytes()).chain(text);
+        let fit = forms.filter(|form| lengths.contains(&form.len()));
+        let keys: Vec<_> = fit.map(|form| hmac::Key::new(HMAC_SHA256, form)).collect();
+        if keys.is_empty() {
+            return Err(SecretError::Length { path: path.to_owned(), bytes: file.bytes().len() });
         }
-        Ok(Self(hmac::Key::new(HMAC_SHA256, &secret)))
+        Ok(Self(keys))
     }
 }
 
@@ -109,9 +118,24 @@ impl ProofSubject {
         }
     }
 
-    /// Returns the proof of one end. `number` is that of the accepting node.
-    pub(super) fn prove(&self, secret: &ClusterSecret, end: End, number: &[u8]) -> hmac::Tag {
-        hmac::sign(&secret.0, &self.signed_by(end, number))
+    /// Returns the proofs of one end, one for each key. `number` is that of the accepting node.
+    pub(super) fn prove(&self, secret: &ClusterSecret, end: End, number: &[u8]) -> Vec<hmac::Tag> {
+        secret.0.iter().map(|key| hmac::sign(key, &self.signed_by(end, number))).collect()
+    }
+
+    /// Returns the proof of the connecting node, with a key that the accepting node has proven to know;
+    /// `None` if all its proofs are wrong.
+    pub(super) fn answer(
+        &self,
+        secret: &ClusterSecret,
+        number: &[u8],
+        proofs: &[Vec<u8>],
+    ) -> Option<hmac::Tag> {
+        let theirs = self.signed_by(End::Accepting, number);
+        let is_shared =
+            |key: &&hmac::Key| proofs.iter().any(|proof| hmac::verify(key, &theirs, proof).is_ok());
+        let key = secret.0.iter().find(is_shared)?;
+        Some(hmac::sign(key, &self.signed_by(End::Connecting, number)))
     }
 
     /// Returns whether a proof is that of the other end.
@@ -122,7 +146,7 @@ impl ProofSubject {
         number: &[u8],
         proof: &[u8],
     ) -> bool {
-        hmac::verify(&secret.0, &self.signed_by(end, number), proof).is_ok()
+        secret.0.iter().any(|key| hmac::verify(key, &self.signed_by(end, number), proof).is_ok())
     }
 }
 
@@ -187,7 +211,7 @@ mod tests {
     use tetrarch_runtime::clock::ManualClock;
 
     fn secret(text: &[u8]) -> ClusterSecret {
-        ClusterSecret(hmac::Key::new(HMAC_SHA256, text))
+        ClusterSecret(vec![hmac::Key::new(HMAC_SHA256, text)])
     }
 
     fn subject() -> ProofSubject {
@@ -197,7 +221,7 @@ mod tests {
     #[test]
     fn proof_is_bound_to_all_its_inputs() {
         let (key, subject) = (secret(b"one"), subject());
-        let proof = subject.prove(&key, End::Connecting, b"number");
+        let proof = subject.prove(&key, End::Connecting, b"number")[0];
         let holds = |subject: ProofSubject, key: &ClusterSecret, end, number: &[u8]| {
             subject.verify(key, end, number, proof.as_ref())
         };
@@ -245,8 +269,16 @@ mod tests {
         let text = "7".repeat(32);
         let loaded = load(format!("{text}\n").as_bytes(), 0o600).unwrap();
         let subject = subject();
-        let proof = subject.prove(&secret(text.as_bytes()), End::Accepting, b"");
+        let proof = subject.prove(&secret(text.as_bytes()), End::Accepting, b"")[0];
         assert!(subject.verify(&loaded, End::Accepting, b"", proof.as_ref()));
+        // Release 0.2.0 takes a byte-order mark for a part of the secret, and reads the first proof.
+        let marked = format!("\u{feff}{text}");
+        let (old, new) = (secret(marked.as_bytes()), load(marked.as_bytes(), 0o600).unwrap());
+        for (accepting, connecting) in [(&old, &new), (&new, &old)] {
+            let first = subject.prove(accepting, End::Accepting, b"")[0].as_ref().to_vec();
+            let answer = subject.answer(connecting, b"", &[first]).unwrap();
+            assert!(subject.verify(accepting, End::Connecting, b"", answer.as_ref()));
+        }
         assert!(!format!("{loaded:?}").contains("777"));
         for (bytes, mode, wanted) in [
             (text.as_bytes(), 0o604, "chmod 600"),

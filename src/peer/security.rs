@@ -137,13 +137,15 @@ impl PeerRecognizer {
         let Some(number) = self.numbers.issue(subject, clock) else {
             return StatusCode::SERVICE_UNAVAILABLE.into_response();
         };
-        let proof = subject.prove(secret, End::Accepting, &number);
         let headers = [
             (header::WWW_AUTHENTICATE, HeaderValue::from_static("tetrarch-peer")),
             (NUMBER, hex_value(&number)),
-            (PROOF, hex_value(proof.as_ref())),
         ];
-        (StatusCode::UNAUTHORIZED, headers).into_response()
+        let mut response = (StatusCode::UNAUTHORIZED, headers).into_response();
+        for proof in subject.prove(secret, End::Accepting, &number) {
+            response.headers_mut().append(PROOF, hex_value(proof.as_ref()));
+        }
+        response
     }
 }
 

@@ -248,7 +248,20 @@ impl SendQueues {
 
     /// Closes the queues and completes all waiting calls. Only the first reason is kept.
     pub(super) fn close(&self, reason: &str) {
-        let mut inner = self.inner.lock();
+        self.close_locked(self.inner.lock(), reason);
+    }
+
+    /// Closes the queues unless a call waits for its reply; returns whether it did.
+    pub(super) fn close_if_idle(&self, reason: &str) -> bool {
+        let inner = self.inner.lock();
+        let is_idle = inner.waiting.is_empty();
+        if is_idle {
+            self.close_locked(inner, reason);
+        }
+        is_idle
+    }
+
+    fn close_locked(&self, mut inner: parking_lot::MutexGuard<'_, Inner>, reason: &str) {
         if inner.closed.is_some() {
             return;
         }

@@ -6,6 +6,7 @@ mod contract;
 mod dial;
 mod in_memory;
 mod one_end;
+mod renewal;
 mod security;
 mod support;
 mod wire;

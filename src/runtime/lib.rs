@@ -22,10 +22,12 @@ pub mod machine;
 #[cfg(feature = "metrics")]
 pub mod metrics;
 pub mod planted;
+pub mod private_files;
 mod progress;
 pub mod rng;
 mod secret;
 pub mod task;
+pub mod text;
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -37,7 +39,7 @@ pub use effect::{Effect, Recorded};
 pub use error_chain::causes;
 pub use progress::Progress;
 pub use rng::Rng;
-pub use secret::{SecretFileError, random_token, read_secret};
+pub use secret::{SecretFile, SecretFileError, random_token, read_secret};
 pub use task::Tasks;
 
 /// The environment of a node except disk and network; there is one value per node.

@@ -5,6 +5,8 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use crate::text;
+
 /// How many random bytes a token has. Its text has 49 characters, which a hash takes in one block.
 const TOKEN_BYTES: usize = 20;
 
@@ -40,13 +42,42 @@ pub enum SecretFileError {
     Public(PathBuf),
 }
 
-/// Reads a secret from a file, without the white space around it, and at most `bytes_max` bytes. The
-/// group of the file may read it too: so Kubernetes gives secrets to a program that is not root.
+/// The contents of a file with a token or another secret.
+pub struct SecretFile(Vec<u8>);
+
+impl std::fmt::Debug for SecretFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SecretFile")
+    }
+}
+
+impl From<Vec<u8>> for SecretFile {
+    fn from(bytes: Vec<u8>) -> Self {
+        Self(bytes)
+    }
+}
+
+impl SecretFile {
+    /// Returns the bytes, without the white space around them.
+    pub fn bytes(&self) -> &[u8] {
+        self.0.trim_ascii()
+    }
+
+    /// Returns the text, without a byte-order mark and the white space around it; `None` if the file
+    /// is neither UTF-8 nor UTF-16.
+    pub fn text(&self) -> Option<String> {
+        let text = text::decode(&self.0).ok()?;
+        Some(text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}').to_owned())
+    }
+}
+
+/// Reads at most `bytes_max` bytes of the file of a secret. The group of the file may read it too: so
+/// Kubernetes gives secrets to a program that is not root.
 ///
 /// # Errors
 ///
 /// When the file cannot be read, or other users can read it.
-pub fn read_secret(path: &Path, bytes_max: usize) -> Result<Vec<u8>, SecretFileError> {
+pub fn read_secret(path: &Path, bytes_max: usize) -> Result<SecretFile, SecretFileError> {
     let failed = |source| SecretFileError::Read { path: path.to_owned(), source };
     let file = OpenOptions::new().read(true).open(path).map_err(failed)?;
     let metadata = file.metadata().map_err(failed)?;
@@ -60,7 +91,7 @@ pub fn read_secret(path: &Path, bytes_max: usize) -> Result<Vec<u8>, SecretFileE
     file.take(u64::try_from(bytes_max).unwrap_or(u64::MAX))
         .read_to_end(&mut bytes)
         .map_err(failed)?;
-    Ok(bytes.trim_ascii().to_owned())
+    Ok(SecretFile(bytes))
 }
 
 #[cfg(test)]
@@ -80,7 +111,7 @@ mod tests {
             std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
             let read = read_secret(&path, 100);
             assert_eq!(
-                read.as_deref().ok(),
+                read.as_ref().ok().map(SecretFile::bytes),
                 is_private.then_some(b"hidden".as_slice()),
                 "{mode:o}"
             );
@@ -96,6 +127,16 @@ mod tests {
             read_secret(&root.path().join("none"), 9),
             Err(SecretFileError::Read { .. })
         ));
+    }
+
+    #[test]
+    fn a_secret_is_the_same_in_each_encoding() {
+        let marked = "\u{feff}hidden\r\n";
+        let utf_16 = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect();
+        for bytes in [marked.into(), utf_16(u16::to_le_bytes), utf_16(u16::to_be_bytes)] {
+            assert_eq!(SecretFile(bytes).text().as_deref(), Some("hidden"));
+        }
+        assert_eq!(SecretFile(vec![0x80, 1]).text(), None);
     }
 
     #[test]

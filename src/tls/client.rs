@@ -46,7 +46,10 @@ impl ClientFiles {
 /// The TLS configuration of a client: whom it trusts, and its certificate if it has one. Cheap to
 /// clone. Changed files apply to new connections; while they are unfit, the client keeps what it has.
 #[derive(Clone, Debug)]
-pub struct ClientTls(Arc<ClientConfig>);
+pub struct ClientTls {
+    config: Arc<ClientConfig>,
+    has_files: bool,
+}
 
 impl ClientTls {
     /// Reads the files of a client.
@@ -62,16 +65,22 @@ impl ClientTls {
             .dangerous()
             .with_custom_certificate_verifier(Arc::clone(&source) as Arc<_>)
             .with_client_cert_resolver(source);
-        if *files != ClientFiles::default() {
+        let has_files = *files != ClientFiles::default();
+        if has_files {
             // Each connection proves both ends anew, so that exchanged files take effect.
             config.resumption = Resumption::disabled();
         }
-        Ok(Self(Arc::new(config)))
+        Ok(Self { config: Arc::new(config), has_files })
+    }
+
+    /// Returns whether it was read from files, and is not only the system's.
+    pub fn has_files(&self) -> bool {
+        self.has_files
     }
 
     /// Returns the configuration for connections that speak these protocols, as ALPN names them.
     pub fn config(&self, protocols: &[&str]) -> ClientConfig {
-        let mut config = ClientConfig::clone(&self.0);
+        let mut config = ClientConfig::clone(&self.config);
         config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
         config
     }

@@ -3,7 +3,8 @@
 //! Why it exists: a cluster needs its own authority, and other tools need a page of options for the
 //! names by which nodes know each other.
 //!
-//! Promises: no existing file is changed. Only its owner can read the file of a key.
+//! Promises: no existing file is changed. Only its owner can read the file of a key. No certificate
+//! outlasts its authority.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -18,11 +19,13 @@ use rcgen::{
 };
 use time::OffsetDateTime;
 
+use super::chain::end_of;
 use super::error::TlsError;
 use super::files::Contents;
-use super::limits::{AUTHORITY_VALID, CERTIFICATE_VALID_BEFORE, TLS_FILE_BYTES_MAX, USER_NAME_MAX};
+use super::limits::{AUTHORITY_VALID, CERTIFICATE_VALID_BEFORE, USER_NAME_MAX};
 use super::node::NodeFiles;
-use super::owner::{NODE_DOMAIN, node_name};
+use super::owner::{is_in_node_domain, node_name};
+use super::signing_key::AuthorityKey;
 use tetrarch_model::NodeId;
 use tetrarch_runtime::Clock;
 
@@ -63,6 +66,9 @@ pub enum CreateError {
     /// The files of the authority are not a certificate and its key.
     #[error("the authority cannot sign: {0}")]
     Unfit(#[from] TlsError),
+    /// The certificate of the authority has ended.
+    #[error("the authority in {0} has expired: make a new one with `tetrarch cert ca DIR`")]
+    Expired(PathBuf),
     /// The certificate cannot be signed.
     #[error("cannot sign the certificate with {authority}: {reason}")]
     Sign {
@@ -100,6 +106,14 @@ impl CertificateDirectory {
     /// Returns the file with the certificate of the authority.
     pub fn authority(&self) -> PathBuf {
         self.path.join("ca.pem")
+    }
+
+    /// Returns for how long the authority is still valid; `None` if it cannot be read.
+    pub fn authority_left(&self) -> Option<Duration> {
+        let path = self.authority();
+        let certificates = Contents::read(&path).ok()?.certificates(&path).ok()?;
+        let end = end_of(certificates.first()?)?.0 / 1_000;
+        Some(Duration::from_secs(end.saturating_sub(self.now.try_into().ok()?)))
     }
 
     fn authority_key(&self) -> PathBuf {
@@ -199,11 +213,17 @@ impl CertificateDirectory {
     fn sign(&self, name: &str, mut params: CertificateParams) -> Result<CreatedFiles, CreateError> {
         let (certificate, key) = (read(&self.authority())?, read(&self.authority_key())?);
         // A certificate that another key has signed would be refused by every node.
-        let files = (Contents::from(&*certificate), Contents::from(&*key));
-        files.0.certified(&self.authority(), &files.1, &self.authority_key())?;
-        let key = KeyPair::from_pem(&key).map_err(|error| self.unsigned(&error))?;
+        let certified = certificate.certified(&self.authority(), &key, &self.authority_key())?;
+        let unreadable = || self.unsigned(&rcgen::Error::CouldNotParseCertificate);
+        let key = AuthorityKey::of(&certified).ok_or_else(unreadable)?;
+        let certificate = certified.cert.first().ok_or_else(unreadable)?;
         let authority =
-            Issuer::from_ca_cert_pem(&certificate, key).map_err(|error| self.unsigned(&error))?;
+            Issuer::from_ca_cert_der(certificate, key).map_err(|error| self.unsigned(&error))?;
+        let left = self.authority_left().ok_or_else(unreadable)?;
+        if left.is_zero() {
+            return Err(CreateError::Expired(self.authority()));
+        }
+        params.not_after = params.not_after.min(self.time() + left);
         params.use_authority_key_identifier_extension = true;
         let key = self.key()?;
         let signed = params.signed_by(&key, &authority).map_err(|error| self.unsigned(&error))?;
@@ -236,13 +256,11 @@ impl CertificateDirectory {
     }
 }
 
-fn read(path: &Path) -> Result<String, CreateError> {
-    let failed = |source| CreateError::Authority { path: path.to_owned(), source };
-    let size = std::fs::metadata(path).map_err(failed)?.len();
-    if size > TLS_FILE_BYTES_MAX {
-        return Err(failed(io::ErrorKind::FileTooLarge.into()));
-    }
-    std::fs::read_to_string(path).map_err(failed)
+fn read(path: &Path) -> Result<Contents, CreateError> {
+    Contents::read(path).map_err(|error| match error {
+        TlsError::Read { path, source } => CreateError::Authority { path, source },
+        other => other.into(),
+    })
 }
 
 #[allow(clippy::disallowed_methods, reason = "no simulation makes certificates")]
@@ -264,7 +282,7 @@ fn check_host(host: &str) -> Result<(), CreateError> {
     if host.parse::<IpAddr>().is_ok() {
         return Ok(());
     }
-    if host.to_ascii_lowercase().trim_end_matches('.').ends_with(NODE_DOMAIN) {
+    if is_in_node_domain(host) {
         return refuse("names of this domain prove which node it is, and are added by themselves");
     }
     let is_label = |label: &str| {

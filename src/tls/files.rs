@@ -1,4 +1,6 @@
 //! Reads certificates and keys from PEM files.
+//!
+//! Promises: the encoding of a file does not matter, also if it was joined from files with different ones.
 
 use std::fmt;
 use std::fs::OpenOptions;
@@ -13,6 +15,7 @@ use rustls::sign::CertifiedKey;
 use super::error::TlsError;
 use super::limits::TLS_FILE_BYTES_MAX;
 use super::provider;
+use super::refusal::{KEYS, refusal_reason};
 
 /// The bytes of a file, which may be those of a key.
 #[derive(Clone, PartialEq, Eq)]
@@ -21,12 +24,6 @@ pub(super) struct Contents(Vec<u8>);
 impl fmt::Debug for Contents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
-    }
-}
-
-impl From<&str> for Contents {
-    fn from(text: &str) -> Self {
-        Self(text.as_bytes().to_owned())
     }
 }
 
@@ -43,9 +40,23 @@ impl Contents {
         Ok(Self(bytes))
     }
 
+    /// Returns the text of the file, with each marker of PEM at the start of a line. PEM is ASCII: all
+    /// other bytes are byte-order marks, the zero bytes of UTF-16, or part of a comment.
+    fn pem(&self) -> Vec<u8> {
+        let ascii = self.0.iter().filter(|byte| matches!(byte, 1..=0x7f));
+        let text: String = ascii.copied().map(char::from).collect();
+        // A file was appended to one whose last line has no end.
+        let text = text.replace("----------BEGIN ", "-----\n-----BEGIN ");
+        let lines = text.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty());
+        lines.flat_map(|line| line.bytes().chain([b'\n'])).collect()
+    }
+
     /// Returns the certificates of the file, in their order.
-    fn certificates(&self, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.0).collect();
+    pub(super) fn certificates(
+        &self,
+        path: &Path,
+    ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.pem()).collect();
         read.ok().filter(|all| !all.is_empty()).ok_or_else(|| TlsError::Pem {
             path: path.to_owned(),
             wanted: "certificate",
@@ -70,7 +81,7 @@ impl Contents {
         key_path: &Path,
     ) -> Result<CertifiedKey, TlsError> {
         let chain = self.certificates(path)?;
-        let found = PrivateKeyDer::from_pem_slice(&key.0).map_err(|_why| TlsError::Pem {
+        let found = PrivateKeyDer::from_pem_slice(&key.pem()).map_err(|_why| TlsError::Pem {
             path: key_path.to_owned(),
             wanted: "private key",
             remedy: "give a file with a line `-----BEGIN PRIVATE KEY-----`, without a password",
@@ -80,11 +91,14 @@ impl Contents {
                 TlsError::OtherKey { key: key_path.to_owned(), certificate: path.to_owned() }
             }
             rustls::Error::InvalidCertificate(_) => unsupported(path, &error),
-            other => unsupported(key_path, &other),
+            _ => TlsError::Unsupported {
+                path: key_path.to_owned(),
+                reason: format!("the key is damaged, or is not {KEYS}"),
+            },
         })
     }
 }
 
 fn unsupported(path: &Path, error: &rustls::Error) -> TlsError {
-    TlsError::Unsupported { path: path.to_owned(), reason: error.to_string() }
+    TlsError::Unsupported { path: path.to_owned(), reason: refusal_reason(error) }
 }

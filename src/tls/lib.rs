@@ -6,6 +6,7 @@
 //!     '- every 2 s: changed files replace both, for new connections
 //!   files ---> ClientTls: the configuration of a client
 //!   a verified certificate ---> CertificateOwner: the nodes or the user that it is for
+//!   its chain ---> CertificateEnd: the time from which it proves nothing
 //! ```
 //!
 //! Why it exists: the server, the connections between nodes, the client and the command line use the
@@ -19,9 +20,13 @@
 //!
 //! Relies on: rustls with ring. It knows neither HTTP nor the peer protocol.
 
+#[cfg(feature = "node")]
+mod chain;
 mod client;
 #[cfg(feature = "create")]
 mod create;
+#[cfg(feature = "node")]
+mod end;
 mod error;
 mod files;
 pub mod limits;
@@ -29,6 +34,9 @@ pub mod limits;
 mod node;
 #[cfg(feature = "node")]
 mod owner;
+mod refusal;
+#[cfg(feature = "create")]
+mod signing_key;
 
 #[cfg(test)]
 #[cfg(feature = "create")]
@@ -41,11 +49,14 @@ use rustls::crypto::{CryptoProvider, ring};
 pub use client::{ClientFiles, ClientTls};
 #[cfg(feature = "create")]
 pub use create::{CertificateDirectory, CreateError, CreatedFiles};
+#[cfg(feature = "node")]
+pub use end::CertificateEnd;
 pub use error::TlsError;
 #[cfg(feature = "node")]
 pub use node::{NodeFiles, NodeTls};
 #[cfg(feature = "node")]
 pub use owner::{CertificateOwner, node_name};
+pub use refusal::refusal_reason;
 
 #[allow(deprecated, reason = "the other provider does not build with cargo and gcc alone")]
 fn provider() -> Arc<CryptoProvider> {

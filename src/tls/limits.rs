@@ -22,3 +22,6 @@ pub const CERTIFICATE_WARN_BEFORE: Duration = Duration::from_secs(14 * 24 * 60 *
 
 /// How often the node warns of a certificate that ends soon.
 pub const CERTIFICATE_WARN_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Longest time for which a wait for the end of a certificate does not read the wall clock.
+pub const CERTIFICATE_END_CHECK: Duration = Duration::from_secs(1);

@@ -1,13 +1,15 @@
 //! The certificates of a running node, which can be exchanged while it runs.
 //!
 //! Why it exists: certificates end, and a restart of each node for a new one would be a burden. New
-//! files apply to new connections; existing ones continue.
+//! files apply to new connections; existing ones continue until their certificates end.
 //!
 //! Promises: files are used only if other nodes would accept the certificate. While they are
-//! written, or if they are unfit, the node keeps those that it has.
+//! written, or if they are unfit, the node keeps those that it has. No TLS session is resumed, so each
+//! connection proves both certificates anew.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,15 +19,18 @@ use rustls::client::Resumption;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
+use super::chain::Authorities;
+use super::end::CertificateEnd;
 use super::error::TlsError;
 use super::files::Contents;
 use super::limits::{CERTIFICATE_WARN_BEFORE, CERTIFICATE_WARN_EVERY, TLS_FILES_CHECK};
-use super::owner::node_name;
+use super::owner::{CertificateOwner, node_name};
 use super::provider;
+use super::refusal::refusal_reason;
 use tetrarch_model::NodeId;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{Clock, Env, Moment, causes};
@@ -63,8 +68,15 @@ impl AllContents {
 struct Configurations {
     server: Arc<ServerConfig>,
     peer: Arc<ClientConfig>,
-    /// When the certificate ends, in seconds since the Unix epoch.
-    ends: u64,
+    authorities: Arc<Authorities>,
+    end: CertificateEnd,
+}
+
+impl Configurations {
+    /// Returns the end in seconds since the Unix epoch.
+    fn end_seconds(&self) -> i64 {
+        (self.end.0 / 1_000).try_into().unwrap_or(i64::MAX)
+    }
 }
 
 /// The state of the files that the node uses.
@@ -103,7 +115,7 @@ impl NodeTls {
         let contents = AllContents::read(&files)?;
         let configurations = configure(&contents, &files, node, clock)?;
         let end = Gauge::default();
-        end.set(configurations.ends.try_into().unwrap_or(i64::MAX));
+        end.set(configurations.end_seconds());
         let current = RwLock::new(Loaded { contents, configurations });
         Ok(Self(Arc::new(Inner { node, files, current, end })))
     }
@@ -111,14 +123,22 @@ impl NodeTls {
     /// Registers the metric of the certificate's end.
     pub fn register(&self, metrics: &Metrics) {
         metrics.register(|registry| {
-            let help = "When the node's TLS certificate expires, in seconds since the Unix epoch";
+            let help = "When the node's TLS certificate or another one in its chain expires, in seconds \
+                        since the Unix epoch";
             registry.register("tls_certificate_expiry_timestamp_seconds", help, self.0.end.clone());
         });
     }
 
-    /// Returns when the certificate ends, in milliseconds since 1970.
-    pub fn ends_ms(&self) -> u64 {
-        self.0.current.read().configurations.ends.saturating_mul(1_000)
+    /// Returns the end of this node's certificate.
+    pub fn end(&self) -> CertificateEnd {
+        self.0.current.read().configurations.end
+    }
+
+    /// Returns the end of the certificate that the other side of a connection has presented. One that no
+    /// trusted authority has signed has ended already.
+    pub fn end_of(&self, chain: &[CertificateDer<'_>], clock: &dyn Clock) -> CertificateEnd {
+        let authorities = Arc::clone(&self.0.current.read().configurations.authorities);
+        authorities.end(chain, unix_time(clock)).unwrap_or(CertificateEnd(0))
     }
 
     /// Returns the configuration for connections that others make to this node. It offers HTTP/2
@@ -138,6 +158,7 @@ impl NodeTls {
         let (this, env) = (self.clone(), env.clone());
         env.clone().tasks.spawn("tls files", async move {
             let mut follower = Follower::default();
+            warn_of_public_key(&this.0.files.key);
             loop {
                 follower.warn_of_end(&this, &*env.clock);
                 tokio::time::sleep(TLS_FILES_CHECK).await;
@@ -159,7 +180,7 @@ impl NodeTls {
         }
         match configure(&contents, files, *node, clock) {
             Ok(configurations) => {
-                end.set(configurations.ends.try_into().unwrap_or(i64::MAX));
+                end.set(configurations.end_seconds());
                 *current.write() = Loaded { contents, configurations };
                 Ok(true)
             }
@@ -183,6 +204,8 @@ struct Follower {
     /// found twice: files are exchanged one after the other.
     unfit: Option<(Option<Box<AllContents>>, bool)>,
     warned_at: Option<Moment>,
+    /// Whether the certificate had ended at the last check.
+    has_ended: bool,
 }
 
 impl Follower {
@@ -197,6 +220,7 @@ impl Follower {
                     self.warned_at = None;
                     let file = tls.0.files.certificate.display();
                     tracing::info!(%file, "new connections use the new TLS files");
+                    warn_of_public_key(&tls.0.files.key);
                 }
             }
             Err(UnfitFiles { contents, error }) => match &mut self.unfit {
@@ -212,15 +236,34 @@ impl Follower {
     }
 
     fn warn_of_end(&mut self, tls: &NodeTls, clock: &dyn Clock) {
-        let left = tls.0.current.read().configurations.ends.saturating_sub(clock.wall_ms() / 1_000);
-        let now = clock.now();
+        let (left, now) = (tls.end().left(clock), clock.now());
         let is_due = self.warned_at.is_none_or(|at| now.since(at) >= CERTIFICATE_WARN_EVERY);
-        if Duration::from_secs(left) < CERTIFICATE_WARN_BEFORE && is_due {
-            self.warned_at = Some(now);
-            let (file, days) = (tls.0.files.certificate.display(), left / 86_400);
-            tracing::warn!(%file, days, "the TLS certificate ends soon: replace the file by a new one");
+        let had_ended = std::mem::replace(&mut self.has_ended, left.is_zero());
+        if left >= CERTIFICATE_WARN_BEFORE || (!is_due && had_ended == self.has_ended) {
+            return;
+        }
+        self.warned_at = Some(now);
+        let NodeFiles { certificate, authority, .. } = &tls.0.files;
+        let (file, ca_file) = (certificate.display(), authority.display());
+        if self.has_ended {
+            tracing::error!(%file, %ca_file, "the TLS certificate has ended, or another one in its chain: replace it");
+        } else {
+            let days = left.as_secs() / 86_400;
+            tracing::warn!(%file, %ca_file, days, "the TLS certificate ends soon, or another one in its chain: replace it");
         }
     }
+}
+
+/// Warns of a key that every user of the machine can read.
+fn warn_of_public_key(key: &Path) {
+    if std::fs::metadata(key).is_ok_and(|found| found.is_file() && found.mode() & 0o004 != 0) {
+        let file = key.display();
+        tracing::warn!(%file, "other users may read the TLS key: run `chmod 600` on the file");
+    }
+}
+
+fn unix_time(clock: &dyn Clock) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_millis(clock.wall_ms()))
 }
 
 fn configure(
@@ -229,16 +272,26 @@ fn configure(
     node: NodeId,
     clock: &dyn Clock,
 ) -> Result<Configurations, TlsError> {
-    let roots = Arc::new(contents.authority.authorities(&files.authority)?);
+    let authorities = Arc::new(Authorities::of(&contents.authority, &files.authority)?);
+    let roots = Arc::clone(&authorities.roots);
     let certified =
         contents.certificate.certified(&files.certificate, &contents.key, &files.key)?;
     let unfit =
         |reason| TlsError::Unfit { certificate: files.certificate.clone(), reason, node: node.0 };
-    let now = UnixTime::since_unix_epoch(Duration::from_millis(clock.wall_ms()));
-    check(&certified, &roots, node, now)
-        .map_err(|error| unfit(reason(&error, &node_name(node))))?;
-    let ends = certified.cert.first().and_then(end_of);
-    let ends = ends.ok_or_else(|| unfit("it cannot be read".to_owned()))?;
+    let (now, name) = (unix_time(clock), node_name(node));
+    check(&certified, &roots, node, now).map_err(|error| unfit(reason(&error, &name)))?;
+    let owner = certified.cert.first().and_then(CertificateOwner::of);
+    if !owner.is_some_and(|owner| owner.is_node(node)) {
+        return Err(unfit(format!(
+            "it does not have exactly the name {name}: a wildcard or another spelling proves no node"
+        )));
+    }
+    let end = authorities.end(&certified.cert, now);
+    let end = end.ok_or_else(|| unfit("its chain cannot be read".to_owned()))?;
+    if end.has_passed(clock) {
+        let authority = files.authority.display();
+        return Err(unfit(format!("it has expired, or its authority in {authority} has")));
+    }
     let identity = Arc::new(SingleCertAndKey::from(certified));
     let failed = |error: rustls::Error| unfit(error.to_string());
 
@@ -252,6 +305,9 @@ fn configure(
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::clone(&identity) as Arc<_>);
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    // A resumed session would keep the certificates of its first connection, also after their end.
+    server.session_storage = Arc::new(NoServerSessionStorage {});
+    server.send_tls13_tickets = 0;
     let mut peer = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(failed)?
@@ -260,7 +316,7 @@ fn configure(
     peer.alpn_protocols = vec![b"http/1.1".to_vec()];
     // Each connection verifies the other node anew, so that an exchanged authority takes effect.
     peer.resumption = Resumption::disabled();
-    Ok(Configurations { server: Arc::new(server), peer: Arc::new(peer), ends })
+    Ok(Configurations { server: Arc::new(server), peer: Arc::new(peer), authorities, end })
 }
 
 /// Verifies a certificate as other nodes do, at both ends of a connection.
@@ -285,31 +341,12 @@ fn check(
     client.verify_client_cert(own, rest, now).map(drop)
 }
 
-/// Returns when a certificate ends, in seconds since the Unix epoch.
-fn end_of(certificate: &CertificateDer<'static>) -> Option<u64> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    parsed.validity().not_after.timestamp().try_into().ok()
-}
-
 /// Returns why a certificate is refused, as the end of a sentence.
 fn reason(error: &rustls::Error, node: &str) -> String {
-    let rustls::Error::InvalidCertificate(cause) = error else { return error.to_string() };
-    match cause {
-        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "it has expired".to_owned()
-        }
-        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "it is not valid yet, or the clock of this machine is wrong".to_owned()
-        }
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "no authority in the CA file has signed it".to_owned()
-        }
-        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            format!("it is not for the name {node}")
-        }
-        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "it is not both for servers and for clients".to_owned()
-        }
-        other => other.to_string(),
+    match error {
+        rustls::Error::InvalidCertificate(
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+        ) => format!("it is not for the name {node}"),
+        other => refusal_reason(other),
     }
 }

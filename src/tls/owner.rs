@@ -2,7 +2,8 @@
 //!
 //! The certificate of a node has the DNS name `node-N.tetrarch.internal` beside the names by which
 //! clients reach the node. That domain is reserved for private use, so no public authority signs
-//! it. Any other certificate is for the user in its common name.
+//! it. Any other certificate with the purpose client authentication is for the user in its common name,
+//! or, if it has none, in its only DNS name or e-mail address.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use x509_parser::parse_x509_certificate;
 use tetrarch_model::NodeId;
 
 /// The domain of the names of nodes.
-pub(super) const NODE_DOMAIN: &str = "tetrarch.internal";
+const NODE_DOMAIN: &str = "tetrarch.internal";
 
 /// Returns the DNS name in the certificate of a node that proves which node it is.
 pub fn node_name(node: NodeId) -> String {
@@ -35,26 +36,46 @@ impl CertificateOwner {
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = parse_x509_certificate(certificate).ok()?;
         let names = parsed.subject_alternative_name().ok()?;
-        let names = names.iter().flat_map(|names| &names.value.general_names);
-        let nodes: Arc<[NodeId]> = names
-            .filter_map(|name| match name {
-                GeneralName::DNSName(name) => node_of(name),
+        let names = names.map_or(&[][..], |names| &names.value.general_names);
+        let hosts = || {
+            names.iter().filter_map(|name| match name {
+                GeneralName::DNSName(name) => Some(*name),
                 _ => None,
             })
-            .collect();
+        };
+        let nodes: Arc<[NodeId]> = hosts().filter_map(node_of).collect();
         if !nodes.is_empty() {
             return Some(Self::Nodes(nodes));
         }
-        // Two common names would leave open which of them is meant.
-        let mut users = parsed.subject().iter_common_name();
-        let user = users.next()?.as_str().ok().filter(|user| !user.is_empty())?;
-        users.next().is_none().then(|| Self::User(user.into()))
+        // TLS itself also accepts a certificate without any purpose, such as that of a server.
+        let is_for_clients = parsed.extended_key_usage().ok()??.value.client_auth;
+        if !is_for_clients || hosts().any(is_in_node_domain) {
+            return None;
+        }
+        let mut users: Vec<_> =
+            parsed.subject().iter_common_name().map(|name| name.as_str().ok()).collect();
+        if users.is_empty() {
+            users.extend(names.iter().filter_map(|name| match name {
+                GeneralName::DNSName(name) | GeneralName::RFC822Name(name) => Some(Some(*name)),
+                _ => None,
+            }));
+        }
+        // Two names would leave open which of them is meant.
+        match users[..] {
+            [Some(user)] if !user.is_empty() => Some(Self::User(user.into())),
+            _ => None,
+        }
     }
 
     /// Returns whether the certificate is for this node.
     pub fn is_node(&self, node: NodeId) -> bool {
         matches!(self, Self::Nodes(nodes) if nodes.contains(&node))
     }
+}
+
+/// Returns whether a DNS name is in the domain of the names of nodes, in any spelling.
+pub(super) fn is_in_node_domain(name: &str) -> bool {
+    name.to_ascii_lowercase().trim_end_matches('.').ends_with(NODE_DOMAIN)
 }
 
 /// Returns the node that a DNS name proves. Only the exact form counts: no wildcard, no leading zero.

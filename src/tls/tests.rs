@@ -1,5 +1,7 @@
 //! Tests of certificates: made, loaded, exchanged, refused.
 
+mod kinds;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -124,6 +126,26 @@ async fn new_files_are_used_once_complete_and_valid() {
     assert!(expiry() > first + 29 * DAY.as_secs());
     let client = ClientTls::load(&ClientFiles::default().authority(directory.authority())).unwrap();
     connect(&tls, Arc::new(client.config(&[])), "127.0.0.1".into()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_session_is_resumed() {
+    let root = tempfile::tempdir().unwrap();
+    let tls = load(&node(root.path(), 1).1, 1).unwrap();
+    let mut config = rustls::ClientConfig::clone(&tls.peer());
+    config.resumption = rustls::client::Resumption::in_memory_sessions(256);
+    let connector = TlsConnector::from(Arc::new(config));
+    for _ in 0..2 {
+        let (near, far) = tokio::io::duplex(64 * 1024);
+        let name = ServerName::try_from(node_name(NodeId(1))).unwrap();
+        let accept = TlsAcceptor::from(tls.server()).accept(far);
+        let (mut server, mut client) =
+            tokio::try_join!(accept, connector.connect(name, near)).unwrap();
+        // The client takes tickets when it reads.
+        server.write_u8(1).await.unwrap();
+        client.read_u8().await.unwrap();
+        assert_eq!(server.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
+    }
 }
 
 #[test]

@@ -45,6 +45,7 @@ mod moments;
 mod namespaces;
 mod no_bugs;
 mod overview;
+mod private;
 mod probes;
 mod quiet;
 mod recovery;

@@ -26,7 +26,7 @@ use tetrarch_runtime::Env;
 pub(crate) struct LoadArgs {
     /// Addresses of nodes, separated by commas or given several times; each is a site.
     #[arg(long = "endpoint", env = "TETRARCH_ENDPOINTS", value_delimiter = ',')]
-    #[arg(default_value = "http://127.0.0.1:7101")]
+    #[arg(default_value = "127.0.0.1:7101")]
     endpoints: Vec<String>,
     #[command(flatten)]
     credentials: CredentialArgs,
@@ -111,7 +111,7 @@ pub(crate) async fn run(args: LoadArgs, env: &Env) -> Result<(), CommandError> {
     if args.json {
         print::json(&json!(report));
     } else {
-        print::line(table::draw(&report));
+        print::lines(table::draw(&report));
     }
     fail_on_invalid_runs(&report.runs)
 }

@@ -6,6 +6,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufWriter, ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -31,7 +32,7 @@ pub(crate) struct RecordArgs {
     /// Addresses of nodes, separated by commas or given several times. Each node records the
     /// requests that it receives itself, so name all nodes that clients use.
     #[arg(long = "endpoint", env = "TETRARCH_ENDPOINTS", value_delimiter = ',')]
-    #[arg(default_value = "http://127.0.0.1:7101")]
+    #[arg(default_value = "127.0.0.1:7101")]
     endpoints: Vec<String>,
     #[command(flatten)]
     credentials: CredentialArgs,
@@ -63,7 +64,7 @@ pub(crate) async fn run(args: RecordArgs, env: &Env) -> Result<(), CommandError>
     let first = clients.first().ok_or_else(|| CommandError::usage("--endpoint names no node"))?;
     let namespace = first.namespace(&args.ns).await.map_err(|error| failed(&error))?;
     let mode = namespace.data_type.unwrap_or(namespace.mode);
-    let file = OpenOptions::new().write(true).create_new(true).open(&args.out);
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&args.out);
     let file = file.map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => CommandError::usage(format!(
             "{} exists already; give another --out",

@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use super::{ConfigError, SettingError, SettingsFile, Source};
+use tetrarch_runtime::text;
 
 const REMEDY: &str = "save the file as UTF-8";
 
@@ -16,7 +17,7 @@ impl SettingsFile {
     ///
     /// When the bytes are not text, or their encoding cannot be detected.
     pub fn decode(path: &Path, bytes: &[u8]) -> Result<Self, ConfigError> {
-        match decode_text(bytes) {
+        match text::decode(bytes) {
             Ok(text) => Ok(Self { path: path.to_owned(), text: with_line_feeds(text) }),
             Err(problem) => Err(ConfigError {
                 problems: vec![SettingError {
@@ -29,54 +30,6 @@ impl SettingsFile {
             }),
         }
     }
-}
-
-fn decode_text(bytes: &[u8]) -> Result<String, String> {
-    match bytes {
-        [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => Err("it is in UTF-32".to_owned()),
-        [0xFF, 0xFE, rest @ ..] => utf_16(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => utf_16(rest, u16::from_be_bytes),
-        // Settings begin with ASCII characters, and text contains no zero bytes. Without a mark,
-        // the zero bytes therefore show the byte order.
-        [1..=u8::MAX, 0, 1..=u8::MAX, 0, ..] => utf_16(bytes, u16::from_le_bytes),
-        [0, 1..=u8::MAX, 0, 1..=u8::MAX, ..] => utf_16(bytes, u16::from_be_bytes),
-        [0xEF, 0xBB, 0xBF, rest @ ..] => utf_8(rest),
-        _ => utf_8(bytes),
-    }
-}
-
-fn utf_8(bytes: &[u8]) -> Result<String, String> {
-    std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let before = bytes.get(..error.valid_up_to()).unwrap_or_default();
-        let byte = bytes.get(error.valid_up_to()).copied().unwrap_or_default();
-        let line = line_after(&String::from_utf8_lossy(before));
-        format!(
-            "line {line} has the byte {byte:#04x}, which is not UTF-8: perhaps an accented letter in \
-             Latin-1 or Windows-1252"
-        )
-    })
-}
-
-fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let mut text = String::new();
-    for decoded in char::decode_utf16(pairs.iter().map(|pair| unit(*pair))) {
-        match decoded {
-            Ok(character) => text.push(character),
-            Err(_) => return Err(format!("line {} is not whole UTF-16", line_after(&text))),
-        }
-    }
-    if rest.is_empty() {
-        Ok(text)
-    } else {
-        Err(format!("it is UTF-16 that ends within a character, in line {}", line_after(&text)))
-    }
-}
-
-/// Returns the number of the line on which a text ends.
-fn line_after(text: &str) -> usize {
-    let newlines = text.matches('\n').count();
-    1 + if newlines == 0 { text.matches('\r').count() } else { newlines }
 }
 
 /// Replaces carriage returns by line feeds if the text has no line feeds. Some editors write such

@@ -166,3 +166,22 @@ async fn the_error_of_a_failed_handshake_says_what_to_do() {
     let error = get(&client).await.unwrap_err();
     assert!(error.to_string().contains("use http://"), "{error}");
 }
+
+#[tokio::test]
+async fn a_client_with_tls_files_sends_no_token_in_clear_text() {
+    let certificates = Certificates::new();
+    // It answers only after a handshake.
+    let (url, seen) = start(&certificates, &["h2", "http/1.1"], None).await;
+    let (bare, plain) = (url.replace("https://", ""), url.replace("https://", "http://"));
+    assert_eq!(certificates.client(&[&bare]).endpoints(), [url]);
+    for endpoint in [&bare, &plain] {
+        for version in [HttpVersion::Http1, HttpVersion::default()] {
+            let client = certificates.client(&[endpoint]).with_http_version(version);
+            assert_eq!(get(&client.with_token("secret").unwrap()).await.unwrap(), "value");
+        }
+    }
+    // The response to this request has a token.
+    let request = serde_json::from_value(serde_json::json!({"user": "admin"})).unwrap();
+    certificates.client(&[&plain]).require_auth(&request).await.unwrap_err();
+    assert!(seen.lock().iter().any(|(_, path, _)| path == "/v1/auth/require"));
+}

@@ -18,13 +18,15 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::{ConnectError, ConnectionKind, PEER_PATH, PURPOSE, UPGRADE, UpgradedConnection};
+use super::{
+    ConnectError, ConnectionKind, PEER_PATH, PURPOSE, RENEWS, UPGRADE, UpgradedConnection,
+};
 use crate::PeerOptions;
-use crate::secret::{ClusterSecret, End, ProofSubject};
+use crate::secret::{ClusterSecret, ProofSubject};
 use crate::security::{CHALLENGE, FROM, NUMBER, PROOF, TO, from_hex, hex_value};
 use tetrarch_model::NodeId;
-use tetrarch_runtime::Tasks;
-use tetrarch_tls::{CertificateOwner, NodeTls, node_name};
+use tetrarch_runtime::{Env, Tasks};
+use tetrarch_tls::{CertificateEnd, CertificateOwner, NodeTls, node_name};
 
 /// The connection that a node wants.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +35,8 @@ pub(super) struct Wanted<'a> {
     pub(super) from: NodeId,
     pub(super) to: NodeId,
     pub(super) address: &'a str,
+    /// The end of the connection that this one is to replace.
+    pub(super) renews: Option<CertificateEnd>,
 }
 
 impl Wanted<'_> {
@@ -40,21 +44,31 @@ impl Wanted<'_> {
     /// one, and the position of its address.
     pub(super) async fn connect(
         self,
-        tasks: &Tasks,
+        env: &Env,
         options: &PeerOptions,
     ) -> Result<(UpgradedConnection, bool, usize), ConnectError> {
+        let tasks = &env.tasks;
         let (stream, position) = self.dial(options).await?;
         let Some(tls) = &options.security.tls else {
             let (upgraded, is_proven) = self.upgrade(tasks, stream, options).await?;
             return Ok((upgraded, is_proven, position));
         };
-        match self.encrypt(stream, tls).await {
-            Ok(stream) => {
-                let mut sender = start(tasks, stream).await?;
-                let response = sender.send_request(self.request(&HeaderMap::new())).await?;
-                Ok((self.upgraded(response).await?, true, position))
+        let accepts_plain = options.security.accepts_plain && self.renews.is_none();
+        match self.encrypt(stream, tls, env).await {
+            Ok((_, end)) if self.renews.is_some_and(|old| end <= old) => {
+                Err(ConnectError::NotRenewed)
             }
-            Err(error) if options.security.accepts_plain && is_without_tls(&error) => {
+            Ok((stream, end)) => {
+                let mut headers = HeaderMap::new();
+                if self.renews.is_some() {
+                    headers.insert(RENEWS, HeaderValue::from_static("1"));
+                }
+                let mut sender = start(tasks, stream).await?;
+                let response = sender.send_request(self.request(&headers)).await?;
+                let upgraded = self.upgraded(response).await?;
+                Ok((UpgradedConnection { end: Some(end), ..upgraded }, true, position))
+            }
+            Err(error) if accepts_plain && is_without_tls(&error) => {
                 let (stream, position) = self.dial(options).await?;
                 let (upgraded, is_proven) = self.upgrade(tasks, stream, options).await?;
                 Ok((upgraded, is_proven, position))
@@ -68,19 +82,33 @@ impl Wanted<'_> {
         dialed.map_err(|source| ConnectError::Tcp { address: self.address.to_owned(), source })
     }
 
-    /// Does the TLS handshake, in which the other end proves to be the wanted node.
-    async fn encrypt(&self, stream: TcpStream, tls: &NodeTls) -> io::Result<TlsStream<TcpStream>> {
+    /// Does the TLS handshake, in which the other end proves to be the wanted node. Also returns the
+    /// earlier end of the two certificates.
+    async fn encrypt(
+        &self,
+        stream: TcpStream,
+        tls: &NodeTls,
+        env: &Env,
+    ) -> io::Result<(TlsStream<TcpStream>, CertificateEnd)> {
+        let refused = |text: &str| io::Error::new(io::ErrorKind::PermissionDenied, text);
+        let own_end = tls.end();
+        if own_end.has_passed(&*env.clock) {
+            return Err(refused("the certificate of this node has expired: replace it"));
+        }
         stream.set_nodelay(true)?;
         let name = ServerName::try_from(node_name(self.to)).map_err(io::Error::other)?;
         let stream = TlsConnector::from(tls.peer()).connect(name, stream).await?;
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let owner = certificate.and_then(CertificateOwner::of);
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let owner = chain.first().and_then(CertificateOwner::of);
         // TLS itself also accepts a name with a wildcard, which proves no node.
-        if owner.is_some_and(|owner| owner.is_node(self.to)) {
-            return Ok(stream);
+        if !owner.is_some_and(|owner| owner.is_node(self.to)) {
+            return Err(refused(&format!("its certificate does not name {}", node_name(self.to))));
         }
-        let text = format!("its certificate does not name {}", node_name(self.to));
-        Err(io::Error::new(io::ErrorKind::PermissionDenied, text))
+        let end = tls.end_of(chain, &*env.clock);
+        if end.has_passed(&*env.clock) {
+            return Err(refused("its certificate or its authority has expired: replace it"));
+        }
+        Ok((stream, end.min(own_end)))
     }
 
     /// Upgrades a connection without TLS. If this node has the cluster secret, both nodes prove it
@@ -165,11 +193,8 @@ fn answer(
 ) -> Option<(HeaderValue, HeaderValue)> {
     let number = headers.get(NUMBER)?;
     let bytes = from_hex(number.as_bytes())?;
-    let proof = from_hex(headers.get(PROOF)?.as_bytes())?;
-    if !subject.verify(secret, End::Accepting, &bytes, &proof) {
-        return None;
-    }
-    let own = subject.prove(secret, End::Connecting, &bytes);
+    let proofs = headers.get_all(PROOF).iter().filter_map(|proof| from_hex(proof.as_bytes()));
+    let own = subject.answer(secret, &bytes, &proofs.collect::<Vec<_>>())?;
     Some((number.clone(), hex_value(own.as_ref())))
 }
 

@@ -17,7 +17,11 @@ use crate::{PeerError, PeerOptions, bulk};
 
 fn upgraded(pipe: DuplexStream) -> UpgradedConnection {
     let (read, write) = split(pipe);
-    UpgradedConnection { reader: FrameReader::new(Box::new(read), &[]), writer: Box::new(write) }
+    UpgradedConnection {
+        reader: FrameReader::new(Box::new(read), &[]),
+        writer: Box::new(write),
+        end: None,
+    }
 }
 
 fn body() -> BoxStream<'static, std::io::Result<Bytes>> {

@@ -54,9 +54,13 @@ fn plain() -> PeerOptions {
 }
 
 fn secret(text: &str, accepts_unproven: bool) -> PeerOptions {
+    secret_file(text.repeat(32).as_bytes(), accepts_unproven)
+}
+
+fn secret_file(bytes: &[u8], accepts_unproven: bool) -> PeerOptions {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("secret");
-    std::fs::write(&path, text.repeat(32)).unwrap();
+    std::fs::write(&path, bytes).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
     let secret = Some(ClusterSecret::load(Path::new(&path)).unwrap());
     with(PeerSecurity { secret, accepts_unproven, ..PeerSecurity::default() })
@@ -145,7 +149,7 @@ async fn only_proven_peer_can_stop_a_node() {
         *b.policy.result.lock() = Ok(());
         a.policy.rejections.lock().clear();
         let policy: Arc<dyn HandshakePolicy> = b.policy.clone();
-        let connected = connect(&b.env.tasks, &policy, A, ConnectionKind::Frames, &options);
+        let connected = connect(&b.env, &policy, A, ConnectionKind::Frames, &options, None);
         let mut upgraded = connected.await.unwrap();
         let rejection = HandshakeRejection::Removed.encode();
         upgraded.send(&Frame::with(Kind::Refusal, Priority::Control, 0, rejection)).await.unwrap();
@@ -191,6 +195,17 @@ async fn nodes_with_the_same_secret_prove_it_to_each_other() {
 }
 
 #[tokio::test]
+async fn the_encoding_of_the_secret_does_not_matter() {
+    let marked = format!("\u{feff}{}\r\n", "s".repeat(32));
+    let utf_16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for other in [secret("s", false), secret_file(&utf_16, false)] {
+        let (a, b) = nodes_with(secret_file(marked.as_bytes(), false), other).await;
+        assert_eq!(call(&a, B).await.unwrap(), "x");
+        assert_eq!(call(&b, A).await.unwrap(), "x");
+    }
+}
+
+#[tokio::test]
 async fn secret_can_be_introduced_node_by_node() {
     for (of_a, of_b) in [
         (secret("s", true), plain()),
@@ -230,7 +245,7 @@ async fn recorded_proof_is_refused() {
     assert!(answer.starts_with("HTTP/1.1 401"), "{answer}");
     let number = answer.lines().find_map(|line| line.strip_prefix("tetrarch-number: ")).unwrap();
     let bytes = from_hex(number.as_bytes()).unwrap();
-    let proof = subject.prove(&known, End::Connecting, &bytes);
+    let proof = subject.prove(&known, End::Connecting, &bytes)[0];
     let proven = request(&format!(
         "tetrarch-number: {number}\r\ntetrarch-proof: {}\r\n",
         hex(proof.as_ref())

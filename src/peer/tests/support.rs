@@ -27,7 +27,7 @@ use crate::{
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
 use tetrarch_runtime::Env;
 use tetrarch_runtime::metrics::Metrics;
-use tetrarch_tls::{CertificateOwner, NodeTls};
+use tetrarch_tls::{CertificateEnd, CertificateOwner, NodeTls};
 
 pub(super) const A: NodeId = NodeId(1);
 pub(super) const B: NodeId = NodeId(2);
@@ -187,7 +187,11 @@ pub(super) struct Node {
 }
 
 pub(super) async fn node(id: NodeId, options: PeerOptions) -> Node {
-    let (env, policy) = (Env::tokio(), TestPolicy::new(id));
+    node_in(Env::tokio(), id, options).await
+}
+
+pub(super) async fn node_in(env: Env, id: NodeId, options: PeerOptions) -> Node {
+    let policy = TestPolicy::new(id);
     let handler = Arc::new(TestHandler::default());
     let metrics = PeerMetrics::new(&Metrics::default());
     let tls = options.security.tls.clone();
@@ -215,6 +219,7 @@ async fn serve_tls(listener: TcpListener, tls: NodeTls, peers: TcpPeerPool, env:
     loop {
         let (stream, _) = listener.accept().await.unwrap();
         let (acceptor, peers) = (TlsAcceptor::from(tls.server()), peers.clone());
+        let (tls, clock) = (tls.clone(), Arc::clone(&env.clock));
         env.tasks.spawn("test-connection", async move {
             let mut first = [0];
             if !matches!(stream.peek(&mut first).await, Ok(1)) {
@@ -223,8 +228,9 @@ async fn serve_tls(listener: TcpListener, tls: NodeTls, peers: TcpPeerPool, env:
             if first != [0x16] {
                 serve_upgrade(stream, None, peers).await;
             } else if let Ok(stream) = acceptor.accept(stream).await {
-                let certificates = stream.get_ref().1.peer_certificates();
-                let owner = certificates.and_then(|all| CertificateOwner::of(all.first()?));
+                let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+                let owner = chain.first().and_then(CertificateOwner::of);
+                let owner = owner.map(|owner| (owner, tls.end_of(chain, &*clock)));
                 serve_upgrade(stream, owner, peers).await;
             }
         });
@@ -233,11 +239,12 @@ async fn serve_tls(listener: TcpListener, tls: NodeTls, peers: TcpPeerPool, env:
 
 async fn serve_upgrade<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
     stream: S,
-    owner: Option<CertificateOwner>,
+    owner: Option<(CertificateOwner, CertificateEnd)>,
     peers: TcpPeerPool,
 ) {
     let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
-        if let Some(owner) = owner.clone() {
+        if let Some((owner, end)) = owner.clone() {
+            request.extensions_mut().insert(end);
             request.extensions_mut().insert(owner);
         }
         let peers = peers.clone();

@@ -30,7 +30,7 @@ async fn invalid_frames_end_only_their_connection() {
     let answer = [&[1, 0, 0, 0, 1, Kind::Answer as u8], &[0u8; 14][..], b"x"].concat();
     for bytes in [vec![0xee; 500], long.to_vec(), answer] {
         let mut upgraded =
-            connect(&b.env.tasks, &stranger, B, ConnectionKind::Frames, &PeerOptions::default())
+            connect(&b.env, &stranger, B, ConnectionKind::Frames, &PeerOptions::default(), None)
                 .await
                 .unwrap();
         upgraded.writer.write_all(&bytes).await.unwrap();
@@ -104,7 +104,7 @@ async fn newer_connection_replaces_older_one() {
     let (a, b) = nodes(PeerOptions::default()).await;
     let policy: Arc<dyn HandshakePolicy> = a.policy.clone();
     let mut older =
-        connect(&a.env.tasks, &policy, B, ConnectionKind::Frames, &PeerOptions::default())
+        connect(&a.env, &policy, B, ConnectionKind::Frames, &PeerOptions::default(), None)
             .await
             .unwrap();
     settled(&a.peers, B).await;
@@ -163,7 +163,7 @@ async fn broken_bulk_body_is_never_complete() {
     let (a, b) = nodes(PeerOptions::default()).await;
     let policy: Arc<dyn HandshakePolicy> = a.policy.clone();
     let mut upgraded =
-        connect(&a.env.tasks, &policy, B, ConnectionKind::Bulk, &PeerOptions::default())
+        connect(&a.env, &policy, B, ConnectionKind::Bulk, &PeerOptions::default(), None)
             .await
             .unwrap();
     upgraded.send(&Frame::bare(Kind::BulkOpen, Priority::Data, 0)).await.unwrap();

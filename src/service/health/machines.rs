@@ -101,12 +101,13 @@ fn certificate(facts: &Facts, node: NodeId, machine: &MachineReport) -> Option<P
             format!("The certificate of node {node} ends in {left}")
         },
         since_ms: is_over.then_some(end),
-        effect: "From its end on, no client and no other node can connect to this node. Existing \
-                 connections continue."
+        effect: "From its end on, no client and no other node can connect to this node. Its \
+                 connections with other nodes end too."
             .to_owned(),
         remedy:
             "Create a new certificate in a directory with the files of the authority, and put it in the \
-             place of the old one. The node uses it within a minute, without a restart."
+             place of the old one. The node uses it within a minute, without a restart. If it is \
+             the authority or an intermediate certificate that ends, replace that first."
                 .to_owned(),
         command: Some(format!("tetrarch cert node {node} --host {host} DIRECTORY")),
     })

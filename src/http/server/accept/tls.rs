@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Promises: the limits of plain connections hold. A client that sends nothing counts as idle, and
-//! one that is slow with its handshake is disconnected. Relies on: `NodeTls` for the certificate of
+//! one that is slow with its handshake is disconnected. A connection closes when its client's
+//! certificate ends. Relies on: `NodeTls` for the certificate of
 //! the moment.
 
 use std::future::{Future, poll_fn};
@@ -19,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use tetrarch_tls::{CertificateOwner, NodeTls};
+use tetrarch_tls::NodeTls;
 
 use super::{Client, serve_client};
 use crate::limited::without_tls;
@@ -28,7 +29,7 @@ use crate::server::client_certificate::ClientIdentity;
 use crate::server::client_stream::{RecordingStream, TlsClientStream};
 use crate::server::connection_activity::ConnectionActivity;
 use crate::server::dispatch::HttpService;
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Clock, Env};
 
 /// The first byte of a TLS connection. No HTTP request begins with it.
 const HANDSHAKE: u8 = 0x16;
@@ -46,6 +47,7 @@ pub struct ServerTls {
 #[derive(Clone, Debug)]
 pub(super) struct TlsListener {
     certificates: NodeTls,
+    clock: Arc<dyn Clock>,
     /// The service that refuses clients without TLS; `None` if they are served.
     refuses_plain: Option<HttpService>,
 }
@@ -53,7 +55,7 @@ pub(super) struct TlsListener {
 impl TlsListener {
     pub(super) fn new(tls: ServerTls, env: &Env) -> Self {
         let refuses_plain = (!tls.accepts_plain).then(|| without_tls(env));
-        Self { certificates: tls.certificates, refuses_plain }
+        Self { certificates: tls.certificates, clock: Arc::clone(&env.clock), refuses_plain }
     }
 
     /// Serves a connection until it ends.
@@ -83,10 +85,10 @@ impl TlsListener {
                 // The connection is idle from now on, not since it was accepted.
                 activity.set_busy(false);
                 activity.set_looked(false);
-                let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                client.identity = certificate.and_then(CertificateOwner::of).map(ClientIdentity);
+                let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+                client.identity = ClientIdentity::of(chain, &self.certificates, &self.clock);
                 if !client.closing.is_cancelled() {
-                    return serve_client(TlsClientStream(stream), client).await;
+                    return serve_until_end(TlsClientStream(stream), client).await;
                 }
                 // The first request is on its way: a connection that closes at once would lose it.
                 let closing = CancellationToken::new();
@@ -104,6 +106,20 @@ impl TlsListener {
             None => {}
         }
     }
+}
+
+/// Serves a connection, and closes it in order when the client's certificate ends.
+async fn serve_until_end(stream: TlsClientStream, mut client: Client) {
+    let Some(identity) = client.identity.clone() else { return serve_client(stream, client).await };
+    let closing = client.closing.child_token();
+    client.closing = closing.clone();
+    let mut served = pin!(serve_client(stream, client));
+    tokio::select! {
+        biased;
+        () = &mut served => return,
+        () = identity.closing_time() => closing.cancel(),
+    }
+    served.await;
 }
 
 /// Waits for a step of a connection; returns `None` if it takes too long, or the connection has to

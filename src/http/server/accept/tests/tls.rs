@@ -14,6 +14,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use tetrarch_model::NodeId;
+use tetrarch_runtime::clock::ShiftedClock;
 use tetrarch_tls::{
     CertificateDirectory, CertificateOwner, ClientFiles, ClientTls, NodeTls, node_name,
 };
@@ -290,4 +291,29 @@ async fn handshake_during_a_stop_is_served() {
     early.write_all(request).await.unwrap();
     let answer = until_closed(early).await;
     assert!(answer.ends_with(b"ada"), "{}", String::from_utf8_lossy(&answer));
+}
+
+#[tokio::test]
+async fn an_open_connection_ends_with_the_certificate_of_its_client() {
+    let certificates = Certificates::new();
+    let clock = Arc::new(ShiftedClock::default());
+    let env = Env { clock: clock.clone(), ..Env::tokio() };
+    let (listener, closing) = (sockets::listen(), CancellationToken::new());
+    let server = TestServer { address: listener.local_addr().unwrap(), closing: closing.clone() };
+    let tls = Some(ServerTls { certificates: certificates.node.clone(), accepts_plain: false });
+    env.tasks.clone().spawn("a server under test", async move {
+        serve_within(listener, user().into(), &env, closing, high_limits(), tls).await;
+    });
+    let request = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n";
+    let mut stream = connect(&server, &certificates.ada, "http/1.1").await;
+    stream.write_all(request).await.unwrap();
+    let mut answer = Vec::new();
+    while !answer.ends_with(b"ada") {
+        answer.push(stream.read_u8().await.unwrap());
+    }
+    clock.shift(2 * i64::try_from(DAY.as_millis()).unwrap());
+    // The server may have closed the connection already.
+    drop(stream.write_all(request).await);
+    let rest = tokio::time::timeout(HTTP_DRAIN_MAX, until_closed(stream)).await.unwrap();
+    assert!(rest.is_empty() || rest.ends_with(b"nobody"), "{}", String::from_utf8_lossy(&rest));
 }

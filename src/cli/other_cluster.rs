@@ -1,0 +1,84 @@
+//! The credentials for the second cluster of `ns bridge --to` and `ns export --since-of`.
+//!
+//! Promises: with any of these flags, the second cluster gets neither the token nor the certificate of the
+//! first one. Without them it gets both, with a warning for the token; a client with files for TLS sends
+//! that token to no `http://` endpoint.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::CommandError;
+use super::connection::{ConnectionArgs, CredentialArgs, print_warning, read_token};
+use tetrarch_client::{Client, ClientError};
+use tetrarch_local_cluster::{Credentials, plain_address};
+use tetrarch_runtime::Env;
+
+/// The files for the other cluster.
+#[derive(Debug, Default, PartialEq, Eq, Args)]
+#[allow(clippy::struct_field_names, reason = "the fields are the names of the flags")]
+pub(super) struct OtherClusterArgs {
+    /// A file with the token for the other cluster [default: the token of this cluster, unless another
+    /// --other-… flag is given].
+    #[arg(long, value_name = "FILE")]
+    other_token_file: Option<PathBuf>,
+    /// The certificates of the authorities of the other cluster [default: --ca-file].
+    #[arg(long, value_name = "FILE")]
+    other_ca_file: Option<PathBuf>,
+    /// The certificate of the user in the other cluster.
+    #[arg(long, value_name = "FILE", requires = "other_key_file")]
+    other_cert_file: Option<PathBuf>,
+    /// The key of that certificate.
+    #[arg(long, value_name = "FILE", requires = "other_cert_file")]
+    other_key_file: Option<PathBuf>,
+}
+
+impl OtherClusterArgs {
+    /// Creates a client for each endpoint of the other cluster. `own` has the options of the first one.
+    pub(super) fn clients(
+        &self,
+        own: &ConnectionArgs,
+        endpoints: &[String],
+        env: &Env,
+    ) -> Result<Vec<Client>, CommandError> {
+        let credentials = self.credentials(own, endpoints)?;
+        let client = |endpoint: &String| own.build(env, &credentials, vec![endpoint.clone()], true);
+        endpoints.iter().map(client).collect()
+    }
+
+    fn credentials(
+        &self,
+        own: &ConnectionArgs,
+        endpoints: &[String],
+    ) -> Result<Credentials, CommandError> {
+        if *self == Self::default() {
+            let mut shared = own.credentials()?;
+            if shared.has_tls_files() && endpoints.iter().any(|url| plain_address(url).is_some()) {
+                shared.token = None;
+            }
+            if shared.token.is_some() {
+                print_warning(
+                    "the other cluster gets the token of this one: name its own with --other-token-file",
+                );
+            }
+            return Ok(shared);
+        }
+        let files = CredentialArgs {
+            ca_file: self.other_ca_file.clone().or_else(|| own.credentials.ca_file.clone()),
+            cert_file: self.other_cert_file.clone(),
+            key_file: self.other_key_file.clone(),
+            token_file: None,
+        };
+        let token = self.other_token_file.as_deref().map(read_token).transpose()?;
+        Ok(Credentials { connections: files.connections()?, token })
+    }
+}
+
+/// Returns the text of an error that came from this endpoint of the other cluster.
+pub(super) fn error_text(endpoint: &str, error: &ClientError) -> String {
+    let advice = match error.code() {
+        Some("unauthenticated") => ": name the file of a token for it with --other-token-file",
+        _ => "",
+    };
+    format!("the other cluster at {endpoint}: {error}{advice}")
+}
