@@ -8,7 +8,7 @@ use reqwest::Url;
 use super::{ClientError, ClientFiles, ClientTls};
 use tetrarch_runtime::causes;
 
-/// The scheme of an address that names none.
+/// The scheme of connections without TLS.
 pub(super) const PLAIN: &str = "http://";
 
 /// The scheme of connections with TLS.
@@ -27,14 +27,15 @@ pub(super) fn address(url: &str) -> &str {
     url.strip_prefix(PLAIN).or_else(|| url.strip_prefix(TLS)).unwrap_or(url)
 }
 
-/// Parses an endpoint. An address without a scheme needs a port: `http` alone would mean port 80.
-pub(super) fn read(text: &str) -> Result<String, ClientError> {
+/// Parses an endpoint. An address without a scheme needs a port: `http` alone would mean port 80. It
+/// uses TLS if the client has files for that.
+pub(super) fn read(text: &str, has_tls_files: bool) -> Result<String, ClientError> {
     let refused = || ClientError::Endpoint { endpoint: text.to_owned() };
     let bare = text.trim().trim_end_matches('/');
     let url = if bare.contains("://") {
         bare.to_owned()
     } else if has_port(bare) {
-        format!("{PLAIN}{bare}")
+        format!("{}{bare}", if has_tls_files { TLS } else { PLAIN })
     } else {
         return Err(refused());
     };
@@ -80,8 +81,9 @@ mod tests {
             ("https://node-1:7101/", "https://node-1:7101"),
             ("HTTPS://node-1", "https://node-1"),
         ] {
-            assert_eq!(read(text).unwrap(), url, "{text}");
+            assert_eq!(read(text, false).unwrap(), url, "{text}");
         }
+        assert_eq!(read("node-1:7101", true).unwrap(), "https://node-1:7101");
     }
 
     #[test]
@@ -99,7 +101,7 @@ mod tests {
             "http://",
             "https://",
         ] {
-            let error = read(text).unwrap_err().to_string();
+            let error = read(text, false).unwrap_err().to_string();
             assert!(error.contains("give HOST:PORT"), "{text}: {error}");
         }
     }

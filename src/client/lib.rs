@@ -152,7 +152,7 @@ pub type Wrote = WriteResponse;
 /// The settings of a client.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// Base URLs of nodes, or `HOST:PORT`; at least one.
+    /// Base URLs of nodes, or `HOST:PORT`, which uses TLS if the client has files for it; at least one.
     pub endpoints: Vec<String>,
     /// The timeout of a call, with all its tries.
     pub timeout: Duration,
@@ -260,8 +260,9 @@ impl Client {
         env: &Env,
     ) -> Result<Self, ClientError> {
         let ConnectionOptions { source, tls } = connections;
+        let has_tls_files = tls.as_ref().is_some_and(ClientTls::has_files);
         for endpoint in &mut options.endpoints {
-            *endpoint = endpoint::read(endpoint)?;
+            *endpoint = endpoint::read(endpoint, has_tls_files)?;
         }
         if options.endpoints.is_empty() {
             return Err(ClientError::Endpoint { endpoint: String::new() });
@@ -277,7 +278,7 @@ impl Client {
         };
         let failed = |error: reqwest::Error| ClientError::refused("start", &error);
         let tls = match options.endpoints.iter().find(|url| url.starts_with(endpoint::TLS)) {
-            None => None,
+            None => tls,
             Some(endpoint) => Some(tls.map_or_else(|| endpoint::system_tls(endpoint), Ok)?),
         };
         let http = builder().http1_only().build().map_err(failed)?;

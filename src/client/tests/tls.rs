@@ -175,7 +175,7 @@ async fn a_client_with_tls_files_sends_no_token_in_clear_text() {
     let (bare, plain) = (url.replace("https://", ""), url.replace("https://", "http://"));
     assert_eq!(certificates.client(&[&bare]).endpoints(), [url]);
     for endpoint in [&bare, &plain] {
-        for version in [HttpVersion::Http1, HttpVersion::default()] {
+        for version in [HttpVersion::Http1, HttpVersion::Http2] {
             let client = certificates.client(&[endpoint]).with_http_version(version);
             assert_eq!(get(&client.with_token("secret").unwrap()).await.unwrap(), "value");
         }
