@@ -8,8 +8,6 @@
 //! handler, so no refusal depends on what is stored. A body that names keys is checked by its
 //! handler, as [`Need::Body`] says.
 
-use std::sync::Arc;
-
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::http::{Extensions, HeaderMap, Method, Uri, header};
@@ -20,7 +18,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use tetrarch_model::WriteOp;
 use tetrarch_placement::Right;
 use tetrarch_service::{
-    Access, Credentials, ErrorCode, KeyRange, KeyRequest, Proof, Service, Step, TxnRequest,
+    Access, Admission, Credentials, ErrorCode, KeyRange, KeyRequest, Service, Step, TxnRequest,
     Unauthenticated,
 };
 use tetrarch_tls::CertificateOwner;
@@ -88,13 +86,9 @@ pub(super) async fn serve_while_allowed<F: Future<Output = Response>>(
     request: Request,
     serve: impl FnOnce(RequestContext, Request) -> F,
 ) -> Result<Response, HttpError> {
-    let start = match (&request_ctx.access, credentials((&request).into())) {
-        (Access::Open, _) => None,
-        (Access::Of(grant), credentials) => {
-            Proof::of(credentials).map(|proof| (proof, Arc::clone(grant)))
-        }
-    };
-    let ended = service.access_ended(start).boxed().shared();
+    let admitted = service.admit(|| credentials((&request).into())).and_then(Result::ok);
+    let ended =
+        service.admission_ended(admitted.unwrap_or_else(Admission::anybody)).boxed().shared();
     let is_read = request.method() == Method::GET;
     let request = if is_read { request } else { request.map(|body| until(&ended, body)) };
     let response = tokio::select! {

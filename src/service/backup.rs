@@ -16,16 +16,17 @@ use tetrarch_placement::RejectionCode;
 use tetrarch_storage::checkpoint::{ChangePage, KeyChange, RowStream};
 use tetrarch_storage::state::HistoryTrimmed;
 
+use super::access::admission::catalog_behind;
 use super::error::{ErrorKind, ExpiredCursor, ServiceError};
 use super::limits::GROUP_CHANGES_BYTES;
 use super::local_groups::LocalGroups;
 use super::replica_read::{read_index, scan_error};
 use super::request::Context;
-use super::{Service, internal};
+use super::{Coordinator, Service, internal};
 
 /// The rows of a local replica, which no checkpoint has yet.
 pub struct GroupRows {
-    groups: Arc<dyn LocalGroups>,
+    coordinator: Arc<Coordinator>,
     group: GroupId,
 }
 
@@ -42,11 +43,16 @@ impl GroupRows {
     ///
     /// When the replica has left this node, or its disk fails.
     pub fn open(self) -> Result<RowStream, ServiceError> {
-        let opened = match self.groups.checkpoint(self.group) {
+        let opened = match self.coordinator.groups.checkpoint(self.group) {
             Ok(checkpoint) => RowStream::open(checkpoint),
             Err(ReadError::NotHere) => return Err(not_here(self.group)),
             Err(error) => return Err(ErrorKind::Unavailable { reason: error.to_string() }.into()),
         };
+        // The rows may be newer than a revocation that this node does not know.
+        let known = self.coordinator.routing_table().map_or(0, |routes| routes.catalog.epoch);
+        if known < self.coordinator.min_epoch(self.group) {
+            return Err(catalog_behind());
+        }
         opened.map_err(|error| internal(self.group, &error.to_string()))
     }
 }
@@ -78,6 +84,7 @@ impl Service {
             let expired = ExpiredCursor::View;
             ServiceError::from(ErrorKind::CursorGone { expired, reason, restart: None })
         })?;
+        self.coordinator.wait_for_min_epoch(self.coordinator.min_epoch(group)).await?;
         let changes = found.changes.into_iter().map(KeyChange::from).collect();
         let mut page = ChangePage { group: group.0, last: found.upto, changes };
         let groups = Arc::clone(&self.coordinator.groups);
@@ -100,7 +107,7 @@ impl Service {
         let groups = Arc::clone(&self.coordinator.groups);
         let room = self.env().tasks.blocking(move || groups.check_room(group)).await;
         room.map_err(|error| ErrorKind::Unavailable { reason: error.to_string() })?;
-        Ok(GroupRows { groups: Arc::clone(&self.coordinator.groups), group })
+        Ok(GroupRows { coordinator: Arc::clone(&self.coordinator), group })
     }
 
     /// Waits until the local replica of a group has every write that was acknowledged before.

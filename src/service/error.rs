@@ -369,6 +369,7 @@ impl ServiceError {
                     | RejectionCode::UnknownGroup,
                 ..
             } => ErrorCode::RefusedNotFound,
+            ErrorKind::Refused { code: RejectionCode::NotAllowed, .. } => ErrorCode::Forbidden,
             ErrorKind::Refused { .. } => ErrorCode::Refused,
             ErrorKind::NamespaceExists { .. } => ErrorCode::NamespaceExists,
             ErrorKind::Quota { .. } => ErrorCode::QuotaExceeded,

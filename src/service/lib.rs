@@ -68,8 +68,9 @@ use tetrarch_peer::Transport;
 use tetrarch_placement::{Catalog, NamespaceLimits, slot_of};
 use tetrarch_runtime::{Env, Moment};
 
-use access::AccessConfirmation;
-pub use access::{Access, Credentials, Proof, Unauthenticated, token_hash};
+use access::changes::AccessChanges;
+use access::confirmation::AccessConfirmation;
+pub use access::{Access, Admission, Credentials, Unauthenticated, token_hash};
 pub use backup::GroupRows;
 pub use cluster::ClusterView;
 pub use cut::Cut;
@@ -174,6 +175,7 @@ struct Coordinator {
     ownership: OwnershipCache,
     catalog_refresher: Arc<CatalogRefresher>,
     access_confirmation: AccessConfirmation,
+    access_changes: AccessChanges,
     read_index: ReadIndexBatcher,
     digest_limiter: DigestLimiter,
     lease_approvals: LeaseApprovals,
@@ -226,6 +228,7 @@ impl Service {
             ownership: OwnershipCache::default(),
             catalog_refresher: newest,
             access_confirmation: AccessConfirmation::default(),
+            access_changes: AccessChanges::default(),
             read_index: ReadIndexBatcher::default(),
             digest_limiter: DigestLimiter::default(),
             lease_approvals: LeaseApprovals::default(),

@@ -217,7 +217,7 @@ impl Service {
         self.coordinator.wait_for_catalog(context).await?;
         let idempotency_key = self.coordinator.idempotency_key(context);
         let router = |routes: &RoutingTable| {
-            let action = Action::Catalog(command.encode());
+            let action = Action::Catalog(context.authorized(routes, command).encode());
             self.coordinator.proposal(
                 routes,
                 Target::System,

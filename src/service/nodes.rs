@@ -51,7 +51,8 @@ impl Service {
         command: &CatalogCommand,
         context: &Context,
     ) -> Result<u64, ServiceError> {
-        let router = |_: &RoutingTable| {
+        let router = |routes: &RoutingTable| {
+            let command = context.authorized(routes, command);
             let request = GroupRequest::Propose(Command::Catalog(command.encode()).encode());
             Ok(RoutedRequest { target: Target::System, request, repeatable: false, earlier: None })
         };

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::{Env, Moment};
 
+use super::access::changes_epoch::EpochReader;
 use super::error::{ErrorKind, ServiceError};
 use super::local_groups::LocalGroups;
 use super::replica_read::ReplicaReader;
@@ -22,6 +23,8 @@ pub(super) struct QueryContext {
     pub(super) env: Env,
     pub(super) local_groups: Arc<dyn LocalGroups>,
     pub(super) reader: Arc<dyn ReplicaReader>,
+    /// The reader of changes for watches; it is the same as `reader`.
+    pub(super) changes_reader: Arc<EpochReader>,
     pub(super) hub: Arc<WatchHub>,
     catalog_refresher: Arc<CatalogRefresher>,
 }
@@ -34,8 +37,10 @@ impl QueryContext {
         reader: Arc<dyn ReplicaReader>,
         catalog_refresher: Arc<CatalogRefresher>,
     ) -> Arc<Self> {
+        let changes_reader = Arc::new(EpochReader::new(reader, Arc::clone(&groups)));
+        let reader: Arc<dyn ReplicaReader> = changes_reader.clone();
         let hub = WatchHub::new(env.clone(), Arc::clone(&groups), Arc::clone(&reader));
-        Arc::new(Self { env, local_groups: groups, reader, hub, catalog_refresher })
+        Arc::new(Self { env, local_groups: groups, reader, changes_reader, hub, catalog_refresher })
     }
 
     /// Looks a namespace up, and waits for the catalog first.

@@ -18,7 +18,7 @@ use tetrarch_model::{
 use tetrarch_placement::{Layout, Mode, NamespaceEntry, NamespaceLimits, Topology};
 use tetrarch_runtime::Moment;
 
-use super::access::Access;
+use super::access::{Access, Admission};
 use super::session::Session;
 
 /// The id of a request in the logs.
@@ -58,6 +58,8 @@ pub struct Context {
     pub session: Session,
     /// Who the client is, and what it may do.
     pub access: Access,
+    /// Why the request was admitted. It is checked again before each attempt.
+    pub admission: Admission,
 }
 
 impl Context {
@@ -69,6 +71,7 @@ impl Context {
             idempotency_key: None,
             session: Session::default(),
             access: Access::Open,
+            admission: Admission::default(),
         }
     }
 }

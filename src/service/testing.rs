@@ -46,6 +46,7 @@ pub enum LinkState {
 }
 
 mod eventual;
+mod held_catalog;
 mod histories;
 mod machine;
 mod transport;
@@ -68,6 +69,8 @@ struct State {
     floor: u64,
     /// The nodes that have stopped applying entries.
     held: BTreeMap<NodeId, Held>,
+    /// The catalogs of the nodes that have stopped applying entries of the system group only.
+    held_catalogs: BTreeMap<NodeId, watch::Sender<Option<Arc<Catalog>>>>,
     /// The number of next proposals that are executed and whose responses are lost.
     lose_next: u64,
     index: u64,
@@ -117,6 +120,7 @@ impl World {
                 history: Vec::new(),
                 floor: 0,
                 held: BTreeMap::new(),
+                held_catalogs: BTreeMap::new(),
                 lose_next: 0,
                 index: 1,
                 proposals: 0,
@@ -406,7 +410,8 @@ impl LocalGroups for FakeLocalGroups {
         if let Some(held) = self.world.state.lock().held.get(&self.node) {
             return held.catalog.subscribe();
         }
-        self.world.catalog.subscribe()
+        let state = self.world.state.lock();
+        state.held_catalogs.get(&self.node).unwrap_or(&self.world.catalog).subscribe()
     }
 
     fn count_forwarded(&self, _group: GroupId, _from: NodeId) {}

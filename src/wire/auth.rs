@@ -3,6 +3,8 @@
 //! Why it exists: administrators and their tools read and write these under `/v1/auth`. A token is
 //! in the response that creates it, and in no other.
 
+pub(crate) mod warnings;
+
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 

@@ -31,6 +31,7 @@ mod trace;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
+pub use auth::warnings::{KV_WARNING, ZERO_TTL_WARNING, name_warning};
 pub use auth::{
     AuthRole, AuthRule, AuthSelf, AuthToken, AuthUser, AuthView, RoleChange, TokenCreated,
     TokenRequest, UserChange,

@@ -60,7 +60,8 @@ impl RequestContext {
     pub(crate) fn context_with_idempotency(&self, key: Option<IdempotencyKey>) -> Context {
         let (deadline, request_id) = (self.deadline, self.id.clone());
         let (session, access) = (self.session.clone(), self.access.clone());
-        Context { deadline, request_id, idempotency_key: key, session, access }
+        let admission = tetrarch_service::Admission::default();
+        Context { deadline, request_id, idempotency_key: key, session, access, admission }
     }
 }
 

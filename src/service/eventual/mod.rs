@@ -184,7 +184,8 @@ impl EventualNamespace {
         self.shard.replica_state().check_read().map_err(keys::rejected)
     }
 
-    /// Waits until this node has all operations that the session and `need` require.
+    /// Waits until this node has all operations that the session and `need` require, and checks that the
+    /// client still has its rights then.
     ///
     /// # Errors
     ///
@@ -207,6 +208,6 @@ impl EventualNamespace {
                 return Err(ErrorKind::VectorBehind { missing }.into());
             }
         }
-        Ok(())
+        self.coordinator.check_admission(&context.admission)
     }
 }

@@ -35,6 +35,10 @@ pub struct HealthReport {
     pub other_requests: NamespaceRequests,
     /// Eventual namespaces: those that lag most.
     pub eventual: Vec<EventualHealth>,
+    /// Whether it runs with `--admin-token-file`. It is a byte after the other fields, which release 0.2.0
+    /// neither sends nor reads.
+    #[serde(skip)]
+    pub has_token_file: bool,
 }
 
 /// What only the layers above the service know of a node.
@@ -96,13 +100,13 @@ pub type DescribeMachine = Box<dyn Fn() -> MachineReport + Send + Sync>;
 
 impl HealthReport {
     pub(crate) fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
+        codec::seal(self, &[&[u8::from(self.has_token_file)]])
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         // A later release may append fields.
-        let (report, _later_fields) = codec::open(WHAT, bytes)?;
-        Ok(report)
+        let (report, later_fields) = codec::open(WHAT, bytes)?;
+        Ok(Self { has_token_file: later_fields.first() == Some(&1), ..report })
     }
 }
 
@@ -133,6 +137,7 @@ impl Coordinator {
             requests,
             other_requests,
             eventual,
+            has_token_file: self.access_changes.has_token_file(),
         }
     }
 }

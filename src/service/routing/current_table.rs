@@ -58,7 +58,8 @@ impl Latest {
             self.table.as_ref().is_some_and(|table| Arc::ptr_eq(&table.catalog, catalog))
         };
         if !catalog.as_ref().is_some_and(is_known) {
-            self.table = catalog.map(|catalog| Arc::new(RoutingTable::of(catalog)));
+            let earlier = self.table.as_deref();
+            self.table = catalog.map(|catalog| Arc::new(RoutingTable::of(catalog, earlier)));
         }
         self.table.clone()
     }

@@ -2,7 +2,8 @@
 //! epoch.
 //!
 //! Why it exists: a node with an old catalog routes requests to the state that a namespace had
-//! before it was deleted or changed. Promises: once [`Coordinator::raise_epoch`] has returned, none
+//! before it was deleted or changed, and admits clients that have lost their rights.
+//! Promises: once [`Coordinator::raise_epoch`] has returned, none
 //! of the given groups executes a write or serves a linearizable read that was routed by a catalog
 //! older than the epoch. Relies on the groups to store the minimum epoch in a row of theirs, on
 //! their read barrier to cover what replicas have applied, and on repeated requests being harmless.
@@ -49,6 +50,8 @@ impl Coordinator {
         epoch: u64,
         context: &Context,
     ) -> Result<(), ServiceError> {
+        // The fence completes a change that is made, whatever its client may do by now.
+        let context = &Context::new(context.deadline, context.request_id.clone());
         let missing = groups.into_iter().filter(|group| self.min_epoch(*group) < epoch);
         let mut raised = futures_util::stream::iter(missing)
             .map(|group| self.raise_group_epoch(group, epoch, context))

@@ -248,6 +248,7 @@ impl RetryLoop<'_> {
         if remaining.is_zero() {
             return Err(self.deadline_error(Some(group)));
         }
+        self.coordinator.check_admission_by(routes, &self.context.admission)?;
         let rejection = match self.attempt(node, group, routed, remaining).await {
             AttemptResult::Done(response, reply) => {
                 return Ok(Some(GroupResult { group, node, response, reply }));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tetrarch_model::{GroupId, NodeId, Slot};
 use tetrarch_placement::{Catalog, GroupEntry, Mode, NamespaceEntry, SlotTable};
 
-use crate::access::AccessTable;
+use crate::access::table::AccessTable;
 use crate::error::{ErrorKind, ServiceError};
 
 /// The destination of a request.
@@ -31,8 +31,10 @@ pub(crate) struct RoutingTable {
 }
 
 impl RoutingTable {
-    pub(crate) fn of(catalog: Arc<Catalog>) -> Self {
-        let access = AccessTable::of(&catalog.access);
+    /// Creates the table of a catalog. It shares with an earlier table what has not changed.
+    pub(crate) fn of(catalog: Arc<Catalog>, earlier: Option<&Self>) -> Self {
+        let earlier = earlier.map(|routes| (&routes.catalog.access, &routes.access));
+        let access = AccessTable::of(&catalog.access, earlier);
         Self { table: SlotTable::of(&catalog), access, catalog }
     }
 

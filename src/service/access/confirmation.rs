@@ -1,0 +1,103 @@
+//! Gets the newest users and tokens before a node decides by its own catalog.
+//!
+//! Why it exists: a node that was stopped has the catalog from before. Promises: such a node admits no
+//! client until the system group has confirmed its catalog, or has had its time to do so. A client's short
+//! timeout does not shorten that time.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+
+use tetrarch_model::GroupId;
+use tetrarch_runtime::Moment;
+
+use super::limits::{ACCESS_FIRST_CONFIRM_CUT_OFF_MAX, ACCESS_FIRST_CONFIRM_MAX};
+use crate::Service;
+use crate::error::{ErrorCode, ErrorKind, ServiceError};
+use crate::limits::{ACCESS_CONFIRM_MAX, ACCESS_CONFIRM_PAUSE};
+use crate::request::Context;
+
+/// Whether this node has had the newest users and tokens, and when it tried to get them.
+#[derive(Debug, Default)]
+pub(crate) struct AccessConfirmation {
+    is_done: AtomicBool,
+    first_tried_at: OnceLock<Moment>,
+    failed_at: Mutex<Option<Moment>>,
+}
+
+impl Service {
+    /// Returns whether this node has had the newest users and tokens since it started.
+    pub fn has_confirmed_access(&self) -> bool {
+        self.coordinator.access_confirmation.is_done.load(Ordering::Relaxed)
+    }
+
+    /// Waits until this node may admit clients by its own catalog: the system group has confirmed it once
+    /// since the start, or cannot.
+    ///
+    /// # Errors
+    ///
+    /// `Unavailable` when the deadline passes before.
+    pub async fn wait_for_first_confirmation(&self, context: &Context) -> Result<(), ServiceError> {
+        let clock = &self.coordinator.env.clock;
+        let confirmation = &self.coordinator.access_confirmation;
+        let first_tried_at = *confirmation.first_tried_at.get_or_init(|| clock.now());
+        loop {
+            let is_cut_off =
+                self.missing_majority(ErrorCode::Unavailable, Some(GroupId::SYSTEM)).is_some();
+            let patience = if is_cut_off {
+                ACCESS_FIRST_CONFIRM_CUT_OFF_MAX
+            } else {
+                ACCESS_FIRST_CONFIRM_MAX
+            };
+            let now = clock.now();
+            if self.has_confirmed_access() || now >= first_tried_at + patience {
+                return Ok(());
+            }
+            let until = context.deadline.min(now + ACCESS_CONFIRM_MAX);
+            match self.coordinator.catalog_refresher.catalog(until).await {
+                Ok(_) => confirmation.is_done.store(true, Ordering::Relaxed),
+                // An attempt that ends early would end early again.
+                Err(error) if until == context.deadline || clock.now() < until => {
+                    return Err(error);
+                }
+                Err(_) => *confirmation.failed_at.lock() = Some(clock.now()),
+            }
+        }
+    }
+
+    /// Gets the newest users and tokens: all changes that were acknowledged before the call. With
+    /// `must_know` it waits until the deadline, and else only briefly.
+    ///
+    /// # Errors
+    ///
+    /// `Unavailable` when the system group does not respond in time.
+    pub async fn confirm_access(
+        &self,
+        context: &Context,
+        must_know: bool,
+    ) -> Result<(), ServiceError> {
+        let (coordinator, now) = (&self.coordinator, self.coordinator.env.clock.now());
+        let AccessConfirmation { is_done, failed_at, .. } = &coordinator.access_confirmation;
+        let mut deadline = context.deadline;
+        if !must_know {
+            let failed = *failed_at.lock();
+            if failed.is_some_and(|at| now.since(at) < ACCESS_CONFIRM_PAUSE) {
+                let reason = "the system group did not respond a moment ago".to_owned();
+                return Err(ErrorKind::Unavailable { reason }.into());
+            }
+            // The request itself needs time as well.
+            let half = context.deadline.since(now) / 2;
+            deadline = now + half.min(ACCESS_CONFIRM_MAX);
+        }
+        let newest = coordinator.catalog_refresher.catalog(deadline).await;
+        // A client with a short timeout proves nothing.
+        let waited_full_time = deadline.since(now) >= ACCESS_CONFIRM_MAX;
+        if newest.is_ok() || waited_full_time {
+            *failed_at.lock() = newest.is_err().then(|| coordinator.env.clock.now());
+        }
+        newest?;
+        is_done.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}

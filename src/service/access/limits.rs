@@ -1,0 +1,19 @@
+//! The limits of the waits with which a node makes sure that it decides by the newest rights.
+
+use std::time::Duration;
+
+/// Longest time for which a node admits no client after its start, if it reaches a majority of the system
+/// group and that group does not confirm its catalog.
+pub(super) const ACCESS_FIRST_CONFIRM_MAX: Duration = Duration::from_secs(5);
+
+/// The same for a node that reaches no majority.
+pub(super) const ACCESS_FIRST_CONFIRM_CUT_OFF_MAX: Duration = Duration::from_secs(1);
+
+/// Longest wait for the catalog that a group demands, before data of that group is sent.
+pub(super) const ACCESS_CATALOG_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Longest attempt to make one group enforce a change of access.
+pub(super) const ACCESS_FENCE_ATTEMPT_MAX: Duration = Duration::from_secs(5);
+
+/// Pause before the groups are tried again that do not enforce a change of access yet.
+pub(super) const ACCESS_FENCE_PAUSE: Duration = Duration::from_millis(200);
