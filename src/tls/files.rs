@@ -45,10 +45,16 @@ impl Contents {
     fn pem(&self) -> Vec<u8> {
         let ascii = self.0.iter().filter(|byte| matches!(byte, 1..=0x7f));
         let text: String = ascii.copied().map(char::from).collect();
-        // A file was appended to one whose last line has no end.
-        let text = text.replace("----------BEGIN ", "-----\n-----BEGIN ");
-        let lines = text.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty());
-        lines.flat_map(|line| line.bytes().chain([b'\n'])).collect()
+        let mut pem = Vec::new();
+        for line in text.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty()) {
+            // A file may have been appended to one whose last line has no line break.
+            let appended = line.find("-----BEGIN ").filter(|_| line.starts_with("-----END "));
+            let (first, second) = line.split_at(appended.unwrap_or(0));
+            for part in [first, second].into_iter().filter(|part| !part.is_empty()) {
+                pem.extend(part.bytes().chain([b'\n']));
+            }
+        }
+        pem
     }
 
     /// Returns the certificates of the file, in their order.
