@@ -3,7 +3,8 @@
 //! Promises: memory use is constant, one request's worth. The results come in the order of the
 //! operations, one for each. A failed request is retried under the same idempotency key, without
 //! the operations that have a result, so each takes effect once. Operations on one key keep their
-//! order: a request never holds a key twice, and the next request waits for it.
+//! order: a request never holds a key twice, and the next request waits for it. A request that a proxy
+//! refuses as too large is sent in parts, under the same key and with the same line numbers.
 //!
 //! ```no_run
 //! # mod tetrarch { pub use ::tetrarch_client as client; pub use ::{tetrarch_runtime as runtime, tetrarch_wire as wire}; }
@@ -27,6 +28,8 @@
 
 use std::borrow::Cow;
 use std::collections::HashSet;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
 
 use async_stream::try_stream;
 use bytes::Bytes;
@@ -134,7 +137,8 @@ impl Client {
     }
 
     /// Executes operations in one request, retried until each has a result or the timeout passes.
-    /// Operations without a result then have an unknown outcome. No key may occur twice.
+    /// Operations without a result then have an unknown outcome. No key may occur twice. If a proxy
+    /// refuses the request as too large, each of its parts has this timeout.
     ///
     /// # Errors
     ///
@@ -153,35 +157,58 @@ impl Client {
         ops: &[BatchOp],
         repeat: Repeat,
     ) -> Result<Vec<BatchResult>, ClientError> {
-        let clock = &self.inner.env.clock;
-        let deadline = clock.now() + self.inner.options.timeout;
-        let mut results: Vec<Option<BatchResult>> = ops.iter().map(|_| None).collect();
-        let mut backoff = BACKOFF;
+        let mut batch = Attempts::new(ops, repeat);
+        let bytes_max = &self.inner.batch_bytes_max;
+        let mut start = 0;
         loop {
-            let is_settled = |result: &Option<BatchResult>| is_settled(result, &repeat);
-            let body = lines(ops, &results, is_settled);
-            let path = format!("{}/batch", space_path(ns));
-            let mut call = Call::new(Method::POST, path, repeat.clone()).body(body);
-            call = call.header("content-type", NDJSON);
-            call.timeout = Some(deadline.since(clock.now()));
-            let refused = match self.call(call).await {
-                Ok(answer) => take(&answer, &mut results),
-                Err(error) if results.iter().all(Option::is_none) => return Err(error),
-                Err(error) => {
-                    if error.outcome() != Outcome::NotApplied {
-                        // It may have made the operations whose earlier results say that they failed.
-                        let open = results.iter_mut().filter(|result| !is_settled(result));
-                        open.for_each(|result| *result = None);
-                        return Ok(fill(ops, results, &Missing::UNKNOWN));
+            let (part, bytes) = batch.part(start, bytes_max.load(Ordering::Relaxed));
+            let missing = match self.send_lines(ns, &mut batch, &part).await {
+                Ok(missing) => missing,
+                Err(error) if is_too_large(&error) => {
+                    batch.record_failure(&part, &error);
+                    if part.len() > 1 {
+                        bytes_max.fetch_min(bytes / 2, Ordering::Relaxed);
+                        continue;
                     }
-                    return Ok(fill(ops, results, &Missing::not_applied(&error)));
+                    Missing::TOO_LARGE
+                }
+                Err(error) if batch.results.iter().all(Option::is_none) => return Err(error),
+                Err(error) => {
+                    batch.record_failure(&part, &error);
+                    batch.fill(&(start..ops.len()), &Missing::not_applied(&error));
+                    break;
                 }
             };
+            batch.fill(&part, &missing);
+            start = part.end;
+            if start == ops.len() {
+                break;
+            }
+        }
+        Ok(batch.results.into_iter().flatten().collect())
+    }
+
+    /// Sends a part until each of its operations has a final result or the timeout passes. Returns
+    /// what is known of those without any result.
+    async fn send_lines(
+        &self,
+        ns: &str,
+        batch: &mut Attempts<'_>,
+        part: &Range<usize>,
+    ) -> Result<Missing, ClientError> {
+        let clock = &self.inner.env.clock;
+        let deadline = clock.now() + self.inner.options.timeout;
+        let mut backoff = BACKOFF;
+        loop {
+            let path = format!("{}/batch", space_path(ns));
+            let mut call = Call::new(Method::POST, path, batch.repeat.clone());
+            call = call.body(batch.body(part)).header("content-type", NDJSON);
+            call.timeout = Some(deadline.since(clock.now()));
+            let refused = take(&self.call(call).await?, &mut batch.results);
             let pause = backoff.pause();
             let late = deadline.since(clock.now()) <= pause;
-            if late || refused.is_some() || results.iter().all(is_settled) {
-                let missing = refused.map_or(Missing::UNKNOWN, Missing::invalid);
-                return Ok(fill(ops, results, &missing));
+            if late || refused.is_some() || !part.clone().any(|at| batch.is_open(at)) {
+                return Ok(refused.map_or(Missing::UNKNOWN, Missing::invalid));
             }
             tokio::time::sleep(pause).await;
             backoff.grow();
@@ -189,31 +216,91 @@ impl Client {
     }
 }
 
-/// The body with the operations that have no final result yet. An empty line stands for every other
-/// one, since the server identifies an operation by its line number.
-fn lines(
-    ops: &[BatchOp],
-    results: &[Option<BatchResult>],
-    is_settled: impl Fn(&Option<BatchResult>) -> bool,
-) -> Bytes {
-    let mut body = Vec::new();
-    for (op, result) in ops.iter().zip(results) {
-        if !is_settled(result) {
-            serde_json::to_writer(&mut body, op).expect("operations are plain JSON");
-        }
-        body.push(b'\n');
+/// Whether a proxy has refused the last try for the length of its body.
+fn is_too_large(error: &ClientError) -> bool {
+    match error {
+        ClientError::Unsure { last } => is_too_large(last),
+        error => matches!(error, ClientError::Strange { status: 413, .. }),
     }
-    body.into()
+}
+
+/// The operations that share an idempotency key, and their results so far.
+struct Attempts<'a> {
+    ops: &'a [BatchOp],
+    /// The operations as JSON.
+    lines: Vec<Vec<u8>>,
+    results: Vec<Option<BatchResult>>,
+    repeat: Repeat,
+}
+
+impl<'a> Attempts<'a> {
+    fn new(ops: &'a [BatchOp], repeat: Repeat) -> Self {
+        let line = |op| serde_json::to_vec(op).expect("operations are plain JSON");
+        let (lines, results) = ops.iter().map(|op| (line(op), None)).unzip();
+        Self { ops, lines, results, repeat }
+    }
+
+    /// Returns the operations from `start` on that fit into `bytes_max`, at least one, and their bytes.
+    fn part(&self, start: usize, bytes_max: usize) -> (Range<usize>, usize) {
+        let (mut part, mut bytes) = (start..start, 0);
+        for line in self.lines.iter().skip(start) {
+            if !part.is_empty() && bytes + line.len() > bytes_max {
+                break;
+            }
+            bytes += line.len();
+            part.end += 1;
+        }
+        (part, bytes)
+    }
+
+    /// Whether an operation has no final result yet.
+    fn is_open(&self, at: usize) -> bool {
+        let result = self.results.get(at).and_then(Option::as_ref);
+        result.is_none_or(|result| !is_final(result, &self.repeat))
+    }
+
+    /// The body with the operations of a part that have no final result yet. An empty line stands for
+    /// every other one, since the server identifies an operation by its line number.
+    fn body(&self, part: &Range<usize>) -> Bytes {
+        let mut body = Vec::new();
+        for (at, line) in self.lines.iter().enumerate() {
+            if part.contains(&at) && self.is_open(at) {
+                body.extend_from_slice(line);
+            }
+            body.push(b'\n');
+        }
+        body.into()
+    }
+
+    /// Records that the request with a part has failed. Unless it certainly had no effect, it may
+    /// have made the operations that it had, whatever their earlier results say.
+    fn record_failure(&mut self, part: &Range<usize>, error: &ClientError) {
+        if error.outcome() == Outcome::NotApplied {
+            return;
+        }
+        for result in self.results.get_mut(part.clone()).unwrap_or_default() {
+            result.take_if(|result| !is_final(result, &self.repeat));
+        }
+        self.fill(part, &Missing::UNKNOWN);
+    }
+
+    /// Gives the operations of a part that have no result this one.
+    fn fill(&mut self, part: &Range<usize>, missing: &Missing) {
+        let numbered = (1_u64..).zip(self.ops).zip(&mut self.results);
+        for ((n, op), result) in numbered.take(part.end).skip(part.start) {
+            result.get_or_insert_with(|| missing.result(n, op));
+        }
+    }
 }
 
 /// Whether a result is final: a retry would not change it, or might make the operation twice.
-fn is_settled(result: &Option<BatchResult>, repeat: &Repeat) -> bool {
-    let is_transient =
-        |status: u16| status == 429 || (status >= 500 && !matches!(status, 501 | 507));
-    result.as_ref().is_some_and(|result| {
-        let is_risky = *repeat == Repeat::IfSure && result.outcome != Outcome::NotApplied;
-        !is_transient(result.status) || is_risky
-    })
+fn is_final(result: &BatchResult, repeat: &Repeat) -> bool {
+    let is_risky = *repeat == Repeat::IfSure && result.outcome != Outcome::NotApplied;
+    !is_transient(result.status) || is_risky
+}
+
+fn is_transient(status: u16) -> bool {
+    status == 429 || (status >= 500 && !matches!(status, 501 | 507))
 }
 
 /// Copies the results of a response. Returns the reason if the server stopped reading for a cause
@@ -224,7 +311,12 @@ fn take(answer: &Answer, results: &mut [Option<BatchResult>]) -> Option<String> 
         match serde_json::from_slice::<Line>(line) {
             Ok(Line::Result(result)) => {
                 let at = result.n.checked_sub(1).and_then(|at| usize::try_from(at).ok());
-                if let Some(slot) = at.and_then(|at| results.get_mut(at)) {
+                let Some(slot) = at.and_then(|at| results.get_mut(at)) else { continue };
+                // A try that was turned away proves nothing about an earlier one.
+                let was_unknown = slot.as_ref().is_some_and(|old| old.outcome == Outcome::Unknown);
+                let is_turned_away =
+                    is_transient(result.status) && result.outcome == Outcome::NotApplied;
+                if !(was_unknown && is_turned_away) {
                     *slot = Some(result);
                 }
             }
@@ -258,6 +350,16 @@ impl Missing {
         detail: Cow::Borrowed("no node could say in time whether it took effect"),
     };
 
+    const TOO_LARGE: Self = Self {
+        status: 413,
+        outcome: Outcome::NotApplied,
+        code: Cow::Borrowed("too_large"),
+        detail: Cow::Borrowed(
+            "a proxy refuses a request with only this operation as too large: raise its limit on \
+             the length of bodies",
+        ),
+    };
+
     /// The server refused the rest of the batch for this reason.
     fn invalid(reason: String) -> Self {
         let (code, detail) = ("invalid".into(), reason.into());
@@ -273,26 +375,23 @@ impl Missing {
         let code = error.code().unwrap_or("unavailable").to_owned().into();
         Self { status, outcome: Outcome::NotApplied, code, detail: error.to_string().into() }
     }
-}
 
-fn fill(ops: &[BatchOp], results: Vec<Option<BatchResult>>, missing: &Missing) -> Vec<BatchResult> {
-    let Missing { status, outcome, code, detail } = missing;
-    let missing = |n: u64, op: &BatchOp| BatchResult {
-        id: op.id.clone(),
-        n,
-        status: *status,
-        outcome: *outcome,
-        etag: None,
-        revision: None,
-        code: Some(code.to_string()),
-        detail: Some(detail.to_string()),
-        value: None,
-        value64: None,
-        siblings: None,
-        receipt: None,
-        context: None,
-        replayed: false,
-    };
-    let numbered = (1_u64..).zip(results).zip(ops);
-    numbered.map(|((n, result), op)| result.unwrap_or_else(|| missing(n, op))).collect()
+    fn result(&self, n: u64, op: &BatchOp) -> BatchResult {
+        BatchResult {
+            id: op.id.clone(),
+            n,
+            status: self.status,
+            outcome: self.outcome,
+            etag: None,
+            revision: None,
+            code: Some(self.code.to_string()),
+            detail: Some(self.detail.to_string()),
+            value: None,
+            value64: None,
+            siblings: None,
+            receipt: None,
+            context: None,
+            replayed: false,
+        }
+    }
 }

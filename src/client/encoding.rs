@@ -13,6 +13,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
+use crate::limits::CLIENT_PATH_NAME_BYTES_MAX;
+
 /// The characters of a path segment that are not percent-encoded.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
@@ -49,10 +51,20 @@ pub(super) fn duration_text(duration: Duration) -> String {
     format!("{}ms", duration.as_millis().max(1))
 }
 
-/// The path of a key. A key that the path cannot carry (`.` and `..`, which URL parsers resolve
-/// however encoded) goes into the query.
+/// Whether a key or a name arrives unchanged in a path. URL parsers and proxies decode paths, merge
+/// slashes, resolve `.` and `..`, take a backslash for a slash, and refuse control characters and long
+/// lines.
+pub(super) fn is_safe_in_path(name: &[u8]) -> bool {
+    let encoded = name.iter().map(|byte| if byte.is_ascii_alphanumeric() { 1 } else { 3 });
+    let mut parts = name.strip_suffix(b"/").unwrap_or(name).split(|byte| *byte == b'/');
+    parts.all(|part| !matches!(part, b"" | b"." | b".."))
+        && !name.iter().any(|byte| byte.is_ascii_control() || *byte == b'\\')
+        && encoded.sum::<usize>() <= CLIENT_PATH_NAME_BYTES_MAX
+}
+
+/// The path of a key. A key that is not safe in a path goes into the query.
 pub(super) fn key_path(ns: &str, key: &[u8]) -> String {
-    if matches!(key, b"." | b"..") {
+    if !is_safe_in_path(key) {
         return format!("{}/key?key64={}", space_path(ns), to_base64(key));
     }
     format!("{}/keys/{}", space_path(ns), encode(key))
@@ -63,9 +75,11 @@ pub(super) fn space_path(ns: &str) -> String {
     format!("/v1/ns/{}", segment(ns))
 }
 
-/// Encodes text as one path segment.
+/// Encodes text as one path segment. No valid name has a slash. It is encoded twice, so that the node
+/// refuses the name also behind a proxy that decodes the path.
 pub(super) fn segment(text: &str) -> String {
-    utf8_percent_encode(text, SEGMENT).to_string()
+    let encoded = utf8_percent_encode(text, SEGMENT).to_string();
+    if text.contains('/') { encoded.replace("%2F", "%252F") } else { encoded }
 }
 
 /// Encodes a key as one path segment or query value.
@@ -109,9 +123,19 @@ mod tests {
 
     #[test]
     fn encoded_keys_survive_url_parsers() {
-        assert_eq!(key_path("default", b"a/.."), "/v1/ns/default/keys/a%2F%2E%2E");
+        assert_eq!(key_path("default", b"a/..b/"), "/v1/ns/default/keys/a%2F%2E%2Eb%2F");
+        assert_eq!(key_path("a/../b", b"k"), "/v1/ns/a%252F..%252Fb/keys/k");
         assert_eq!(key_path("a b", b"x/\xff"), "/v1/ns/a%20b/keys/x%2F%FF");
         assert_eq!(key_path("default", b".."), "/v1/ns/default/key?key64=Li4");
+    }
+
+    #[test]
+    fn keys_that_proxies_change_go_into_the_query() {
+        let long = "я".repeat(2_048);
+        for key in ["/", "/a", "a//b", "a//", "a/.", "./a", "a/../b", "a\\b", "a\0", "a\n", &long] {
+            let expected = format!("/v1/ns/n/key?key64={}", to_base64(key.as_bytes()));
+            assert_eq!(key_path("n", key.as_bytes()), expected);
+        }
     }
 
     #[test]

@@ -57,7 +57,7 @@ pub enum ClientError {
         place: LogPosition,
     },
     /// The response has a form that this client does not know.
-    #[error("{endpoint} answered HTTP {status} without a known body; is it a tetrarch node?")]
+    #[error("{endpoint} answered HTTP {status} without a known body; {}", advice(*status))]
     Strange {
         /// The endpoint.
         endpoint: String,
@@ -268,6 +268,14 @@ impl ClientError {
             Self::Refused { place, .. } => *place,
             _ => LogPosition::default(),
         }
+    }
+}
+
+/// Returns what may have sent a status without a problem document.
+fn advice(status: u16) -> &'static str {
+    match status {
+        413 | 414 | 431 => "the request is too long, probably for a proxy: raise the limit there",
+        _ => "is it a tetrarch node?",
     }
 }
 

@@ -36,8 +36,8 @@ pub enum HttpVersion {
     /// later, the outcome of the next request can be `unknown`; after that the client uses HTTP/1.1.
     ///
     /// Requests that wait at the node always use HTTP/1.1: watches and other streams, and waits for
-    /// a lock or for an earlier write. A node serves 256 requests of a connection at once, and these would
-    /// keep the others waiting.
+    /// a lock or for an earlier write. A connection carries only so many of these, and at older nodes they
+    /// would keep the others waiting.
     Http2,
 }
 

@@ -77,6 +77,7 @@ mod leaders;
 mod leases;
 pub mod limits;
 mod lines;
+mod lock_names;
 mod locks;
 mod members;
 mod mode_switch;
@@ -95,7 +96,7 @@ mod watch;
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -204,6 +205,8 @@ struct Inner {
     env: Env,
     /// Whether an endpoint has ever answered.
     has_answered: AtomicBool,
+    /// Longest request of a batch: half of the last one that a proxy has refused as too large.
+    batch_bytes_max: AtomicUsize,
     /// When [`RetryPolicy::notify`] was called last.
     notified_at: Mutex<Option<Moment>>,
 }
@@ -294,6 +297,7 @@ impl Client {
             session: Session::default(),
             env: env.clone(),
             has_answered: AtomicBool::new(false),
+            batch_bytes_max: AtomicUsize::new(usize::MAX),
             notified_at: Mutex::default(),
         };
         Ok(Self {

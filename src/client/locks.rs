@@ -63,7 +63,7 @@ pub struct LockGuard {
 /// One acquisition of a lock.
 #[derive(Debug)]
 pub(super) struct HeldLock {
-    path: String,
+    ns: String,
     held: LockHeld,
 }
 
@@ -74,9 +74,9 @@ impl HeldLock {
         client: &Client,
         time: Duration,
     ) -> Result<Option<String>, ClientError> {
-        let mut call = Call::read(self.path.clone());
+        let mut call = Call::read(lock_path(&self.ns, &self.held.name)?);
         call.timeout = Some(time.min(client.inner.options.timeout));
-        let how = match client.call(call).await {
+        let how = match client.call_lock(&self.ns, &self.held.name, call).await {
             Ok(answer) => match answer.json::<LockView>()?.holder {
                 Some(holder) if is_same(&holder, &self.held) => return Ok(None),
                 Some(_) => "another client holds it",
@@ -126,7 +126,7 @@ impl Client {
         options: &LockOptions,
         given_up: impl Future<Output = ()>,
     ) -> Result<LockGuard, ClientError> {
-        let path = lock_path(ns, name)?;
+        lock_path(ns, name)?;
         let mut given_up = std::pin::pin!(given_up);
         let keeper = tokio::select! {
             keeper = self.keep_lease(options.ttl, Some((ns, name))) => keeper?,
@@ -140,7 +140,7 @@ impl Client {
         };
         match held {
             Ok(held) => {
-                keeper.hold(HeldLock { path, held: held.clone() });
+                keeper.hold(HeldLock { ns: ns.to_owned(), held: held.clone() });
                 let (client, ns, name) = (self.clone(), ns.to_owned(), name.to_owned());
                 Ok(LockGuard { client, ns, name, held, keeper })
             }
@@ -176,7 +176,7 @@ impl Client {
             call.timeout = Some(self.inner.options.timeout + wait);
             call.try_timeout =
                 Some((self.inner.options.timeout / 3).max(Duration::from_secs(1)) + wait);
-            match self.call(call).await {
+            match self.call_lock(ns, name, call).await {
                 Ok(answer) => {
                     let held: LockHeld = answer.json()?;
                     // A node that did not know the result of an earlier try may have left the queue
@@ -221,7 +221,7 @@ impl Client {
     ///
     /// As [`Client::get`].
     pub async fn lock_state(&self, ns: &str, name: &str) -> Result<LockView, ClientError> {
-        self.call(Call::read(lock_path(ns, name)?)).await?.json()
+        self.call_lock(ns, name, Call::read(lock_path(ns, name)?)).await?.json()
     }
 
     /// Releases a lock by its token.
@@ -243,7 +243,7 @@ impl Client {
         let mut query = Query::after(lock_path(ns, name)?);
         query.add(by, value);
         let repeat = Idempotency::Generated.repeat(&self.inner.env);
-        self.call(Call::new(Method::DELETE, query.path(), repeat)).await.map(drop)
+        self.call_lock(ns, name, Call::new(Method::DELETE, query.path(), repeat)).await.map(drop)
     }
 }
 
@@ -299,8 +299,8 @@ impl LockGuard {
     }
 }
 
-/// The path of a lock. Only the path can carry its name, so names that no path can carry are
-/// refused.
+/// The path of a lock, for [`Client::call_lock`]. Older nodes take a name only there, so names that no
+/// path can carry are refused.
 fn lock_path(ns: &str, name: &str) -> Result<String, ClientError> {
     if matches!(name, "" | "." | "..") {
         return Err(ClientError::Key);

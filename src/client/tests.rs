@@ -19,6 +19,7 @@ use tetrarch_wire::{
 mod http2;
 mod leases;
 mod members;
+mod proxies;
 mod released_names;
 mod retries;
 mod streams;

@@ -1,0 +1,91 @@
+//! Tests of what the client does behind a proxy.
+
+use futures_util::{TryStreamExt, stream};
+
+use super::*;
+
+const TOO_LARGE: Step = Step::Answer(413, "<html>Request Entity Too Large</html>");
+
+fn puts(count: u8) -> Vec<BatchOp> {
+    (0..count).map(|n| BatchOp { op: ops::put(&[b'a' + n], b"v"), ..BatchOp::default() }).collect()
+}
+
+fn applied(numbers: &[u64]) -> Step {
+    let line = |n: &u64| format!(r#"{{"n":{n},"status":201,"outcome":"applied"}}"#);
+    Step::Lines(numbers.iter().map(line).collect(), false)
+}
+
+/// Returns the numbers of the lines that each request had operations in.
+fn sent_lines(script: &Script) -> Vec<Vec<u64>> {
+    let numbers = |body: &String| {
+        (1..).zip(body.lines()).filter(|(_, line)| !line.is_empty()).map(|(n, _)| n).collect()
+    };
+    script.bodies.lock().iter().map(numbers).collect()
+}
+
+#[tokio::test]
+async fn a_batch_is_split_after_413_and_keeps_key_and_line_numbers() {
+    let mut steps = vec![TOO_LARGE];
+    steps.extend([applied(&[1, 2]), applied(&[3, 4]), applied(&[1, 2]), applied(&[3, 4])]);
+    let (url, script) = serve(steps).await;
+    let client = client(&[&url], 60_000);
+    for _run in 0..2 {
+        let key = Idempotency::Key("job".to_owned());
+        let results = client.batch_with("default", stream::iter(puts(4)), key);
+        let results: Vec<BatchResult> = results.try_collect().await.unwrap();
+        let statuses: Vec<_> = results.iter().map(|result| (result.n, result.status)).collect();
+        assert_eq!(statuses, [(1, 201), (2, 201), (3, 201), (4, 201)]);
+    }
+    // The second run knows the limit.
+    assert_eq!(sent_lines(&script), [&[1, 2, 3, 4][..], &[1, 2], &[3, 4], &[1, 2], &[3, 4]]);
+    assert!(script.keys.lock().iter().all(|key| key.as_deref() == Some("job.1")));
+}
+
+#[tokio::test]
+async fn an_operation_that_is_too_large_alone_fails_alone() {
+    let (url, _) = serve(vec![TOO_LARGE, TOO_LARGE, applied(&[2])]).await;
+    let results = client(&[&url], 60_000).batch_once("default", &puts(2)).await.unwrap();
+    let found: Vec<_> = results.iter().map(|result| (result.status, result.outcome)).collect();
+    assert_eq!(found, [(413, Outcome::NotApplied), (201, Outcome::Applied)]);
+    assert_eq!(results[0].code.as_deref(), Some("too_large"));
+}
+
+#[tokio::test]
+async fn a_413_after_a_lost_response_does_not_prove_failure() {
+    let (url, _) = serve(vec![Step::Lose, TOO_LARGE, applied(&[1]), TOO_LARGE]).await;
+    let results = client(&[&url], 60_000).batch_once("default", &puts(2)).await.unwrap();
+    let outcomes: Vec<_> = results.iter().map(|result| result.outcome).collect();
+    assert_eq!(outcomes, [Outcome::Applied, Outcome::Unknown]);
+}
+
+#[tokio::test]
+async fn a_failed_part_leaves_the_results_of_earlier_parts() {
+    let refused = Step::Problem(403, "forbidden", "not_applied");
+    let (url, script) = serve(vec![TOO_LARGE, TOO_LARGE, applied(&[1]), refused]).await;
+    let results = client(&[&url], 60_000).batch_once("default", &puts(4)).await.unwrap();
+    let statuses: Vec<_> = results.iter().map(|result| result.status).collect();
+    assert_eq!(statuses, [201, 403, 403, 403]);
+    assert_eq!(script.seen.lock().len(), 4);
+}
+
+#[tokio::test]
+async fn an_older_node_gets_a_lock_name_only_if_it_arrives_unchanged() {
+    let no_route = || Step::Problem(404, "not_found", "not_applied");
+    let (url, script) = serve(vec![
+        no_route(),
+        Step::Answer(200, r#"{"name":"/a","waiting":0}"#),
+        Step::Answer(200, "{}"),
+        no_route(),
+        Step::Answer(200, r#"{"name":"a","waiting":0}"#),
+    ])
+    .await;
+    let client = client(&[&url], 60_000);
+    client.release_lock("default", "/a", 7).await.unwrap();
+    let error = client.release_lock("default", "/a", 7).await.unwrap_err();
+    assert!(error.to_string().contains("a proxy changes"), "{error}");
+    assert_eq!(error.outcome(), Outcome::NotApplied);
+    let (by_query, read) = ("DELETE /v1/ns/default/lock", "GET /v1/ns/default/locks/%2Fa");
+    let by_path = "DELETE /v1/ns/default/locks/%2Fa";
+    assert_eq!(*script.seen.lock(), [by_query, read, by_path, by_query, read]);
+    assert_eq!(script.queries.lock()[0], "name64=L2E&token=7");
+}
