@@ -25,10 +25,12 @@ use crate::limits::{
     BATCH_ENTRY_BYTES_MAX, BATCH_ENTRY_OPS_MAX, BATCH_IDEMPOTENT_PARALLEL_MAX, BATCH_PORTION,
     BATCH_UNCERTAIN_KEY_MAX,
 };
+use tetrarch_model::limits::RESULT_BYTES_MAX;
 use tetrarch_model::{
-    Action, Command, GroupId, KeyOp, KeyReply, NamespaceId, NamespaceSpec, Reply, Request, Slot,
-    WriteOp,
+    Action, Command, GroupId, KeyOp, KeyReply, NamespaceId, NamespaceSpec, Patch, Reply, Request,
+    ReturnRow, Slot, WriteOp,
 };
+use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_placement::{NamespaceEntry, slot_of};
 use tetrarch_runtime::clock::Moment;
 
@@ -36,7 +38,7 @@ use super::write::{ProposalResult, check_reply, op_bytes};
 use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::request::{BatchOp, Context, KeyRequest, ReadMode, Step};
 use crate::response::{BatchOpResult, BatchResult};
-use crate::routing::retry::{RoutedRequest, execute_routed};
+use crate::routing::retry::{Routed, RoutedRequest, execute_routed};
 use crate::routing::route::{RoutingTable, Target};
 use crate::{Service, check_key};
 
@@ -228,7 +230,7 @@ impl Batch {
     }
 
     /// Writes all operations in one entry, except those that this node rejects, for a request
-    /// without an idempotency key.
+    /// without an idempotency key. Large results need several entries.
     async fn write_all(&self, writes: Vec<IndexedWrite>, context: &Context) -> Vec<IndexedResult> {
         let coordinator = &self.service.coordinator;
         let routes = match coordinator.linearizable_routing_table(&self.namespace, context).await {
@@ -249,20 +251,27 @@ impl Batch {
                 Err(error) => results.push((write.at, Err(error))),
             }
         }
-        if admitted.is_empty() {
-            return results;
-        }
-        match self.propose(&admitted, routes, ops, context).await {
-            Ok(EntryResult { group, index, replayed, replies }) => {
-                for (write, reply) in admitted.iter().zip(replies) {
-                    let result = op_result(&self.namespace, group, index, replayed, reply);
-                    let result = result.map_err(|error| coordinator.add_quota_usage(error));
-                    results.push((write.at, result));
+        let mut open = admitted.as_slice();
+        while !open.is_empty() {
+            let writes = first_entry(&routes, open);
+            // The later entries, which are rare, are routed from their writes.
+            let first = Some(std::mem::take(&mut ops)).filter(|ops| ops.len() == writes.len());
+            let first = first.and_then(|ops| self.route(&routes, ops).ok());
+            let first = first.map(|routed| (Arc::clone(&routes), routed));
+            let before = results.len();
+            match self.propose(writes, first, context).await {
+                Ok(EntryResult { group, index, replayed, replies }) => {
+                    for (write, reply) in writes.iter().zip(replies) {
+                        let result = op_result(&self.namespace, group, index, replayed, reply);
+                        let result = result.map_err(|error| coordinator.add_quota_usage(error));
+                        results.push((write.at, result));
+                    }
+                }
+                Err(error) => {
+                    results.extend(writes.iter().map(|write| (write.at, Err(error.clone()))));
                 }
             }
-            Err(error) => {
-                results.extend(admitted.iter().map(|write| (write.at, Err(error.clone()))));
-            }
+            open = open.get(results.len() - before..).unwrap_or_default();
         }
         results
     }
@@ -279,12 +288,11 @@ impl Batch {
         Ok(self.service.coordinator.key_op(routes, &self.namespace, key, request)?.1)
     }
 
-    /// Proposes writes, of which `ops` are the operations by the catalog of `routes`.
+    /// Proposes writes, which `first` may have routed already. The group makes at least the first.
     async fn propose(
         &self,
         writes: &[IndexedWrite],
-        routes: Arc<RoutingTable>,
-        ops: Vec<KeyOp>,
+        first: Option<Routed>,
         context: &Context,
     ) -> Result<EntryResult, ServiceError> {
         let coordinator = &self.service.coordinator;
@@ -297,12 +305,11 @@ impl Batch {
             }
             self.route(routes, ops)
         };
-        let first = self.route(&routes, ops).ok().map(|routed| (routes, routed));
         let result =
             execute_routed(coordinator, context, &router, first).await?.proposal_result()?;
         let ProposalResult { group, index, replayed, .. } = result;
         match result.reply {
-            Reply::Many(replies) if replies.len() == writes.len() => {
+            Reply::Many(replies) if (1..=writes.len()).contains(&replies.len()) => {
                 Ok(EntryResult { group, index, replayed, replies })
             }
             _ => Err(result.unexpected()),
@@ -316,6 +323,20 @@ impl Batch {
         let action = Action::Many(coordinator.namespace_spec(entry), ops);
         coordinator.proposal(routes, Target::Slot(slot), entry.id, action, None)
     }
+}
+
+/// Returns the writes for one entry. Until the upgrade is finalized the group does not limit the size
+/// of its reply, so only a few of them may return a value of unknown length.
+fn first_entry<'a>(routes: &RoutingTable, writes: &'a [IndexedWrite]) -> &'a [IndexedWrite] {
+    if routes.catalog.allows_commands_2() {
+        return writes;
+    }
+    let returns_value = |request: &KeyRequest| match &request.op {
+        WriteOp::Patch { patch } => !matches!(patch, Patch::Number(_)),
+        WriteOp::Put { .. } | WriteOp::Delete => request.return_row != ReturnRow::Nothing,
+    };
+    let mut large = writes.iter().enumerate().filter(|(_, write)| returns_value(&write.request));
+    large.nth(RESULT_BYTES_MAX / VALUE_BYTES_MAX).map_or(writes, |(at, _)| writes.split_at(at).0)
 }
 
 fn group_of(
