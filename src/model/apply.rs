@@ -27,6 +27,7 @@ mod lease_clock;
 mod lock;
 mod maintenance;
 pub(crate) mod metadata_cache;
+pub mod records;
 mod txn;
 mod write_batch;
 
@@ -34,12 +35,12 @@ use bytes::Bytes;
 
 use self::write_batch::EntryWriteBatch;
 use super::codec::CodecError;
-use super::command::{Action, Command, Ownership, Request};
+use super::command::{Action, Command, Ownership, Request, RequestV2};
 use super::id::Slot;
 use super::lease::LeaseEvent;
+use super::limits::RESULT_BYTES_MAX;
 use super::op::{Patch, TxnOp, WriteOp};
-use super::rejection::WriteRejection;
-use super::reply::{KeyReply, Reply};
+use super::reply::Reply;
 use super::rows::OWNED_KEY;
 use tetrarch_runtime::Effect;
 use tetrarch_runtime::planted::{self, Bug};
@@ -118,7 +119,9 @@ pub fn apply(
         Command::SetOwnership { ranges, epoch } => {
             own(metadata, view, Ownership { ranges: ranges.clone(), epoch: *epoch })
         }
-        Command::Request(request) => apply_request(metadata, view, index, request),
+        Command::Request(request) | Command::RequestV2(RequestV2 { request, .. }) => {
+            apply_request(metadata, view, index, command, request)
+        }
         Command::Maintenance(maintenance) => {
             let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
             let reply = maintenance::run(&mut batch, maintenance)?;
@@ -153,6 +156,7 @@ fn apply_request(
     metadata: &mut MetadataCache,
     view: &dyn View,
     index: u64,
+    command: &Command,
     request: &Request,
 ) -> Result<Outcome, ApplyError> {
     if matches!(request.action, Action::Catalog(_)) {
@@ -164,30 +168,42 @@ fn apply_request(
     {
         return Ok(Outcome::unchanged(Reply::NotOwner { epoch: owned.epoch }));
     }
-    if let Some(idempotency_key) = &request.idempotency_key
+    if request.idempotency_key.is_some()
         && !(planted::active(Bug::CounterDoubled) && adds(&request.action))
-        && let Some(reply) = idempotency::lookup(view, idempotency_key)?
+        && let Some(reply) = records::check(metadata, view, command)?
     {
         return Ok(Outcome::unchanged(reply));
     }
     let mut batch = EntryWriteBatch::new(metadata, view, index, request.at_ms);
-    let reply = match &request.action {
+    let is_limited = matches!(command, Command::RequestV2(_));
+    let result_bytes_max = if is_limited { RESULT_BYTES_MAX } else { usize::MAX };
+    let mut reply = match &request.action {
         Action::Key(space, op) => Reply::Key(key::write_one(&mut batch, space, op)?),
         Action::Many(space, ops) => {
             batch.reserve(ops.len());
             let mut replies = Vec::with_capacity(ops.len());
+            let mut result_bytes = 0;
             for op in ops {
-                replies.push(key::write_one(&mut batch, space, op)?);
+                let reply = key::write_one(&mut batch, space, op)?;
+                result_bytes += reply.value_bytes();
+                replies.push(reply);
+                // The size of a result is known only after its write, so room for one more is left.
+                if result_bytes > result_bytes_max / 2 {
+                    break;
+                }
             }
             Reply::Many(replies)
         }
-        Action::Txn(space, txn) => Reply::Txn(txn::run(&mut batch, space, txn)?),
+        Action::Txn(space, txn) => Reply::Txn(txn::run(&mut batch, space, txn, result_bytes_max)?),
         Action::Lease(op) => Reply::Lease(lease::run(&mut batch, op)?),
         Action::Lock(space, op) => Reply::Lock(lock::run(&mut batch, space, op)?),
         Action::Catalog(_) => return Err(ApplyError::NotHere),
     };
-    if let Some(idempotency_key) = request.idempotency_key.as_ref().filter(|_| !is_full(&reply)) {
-        idempotency::retain(&mut batch, idempotency_key, &reply)?;
+    if is_limited {
+        records::shorten_reasons(&mut reply);
+    }
+    if request.idempotency_key.is_some() && !reply.is_over_quota() {
+        records::retain(&mut batch, command, &reply)?;
     }
     Ok(batch.finish(reply))
 }
@@ -196,16 +212,6 @@ fn apply_request(
 fn adds(action: &Action) -> bool {
     let Action::Key(_, op) = action else { return false };
     matches!(op.op, WriteOp::Patch { patch: Patch::Number(_) })
-}
-
-/// Returns whether the namespace's quota rejected the write. A retry may succeed later, so the
-/// result is not stored under the idempotency key, like a node's own rejections for lack of space.
-const fn is_full(reply: &Reply) -> bool {
-    match reply {
-        Reply::Key(KeyReply::Rejected(WriteRejection::Quota { .. })) => true,
-        Reply::Txn(reply) => matches!(reply.failed, Some((_, WriteRejection::Quota { .. }))),
-        _ => false,
-    }
 }
 
 /// Returns whether the group owns every slot that the action needs.

@@ -34,6 +34,8 @@ pub enum Command<B = Bytes> {
     Maintenance(Maintenance),
     /// Records the lease clock. Needs catalog format 3.
     LeaseClock(ClockRecord),
+    /// A client's request, version 2. Needs catalog format 3.
+    RequestV2(RequestV2<B>),
 }
 
 /// The slots that a group owns, as `SetOwnership` stores them in a row.
@@ -57,6 +59,23 @@ pub struct Request<B = Bytes> {
     pub idempotency_key: Option<ScopedIdempotencyKey<B>>,
     /// What to do.
     pub action: Action<B>,
+}
+
+/// A client's request, version 2. Unlike in version 1, the idempotency key belongs to a user, its
+/// record is never removed early, and the values in the reply are limited.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestV2<B = Bytes> {
+    /// What version 1 has too. The other fields matter only if it has an idempotency key.
+    pub request: Request<B>,
+    /// The user to whom the key belongs; `None` if the cluster requires no authentication.
+    pub user: Option<B>,
+    /// The slot by which the request was routed.
+    pub slot: Slot,
+    /// An index that the group had committed before the node first proposed the request. The record
+    /// of an earlier proposal has a greater index.
+    pub known_index: u64,
+    /// The key with the quotes in which it was sent: release 0.1.0 stored it in this form.
+    pub quoted_key: Option<B>,
 }
 
 /// The key under which the result of a request is stored.
@@ -110,6 +129,14 @@ impl Command {
         codec::seal_whole(self, self.bytes())
     }
 
+    /// Returns the client's request, of either version.
+    pub const fn request(&self) -> Option<&Request> {
+        match self {
+            Self::Request(request) | Self::RequestV2(RequestV2 { request, .. }) => Some(request),
+            _ => None,
+        }
+    }
+
     /// Estimates the encoded length, so that the buffer is allocated once.
     fn bytes(&self) -> usize {
         match self {
@@ -117,6 +144,10 @@ impl Command {
             Self::LeaseClock(record) => 8 * record.unused_marks.len(),
             Self::Catalog(bytes) => bytes.len(),
             Self::Request(request) => request.bytes(),
+            Self::RequestV2(asked) => {
+                let strings = asked.user.iter().chain(&asked.quoted_key);
+                asked.request.bytes() + strings.map(Bytes::len).sum::<usize>()
+            }
             Self::Maintenance(work) => 16 * (work.expired_leases.len() + work.remote_expired.len()),
         }
     }
@@ -130,6 +161,13 @@ impl Command {
             Command::Request(request) => Self::Request(request.share(bytes)),
             Command::Maintenance(work) => Self::Maintenance(work),
             Command::LeaseClock(record) => Self::LeaseClock(record),
+            Command::RequestV2(asked) => Self::RequestV2(RequestV2 {
+                request: asked.request.share(bytes),
+                user: asked.user.share(bytes),
+                slot: asked.slot,
+                known_index: asked.known_index,
+                quoted_key: asked.quoted_key.share(bytes),
+            }),
         })
     }
 }

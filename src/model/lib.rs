@@ -33,10 +33,12 @@ pub mod zone;
 
 pub use apply::{
     ApplyError, CHANGE_DELETE, CHANGE_EXPIRE, CHANGE_PUT, MetadataCache, Outcome, View, ViewError,
-    apply, idempotency, leases, namespace_has_rows,
+    apply, idempotency, leases, namespace_has_rows, records,
 };
 pub use codec::CodecError;
-pub use command::{Action, Command, Maintenance, Ownership, Request, ScopedIdempotencyKey};
+pub use command::{
+    Action, Command, Maintenance, Ownership, Request, RequestV2, ScopedIdempotencyKey,
+};
 pub use id::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot, SlotRange};
 pub use lease::{LeaseEvent, LeaseId, LeaseRow, LeaseState, LeaseUser};
 pub use lease_clock::{ClockReading, ClockRecord, StoredClock};

@@ -6,12 +6,42 @@ pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 /// Longest content type that is stored with a value, in bytes. Real ones have a tenth of this.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 255;
 
-/// Most idempotency records of a group; the oldest are removed first. At 70 requests with a key per
-/// second they cover the 15 minutes within which clients may retry.
+/// Most idempotency records of version 1 in a group; the oldest are removed first.
 pub const IDEMPOTENCY_RECORDS_MAX: u64 = 65_536;
 
-/// Most bytes of idempotency records of a group: every checkpoint of the group contains them.
+/// Most bytes of idempotency records of version 1 in a group.
 pub const IDEMPOTENCY_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// Idempotency records of a namespace that every group takes, however few slots it owns: all writes
+/// can go to one slot. At 10,000 writes per second they last for 33 minutes, since a leader that has
+/// just started keeps the records that it finds for another 15 minutes.
+pub const NAMESPACE_RECORDS_MIN: u64 = 20_000_000;
+
+/// Idempotency records of a namespace that a group takes for each slot that it owns, if that is more
+/// than [`NAMESPACE_RECORDS_MIN`]. So fewer groups do not lower the sum below 268 million.
+pub const NAMESPACE_RECORDS_PER_SLOT: u64 = 16_384;
+
+/// Longest reply with values that is stored in its idempotency record, in bytes.
+pub const RECORD_REPLY_BYTES_MAX: usize = 512;
+
+/// Most bytes of the longer replies of a namespace in a group; the oldest are removed first.
+pub const LARGE_REPLIES_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// Log indexes whose idempotency records are listed in one row.
+pub const RECORD_LIST_INDEXES: u64 = 32;
+
+/// Most lists of idempotency records that one log entry expires: up to 4,096 records.
+pub const RECORD_LISTS_AT_ONCE: usize = 128;
+
+/// Most users with the same idempotency key whose records a request without a user is compared with.
+pub const RECORD_USERS_MAX: usize = 1024;
+
+/// Longest reason for the rejection of a patch, in bytes. It may quote the patch, and is stored.
+pub const REJECTION_REASON_BYTES_MAX: usize = 1024;
+
+/// Most bytes of values in the reply to one log entry. With the metadata of 128 rows the reply fits
+/// into one frame of the peer protocol.
+pub const RESULT_BYTES_MAX: usize = 8 * 1024 * 1024 - 64 * 1024;
 
 /// Idempotency records that one log entry removes when a limit is reached or their time is over.
 /// One scan serves many removals, and no entry delays the others by more than a few milliseconds.

@@ -91,6 +91,15 @@ pub enum WriteRejection {
         /// What is wrong.
         reason: String,
     },
+    /// The values in the result of a transaction would exceed their limit. Only in version 2.
+    #[error(
+        "the values in the result would be longer than {limit} bytes: read fewer keys in one \
+         transaction"
+    )]
+    ResultTooLarge {
+        /// The limit in bytes.
+        limit: u64,
+    },
 }
 
 /// What is wrong with a patch.
@@ -144,6 +153,7 @@ impl WriteRejection {
             Self::TooLong { .. } => "too_long",
             Self::Unmet { .. } => "precondition_failed",
             Self::Invalid { .. } => "invalid",
+            Self::ResultTooLarge { .. } => "result_too_large",
         }
     }
 }

@@ -30,7 +30,8 @@ pub enum Reply {
     None,
     /// Result of a write of one key.
     Key(KeyReply),
-    /// Results of writes of several keys, in their order.
+    /// Results of writes of several keys, in their order. In version 2 the group stops when the
+    /// results are large: the writes without a result were not made.
     Many(Vec<KeyReply>),
     /// Result of a transaction.
     Txn(TxnReply),
@@ -49,6 +50,22 @@ pub enum Reply {
         /// The stored result. Never `Replayed` itself.
         reply: Box<Self>,
     },
+    /// The request was done before, and its result was too large to keep. Only in version 2.
+    ResultNotKept {
+        /// The log index at which it was done.
+        index: u64,
+        /// Whether it changed a key.
+        changed: bool,
+    },
+    /// The namespace has the most idempotency records that it may have. Nothing was changed. Only
+    /// in version 2.
+    RecordsFull {
+        /// The limit.
+        limit: u64,
+    },
+    /// Records after the request's `known_index` have expired, so the group cannot tell whether an
+    /// earlier proposal was applied. Nothing was changed. Only in version 2.
+    RecordsExpired,
 }
 
 /// The result of a write of one key.
@@ -213,6 +230,9 @@ enum Wire<B> {
     IdempotencyMismatch,
     // Nested replies are encoded as bytes, so that decoding never recurses more than once.
     Replayed { index: u64, reply: B },
+    ResultNotKept { index: u64, changed: bool },
+    RecordsFull { limit: u64 },
+    RecordsExpired,
 }
 
 const WHAT: &str = "reply";
@@ -235,6 +255,11 @@ impl Reply {
             Self::Replayed { index, reply } => {
                 Wire::Replayed { index: *index, reply: reply.encode() }
             }
+            Self::ResultNotKept { index, changed } => {
+                Wire::ResultNotKept { index: *index, changed: *changed }
+            }
+            Self::RecordsFull { limit } => Wire::RecordsFull { limit: *limit },
+            Self::RecordsExpired => Wire::RecordsExpired,
         };
         codec::seal_whole(&wire, wire.bytes())
     }
@@ -249,6 +274,27 @@ impl Reply {
             return Ok(Self::Replayed { index, reply: Box::new(reply) });
         }
         Self::of(wire, bytes)
+    }
+
+    /// Returns the results of the single keys.
+    pub fn key_replies(&self) -> &[KeyReply] {
+        match self {
+            Self::Key(reply) => std::slice::from_ref(reply),
+            Self::Many(replies) => replies,
+            Self::Txn(reply) => &reply.results,
+            _ => &[],
+        }
+    }
+
+    /// Returns whether the namespace's quota rejected the write. A retry may succeed later, so the
+    /// result is not stored under the idempotency key, like a node's own rejections for lack of
+    /// space.
+    pub const fn is_over_quota(&self) -> bool {
+        match self {
+            Self::Key(KeyReply::Rejected(WriteRejection::Quota { .. })) => true,
+            Self::Txn(reply) => matches!(reply.failed, Some((_, WriteRejection::Quota { .. }))),
+            _ => false,
+        }
     }
 
     fn of(wire: Wire<&[u8]>, bytes: &Bytes) -> Result<Self, CodecError> {
@@ -270,6 +316,9 @@ impl Reply {
             Wire::Lock(reply) => Self::Lock(reply),
             Wire::Maintenance(reply) => Self::Maintenance(reply),
             Wire::IdempotencyMismatch => Self::IdempotencyMismatch,
+            Wire::ResultNotKept { index, changed } => Self::ResultNotKept { index, changed },
+            Wire::RecordsFull { limit } => Self::RecordsFull { limit },
+            Wire::RecordsExpired => Self::RecordsExpired,
             Wire::Replayed { .. } => {
                 let reason = "a replayed reply within another".to_owned();
                 return Err(CodecError::Malformed { what: WHAT, reason });
@@ -296,7 +345,10 @@ impl Wire<Bytes> {
             | Self::Lease(_)
             | Self::Lock(_)
             | Self::Maintenance(_)
-            | Self::IdempotencyMismatch => 0,
+            | Self::IdempotencyMismatch
+            | Self::ResultNotKept { .. }
+            | Self::RecordsFull { .. }
+            | Self::RecordsExpired => 0,
         }
     }
 }
@@ -309,6 +361,19 @@ impl KeyReply {
             Self::Patched { row, .. } => Some(row),
             Self::PreconditionFailed { .. } | Self::Rejected(_) => None,
         }
+    }
+
+    /// Returns whether the key was changed.
+    pub const fn is_change(&self) -> bool {
+        matches!(
+            self,
+            Self::Put { .. } | Self::Patched { .. } | Self::Deleted { existed: true, .. }
+        )
+    }
+
+    /// Returns the length of the value in the reply.
+    pub fn value_bytes(&self) -> usize {
+        self.row().map_or(0, |row| row.value.len())
     }
 
     fn bytes(&self) -> usize {

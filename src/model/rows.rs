@@ -13,14 +13,18 @@
 //! | `0x10` | data | namespace 8, key |
 //! | `0x11` | usage of a namespace | namespace 8 |
 //! | `0x12` | lock | namespace 8, name |
-//! | `0x13` | idempotency record | namespace 8, idempotency key |
-//! | `0x14` | idempotency record by log index | index 8 |
+//! | `0x13` | idempotency record, version 1 | namespace 8, idempotency key |
+//! | `0x14` | idempotency record of version 1 by log index | index 8 |
 //! | `0x15` | lease | id 8 |
 //! | `0x16` | dependent of a lease | id 8, kind 1, namespace 8, key |
 //! | `0x17` | purge progress of a deleted namespace | namespace 8 |
 //! | `0x18` | reading of the lease clock | |
 //! | `0x19` | mark of the lease clock | index 8 |
 //! | `0x1a` | user who owns a lease | id 8 |
+//! | `0x1c` | idempotency record, version 2 | namespace 8, hash of the key 16, hash of the user 0 or 8 |
+//! | `0x1d` | reply that is too long for its record | namespace 8, index 8 |
+//! | `0x1e` | list of the records of 32 log indexes | index divided by 32, 8 |
+//! | `0x1f` | counts of the records | none for the group, or namespace 8 |
 //!
 //! Kinds are never reused. Kinds from `0x80` on belong to `storage`.
 
@@ -60,8 +64,16 @@ pub const LEASE_CLOCK_KEY: &[u8] = &[0x18];
 pub const LEASE_MARK: u8 = 0x19;
 /// Kind byte of the users who own leases.
 pub const LEASE_USER: u8 = 0x1a;
+/// Kind byte of idempotency records of version 2.
+pub const RECORD: u8 = 0x1c;
+/// Kind byte of the replies that are too long for their records.
+pub const LARGE_REPLY: u8 = 0x1d;
+/// Kind byte of the lists of records by log index.
+pub const RECORD_LIST: u8 = 0x1e;
+/// Kind byte of the counts of records.
+pub const RECORD_COUNTS: u8 = 0x1f;
 
-fn numbered(kind: u8, number: u64, rest: &[u8]) -> Bytes {
+pub(crate) fn numbered(kind: u8, number: u64, rest: &[u8]) -> Bytes {
     let mut row_key = Vec::with_capacity(1 + 8 + rest.len());
     row_key.push(kind);
     row_key.extend_from_slice(&number.to_be_bytes());
@@ -69,7 +81,7 @@ fn numbered(kind: u8, number: u64, rest: &[u8]) -> Bytes {
     Bytes::from(row_key)
 }
 
-fn split_numbered(kind: u8, row_key: &[u8]) -> Option<(u64, &[u8])> {
+pub(crate) fn split_numbered(kind: u8, row_key: &[u8]) -> Option<(u64, &[u8])> {
     let (&found, rest) = row_key.split_first()?;
     let (number, rest) = rest.split_first_chunk::<8>().filter(|_| found == kind)?;
     Some((u64::from_be_bytes(*number), rest))

@@ -26,8 +26,8 @@ use super::types::{
 use crate::limits::APPLY_BATCH_ENTRIES;
 use crate::maintenance::lease_table::LeaseTable;
 use tetrarch_model::{
-    self as model, Action, Command, GroupId, MetadataCache, Outcome, Reply, Request,
-    ScopedIdempotencyKey, View, ViewError,
+    self as model, Action, Command, GroupId, MetadataCache, Outcome, Reply, Request, RequestV2,
+    View, ViewError,
 };
 use tetrarch_placement::{Catalog, CatalogCommand};
 use tetrarch_runtime::Tasks;
@@ -211,18 +211,18 @@ impl EntryPosition {
     ) -> Result<Outcome, StorageError> {
         let mut command = Command::decode(bytes).map_err(|error| self.stop(&error))?;
         if planted::active(Bug::OnceLostOnFailover) {
-            self.strip_idempotency_key(&BatchRows(applying), &mut command);
+            self.strip_idempotency_key(cache, &BatchRows(applying), &mut command);
         }
         let mut outcome = match (&command, system) {
             (Command::Catalog(bytes), Some(catalog)) => self.change_catalog(catalog, bytes)?,
             (
-                Command::Request(Request {
-                    idempotency_key, action: Action::Catalog(bytes), ..
+                Command::Request(Request { action: Action::Catalog(bytes), .. })
+                | Command::RequestV2(RequestV2 {
+                    request: Request { action: Action::Catalog(bytes), .. },
+                    ..
                 }),
                 Some(catalog),
-            ) => {
-                self.change_catalog_once(cache, applying, idempotency_key.as_ref(), bytes, catalog)?
-            }
+            ) => self.change_catalog_once(cache, applying, &command, bytes, catalog)?,
             _ => model::apply(cache, &BatchRows(applying), self.index, &command)
                 .map_err(|error| self.stop(&error))?,
         };
@@ -235,17 +235,18 @@ impl EntryPosition {
         &self,
         cache: &mut MetadataCache,
         applying: &Applying<'_>,
-        idempotency_key: Option<&ScopedIdempotencyKey>,
+        command: &Command,
         bytes: &Bytes,
         catalog: &mut Option<Arc<Catalog>>,
     ) -> Result<Outcome, StorageError> {
-        let Some(key) = idempotency_key else { return self.change_catalog(catalog, bytes) };
         let rows = BatchRows(applying);
-        if let Some(reply) = model::idempotency::lookup(&rows, key).map_err(|e| self.stop(&e))? {
+        if let Some(reply) =
+            model::records::check(cache, &rows, command).map_err(|e| self.stop(&e))?
+        {
             return Ok(Outcome { reply, effects: Vec::new(), leases: Vec::new() });
         }
         let Outcome { reply, effects, .. } = self.change_catalog(catalog, bytes)?;
-        let mut outcome = model::idempotency::store(cache, &rows, self.index, key, reply)
+        let mut outcome = model::records::store(cache, &rows, self.index, command, reply)
             .map_err(|error| self.stop(&error))?;
         outcome.effects.extend(effects);
         Ok(outcome)
@@ -270,14 +271,16 @@ impl EntryPosition {
 
     /// For a planted bug: removes the idempotency key of a request that was applied under an
     /// earlier leader.
-    fn strip_idempotency_key(&self, rows: &BatchRows<'_, '_>, command: &mut Command) {
-        let Command::Request(request) = command else { return };
-        let known = request
-            .idempotency_key
-            .as_ref()
-            .and_then(|key| model::idempotency::lookup(rows, key).ok());
-        if let Some(Some(Reply::Replayed { index, .. })) = known
+    fn strip_idempotency_key(
+        &self,
+        cache: &mut MetadataCache,
+        rows: &BatchRows<'_, '_>,
+        command: &mut Command,
+    ) {
+        if let Ok(Some(Reply::Replayed { index, .. })) = model::records::check(cache, rows, command)
             && index < self.term_start
+            && let Command::Request(request) | Command::RequestV2(RequestV2 { request, .. }) =
+                command
         {
             request.idempotency_key = None;
         }

@@ -1,5 +1,5 @@
-//! Idempotency: a request with an idempotency key takes effect once, and its first result is
-//! stored.
+//! Idempotency records of version 1, as releases 0.1.0 and 0.2.0 store them. They are written until
+//! the upgrade is finalized; [`records`](mod@super::records) has version 2.
 //!
 //! Promises: a second request with the same key and fingerprint changes nothing and gets the result
 //! and log index of the first. With another fingerprint it is rejected. The records are bounded:
@@ -13,8 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::write_batch::EntryWriteBatch;
-use super::{ApplyError, Outcome, View};
-use crate::apply::metadata_cache::MetadataCache;
+use super::{ApplyError, View};
 use crate::command::ScopedIdempotencyKey;
 use crate::id::NamespaceId;
 use crate::limits::{
@@ -61,35 +60,21 @@ pub fn lookup(
         let rejection = WriteRejection::TooLong { what: BoundedField::IdempotencyKey, limit };
         return Ok(Some(Reply::Key(KeyReply::Rejected(rejection))));
     }
-    let Some(bytes) =
-        view.get(&idempotency_row_key(idempotency_key.space, &idempotency_key.key))?
-    else {
-        return Ok(None);
-    };
-    let (record, reply) = codec::open::<IdempotencyRecord>(WHAT, &bytes)?;
-    if record.fingerprint != idempotency_key.fingerprint {
-        return Ok(Some(Reply::IdempotencyMismatch));
-    }
-    let reply = Box::new(Reply::decode(&reply)?);
-    Ok(Some(Reply::Replayed { index: record.index, reply }))
+    let row = view.get(&idempotency_row_key(idempotency_key.space, &idempotency_key.key))?;
+    row.map(|row| stored_reply(&row, &idempotency_key.fingerprint)).transpose()
 }
 
-/// Stores the result of a request that `placement` applied. The caller must have called [`lookup`]
-/// before.
+/// Returns the reply to a request with this fingerprint whose key has this record.
 ///
 /// # Errors
 ///
-/// When the rows cannot be read.
-pub fn store(
-    metadata: &mut MetadataCache,
-    view: &dyn View,
-    index: u64,
-    idempotency_key: &ScopedIdempotencyKey,
-    reply: Reply,
-) -> Result<Outcome, ApplyError> {
-    let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
-    retain(&mut batch, idempotency_key, &reply)?;
-    Ok(batch.finish(reply))
+/// When the row is damaged.
+pub fn stored_reply(row: &Bytes, fingerprint: &[u8; 16]) -> Result<Reply, ApplyError> {
+    let (record, reply) = codec::open::<IdempotencyRecord>(WHAT, row)?;
+    if record.fingerprint != *fingerprint {
+        return Ok(Reply::IdempotencyMismatch);
+    }
+    Ok(Reply::Replayed { index: record.index, reply: Box::new(Reply::decode(&reply)?) })
 }
 
 /// Stores a result in the log entry that produced it.
@@ -199,17 +184,17 @@ pub(super) fn purge(
     Ok(())
 }
 
-/// Returns the number of idempotency records.
+/// Returns the number of idempotency records of both versions.
 ///
 /// # Errors
 ///
 /// When the row cannot be read.
 pub fn records(view: &dyn View) -> Result<u64, ApplyError> {
     let totals = view.get(TOTALS_KEY)?.map(|bytes| GroupTotals::decode(&bytes)).transpose()?;
-    Ok(totals.unwrap_or_default().once_records)
+    Ok(totals.unwrap_or_default().once_records + super::records::count(view)?)
 }
 
-/// Returns the log index of the oldest idempotency record.
+/// Returns the log index of the oldest idempotency record of either version.
 ///
 /// # Errors
 ///
@@ -218,5 +203,6 @@ pub fn oldest(view: &dyn View) -> Result<Option<u64>, ApplyError> {
     let totals = view.get(TOTALS_KEY)?.map(|bytes| GroupTotals::decode(&bytes)).transpose()?;
     let from = idempotency_order_key(totals.unwrap_or_default().once_forgotten.saturating_add(1));
     let rows = view.scan(&from, &kind_rows(IDEMPOTENCY_ORDER).1, 1)?;
-    Ok(rows.first().and_then(|(key, _)| split_idempotency_order_key(key)))
+    let oldest = rows.first().and_then(|(key, _)| split_idempotency_order_key(key));
+    Ok(oldest.into_iter().chain(super::records::oldest(view)?).min())
 }

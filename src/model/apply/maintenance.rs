@@ -11,7 +11,7 @@
 use bytes::Bytes;
 
 use super::write_batch::EntryWriteBatch;
-use super::{ApplyError, View, idempotency, lease};
+use super::{ApplyError, View, idempotency, lease, records};
 use crate::command::Maintenance;
 use crate::id::NamespaceId;
 use crate::lease::{LeaseRow, LeaseState};
@@ -20,8 +20,8 @@ use crate::lock::LockRow;
 use crate::reply::MaintenanceReply;
 use crate::row::Row;
 use crate::rows::{
-    DATA, IDEMPOTENCY, LEASE, LOCK, kind_rows, namespace_rows, purged_to_key, split_data_key,
-    split_lease_key, usage_key,
+    DATA, IDEMPOTENCY, LARGE_REPLY, LEASE, LOCK, RECORD, kind_rows, namespace_rows, purged_to_key,
+    split_data_key, split_lease_key, usage_key,
 };
 use crate::usage::NamespaceUsage;
 
@@ -55,6 +55,9 @@ pub(super) fn run(
     let (forgotten, more) = idempotency::forget(batch, asked.idempotency_up_to, |_| true)?;
     reply.forgotten = forgotten;
     reply.more |= more;
+    let (expired, more) = records::expire(batch, asked.idempotency_up_to)?;
+    reply.forgotten += expired;
+    reply.more |= more;
     if let Some((namespace, rows)) = asked.purge {
         purge(batch, namespace, rows.min(PURGE_ROWS_MAX), &mut reply)?;
     }
@@ -62,7 +65,7 @@ pub(super) fn run(
 }
 
 /// The kinds of rows that belong to a namespace, in their order.
-const KINDS: [u8; 3] = [DATA, LOCK, IDEMPOTENCY];
+const KINDS: [u8; 5] = [DATA, LOCK, IDEMPOTENCY, RECORD, LARGE_REPLY];
 
 /// Removes some of a namespace's rows. Each call continues after the last removed row, since
 /// removed rows slow down a scan until the next checkpoint.
@@ -131,6 +134,8 @@ fn remove(
             batch.put(row_key.clone(), None);
         }
         Some(&IDEMPOTENCY) => idempotency::purge(batch, row_key.clone(), &bytes)?,
+        Some(&RECORD) => records::purge(batch, namespace, row_key.clone())?,
+        Some(&LARGE_REPLY) => batch.put(row_key.clone(), None),
         _ => {
             let row = Row::decode(&bytes)?;
             let key = split_data_key(row_key).map_or(&[][..], |(_, key)| key);

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::records::CountsCache;
 use super::{ApplyError, View};
 use crate::command::Ownership;
 use crate::id::NamespaceId;
@@ -23,6 +24,7 @@ pub struct MetadataCache {
     owned: Option<Ownership>,
     usage: BTreeMap<NamespaceId, CachedRow<NamespaceUsage>>,
     totals: Option<CachedRow<GroupTotals>>,
+    pub(super) records: CountsCache,
 }
 
 /// A row as it was read, and as it is now.
@@ -109,6 +111,7 @@ impl MetadataCache {
             let row = (page.now != GroupTotals::default()).then(|| page.now.encode());
             effects.push(Effect::plain(Bytes::from_static(TOTALS_KEY), row));
         }
+        self.records.flush(&mut effects);
         effects
     }
 }

@@ -12,11 +12,12 @@ use crate::reply::{KeyReply, TxnReply};
 use crate::row::Row;
 use crate::rows::data_key;
 
-/// Applies a transaction.
+/// Applies a transaction, unless the values in its result would exceed `result_bytes_max`.
 pub(super) fn run(
     batch: &mut EntryWriteBatch<'_>,
     space: &NamespaceSpec,
     txn: &Txn,
+    result_bytes_max: usize,
 ) -> Result<TxnReply, ApplyError> {
     let mut succeeded = true;
     for compare in &txn.compare {
@@ -25,7 +26,7 @@ pub(super) fn run(
     let steps = if succeeded { &txn.then } else { &txn.or_else };
     let revision = batch.next_revision(space)?;
     let before = batch.usage(space.id)?;
-    let (results, failed) = run_steps(batch, space, steps, revision)?;
+    let (results, failed) = run_steps(batch, space, steps, revision, result_bytes_max)?;
     let usage = batch.usage(space.id)?;
     let over = |limit: &u64| usage.bytes > before.bytes && usage.bytes > *limit;
     let failed = failed.or_else(|| {
@@ -35,15 +36,7 @@ pub(super) fn run(
         Some((last, WriteRejection::Quota { used: before.bytes, limit }))
     });
     let at = batch.index;
-    let changed = failed.is_none()
-        && results.iter().any(|result| {
-            matches!(
-                result,
-                KeyReply::Put { .. }
-                    | KeyReply::Patched { .. }
-                    | KeyReply::Deleted { existed: true, .. }
-            )
-        });
+    let changed = failed.is_none() && results.iter().any(KeyReply::is_change);
     if failed.is_some() {
         batch.clear();
     }
@@ -60,9 +53,11 @@ fn run_steps(
     space: &NamespaceSpec,
     steps: &[TxnOp],
     revision: u64,
+    result_bytes_max: usize,
 ) -> Result<Steps, ApplyError> {
     let unlimited = NamespaceSpec { quota: None, ..*space };
     let mut results = Vec::with_capacity(steps.len());
+    let mut result_bytes = 0;
     for (position, step) in steps.iter().enumerate() {
         let reply = match step {
             TxnOp::Write(op) => key::write(batch, &unlimited, op, revision)?,
@@ -71,7 +66,11 @@ fn run_steps(
                 KeyReply::Found(row.map(|(_, row)| row))
             }
         };
+        result_bytes += reply.value_bytes();
         let rejection = match reply {
+            _ if result_bytes > result_bytes_max => {
+                WriteRejection::ResultTooLarge { limit: result_bytes_max as u64 }
+            }
             KeyReply::Rejected(rejection) => rejection,
             KeyReply::PreconditionFailed { row_at, revision } => {
                 WriteRejection::Unmet { row_at, revision }

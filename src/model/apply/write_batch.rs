@@ -26,7 +26,7 @@ use tetrarch_runtime::{Effect, Recorded};
 
 /// The changes of one log entry.
 pub(super) struct EntryWriteBatch<'a> {
-    metadata: &'a mut MetadataCache,
+    pub(super) metadata: &'a mut MetadataCache,
     pub(super) view: &'a dyn View,
     pub(super) index: u64,
     /// Wall clock of the node that accepted the request.

@@ -35,6 +35,9 @@ pub(crate) fn rejection_kind(
         rejection @ (WriteRejection::TooLong { .. } | WriteRejection::DuplicateKey) => {
             ErrorKind::Invalid { reason: rejection.to_string() }
         }
+        WriteRejection::ResultTooLarge { .. } => {
+            ErrorKind::Rejected { code: ErrorCode::ResultTooLarge, reason: rejection.to_string() }
+        }
         WriteRejection::LeaseExists { .. } => {
             ErrorKind::Rejected { code: ErrorCode::LeaseExists, reason: rejection.to_string() }
         }

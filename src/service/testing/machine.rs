@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use tetrarch_model::{
-    self as model, Action, Command, GroupId, MetadataCache, Outcome, Reply, Request,
-    ScopedIdempotencyKey, View, ViewError,
+    self as model, Action, Command, GroupId, MetadataCache, Outcome, Reply, Request, View,
+    ViewError,
 };
 use tetrarch_placement::{Catalog, CatalogCommand};
 use tetrarch_storage::Effect;
@@ -31,11 +31,11 @@ impl Group<'_> {
     /// Applies a command; `catalog` is the one that was applied so far.
     pub(super) fn apply(&mut self, command: &Command, catalog: &mut Catalog) -> Reply {
         let mut metadata = MetadataCache::default();
-        let outcome = match command {
-            Command::Catalog(bytes) => change(catalog, bytes),
-            Command::Request(Request {
-                idempotency_key, action: Action::Catalog(bytes), ..
-            }) => self.change_idempotently(&mut metadata, idempotency_key.as_ref(), bytes, catalog),
+        let outcome = match (command, command.request()) {
+            (Command::Catalog(bytes), _) => change(catalog, bytes),
+            (_, Some(Request { action: Action::Catalog(bytes), .. })) => {
+                self.change_idempotently(&mut metadata, command, bytes, catalog)
+            }
             _ => model::apply(&mut metadata, self, self.index, command).unwrap(),
         };
         self.put(outcome.effects);
@@ -46,16 +46,15 @@ impl Group<'_> {
     fn change_idempotently(
         &self,
         metadata: &mut MetadataCache,
-        idempotency_key: Option<&ScopedIdempotencyKey>,
+        command: &Command,
         bytes: &Bytes,
         catalog: &mut Catalog,
     ) -> Outcome {
-        let Some(idempotency_key) = idempotency_key else { return change(catalog, bytes) };
-        if let Some(reply) = model::idempotency::lookup(self, idempotency_key).unwrap() {
+        if let Some(reply) = model::records::check(metadata, self, command).unwrap() {
             return Outcome { reply, effects: Vec::new(), leases: Vec::new() };
         }
         let reply = change(catalog, bytes).reply;
-        model::idempotency::store(metadata, self, self.index, idempotency_key, reply).unwrap()
+        model::records::store(metadata, self, self.index, command, reply).unwrap()
     }
 
     fn put(&mut self, effects: Vec<Effect>) {

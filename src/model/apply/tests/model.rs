@@ -226,7 +226,7 @@ proptest! {
                 }
                 Reply::NotOwner { .. } | Reply::IdempotencyMismatch => {}
                 // A rejection for lack of space is not stored: each retry is applied.
-                reply if is_full(&reply) => {}
+                reply if reply.is_over_quota() => {}
                 reply => {
                     prop_assert!(kept.insert(name.clone()), "done twice");
                     remembered.insert(name, (group.index, reply));

@@ -1,0 +1,256 @@
+//! Idempotency records of version 2: a request with an idempotency key takes effect once.
+//!
+//! ```text
+//!   record        namespace, key, user -> index, slot, fingerprint, the reply unless it is large
+//!   large reply   namespace, index     -> the reply; the oldest of the namespace are removed early
+//!   list          32 log indexes       -> their records, for the expiry
+//! ```
+//!
+//! Promises: a record stays until a leader has determined that it has expired
+//! ([`Maintenance::idempotency_up_to`](crate::Maintenance)) or its namespace is deleted. A namespace
+//! with too many records refuses new ones. Until then a request with the same user, key and
+//! fingerprint changes nothing; with another fingerprint it is rejected. A request also finds its
+//! record of version 1, and the one from before authentication was switched on or off. A request of
+//! version 1 is refused while there are records of version 2, which it could not find.
+//!
+//! A new request reads one absent row and adds one. It also extends the newest list, which is in
+//! memory.
+
+mod format;
+mod removal;
+
+use bytes::Bytes;
+
+use self::format::{
+    GroupCounts, ListEntry, Record, RecordId, StoredReply, large_reply_key, list_key,
+};
+use super::write_batch::EntryWriteBatch;
+use super::{ApplyError, MetadataCache, Outcome, View, idempotency};
+use crate::command::{Command, Ownership, Request, RequestV2, ScopedIdempotencyKey};
+use crate::limits::{
+    NAMESPACE_RECORDS_MIN, NAMESPACE_RECORDS_PER_SLOT, RECORD_LIST_INDEXES, RECORD_REPLY_BYTES_MAX,
+    RECORD_USERS_MAX, REJECTION_REASON_BYTES_MAX,
+};
+use crate::rejection::WriteRejection;
+use crate::reply::{KeyReply, Reply};
+use crate::rows::end_of_prefix;
+
+pub(super) use format::CountsCache;
+pub(super) use removal::{expire, oldest, purge};
+
+/// Returns the reply to a request that must not be applied because of its idempotency key: it was
+/// applied before, or the group cannot promise that it is applied once.
+///
+/// # Errors
+///
+/// When the rows cannot be read.
+pub fn check(
+    metadata: &mut MetadataCache,
+    view: &dyn View,
+    command: &Command,
+) -> Result<Option<Reply>, ApplyError> {
+    let Some(Request { idempotency_key: Some(key), epoch, .. }) = command.request() else {
+        return Ok(None);
+    };
+    let counts = *metadata.records.group(view)?;
+    let Command::RequestV2(asked) = command else {
+        if counts.has_records() {
+            // The upgrade is finalized, and the sender will learn that from a newer catalog.
+            return Ok(Some(Reply::NotOwner { epoch: epoch.saturating_add(1) }));
+        }
+        return idempotency::lookup(view, key);
+    };
+    if let Some(reply) = find(view, &counts, asked, key)? {
+        return Ok(Some(reply));
+    }
+    if metadata.totals(view)?.once_records > 0
+        && let Some(reply) = find_version_1(view, asked, key)?
+    {
+        return Ok(Some(reply));
+    }
+    if asked.known_index < counts.expired {
+        return Ok(Some(Reply::RecordsExpired));
+    }
+    let records = metadata.records.namespace(view, key.space)?.records;
+    let limit = records_max(metadata.owned(view)?);
+    Ok((records >= limit).then_some(Reply::RecordsFull { limit }))
+}
+
+/// Returns the most records that a namespace may have in a group.
+fn records_max(owned: &Ownership) -> u64 {
+    let ranges = owned.ranges.iter();
+    let slots =
+        ranges.map(|range| u64::from(range.last.get().saturating_sub(range.first.get())) + 1);
+    NAMESPACE_RECORDS_MIN.max(NAMESPACE_RECORDS_PER_SLOT * slots.sum::<u64>())
+}
+
+fn find(
+    view: &dyn View,
+    counts: &GroupCounts,
+    asked: &RequestV2,
+    key: &ScopedIdempotencyKey,
+) -> Result<Option<Reply>, ApplyError> {
+    let id = RecordId::of(key, asked.user.as_deref());
+    if let Some(row) = view.get(&id.row_key())? {
+        return Ok(Some(replay(view, key, &row)?.unwrap_or(Reply::IdempotencyMismatch)));
+    }
+    // Authentication may have been switched on or off since the first attempt. A record of the other
+    // kind counts only if it is of the same request.
+    let without_user = || RecordId { user: None, ..id }.row_key();
+    let others = match id.user {
+        Some(_) if counts.newest_without_user > counts.expired => {
+            view.get(&without_user())?.into_iter().collect()
+        }
+        None if counts.newest_with_user > counts.expired => {
+            let from = without_user();
+            let to = end_of_prefix(&from).expect("the kind byte is not 0xff");
+            view.scan(&from, &to, RECORD_USERS_MAX)?.into_iter().map(|(_, row)| row).collect()
+        }
+        _ => Vec::new(),
+    };
+    others.iter().find_map(|row| replay(view, key, row).transpose()).transpose()
+}
+
+fn find_version_1(
+    view: &dyn View,
+    asked: &RequestV2,
+    key: &ScopedIdempotencyKey,
+) -> Result<Option<Reply>, ApplyError> {
+    if let Some(quoted) = asked.quoted_key.clone()
+        && let Some(reply) =
+            idempotency::lookup(view, &ScopedIdempotencyKey { key: quoted, ..*key })?
+    {
+        return Ok(Some(reply));
+    }
+    idempotency::lookup(view, key)
+}
+
+/// Returns the reply to a repetition; `None` if the record is of another request.
+fn replay(
+    view: &dyn View,
+    key: &ScopedIdempotencyKey,
+    row: &Bytes,
+) -> Result<Option<Reply>, ApplyError> {
+    let (Record { index, fingerprint, reply, .. }, tail) = Record::decode(row)?;
+    if fingerprint != key.fingerprint {
+        return Ok(None);
+    }
+    let bytes = match reply {
+        StoredReply::Here => tail,
+        StoredReply::Large { changed } => match view.get(&large_reply_key(key.space, index))? {
+            Some(bytes) => bytes,
+            None => return Ok(Some(Reply::ResultNotKept { index, changed })),
+        },
+    };
+    Ok(Some(Reply::Replayed { index, reply: Box::new(Reply::decode(&bytes)?) }))
+}
+
+/// Returns the row key of the record of a user's idempotency key.
+pub fn row_key(key: &ScopedIdempotencyKey, user: Option<&[u8]>) -> Bytes {
+    RecordId::of(key, user).row_key()
+}
+
+/// Returns the fingerprint of the request in a record.
+///
+/// # Errors
+///
+/// When the row is damaged.
+pub fn fingerprint(row: &Bytes) -> Result<[u8; 16], ApplyError> {
+    Ok(Record::decode(row)?.0.fingerprint)
+}
+
+/// Stores the result of a request that `placement` applied. The caller must have called [`check`]
+/// before.
+///
+/// # Errors
+///
+/// When the rows cannot be read.
+pub fn store(
+    metadata: &mut MetadataCache,
+    view: &dyn View,
+    index: u64,
+    command: &Command,
+    reply: Reply,
+) -> Result<Outcome, ApplyError> {
+    let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
+    retain(&mut batch, command, &reply)?;
+    Ok(batch.finish(reply))
+}
+
+/// Stores a result, if its request has an idempotency key. This is the last step of an entry: the
+/// counts cannot be undone.
+pub(super) fn retain(
+    batch: &mut EntryWriteBatch<'_>,
+    command: &Command,
+    reply: &Reply,
+) -> Result<(), ApplyError> {
+    let Some(Request { idempotency_key: Some(key), .. }) = command.request() else { return Ok(()) };
+    let Command::RequestV2(asked) = command else { return idempotency::retain(batch, key, reply) };
+    let (index, id) = (batch.index, RecordId::of(key, asked.user.as_deref()));
+    let record =
+        Record { index, slot: asked.slot, fingerprint: key.fingerprint, reply: StoredReply::Here };
+    let (bytes, results) = (reply.encode(), reply.key_replies());
+    let mut large_bytes = 0;
+    // Only rows make a reply large, so a rejection is always in its record.
+    if bytes.len() > RECORD_REPLY_BYTES_MAX && results.iter().any(|result| result.row().is_some()) {
+        large_bytes = bytes.len() as u64;
+        removal::make_room(batch, key.space, large_bytes)?;
+        let reply = StoredReply::Large { changed: results.iter().any(KeyReply::is_change) };
+        batch.put(id.row_key(), Some(Record { reply, ..record }.encode(&[])));
+        batch.put(large_reply_key(key.space, index), Some(bytes));
+    } else {
+        batch.put(id.row_key(), Some(record.encode(&bytes)));
+    }
+    add_to_list(batch, &ListEntry { index, id, large_bytes })
+}
+
+/// Adds a record to the list of its index, and to the counts.
+fn add_to_list(batch: &mut EntryWriteBatch<'_>, entry: &ListEntry) -> Result<(), ApplyError> {
+    let (view, list) = (batch.view, list_key(entry.index));
+    let counts = batch.metadata.records.group(view)?;
+    let is_begun = counts.has_records()
+        && counts.newest() / RECORD_LIST_INDEXES == entry.index / RECORD_LIST_INDEXES;
+    counts.records += 1;
+    match entry.id.user {
+        Some(_) => counts.newest_with_user = entry.index,
+        None => counts.newest_without_user = entry.index,
+    }
+    let counts = batch.metadata.records.namespace(view, entry.id.namespace)?;
+    counts.records += 1;
+    counts.large_replies += u64::from(entry.large_bytes > 0);
+    counts.large_bytes += entry.large_bytes;
+    let before = if is_begun { view.get(&list)? } else { None };
+    batch.put(list, Some(entry.append_to(before.as_deref())));
+    Ok(())
+}
+
+/// Shortens the reasons of rejected patches, so that every rejection is small.
+pub(super) fn shorten_reasons(reply: &mut Reply) {
+    let shorten = |rejection: &mut WriteRejection| {
+        if let WriteRejection::Patch { reason, .. } = rejection {
+            let mut ends = (0..=REJECTION_REASON_BYTES_MAX.min(reason.len())).rev();
+            reason.truncate(ends.find(|end| reason.is_char_boundary(*end)).unwrap_or(0));
+        }
+    };
+    let replies = match reply {
+        Reply::Key(reply) => std::slice::from_mut(reply),
+        Reply::Many(replies) => replies,
+        Reply::Txn(reply) => {
+            return reply.failed.iter_mut().for_each(|(_, failed)| shorten(failed));
+        }
+        _ => return,
+    };
+    for reply in replies {
+        if let KeyReply::Rejected(rejection) = reply {
+            shorten(rejection);
+        }
+    }
+}
+
+/// Returns the number of records that have not expired.
+pub(super) fn count(view: &dyn View) -> Result<u64, ApplyError> {
+    Ok(CountsCache::default().group(view)?.records)
+}
+
+#[cfg(test)]
+mod tests;
