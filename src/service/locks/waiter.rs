@@ -178,7 +178,7 @@ impl LockWaiter {
             };
             let over = env.clock.now() >= until;
             match followed {
-                Ok((lock, group, index)) => match queue_position(&lock, token) {
+                Ok((lock, group, index)) => match queue_position(&lock, token, self.lease) {
                     QueuePosition::Head => return Ok(self.acquired(token, group, index, false)),
                     QueuePosition::Gone => return Err(ErrorKind::NoLease { id: self.lease }.into()),
                     QueuePosition::Queued => {
@@ -298,8 +298,9 @@ enum QueuePosition {
     Gone,
 }
 
-fn queue_position(lock: &LockRow, token: u64) -> QueuePosition {
-    match lock.queue.iter().position(|waiter| waiter.token == token) {
+fn queue_position(lock: &LockRow, token: u64, lease: LeaseId) -> QueuePosition {
+    // The token alone may be another client's in a namespace that was created again.
+    match lock.queue.iter().position(|waiter| waiter.token == token && waiter.lease == lease) {
         Some(0) => QueuePosition::Head,
         Some(_) => QueuePosition::Queued,
         None => QueuePosition::Gone,
