@@ -363,8 +363,21 @@ fn one_each(fields: &[FieldChange]) -> Result<(), OpRejection> {
 
 fn parsed(text: &Bytes, builder: &OpBuilder<'_>) -> Result<Json, OpRejection> {
     builder.fits("value", text.len())?;
-    Json::parse(text)
-        .map_err(|error| OpRejection::Malformed { reason: format!("invalid JSON: {error}") })
+    let json = Json::parse(text)
+        .map_err(|error| OpRejection::Malformed { reason: format!("invalid JSON: {error}") })?;
+    if leaves(&json) > OP_CELLS_MAX {
+        return Err(OpRejection::TooMany { limit: OP_CELLS_MAX });
+    }
+    Ok(json)
+}
+
+/// Returns the fewest cells that a value changes, as a document or as a merge patch.
+fn leaves(json: &Json) -> usize {
+    match json {
+        Json::Null => 0,
+        Json::Object(members) => members.iter().map(|(_, value)| leaves(value)).sum(),
+        _ => 1,
+    }
 }
 
 fn object(text: &Bytes, builder: &OpBuilder<'_>) -> Result<Vec<(String, Json)>, OpRejection> {

@@ -78,6 +78,8 @@ pub fn local<V: CellReader>(
 pub(super) struct OpBuilder<'a> {
     origin: OpOrigin<'a>,
     pub(super) write: &'a KeyWrite,
+    /// At most one more than [`OP_CELLS_MAX`]. The fields of the values are set at the end, since a
+    /// long path would take its memory twice.
     changes: BTreeMap<Field, CellChange>,
     /// Fields with versions that should be removed, but may not be yet.
     incomplete: BTreeSet<Field>,
@@ -89,25 +91,30 @@ impl<'a> OpBuilder<'a> {
     }
 
     fn act(mut self) -> Result<OpKind, OpRejection> {
+        if self.changes.len() > OP_CELLS_MAX {
+            return Err(OpRejection::TooMany { limit: OP_CELLS_MAX });
+        }
         // A new version ranks above those that stay beside it, or is their sibling.
         let is_put = |field| self.changes.get(field).is_some_and(|change| change.put.is_some());
         if !self.incomplete.iter().all(is_put) {
             return Err(OpRejection::Incomplete);
         }
         self.changes.retain(|_, change| change.put.is_some() || !change.removes.is_empty());
-        if self.changes.len() > OP_CELLS_MAX {
-            return Err(OpRejection::TooMany { limit: OP_CELLS_MAX });
-        }
+        let with_field = |(field, change)| CellChange { field, ..change };
         Ok(OpKind::Write {
             key: self.write.key.clone(),
-            changes: self.changes.into_values().collect(),
+            changes: self.changes.into_iter().map(with_field).collect(),
             idempotency_key: self.write.idempotency_key,
         })
     }
 
     fn change(&mut self, field: &Field) -> &mut CellChange {
+        if self.changes.len() > OP_CELLS_MAX && !self.changes.contains_key(field) {
+            // The operation will be rejected; it must not grow until then.
+            self.changes.pop_last();
+        }
         self.changes.entry(field.clone()).or_insert_with(|| CellChange {
-            field: field.clone(),
+            field: Field::default(),
             removes: Vec::new(),
             put: None,
         })
