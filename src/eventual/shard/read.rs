@@ -16,7 +16,10 @@ use super::types::{
     WriteFate, WriteRequest,
 };
 use super::write_batch::{decode_cell, is_ranked};
-use crate::limits::{KEY_CELLS_MAX, SHARD_LOOK_ROWS, SHARD_PAGE_ROWS_MAX, SHARD_SCAN_ROWS};
+use crate::limits::{
+    CONFLICT_PAGE_BYTES, KEY_CELLS_MAX, SHARD_LOOK_ROWS, SHARD_PAGE_ROWS_MAX, SHARD_SCAN_BYTES,
+    SHARD_SCAN_ROWS,
+};
 use tetrarch_model::eventual::fate::{fate, losses};
 use tetrarch_model::eventual::{
     Cell, Content, DataType, Dot, Fate, Field, FieldChange, FieldEdit, FieldKind, KeyChange,
@@ -43,14 +46,27 @@ impl Shard {
     ///
     /// When the rows cannot be read.
     pub async fn get(&self, key: &Bytes) -> Result<Option<(KeyView, Arc<Vector>)>, ReadError> {
+        self.get_up_to(key, KEY_CELLS_MAX).await
+    }
+
+    /// Returns the content of a key like [`Shard::get`], if it has at most so many elements or fields.
+    ///
+    /// # Errors
+    ///
+    /// When the rows cannot be read.
+    pub async fn get_up_to(
+        &self,
+        key: &Bytes,
+        cells_max: usize,
+    ) -> Result<Option<(KeyView, Arc<Vector>)>, ReadError> {
         if matches!(self.data_type(), DataType::Lww | DataType::Mv | DataType::Counter) {
             return self.read(key).map(Some);
         }
         let (shard, key) = (self.clone(), key.clone());
         let read = move || {
             let range = rows::key_cells(&key);
-            let found = shard.inner.shard_rows.count(&range, KEY_CELLS_MAX + 1)?;
-            if found > KEY_CELLS_MAX { Ok(None) } else { shard.read(&key).map(Some) }
+            let found = shard.inner.shard_rows.count(&range, cells_max + 1)?;
+            if found > cells_max { Ok(None) } else { shard.read(&key).map(Some) }
         };
         self.inner.env.tasks.blocking(read).await
     }
@@ -155,7 +171,7 @@ impl Shard {
             reverse,
             at: None,
             limit: SHARD_SCAN_ROWS,
-            bytes_max: usize::MAX,
+            bytes_max: SHARD_SCAN_BYTES,
             keys_only: false,
         };
         let rows = self.inner.shard_rows.state.page(self.inner.shard_rows.group, page)?;
@@ -227,27 +243,29 @@ impl Shard {
         limit: usize,
         prefix: Bytes,
     ) -> Result<ConflictPage, ReadError> {
-        let shard_rows = self.inner.shard_rows.clone();
+        let shard = self.clone();
         let page = move || {
             let all = rows::all_lost();
             let mut from = cursor.map_or(all.start.clone(), |row| after(&row).max(all.start));
             let mut page = ConflictPage::default();
-            let mut looked = 0;
+            let (mut looked, mut bytes) = (0, 0);
             loop {
-                let found = shard_rows.scan(&(from.clone()..all.end.clone()), SHARD_SCAN_ROWS)?;
+                let (found, more) = shard.rows(&from, &all.end, false)?;
                 for (row, value) in &found {
                     looked += 1;
                     let lost = LostRecord::decode(value)?;
                     if lost.key.starts_with(&prefix) {
+                        bytes += value.len();
                         page.records.push(lost);
                     }
-                    if page.records.len() >= limit.max(1) || looked >= SHARD_PAGE_ROWS_MAX {
+                    let is_full =
+                        page.records.len() >= limit.max(1) || bytes >= CONFLICT_PAGE_BYTES;
+                    if is_full || looked >= SHARD_PAGE_ROWS_MAX {
                         page.next = Some(Bytes::copy_from_slice(row));
                         return Ok(page);
                     }
                 }
-                let full = found.len() >= SHARD_SCAN_ROWS;
-                let Some((last, _)) = found.last().filter(|_| full) else { return Ok(page) };
+                let Some((last, _)) = found.last().filter(|_| more) else { return Ok(page) };
                 from = after(last);
             }
         };
@@ -269,7 +287,7 @@ impl Shard {
         let mut totals = LossTotals::default();
         let mut range = rows::prefix_cells(prefix);
         loop {
-            let found = shard_rows.scan(&range, SHARD_SCAN_ROWS)?;
+            let (found, more) = self.rows(&range.start, &range.end, false)?;
             for (row, value) in &found {
                 let (key, field, cell) = decode_cell(row, value)?;
                 let ranked = is_ranked(shard_rows.data_type, &field);
@@ -284,9 +302,7 @@ impl Shard {
                     totals.open += u64::from(is_open);
                 }
             }
-            let Some((last, _)) = found.last().filter(|_| found.len() >= SHARD_SCAN_ROWS) else {
-                break;
-            };
+            let Some((last, _)) = found.last().filter(|_| more) else { break };
             range.start = after(last);
         }
         if prefix.is_empty() {
