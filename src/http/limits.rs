@@ -28,13 +28,24 @@ pub const ADMIN_BODY_BYTES_MAX: usize = 64 * 1024;
 /// finish sending, and then reads why it was refused.
 pub const BODY_DISCARD_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Requests served at the same time; one more gets 503. With values of 1 MiB this limits memory.
+/// The copies of a long body that are reserved: the body, and the command that is made of it.
+pub const BODY_COPIES: usize = 2;
+
+/// Escapes of a JSON response that are written out at once; the others when they are sent.
+pub const JSON_PLAIN_ESCAPES: usize = 1024;
+
+/// Bytes of such a response that are written out at a time.
+pub const JSON_PIECE_BYTES: usize = 32 * 1024;
+
+/// Requests served at the same time; one more gets 503.
 pub const HTTP_REQUESTS_MAX: usize = 4 * 1024;
 
-/// Batches served at the same time; one more gets 503. Each may hold a line and two chunks.
+/// Batches of one user served at the same time; one more gets 503. All users together have twice as
+/// many places.
 pub const BATCHES_MAX: usize = 64;
 
-/// Scans streamed at the same time; one more gets 503. Each holds pages of several groups.
+/// Scans of one user streamed at the same time; one more gets 503. All users together have twice as
+/// many places.
 pub const SCAN_STREAMS_MAX: usize = 64;
 
 /// Groups whose rows are streamed to backups at the same time; one more gets 503. Each begins with a
@@ -185,10 +196,26 @@ pub const BATCH_LINE_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 /// Bytes of lines that go to the coordinator together, unless a single line has more.
 pub const BATCH_PORTION_BYTES: usize = 512 * 1024;
 
-/// Lines with a value in their result that go to the coordinator together, until results have shown
-/// how long the values are. Then it is as many as hold no more bytes than this many of the longest
-/// values.
-pub const BATCH_PORTION_VALUES: usize = 64;
+/// Reads that go to the coordinator together, until results have shown how long the values are.
+pub const BATCH_PORTION_READS: usize = 64;
+
+/// Bytes of values that the reads of one chunk keep at most.
+pub const BATCH_PORTION_READ_BYTES: usize = 8 * 1024 * 1024;
+
+/// The longest results of the writes of one chunk take at most one of so many parts of the memory budget.
+pub const BATCH_PORTION_SHARE: usize = 8;
+
+/// Reads that are repeated together, because their values exceeded the memory of their chunk.
+pub const BATCH_REPEATED_READS: usize = 8;
+
+/// Memory of the first chunk of a batch up to which it does not wait behind other batches.
+pub const BATCH_SMALL_BYTES: usize = 3 * 1024 * 1024;
+
+/// How long lines of a batch wait for memory before they are refused.
+pub const BATCH_MEMORY_WAIT_MAX: Duration = Duration::from_secs(15);
+
+/// How often a batch without room for results checks whether other batches have made some.
+pub const BATCH_ROOM_CHECK: Duration = Duration::from_millis(100);
 
 /// Chunks of one batch in progress at the same time.
 pub const BATCH_PORTIONS_MAX: usize = 2;
@@ -206,9 +233,6 @@ pub const BATCH_STOP_STALL_MAX: Duration = Duration::from_millis(200);
 /// Bytes of results of one batch that wait for a client that sends without reading: those of a
 /// million puts. Beyond it no further chunk is started.
 pub const BATCH_RESULTS_BYTES_MAX: usize = 128 * 1024 * 1024;
-
-/// Bytes of waiting results of all batches together.
-pub const BATCH_RESULTS_ALL_BYTES_MAX: usize = 2 * BATCH_RESULTS_BYTES_MAX;
 
 /// How long a client may read none of its results while there is no room for more, before the rest
 /// of its batch is refused. Well below [`HTTP_WRITE_STALL_MAX`], which would close the connection

@@ -45,7 +45,7 @@ pub(super) async fn limits(
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    let mut response = json(StatusCode::OK, &view());
+    let mut response = json(StatusCode::OK, &view(state.service.memory().limit()));
     KvHeaders::default().insert_headers(response.headers_mut(), state, request_ctx);
     Ok(response)
 }
@@ -53,12 +53,16 @@ pub(super) async fn limits(
 /// Name, value, unit, meaning.
 type LimitEntry = (&'static str, u64, &'static str, &'static str);
 
-fn view() -> LimitsView {
+fn view(memory_budget: usize) -> LimitsView {
+    let what =
+        "For bodies, results and unsent events at this node; beyond it requests wait or get 503";
+    let memory = ("memory_budget", u64::try_from(memory_budget).unwrap_or(u64::MAX), "bytes", what);
     let view = |(name, value, unit, what): LimitEntry| {
         (name.to_owned(), LimitView { value, unit: unit.to_owned(), what: what.to_owned() })
     };
     let limits = sizes()
         .into_iter()
+        .chain([memory])
         .chain(counts())
         .chain([overviews()])
         .chain(http2())
@@ -137,12 +141,12 @@ fn counts() -> Vec<LimitEntry> {
             "Open at a node; for more, the idlest are closed",
         ),
         count("watches", WATCHES_MAX, "watches", "Served by a node at the same time"),
-        count("batches", limits::BATCHES_MAX, "batches", "Served by a node at the same time"),
+        count("batches", limits::BATCHES_MAX, "batches", "Of one user, at a node at the same time"),
         count(
             "scan_streams",
             limits::SCAN_STREAMS_MAX,
             "scans",
-            "Streamed by a node at the same time",
+            "Of one user, at a node at the same time",
         ),
         count(
             "row_streams",

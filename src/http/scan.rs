@@ -26,8 +26,10 @@ use tetrarch_wire::{
 use super::keys::envelope::{envelope, json, text_or_64};
 use super::parse::accept::Accept;
 use super::parse::{Query, namespace_path, text_header};
-use super::server::concurrency_limits::Permit;
+use super::server::concurrency_limits::Place;
 use super::server::error::HttpError;
+use super::server::json_text::JsonText;
+use super::server::memory::hold;
 use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext, eventual};
 use crate::parameters::query::{
@@ -83,7 +85,7 @@ pub(super) async fn list(
             let detail = "a stream returns everything: it takes no limit and no cursor";
             return Err(HttpError::invalid(detail));
         }
-        let permit = state.permits.scan()?;
+        let permit = state.permits.scan(&request_ctx.access)?;
         let stream = state.service.scan_stream(&namespace, request, request_ctx.context()).await?;
         let view = stream.view();
         let body = Body::from_stream(lines(state.clone(), request_ctx.clone(), stream, permit));
@@ -103,7 +105,7 @@ pub(super) async fn list(
         next: scanned.next,
         view: scanned.view.to_string(),
     };
-    let mut response = json(StatusCode::OK, &page);
+    let mut response = hold(state, json(StatusCode::OK, &page), Some(scanned.memory));
     if let Some(link) = link {
         response.headers_mut().insert(header::LINK, link);
     }
@@ -193,35 +195,43 @@ pub(super) fn line<T: Serialize>(to: &mut Vec<u8>, value: &T) {
     to.push(b'\n');
 }
 
+/// Returns a short value as one line of JSON.
+pub(super) fn short_line<T: Serialize>(value: &T) -> Bytes {
+    let mut text = Vec::new();
+    line(&mut text, value);
+    text.into()
+}
+
 fn lines(
     state: ApiState,
     request_ctx: RequestContext,
     mut stream: ScanStream,
-    permit: Permit,
+    permit: Place,
 ) -> impl futures_util::Stream<Item = Result<Bytes, std::convert::Infallible>> {
     async_stream::stream! {
         let mut count = 0u64;
         loop {
-            let mut text = Vec::new();
-            match stream.next().await {
-                Ok(items) if items.is_empty() => {
-                    line(&mut text, &ScanEnd { end: true, count });
-                    yield Ok(text.into());
+            let pieces = match stream.next().await {
+                Ok((items, _)) if items.is_empty() => {
+                    yield Ok(short_line(&ScanEnd { end: true, count }));
                     break;
                 }
-                Ok(items) => {
+                Ok((items, mut memory)) => {
                     count += items.len() as u64;
-                    for item in &items {
-                        line(&mut text, &scan_item(item));
+                    let mut text = JsonText::default();
+                    for item in items {
+                        text.line(&scan_item(&item));
                     }
-                    yield Ok(text.into());
+                    text.held(&mut memory)
                 }
                 Err(error) => {
                     let error = HttpError::from(error).problem(&state, &request_ctx);
-                    line(&mut text, &StreamError { error });
-                    yield Ok(text.into());
+                    yield Ok(short_line(&StreamError { error }));
                     break;
                 }
+            };
+            for piece in pieces {
+                yield Ok(piece);
             }
         }
         drop(permit);

@@ -9,19 +9,21 @@ use axum::response::Response;
 
 use crate::limits::TXN_BODY_BYTES_MAX;
 use tetrarch_model::{GroupId, KeyReply};
-use tetrarch_service::limits::TXN_OPS_MAX;
+use tetrarch_service::memory::txn_result_bytes;
 use tetrarch_service::{Condition, EntityTag, KeyStep, TxnRequest, TxnResult};
 use tetrarch_wire::{self as wire, KV_REVISION, OpResult};
 
-use super::access::check_txn;
+use super::access::{check_known, check_txn};
 use super::exact::{Exact, ExactTxn};
 use super::idempotency;
 use super::json_ops::{Verb, comparison, parse_op};
 use super::keys::envelope::{envelope, json, text_or_64};
 use super::parse::{etag, namespace_path, refuse_query};
-use super::server::body::read_json_and_bytes;
+use super::server::body::{parse_json, read_long_json};
 use super::server::error::HttpError;
+use super::server::memory::{hold, reserve_result};
 use super::server::middleware::record_group;
+use super::server::parse_limits::{check_txn_ops, check_txn_text, reserve_parsing};
 use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext};
 
@@ -43,12 +45,15 @@ pub(super) async fn txn(
     let (parts, body) = request.into_parts();
     refuse_query(parts.uri.query())?;
     let namespace = namespace_path(parts.uri.path())?;
-    let read =
-        read_json_and_bytes(&parts.headers, body, TXN_BODY_BYTES_MAX, request_ctx, state).await?;
-    let (txn, body): (wire::TxnRequest, _) = read;
+    check_known(&request_ctx.access, &namespace)?;
+    let body = read_long_json(&parts, body, TXN_BODY_BYTES_MAX, request_ctx, state).await?;
+    check_txn_text(&body)?;
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
-    let (txn, then, otherwise) = parse_txn(txn, &ExactTxn::of(&body))?;
+    let parsing = reserve_parsing(state, request_ctx, &body).await?;
+    let (txn, then, otherwise) = parse_txn(parse_json(&body)?, &ExactTxn::of(&body))?;
+    drop(parsing);
     check_txn(&request_ctx.access, &namespace, &txn)?;
+    let memory = reserve_result(state, request_ctx, txn_result_bytes(&txn)).await?;
     let done = state.service.txn(&namespace, txn, context).await?;
     record_group(done.group);
     let ran = if done.reply.succeeded { then } else { otherwise };
@@ -69,7 +74,7 @@ pub(super) async fn txn(
         group: group.0,
         index,
     };
-    let mut response = json(StatusCode::OK, &body);
+    let mut response = hold(state, json(StatusCode::OK, &body), memory);
     let headers = response.headers_mut();
     headers.insert(KV_REVISION, HeaderValue::from(body.revision));
     kv_headers.insert_headers(headers, state, request_ctx);
@@ -86,12 +91,7 @@ fn parse_txn(
 ) -> Result<(TxnRequest, TxnOpName, TxnOpName), HttpError> {
     let wire::TxnRequest { conditions, then, otherwise } = txn;
     let count = conditions.len() + then.len() + otherwise.len();
-    if count > TXN_OPS_MAX {
-        let detail = format!(
-            "a transaction has at most {TXN_OPS_MAX} conditions and operations, this has {count}"
-        );
-        return Err(HttpError::invalid(detail));
-    }
+    check_txn_ops(count)?;
     if count == 0 {
         return Err(HttpError::invalid("the transaction is empty"));
     }

@@ -1,16 +1,15 @@
 //! The memory budget of a node: the bytes that requests, results and unsent events may hold.
 //!
-//! ```text
-//!   0                                   three quarters            limit
-//!   |----- any reservation -------------------|--- only small ones ---|
-//! ```
+//! Each reservation has a [`Purpose`]. A part of the budget is kept free for each purpose, so that
+//! none can stop the others, and none gets more than three quarters.
 //!
-//! Promises: reserved bytes return when their [`Reservation`] is dropped. Reservations that wait are
-//! granted in the order of their arrival, but a small one never waits behind a large one. A
-//! reservation that exceeds the budget by itself is granted when it is the only large one.
-//! Relies on its callers: a caller that holds a reservation does not wait for another one, since
-//! holders could wait for each other until their deadlines. It reserves the most that it can need
-//! and shrinks that, or calls [`MemoryBudget::try_reserve`].
+//! Promises: reserved bytes return when their [`Reservation`] is dropped. Waiting reservations of one
+//! purpose are granted in the order of their arrival, and never wait behind those of another. A
+//! reservation that exceeds what its purpose can get is granted when the purpose holds next to nothing.
+//! Relies on its callers: a holder waits only for a purpose that comes later in [`Purpose`], so that
+//! holders cannot wait for each other.
+
+mod results;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +25,10 @@ use tokio::sync::oneshot;
 use tetrarch_runtime::metrics::AddMetric;
 
 use crate::error::{ErrorKind, ServiceError};
-use crate::limits::{MEMORY_BUDGET_BYTES_DEFAULT, MEMORY_SMALL_BYTES};
+use crate::limits::{MEMORY_BUDGET_BYTES_DEFAULT, MEMORY_BUDGET_BYTES_MIN, MEMORY_SMALL_BYTES};
+
+pub(crate) use results::command_result_bytes;
+pub use results::{ReadAllowance, result_bytes, step_result_bytes, txn_result_bytes, view_bytes};
 
 /// The memory budget of a node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -65,7 +67,7 @@ impl MemoryMetrics {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this node has no memory for {bytes} more bytes, because other requests use its budget of \
-     {limit} bytes: try again later or at another node, or raise --memory-budget"
+     {limit} bytes: try again later or at another node, or raise --memory-budget-mib"
 )]
 pub struct MemoryExhausted {
     /// The bytes that were requested.
@@ -80,57 +82,100 @@ impl From<MemoryExhausted> for ServiceError {
     }
 }
 
-/// Which part of the budget a reservation may use. Small ones are granted first.
+/// What memory is reserved for, in the order in which a request may wait for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Class {
-    Small,
-    Large,
+pub enum Purpose {
+    /// A body of at most [`MEMORY_SMALL_BYTES`].
+    SmallBody,
+    /// A longer body, or a long line of a batch.
+    LargeBody,
+    /// The parsed form of a body, while it is converted.
+    Parsing,
+    /// The lines of a batch that are being executed, and their results.
+    Batch,
+    /// A result or an event of at most [`MEMORY_SMALL_BYTES`], or the longest result that a write can
+    /// have.
+    SmallResult,
+    /// A longer result or event.
+    LargeResult,
+    /// Values that a batch reads a second time, because they exceeded its estimate.
+    BatchValues,
+    /// A page of a scan, of lost writes, or of an export.
+    Scan,
+    /// Work for another node, which never waits for a third one's budget.
+    Peer,
 }
 
-impl Class {
-    fn of(bytes: usize) -> Self {
-        if bytes <= MEMORY_SMALL_BYTES { Self::Small } else { Self::Large }
+const PURPOSES: usize = Purpose::Peer as usize + 1;
+
+impl Purpose {
+    /// Returns the purpose of a body of this length.
+    pub fn of_body(bytes: usize) -> Self {
+        if bytes <= MEMORY_SMALL_BYTES { Self::SmallBody } else { Self::LargeBody }
+    }
+
+    /// Returns the purpose of a result or an event of this length.
+    pub fn of_result(bytes: usize) -> Self {
+        if bytes <= MEMORY_SMALL_BYTES { Self::SmallResult } else { Self::LargeResult }
     }
 }
 
-/// The place of a waiting reservation: its class, and the number of its arrival.
-type Ticket = (Class, u64);
+/// The place of a waiting reservation: its purpose, and the number of its arrival.
+type Ticket = (Purpose, u64);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Account {
     limit: usize,
-    reserved: usize,
+    /// The reserved bytes, by purpose.
+    reserved: [usize; PURPOSES],
     arrivals: u64,
     /// The bytes that each waiter needs, and the signal that they are reserved for it.
     waiters: BTreeMap<Ticket, (usize, oneshot::Sender<()>)>,
 }
 
 impl Account {
-    fn fits(&self, class: Class, bytes: usize) -> bool {
-        let quarter = self.limit / 4;
-        let limit = if class == Class::Small { self.limit } else { self.limit - quarter };
-        // Small reservations come and go all the time, so an oversized one cannot wait for none.
-        self.reserved.saturating_add(bytes) <= limit || self.reserved <= quarter / 2
+    fn of(&mut self, purpose: Purpose) -> &mut usize {
+        self.reserved.get_mut(purpose as usize).expect("each purpose has a number of bytes")
+    }
+
+    fn fits(&mut self, purpose: Purpose, bytes: usize) -> bool {
+        let kept_free = self.limit / 4 / (PURPOSES - 1);
+        let own = *self.of(purpose);
+        let all: usize = self.reserved.iter().map(|reserved| kept_free.max(*reserved)).sum();
+        let room = self.limit.saturating_sub(all - kept_free.max(own)).max(kept_free);
+        own.saturating_add(bytes) <= room || own <= kept_free / 8
+    }
+
+    /// Returns the first waiter of a purpose, and the bytes that it needs.
+    fn first_waiter(&self, purpose: Purpose) -> Option<(Ticket, usize)> {
+        let (ticket, (bytes, _)) = self.waiters.range((purpose, 0)..=(purpose, u64::MAX)).next()?;
+        Some((*ticket, *bytes))
     }
 
     /// Reserves the bytes if they fit and no earlier reservation has precedence.
-    fn take(&mut self, class: Class, bytes: usize) -> bool {
-        let is_first = self.waiters.first_key_value().is_none_or(|((first, _), _)| *first > class);
-        let is_granted = bytes == 0 || (is_first && self.fits(class, bytes));
+    fn take(&mut self, purpose: Purpose, bytes: usize) -> bool {
+        let is_first = self.first_waiter(purpose).is_none();
+        let is_granted = bytes == 0 || (is_first && self.fits(purpose, bytes));
         if is_granted {
-            self.reserved += bytes;
+            *self.of(purpose) += bytes;
         }
         is_granted
     }
 
+    /// Grants the waiters that fit. The later purposes come first: their requests are nearer to the
+    /// end, at which they return all that they hold.
     fn grant_waiters(&mut self) {
-        while let Some((&(class, _), &(bytes, _))) = self.waiters.first_key_value()
-            && self.fits(class, bytes)
-            && let Some((_, (_, granted))) = self.waiters.pop_first()
-        {
-            self.reserved += bytes;
-            // A waiter that has left finds its ticket gone, and returns the bytes.
-            granted.send(()).unwrap_or_default();
+        let mut last = self.waiters.last_key_value().map(|((purpose, _), _)| *purpose);
+        while let Some(purpose) = last {
+            while let Some((ticket, bytes)) = self.first_waiter(purpose)
+                && self.fits(purpose, bytes)
+                && let Some((_, granted)) = self.waiters.remove(&ticket)
+            {
+                *self.of(purpose) += bytes;
+                // A waiter that has left finds its ticket gone, and returns the bytes.
+                granted.send(()).unwrap_or_default();
+            }
+            last = self.waiters.range(..(purpose, 0)).next_back().map(|((before, _), _)| *before);
         }
     }
 }
@@ -144,10 +189,16 @@ impl MemoryBudget {
     }
 
     pub(crate) fn with_metrics(metrics: MemoryMetrics) -> Self {
-        let account = Account { limit: 0, reserved: 0, arrivals: 0, waiters: BTreeMap::new() };
-        let budget = Self(Arc::new(Shared { account: Mutex::new(account), metrics }));
+        let budget = Self(Arc::new(Shared { account: Mutex::default(), metrics }));
         budget.set_limit(MEMORY_BUDGET_BYTES_DEFAULT);
         budget
+    }
+
+    /// Returns the size of the budget for a process that may use this much memory. The rest is for
+    /// stored rows, the log and connections.
+    pub fn default_limit(memory_bytes: Option<usize>) -> usize {
+        let suited = |memory: usize| MEMORY_BUDGET_BYTES_DEFAULT.clamp(memory / 32, memory / 4);
+        memory_bytes.map_or(MEMORY_BUDGET_BYTES_DEFAULT, suited).max(MEMORY_BUDGET_BYTES_MIN)
     }
 
     /// Sets the size of the budget in bytes.
@@ -163,7 +214,24 @@ impl MemoryBudget {
 
     /// Returns the bytes that are reserved.
     pub fn reserved(&self) -> usize {
-        self.0.account.lock().reserved
+        self.0.account.lock().reserved.iter().sum()
+    }
+
+    /// Returns whether these purposes hold half of the budget, so that their holders should not keep
+    /// more than they must.
+    pub fn is_crowded_by(&self, purposes: &[Purpose]) -> bool {
+        let mut account = self.0.account.lock();
+        let reserved: usize = purposes.iter().map(|purpose| *account.of(*purpose)).sum();
+        reserved >= account.limit / 2
+    }
+
+    /// Reserves bytes for a result or an event, without waiting.
+    ///
+    /// # Errors
+    ///
+    /// When the bytes do not fit, or earlier reservations wait.
+    pub fn try_reserve(&self, bytes: usize) -> Result<Reservation, MemoryExhausted> {
+        self.try_reserve_for(Purpose::of_result(bytes), bytes)
     }
 
     /// Reserves bytes without waiting.
@@ -171,17 +239,21 @@ impl MemoryBudget {
     /// # Errors
     ///
     /// When the bytes do not fit, or earlier reservations wait.
-    pub fn try_reserve(&self, bytes: usize) -> Result<Reservation, MemoryExhausted> {
+    pub fn try_reserve_for(
+        &self,
+        purpose: Purpose,
+        bytes: usize,
+    ) -> Result<Reservation, MemoryExhausted> {
         self.change(|account| {
-            if account.take(Class::of(bytes), bytes) {
-                Ok(Reservation { budget: self.clone(), bytes })
+            if account.take(purpose, bytes) {
+                Ok(Reservation { budget: self.clone(), purpose, bytes })
             } else {
                 Err(MemoryExhausted { bytes, limit: account.limit })
             }
         })
     }
 
-    /// Reserves bytes, and waits for them if necessary. Cancel-safe.
+    /// Reserves bytes for a result or an event, and waits for them if necessary. Cancel-safe.
     ///
     /// # Errors
     ///
@@ -191,54 +263,51 @@ impl MemoryBudget {
         bytes: usize,
         wait: Duration,
     ) -> Result<Reservation, MemoryExhausted> {
-        self.reserve_as(Class::of(bytes), bytes, wait).await
+        self.reserve_for(Purpose::of_result(bytes), bytes, wait).await
     }
 
-    /// Reserves bytes as a small reservation, whatever their number: for the worst case of a small
-    /// request, which the caller shrinks before it waits for a client. Cancel-safe.
+    /// Reserves bytes, and waits for them if necessary. Cancel-safe.
     ///
     /// # Errors
     ///
     /// When the bytes are not free within `wait`.
-    pub async fn reserve_as_small(
+    pub async fn reserve_for(
         &self,
-        bytes: usize,
-        wait: Duration,
-    ) -> Result<Reservation, MemoryExhausted> {
-        self.reserve_as(Class::Small, bytes, wait).await
-    }
-
-    async fn reserve_as(
-        &self,
-        class: Class,
+        purpose: Purpose,
         bytes: usize,
         wait: Duration,
     ) -> Result<Reservation, MemoryExhausted> {
         let queued = self.change(|account| {
-            if account.take(class, bytes) {
+            if account.take(purpose, bytes) {
                 return None;
             }
             account.arrivals += 1;
-            let (ticket, (sender, granted)) = ((class, account.arrivals), oneshot::channel());
+            let (ticket, (sender, granted)) = ((purpose, account.arrivals), oneshot::channel());
             account.waiters.insert(ticket, (bytes, sender));
             Some((ticket, granted))
         });
         if let Some((ticket, granted)) = queued {
             let mut waiter = Waiter { budget: self, ticket: Some(ticket), bytes };
             // Boxed, because every caller would be larger by the timer.
-            if Box::pin(tokio::time::timeout(wait, granted)).await.is_err() {
+            let granted = Box::pin(tokio::time::timeout(wait, granted));
+            if wait.is_zero() || granted.await.is_err() {
                 self.0.metrics.refused.inc();
                 return Err(MemoryExhausted { bytes, limit: self.limit() });
             }
             waiter.ticket = None;
         }
-        Ok(Reservation { budget: self.clone(), bytes })
+        Ok(Reservation { budget: self.clone(), purpose, bytes })
     }
 
-    /// Counts bytes that exist already and cannot be given up, even beyond the limit. The caller
-    /// bounds them by other means.
+    /// Counts a result or an event that exists already and cannot be given up, even beyond the limit.
+    /// The caller bounds such bytes by other means.
     pub fn charge(&self, bytes: usize) -> Reservation {
-        let mut reservation = Reservation { budget: self.clone(), bytes: 0 };
+        self.charge_for(Purpose::of_result(bytes), bytes)
+    }
+
+    /// Counts bytes as [`Self::charge`] does, for any purpose.
+    pub fn charge_for(&self, purpose: Purpose, bytes: usize) -> Reservation {
+        let mut reservation = Reservation { budget: self.clone(), purpose, bytes: 0 };
         reservation.resize(bytes);
         reservation
     }
@@ -248,7 +317,7 @@ impl MemoryBudget {
         let mut account = self.0.account.lock();
         let result = change(&mut account);
         account.grant_waiters();
-        self.0.metrics.reserved.set(gauge(account.reserved));
+        self.0.metrics.reserved.set(gauge(account.reserved.iter().sum()));
         self.0.metrics.waiting.set(gauge(account.waiters.len()));
         result
     }
@@ -270,7 +339,7 @@ impl Drop for Waiter<'_> {
         let Some(ticket) = self.ticket else { return };
         self.budget.change(|account| {
             if account.waiters.remove(&ticket).is_none() {
-                account.reserved -= self.bytes;
+                *account.of(ticket.0) -= self.bytes;
             }
         });
     }
@@ -281,6 +350,7 @@ impl Drop for Waiter<'_> {
 #[must_use = "dropping a reservation returns its bytes"]
 pub struct Reservation {
     budget: MemoryBudget,
+    purpose: Purpose,
     bytes: usize,
 }
 
@@ -295,8 +365,21 @@ impl Reservation {
     pub fn resize(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if before != bytes {
-            self.budget.change(|account| account.reserved = account.reserved - before + bytes);
+            self.budget.change(|account| {
+                let reserved = account.of(self.purpose);
+                *reserved = *reserved - before + bytes;
+            });
         }
+    }
+
+    /// Grows to at least this many bytes if that needs no wait; returns whether it has them.
+    pub fn try_grow_to(&mut self, bytes: usize) -> bool {
+        let more = bytes.saturating_sub(self.bytes);
+        let is_granted = self.budget.change(|account| account.take(self.purpose, more));
+        if is_granted {
+            self.bytes += more;
+        }
+        is_granted
     }
 
     /// Returns the bytes beyond this number to the budget.
@@ -306,14 +389,26 @@ impl Reservation {
 
     /// Adds the bytes of another reservation of the same budget.
     pub fn merge(&mut self, mut other: Self) {
-        self.bytes += std::mem::take(&mut other.bytes);
+        if other.purpose == self.purpose {
+            self.bytes += std::mem::take(&mut other.bytes);
+        } else {
+            self.resize(self.bytes + other.bytes);
+        }
     }
 
     /// Moves at most this many bytes into a reservation of their own.
     pub fn split(&mut self, bytes: usize) -> Self {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
-        Self { budget: self.budget.clone(), bytes }
+        Self { budget: self.budget.clone(), purpose: self.purpose, bytes }
+    }
+
+    /// Returns a reservation of exactly this many bytes: it takes them from this one, and counts
+    /// what is missing even beyond the limit.
+    pub fn split_exactly(&mut self, bytes: usize) -> Self {
+        let mut part = self.split(bytes);
+        part.resize(bytes);
+        part
     }
 
     /// Ties the reservation to data: it lasts until the last clone or slice of the result is

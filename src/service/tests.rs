@@ -14,6 +14,7 @@ mod idempotency;
 mod lease_access;
 mod locks;
 mod membership;
+mod memory;
 mod multi_key;
 mod namespaces;
 mod reads;

@@ -2,38 +2,34 @@
 //!
 //! Promises: memory is limited to one line of maximum length, one chunk and what one read returns.
 //! `next` is cancel-safe. A chunk is returned when it is full, or when no data arrives for a
-//! moment: a client that sends one line and waits for its result gets it.
+//! moment: a client that sends one line and waits for its result gets it. A long line is read and
+//! parsed only with its memory reserved.
 
-use std::borrow::Cow;
 use std::io::BufRead;
 use std::time::Duration;
 
 use axum::body::Body;
 use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::{BodyExt, Limited};
-use serde::Deserialize;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::limits::{
-    BATCH_DISCARD_BYTES_MAX, BATCH_LINE_BYTES_MAX, BATCH_LINGER, BATCH_PORTION_BYTES,
-    BATCH_PORTION_VALUES, BATCH_STOP_STALL_MAX,
+    BATCH_DISCARD_BYTES_MAX, BATCH_LINE_BYTES_MAX, BATCH_LINGER, BATCH_MEMORY_WAIT_MAX,
+    BATCH_STOP_STALL_MAX, BODY_COPIES,
 };
+use tetrarch_model::WriteOp;
 use tetrarch_model::eventual::KeyChange;
-use tetrarch_model::{KeyExpiry, WriteOp};
 use tetrarch_placement::Right;
-use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::Tasks;
 use tetrarch_service::eventual::EventualBatchStep;
-use tetrarch_service::limits::BATCH_PORTION;
+use tetrarch_service::limits::MEMORY_SMALL_BYTES;
+use tetrarch_service::memory::{Purpose, Reservation};
 use tetrarch_service::{ErrorCode, KeyStep, Step};
-use tetrarch_wire::BatchLine;
 
 use super::super::access::rights_of;
-use super::super::eventual::{unsupported, write_requests};
-use super::super::exact::Exact;
-use super::super::json_ops::parse_op;
-use super::super::parse::etag::line_condition;
 use super::super::server::error::HttpError;
+use super::super::server::parse_limits::{is_long, parsed_bytes};
+use super::chunk::{BatchChunk, ChunkLimits, SizedLine};
+use super::parse::{has_only_texts, names_bytes, parse_line, refusal_by_counts};
 
 /// A parsed line.
 #[derive(Debug)]
@@ -54,15 +50,22 @@ pub(super) enum ParsedOp {
 }
 
 impl ParsedOp {
-    /// Returns whether the result has a value, which may be much longer than the line.
-    fn gives_value(&self) -> bool {
-        match self {
-            Self::Linearizable(KeyStep { step: Step::Write(write), .. }, _) => {
-                matches!(write.op, WriteOp::Patch { .. })
+    /// Returns the operation that reads a key.
+    pub(super) fn read(mode: NamespaceMode, key: Bytes) -> Self {
+        match mode {
+            NamespaceMode::Linearizable => {
+                Self::Linearizable(KeyStep { key, step: Step::Get }, None)
             }
-            Self::Eventual(_, EventualBatchStep::Write(..)) => false,
-            Self::Linearizable(..) | Self::Eventual(..) => true,
+            NamespaceMode::Eventual => Self::Eventual(key, EventualBatchStep::Get),
         }
+    }
+
+    pub(super) fn is_read(&self) -> bool {
+        matches!(
+            self,
+            Self::Linearizable(KeyStep { step: Step::Get, .. }, _)
+                | Self::Eventual(_, EventualBatchStep::Get)
+        )
     }
 
     /// Returns the rights for the key that a client needs.
@@ -93,26 +96,6 @@ pub(super) enum NamespaceMode {
     Linearizable,
     /// As operations of an eventual namespace.
     Eventual,
-}
-
-/// Lines that go to the coordinator together.
-#[derive(Debug, Default)]
-pub(super) struct BatchChunk {
-    pub(super) lines: Vec<ParsedLine>,
-    /// The hashes of their keys, in order.
-    pub(super) keys: Vec<u64>,
-    /// The number of bytes in memory that the lines keep.
-    bytes: usize,
-    /// The number of lines whose results have a value.
-    values: usize,
-}
-
-impl BatchChunk {
-    fn is_full(&self, values_max: usize) -> bool {
-        self.lines.len() >= BATCH_PORTION
-            || self.bytes >= BATCH_PORTION_BYTES
-            || self.values >= values_max
-    }
 }
 
 /// Why there are no more lines. Without a code, the body ended normally.
@@ -164,15 +147,24 @@ pub(super) struct LineReader {
     searched: usize,
     number: u64,
     chunk: BatchChunk,
-    /// The maximum number of lines with a value in their result for one chunk.
-    values_max: usize,
-    /// The length of the longest value in a result so far.
-    longest: usize,
+    pub(super) limits: ChunkLimits,
+    /// A line that did not fit into the chunk, and begins the next one.
+    carried: Option<SizedLine>,
+    /// The memory of the line at the start of the buffer, if it is long.
+    long_line: Option<Reservation>,
+    /// The memory for parsing that line.
+    parsing: Option<Reservation>,
     body_end: Option<BodyEnd>,
 }
 
 impl LineReader {
-    pub(super) fn new(mode: NamespaceMode, body: Body, stall: Duration, tasks: &Tasks) -> Self {
+    pub(super) fn new(
+        mode: NamespaceMode,
+        body: Body,
+        stall: Duration,
+        tasks: &Tasks,
+        limits: ChunkLimits,
+    ) -> Self {
         Self {
             mode,
             body,
@@ -182,28 +174,29 @@ impl LineReader {
             searched: 0,
             number: 0,
             chunk: BatchChunk::default(),
-            values_max: BATCH_PORTION_VALUES,
-            longest: 0,
+            limits,
+            carried: None,
+            long_line: None,
+            parsing: None,
             body_end: None,
         }
-    }
-
-    /// Adapts the size of chunks to the longest value in new results: the shorter the values are,
-    /// the more lines go together.
-    pub(super) fn adapt_chunk_size(&mut self, longest: usize) {
-        self.longest = longest.max(self.longest).max(1);
-        let fitting = BATCH_PORTION_VALUES * VALUE_BYTES_MAX / self.longest;
-        self.values_max = fitting.clamp(BATCH_PORTION_VALUES, BATCH_PORTION);
     }
 
     /// Returns the next chunk, or why there is none. Cancel-safe.
     pub(super) async fn next(&mut self) -> NextChunk {
         loop {
-            self.take_lines();
-            if self.chunk.is_full(self.values_max)
-                || (self.body_end.is_some() && !self.chunk.lines.is_empty())
-            {
+            let lacking = self.take_lines();
+            let is_last = self.body_end.is_some() || lacking.is_some();
+            if self.is_full() || (is_last && !self.chunk.lines.is_empty()) {
                 return NextChunk::Chunk(self.take_chunk());
+            }
+            if let Some((purpose, bytes)) = lacking {
+                match self.limits.budget.reserve_for(purpose, bytes, BATCH_MEMORY_WAIT_MAX).await {
+                    Ok(memory) if purpose == Purpose::Parsing => self.parsing = Some(memory),
+                    Ok(memory) => self.long_line = Some(memory),
+                    Err(exhausted) => self.end(ErrorCode::Overloaded, exhausted.to_string()),
+                }
+                continue;
             }
             if let Some(body_end) = &self.body_end {
                 return NextChunk::End(body_end.clone());
@@ -240,9 +233,13 @@ impl LineReader {
         }
     }
 
+    fn is_full(&self) -> bool {
+        self.carried.is_some() || self.chunk.is_full(&self.limits)
+    }
+
     fn take_chunk(&mut self) -> BatchChunk {
-        let mut chunk = std::mem::take(&mut self.chunk);
-        chunk.keys.sort_unstable();
+        let chunk = std::mem::take(&mut self.chunk).complete(&self.limits);
+        self.carried = self.carried.take().and_then(|line| self.chunk.add(line, &self.limits));
         chunk
     }
 
@@ -257,37 +254,76 @@ impl LineReader {
     }
 
     fn end(&mut self, code: ErrorCode, detail: String) {
-        self.buffer.clear();
+        (self.buffer, self.searched) = (BytesMut::new(), 0);
+        (self.long_line, self.parsing) = (None, None);
         self.body_end = Some(BodyEnd { code: Some(code), detail: Some(detail) });
     }
 
     /// Handles the end of the body; bytes after the last line break are a line too.
     fn close(&mut self) {
-        let last = self.buffer.split().freeze();
-        self.searched = 0;
-        self.add(&last);
+        self.buffer.extend_from_slice(b"\n");
         self.body_end = Some(BodyEnd { code: None, detail: None });
     }
 
-    /// Moves complete lines from the buffer to the chunk.
-    fn take_lines(&mut self) {
-        while !self.chunk.is_full(self.values_max) {
+    /// Moves complete lines from the buffer to the chunk. Returns the memory that the next line
+    /// lacks, if it does.
+    fn take_lines(&mut self) -> Option<Lacking> {
+        while !self.is_full() {
             let new = self.buffer.get(self.searched..).unwrap_or_default();
-            let Some(at) = line_break(new) else {
-                self.searched = self.buffer.len();
-                if self.searched > BATCH_LINE_BYTES_MAX {
-                    self.too_long();
-                }
-                return;
-            };
-            let line = self.buffer.split_to(self.searched + at).freeze();
-            self.buffer.advance(1);
-            self.searched = 0;
-            if line.len() > BATCH_LINE_BYTES_MAX {
-                return self.too_long();
+            let found = line_break(new);
+            self.searched += found.unwrap_or(new.len());
+            if self.searched > BATCH_LINE_BYTES_MAX {
+                self.too_long();
+                return None;
             }
-            self.add(&line);
+            if self.searched > MEMORY_SMALL_BYTES && self.long_line.is_none() {
+                let bytes = BODY_COPIES * found.map_or(BATCH_LINE_BYTES_MAX, |_| self.searched);
+                self.long_line = self.limits.budget.try_reserve_for(Purpose::LargeBody, bytes).ok();
+                if self.long_line.is_none() {
+                    return Some((Purpose::LargeBody, bytes));
+                }
+            }
+            found?;
+            if let Err(lacking) = self.take_line() {
+                return Some(lacking);
+            }
         }
+        None
+    }
+
+    /// Moves the complete line at the start of the buffer to the chunk.
+    fn take_line(&mut self) -> Result<(), Lacking> {
+        let text = self.buffer.get(..self.searched).unwrap_or_default();
+        let is_costly = is_long(text) && !has_only_texts(text);
+        let refusal = if is_costly { refusal_by_counts(text) } else { None };
+        if refusal.is_none() && self.parsing.is_none() && is_costly {
+            let lacking = (Purpose::Parsing, parsed_bytes(text));
+            let parsing = self.limits.budget.try_reserve_for(lacking.0, lacking.1);
+            self.parsing = Some(parsing.map_err(|_exhausted| lacking)?);
+        }
+        let text = self.buffer.split_to(std::mem::take(&mut self.searched)).freeze();
+        self.buffer.advance(1);
+        self.number += 1;
+        let (mut memory, _parsing) = (self.long_line.take(), self.parsing.take());
+        if memory.is_some() && self.buffer.len() < text.len() {
+            // The buffer would keep the memory of the line.
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
+        if text.trim_ascii().is_empty() {
+            // The lines of a chunk share the memory in which they arrived, and this line with them.
+            if !self.chunk.lines.is_empty() {
+                self.chunk.bytes += text.len() + 1;
+            }
+            return Ok(());
+        }
+        let (id, step) = refusal.unwrap_or_else(|| parse_line(self.mode, &text));
+        let bytes = text.len() + step.as_ref().map_or(0, names_bytes);
+        if let Some(memory) = &mut memory {
+            memory.resize(BODY_COPIES * bytes);
+        }
+        let line = ParsedLine { number: self.number, id, step };
+        self.carried = self.chunk.add(SizedLine { line, bytes, memory }, &self.limits);
+        Ok(())
     }
 
     fn too_long(&mut self) {
@@ -295,127 +331,18 @@ impl LineReader {
         self.number += 1;
         let too_long = HttpError::refused(ErrorCode::TooLarge, detail.clone());
         self.chunk.lines.push(ParsedLine { number: self.number, id: None, step: Err(too_long) });
-        self.searched = 0;
         self.end(ErrorCode::TooLarge, detail);
     }
-
-    fn add(&mut self, line: &Bytes) {
-        self.number += 1;
-        if line.trim_ascii().is_empty() {
-            // The lines of a chunk share the memory in which they arrived, and this line with them.
-            if !self.chunk.lines.is_empty() {
-                self.chunk.bytes += line.len() + 1;
-            }
-            return;
-        }
-        let (id, step) = parse_line(self.mode, line);
-        if let Ok(step) = &step {
-            self.chunk.keys.push(xxh3_64(step.key()));
-            self.chunk.values += usize::from(step.gives_value());
-        }
-        self.chunk.bytes += line.len();
-        self.chunk.lines.push(ParsedLine { number: self.number, id, step });
-    }
 }
+
+/// Memory that the reader must wait for.
+type Lacking = (Purpose, usize);
 
 /// Returns the position of the first line break.
 fn line_break(mut text: &[u8]) -> Option<usize> {
     let all = text;
     let at = text.skip_until(b'\n').ok()?.checked_sub(1)?;
     (all.get(at) == Some(&b'\n')).then_some(at)
-}
-
-fn parse_line(mode: NamespaceMode, text: &Bytes) -> (Option<String>, Result<ParsedOp, HttpError>) {
-    if mode == NamespaceMode::Linearizable
-        && let Some((id, step)) = plain(text)
-    {
-        return (id, Ok(ParsedOp::Linearizable(step, None)));
-    }
-    let mut line: BatchLine = match serde_json::from_slice(text) {
-        Ok(line) => line,
-        Err(error) => {
-            let detail = format!("the line is not the JSON expected: {error}");
-            return (None, Err(HttpError::invalid(detail)));
-        }
-    };
-    let id = line.id.take();
-    let is_patch = line.op.patch.is_some() || line.op.patch64.is_some();
-    let exact = if is_patch { Exact::of(text) } else { Exact::default() };
-    let step = match mode {
-        NamespaceMode::Eventual => {
-            write_requests::line(line, &exact).map(|(key, step)| ParsedOp::Eventual(key, step))
-        }
-        NamespaceMode::Linearizable => of_group(line, is_patch.then_some(&exact)),
-    };
-    (id, step)
-}
-
-/// The members that most lines consist of, borrowed from the text where it has no escapes.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct PlainLine<'a> {
-    #[serde(borrow, default)]
-    id: Option<Text<'a>>,
-    #[serde(borrow, default)]
-    put: Option<Text<'a>>,
-    #[serde(borrow, default)]
-    delete: Option<Text<'a>>,
-    #[serde(borrow, default)]
-    get: Option<Text<'a>>,
-    #[serde(borrow, default)]
-    value: Option<Text<'a>>,
-}
-
-#[derive(Deserialize)]
-struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
-
-/// Parses a line that puts a text, deletes or gets, without a condition or an option; its key and
-/// value share the memory of the line. Returns `None` for all other lines.
-///
-/// Why it exists: to parse such a line as a [`BatchLine`] takes several times as long.
-fn plain(text: &Bytes) -> Option<(Option<String>, KeyStep)> {
-    // serde would also accept an array of the members.
-    if !text.trim_ascii_start().starts_with(b"{") {
-        return None;
-    }
-    let PlainLine { id, put, delete, get, value } = serde_json::from_slice(text).ok()?;
-    let shared = |Text(part): Text<'_>| match part {
-        Cow::Borrowed(part) => text.slice_ref(part.as_bytes()),
-        Cow::Owned(part) => Bytes::from(part),
-    };
-    let (key, step) = match (put, delete, get, value) {
-        (Some(key), None, None, Some(value)) => {
-            let (value, expiry) = (shared(value), KeyExpiry::None);
-            (key, Step::Write(WriteOp::Put { value, content_type: None, expiry }.into()))
-        }
-        (None, Some(key), None, None) => (key, Step::Write(WriteOp::Delete.into())),
-        (None, None, Some(key), None) => (key, Step::Get),
-        _ => return None,
-    };
-    let key = shared(key);
-    (!key.is_empty()).then(|| (id.map(|Text(id)| id.into_owned()), KeyStep { key, step }))
-}
-
-fn of_group(line: BatchLine, patch: Option<&Exact<'_>>) -> Result<ParsedOp, HttpError> {
-    let BatchLine { if_match, if_none_match, context, op, .. } = line;
-    if context.is_some() {
-        return Err(unsupported("context is for eventual namespaces: send if_match"));
-    }
-    let condition = line_condition(if_match.as_deref(), if_none_match.as_deref())?;
-    let plain = Exact::default();
-    let Some(exact) = patch else {
-        return parse_op(op, &plain, &condition)
-            .map(|(_, step)| ParsedOp::Linearizable(step, None));
-    };
-    let earlier = parse_op(op.clone(), &plain, &condition);
-    let (_, step) = parse_op(op, exact, &condition)?;
-    let earlier = match earlier {
-        Ok((_, KeyStep { step: Step::Write(write), .. })) => Some(write.op),
-        _ => None,
-    };
-    let differs = |op: &WriteOp| !matches!(&step.step, Step::Write(write) if write.op == *op);
-    let earlier = earlier.filter(differs);
-    Ok(ParsedOp::Linearizable(step, earlier))
 }
 
 #[cfg(test)]

@@ -1,43 +1,75 @@
 //! The results of a batch as lines, each with the status that its operation would have had alone.
 
+use std::collections::{BTreeSet, VecDeque};
+
 use axum::http::StatusCode;
-use serde::Serialize;
+use bytes::Bytes;
 
 use tetrarch_model::{KeyReply, Row};
+use tetrarch_service::memory::Reservation;
 use tetrarch_service::{BatchOpResult, EntityTag, ErrorCode, ErrorKind, Outcome, ServiceError};
 use tetrarch_wire::{self as wire, BatchResult};
 
 use super::super::keys::envelope::text_or_64;
 use super::super::parse::etag;
 use super::super::server::error::{HttpError, status, wire_outcome};
+use super::super::server::json_text::{JsonText, Pieces};
 use super::lines::{ParsedLine, ParsedOp};
 
 /// The results of a chunk, as the lines of the response.
 #[derive(Debug, Default)]
 pub(super) struct ChunkResults {
-    pub(super) text: Vec<u8>,
+    pub(super) parts: VecDeque<Part>,
+    pub(super) totals: Totals,
+}
+
+/// Consecutive results, or the place of one that is missing.
+#[derive(Debug)]
+pub(super) enum Part {
+    Text(Pieces),
+    /// A read whose value did not fit into the memory of the chunk.
+    Dropped(DroppedRead),
+}
+
+/// A read that must be repeated.
+#[derive(Debug)]
+pub(super) struct DroppedRead {
+    pub(super) number: u64,
+    pub(super) id: Option<String>,
+    pub(super) key: Bytes,
+}
+
+/// Sums over results.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Totals {
     /// The number of results.
     pub(super) ops: u64,
     /// The number of results that are errors.
     pub(super) failed: u64,
-    /// The length of the longest value.
-    pub(super) longest: usize,
+    /// The number of reads.
+    pub(super) reads: usize,
+    /// The length of their values.
+    pub(super) read_bytes: usize,
 }
 
-impl ChunkResults {
-    fn add(&mut self, result: &BatchResult) {
-        let value = result.value.as_ref().or(result.value64.as_ref());
-        self.longest = value.map_or(0, String::len).max(self.longest);
+impl Totals {
+    fn count(&mut self, result: &BatchResult, is_read: bool) {
         self.ops += 1;
         self.failed += u64::from(result.status >= 400);
-        write_line(&mut self.text, result);
+        if is_read {
+            let siblings = result.siblings.iter().flatten().flat_map(|it| [&it.value, &it.value64]);
+            let values = [&result.value, &result.value64].into_iter().chain(siblings);
+            self.reads += 1;
+            self.read_bytes += values.flatten().map(String::len).sum::<usize>();
+        }
     }
-}
 
-/// Appends a line to the text of a response.
-pub(super) fn write_line(text: &mut Vec<u8>, line: &impl Serialize) {
-    serde_json::to_writer(&mut *text, line).expect("a line is numbers and text, in memory");
-    text.push(b'\n');
+    pub(super) fn add(&mut self, other: Self) {
+        self.ops += other.ops;
+        self.failed += other.failed;
+        self.reads += other.reads;
+        self.read_bytes += other.read_bytes;
+    }
 }
 
 /// A line whose operation is being executed, or that was refused.
@@ -46,6 +78,8 @@ pub(super) struct WaitingLine {
     number: u64,
     id: Option<String>,
     refusal: Option<Box<HttpError>>,
+    /// The key, if the line reads it.
+    read: Option<Bytes>,
 }
 
 /// Separates the operations of the lines from what their results need. `convert` returns the
@@ -56,24 +90,28 @@ pub(super) fn divide<Op>(
 ) -> (Vec<WaitingLine>, Vec<Op>) {
     let mut ops = Vec::with_capacity(lines.len());
     let waiting = |ParsedLine { number, id, step }: ParsedLine| {
+        let read = step.as_ref().ok().filter(|op| op.is_read()).map(|op| op.key().clone());
         let step = step.map(|op| ops.extend(convert(number, op)));
-        WaitingLine { number, id, refusal: step.err().map(Box::new) }
+        WaitingLine { number, id, refusal: step.err().map(Box::new), read }
     };
     let waiting = lines.into_iter().map(waiting).collect();
     (waiting, ops)
 }
 
-/// Returns the results of the given lines. Lines that were not refused take the coordinator's
-/// results in order.
+/// Returns the results of the given lines, whose text takes its memory from the reservation. Lines
+/// that were not refused take the coordinator's results in order.
 pub(super) fn all<T>(
     lines: Vec<WaitingLine>,
     done: Vec<T>,
+    dropped: &BTreeSet<u64>,
+    memory: &mut Reservation,
     convert: impl Fn(u64, T) -> BatchResult,
 ) -> ChunkResults {
-    let text = Vec::with_capacity(RESULT_BYTES * lines.len());
-    let mut results = ChunkResults { text, ..ChunkResults::default() };
+    let mut text =
+        JsonText::with_capacity(if dropped.is_empty() { RESULT_BYTES * lines.len() } else { 0 });
+    let mut results = ChunkResults::default();
     let mut done = done.into_iter();
-    for WaitingLine { number, id, refusal } in lines {
+    for WaitingLine { number, id, refusal, read } in lines {
         let mut result = match refusal {
             Some(error) => failed(number, error.code, error.detail),
             None => match done.next() {
@@ -84,8 +122,22 @@ pub(super) fn all<T>(
                 }
             },
         };
-        result.id = id;
-        results.add(&result);
+        match read {
+            Some(key) if dropped.contains(&number) => {
+                if !text.is_empty() {
+                    results.parts.push_back(Part::Text(std::mem::take(&mut text).held(memory)));
+                }
+                results.parts.push_back(Part::Dropped(DroppedRead { number, id, key }));
+            }
+            read => {
+                result.id = id;
+                results.totals.count(&result, read.is_some());
+                text.line(&result);
+            }
+        }
+    }
+    if !text.is_empty() {
+        results.parts.push_back(Part::Text(text.held(memory)));
     }
     results
 }

@@ -9,9 +9,15 @@ use serde_json::Value;
 use super::super::HttpOptions;
 use super::super::server::concurrency_limits::ConcurrencyLimits;
 use super::super::tests::TestApi;
+use super::lines::NamespaceMode;
 use super::*;
 use crate::limits::BATCH_LINE_BYTES_MAX;
+use tetrarch_service::memory::MemoryBudget;
 use tetrarch_service::{Access, ErrorCode};
+
+fn limits() -> ChunkLimits {
+    ChunkLimits::new(&MemoryBudget::new(256 << 20), 1 << 20)
+}
 
 fn body(chunks: Vec<Vec<u8>>) -> Body {
     Body::from_stream(futures_util::stream::iter(chunks.into_iter().map(Ok::<_, Infallible>)))
@@ -97,6 +103,7 @@ async fn stalled_batch_executes_received_lines() {
         Body::from_stream(never),
         Duration::from_millis(20),
         &Tasks::default(),
+        limits(),
     );
     let NextChunk::Chunk(chunk) = lines.next().await else { panic!("the line comes first") };
     assert_eq!(chunk.lines.len(), 1);
@@ -110,7 +117,7 @@ async fn a_node_that_stops_waits_for_no_further_lines() {
         futures_util::stream::iter([Ok::<_, Infallible>("{\"put\":\"a\",\"value\":\"1\"}\n")]);
     let never = Body::from_stream(first.chain(futures_util::stream::pending()));
     let (tasks, day) = (Tasks::default(), Duration::from_secs(86_400));
-    let mut lines = LineReader::new(NamespaceMode::Linearizable, never, day, &tasks);
+    let mut lines = LineReader::new(NamespaceMode::Linearizable, never, day, &tasks, limits());
     let NextChunk::Chunk(chunk) = lines.next().await else { panic!("the line comes first") };
     assert_eq!(chunk.lines.len(), 1);
     tasks.end_waits();
@@ -128,13 +135,14 @@ async fn chunks_limit_lines_that_return_values() {
         body(vec![text.into()]),
         Duration::from_secs(60),
         &Tasks::default(),
+        limits(),
     );
     let mut gets = Vec::new();
     while let NextChunk::Chunk(chunk) = lines.next().await {
         // Counts the odd lines: the puts between them have no value in their result.
         gets.push(chunk.lines.iter().filter(|line| line.number % 2 == 1).count());
     }
-    let full = crate::limits::BATCH_PORTION_VALUES;
+    let full = crate::limits::BATCH_PORTION_READS;
     assert_eq!(gets, [full, full, full, 200 - 3 * full]);
 }
 
@@ -210,7 +218,7 @@ proptest! {
                 let all = chunks.concat();
                 all.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()).count()
             };
-            let mut lines = LineReader::new(NamespaceMode::Linearizable, body(chunks), Duration::from_secs(1), &Tasks::default());
+            let mut lines = LineReader::new(NamespaceMode::Linearizable, body(chunks), Duration::from_secs(1), &Tasks::default(), limits());
             let mut found = 0;
             while let NextChunk::Chunk(chunk) = lines.next().await {
                 found += chunk.lines.len();
@@ -268,7 +276,7 @@ async fn unread_results_limit_stops_execution() {
     let env = service.env().clone();
     let put = |n: usize| format!("{{\"put\":\"k{n}\",\"value\":\"v\"}}\n");
     let count = 8 * tetrarch_service::limits::BATCH_PORTION;
-    let (ended, end) = tokio::sync::oneshot::channel();
+    let (ended, end) = oneshot::channel();
     let body = async_stream::stream! {
         for n in 0..count {
             yield Ok::<_, Infallible>(put(n));
@@ -293,12 +301,18 @@ async fn unread_results_limit_stops_execution() {
         idempotency_key: None,
         namespace: "default".to_owned(),
         backend,
+        budget: service.memory().clone(),
+        results: Arc::new(Results::new(service.memory(), 1, Duration::from_millis(20))),
     };
-    let lines =
-        LineReader::new(NamespaceMode::Linearizable, Body::from_stream(body), timeout, &env.tasks);
-    let results = ResultRoom::new(1 << 20, 1, Duration::from_millis(20)).queue();
-    let permit = ConcurrencyLimits::new(&HttpOptions::default()).batch().unwrap();
-    let answer = answer(run, lines, results, &env.tasks, permit);
+    let lines = LineReader::new(
+        NamespaceMode::Linearizable,
+        Body::from_stream(body),
+        timeout,
+        &env.tasks,
+        limits(),
+    );
+    let permit = ConcurrencyLimits::new(&HttpOptions::default()).batch(&Access::Open).unwrap();
+    let answer = answer(run, lines, &env.tasks, permit);
     // The client reads nothing until everything is sent.
     end.await.unwrap();
     let body = to_bytes(Body::from_stream(answer), usize::MAX).await.unwrap();

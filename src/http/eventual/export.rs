@@ -16,13 +16,14 @@ use futures_util::{Stream, StreamExt};
 
 use crate::limits::{BODY_DISCARD_BYTES_MAX, EXPORT_SIGN_EVERY, HTTP_BODY_STALL_MAX};
 use tetrarch_eventual::export::{ImportError, ImportErrorKind, ImportSummary, NamespaceExport};
-use tetrarch_eventual::limits::EXPORT_STALL_MAX;
+use tetrarch_eventual::limits::{EXPORT_STALL_MAX, SNAPSHOT_PAGE_BYTES};
+use tetrarch_service::memory::{MemoryBudget, Purpose};
 use tetrarch_service::{ErrorCode, Outcome};
 use tetrarch_wire::{COPY_TYPE, ImportView, VectorView};
 
 use super::super::keys::envelope::json;
 use super::super::parse::{Query, content_type, namespace_path, refuse_query};
-use super::super::server::concurrency_limits::Permit;
+use super::super::server::concurrency_limits::Place;
 use super::super::server::error::HttpError;
 use super::super::{ApiState, RequestContext};
 use super::EventualRequest;
@@ -60,11 +61,11 @@ pub(in super::super) async fn export(
     let (eventual, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
     let query = Query::of(parts.uri.query(), sets::EXPORT.eventual_names())?;
     let since = query.get(&SINCE_VECTOR)?;
-    let permit = eventual.state.permits.scan()?;
+    let permit = eventual.state.permits.scan(&request_ctx.access)?;
     let name = namespace_path(parts.uri.path())?;
     let export = eventual.namespace.export(&name, since.unwrap_or_default()).await?;
-    let vector = export.vector().clone();
-    let mut response = Response::new(Body::from_stream(bytes_of(export, permit)));
+    let (vector, budget) = (export.vector().clone(), state.service.memory().clone());
+    let mut response = Response::new(Body::from_stream(bytes_of(export, budget, permit)));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(COPY_TYPE));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -73,13 +74,14 @@ pub(in super::super) async fn export(
 
 fn bytes_of(
     mut export: NamespaceExport,
-    permit: Permit,
+    budget: MemoryBudget,
+    permit: Place,
 ) -> impl Stream<Item = Result<Bytes, std::io::Error>> {
     async_stream::try_stream! {
         // The rows may be copied first, and the receiver must see that this goes on.
         let mut sent = 0;
         let first = {
-            let mut first = std::pin::pin!(export.next());
+            let mut first = std::pin::pin!(next_piece(&mut export, &budget));
             loop {
                 match tokio::time::timeout(EXPORT_SIGN_EVERY, &mut first).await {
                     Ok(first) => break first,
@@ -92,14 +94,26 @@ fn bytes_of(
                 }
             }
         };
-        if let Some(mut first) = first.map_err(std::io::Error::other)? {
+        if let Some(mut first) = first? {
             yield first.split_off(sent);
         }
-        while let Some(bytes) = export.next().await.map_err(std::io::Error::other)? {
+        while let Some(bytes) = next_piece(&mut export, &budget).await? {
             yield bytes;
         }
         drop(permit);
     }
+}
+
+/// Returns the next piece of an export, whose memory is reserved until it is sent.
+async fn next_piece(
+    export: &mut NamespaceExport,
+    budget: &MemoryBudget,
+) -> Result<Option<Bytes>, std::io::Error> {
+    let memory =
+        budget.reserve_for(Purpose::Scan, 2 * SNAPSHOT_PAGE_BYTES, EXPORT_SIGN_EVERY).await;
+    let mut memory = memory.map_err(std::io::Error::other)?;
+    let piece = export.next().await.map_err(std::io::Error::other)?;
+    Ok(piece.map(|piece| memory.split_exactly(piece.len()).attach(piece)))
 }
 
 /// Imports an export from any replica of any namespace of the same type.

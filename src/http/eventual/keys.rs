@@ -14,6 +14,7 @@ use tetrarch_model::eventual::{Context, DataType, KeyChange, KeyContent, Vector}
 use tetrarch_placement::Right;
 use tetrarch_service::ErrorCode;
 use tetrarch_service::eventual::{EventualRead, EventualWrite, EventualWriteResult};
+use tetrarch_service::memory::{Reservation, view_bytes};
 use tetrarch_wire::{KV_CONTEXT, KV_RECEIPT, KV_SIBLINGS};
 
 use super::super::access::check_key;
@@ -30,7 +31,9 @@ use super::super::server::error::{ErrorExtras, HttpError};
 use super::{
     EventualRequest, ack, parse_header, read_query, reject_unsupported, render, write_requests,
 };
+use crate::keys::patch::Kind;
 use crate::parameters::sets;
+use crate::server::memory::{hold, read_within, reserve_result};
 
 /// Reads a key.
 pub(in super::super) async fn get(
@@ -42,8 +45,11 @@ pub(in super::super) async fn get(
     let min_vector = read_query(&query)?;
     let accept = Accept::of(&parts.headers);
     let conditions = Conditions::of(&parts.headers)?;
-    let read =
-        eventual.namespace.get(&key, min_vector.as_ref(), &eventual.request_ctx.context()).await?;
+    let context = eventual.request_ctx.context();
+    let read = || eventual.namespace.get(&key, min_vector.as_ref(), &context);
+    let bytes_of = |read: &EventualRead| view_bytes(&read.view);
+    let (read, memory) =
+        read_within(&eventual.state, &eventual.request_ctx, read, bytes_of).await?;
     let EventualRead { view, vector } = read;
     if view.content == KeyContent::Missing {
         return Err(eventual.missing(&vector));
@@ -65,7 +71,7 @@ pub(in super::super) async fn get(
         }
     };
     tag_form(&mut response, tag, form);
-    Ok(eventual.read(response, &vector))
+    Ok(eventual.read(hold(&eventual.state, response, memory), &vector))
 }
 
 /// Sets a key.
@@ -89,12 +95,12 @@ pub(in super::super) async fn put(
     }
     eventual.namespace.check_key(&key)?;
     let limit = eventual.namespace.limits().value_bytes_max;
-    let value =
-        read_body(&parts.headers, body, limit, &eventual.request_ctx, &eventual.state).await?;
+    let value = read_body(&parts, body, limit, &eventual.request_ctx, &eventual.state).await?;
     let context =
         eventual.request_ctx.context_with_idempotency(idempotency::key_of(&parts, &value)?);
     let write =
         EventualWrite { change: KeyChange::Put { value, content_type }, seen, return_view, ack };
+    let memory = eventual.reserve_view(&write).await?;
     let result = eventual.namespace.write(key.clone(), write, &context).await?;
     let mut response = match &result.result.after {
         Some(after) if return_view => {
@@ -112,7 +118,7 @@ pub(in super::super) async fn put(
             response.headers_mut().insert(header::LOCATION, location);
         }
     }
-    Ok(eventual.write_response(response, &result))
+    Ok(eventual.write_response(hold(&eventual.state, response, memory), &result))
 }
 
 /// Patches the value of a key.
@@ -129,12 +135,14 @@ pub(in super::super) async fn patch(
     let accept = Accept::of(&parts.headers);
     eventual.namespace.check_key(&key)?;
     let limit = eventual.namespace.limits().value_bytes_max;
-    let body =
-        read_body(&parts.headers, body, limit, &eventual.request_ctx, &eventual.state).await?;
-    let change = write_requests::patch(&parts.headers, &body)?;
+    let body = read_body(&parts, body, limit, &eventual.request_ctx, &eventual.state).await?;
+    let parse = || write_requests::patch(&parts.headers, &body);
+    let kind = Kind::of(&parts.headers)?;
+    let change = kind.parse_within(&eventual.state, &eventual.request_ctx, &body, parse).await?;
     let context =
         eventual.request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
     let write = EventualWrite { change, seen, return_view: true, ack };
+    let memory = eventual.reserve_view(&write).await?;
     let result = eventual.namespace.write(key.clone(), write, &context).await?;
     let response = match &result.result.after {
         Some(after) => {
@@ -143,7 +151,7 @@ pub(in super::super) async fn patch(
         }
         None => empty(),
     };
-    Ok(eventual.write_response(response, &result))
+    Ok(eventual.write_response(hold(&eventual.state, response, memory), &result))
 }
 
 /// Deletes a key.
@@ -170,6 +178,12 @@ fn empty() -> Response {
 }
 
 impl EventualRequest {
+    /// Reserves the memory of the key, if the response to the write shows it.
+    async fn reserve_view(&self, write: &EventualWrite) -> Result<Option<Reservation>, HttpError> {
+        let bytes = if write.return_view { self.namespace.view_bytes_max() } else { 0 };
+        reserve_result(&self.state, &self.request_ctx, bytes).await
+    }
+
     /// Returns the error for a key that does not exist, as far as this node knows.
     fn missing(&self, vector: &Vector) -> HttpError {
         let detail = "the key does not exist, as far as this node has heard";

@@ -15,7 +15,8 @@ use bytes::Bytes;
 use crate::limits::{LOSSES_BOOKMARK_TICKS, LOSSES_FOLLOW_TICK, SCAN_LIMIT_DEFAULT};
 use tetrarch_eventual::WriteFate;
 use tetrarch_model::eventual::{Content, Dot, Fate, LostRecord, Vector};
-use tetrarch_service::ServiceError;
+use tetrarch_service::memory::Purpose;
+use tetrarch_service::{Context, ServiceError};
 use tetrarch_wire::{
     Conflict, ConflictBookmark, ConflictPage, LossTotals, NDJSON, ReceiptView, Restored,
     StreamError,
@@ -24,7 +25,7 @@ use tetrarch_wire::{
 use super::super::keys::envelope::{json, text_or_64};
 use super::super::parse::accept::Accept;
 use super::super::parse::{Query, segment};
-use super::super::scan::line;
+use super::super::scan::short_line;
 use super::super::server::concurrency_limits::Permit;
 use super::super::server::error::HttpError;
 use super::super::{ApiState, RequestContext};
@@ -32,6 +33,8 @@ use super::EventualRequest;
 use super::render::timestamp_text;
 use crate::parameters::query::{CURSOR, FOLLOW, KEY, KEY64, LIMIT, PREFIX, PREFIX64};
 use crate::parameters::sets;
+use crate::server::json_text::{JsonText, Pieces};
+use crate::server::memory::hold;
 
 const JSON: &str = "application/json";
 
@@ -87,9 +90,9 @@ pub(in super::super) async fn conflicts(
     let limit = limit.unwrap_or(SCAN_LIMIT_DEFAULT);
     let context = eventual.request_ctx.context();
     let page = eventual.namespace.losses(&prefix, limit, cursor.as_deref(), &context).await?;
-    let page =
+    let body =
         ConflictPage { conflicts: page.records.iter().map(conflict).collect(), next: page.next };
-    Ok(eventual.read(json(StatusCode::OK, &page), &vector))
+    Ok(eventual.read(hold(state, json(StatusCode::OK, &body), Some(page.memory)), &vector))
 }
 
 /// Returns how many writes were lost.
@@ -207,7 +210,9 @@ impl ConflictStream {
             while more {
                 match self.page().await {
                     Ok((text, has_more)) => {
-                        yield Ok(text);
+                        for piece in text {
+                            yield Ok(piece);
+                        }
                         more = has_more;
                     }
                     Err(error) => {
@@ -219,14 +224,13 @@ impl ConflictStream {
             let tasks = self.eventual.state.service.env().tasks.clone();
             let mut idle_ticks = LOSSES_BOOKMARK_TICKS;
             while self.follow && !tasks.are_waits_ended() {
-                match self.eventual.namespace.losses_since(at).await {
-                    Ok(since) => {
-                        let is_behind = since.next > at && !self.is_up_to_date(since.next);
-                        at = since.next;
-                        idle_ticks += 1;
-                        let text = self.new_losses(&since.records, at, &mut idle_ticks);
-                        if !text.is_empty() {
-                            yield Ok(text);
+                idle_ticks += 1;
+                match self.new_losses(at, &mut idle_ticks).await {
+                    Ok((text, next)) => {
+                        let is_behind = next > at && !self.is_up_to_date(next);
+                        at = next;
+                        for piece in text {
+                            yield Ok(piece);
                         }
                         if is_behind {
                             continue;
@@ -248,42 +252,55 @@ impl ConflictStream {
         at >= self.eventual.namespace.losses_from_now()
     }
 
-    /// Returns the lines of newly recorded losses, and from time to time a bookmark to resume from.
-    fn new_losses(&self, records: &[LostRecord], at: u64, idle_ticks: &mut u32) -> Bytes {
-        let mut text = Vec::new();
-        for lost in records.iter().filter(|lost| lost.key.starts_with(&self.prefix)) {
-            line(&mut text, &conflict(lost));
+    /// Returns the lines of the losses since a position, from time to time with a bookmark to resume
+    /// from, and the next position.
+    async fn new_losses(
+        &self,
+        at: u64,
+        idle_ticks: &mut u32,
+    ) -> Result<(Pieces, u64), ServiceError> {
+        let namespace = &self.eventual.namespace;
+        let mut memory = match self.is_up_to_date(at) {
+            true => self.eventual.state.service.memory().charge_for(Purpose::Scan, 0),
+            false => namespace.reserve_page(&self.context()).await?,
+        };
+        let since = namespace.losses_since(at).await?;
+        let mut text = JsonText::default();
+        for lost in since.records.iter().filter(|lost| lost.key.starts_with(&self.prefix)) {
+            text.line(&conflict(lost));
         }
         if *idle_ticks >= LOSSES_BOOKMARK_TICKS {
             *idle_ticks = 0;
-            let bookmark = self.eventual.namespace.losses_bookmark(&self.prefix, at);
-            line(&mut text, &ConflictBookmark { bookmark });
+            let bookmark = namespace.losses_bookmark(&self.prefix, since.next);
+            text.line(&ConflictBookmark { bookmark });
         }
-        text.into()
+        Ok((text.held(&mut memory), since.next))
     }
 
     /// Returns the lines of the next page, and whether there are more pages.
-    async fn page(&mut self) -> Result<(Bytes, bool), ServiceError> {
-        let mut context = self.eventual.request_ctx.context();
-        context.deadline =
-            self.eventual.state.service.env().clock.now() + self.eventual.request_ctx.timeout;
-        let cursor = self.cursor.take();
+    async fn page(&mut self) -> Result<(Pieces, bool), ServiceError> {
+        let (context, cursor) = (self.context(), self.cursor.take());
         let namespace = &self.eventual.namespace;
-        let page =
+        let mut page =
             namespace.losses(&self.prefix, SCAN_LIMIT_DEFAULT, cursor.as_deref(), &context).await?;
-        let mut text = Vec::new();
+        let mut text = JsonText::default();
         for lost in &page.records {
-            line(&mut text, &conflict(lost));
+            text.line(&conflict(lost));
         }
         self.cursor = page.next;
-        Ok((text.into(), self.cursor.is_some()))
+        Ok((text.held(&mut page.memory), self.cursor.is_some()))
+    }
+
+    /// Returns the context of one step: each has the timeout of a request.
+    fn context(&self) -> Context {
+        let request_ctx = &self.eventual.request_ctx;
+        let deadline = self.eventual.state.service.env().clock.now() + request_ctx.timeout;
+        Context { deadline, ..request_ctx.context() }
     }
 
     fn error_line(&self, error: ServiceError) -> Bytes {
         let error =
             HttpError::from(error).problem(&self.eventual.state, &self.eventual.request_ctx);
-        let mut text = Vec::new();
-        line(&mut text, &StreamError { error });
-        text.into()
+        short_line(&StreamError { error })
     }
 }

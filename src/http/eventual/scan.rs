@@ -16,7 +16,7 @@ use crate::limits::SCAN_LIMIT_DEFAULT;
 use tetrarch_model::NamespaceId;
 use tetrarch_model::eventual::Vector;
 use tetrarch_service::Session;
-use tetrarch_service::eventual::{EventualScanItem, EventualScanRequest};
+use tetrarch_service::eventual::{EventualScanItem, EventualScanPage, EventualScanRequest};
 use tetrarch_service::limits::SCAN_LIMIT_MAX;
 use tetrarch_wire::{
     ENTRY_TYPE, NDJSON, PrefixDeleted, ScanEnd, ScanItem, ScanName, ScanPage, StreamError,
@@ -25,12 +25,14 @@ use tetrarch_wire::{
 use super::super::keys::envelope::{json, text_or_64};
 use super::super::parse::Query;
 use super::super::parse::accept::Accept;
-use super::super::scan::{line, link, prefix_to_delete, range_of};
-use super::super::server::concurrency_limits::Permit;
+use super::super::scan::{link, prefix_to_delete, range_of, short_line};
+use super::super::server::concurrency_limits::Place;
 use super::super::server::error::HttpError;
 use super::{EventualRequest, read_query, render};
 use crate::parameters::query::{CURSOR, DELIMITER, FIELDS, Fields, LIMIT, REVERSE};
 use crate::parameters::sets;
+use crate::server::json_text::JsonText;
+use crate::server::memory::hold;
 
 const JSON: &str = "application/json";
 
@@ -67,7 +69,7 @@ pub(in super::super) async fn list(
             return Err(HttpError::invalid(detail));
         }
         eventual.namespace.wait_for_vector(scan.need.as_ref(), &context).await?;
-        let permit = eventual.state.permits.scan()?;
+        let permit = eventual.state.permits.scan(&eventual.request_ctx.access)?;
         let vector = eventual.namespace.vector();
         let body = Body::from_stream(lines(eventual.clone(), scan, fields, permit));
         let mut response = Response::new(body);
@@ -84,7 +86,7 @@ pub(in super::super) async fn list(
         next: scanned.next,
         view: view(eventual, &scanned.vector),
     };
-    let mut response = json(StatusCode::OK, &page);
+    let mut response = hold(&eventual.state, json(StatusCode::OK, &page), Some(scanned.memory));
     if let Some(link) = link {
         response.headers_mut().insert(header::LINK, link);
     }
@@ -125,39 +127,42 @@ fn lines(
     eventual: EventualRequest,
     scan: EventualScanRequest,
     fields: Fields,
-    permit: Permit,
+    permit: Place,
 ) -> impl futures_util::Stream<Item = Result<Bytes, Infallible>> {
     async_stream::stream! {
         let (mut count, mut cursor) = (0u64, None::<String>);
         loop {
-            let mut text = Vec::new();
             // A stream has no deadline as a whole: each page has the timeout of a request.
             let mut context = eventual.request_ctx.context();
             context.deadline =
                 eventual.state.service.env().clock.now() + eventual.request_ctx.timeout;
             let after = cursor.as_deref();
-            match eventual.namespace.scan(&scan, SCAN_LIMIT_DEFAULT, after, &context).await {
-                Ok(page) => {
-                    count += page.items.len() as u64;
-                    for found in &page.items {
-                        line(&mut text, &item(eventual.namespace.id(), found, fields));
+            let page = eventual.namespace.scan(&scan, SCAN_LIMIT_DEFAULT, after, &context).await;
+            let pieces = match page {
+                Ok(EventualScanPage { items, next, mut memory, .. }) => {
+                    count += items.len() as u64;
+                    let mut text = JsonText::default();
+                    for found in items {
+                        text.line(&item(eventual.namespace.id(), &found, fields));
                     }
-                    cursor = page.next;
+                    cursor = next;
                     if cursor.is_none() {
-                        line(&mut text, &ScanEnd { end: true, count });
+                        text.line(&ScanEnd { end: true, count });
                     }
-                    yield Ok(text.into());
-                    if cursor.is_none() {
-                        break;
-                    }
+                    text.held(&mut memory)
                 }
                 Err(error) => {
                     let error =
                         HttpError::from(error).problem(&eventual.state, &eventual.request_ctx);
-                    line(&mut text, &StreamError { error });
-                    yield Ok(text.into());
+                    yield Ok(short_line(&StreamError { error }));
                     break;
                 }
+            };
+            for piece in pieces {
+                yield Ok(piece);
+            }
+            if cursor.is_none() {
+                break;
             }
         }
         drop(permit);

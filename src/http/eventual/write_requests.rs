@@ -7,6 +7,7 @@ use axum::http::HeaderMap;
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 
+use tetrarch_model::eventual::limits::FIELD_BYTES_MAX;
 use tetrarch_model::eventual::text::Context;
 use tetrarch_model::eventual::{FieldChange, FieldEdit, KeyChange};
 use tetrarch_service::eventual::{EventualBatchStep, EventualWrite};
@@ -115,6 +116,10 @@ fn field(path: &str, op: FieldOp, exact: &Exact<'_>) -> Result<FieldChange, Http
 
 /// Parses the path of a field: `a.b`, or the JSON array `["a","b"]`.
 fn path_of(text: &str) -> Result<Vec<Bytes>, HttpError> {
+    // An escape has at most six bytes for one of a name.
+    if text.len() > 6 * FIELD_BYTES_MAX {
+        return Err(HttpError::too_large(FIELD_BYTES_MAX as u64));
+    }
     let names: Vec<String> = if text.starts_with('[') {
         serde_json::from_str(text)
             .map_err(|error| invalid(format!("{text:?} is not a JSON array of strings: {error}")))?

@@ -8,7 +8,6 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use bytes::Bytes;
 use serde::Serialize;
 
 use tetrarch_model::{GroupId, Row};
@@ -19,6 +18,7 @@ use crate::parse::accept::Form;
 use crate::parse::etag;
 use crate::parse::time::{http_date, rfc3339};
 use crate::server::header_text::{formatted, number};
+use crate::server::json_text::JsonText;
 use crate::server::response_headers::{REVISION, VERSION, response_with_room};
 
 /// The type of a value that was stored without one.
@@ -114,8 +114,7 @@ pub(crate) fn json<T: Serialize>(status: StatusCode, body: &T) -> Response {
 
 /// Creates a JSON response with the given media type.
 pub(crate) fn json_as<T: Serialize>(kind: &'static str, status: StatusCode, body: &T) -> Response {
-    let bytes = serde_json::to_vec(body).expect("wire types hold only strings, numbers and lists");
-    let mut response = Response::new(Body::from(Bytes::from(bytes)));
+    let mut response = JsonText::response(body);
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     response

@@ -15,6 +15,8 @@ use crate::eventual::unsupported;
 use crate::exact::Exact;
 use crate::parse::content_type;
 use crate::server::error::HttpError;
+use crate::server::parse_limits::{OpCounts, check_steps, is_long, reserve_parsing};
+use crate::{ApiState, RequestContext};
 
 /// The kind of a patch, which its content type names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +43,24 @@ impl Kind {
                 Err(HttpError::unsupported(detail))
             }
         }
+    }
+
+    /// Calls `parse` with the memory for the parsed form of the body, which only an operation has.
+    pub(crate) async fn parse_within<T>(
+        self,
+        state: &ApiState,
+        request_ctx: &RequestContext,
+        body: &[u8],
+        parse: impl FnOnce() -> Result<T, HttpError>,
+    ) -> Result<T, HttpError> {
+        if self != Self::Op || !is_long(body) {
+            return parse();
+        }
+        if let Ok(counts) = serde_json::from_slice::<OpCounts<'_>>(body) {
+            counts.check()?;
+        }
+        let _memory = reserve_parsing(state, request_ctx, body).await?;
+        parse()
     }
 
     /// Parses the body.
@@ -100,6 +120,7 @@ enum StepKind {
 
 /// Parses a JSON Patch; fails if it has an unknown operation.
 pub(crate) fn json_patch(body: Bytes) -> Result<Patch, HttpError> {
+    check_steps(serde_json::from_slice::<Vec<IgnoredAny>>(&body).map_or(0, |steps| steps.len()))?;
     match serde_json::from_slice::<Vec<Step>>(&body) {
         Ok(_steps) => Ok(Patch::Json(body)),
         Err(error) => Err(invalid(format!("the body is not a JSON Patch: {error}"))),

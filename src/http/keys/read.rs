@@ -23,6 +23,7 @@ use crate::parse::etag::{Comparison, Tags, envelope_value, listed};
 use crate::parse::time::http_seconds;
 use crate::parse::{Query, key_path, names_key, namespace_text, single_header, special_headers};
 use crate::server::error::{ErrorExtras, HttpError};
+use crate::server::memory::{hold, read_within};
 use crate::server::middleware::record_group;
 use crate::server::response_headers::KvHeaders;
 use crate::{ApiState, RequestContext, eventual};
@@ -91,7 +92,9 @@ pub(crate) async fn get_key(
     let mode = query.read_mode()?;
     let accept = Accept::of(&parts.headers);
     let conditions = Conditions::of(special)?;
-    let got = state.service.get(&namespace, key.clone(), mode, request_ctx.context()).await?;
+    let read = || state.service.get(&namespace, key.clone(), mode, request_ctx.context());
+    let bytes_of = |got: &ReadResult| got.row.as_ref().map_or(0, |row| row.value.len());
+    let (got, memory) = read_within(state, request_ctx, read, bytes_of).await?;
     record_group(got.group);
     let ReadResult { row, group, index, read, staleness, served_by, leader } = got;
     let kv_headers = KvHeaders {
@@ -105,7 +108,7 @@ pub(crate) async fn get_key(
     let Some(row) = row else { return Err(HttpError::no_key(kv_headers)) };
     let (form, tag) = (accept.form(content_type(&row)), tag(group, &row));
     let mut response = match conditions.evaluate_conditions(tag, form, row.modified_ms) {
-        PreconditionOutcome::Send => row_response(&key, group, &row, form),
+        PreconditionOutcome::Send => hold(state, row_response(&key, group, &row, form), memory),
         PreconditionOutcome::NotModified => {
             let mut response = Response::new(Body::empty());
             *response.status_mut() = StatusCode::NOT_MODIFIED;

@@ -15,6 +15,7 @@ use axum::response::Response;
 use futures_util::FutureExt;
 
 use tetrarch_model::{KeyExpiry, KeyReply, ReturnRow, Row, WriteOp};
+use tetrarch_service::memory::result_bytes;
 use tetrarch_service::{EntityTag, KeyRequest, WriteResult};
 use tetrarch_wire::{Changed, KV_LEASE};
 
@@ -29,6 +30,7 @@ use crate::parse::{self, Query, etag, lease_id, special_headers, text_header};
 use crate::server::body::read_body;
 use crate::server::error::HttpError;
 use crate::server::header_text::number;
+use crate::server::memory::{hold, reserve_result};
 use crate::server::middleware::record_group;
 use crate::server::response_headers::{KvHeaders, REVISION, response_with_room};
 use crate::{ApiState, RequestContext, eventual};
@@ -69,12 +71,13 @@ pub(crate) async fn put_key(
     let content_type = parse::content_type(&parts.headers)?;
     let preference = ReturnPreference::of(&query, special, Accept::of(&parts.headers))?;
     let limits = state.service.check_key_and_limits(&namespace, &key)?;
-    let value = read_body(&parts.headers, body, limits.value_bytes_max, request_ctx, state).await?;
+    let value = read_body(&parts, body, limits.value_bytes_max, request_ctx, state).await?;
     let idempotency_key =
         if special.is_empty() { None } else { idempotency::key_of(&parts, &value)? };
     let context = request_ctx.context_with_idempotency(idempotency_key);
     let op = WriteOp::Put { value, content_type, expiry };
     let request = KeyRequest { precondition, op, return_row: preference.return_row() };
+    let memory = reserve_result(state, request_ctx, result_bytes(&request)).await?;
     let result = state.service.write(&namespace, key.clone(), request, context).await?;
     let KeyReply::Put { created, at, revision, row } = result.reply.clone() else {
         return Err(unexpected_reply(&result));
@@ -94,7 +97,7 @@ pub(crate) async fn put_key(
         response
     };
     response.headers_mut().insert(header::ETAG, etag::header_value(tag));
-    Ok(with_headers(response, state, request_ctx, &result, revision))
+    Ok(with_headers(hold(state, response, memory), state, request_ctx, &result, revision))
 }
 
 /// Returns the URL of the key, without the query parameters that only concern this request.
@@ -135,6 +138,7 @@ pub(crate) async fn delete_key(
     let return_row = if previous { ReturnRow::Before } else { ReturnRow::Nothing };
     let request = KeyRequest { precondition, op: WriteOp::Delete, return_row };
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &[])?);
+    let memory = reserve_result(state, request_ctx, result_bytes(&request)).await?;
     let result = state.service.write(&namespace, key.clone(), request, context).await?;
     let KeyReply::Deleted { existed, revision, row, .. } = result.reply.clone() else {
         return Err(unexpected_reply(&result));
@@ -147,7 +151,7 @@ pub(crate) async fn delete_key(
     } else {
         empty()
     };
-    Ok(with_headers(response, state, request_ctx, &result, revision))
+    Ok(with_headers(hold(state, response, memory), state, request_ctx, &result, revision))
 }
 
 /// Patches the value of a key.
@@ -183,17 +187,18 @@ pub(crate) async fn patch_key(
     let accept = Accept::of(&parts.headers);
     let kind = patch::Kind::of(&parts.headers)?;
     let limits = state.service.check_key_and_limits(&namespace, &key)?;
-    let body = read_body(&parts.headers, body, limits.value_bytes_max, request_ctx, state).await?;
-    let patch = kind.read(&body)?;
+    let body = read_body(&parts, body, limits.value_bytes_max, request_ctx, state).await?;
+    let patch = kind.parse_within(state, request_ctx, &body, || kind.read(&body)).await?;
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
     let request =
         KeyRequest { precondition, op: WriteOp::Patch { patch }, return_row: ReturnRow::After };
+    let memory = reserve_result(state, request_ctx, result_bytes(&request)).await?;
     let result = state.service.write(&namespace, key.clone(), request, context).await?;
     let KeyReply::Patched { revision, row, .. } = result.reply.clone() else {
         return Err(unexpected_reply(&result));
     };
     let response = row_response(&key, result.group, &row, accept.form(content_type(&row)));
-    Ok(with_headers(response, state, request_ctx, &result, revision))
+    Ok(with_headers(hold(state, response, memory), state, request_ctx, &result, revision))
 }
 
 /// What the client wants to get back from a write.

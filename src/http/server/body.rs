@@ -1,31 +1,57 @@
 //! Reads request bodies, limited in bytes and in time.
+//!
+//! Promises: a long body is counted in the memory budget from before it is read until it is dropped.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderMap, header};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, Version, header};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Body as _;
 use parking_lot::Mutex;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
 use tetrarch_service::ErrorCode;
+use tetrarch_service::limits::MEMORY_UNRESERVED_BYTES;
+use tetrarch_service::memory::{MemoryExhausted, Purpose, Reservation};
 
-use crate::limits::{BODY_DISCARD_BYTES_MAX, HTTP_BODY_STALL_MAX};
+use crate::limits::{BODY_COPIES, BODY_DISCARD_BYTES_MAX, HTTP_BODY_STALL_MAX};
 
 use super::error::HttpError;
 use crate::parse::{content_type, refuse_query};
 use crate::{ApiState, RequestContext};
 
 /// Reads the body. Fails when it is longer than `limit` or does not arrive before the deadline.
-pub(crate) async fn read_body(
+pub(crate) fn read_body(
+    parts: &Parts,
+    body: Body,
+    limit: u64,
+    request_ctx: &RequestContext,
+    state: &ApiState,
+) -> impl Future<Output = Result<Bytes, HttpError>> {
+    read_limited(&parts.headers, may_wait(parts), body, limit, request_ctx, state)
+}
+
+/// Returns whether a request may wait for the memory of its body. With HTTP/2 its unread bytes would
+/// fill the window of the connection, and stop the bodies that hold the memory.
+fn may_wait(parts: &Parts) -> bool {
+    parts.version != Version::HTTP_2
+}
+
+/// Reads the body; `may_wait` says whether it waits for memory, or is refused at once.
+async fn read_limited(
     headers: &HeaderMap,
+    may_wait: bool,
     body: Body,
     limit: u64,
     request_ctx: &RequestContext,
@@ -44,7 +70,18 @@ pub(crate) async fn read_body(
         return Err(HttpError::too_large(limit));
     }
     let bound = usize::try_from(limit).unwrap_or(usize::MAX);
-    let mut reading = pin!(gather(body, bound));
+    let reserve = || {
+        let bytes = length.and_then(|length| usize::try_from(length).ok()).unwrap_or(bound);
+        let wait = if may_wait { remaining() / 2 } else { Duration::ZERO };
+        state
+            .service
+            .memory()
+            .reserve_for(Purpose::of_body(bytes), BODY_COPIES * bytes, wait)
+            .boxed()
+    };
+    let is_long = length.is_some_and(|length| length > MEMORY_UNRESERVED_BYTES as u64);
+    let memory = if is_long { Some(reserve().await?) } else { None };
+    let mut reading = pin!(gather(body, bound, memory, &reserve));
     // Most bodies arrive with their heads, and need no timer. Only the others count as slow.
     let read = match reading.as_mut().now_or_never() {
         Some(read) => read,
@@ -62,6 +99,7 @@ pub(crate) async fn read_body(
     };
     read.map_err(|error| match error {
         BodyError::TooLong => HttpError::too_large(limit),
+        BodyError::NoMemory(exhausted) => exhausted.into(),
         BodyError::Stalled => timed_out("the client sent no data for too long"),
         BodyError::PushedOut => timed_out("the node has too many slow uploads"),
         BodyError::PastDeadline => timed_out("the request's deadline has passed"),
@@ -92,9 +130,32 @@ pub(crate) async fn read_json_and_bytes<T: DeserializeOwned>(
     request_ctx: &RequestContext,
     state: &ApiState,
 ) -> Result<(T, Bytes), HttpError> {
+    let body = read_json_text(headers, false, body, limit, request_ctx, state).await?;
+    Ok((parse_json(&body)?, body))
+}
+
+/// Reads a JSON body that can be long, without parsing it.
+pub(crate) async fn read_long_json(
+    parts: &Parts,
+    body: Body,
+    limit: usize,
+    request_ctx: &RequestContext,
+    state: &ApiState,
+) -> Result<Bytes, HttpError> {
+    read_json_text(&parts.headers, may_wait(parts), body, limit, request_ctx, state).await
+}
+
+async fn read_json_text(
+    headers: &HeaderMap,
+    may_wait: bool,
+    body: Body,
+    limit: usize,
+    request_ctx: &RequestContext,
+    state: &ApiState,
+) -> Result<Bytes, HttpError> {
     json_or_nothing(headers)?;
     let limit = u64::try_from(limit).unwrap_or(u64::MAX);
-    let read = read_body(headers, body, limit, request_ctx, state).await;
+    let read = read_limited(headers, may_wait, body, limit, request_ctx, state).await;
     let body = read.map_err(|error| {
         let detail = format!("the body is longer than the limit of {limit} bytes");
         if error.code == ErrorCode::TooLarge { HttpError { detail, ..error } } else { error }
@@ -103,10 +164,13 @@ pub(crate) async fn read_json_and_bytes<T: DeserializeOwned>(
     if body.iter().find(|byte| !byte.is_ascii_whitespace()).is_some_and(|first| *first != b'{') {
         return Err(HttpError::invalid("the body must be a JSON object"));
     }
-    let value = serde_json::from_slice(&body).map_err(|error| {
-        HttpError::invalid(format!("the body is not the JSON expected: {error}"))
-    })?;
-    Ok((value, body))
+    Ok(body)
+}
+
+/// Parses a JSON body.
+pub(crate) fn parse_json<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, HttpError> {
+    serde_json::from_slice(body)
+        .map_err(|error| HttpError::invalid(format!("the body is not the JSON expected: {error}")))
 }
 
 /// Accepts a missing content type as JSON, and refuses every other type.
@@ -133,14 +197,21 @@ fn timed_out(why: &str) -> HttpError {
 
 enum BodyError {
     TooLong,
+    NoMemory(MemoryExhausted),
     Stalled,
     PushedOut,
     PastDeadline,
     Unreadable(axum::Error),
 }
 
-/// Reads the whole body. Fails when the client pauses for too long.
-async fn gather(body: Body, bound: usize) -> Result<Bytes, BodyError> {
+/// Reads the whole body. Fails when the client pauses for too long. A body without a length gets its
+/// memory from `reserve` when it turns out to be long.
+async fn gather<'a>(
+    body: Body,
+    bound: usize,
+    mut memory: Option<Reservation>,
+    reserve: &(impl Fn() -> BoxFuture<'a, Result<Reservation, MemoryExhausted>> + Sync),
+) -> Result<Bytes, BodyError> {
     let mut body = Limited::new(body, bound);
     let mut all = BytesMut::new();
     loop {
@@ -151,13 +222,16 @@ async fn gather(body: Body, bound: usize) -> Result<Bytes, BodyError> {
                 next.await.map_err(|_late| BodyError::Stalled)?
             }
         };
-        let Some(frame) = frame else { return Ok(all.freeze()) };
+        let Some(frame) = frame else { return Ok(held(all.freeze(), memory)) };
         match frame {
             Ok(frame) => {
                 let Ok(data) = frame.into_data() else { continue };
+                if memory.is_none() && all.len() + data.len() > MEMORY_UNRESERVED_BYTES {
+                    memory = Some(reserve().await.map_err(BodyError::NoMemory)?);
+                }
                 if all.is_empty() && body.is_end_stream() {
                     // Copied: a stored value must not keep the connection's whole read buffer.
-                    return Ok(Bytes::copy_from_slice(&data));
+                    return Ok(held(Bytes::copy_from_slice(&data), memory));
                 }
                 all.extend_from_slice(&data);
             }
@@ -165,6 +239,13 @@ async fn gather(body: Body, bound: usize) -> Result<Bytes, BodyError> {
             Err(error) => return Err(BodyError::Unreadable(axum::Error::new(error))),
         }
     }
+}
+
+/// Ties a body to its memory, if that is reserved.
+fn held(body: Bytes, memory: Option<Reservation>) -> Bytes {
+    let Some(mut memory) = memory else { return body };
+    memory.resize(BODY_COPIES * body.len());
+    memory.attach(body)
 }
 
 /// The requests whose bodies do not arrive at once, oldest first.

@@ -4,11 +4,14 @@
 //! their own and hold no request permit. Batches and streamed scans hold none either once the head
 //! of their response is sent. A request that waits for a lock holds a permit here and a request
 //! permit.
-//! Promises: a permit is held until it is dropped; getting one never waits.
+//! Promises: a permit is held until it is dropped; getting one never waits. No user gets all
+//! places for batches or for streamed scans.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits::{
@@ -16,13 +19,12 @@ use crate::limits::{
     SCAN_STREAMS_MAX,
 };
 use tetrarch_runtime::descriptors::Descriptors;
-use tetrarch_service::ErrorCode;
 use tetrarch_service::limits::WATCHES_MAX;
+use tetrarch_service::{Access, ErrorCode};
 
 use super::body::SlowBodies;
 use super::error::HttpError;
 use crate::HttpOptions;
-use crate::batch::ResultRoom;
 
 /// The limit that a route counts against before its handler runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +52,49 @@ impl Drop for RequestPermit<'_> {
     }
 }
 
+/// Places that users share. A user gets another one only while it holds fewer than are free: the
+/// first user at most half of them, the next one half of the rest.
+#[derive(Clone, Debug)]
+struct SharedPlaces {
+    all: usize,
+    /// The places of each user that holds some. Clients of a cluster without users count as one.
+    held: Arc<Mutex<BTreeMap<String, usize>>>,
+}
+
+impl SharedPlaces {
+    fn new(of_one_user: usize) -> Self {
+        Self { all: 2 * of_one_user, held: Arc::default() }
+    }
+
+    fn take(&self, access: &Access) -> Option<Place> {
+        let user = access.user().unwrap_or_default().to_owned();
+        let mut held = self.held.lock();
+        let free = self.all - held.values().sum::<usize>();
+        if held.get(&user).copied().unwrap_or(0) >= free {
+            return None;
+        }
+        *held.entry(user.clone()).or_default() += 1;
+        Some(Place { places: self.clone(), user })
+    }
+}
+
+/// A user's place for a batch or a streamed scan; dropping it frees it.
+#[derive(Debug)]
+pub(crate) struct Place {
+    places: SharedPlaces,
+    user: String,
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut held = self.places.held.lock();
+        match held.get_mut(&self.user) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(held.remove(&self.user)),
+        }
+    }
+}
+
 /// The permits of the HTTP server.
 #[derive(Clone, Debug)]
 pub(crate) struct ConcurrencyLimits {
@@ -57,15 +102,13 @@ pub(crate) struct ConcurrencyLimits {
     requests: Arc<AtomicUsize>,
     requests_max: usize,
     watches: Arc<Semaphore>,
-    batches: Arc<Semaphore>,
-    scans: Arc<Semaphore>,
+    batches: SharedPlaces,
+    scans: SharedPlaces,
     rows: Arc<Semaphore>,
     overviews: Arc<Semaphore>,
     lock_waits: Arc<Semaphore>,
     copies: Arc<Semaphore>,
     pub(crate) slow_bodies: SlowBodies,
-    /// Holds the results of batches until their clients read them.
-    pub(crate) batch_results: ResultRoom,
 }
 
 impl ConcurrencyLimits {
@@ -76,14 +119,13 @@ impl ConcurrencyLimits {
             requests_max: options.requests_max,
             // Watches are long: some connections must stay free for short requests.
             watches: of(WATCHES_MAX.min(Descriptors::now().clients().div_ceil(4) * 3)),
-            batches: of(BATCHES_MAX),
-            scans: of(SCAN_STREAMS_MAX),
+            batches: SharedPlaces::new(BATCHES_MAX),
+            scans: SharedPlaces::new(SCAN_STREAMS_MAX),
             rows: of(ROW_STREAMS_MAX),
             overviews: of(OVERVIEWS_MAX),
             lock_waits: of(LOCK_WAITS_MAX),
             copies: of(IMPORTS_MAX),
             slow_bodies: SlowBodies::new(HTTP_SLOW_BODIES_MAX.min(options.requests_max)),
-            batch_results: ResultRoom::default(),
         }
     }
 
@@ -109,16 +151,16 @@ impl ConcurrencyLimits {
         })
     }
 
-    /// Returns a permit for a batch.
-    pub(crate) fn batch(&self) -> Result<Permit, HttpError> {
-        try_permit(&self.batches)
-            .ok_or_else(|| HttpError::overloaded("this node serves as many batches as it can"))
+    /// Returns a place for a batch.
+    pub(crate) fn batch(&self, access: &Access) -> Result<Place, HttpError> {
+        let detail = "this node serves as many batches of this user as it can";
+        self.batches.take(access).ok_or_else(|| HttpError::overloaded(detail))
     }
 
-    /// Returns a permit for a streamed scan.
-    pub(crate) fn scan(&self) -> Result<Permit, HttpError> {
-        try_permit(&self.scans)
-            .ok_or_else(|| HttpError::overloaded("this node streams as many scans as it can"))
+    /// Returns a place for a streamed scan.
+    pub(crate) fn scan(&self, access: &Access) -> Result<Place, HttpError> {
+        let detail = "this node streams as many scans of this user as it can";
+        self.scans.take(access).ok_or_else(|| HttpError::overloaded(detail))
     }
 
     /// Returns a permit for the rows of a group.

@@ -12,6 +12,7 @@ use tetrarch_model::eventual::Dot;
 use tetrarch_service::{EntityTag, ErrorCode, ErrorKind, Outcome, ServiceError};
 use tetrarch_wire::{self as wire, KV_RECEIPT, KV_REVISION, PROBLEM_JSON, Problem};
 
+use super::memory::hold;
 use super::response_headers::KvHeaders;
 use crate::{ApiState, RequestContext, parse};
 
@@ -151,13 +152,14 @@ impl HttpError {
     }
 }
 
-/// Returns the response of a handler; renders its error if it failed.
+/// Returns the response of a handler, counted in the memory budget; renders its error if it failed.
 pub(crate) fn rendered(
     result: Result<Response, HttpError>,
     state: &ApiState,
     request_ctx: &RequestContext,
 ) -> Response {
-    result.unwrap_or_else(|error| error.response(state, request_ctx))
+    let response = result.unwrap_or_else(|error| error.response(state, request_ctx));
+    hold(state, response, None)
 }
 
 impl From<ServiceError> for HttpError {

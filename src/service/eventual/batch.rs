@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::BATCH_PORTION;
+use crate::memory::{ReadAllowance, view_bytes};
 use crate::request::Context;
 use tetrarch_model::eventual::KeyChange;
 
@@ -49,10 +50,11 @@ pub enum EventualBatchResult {
 
 impl EventualNamespace {
     /// Executes a portion of at most [`BATCH_PORTION`] operations; returns the results in their
-    /// order.
+    /// order. A read whose value exceeds the allowance fails.
     pub async fn run(
         &self,
         ops: Vec<EventualBatchOp>,
+        allowance: &ReadAllowance,
         context: &Context,
     ) -> Vec<Result<EventualBatchResult, ServiceError>> {
         if ops.len() > BATCH_PORTION {
@@ -64,12 +66,13 @@ impl EventualNamespace {
         let mut keys: BTreeSet<Bytes> = BTreeSet::new();
         for op in ops {
             if !keys.insert(op.key.clone()) {
-                results.extend(self.run_stage(std::mem::take(&mut stage), context).await);
+                results
+                    .extend(self.run_stage(std::mem::take(&mut stage), allowance, context).await);
                 keys = BTreeSet::from([op.key.clone()]);
             }
             stage.push(op);
         }
-        results.extend(self.run_stage(stage, context).await);
+        results.extend(self.run_stage(stage, allowance, context).await);
         results
     }
 
@@ -77,20 +80,24 @@ impl EventualNamespace {
     async fn run_stage(
         &self,
         ops: Vec<EventualBatchOp>,
+        allowance: &ReadAllowance,
         context: &Context,
     ) -> Vec<Result<EventualBatchResult, ServiceError>> {
-        join_all(ops.into_iter().map(|op| self.run_op(op, context))).await
+        join_all(ops.into_iter().map(|op| self.run_op(op, allowance, context))).await
     }
 
     async fn run_op(
         &self,
         op: EventualBatchOp,
+        allowance: &ReadAllowance,
         context: &Context,
     ) -> Result<EventualBatchResult, ServiceError> {
         let EventualBatchOp { number, key, step } = op;
         match step {
             EventualBatchStep::Get => {
-                self.get(&key, None, context).await.map(EventualBatchResult::Got)
+                let read = || self.get(&key, None, context);
+                let got = allowance.read(number, read, |got| view_bytes(&got.view)).await;
+                got.map(EventualBatchResult::Got)
             }
             EventualBatchStep::Write(write, content) => {
                 let idempotency_key = context.idempotency_key.clone();

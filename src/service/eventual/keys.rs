@@ -9,11 +9,14 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
+use crate::limits::SMALL_KEY_CELLS;
 use crate::request::{Context, IdempotencyKey};
 use tetrarch_eventual::limits::KEY_CELLS_MAX;
 use tetrarch_eventual::{ReadError, ShardWriteResult, WriteError, WriteRequest};
+use tetrarch_model::eventual::limits::SIBLINGS_BYTES_MAX;
 use tetrarch_model::eventual::text::Context as Seen;
-use tetrarch_model::eventual::{Dot, KeyChange, KeyView, OpRejection, Vector};
+use tetrarch_model::eventual::{DataType, Dot, KeyChange, KeyView, OpRejection, Vector};
+use tetrarch_placement::limits::VALUE_BYTES_MAX;
 
 use super::EventualNamespace;
 
@@ -69,9 +72,37 @@ impl EventualNamespace {
     ) -> Result<EventualRead, ServiceError> {
         self.check_key(key)?;
         self.wait_for_vector(need, context).await?;
-        let held = self.shard.get(key).await.map_err(read_failed)?;
-        let (view, vector) = held.ok_or_else(too_many)?;
+        let small = self.shard.get_up_to(key, SMALL_KEY_CELLS).await.map_err(read_failed)?;
+        let (view, vector) = match small {
+            Some(held) => held,
+            None => Box::pin(self.get_large(key, context)).await?,
+        };
         Ok(EventualRead { view, vector })
+    }
+
+    /// Reads a key with many elements or fields, after other such reads.
+    async fn get_large(
+        &self,
+        key: &Bytes,
+        context: &Context,
+    ) -> Result<(KeyView, Arc<Vector>), ServiceError> {
+        let remaining = context.deadline.since(self.coordinator.env.clock.now());
+        let turn = tokio::time::timeout(remaining, self.coordinator.large_key_reads.acquire());
+        let _turn = turn.await.map_err(|_late| {
+            let reason = "this node reads as many large sets and maps as it can".to_owned();
+            ErrorKind::Overloaded { reason }
+        })?;
+        self.shard.get(key).await.map_err(read_failed)?.ok_or_else(too_many)
+    }
+
+    /// Returns the bytes to reserve for a write that returns its key. Only a set, or a key to which
+    /// disconnected nodes have written, can have more.
+    pub fn view_bytes_max(&self) -> usize {
+        match self.data_type() {
+            DataType::Counter => 0,
+            DataType::Mv => SIBLINGS_BYTES_MAX,
+            DataType::Lww | DataType::Set | DataType::Map => VALUE_BYTES_MAX,
+        }
     }
 
     /// Writes a key. Dropping the future does not cancel the write.

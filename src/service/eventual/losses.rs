@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::cursor::{ScanCursor, query_hash};
 use crate::error::{ErrorKind, ExpiredCursor, ServiceError};
 use crate::limits::SCAN_PAGE_BYTES_MAX;
+use crate::memory::Reservation;
 use crate::request::Context;
 use tetrarch_eventual::{
     ConflictPage, LogUnavailable, LossTotals, LossesSince, ShardWriteResult, WriteFate,
@@ -19,12 +20,14 @@ use super::EventualNamespace;
 use super::keys::{read_failed, rejected};
 
 /// A page of losses.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct LossPage {
     /// The losses, the oldest writes first.
     pub records: Vec<LostRecord>,
     /// The cursor of the next page.
     pub next: Option<String>,
+    /// The memory of the losses.
+    pub memory: Reservation,
 }
 
 impl EventualNamespace {
@@ -69,13 +72,14 @@ impl EventualNamespace {
             .transpose()
             .map_err(|error| ErrorKind::InvalidCursor { reason: error.to_string() })?;
         let from = from.map(|cursor| cursor.edge);
+        let memory = self.reserve_page(context).await?;
         let page = self.shard.conflicts(from, limit, prefix.clone()).await.map_err(read_failed)?;
         let ConflictPage { records, next } = page;
         let next = next.map(|edge| {
             let scope = self.scope();
             ScanCursor { scope, query, edge, view: None }.encode()
         });
-        Ok(LossPage { records, next })
+        Ok(LossPage { records, next, memory })
     }
 
     /// Returns the position in the log of this node from which later losses are recorded.
@@ -149,6 +153,7 @@ impl EventualNamespace {
         context: &Context,
     ) -> Result<LossTotals, ServiceError> {
         self.wait_for_vector(None, context).await?;
+        let _memory = self.reserve_page(context).await?;
         self.shard.totals(prefix.clone()).await.map_err(read_failed)
     }
 

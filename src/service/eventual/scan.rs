@@ -10,7 +10,10 @@ use bytes::Bytes;
 
 use crate::cursor::{CursorScope, ScanCursor, edge_within, query_hash};
 use crate::error::{ErrorKind, ServiceError};
-use crate::limits::{BATCH_PORTION, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX};
+use crate::limits::{
+    BATCH_PORTION, MEMORY_EVENTUAL_PAGE_BYTES, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX,
+};
+use crate::memory::{Purpose, Reservation, view_bytes};
 use crate::request::Context;
 use crate::scan::KeyRange;
 use crate::scan::delete::{error_to_report, partial_failure};
@@ -56,7 +59,7 @@ pub enum EventualScanItem {
 }
 
 /// A page of a scan.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct EventualScanPage {
     /// The items, in the requested order.
     pub items: Vec<EventualScanItem>,
@@ -64,6 +67,8 @@ pub struct EventualScanPage {
     pub next: Option<String>,
     /// The vector that the page reflects at least.
     pub vector: Arc<Vector>,
+    /// The memory of the items.
+    pub memory: Reservation,
 }
 
 /// The part of a range that is not scanned yet.
@@ -124,9 +129,21 @@ impl EventualNamespace {
     ) -> Result<EventualScanPage, ServiceError> {
         self.wait_for_vector(scan.need.as_ref(), context).await?;
         let mut remaining = self.remaining_range(scan, cursor)?;
+        let memory = self.reserve_page(context).await?;
         let (items, more, vector) = self.items(scan, &mut remaining, limit).await?;
         let next = more.then(|| self.cursor(scan, &remaining).encode());
-        Ok(EventualScanPage { items, next, vector })
+        Ok(EventualScanPage { items, next, vector, memory })
+    }
+
+    /// Reserves the memory of a page; waits for at most half of the remaining time.
+    ///
+    /// # Errors
+    ///
+    /// When the memory is not free in time.
+    pub async fn reserve_page(&self, context: &Context) -> Result<Reservation, ServiceError> {
+        let wait = context.deadline.since(self.coordinator.env.clock.now()) / 2;
+        let budget = &self.coordinator.memory;
+        Ok(budget.reserve_for(Purpose::Scan, MEMORY_EVENTUAL_PAGE_BYTES, wait).await?)
     }
 
     /// Returns the number of items.
@@ -141,6 +158,7 @@ impl EventualNamespace {
     ) -> Result<(u64, Arc<Vector>), ServiceError> {
         self.wait_for_vector(scan.need.as_ref(), context).await?;
         let mut remaining = self.remaining_range(scan, None)?;
+        let _memory = self.reserve_page(context).await?;
         let first = self.shard.vector();
         let mut count = 0;
         loop {
@@ -166,6 +184,7 @@ impl EventualNamespace {
         self.wait_for_vector(None, context).await?;
         let scan = EventualScanRequest { range, ..EventualScanRequest::default() };
         let mut remaining = self.remaining_range(&scan, None)?;
+        let _memory = self.reserve_page(context).await?;
         let mut deleted = 0;
         loop {
             let portion = self.items(&scan, &mut remaining, BATCH_PORTION).await;
@@ -206,14 +225,14 @@ impl EventualNamespace {
         limit: usize,
     ) -> Result<(Vec<EventualScanItem>, bool, Arc<Vector>), ServiceError> {
         let mut items = Vec::new();
-        let mut vector = None;
+        let (mut vector, mut bytes) = (None, 0);
         loop {
             let request = KeyPageRequest {
                 from: remaining.from.clone(),
                 to: remaining.to.clone(),
                 reverse: remaining.reverse,
                 limit: limit - items.len(),
-                bytes_max: SCAN_PAGE_BYTES_MAX,
+                bytes_max: SCAN_PAGE_BYTES_MAX - bytes,
             };
             let page = self.shard.page(request).await.map_err(read_failed)?;
             let vector = Arc::clone(vector.get_or_insert(page.vector));
@@ -224,6 +243,7 @@ impl EventualNamespace {
                 match common_prefix(scan, &key) {
                     Some(prefix) => {
                         let has_more = remaining.advance_past_prefix(&prefix);
+                        bytes += key.len();
                         items.push(EventualScanItem::Folded { prefix });
                         if !has_more {
                             return Ok((items, false, vector));
@@ -231,6 +251,7 @@ impl EventualNamespace {
                     }
                     None => {
                         remaining.advance_past(&key);
+                        bytes += key.len() + view_bytes(&view);
                         items.push(EventualScanItem::Key { key, view });
                     }
                 }
@@ -241,7 +262,7 @@ impl EventualNamespace {
             }
             // A page that the byte limit has ended is returned as it is; a scan that groups keys
             // continues.
-            if items.len() >= limit || scan.delimiter.is_none() {
+            if items.len() >= limit || bytes >= SCAN_PAGE_BYTES_MAX || scan.delimiter.is_none() {
                 return Ok((items, true, vector));
             }
         }

@@ -36,8 +36,9 @@ use tetrarch_runtime::clock::Moment;
 
 use super::write::{ProposalResult, check_reply, op_bytes};
 use crate::error::{ErrorKind, Outcome, ServiceError};
+use crate::memory::ReadAllowance;
 use crate::request::{BatchOp, Context, KeyRequest, ReadMode, Step};
-use crate::response::{BatchOpResult, BatchResult};
+use crate::response::{BatchOpResult, BatchResult, ReadResult};
 use crate::routing::retry::{Routed, RoutedRequest, execute_routed};
 use crate::routing::route::{RoutingTable, Target};
 use crate::{Service, check_key};
@@ -48,6 +49,7 @@ pub struct Batch {
     service: Service,
     namespace: String,
     uncertain_keys: UncertainKeys,
+    allowance: Arc<ReadAllowance>,
 }
 
 /// Hashes of the keys with a write that may still take effect, and the moment after which it
@@ -62,6 +64,7 @@ impl Service {
             service: self.clone(),
             namespace: namespace.to_owned(),
             uncertain_keys: UncertainKeys::default(),
+            allowance: Arc::default(),
         }
     }
 }
@@ -94,6 +97,11 @@ struct EntryResult {
 }
 
 impl Batch {
+    /// Returns the same batch, whose reads keep no more than this allowance.
+    pub fn with_allowance(&self, allowance: Arc<ReadAllowance>) -> Self {
+        Self { allowance, ..self.clone() }
+    }
+
     /// Executes a portion of at most [`BATCH_PORTION`] operations; returns the results in their
     /// order. Dropping the future does not cancel operations that were started.
     pub async fn run(&self, ops: Vec<BatchOp>, context: Context) -> Vec<BatchResult> {
@@ -182,7 +190,7 @@ impl Batch {
                 Step::Write(request) => {
                     writes.push(IndexedWrite { at, number, key: step.key, request, earlier });
                 }
-                Step::Get => gets.push(self.get(at, step.key, context)),
+                Step::Get => gets.push(self.get(at, number, step.key, context)),
             }
         }
         let writes = async {
@@ -196,9 +204,11 @@ impl Batch {
         results
     }
 
-    async fn get(&self, at: usize, key: Bytes, context: &Context) -> IndexedResult {
-        let got =
-            self.service.get(&self.namespace, key, ReadMode::Linearizable, context.clone()).await;
+    async fn get(&self, at: usize, number: u64, key: Bytes, context: &Context) -> IndexedResult {
+        let read =
+            || self.service.get(&self.namespace, key, ReadMode::Linearizable, context.clone());
+        let bytes_of = |got: &ReadResult| got.row.as_ref().map_or(0, |row| row.value.len());
+        let got = self.allowance.read(number, read, bytes_of).await;
         let result = got.map(|got| BatchOpResult {
             reply: KeyReply::Found(got.row),
             group: got.group,

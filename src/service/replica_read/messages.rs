@@ -22,6 +22,9 @@ pub(crate) enum ReplicaQuery {
     Count(PageQuery),
     /// Returns the changes in a range.
     Changes(ChangesQuery),
+    /// Returns the changes in a range, without this many first ones: the continuation after
+    /// [`ReplicaResponse::ChangesPart`].
+    ChangesAfter(ChangesQuery, usize),
 }
 
 /// A query for rows.
@@ -96,6 +99,9 @@ pub(crate) enum ReplicaResponse {
     Changes(ChangesResponse),
     /// The reason why the replica does not execute the query.
     Rejected(ReplicaRejection),
+    /// The first changes of a response that is too long for one frame. Sent only if the catalog
+    /// allows commands 2.
+    ChangesPart(#[serde(with = "changes")] Vec<Change>),
 }
 
 /// Rows of a range.
@@ -161,6 +167,13 @@ pub(crate) struct ReplicaRequest {
     pub(crate) group: GroupId,
     pub(crate) timeout_ms: u64,
     pub(crate) query: ReplicaQuery,
+}
+
+impl PageItem {
+    /// Returns the bytes of the key and the row.
+    pub(crate) fn bytes(&self) -> usize {
+        self.key.len() + self.row.as_ref().map_or(0, Bytes::len)
+    }
 }
 
 const WHAT_REQUEST: &str = "replica query";

@@ -12,6 +12,7 @@
 mod local_reader;
 pub(super) mod messages;
 pub(super) mod namespace_groups;
+pub(super) mod parts;
 mod prefix_grouping;
 pub(super) mod remote;
 pub(super) mod serve;
@@ -136,6 +137,7 @@ fn unexpected_response(group: GroupId, response: &ReplicaResponse) -> ReplicaRea
         ReplicaResponse::Index(_) => "an index",
         ReplicaResponse::Page(_) => "a page",
         ReplicaResponse::Changes(_) => "changes",
+        ReplicaResponse::ChangesPart(_) => "a part of changes",
         ReplicaResponse::Rejected(_) => "a rejection",
     };
     ReplicaReadError::Broken { group, reason: format!("the response to the query was {kind}") }

@@ -20,6 +20,7 @@ use tetrarch_peer::{Priority, Transport};
 use tetrarch_runtime::{Env, Moment};
 
 use super::messages::{ReplicaQuery, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use super::parts::joined;
 use super::serve::serve_query;
 use super::{ReplicaReadError, ReplicaReader};
 
@@ -78,9 +79,19 @@ impl RoutedReplicaReader {
             return serve_query(&self.local_groups, &self.env, group, query.clone(), deadline)
                 .await;
         }
+        joined(query, |query| self.call(node, group, query, timeout)).await
+    }
+
+    async fn call(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        query: ReplicaQuery,
+        timeout: Duration,
+    ) -> ReplicaResponse {
         let inside = timeout.saturating_sub(FORWARD_MARGIN.min(timeout / 4));
         let timeout_ms = u64::try_from(inside.as_millis()).unwrap_or(u64::MAX);
-        let request = ReplicaRequest { group, timeout_ms, query: query.clone() };
+        let request = ReplicaRequest { group, timeout_ms, query };
         match self
             .transport
             .call(node, REPLICA_READ, Priority::Data, request.encode(), timeout)
@@ -129,9 +140,7 @@ impl ReplicaReader for RoutedReplicaReader {
     ) -> Result<ReplicaResponse, ReplicaReadError> {
         let waits = match &query {
             ReplicaQuery::Changes(changes) => Duration::from_millis(changes.wait_ms),
-            ReplicaQuery::ReadIndex | ReplicaQuery::Page(_) | ReplicaQuery::Count(_) => {
-                Duration::ZERO
-            }
+            _ => Duration::ZERO,
         };
         let mut hint = None;
         // The oldest first retained index - 1 in a response, and when the first such response came.

@@ -21,6 +21,7 @@ use super::messages::{
     ChangesQuery, ChangesResponse, PageQuery, PageResponse, ReplicaQuery, ReplicaRejection,
     ReplicaResponse, RowFields,
 };
+use super::parts::without_first;
 use super::prefix_grouping::page;
 
 /// Executes a query on the local replica.
@@ -43,6 +44,10 @@ pub(crate) async fn serve_query(
         }
         ReplicaQuery::Changes(query) => {
             changes(groups, env, group, &query, deadline).await.map(ReplicaResponse::Changes)
+        }
+        ReplicaQuery::ChangesAfter(query, skip) => {
+            let all = changes(groups, env, group, &query, deadline).await;
+            all.and_then(|all| without_first(all, skip)).map(ReplicaResponse::Changes)
         }
     };
     response.unwrap_or_else(ReplicaResponse::Rejected)
@@ -68,7 +73,7 @@ async fn rows(
             if count {
                 query.fields = RowFields::Keys;
                 query.limit = COUNT_ROWS_MAX;
-                query.bytes_max = usize::MAX;
+                query.bytes_max = SCAN_PAGE_BYTES_MAX;
             }
             let mut found = page(&query, |page| here.page(group, page))?;
             if let Ok(response) = &mut found {

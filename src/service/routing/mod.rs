@@ -6,6 +6,7 @@ pub(crate) mod epoch_fence;
 pub(crate) mod forward;
 pub(crate) mod local;
 pub(crate) mod ownership_cache;
+mod peer_memory;
 pub(crate) mod read_index;
 pub(crate) mod retry;
 pub(crate) mod route;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tracing::Instrument;
 
-use crate::limits::PROPOSAL_GRACE;
+use crate::limits::{MEMORY_UNRESERVED_BYTES, PROPOSAL_GRACE};
 use tetrarch_model::NodeId;
 use tetrarch_peer::Rejected;
 
@@ -16,8 +16,10 @@ use super::forward::{
     ForwardError, Forwarded, GroupRequest, GroupResponse, StalenessBound, encode_response,
 };
 use super::local::{LocalExecution, execute_local};
+use super::peer_memory::{PeerMemory, query_bytes, write_bytes};
 use super::read_index::read_as_follower;
-use crate::replica_read::messages::ReplicaRequest;
+use crate::replica_read::messages::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use crate::replica_read::parts::first_part;
 use crate::replica_read::serve::serve_query;
 use crate::{Context, Service};
 
@@ -51,11 +53,36 @@ impl ServiceRpcServer {
         if forwarded.request.is_write() {
             self.service.coordinator.groups.count_forwarded(forwarded.group, from);
         }
-        let response = self.execute(forwarded).instrument(span).await;
-        Ok(encode_response(&response))
+        let mut memory = PeerMemory::new(self.service.memory());
+        let response = self.execute_within(forwarded, &mut memory).instrument(span).await;
+        Ok(memory.hold(encode_response(&response)))
     }
 
-    async fn execute(&self, forwarded: Forwarded) -> Result<GroupResponse, ForwardError> {
+    /// Executes a request within the memory budget: a write after it has reserved its longest reply,
+    /// and a read again if it had to wait for the memory of its row.
+    async fn execute_within(
+        &self,
+        mut forwarded: Forwarded,
+        memory: &mut PeerMemory<'_>,
+    ) -> Result<GroupResponse, ForwardError> {
+        let clock = &self.service.coordinator.env.clock;
+        let mut bytes = write_bytes(&forwarded.request);
+        let deadline = clock.now() + forwarded.remaining;
+        loop {
+            if bytes > MEMORY_UNRESERVED_BYTES {
+                let reserved = memory.reserve(bytes, deadline.since(clock.now())).await;
+                reserved.map_err(|_exhausted| ForwardError::Overloaded)?;
+                forwarded.remaining = deadline.since(clock.now());
+            }
+            let response = self.execute(&forwarded).await?;
+            match memory.lacks_room_for(&response) {
+                Some(needed) => bytes = needed,
+                None => return Ok(response),
+            }
+        }
+    }
+
+    async fn execute(&self, forwarded: &Forwarded) -> Result<GroupResponse, ForwardError> {
         if forwarded.hops > HOPS_MAX {
             let reason = format!("forwarded {} times", forwarded.hops);
             return Err(ForwardError::Malformed { reason });
@@ -105,6 +132,11 @@ impl ServiceRpcServer {
         let coordinator = &self.service.coordinator;
         let timeout = Duration::from_millis(request.timeout_ms);
         let deadline = coordinator.env.clock.now() + timeout;
+        let mut memory = PeerMemory::new(self.service.memory());
+        if let Err(exhausted) = memory.reserve(query_bytes(&request.query), timeout).await {
+            let rejection = ReplicaRejection::Failed(exhausted.to_string());
+            return Ok(ReplicaResponse::Rejected(rejection).encode());
+        }
         let response = serve_query(
             &coordinator.groups,
             &coordinator.env,
@@ -112,7 +144,15 @@ impl ServiceRpcServer {
             request.query,
             deadline,
         );
-        Ok(response.await.encode())
+        let response = match response.await {
+            ReplicaResponse::Changes(changes)
+                if self.service.catalog().is_some_and(|catalog| catalog.allows_commands_2()) =>
+            {
+                first_part(changes)
+            }
+            response => response,
+        };
+        Ok(memory.hold(response.encode()))
     }
 
     /// Serves a request about a mode switch. Cancel-safe.

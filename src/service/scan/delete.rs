@@ -78,6 +78,8 @@ impl Service {
                 .await
         };
         let mut merge = begin(&namespace).await?;
+        let bytes = merge.bytes_max(BATCH_PORTION, SCAN_PAGE_BYTES_MAX);
+        let _memory = self.reserve_for_scan(bytes, &context).await?;
         let batch = self.batch(name);
         loop {
             let deadline = context.deadline;

@@ -15,14 +15,17 @@ use futures_util::StreamExt;
 
 use crate::cursor::Vector;
 use crate::limits::{
-    SCAN_BUFFER_BYTES, SCAN_CHUNK_BYTES_MIN, SCAN_CHUNK_ROWS_MAX, SCAN_PARALLEL_MAX,
+    MEMORY_SCAN_BYTES_MAX, SCAN_BUFFER_BYTES, SCAN_CHUNK_BYTES_MIN, SCAN_CHUNK_ROWS_MAX,
+    SCAN_PARALLEL_MAX,
 };
 use crate::replica_read::{
     PageItem, PageQuery, PageResponse, PrefixGrouping, ReplicaQuery, ReplicaReadError,
     ReplicaReader, RowFields, edge_after, read_page,
 };
 use tetrarch_model::GroupId;
+use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::Moment;
+use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// The parameters of a merge.
@@ -76,6 +79,8 @@ pub(crate) struct MergeScan {
     heads: BTreeSet<(Bytes, usize)>,
     chunk_bytes: usize,
     epoch: u64,
+    /// The row key from which the scan continues after the last item that was taken.
+    edge: Option<Bytes>,
 }
 
 /// The indexes at which the cursors start.
@@ -116,6 +121,7 @@ impl MergeScan {
             heads: BTreeSet::new(),
             chunk_bytes: (SCAN_BUFFER_BYTES / groups).max(SCAN_CHUNK_BYTES_MIN),
             epoch: 0,
+            edge: None,
         }
     }
 
@@ -151,10 +157,38 @@ impl MergeScan {
                 self.fill(deadline).await?;
             }
             let Some(merged) = self.pop() else { break };
-            size += merged.item.key.len() + merged.item.row.as_ref().map_or(0, Bytes::len);
+            size += merged.item.bytes();
             taken.push(merged);
         }
+        if let Some(last) = taken.last() {
+            self.edge = edge_of(last, self.plan.reverse);
+        }
         Ok(taken)
+    }
+
+    /// Returns the memory to reserve for [`Self::take`]: the taken items, the buffer, and a row for
+    /// each group.
+    pub(crate) fn bytes_max(&self, limit: usize, bytes: usize) -> usize {
+        let value = if self.plan.fields == RowFields::Keys { 0 } else { VALUE_BYTES_MAX };
+        let row = KEY_BYTES_MAX + value;
+        let of_cursor = |cursor: &GroupCursor| self.chunk_bytes.min(2 * cursor.chunk * row) + row;
+        let buffer: usize = self.cursors.iter().map(of_cursor).sum();
+        (buffer + bytes.min(limit.saturating_mul(row))).min(MEMORY_SCAN_BYTES_MAX)
+    }
+
+    /// Returns the bytes of the items that were read and not taken yet.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.cursors.iter().flat_map(|cursor| &cursor.queue).map(PageItem::bytes).sum()
+    }
+
+    /// Drops the items that were read and not taken yet; the groups are asked for them again.
+    pub(crate) fn forget_buffered(&mut self) {
+        let Some(edge) = &self.edge else { return };
+        for cursor in self.cursors.iter_mut().filter(|cursor| !cursor.queue.is_empty()) {
+            cursor.queue = VecDeque::new();
+            cursor.next = Some(edge.clone());
+        }
+        self.heads.clear();
     }
 
     /// Returns whether more items follow.

@@ -15,6 +15,7 @@
 pub(crate) mod delete;
 pub(super) mod merge;
 pub(super) mod range;
+mod stream;
 
 #[cfg(test)]
 mod tests;
@@ -24,12 +25,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::StreamExt;
 
-use crate::limits::{SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PARALLEL_MAX};
+use crate::limits::{SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PARALLEL_MAX};
 use tetrarch_model::{GroupId, Row, split_data_key};
 use tetrarch_runtime::Moment;
 
 use super::cursor::{ScanCursor, Vector, edge_within, query_hash};
 use super::error::{ErrorKind, ServiceError};
+use super::memory::{Purpose, Reservation};
 use super::query_context::QueryContext;
 use super::replica_read::namespace_groups::NamespaceGroups;
 use super::replica_read::{
@@ -42,6 +44,7 @@ use super::{Context, ReadMode, Service};
 pub use delete::RangeDeleted;
 use merge::{MergePlan, MergeScan, MergedItem, ScanStart, edge_of};
 pub use range::KeyRange;
+pub use stream::ScanStream;
 
 /// A scan: its keys, and the form of the result.
 #[derive(Clone, Debug, Default)]
@@ -82,7 +85,7 @@ pub enum Item {
 }
 
 /// A page of a view.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct ScanPage {
     /// The items, in order.
     pub items: Vec<Item>,
@@ -90,6 +93,8 @@ pub struct ScanPage {
     pub next: Option<String>,
     /// The index of each group.
     pub view: Session,
+    /// The memory of the items.
+    pub memory: Reservation,
 }
 
 /// The number of keys of a view.
@@ -127,39 +132,11 @@ impl Service {
                 Some(text) => scan.resume(text, limit)?,
                 None => scan.begin(limit, &context).await?,
             };
-            let page = scan.page(&mut merge, limit, context.deadline).await?;
+            let bytes = merge.bytes_max(limit, SCAN_PAGE_BYTES_MAX);
+            let memory = self.reserve_for_scan(bytes, &context).await?;
+            let page = scan.page(&mut merge, limit, memory, context.deadline).await?;
             if self.query_context.is_current(&namespace, merge.epoch(), context.deadline).await? {
                 return Ok(page);
-            }
-        }
-    }
-
-    /// Returns a whole scan as a stream, a portion at a time. Its total duration is not bounded,
-    /// that of each portion is. The deadline of the context applies to the first one.
-    ///
-    /// # Errors
-    ///
-    /// When the first portion fails.
-    pub async fn scan_stream(
-        &self,
-        name: &str,
-        request: ScanRequest,
-        context: Context,
-    ) -> Result<ScanStream, ServiceError> {
-        loop {
-            let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
-            let scan = Scan {
-                query_context: &self.query_context,
-                namespace: &namespace,
-                request: &request,
-            };
-            let merge = scan.begin(usize::MAX, &context).await?;
-            let query_context = Arc::clone(&self.query_context);
-            let mut stream = ScanStream { query_context, namespace, merge, ready: None };
-            let first = stream.take_items(context.deadline).await?;
-            if stream.is_current(context.deadline).await? {
-                stream.ready = Some(first);
-                return Ok(stream);
             }
         }
     }
@@ -176,6 +153,7 @@ impl Service {
         context: Context,
     ) -> Result<CountResult, ServiceError> {
         let request = ScanRequest { fields: RowFields::Keys, ..request };
+        let _memory = self.reserve_for_scan(SCAN_PAGE_BYTES_MAX, &context).await?;
         loop {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
             let scan = Scan {
@@ -193,54 +171,17 @@ impl Service {
             }
         }
     }
-}
 
-/// A scan that returns all items, portion by portion.
-#[derive(Debug)]
-pub struct ScanStream {
-    query_context: Arc<QueryContext>,
-    namespace: NamespaceGroups,
-    merge: MergeScan,
-    ready: Option<Vec<Item>>,
-}
-
-impl ScanStream {
-    /// Returns the next items; empty at the end. The stream ends after an error.
-    ///
-    /// # Errors
-    ///
-    /// The errors of [`Service::scan`].
-    pub async fn next(&mut self) -> Result<Vec<Item>, ServiceError> {
-        if let Some(ready) = self.ready.take() {
-            return Ok(ready);
-        }
-        let deadline = self.query_context.env.clock.now() + SCAN_CHUNK_WAIT_MAX;
-        let portion = self.take_items(deadline).await?;
-        // The rows of a deleted namespace are purged while it is read: their end is not the end of
-        // the scan.
-        if self.is_current(deadline).await? {
-            return Ok(portion);
-        }
-        Err(ErrorKind::NamespaceNotFound { name: self.namespace.name.clone() }.into())
-    }
-
-    /// The index of each group.
-    pub fn view(&self) -> Session {
-        self.merge.view().into_iter().collect()
-    }
-
-    async fn is_current(&self, deadline: Moment) -> Result<bool, ServiceError> {
-        self.query_context.is_current(&self.namespace, self.merge.epoch(), deadline).await
-    }
-
-    async fn take_items(&mut self, deadline: Moment) -> Result<Vec<Item>, ServiceError> {
-        let taken = self.merge.take(SCAN_LIMIT_MAX, STREAM_PORTION_BYTES, deadline).await;
-        taken.map_err(scan_error)?.into_iter().map(item).collect()
+    /// Reserves the memory of a scan; waits for at most half of the remaining time.
+    async fn reserve_for_scan(
+        &self,
+        bytes: usize,
+        context: &Context,
+    ) -> Result<Reservation, ServiceError> {
+        let wait = context.deadline.since(self.env().clock.now()) / 2;
+        Ok(self.memory().reserve_for(Purpose::Scan, bytes, wait).await?)
     }
 }
-
-/// The most bytes of a portion of a stream; the rest waits in the cursors.
-const STREAM_PORTION_BYTES: usize = 256 * 1024;
 
 /// One scan of one namespace.
 pub(super) struct Scan<'a> {
@@ -270,6 +211,7 @@ impl Scan<'_> {
         &self,
         merge: &mut MergeScan,
         limit: usize,
+        memory: Reservation,
         deadline: Moment,
     ) -> Result<ScanPage, ServiceError> {
         let items = merge.take(limit, SCAN_PAGE_BYTES_MAX, deadline).await.map_err(scan_error)?;
@@ -279,7 +221,7 @@ impl Scan<'_> {
         let view = merge.view();
         let next = edge.map(|edge| self.cursor(edge, &view).encode());
         let items = items.into_iter().map(item).collect::<Result<_, _>>()?;
-        Ok(ScanPage { items, next, view: view.into_iter().collect() })
+        Ok(ScanPage { items, next, view: view.into_iter().collect(), memory })
     }
 
     /// Returns the hash of the query.

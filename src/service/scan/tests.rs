@@ -83,7 +83,7 @@ proptest! {
     fn merged_groups_match_one_ordered_map(
         keys in proptest::collection::btree_map(key(), 1u64..5, 0..60),
         reverse: bool, folds: bool, page_max in 1usize..5, limit in 1usize..7,
-        hint in 0usize..40,
+        hint in 0usize..40, forgets: bool,
     ) {
         let mut rows: BTreeMap<GroupId, BTreeSet<Bytes>> =
             (1..5).map(|group| (GroupId(group), BTreeSet::new())).collect();
@@ -118,6 +118,11 @@ proptest! {
                 found.extend(taken.iter().map(|m| m.item.key[skip..].to_vec()));
                 if !more {
                     return found;
+                }
+                if forgets {
+                    merge.forget_buffered();
+                    assert_eq!(merge.buffered_bytes(), 0);
+                    continue;
                 }
                 // Every page starts from the end of the last one, as with a cursor.
                 let edge = edge.unwrap();

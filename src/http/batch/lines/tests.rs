@@ -2,6 +2,9 @@
 
 use proptest::prelude::*;
 
+use tetrarch_wire::BatchLine;
+
+use super::super::parse::{of_group, plain};
 use super::*;
 
 type Parsed = Option<(Option<String>, KeyStep)>;

@@ -1,0 +1,87 @@
+//! The memory that work for other nodes needs, from their request until its response is sent.
+//!
+//! Promises: a write is refused for lack of memory only before it is proposed. Small requests and
+//! responses need no reservation.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use tetrarch_model::Command;
+use tetrarch_placement::limits::VALUE_BYTES_MAX;
+use tetrarch_runtime::limits::KEY_BYTES_MAX;
+
+use super::forward::{GroupRequest, GroupResponse};
+use crate::limits::{MEMORY_PEER_WAIT_MAX, MEMORY_UNRESERVED_BYTES, SCAN_PAGE_BYTES_MAX};
+use crate::memory::{MemoryBudget, MemoryExhausted, Purpose, Reservation, command_result_bytes};
+use crate::replica_read::{ReplicaQuery, RowFields};
+
+/// The memory of one call of another node.
+#[derive(Debug)]
+pub(super) struct PeerMemory<'a> {
+    budget: &'a MemoryBudget,
+    reservation: Option<Reservation>,
+}
+
+impl<'a> PeerMemory<'a> {
+    pub(super) const fn new(budget: &'a MemoryBudget) -> Self {
+        Self { budget, reservation: None }
+    }
+
+    /// Replaces the reservation by one of this many bytes; waits for at most half of `remaining`.
+    pub(super) async fn reserve(
+        &mut self,
+        bytes: usize,
+        remaining: Duration,
+    ) -> Result<(), MemoryExhausted> {
+        self.reservation = None;
+        if bytes > MEMORY_UNRESERVED_BYTES {
+            let wait = MEMORY_PEER_WAIT_MAX.min(remaining / 2);
+            self.reservation = Some(self.budget.reserve_for(Purpose::Peer, bytes, wait).await?);
+        }
+        Ok(())
+    }
+
+    /// Reserves the row of a read without waiting. Returns its length if there is no room for it.
+    pub(super) fn lacks_room_for(&mut self, response: &GroupResponse) -> Option<usize> {
+        let GroupResponse::Read { row: Some(row), .. } = response else { return None };
+        if row.len() <= MEMORY_UNRESERVED_BYTES {
+            return None;
+        }
+        let budget = self.budget;
+        let reserved = self.reservation.get_or_insert_with(|| budget.charge_for(Purpose::Peer, 0));
+        (!reserved.try_grow_to(row.len())).then_some(row.len())
+    }
+
+    /// Returns a response that keeps its memory reserved until it is sent.
+    pub(super) fn hold(self, response: Bytes) -> Bytes {
+        if response.len() <= MEMORY_UNRESERVED_BYTES {
+            return response;
+        }
+        let mut reserved =
+            self.reservation.unwrap_or_else(|| self.budget.charge_for(Purpose::Peer, 0));
+        reserved.resize(response.len());
+        reserved.attach(response)
+    }
+}
+
+/// Returns the bytes of a forwarded write and of its longest reply; 0 for other requests.
+pub(super) fn write_bytes(request: &GroupRequest) -> usize {
+    let GroupRequest::Propose(encoded) = request else { return 0 };
+    let result = Command::decode(encoded).map(|it| command_result_bytes(&it));
+    encoded.len() + result.unwrap_or(0)
+}
+
+/// Returns the most bytes of the rows that a query reads. A query for changes counts as nothing: it
+/// waits most of the time, and the changes are in memory already.
+pub(super) fn query_bytes(query: &ReplicaQuery) -> usize {
+    match query {
+        ReplicaQuery::Page(page) => {
+            let value = if page.fields == RowFields::Keys { 0 } else { VALUE_BYTES_MAX };
+            let row = KEY_BYTES_MAX + value;
+            page.bytes_max.min(SCAN_PAGE_BYTES_MAX).min(page.limit.saturating_mul(row)) + row
+        }
+        ReplicaQuery::Count(_) => SCAN_PAGE_BYTES_MAX,
+        _ => 0,
+    }
+}

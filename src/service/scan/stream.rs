@@ -1,0 +1,120 @@
+//! Scans a whole range, a portion at a time.
+//!
+//! Promises: all portions are of one view. Between two portions a stream holds only the rows that it
+//! has read ahead, and gives them up if other scans need the memory. Relies on [`MergeScan`].
+
+use std::sync::Arc;
+
+use tetrarch_runtime::Moment;
+
+use super::merge::MergeScan;
+use super::{Item, Scan, ScanRequest, item};
+use crate::error::{ErrorKind, ServiceError};
+use crate::limits::{MEMORY_SMALL_BYTES, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX};
+use crate::memory::{MemoryBudget, Purpose, Reservation};
+use crate::query_context::QueryContext;
+use crate::replica_read::namespace_groups::NamespaceGroups;
+use crate::replica_read::scan_error;
+use crate::session::Session;
+use crate::{Context, Service};
+
+/// The most bytes of a portion; the rest waits in the cursors.
+const PORTION_BYTES: usize = 256 * 1024;
+
+/// The items of a portion, and their memory.
+type Portion = (Vec<Item>, Reservation);
+
+impl Service {
+    /// Returns a whole scan as a stream, a portion at a time. Its total duration is not bounded,
+    /// that of each portion is. The deadline of the context applies to the first one.
+    ///
+    /// # Errors
+    ///
+    /// When the first portion fails.
+    pub async fn scan_stream(
+        &self,
+        name: &str,
+        request: ScanRequest,
+        context: Context,
+    ) -> Result<ScanStream, ServiceError> {
+        loop {
+            let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
+            let query_context = Arc::clone(&self.query_context);
+            let scan =
+                Scan { query_context: &query_context, namespace: &namespace, request: &request };
+            let merge = scan.begin(usize::MAX, &context).await?;
+            let budget = self.memory().clone();
+            let memory = budget.charge_for(Purpose::Scan, 0);
+            let mut stream =
+                ScanStream { query_context, namespace, merge, ready: None, budget, memory };
+            let first = stream.take_items(context.deadline).await?;
+            if stream.is_current(context.deadline).await? {
+                stream.ready = Some(first);
+                return Ok(stream);
+            }
+        }
+    }
+}
+
+/// A scan that returns all items, portion by portion.
+#[derive(Debug)]
+pub struct ScanStream {
+    query_context: Arc<QueryContext>,
+    namespace: NamespaceGroups,
+    merge: MergeScan,
+    ready: Option<Portion>,
+    budget: MemoryBudget,
+    /// The memory of the rows that were read ahead.
+    memory: Reservation,
+}
+
+impl ScanStream {
+    /// Returns the next items and their memory; no items at the end. The stream ends after an error.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`Service::scan`].
+    pub async fn next(&mut self) -> Result<Portion, ServiceError> {
+        if let Some(ready) = self.ready.take() {
+            return Ok(ready);
+        }
+        let deadline = self.query_context.env.clock.now() + SCAN_CHUNK_WAIT_MAX;
+        let portion = self.take_items(deadline).await?;
+        // The rows of a deleted namespace are purged while it is read: their end is not the end of
+        // the scan.
+        if self.is_current(deadline).await? {
+            return Ok(portion);
+        }
+        Err(ErrorKind::NamespaceNotFound { name: self.namespace.name.clone() }.into())
+    }
+
+    /// The index of each group.
+    pub fn view(&self) -> Session {
+        self.merge.view().into_iter().collect()
+    }
+
+    async fn is_current(&self, deadline: Moment) -> Result<bool, ServiceError> {
+        self.query_context.is_current(&self.namespace, self.merge.epoch(), deadline).await
+    }
+
+    async fn take_items(&mut self, deadline: Moment) -> Result<Portion, ServiceError> {
+        let bytes = self.merge.bytes_max(SCAN_LIMIT_MAX, PORTION_BYTES);
+        if !self.memory.try_grow_to(bytes) {
+            // A holder must not wait for more.
+            self.merge.forget_buffered();
+            self.memory.resize(0);
+            let wait = deadline.since(self.query_context.env.clock.now()) / 2;
+            self.memory = self.budget.reserve_for(Purpose::Scan, bytes, wait).await?;
+        }
+        let taken = self.merge.take(SCAN_LIMIT_MAX, PORTION_BYTES, deadline).await;
+        let taken = taken.map_err(scan_error)?;
+        let portion = self.memory.split_exactly(taken.iter().map(|it| it.item.bytes()).sum());
+        self.memory.resize(self.merge.buffered_bytes());
+        // The client may take long to ask for the next portion.
+        if self.memory.bytes() > MEMORY_SMALL_BYTES && self.budget.is_crowded_by(&[Purpose::Scan]) {
+            self.merge.forget_buffered();
+            self.memory.resize(0);
+        }
+        Ok((taken.into_iter().map(item).collect::<Result<_, _>>()?, portion))
+    }
+}
