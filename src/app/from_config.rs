@@ -14,6 +14,8 @@ use tetrarch_eventual::Streams;
 use tetrarch_http::{AuditLog, HttpOptions};
 use tetrarch_placement::NodeAttributes;
 use tetrarch_runtime::Env;
+use tetrarch_runtime::machine::memory_limit_bytes;
+use tetrarch_service::memory::MemoryBudget;
 
 /// Returns what the node reports of itself to the driver of replica changes.
 pub(super) fn about(config: &Config, streams: &Arc<Streams>) -> SelfDescription {
@@ -86,4 +88,11 @@ pub(super) fn plan(config: &Config) -> BootstrapPlan {
             BootstrapPlan { founders: BTreeMap::new(), groups: 0, replicas: 0 }
         }
     }
+}
+
+/// Returns the memory budget in bytes: the setting, or what suits the memory of the machine.
+pub(super) fn memory_budget(config: &Config) -> usize {
+    let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
+    let by_machine = || MemoryBudget::default_limit(memory_limit_bytes().map(bytes));
+    config.memory_budget_bytes.map_or_else(by_machine, bytes)
 }

@@ -81,6 +81,8 @@ pub struct Config {
     pub quiesce: Option<Duration>,
     /// The limits of the Raft log.
     pub log: LogSettings,
+    /// The memory budget in bytes; `None` for one that follows the memory of the machine.
+    pub memory_budget_bytes: Option<u64>,
     /// The number of threads that serve requests; `None` for one for each processor.
     pub worker_threads: Option<usize>,
     /// The format of log lines.

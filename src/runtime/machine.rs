@@ -25,8 +25,41 @@ pub fn memory_bytes() -> Option<u64> {
     resident_bytes(&std::fs::read_to_string("/proc/self/status").ok()?)
 }
 
+/// Returns the most memory that this process can use: that of the machine, or the lowest limit of its
+/// control groups. `None` if the system does not say.
+pub fn memory_limit_bytes() -> Option<u64> {
+    memory_limit(|path| std::fs::read_to_string(path).ok())
+}
+
+fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let machine = read(Path::new("/proc/meminfo")).and_then(|info| bytes_of(&info, "MemTotal:"));
+    let mut limits: Vec<u64> = machine.into_iter().collect();
+    for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
+        let mut parts = line.splitn(3, ':').skip(1);
+        let (Some(controllers), Some(group)) = (parts.next(), parts.next()) else { continue };
+        let (root, file) = match controllers {
+            "" => ("/sys/fs/cgroup", "memory.max"),
+            _ if controllers.split(',').any(|name| name == "memory") => {
+                ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+            }
+            _ => continue,
+        };
+        // A container may see only its own group, as the root. A group without a limit says `max`.
+        for group in Path::new(group.trim_start_matches('/')).ancestors() {
+            let text = read(&Path::new(root).join(group).join(file));
+            limits.extend(text.and_then(|text| text.trim().parse::<u64>().ok()));
+        }
+    }
+    limits.into_iter().min()
+}
+
 fn resident_bytes(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    bytes_of(status, "VmRSS:")
+}
+
+/// Returns the size in the line of a file of `/proc` that begins with this name.
+fn bytes_of(text: &str, name: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     let kib: u64 = line.trim().strip_suffix(" kB")?.trim().parse().ok()?;
     Some(kib * 1024)
 }
@@ -34,6 +67,28 @@ fn resident_bytes(status: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_memory_limit_is_the_lowest_of_machine_and_control_groups() {
+        let limit = |files: &[(&str, &str)]| {
+            let files = [files, &[("/proc/meminfo", "MemTotal:  8 kB\n")]].concat();
+            memory_limit(|path| {
+                files.iter().find(|(name, _)| Path::new(name) == path).map(|it| it.1.to_owned())
+            })
+        };
+        assert_eq!(limit(&[]), Some(8192));
+        let nested = [
+            ("/proc/self/cgroup", "0::/pod/node\n"),
+            ("/sys/fs/cgroup/pod/node/memory.max", "max\n"),
+            ("/sys/fs/cgroup/pod/memory.max", "4096\n"),
+        ];
+        assert_eq!(limit(&nested), Some(4096));
+        let version_1 = [
+            ("/proc/self/cgroup", "5:cpu:/\n4:memory:/docker/1\n"),
+            ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "2048\n"),
+        ];
+        assert_eq!(limit(&version_1), Some(2048));
+    }
 
     #[test]
     fn memory_and_disk_of_this_machine_are_known() {

@@ -144,6 +144,7 @@ fn config(plan: &Plan, node: u64) -> Config {
             keep_entries: plan.keep_entries,
             eventual_bytes: 64 << 20,
         },
+        memory_budget_bytes: Some(256 << 20),
         worker_threads: None,
         backup: None,
         zone: plan.zone(node),

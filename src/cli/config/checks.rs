@@ -189,6 +189,7 @@ impl SettingsResolver {
                 keep_entries: values.log_keep_entries,
                 eventual_bytes: values.eventual_log_kib,
             },
+            memory_budget_bytes: values.memory_budget_mib,
             worker_threads: values.worker_threads,
             log_format: values.log_format,
             log_level: values.log_level,

@@ -162,6 +162,11 @@ declare_settings! {
     eventual_log_kib: u64 = size_in(KIB, 1..=1024 * 1024), "KIB",
         default EVENTUAL_LOG_BYTES / KIB.factor;
 
+    /// The memory for request bodies, results and unsent events, in MiB; beyond it requests wait or
+    /// get 503 [default: 256; at most a quarter of the memory of the machine or container, and at
+    /// least a 32nd].
+    memory_budget_mib: Option<u64> = size_in(MIB, 16..=1024 * 1024), "MIB", example 256;
+
     // The maximum is more than the largest machines have processors.
     /// The threads that serve requests [default: one for each processor]; fewer if other programs
     /// need the machine too.
