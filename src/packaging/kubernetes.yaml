@@ -71,6 +71,8 @@ spec:
             - {name: TETRARCH_DATA_DIR, value: /data}
             - {name: TETRARCH_LISTEN, value: "0.0.0.0:7101"}
             - {name: TETRARCH_ADVERTISE, value: "$(POD_NAME).tetrarch-nodes:7101"}
+            # A quarter of the memory that is requested below. With a limit on memory, that is the default.
+            - {name: TETRARCH_MEMORY_BUDGET_MIB, value: "128"}
             # These three create the cluster. Keep the list when you scale: all other pods join.
             - name: TETRARCH_FOUNDERS
               value: "1=tetrarch-0.tetrarch-nodes:7101,2=tetrarch-1.tetrarch-nodes:7101,3=tetrarch-2.tetrarch-nodes:7101"
