@@ -34,6 +34,7 @@ mod limited;
 pub mod limits;
 mod limits_endpoint;
 mod locks;
+mod members;
 mod metrics;
 mod namespace_metrics;
 mod namespaces;
@@ -101,6 +102,7 @@ pub(crate) struct ApiParts {
     registry: Metrics,
     permits: ConcurrencyLimits,
     traces: TraceRecorder,
+    watch_events: watch::SharedEvents,
     overview_text: SharedDocument,
     node_urls: NodeUrls,
     /// Whether `/metrics` answers without a token.
@@ -162,6 +164,7 @@ pub fn router(
         registry: registry.clone(),
         permits: ConcurrencyLimits::new(&options),
         traces: TraceRecorder::default(),
+        watch_events: watch::SharedEvents::default(),
         overview_text: SharedDocument::default(),
         node_urls: NodeUrls::new(options.is_https),
         has_open_metrics: options.has_open_metrics,

@@ -12,8 +12,8 @@ use axum::routing::MethodRouter;
 use tetrarch_service::ErrorCode;
 use tetrarch_wire::{
     AUTH_PATH, CLUSTER_PATH, CUT_PATH, DIGEST_PATH, FINALIZE_PATH, LEASES_PATH, LIMITS_PATH,
-    MOVE_PATH, NAMESPACES_PATH, NODES_PATH, OPENAPI_PATH, OVERVIEW_PATH, REMOVE_PATH, REPLACE_PATH,
-    ROUTE_PATH, SETTINGS_PATH,
+    MEMBERS_PATH, MOVE_PATH, NAMESPACES_PATH, NODES_PATH, OPENAPI_PATH, OVERVIEW_PATH, REMOVE_PATH,
+    REPLACE_PATH, ROUTE_PATH, SETTINGS_PATH,
 };
 
 use tetrarch_placement::Right;
@@ -21,6 +21,7 @@ use tetrarch_placement::Right;
 use super::access::Need;
 use super::eventual::{convergence, export, losses};
 use super::keys::{read, write};
+use super::members;
 use super::namespaces::{self, mode_switch};
 use super::server::concurrency_limits::LimitClass;
 use super::server::error::{HttpError, rendered};
@@ -171,6 +172,7 @@ table! {
     LIMITS_PATH, Request: get limits_endpoint::limits => Need::Status;
     OPENAPI_PATH, Request: get openapi::openapi => Need::Nothing;
     CLUSTER_PATH, Request: get admin::cluster => Need::Status;
+    MEMBERS_PATH, Request: get members::members => Need::Status;
     OVERVIEW_PATH, Own: get overview::overview => Need::Status;
     DIGEST_PATH, Request: get admin::digest => Need::Cluster;
     NODES_PATH, Request: post admin::join => Need::Cluster;

@@ -1,28 +1,33 @@
 //! `GET /v1/ns/{ns}/watch`: changes as they happen, as SSE, as NDJSON, or by long polls.
 //!
-//! Promises: an event is sent as soon as it is available, with the cursor to resume from. Nothing
-//! is read ahead for a client that reads nothing, and its connection is closed after a time. The
-//! last event has the reason for the end.
+//! Promises: an event is sent as soon as it is available, with the cursor to resume from. A client
+//! that reads nothing holds one shared event and a few frames, and its connection is closed after a
+//! time. The last event has the reason for the end.
 
-use std::time::Duration;
+mod encoding;
+mod limits;
+mod poll;
+mod sender;
 
-use axum::body::Body;
+use std::sync::Arc;
+
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderValue, header};
 use axum::response::Response;
-use bytes::Bytes;
+use tokio::time::Instant;
 
-use crate::limits::{WATCH_POLL_BYTES, WATCH_POLL_EVENTS};
 use tetrarch_service::limits::REQUEST_TIMEOUT_MAX;
-use tetrarch_service::{KeyRange, Kinds, Since, Watch, WatchEvent, WatchRequest, Watched};
-use tetrarch_wire::{self as wire, KV_CURSOR, NDJSON, WatchPoll, WatchRow};
+use tetrarch_service::{KeyRange, Kinds, Since, Watch, WatchRequest, WatchShare};
+use tetrarch_wire::{self as wire, NDJSON, WatchPoll};
 
-use super::keys::envelope::{envelope, json, text_or_64};
+use encoding::EncodedEvent;
+pub(super) use encoding::SharedEvents;
+use sender::{FrameSender, Unsent, body_of};
+
 use super::parse::accept::{Accept, Prefer};
 use super::parse::{Query, namespace_path, text_header};
-use super::scan::{line, range_of};
-use super::server::concurrency_limits::Permit;
+use super::scan::range_of;
 use super::server::error::HttpError;
 use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext};
@@ -32,7 +37,6 @@ use crate::parameters::query::{
 use crate::parameters::sets;
 
 const SSE: &str = "text/event-stream";
-const CURSOR_HEADER: HeaderName = HeaderName::from_static(KV_CURSOR);
 
 /// How soon an SSE client reconnects, in milliseconds.
 const RETRY_MS: u64 = 1_000;
@@ -65,19 +69,21 @@ pub(super) async fn watch(
     let form = Accept::of(&parts.headers).best(offers)?;
     let permit = state.permits.watch()?;
     let watch = state.service.watch(&namespace, request, request_ctx.context()).await?;
-    if let Some(wait) = wait {
-        let polled = poll(watch, wait.min(REQUEST_TIMEOUT_MAX)).await;
-        drop(permit);
-        return Ok(long_poll_response(state, request_ctx, polled));
-    }
-    let kind = if form == SSE { SSE } else { NDJSON };
-    let body = Body::from_stream(events(watch, kind == SSE, permit));
-    let mut response = Response::new(body);
+    let mut response = if let Some(wait) = wait {
+        poll::respond(state, watch, wait.min(REQUEST_TIMEOUT_MAX), permit).await?
+    } else {
+        let (api, is_sse) = (state.clone(), form == SSE);
+        let send = move |sender| async move { send_events(api, watch, is_sse, &sender).await };
+        let mut response = Response::new(body_of(&state.service, permit, send));
+        let headers = response.headers_mut();
+        let kind = if is_sse { SSE } else { NDJSON };
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+        // Proxies that buffer responses would delay events.
+        headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+        response
+    };
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    // Proxies that buffer responses would delay events.
-    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
     KvHeaders::default().insert_headers(headers, state, request_ctx);
     Ok(response)
 }
@@ -118,134 +124,51 @@ pub(super) fn watched(query: &Query<'_>) -> Result<KeyRange, HttpError> {
     Ok(KeyRange::of_key(&key))
 }
 
-fn events(
+/// Sends the events of a watch until it ends.
+async fn send_events(
+    state: ApiState,
     mut watch: Watch,
-    sse: bool,
-    permit: Permit,
-) -> impl futures_util::Stream<Item = Result<Bytes, std::convert::Infallible>> {
-    async_stream::stream! {
-        if sse {
-            yield Ok(Bytes::from(format!("retry: {RETRY_MS}\n\n")));
-        }
-        while let Some(event) = watch.next().await {
-            let event = wire_event(&event);
-            let mut text = Vec::new();
-            if sse {
-                text.extend_from_slice(b"event: ");
-                text.extend_from_slice(event.kind.as_bytes());
-                text.extend_from_slice(b"\nid: ");
-                text.extend_from_slice(event.cursor.as_bytes());
-                // JSON on one line contains no line breaks, so one `data:` field is enough.
-                text.extend_from_slice(b"\ndata: ");
-                line(&mut text, &event);
-                text.push(b'\n');
-            } else {
-                line(&mut text, &event);
+    is_sse: bool,
+    sender: &FrameSender,
+) -> Result<(), Unsent> {
+    let memory = state.service.watch_memory();
+    if is_sse {
+        sender.send(&[format!("retry: {RETRY_MS}\n\n").as_bytes()]).await?;
+    }
+    let mut cursor = watch.cursor();
+    loop {
+        let event = tokio::select! {
+            biased;
+            () = sender.closed() => return Ok(()),
+            event = watch.next() => event,
+        };
+        let Some(event) = event else { return Ok(()) };
+        let encoded = state.watch_events.encode(&state.service, watch.namespace(), event).await;
+        let is_last = encoded.is_err();
+        let encoded = encoded.unwrap_or_else(|_exhausted| EncodedEvent::unavailable(&cursor));
+        cursor = Arc::clone(encoded.cursor());
+        let [start, id, end] = encoded.json();
+        // JSON on one line contains no line breaks, so one `data:` field is enough.
+        let kind = encoded.kind().as_bytes();
+        let sse = [b"event: ", kind, b"\nid: ", id, b"\ndata: ", start, id, end, b"\n\n"];
+        let line = [start, id, end, b"\n"];
+        let parts: &[&[u8]] = if is_sse { &sse } else { &line };
+        let held_since = Instant::now();
+        let release = async {
+            watch.release_when_slow().await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            sent = sender.send(parts) => sent?,
+            () = memory.wanted_back(WatchShare::Events, held_since), if encoded.is_shared() => {
+                return Err(Unsent::TooSlow);
             }
-            yield Ok(Bytes::from(text));
+            never = release => return never,
         }
-        drop(permit);
-    }
-}
-
-/// Returns the available events, or waits for the first one; without bookmarks.
-async fn poll(mut watch: Watch, wait: Duration) -> WatchPoll {
-    let mut events: Vec<wire::WatchEvent> = Vec::new();
-    let mut bytes = 0;
-    let end = tokio::time::Instant::now() + wait;
-    while events.len() < WATCH_POLL_EVENTS && bytes < WATCH_POLL_BYTES {
-        // After the first event, only those that are available at once are added.
-        let until = if events.is_empty() { end } else { tokio::time::Instant::now() };
-        let Ok(Some(event)) = tokio::time::timeout_at(until, watch.next()).await else { break };
-        match event {
-            WatchEvent::Bookmark { .. } => {}
-            event => {
-                bytes += size(&event);
-                events.push(wire_event(&event));
-            }
+        if is_last {
+            return Ok(());
         }
-    }
-    WatchPoll { events, cursor: watch.cursor().to_string() }
-}
-
-fn size(event: &WatchEvent) -> usize {
-    match event {
-        WatchEvent::Change(change) => {
-            let value =
-                |row: &Option<tetrarch_model::Row>| row.as_ref().map_or(0, |r| r.value.len());
-            change.key.len() + value(&change.row) + value(&change.previous)
-        }
-        _ => 0,
-    }
-}
-
-fn long_poll_response(
-    state: &ApiState,
-    request_ctx: &RequestContext,
-    WatchPoll { events, cursor }: WatchPoll,
-) -> Response {
-    let value = HeaderValue::try_from(&cursor).expect("base64url is a header value");
-    let mut response = if events.is_empty() {
-        let mut response = Response::new(Body::empty());
-        *response.status_mut() = StatusCode::NO_CONTENT;
-        response
-    } else {
-        json(StatusCode::OK, &WatchPoll { events, cursor })
-    };
-    let headers = response.headers_mut();
-    headers.insert(CURSOR_HEADER, value);
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    headers.insert("preference-applied", HeaderValue::from_static("wait"));
-    KvHeaders::default().insert_headers(headers, state, request_ctx);
-    response
-}
-
-fn wire_event(event: &WatchEvent) -> wire::WatchEvent {
-    let plain = |kind: &str, cursor: &str| wire::WatchEvent {
-        kind: kind.to_owned(),
-        cursor: cursor.to_owned(),
-        ..wire::WatchEvent::default()
-    };
-    match event {
-        WatchEvent::Change(change) => changed(change),
-        WatchEvent::Synced { cursor } => plain("synced", cursor),
-        WatchEvent::Bookmark { cursor } => plain("bookmark", cursor),
-        WatchEvent::End { reason, cursor } => {
-            wire::WatchEvent { reason: Some(reason.name().to_owned()), ..plain("end", cursor) }
-        }
-    }
-}
-
-fn changed(change: &Watched) -> wire::WatchEvent {
-    let (key, key64) = text_or_64(&change.key);
-    let row = change.row.as_ref().map(|row| {
-        let full = envelope(&[], change.group, row, true);
-        WatchRow {
-            value: full.value,
-            value64: full.value64,
-            etag: full.etag,
-            revision: full.revision,
-            created: full.created,
-            version: full.version,
-            modified: full.modified,
-            content_type: full.content_type,
-            lease: full.lease,
-        }
-    });
-    let previous =
-        change.previous.as_ref().map(|row| envelope(&change.key, change.group, row, true));
-    wire::WatchEvent {
-        kind: change.kind.name().to_owned(),
-        key,
-        key64,
-        group: Some(change.group.0),
-        index: Some(change.index),
-        seq: (!change.initial).then_some(change.seq),
-        row,
-        previous,
-        initial: change.initial,
-        reason: None,
-        cursor: change.cursor.to_string(),
     }
 }
 

@@ -99,7 +99,11 @@ pub use scan::{CountResult, Item, KeyRange, RangeDeleted, ScanPage, ScanRequest,
 pub use session::{Session, SessionError};
 pub use upgrade::UpgradeInfo;
 pub use usage::Usage;
-pub use watch::{EndReason, Kind, Kinds, Since, Watch, WatchEvent, WatchRequest, Watched};
+pub use watch::limits::WATCH_UNCONFIRMED_MAX;
+pub use watch::{
+    EndReason, Kind, Kinds, Since, Watch, WatchEvent, WatchMemory, WatchRequest, WatchReservation,
+    WatchShare, Watched,
+};
 
 use digest::DigestLimiter;
 use health::{DescribeMachine, MachineReport};
@@ -203,11 +207,13 @@ impl Service {
         });
         let newest =
             Arc::new(CatalogRefresher::new(env.clone(), Arc::clone(&local_groups), reader.clone()));
+        let memory = MemoryBudget::with_metrics(metrics.memory.clone());
         let query_context = query_context::QueryContext::new(
             env.clone(),
             Arc::clone(&local_groups),
             reader,
             Arc::clone(&newest),
+            WatchMemory::new(memory.clone()),
         );
         let routing_table = CurrentTable::of(local_groups.catalog());
         let coordinator = Coordinator {
@@ -216,7 +222,7 @@ impl Service {
             groups: local_groups,
             shards: eventual,
             transport,
-            memory: MemoryBudget::with_metrics(metrics.memory.clone()),
+            memory,
             metrics,
             health: parts.health,
             machine: parts.machine,

@@ -15,7 +15,7 @@ use super::local_groups::LocalGroups;
 use super::replica_read::ReplicaReader;
 use super::replica_read::namespace_groups::NamespaceGroups;
 use super::routing::catalog_refresh::CatalogRefresher;
-use super::watch::WatchHub;
+use super::watch::{WatchHub, WatchMemory};
 
 /// The replica reader and the watch hub of this node.
 #[derive(Debug)]
@@ -36,10 +36,12 @@ impl QueryContext {
         groups: Arc<dyn LocalGroups>,
         reader: Arc<dyn ReplicaReader>,
         catalog_refresher: Arc<CatalogRefresher>,
+        memory: WatchMemory,
     ) -> Arc<Self> {
         let changes_reader = Arc::new(EpochReader::new(reader, Arc::clone(&groups)));
         let reader: Arc<dyn ReplicaReader> = changes_reader.clone();
-        let hub = WatchHub::new(env.clone(), Arc::clone(&groups), Arc::clone(&reader));
+        let hub =
+            WatchHub::new(env.clone(), Arc::clone(&groups), Arc::clone(&changes_reader), memory);
         Arc::new(Self { env, local_groups: groups, reader, changes_reader, hub, catalog_refresher })
     }
 

@@ -155,7 +155,7 @@ fn of_locks(operation: &str) -> Option<Vec<&'static [Code]>> {
 /// Returns the errors of the operations on nodes and groups.
 fn of_cluster(operation: &str) -> Option<Vec<&'static [Code]>> {
     let errors: &[&'static [Code]] = match operation {
-        "get_cluster" | "get_overview" => &[EVERY],
+        "get_cluster" | "get_members" | "get_overview" => &[EVERY],
         "get_digest" => &[EVERY, &[Code::Internal]],
         "add_node" | "replace_node" | "remove_node" | "move_replica" | "change_settings" => {
             &[EVERY, GROUP, BODY, CATALOG, &[Code::RefusedNotFound]]

@@ -78,6 +78,7 @@ use crate::parameters::query::{NAME64, TARGET_KEY64};
         super::leases::end,
         super::limits_endpoint::limits,
         super::admin::cluster,
+        super::members::members,
         super::overview::overview,
         super::admin::digest,
         super::admin::join,

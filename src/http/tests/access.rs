@@ -64,6 +64,7 @@ const DECISIONS: [(Who, &[&str]); 7] = [
             "get_limits",
             "metrics",
             "get_cluster",
+            "get_members",
             "get_overview",
             "get_settings",
             "explain_group",

@@ -1,9 +1,14 @@
 //! Tests of watches over HTTP.
 
+mod memory;
+
+use std::time::Duration;
+
 use futures_util::StreamExt;
 use serde_json::Value;
 
 use crate::tests::TestApi;
+use tetrarch_service::testing::LinkState;
 
 const WATCH: &str = "/v1/ns/default/watch";
 
@@ -104,5 +109,29 @@ async fn a_single_key_is_watched_and_no_other() {
             400,
             "{query}"
         );
+    }
+}
+
+/// The headers that select SSE, NDJSON and a long poll.
+const FORMS: [(&str, &str); 3] =
+    [("accept", "text/event-stream"), ("accept", "application/x-ndjson"), ("prefer", "wait=60")];
+
+#[tokio::test(start_paused = true)]
+async fn each_form_ends_at_a_cut_off_node_and_is_then_refused() {
+    for form in FORMS {
+        let api = TestApi::new(8);
+        let cut = async {
+            tokio::time::sleep(Duration::from_secs(20)).await;
+            api.world.set_link(1, LinkState::Closed);
+        };
+        let headers = [form];
+        let watch = api.with("GET", WATCH, &headers, "");
+        let both =
+            tokio::time::timeout(Duration::from_secs(30), async { tokio::join!(watch, cut) });
+        let text = String::from_utf8(both.await.expect("the watch ends").0.body.into()).unwrap();
+        let last = text.trim_end().lines().last().unwrap();
+        assert!(last.contains(r#"{"type":"end","reason":"unavailable","cursor":"I"#), "{last}");
+        let refused = api.with("GET", WATCH, &headers, "").await;
+        assert_eq!((refused.status, refused.problem().code.as_str()), (503, "unavailable"));
     }
 }

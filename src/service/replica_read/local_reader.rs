@@ -4,10 +4,11 @@
 //! implementation, a line per method. Promises: a group without a local replica returns `NotHere`.
 
 use std::fmt::Debug;
+use std::time::Duration;
 
 use tokio::sync::watch;
 
-use tetrarch_consensus::{Groups, ReadError};
+use tetrarch_consensus::{ConfirmedCommit, Groups, ReadError};
 use tetrarch_model::GroupId;
 use tetrarch_storage::state::{Changes, HistoryTrimmed, Page, PageRows};
 
@@ -43,6 +44,12 @@ pub trait LocalReader: Send + Sync + Debug {
 
     /// Returns whether there is a local replica.
     fn hosts(&self, group: GroupId) -> bool;
+
+    /// Returns the newest commit that a leader has reported, with or without a local replica.
+    fn newest_commit(&self, group: GroupId) -> Option<ConfirmedCommit>;
+
+    /// Returns the heartbeat interval, which determines how long an election takes.
+    fn heartbeat(&self) -> Duration;
 }
 
 impl LocalReader for Groups {
@@ -70,5 +77,13 @@ impl LocalReader for Groups {
 
     fn hosts(&self, group: GroupId) -> bool {
         self.group(group).is_some()
+    }
+
+    fn newest_commit(&self, group: GroupId) -> Option<ConfirmedCommit> {
+        self.newest_commits().of(group)
+    }
+
+    fn heartbeat(&self) -> Duration {
+        Self::heartbeat(self)
     }
 }

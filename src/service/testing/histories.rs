@@ -4,16 +4,17 @@
 //! groups.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use tetrarch_consensus::ReadError;
+use tetrarch_consensus::{ConfirmedCommit, ReadError};
 use tetrarch_model::GroupId;
 use tetrarch_storage::state::{Change, Changes, HistoryTrimmed, Page, PageRows};
 
 use super::super::LocalReader;
-use super::{FakeLocalGroups, World};
+use super::{FakeLocalGroups, LinkState, World};
 
 impl World {
     /// Trims all histories up to this index.
@@ -119,5 +120,18 @@ impl LocalReader for FakeLocalGroups {
 
     fn hosts(&self, _: GroupId) -> bool {
         self.hosts
+    }
+
+    /// There is no report without a leader, of a silent group, or at a node whose link is closed.
+    fn newest_commit(&self, group: GroupId) -> Option<ConfirmedCommit> {
+        let has_leader = self.world.leader.borrow().is_some();
+        let state = self.world.state.lock();
+        let is_cut_off = state.links.get(&self.node) == Some(&LinkState::Closed);
+        let is_reported = has_leader && !is_cut_off && state.silent != Some(group);
+        is_reported.then(|| ConfirmedCommit { index: state.index, at: self.clock.now() })
+    }
+
+    fn heartbeat(&self) -> Duration {
+        Duration::from_millis(300)
     }
 }

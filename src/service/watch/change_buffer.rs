@@ -1,13 +1,12 @@
 //! Buffers the newest changes of a group without a local replica, for all watches of the node.
 //!
 //! Promises: the buffer has every change with an index in (floor, upto], in whole entries; it is
-//! bounded by [`CHANGE_BUFFER_BYTES_MAX`] and one entry. Pure.
+//! bounded by the limit of its caller and one entry. Pure.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::limits::CHANGE_BUFFER_BYTES_MAX;
 use tetrarch_storage::state::{Change, Changes, HistoryTrimmed};
 
 /// A ring buffer of changes.
@@ -22,7 +21,8 @@ pub(super) struct ChangeBuffer {
 /// The approximate overhead of a change beside its bytes.
 const OVERHEAD: usize = 128;
 
-fn cost(change: &Change) -> usize {
+/// Returns the approximate memory of a change.
+pub(super) fn cost(change: &Change) -> usize {
     let len = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
     change.key.len() + len(&change.before) + len(&change.after) + OVERHEAD
 }
@@ -38,14 +38,19 @@ impl ChangeBuffer {
         self.upto < index
     }
 
-    /// Appends the changes that follow, up to an index.
-    pub(super) fn extend(&mut self, changes: Vec<Change>, up_to: u64) {
+    /// Returns the approximate memory of the changes.
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Appends the changes that follow, up to an index, and drops the oldest beyond the limit.
+    pub(super) fn extend(&mut self, changes: Vec<Change>, up_to: u64, bytes_max: usize) {
         for change in changes.into_iter().filter(|change| change.index > self.upto) {
             self.bytes += cost(&change);
             self.changes.push_back(change);
         }
         self.upto = self.upto.max(up_to);
-        while self.bytes > CHANGE_BUFFER_BYTES_MAX {
+        while self.bytes > bytes_max {
             let Some(oldest) = self.changes.front().map(|change| change.index) else { break };
             if self.changes.back().is_some_and(|newest| newest.index == oldest) {
                 break;
@@ -95,6 +100,8 @@ impl ChangeBuffer {
 mod tests {
     use super::*;
 
+    const BYTES_MAX: usize = 4096;
+
     fn change(index: u64, seq: u32, bytes: usize) -> Change {
         let after = Some(Bytes::from(vec![0; bytes]));
         Change { index, seq, key: Bytes::from_static(b"k"), before: None, after, change_kind: 0 }
@@ -113,14 +120,14 @@ mod tests {
     fn buffer_drops_and_returns_whole_entries() {
         let mut buffer = ChangeBuffer::default();
         buffer.restart(10);
-        buffer.extend(vec![change(11, 0, 1), change(11, 1, 1), change(13, 0, 1)], 15);
+        buffer.extend(vec![change(11, 0, 1), change(11, 1, 1), change(13, 0, 1)], 15, BYTES_MAX);
         assert_eq!(read(&buffer, 9, 1), Err(10));
         assert_eq!(read(&buffer, 10, 1), Ok((vec![(11, 0), (11, 1)], 12)));
         assert_eq!(read(&buffer, 12, 1), Ok((vec![(13, 0)], 15)));
         assert_eq!(read(&buffer, 20, 1), Ok((vec![], 20)));
-        buffer.extend(vec![change(13, 0, 1), change(16, 0, CHANGE_BUFFER_BYTES_MAX / 2)], 16);
+        buffer.extend(vec![change(13, 0, 1), change(16, 0, BYTES_MAX / 2)], 16, BYTES_MAX);
         assert_eq!(read(&buffer, 13, 1), Ok((vec![(16, 0)], 16)), "13 is not taken twice");
-        buffer.extend(vec![change(17, 0, CHANGE_BUFFER_BYTES_MAX / 2)], 18);
+        buffer.extend(vec![change(17, 0, BYTES_MAX / 2)], 18, BYTES_MAX);
         assert_eq!(read(&buffer, 15, 1), Err(16), "the changes up to 16 are dropped");
         assert_eq!(read(&buffer, 16, 1), Ok((vec![(17, 0)], 18)));
     }

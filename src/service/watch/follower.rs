@@ -2,8 +2,9 @@
 //!
 //! Promises: every entry is processed once and in order, from a local replica or from another
 //! node's; a change between the two neither skips nor repeats entries. When the history is trimmed
-//! before the follower has read it, every watch is notified, and checks its own position. Ends when
-//! no watch needs the group any more.
+//! before the follower has read it, every watch is notified, and checks its own position. A replica
+//! that lags behind the reports of the leader is bypassed. Ends when no watch needs the group any
+//! more.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,11 +30,7 @@ use super::hub::{FollowedGroup, WatchHub};
 pub(super) async fn follow(hub: Arc<WatchHub>, followed: Arc<FollowedGroup>) {
     let mut idle_since: Option<Moment> = None;
     loop {
-        if hub.local_groups.hosts(followed.group) {
-            follow_local(&hub, &followed).await;
-        } else {
-            follow_remote(&hub, &followed).await;
-        }
+        step(&hub, &followed).await;
         let now = hub.env.clock.now();
         if followed.users.load(Ordering::SeqCst) > 0 {
             idle_since = None;
@@ -43,6 +40,50 @@ pub(super) async fn follow(hub: Arc<WatchHub>, followed: Arc<FollowedGroup>) {
             return;
         }
     }
+}
+
+/// Processes the next entries, or waits for a while.
+async fn step(hub: &WatchHub, followed: &FollowedGroup) {
+    let mut is_lagging = followed.is_lagging.subscribe();
+    if *is_lagging.borrow() {
+        // The previous step may have caught up.
+        hub.confirmed_at(followed);
+    }
+    let is_local = hub.local_groups.hosts(followed.group);
+    let has_entries = || {
+        let applied = *hub.local_groups.applied_watch(followed.group).borrow();
+        followed.reached().is_none_or(|position| position < applied)
+    };
+    let was_lagging = *is_lagging.borrow();
+    if is_local && was_lagging && !has_entries() {
+        return follow_remote(hub, followed, Source::Ahead).await;
+    }
+    let usual = async {
+        if is_local {
+            follow_local(hub, followed).await;
+        } else {
+            follow_remote(hub, followed, Source::Any).await;
+        }
+    };
+    // The usual request goes on meanwhile: its link may just be slow.
+    let bypass = async {
+        drop(is_lagging.wait_for(|is_lagging| *is_lagging).await);
+        follow_remote(hub, followed, Source::Ahead).await;
+    };
+    tokio::select! {
+        biased;
+        () = usual => {}
+        () = bypass => {}
+    }
+}
+
+/// The replicas that may answer a request for changes.
+#[derive(Clone, Copy)]
+enum Source {
+    /// Any replica; it waits for new entries.
+    Any,
+    /// A replica that has entries after the position.
+    Ahead,
 }
 
 /// Returns the bounds of all data rows of all namespaces.
@@ -109,19 +150,24 @@ fn notify_all_watches(hub: &WatchHub, followed: &FollowedGroup, position: u64, f
 }
 
 /// Requests the next changes from another node's replica, a step at a time.
-async fn follow_remote(hub: &WatchHub, followed: &FollowedGroup) {
-    let found = match followed.reached() {
-        Some(position) => fetch_changes(hub, followed, position, CHANGE_BUFFER_WAIT).await,
+async fn follow_remote(hub: &WatchHub, followed: &FollowedGroup, source: Source) {
+    let found = match (followed.reached(), source) {
+        (Some(position), Source::Any) => {
+            fetch_changes(hub, followed, position, 0, CHANGE_BUFFER_WAIT).await
+        }
+        (Some(position), Source::Ahead) => {
+            fetch_changes(hub, followed, position, position + 1, Duration::ZERO).await
+        }
         // Nothing follows the greatest index, so the response only has the applied index.
-        None => fetch_changes(hub, followed, u64::MAX - 1, Duration::ZERO).await,
+        (None, _) => fetch_changes(hub, followed, u64::MAX - 1, 0, Duration::ZERO).await,
     };
     match (found, followed.reached()) {
         (Ok(found), None) => {
-            followed.buffer.lock().restart(found.applied);
+            followed.restart_buffer(found.applied);
             followed.publish(found.applied);
         }
         (Ok(found), Some(position)) => {
-            followed.take(&found, position);
+            hub.buffer(followed, &found, position);
             if found.upto > position {
                 notify_watches(hub, followed, &found.changes, found.upto);
             } else {
@@ -130,7 +176,7 @@ async fn follow_remote(hub: &WatchHub, followed: &FollowedGroup) {
             }
         }
         (Err(ReplicaReadError::Gone { floor, .. }), Some(position)) => {
-            followed.buffer.lock().restart(floor);
+            followed.restart_buffer(floor);
             notify_all_watches(hub, followed, position, floor);
         }
         (Err(error), _) => {
@@ -148,6 +194,7 @@ async fn fetch_changes(
     hub: &WatchHub,
     followed: &FollowedGroup,
     after: u64,
+    at_least: u64,
     wait: Duration,
 ) -> Result<ChangesResponse, ReplicaReadError> {
     let (from, to) = all_rows();
@@ -156,7 +203,7 @@ async fn fetch_changes(
         from,
         to,
         bytes_max: CHANGE_BUFFER_RESPONSE_BYTES,
-        at_least: 0,
+        at_least,
         wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
     };
     let deadline = hub.env.clock.now() + wait + WATCH_SEEK_MAX;

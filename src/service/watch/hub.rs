@@ -8,29 +8,38 @@
 //!
 //! Promises: when the position of a group is published, every watch that an entry up to there may
 //! concern has been notified. Only the bounded change buffers hold changes. A group without watches
-//! causes no work. Relies on the histories of the replicas for the changes themselves.
+//! causes no work. A group counts as confirmed only while its position covers a recent commit report
+//! of its leader. Relies on the histories of the replicas for the changes themselves.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::access::changes_epoch::EpochReader;
 use crate::cursor::Vector;
-use crate::limits::{WATCH_BOOKMARK_EVERY, WATCH_TICK_PHASES, WATCHES_MAX};
+use crate::limits::{
+    CHANGE_BUFFER_BYTES_MAX, REPLICA_READ_RETRY, WATCH_BOOKMARK_EVERY, WATCH_TICK_PHASES,
+    WATCHES_MAX,
+};
 use crate::local_groups::LocalGroups;
+use crate::replica_read::ChangesResponse;
 use crate::replica_read::namespace_groups::NamespaceGroups;
-use crate::replica_read::{ChangesResponse, ReplicaReader};
 use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::{Env, Moment};
 use tetrarch_storage::state::{Changes, HistoryTrimmed};
 
 use super::change_buffer::ChangeBuffer;
+use super::confirmation::Confirmation;
 use super::follower::follow;
 use super::index::WatchIndex;
+use super::limits::{WATCH_UNCONFIRMED_BEATS, WATCH_UNCONFIRMED_MAX};
+use super::memory::{WatchMemory, WatchReservation, WatchShare};
 use super::position::Position;
 
 /// The watches of a node.
@@ -38,7 +47,8 @@ use super::position::Position;
 pub(crate) struct WatchHub {
     pub(super) env: Env,
     pub(super) local_groups: Arc<dyn LocalGroups>,
-    pub(super) reader: Arc<dyn ReplicaReader>,
+    pub(super) reader: Arc<EpochReader>,
+    pub(super) memory: WatchMemory,
     pub(super) index: RwLock<WatchIndex>,
     /// The followed groups.
     groups: Mutex<BTreeMap<GroupId, Arc<FollowedGroup>>>,
@@ -56,7 +66,10 @@ pub(super) struct FollowedGroup {
     pub(super) group: GroupId,
     /// The index up to which the watches were notified of all entries; `None` until that is known.
     pub(super) position: watch::Sender<Option<u64>>,
-    pub(super) buffer: Mutex<ChangeBuffer>,
+    buffer: Mutex<(ChangeBuffer, WatchReservation)>,
+    confirmation: Mutex<Confirmation>,
+    /// Whether the replica that is followed lacks entries that the leader has reported.
+    pub(super) is_lagging: watch::Sender<bool>,
     /// The number of watches that need the group.
     pub(super) users: AtomicUsize,
 }
@@ -66,6 +79,8 @@ pub(super) struct FollowedGroup {
 pub(super) struct IdleBookmark {
     pub(super) vector: Arc<Vector>,
     pub(super) catalog: Option<Arc<Catalog>>,
+    /// The moment until which all followed groups count as confirmed.
+    pub(super) confirmed_until: Option<Moment>,
     texts: Mutex<BTreeMap<NamespaceId, Arc<str>>>,
 }
 
@@ -93,14 +108,11 @@ impl FollowedGroup {
         });
     }
 
-    /// Buffers the changes from another node's replica.
-    pub(super) fn take(&self, found: &ChangesResponse, position: u64) {
-        let mut buffer = self.buffer.lock();
-        if buffer.is_behind(position) {
-            // The group was followed at the local replica until now.
-            buffer.restart(position);
-        }
-        buffer.extend(found.changes.clone(), found.upto);
+    /// Clears the buffer: no change up to this index is known.
+    pub(super) fn restart_buffer(&self, floor: u64) {
+        let (buffer, reservation) = &mut *self.buffer.lock();
+        buffer.restart(floor);
+        reservation.resize(0);
     }
 
     pub(super) fn reached(&self) -> Option<u64> {
@@ -113,12 +125,14 @@ impl WatchHub {
     pub(crate) fn new(
         env: Env,
         groups: Arc<dyn LocalGroups>,
-        reader: Arc<dyn ReplicaReader>,
+        reader: Arc<EpochReader>,
+        memory: WatchMemory,
     ) -> Arc<Self> {
         Arc::new(Self {
             env,
             local_groups: groups,
             reader,
+            memory,
             index: RwLock::default(),
             groups: Mutex::default(),
             count: AtomicUsize::new(0),
@@ -162,11 +176,14 @@ impl WatchHub {
         if self.local_groups.hosts(group)
             && let Ok(found) = self.local_groups.changes(group, after, (from, Some(to)), bytes_max)
         {
+            if found.as_ref().is_ok_and(|found| !found.changes.is_empty()) {
+                self.reader.note_local_replica(group);
+            }
             return found;
         }
         let followed = self.groups.lock().get(&group).cloned();
         let unknown = Err(HistoryTrimmed { floor: u64::MAX });
-        followed.map_or(unknown, |group| group.buffer.lock().read(after, from, to, bytes_max))
+        followed.map_or(unknown, |group| group.buffer.lock().0.read(after, from, to, bytes_max))
     }
 
     fn start_ticking(self: &Arc<Self>) {
@@ -191,11 +208,57 @@ impl WatchHub {
     /// of everything that they cover.
     pub(super) fn tick(&self) -> Arc<IdleBookmark> {
         let groups = self.groups.lock();
+        let confirmed = groups.values().map(|group| self.confirmed_at(group)).min().flatten();
+        let confirmed_until = confirmed.map(|at| at + self.unconfirmed_max());
         let vector = groups.iter().filter_map(|(id, group)| Some((*id, group.reached()?)));
         let vector = Arc::new(vector.collect());
         drop(groups);
         let catalog = self.local_groups.catalog().borrow().clone();
-        Arc::new(IdleBookmark { vector, catalog, texts: Mutex::default() })
+        Arc::new(IdleBookmark { vector, catalog, confirmed_until, texts: Mutex::default() })
+    }
+
+    /// Returns the moment before which all commits of a group are covered by its position, and
+    /// tells its follower whether it lags.
+    pub(super) fn confirmed_at(&self, followed: &FollowedGroup) -> Option<Moment> {
+        let (now, newest) = (self.env.clock.now(), self.local_groups.newest_commit(followed.group));
+        let mut confirmation = followed.confirmation.lock();
+        confirmation.update(followed.reached(), newest, now);
+        let is_lagging = confirmation.is_lagging(now);
+        followed
+            .is_lagging
+            .send_if_modified(|was| std::mem::replace(was, is_lagging) != is_lagging);
+        confirmation.at()
+    }
+
+    /// Returns how long a confirmation lasts: longer than an election.
+    fn unconfirmed_max(&self) -> Duration {
+        WATCH_UNCONFIRMED_MAX.max(self.local_groups.heartbeat() * WATCH_UNCONFIRMED_BEATS)
+    }
+
+    fn is_recent(&self, confirmed_at: Moment) -> bool {
+        self.env.clock.now().since(confirmed_at) <= self.unconfirmed_max()
+    }
+
+    fn is_confirmed(&self, followed: &FollowedGroup) -> bool {
+        self.confirmed_at(followed).is_some_and(|at| self.is_recent(at))
+    }
+
+    /// Buffers the changes from another node's replica.
+    pub(super) fn buffer(&self, followed: &FollowedGroup, found: &ChangesResponse, position: u64) {
+        let share = self.memory.limit(WatchShare::Buffers);
+        let bytes_max = CHANGE_BUFFER_BYTES_MAX.min(share / self.groups.lock().len().max(1));
+        let (buffer, reservation) = &mut *followed.buffer.lock();
+        // A buffer keeps its newest entry whatever its size, unless many buffers do that.
+        let is_crowded = self.memory.used(WatchShare::Buffers) > 2 * share;
+        if buffer.is_behind(position) {
+            // The group was followed at the local replica until now.
+            buffer.restart(position);
+        }
+        buffer.extend(found.changes.clone(), found.upto, bytes_max);
+        if is_crowded && buffer.bytes() > bytes_max {
+            buffer.restart(found.upto);
+        }
+        reservation.resize(buffer.bytes());
     }
 
     /// Removes a group without watches; returns whether it did.
@@ -218,8 +281,8 @@ pub(super) struct WatchRegistration {
 }
 
 impl WatchRegistration {
-    /// Follows these groups, and returns their positions. `Err` has a group whose position was not
-    /// known in time.
+    /// Follows these groups, and returns their positions. `Err` has a group that was not
+    /// confirmed in time.
     pub(super) async fn follow(
         &mut self,
         groups: &[GroupId],
@@ -232,13 +295,36 @@ impl WatchRegistration {
         }
         let mut vector = Vector::new();
         for followed in &self.groups {
-            let mut position = followed.position.subscribe();
-            let remaining = deadline.since(self.hub.env.clock.now());
-            let known = tokio::time::timeout(remaining, position.wait_for(Option::is_some)).await;
-            let known = known.ok().and_then(|known| known.ok().and_then(|known| *known));
-            vector.insert(followed.group, known.ok_or(followed.group)?);
+            let position = self.confirmed_position(followed, deadline).await;
+            vector.insert(followed.group, position.ok_or(followed.group)?);
         }
         Ok(vector)
+    }
+
+    /// Waits until a group is confirmed, and returns its position. Gives up at once if its leader
+    /// has been silent for too long, so that the client can ask another node.
+    async fn confirmed_position(&self, followed: &FollowedGroup, deadline: Moment) -> Option<u64> {
+        let hub = &self.hub;
+        let mut position = followed.position.subscribe();
+        while !hub.is_confirmed(followed) {
+            let newest = hub.local_groups.newest_commit(followed.group);
+            let is_silent = newest.is_some_and(|commit| !hub.is_recent(commit.at));
+            let remaining = deadline.since(hub.env.clock.now());
+            if is_silent || remaining.is_zero() || hub.closing.is_cancelled() {
+                return None;
+            }
+            tokio::select! {
+                biased;
+                _ = position.changed() => {}
+                () = tokio::time::sleep(remaining.min(REPLICA_READ_RETRY)) => {}
+            }
+        }
+        followed.reached()
+    }
+
+    /// Returns whether all groups of the watch were confirmed recently.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.groups.iter().all(|followed| self.hub.is_confirmed(followed))
     }
 
     fn followed_group(&self, group: GroupId) -> Arc<FollowedGroup> {
@@ -247,7 +333,12 @@ impl WatchRegistration {
             let followed = Arc::new(FollowedGroup {
                 group,
                 position: watch::channel(None).0,
-                buffer: Mutex::default(),
+                buffer: Mutex::new((
+                    ChangeBuffer::default(),
+                    self.hub.memory.charge(WatchShare::Buffers, 0),
+                )),
+                confirmation: Mutex::default(),
+                is_lagging: watch::Sender::new(false),
                 users: AtomicUsize::new(0),
             });
             let following = follow(Arc::clone(&self.hub), Arc::clone(&followed));

@@ -7,15 +7,19 @@
 //! Promises: from a cursor on, every change of the watched keys is delivered exactly once, those of
 //! each group in order, until the watch ends with a reason and a cursor. No order between groups is
 //! promised. Nothing is buffered for a slow client: its watch reads the history when the client is
-//! ready, and ends when no replica has the next changes any more. Relies on the history that every
-//! replica keeps of each group, which is equal at all of them.
+//! ready, and ends when no replica has the next changes any more. A watch starts and goes on only
+//! while the leaders of all its groups confirm that this node has their changes. Relies on the
+//! history that every replica keeps of each group, which is equal at all of them.
 
 mod change_buffer;
 mod change_notifier;
+mod confirmation;
 mod event;
 mod follower;
 mod hub;
 mod index;
+pub(crate) mod limits;
+mod memory;
 mod position;
 mod watcher;
 
@@ -25,9 +29,11 @@ mod tests;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
+use tokio::time::Instant;
 
-use crate::limits::{SCAN_PARALLEL_MAX, WATCHES_MAX};
+use crate::limits::{SCAN_BUFFER_BYTES, SCAN_PARALLEL_MAX, WATCHES_MAX};
 use tetrarch_model::GroupId;
 
 use super::cursor::{Vector, WatchCursor};
@@ -42,6 +48,7 @@ use change_notifier::ChangeNotifier;
 pub use event::{EndReason, Kind, Kinds, WatchEvent, Watched};
 pub(super) use hub::WatchHub;
 use hub::WatchRegistration;
+pub use memory::{WatchMemory, WatchReservation, WatchShare};
 use position::Position;
 use watcher::Filter;
 pub use watcher::Watch;
@@ -99,7 +106,10 @@ impl Service {
             hub.register().ok_or(ErrorKind::TooManyWatches { limit: WATCHES_MAX })?;
         let now =
             registration.follow(&namespace.groups, context.deadline).await.map_err(|group| {
-                let reason = format!("group {group} cannot be followed now");
+                let reason = format!(
+                    "no leader of group {group} has confirmed lately that this node has its \
+                     changes: watch at another node, or try again later"
+                );
                 ServiceError::from(ErrorKind::Unavailable { reason }).with_group(group, None)
             })?;
         let start = WatchStart {
@@ -108,11 +118,19 @@ impl Service {
             request: &request,
             context: &context,
         };
-        let (position, initial) = start.position(now).await?;
+        let (position, initial, reserved) = start.position(now).await?;
         if initial.is_none() {
             start.check_history_kept(&registration, &position).await?;
         }
-        Ok(start_watch(registration, namespace, request, position, initial))
+        let mut watch = start_watch(self, registration, namespace, request, position, initial);
+        watch.reserved = reserved;
+        watch.count_initial();
+        Ok(watch)
+    }
+
+    /// Returns the shares of the memory budget that the watches of this node use.
+    pub fn watch_memory(&self) -> &WatchMemory {
+        &self.query_context.hub.memory
     }
 
     /// Returns the groups of the namespace, by a catalog that is at least as new as the minimum
@@ -159,6 +177,7 @@ impl Service {
 
 /// Adds the watch to the index: from here on it is notified of changes.
 fn start_watch(
+    service: &Service,
     registration: WatchRegistration,
     namespace: NamespaceGroups,
     request: WatchRequest,
@@ -177,6 +196,7 @@ fn start_watch(
         bounds: request.range.row_bounds(namespace.id),
         filter: Filter { range: request.range, kinds: request.kinds, previous: request.previous },
         ticks: registration.hub.ticks(registration.id),
+        query_context: Arc::clone(&service.query_context),
         registration,
         namespace,
         notifier,
@@ -184,6 +204,8 @@ fn start_watch(
         initial,
         queue: VecDeque::new(),
         read: None,
+        reserved: None,
+        read_at: Instant::now(),
         last_group: GroupId(0),
         seeking_since: None,
         ended: false,
@@ -192,6 +214,29 @@ fn start_watch(
     watch.mark_all_groups();
     watch
 }
+
+/// Returns the request for the initial state of these keys.
+fn scan_of(range: &KeyRange) -> ScanRequest {
+    ScanRequest {
+        range: range.clone(),
+        prefix_bytes: 0,
+        reverse: false,
+        fields: RowFields::Rows,
+        delimiter: None,
+        read: ReadMode::Linearizable,
+    }
+}
+
+/// Returns the scan of an initial state from a row key on, in the view of the position.
+fn continue_scan(scan: &Scan<'_>, position: &Position, edge: &Bytes) -> MergeScan {
+    let of = |group: &GroupId| (*group, position.of_group(*group));
+    let view = scan.namespace.groups.iter().map(of).collect();
+    scan.continue_at(edge.clone(), ScanStart::View(view), usize::MAX)
+}
+
+/// The position of a new watch, the scan of its initial state, and the memory of the rows that the
+/// scan has read.
+type Started = (Position, Option<MergeScan>, Option<WatchReservation>);
 
 /// A watch that is being started.
 struct WatchStart<'a> {
@@ -202,29 +247,28 @@ struct WatchStart<'a> {
 }
 
 impl WatchStart<'_> {
-    async fn position(&self, now: Vector) -> Result<(Position, Option<MergeScan>), ServiceError> {
+    async fn position(&self, now: Vector) -> Result<Started, ServiceError> {
         let cursor = match &self.request.since {
             Since::Cursor(text) => Some(self.cursor(text, &now)?),
             Since::Now | Since::Start => None,
         };
         if let Some((cursor, position)) = cursor {
             let merge = self.resume_initial_scan(&cursor, &position)?;
-            return Ok((position, merge));
+            return Ok((position, merge, None));
         }
         if self.request.initial {
             if self.request.since == Since::Start {
                 let reason = "initial=1 starts with the current keys, not with the oldest changes";
                 return Err(ErrorKind::Invalid { reason: reason.into() }.into());
             }
-            let (position, merge) = self.begin_initial_scan().await?;
-            return Ok((position, Some(merge)));
+            return self.begin_initial_scan().await;
         }
         if self.request.since == Since::Start {
-            return Ok((Position::at(self.floors(&now).await?), None));
+            return Ok((Position::at(self.floors(&now).await?), None, None));
         }
         let seen =
             |(group, index): (GroupId, u64)| (group, index.max(self.context.session.of(group)));
-        Ok((Position::at(now.into_iter().map(seen).collect()), None))
+        Ok((Position::at(now.into_iter().map(seen).collect()), None, None))
     }
 
     fn cursor(&self, text: &str, now: &Vector) -> Result<(WatchCursor, Position), ServiceError> {
@@ -244,17 +288,6 @@ impl WatchStart<'_> {
         Ok((cursor, position))
     }
 
-    fn scan(&self) -> ScanRequest {
-        ScanRequest {
-            range: self.request.range.clone(),
-            prefix_bytes: 0,
-            reverse: false,
-            fields: RowFields::Rows,
-            delimiter: None,
-            read: ReadMode::Linearizable,
-        }
-    }
-
     /// Returns the scan for the rest of an initial state that was not delivered completely.
     fn resume_initial_scan(
         &self,
@@ -262,25 +295,26 @@ impl WatchStart<'_> {
         position: &Position,
     ) -> Result<Option<MergeScan>, ServiceError> {
         let Some((query, edge)) = &cursor.initial else { return Ok(None) };
-        let request = self.scan();
+        let request = scan_of(&self.request.range);
         let query_context = &self.service.query_context;
         let scan = Scan { query_context, namespace: self.namespace, request: &request };
         if scan.query() != *query {
             let reason = "the cursor belongs to an initial state of other keys".into();
             return Err(ErrorKind::InvalidCursor { reason }.into());
         }
-        let of = |group: &GroupId| (*group, position.of_group(*group));
-        let view = self.namespace.groups.iter().map(of).collect();
-        Ok(Some(scan.continue_at(edge.clone(), ScanStart::View(view), usize::MAX)))
+        Ok(Some(continue_scan(&scan, position, edge)))
     }
 
-    async fn begin_initial_scan(&self) -> Result<(Position, MergeScan), ServiceError> {
-        let request = self.scan();
+    async fn begin_initial_scan(&self) -> Result<Started, ServiceError> {
+        let request = scan_of(&self.request.range);
         let query_context = &self.service.query_context;
         let scan = Scan { query_context, namespace: self.namespace, request: &request };
         let mut merge = scan.begin(usize::MAX, self.context).await?;
-        // This reads from every group, which determines the view.
         let deadline = self.context.deadline;
+        let wait = deadline.since(query_context.env.clock.now());
+        let memory = self.service.watch_memory();
+        let reserved = memory.reserve(WatchShare::Reads, SCAN_BUFFER_BYTES, wait).await?;
+        // This reads from every group, which determines the view.
         merge.has_more(deadline).await.map_err(scan_error)?;
         if !self.service.query_context.is_current(self.namespace, merge.epoch(), deadline).await? {
             // The namespace was looked up a moment ago and has been replaced: a repeated request
@@ -290,7 +324,7 @@ impl WatchStart<'_> {
         let mut position = Position::at(merge.view());
         let from = self.request.range.row_bounds(self.namespace.id).0;
         position.initial = Some((scan.query(), from));
-        Ok((position, merge))
+        Ok((position, Some(merge), Some(reserved)))
     }
 
     /// Returns for each group the oldest position after which all changes are retained.
@@ -350,8 +384,10 @@ impl WatchStart<'_> {
         Err(ServiceError::from(kind).with_group(group, None))
     }
 
+    /// Returns a query that shows whether a replica has the changes after an index. Its range is
+    /// empty, so that the response has no rows.
     fn changes_query(&self, after: u64) -> ChangesQuery {
-        let (from, to) = self.request.range.row_bounds(self.namespace.id);
-        ChangesQuery { after, from, to, bytes_max: 1, at_least: 0, wait_ms: 0 }
+        let (from, _) = self.request.range.row_bounds(self.namespace.id);
+        ChangesQuery { after, to: from.clone(), from, bytes_max: 1, at_least: 0, wait_ms: 0 }
     }
 }

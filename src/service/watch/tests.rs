@@ -1,5 +1,8 @@
 //! Tests of watches: every change once and in order, whatever interrupts the watch.
 
+mod confirmation;
+mod memory;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -85,7 +88,7 @@ async fn follow(
 ) {
     let mut watch =
         service.watch("default", request("a/", cursor.clone()), context()).await.unwrap();
-    let end = tokio::time::Instant::now() + timeout;
+    let end = Instant::now() + timeout;
     while let Ok(event) = tokio::time::timeout_at(end, watch.next()).await {
         match event.expect("nothing ends the watch") {
             WatchEvent::Change(change) => {

@@ -6,31 +6,39 @@
 //!
 //! Promises: every change is delivered once, in the order of its group; an entry is read whole; the
 //! watch buffers only one read of [`WATCH_READ_BYTES`] and an entry. There is never a silent gap:
-//! the watch ends when no replica has its next change any more. Relies on the notifications of the
-//! hub, the history of any replica, and `Position`.
+//! the watch ends when no replica has its next change any more. It returns a bookmark only while
+//! all its groups are confirmed. Rows that do not belong to a local history or a change buffer are
+//! charged to the memory budget. Relies on the notifications of the hub, the history of any replica,
+//! and `Position`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::limits::{
-    REPLICA_READ_RETRY, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX, WATCH_BOOKMARK_EVERY,
-    WATCH_READ_BYTES, WATCH_SEEK_MAX,
+    REPLICA_READ_RETRY, SCAN_BUFFER_BYTES, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX,
+    WATCH_BOOKMARK_EVERY, WATCH_READ_BYTES, WATCH_SEEK_MAX,
 };
+use crate::query_context::QueryContext;
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::{ChangesQuery, ChangesResponse, ReplicaReadError, read_changes};
 use crate::scan::merge::{MergeScan, edge_of};
-use crate::scan::{Item, KeyRange, item};
-use tetrarch_model::{GroupId, Row, split_data_key};
+use crate::scan::{Item, KeyRange, Scan, item};
+use tetrarch_model::{GroupId, NamespaceId, Row, split_data_key};
 use tetrarch_runtime::Moment;
 use tetrarch_storage::state::{Change, HistoryTrimmed};
 
+use super::change_buffer::cost;
 use super::change_notifier::{ChangeNotifier, EntryRange};
 use super::event::{EndReason, Kind, Kinds, WatchEvent, Watched};
 use super::hub::{IdleBookmark, WatchHub, WatchRegistration};
+use super::limits::{WATCH_HOLD_MAX, WATCH_SEEK_BYTES};
+use super::memory::{WatchReservation, WatchShare};
 use super::position::Position;
+use super::{continue_scan, scan_of};
 
 /// The filter of a watch.
 #[derive(Clone, Debug)]
@@ -44,6 +52,7 @@ pub(super) struct Filter {
 /// A watch. Dropping it ends it.
 #[derive(Debug)]
 pub struct Watch {
+    pub(super) query_context: Arc<QueryContext>,
     pub(super) registration: WatchRegistration,
     pub(super) namespace: NamespaceGroups,
     pub(super) filter: Filter,
@@ -57,6 +66,10 @@ pub struct Watch {
     pub(super) queue: VecDeque<Queued>,
     /// The group and the index up to which everything is delivered once the queue is empty.
     pub(super) read: Option<(GroupId, u64)>,
+    /// The memory of the rows that only this watch holds.
+    pub(super) reserved: Option<WatchReservation>,
+    /// When the watch began to hold the rows that it has read.
+    pub(super) read_at: Instant,
     pub(super) last_group: GroupId,
     /// The moment since which the next change is searched at other nodes.
     pub(super) seeking_since: Option<Moment>,
@@ -91,7 +104,7 @@ impl Drop for Watch {
 
 impl Watch {
     /// Returns the next event; `None` after the end. If the future is dropped before it completes,
-    /// only [`Watch::cursor`] may still be called.
+    /// only [`Watch::cursor`] and [`Watch::end_if_unconfirmed`] may still be called.
     pub async fn next(&mut self) -> Option<WatchEvent> {
         loop {
             if self.ended {
@@ -116,6 +129,7 @@ impl Watch {
                 }
                 continue;
             }
+            self.reserved = None;
             if let Some((group, entries)) = self.notifier.take(self.last_group) {
                 self.last_group = group;
                 if let Some(reason) = self.read_changes(&hub, group, entries).await {
@@ -132,9 +146,66 @@ impl Watch {
         }
     }
 
+    /// Returns the watched namespace.
+    pub const fn namespace(&self) -> NamespaceId {
+        self.namespace.id
+    }
+
     /// Returns the cursor after all events that were returned.
     pub fn cursor(&self) -> Arc<str> {
         self.position.cursor(&self.namespace).encode().into()
+    }
+
+    /// Ends the watch if one of its groups was not confirmed recently. A caller that reports that
+    /// there were no changes must call this first.
+    pub fn end_if_unconfirmed(&mut self) -> Option<WatchEvent> {
+        let must_end = !self.ended && !self.registration.is_confirmed();
+        must_end.then(|| self.end(EndReason::Unavailable))
+    }
+
+    /// Drops the rows that were read and not returned, once they were held for too long; the watch
+    /// reads them again later. The caller runs this while it waits for its client. Cancel-safe.
+    pub async fn release_when_slow(&mut self) {
+        if self.reserved.is_some() {
+            self.registration.hub.memory.wanted_back(WatchShare::Reads, self.read_at).await;
+        } else {
+            // The history may drop these rows, and then only this watch would keep them in memory.
+            tokio::time::sleep_until(self.read_at + WATCH_HOLD_MAX).await;
+        }
+        let unsent = std::mem::take(&mut self.queue);
+        if let (Some(merge), Some((_, edge))) = (&mut self.initial, &self.position.initial) {
+            let (query_context, namespace) = (&*self.query_context, &self.namespace);
+            let scan = Scan { query_context, namespace, request: &scan_of(&self.filter.range) };
+            *merge = continue_scan(&scan, &self.position, edge);
+        } else if let Some(next) = unsent.front()
+            && let Some((group, last)) = self.read.take()
+        {
+            self.notifier.notify(group, EntryRange { first: next.event.index, last });
+        }
+        self.reserved = None;
+    }
+
+    /// Adjusts the reservation to the rows of the initial state that are in memory, and to those
+    /// that the scan may still read.
+    pub(super) fn count_initial(&mut self) {
+        let Some(reserved) = &mut self.reserved else { return };
+        let bytes = |queued: &Queued| {
+            let value = queued.event.row.as_ref().map_or(0, |row| row.value.len());
+            size_of::<Queued>() + queued.event.key.len() + value
+        };
+        reserved.resize(SCAN_BUFFER_BYTES + self.queue.iter().map(bytes).sum::<usize>());
+    }
+
+    /// Reserves memory for a read, unless the watch has some. Returns false if there is none before
+    /// the next bookmark is due.
+    async fn reserve(&mut self, bytes: usize) -> bool {
+        if self.reserved.is_none() {
+            let memory = &self.registration.hub.memory;
+            self.reserved =
+                memory.reserve(WatchShare::Reads, bytes, WATCH_BOOKMARK_EVERY).await.ok();
+            self.read_at = Instant::now();
+        }
+        self.reserved.is_some()
     }
 
     fn end(&mut self, reason: EndReason) -> WatchEvent {
@@ -142,7 +213,8 @@ impl Watch {
         WatchEvent::End { reason, cursor: self.cursor() }
     }
 
-    /// Returns a bookmark, or the end when the namespace or its history is gone.
+    /// Returns a bookmark, or the end when the namespace or its history is gone, or a group is not
+    /// confirmed.
     fn advance_cursor(&mut self) -> WatchEvent {
         let tick = self.ticks.borrow_and_update().clone();
         let Some(tick) = tick else { return WatchEvent::Bookmark { cursor: self.cursor() } };
@@ -161,6 +233,12 @@ impl Watch {
                 Ok(now) => self.namespace.epoch = now.epoch,
                 Err(_) => return self.end(EndReason::NamespaceDeleted),
             }
+        }
+        let now = self.registration.hub.env.clock.now();
+        if tick.confirmed_until < Some(now)
+            && let Some(end) = self.end_if_unconfirmed()
+        {
+            return end;
         }
         // Positions are published after the watches are notified, so no notification now means that
         // all changes up to the tick are delivered.
@@ -191,6 +269,9 @@ impl Watch {
     }
 
     async fn read_initial(&mut self) -> Option<WatchEvent> {
+        if !self.reserve(SCAN_BUFFER_BYTES).await {
+            return None;
+        }
         let clock = Arc::clone(&self.registration.hub.env.clock);
         let deadline = clock.now() + SCAN_CHUNK_WAIT_MAX;
         let merge = self.initial.as_mut()?;
@@ -201,6 +282,7 @@ impl Watch {
         };
         if taken.is_empty() {
             self.initial = None;
+            self.reserved = None;
             self.position.initial = None;
             self.mark_all_groups();
             return Some(WatchEvent::Synced { cursor: self.cursor() });
@@ -223,6 +305,7 @@ impl Watch {
             };
             self.queue.push_back(Queued { event, kind: QueuedKind::Initial { edge } });
         }
+        self.count_initial();
         None
     }
 
@@ -256,6 +339,7 @@ impl Watch {
             {
                 Ok(found) => (found.changes, found.upto, found.applied),
                 Err(None) => {
+                    self.reserved = None;
                     self.notifier.notify(group, entries);
                     tokio::time::sleep(REPLICA_READ_RETRY).await;
                     return None;
@@ -264,6 +348,10 @@ impl Watch {
             },
         };
         self.seeking_since = None;
+        self.read_at = Instant::now();
+        if let Some(reserved) = &mut self.reserved {
+            reserved.resize(changes.iter().map(cost).sum());
+        }
         if changes.is_empty() && up_to <= after && after < applied.max(entries.last) {
             // The local replica does not advance now: other groups get their turn before it is read
             // again.
@@ -290,6 +378,9 @@ impl Watch {
         after: u64,
         entries: EntryRange,
     ) -> Result<ChangesResponse, Option<EndReason>> {
+        if !self.reserve(WATCH_SEEK_BYTES).await {
+            return Err(None);
+        }
         let now = hub.env.clock.now();
         let since = *self.seeking_since.get_or_insert(now);
         let query = ChangesQuery {

@@ -1,0 +1,57 @@
+//! `GET /v1/cluster/members`: the addresses at which clients find the cluster.
+//!
+//! Promises: the node answers from its own catalog and asks no other node, so every client may ask
+//! regularly.
+
+use axum::extract::Request;
+use axum::response::Response;
+
+use super::admin::answer;
+use super::parse::refuse_query;
+use super::server::error::HttpError;
+use super::{ApiState, RequestContext};
+use tetrarch_placement::{Catalog, NodeState};
+use tetrarch_wire::MembersView;
+
+/// Returns the addresses of the members.
+#[utoipa::path(get, path = "/v1/cluster/members", operation_id = "get_members", tag = "cluster",
+    responses((status = 200, description = "The members", body = MembersView)))]
+pub(super) async fn members(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    refuse_query(request.uri().query())?;
+    let view = state.service.catalog().as_deref().map(view_of).unwrap_or_default();
+    Ok(answer(state, request_ctx, view))
+}
+
+fn view_of(catalog: &Catalog) -> MembersView {
+    let members = catalog.nodes.values().filter(|node| node.state != NodeState::Removed);
+    MembersView {
+        cluster: Some(catalog.cluster.to_string()),
+        epoch: catalog.epoch,
+        addresses: members.map(|node| node.address.clone()).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::TestApi;
+    use tetrarch_model::NodeId;
+
+    #[tokio::test(start_paused = true)]
+    async fn members_are_the_nodes_that_are_not_removed() {
+        let api = TestApi::new(8);
+        api.world.edit_catalog(|catalog| {
+            catalog.epoch += 1;
+            catalog.nodes.get_mut(&NodeId(2)).unwrap().state = NodeState::Removed;
+        });
+        let answer = api.request("GET", tetrarch_wire::MEMBERS_PATH, "").await;
+        let view: MembersView = serde_json::from_slice(&answer.body).unwrap();
+        assert_eq!(view.addresses, ["127.0.0.1:7101", "127.0.0.1:7103"]);
+        let probe = api.request("GET", "/livez", "").await;
+        assert_eq!(view.cluster.unwrap(), probe.header(tetrarch_wire::KV_CLUSTER));
+    }
+}
