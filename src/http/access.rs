@@ -6,28 +6,27 @@
 //!
 //! Promises: every route states what it needs, or it does not compile. The check comes before the
 //! handler, so no refusal depends on what is stored. A body that names keys is checked by its
-//! handler, as [`Need::Body`] says.
+//! handler, as [`Need::Body`] says. [`lasting`] and the service keep the request within these rights.
 
-use axum::body::{Body, HttpBody};
+pub(crate) mod lasting;
+
 use axum::extract::Request;
 use axum::http::{Extensions, HeaderMap, Method, Uri, header};
-use axum::response::Response;
-use futures_util::future::{BoxFuture, Shared, ready};
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::FutureExt;
 
 use tetrarch_model::WriteOp;
 use tetrarch_placement::Right;
 use tetrarch_service::{
-    Access, Admission, Credentials, ErrorCode, KeyRange, KeyRequest, Service, Step, TxnRequest,
+    Access, Admission, Credentials, ErrorCode, KeyRange, KeyRequest, Step, TxnRequest,
     Unauthenticated,
 };
-use tetrarch_tls::CertificateOwner;
+use tetrarch_tls::{CertificateEnd, CertificateOwner};
 use tetrarch_wire::{FINALIZE_PATH, NODES_PATH};
 
 use super::keys::read::key_of;
 use super::parse::{Query, lock_of, namespace_text, segment};
-use super::routes::{KEYS_ROUTE, RouteEntry};
-use super::server::concurrency_limits::LimitClass;
+use super::routes::RouteEntry;
+use super::server::client_certificate::UnfitCertificate;
 use super::server::error::HttpError;
 use super::watch::watched;
 use super::{ApiState, ClientCertificate, RequestContext};
@@ -66,53 +65,6 @@ pub(super) enum Need {
     Create,
     /// The right to administer the cluster.
     Cluster,
-}
-
-/// Returns whether a request may go on for long after it was admitted, so that its client may lose
-/// the right to it meanwhile.
-pub(super) fn may_last(entry: Option<&RouteEntry>, access: &Access) -> bool {
-    entry.is_some_and(|entry| {
-        // A scan can be streamed.
-        let is_scan = matches!(access, Access::Of(_)) && entry.path == KEYS_ROUTE;
-        entry.limit_class == LimitClass::Own || is_scan
-    })
-}
-
-/// Handles a request as long as its client may do what it could at the start. After that a stream breaks
-/// off, a long poll is refused, and so is the rest of a body that is being received.
-pub(super) async fn serve_while_allowed<F: Future<Output = Response>>(
-    service: &Service,
-    request_ctx: RequestContext,
-    request: Request,
-    serve: impl FnOnce(RequestContext, Request) -> F,
-) -> Result<Response, HttpError> {
-    let admitted = service.admit(|| credentials((&request).into())).and_then(Result::ok);
-    let ended =
-        service.admission_ended(admitted.unwrap_or_else(Admission::anybody)).boxed().shared();
-    let is_read = request.method() == Method::GET;
-    let request = if is_read { request } else { request.map(|body| until(&ended, body)) };
-    let response = tokio::select! {
-        biased;
-        response = serve(request_ctx, request) => response,
-        () = ended.clone(), if is_read => {
-            // The repetition gets the result that is right for the client now.
-            return Err(unavailable("what this client may do has changed: repeat the request"));
-        }
-    };
-    let is_stream = response.body().size_hint().exact().is_none();
-    Ok(if is_stream { response.map(|body| until(&ended, body)) } else { response })
-}
-
-/// Returns a body that fails once the access has ended, so that a part of it is never taken for the
-/// whole.
-fn until(ended: &Shared<BoxFuture<'static, ()>>, body: Body) -> Body {
-    let rest = ended.clone();
-    let failed = async move {
-        let reason = "the client may no longer make this request";
-        rest.now_or_never().map(|()| Err(axum::Error::new(std::io::Error::other(reason))))
-    };
-    let whole = body.into_data_stream().take_until(ended.clone());
-    Body::from_stream(whole.chain(stream::once(failed).filter_map(ready)))
 }
 
 /// The parts of a request that decide. The body is not among them: it cannot be shared by threads.
@@ -162,29 +114,39 @@ pub(super) async fn authorize(
     let mut decided = decide();
     if decided.is_none() {
         if matches!(need, Need::Metrics | Need::Status) {
+            request_ctx.admission = Admission::anybody();
             return Ok(());
         }
         state.service.wait_for_catalog(&request_ctx.context()).boxed().await?;
         decided = decide();
     }
     let is_change = need.is_admin() && !request.method.is_safe();
-    if is_change || !matches!(decided, Some(Ok(_))) || !state.service.has_confirmed_access() {
-        match state.service.confirm_access(&request_ctx.context(), is_change).boxed().await {
+    let service = &state.service;
+    let is_allowed = |decided: &Option<Decision>| matches!(decided, Some((_, Ok(()))));
+    if !is_change && !service.has_confirmed_access() {
+        service.wait_for_first_confirmation(&request_ctx.context()).boxed().await?;
+        decided = decide();
+    }
+    if is_change || !is_allowed(&decided) || !service.has_confirmed_access() {
+        match service.confirm_access(&request_ctx.context(), is_change).boxed().await {
             Ok(()) => decided = decide(),
             Err(error) if is_change => return Err(error.into()),
             // A node that has just started may know nothing of a new user.
-            Err(error)
-                if !state.service.has_confirmed_access() && !matches!(decided, Some(Ok(_))) =>
-            {
+            Err(error) if !service.has_confirmed_access() && !is_allowed(&decided) => {
                 return Err(error.into());
             }
             Err(_cut_off) => {}
         }
     }
-    request_ctx.access =
-        decided.unwrap_or_else(|| Err(unavailable("this node knows no catalog yet")))?;
-    Ok(())
+    let (admission, verdict) =
+        decided.ok_or_else(|| unavailable("this node knows no catalog yet"))?;
+    // Set for a refusal too, so that the audit log has the user.
+    (request_ctx.access, request_ctx.admission) = (admission.access(), admission);
+    verdict
 }
+
+/// Who the client is, as far as it has proven that, and whether it may make the request.
+type Decision = (Admission, Result<(), HttpError>);
 
 /// Decides by the catalog that this node knows; `None` if it knows none.
 fn decide(
@@ -192,22 +154,34 @@ fn decide(
     entry: Option<&RouteEntry>,
     need: Need,
     request: RequestHead<'_>,
-) -> Option<Result<Access, HttpError>> {
-    let is_joining_node = || is_for_nodes(entry, need) && credentials(request) == Credentials::Node;
-    Some(match state.service.access(|| credentials(request))? {
-        Ok(Access::Open)
-            if !state.must_require_auth || is_joining_node() || enables_tokens(entry) =>
-        {
-            Ok(Access::Open)
-        }
-        Ok(Access::Open) => Err(unavailable(
+) -> Option<Decision> {
+    let admitted = state.service.admit(|| credentials(request))?;
+    if is_for_nodes(entry, need) && credentials(request) == Credentials::Node {
+        return Some((Admission::default(), Ok(())));
+    }
+    let admission = match admitted {
+        Ok(admission) => until_certificate_ends(admission, request),
+        Err(reason) => return Some((Admission::default(), Err(unauthenticated(reason, request)))),
+    };
+    let verdict = match admission.access() {
+        Access::Open if !state.must_require_auth || enables_tokens(entry) => Ok(()),
+        Access::Open => Err(unavailable(
             "the cluster does not require tokens yet, as this node's settings demand: try again soon; \
              after an upgrade from release 0.1.0, run `tetrarch cluster finalize` first",
         )),
-        Ok(access) => check(&access, need, request.uri).map(|()| access),
-        Err(Unauthenticated::NodeCertificate) if is_joining_node() => Ok(Access::Open),
-        Err(reason) => Err(unauthenticated(reason)),
-    })
+        access => check(&access, need, request.uri),
+    };
+    Some((admission, verdict))
+}
+
+/// Lets an admission that a certificate has given end with that certificate.
+fn until_certificate_ends(admission: Admission, request: RequestHead<'_>) -> Admission {
+    match request.extensions.get() {
+        Some(CertificateEnd(end_ms)) if bearer(request.headers).is_none() => {
+            admission.until(*end_ms)
+        }
+        _ => admission,
+    }
 }
 
 /// Returns whether a client may know the names of all namespaces, also if its request needs no user.
@@ -251,8 +225,12 @@ fn unavailable(detail: &str) -> HttpError {
     HttpError::refused(ErrorCode::Unavailable, detail)
 }
 
-fn unauthenticated(reason: Unauthenticated) -> HttpError {
-    HttpError::refused(ErrorCode::Unauthenticated, reason.to_string())
+fn unauthenticated(reason: Unauthenticated, request: RequestHead<'_>) -> HttpError {
+    let detail = match (reason, request.extensions.get::<UnfitCertificate>()) {
+        (Unauthenticated::Missing, Some(unfit)) => unfit.detail().to_owned(),
+        _ => reason.to_string(),
+    };
+    HttpError::refused(ErrorCode::Unauthenticated, detail)
 }
 
 /// Creates the refusal of what the client's user may not do.
@@ -344,11 +322,14 @@ pub(super) fn check_txn(
     txn: &TxnRequest,
 ) -> Result<(), HttpError> {
     check_known(access, namespace)?;
-    for comparison in &txn.compare {
-        check_key(access, Right::Read, namespace, &comparison.key)?;
-    }
-    let mut steps = txn.then.iter().chain(&txn.or_else);
-    steps.try_for_each(|step| check_rights(access, rights_of(&step.step), namespace, &step.key))
+    operations_of(txn).try_for_each(|(rights, key)| check_rights(access, rights, namespace, key))
+}
+
+/// Returns the keys of the comparisons and steps of a transaction, with the rights that each needs.
+pub(super) fn operations_of(txn: &TxnRequest) -> impl Iterator<Item = (&[Right], &[u8])> {
+    let compared = txn.compare.iter().map(|comparison| (rights_of(&Step::Get), &*comparison.key));
+    let steps = txn.then.iter().chain(&txn.or_else);
+    compared.chain(steps.map(|step| (rights_of(&step.step), &*step.key)))
 }
 
 fn check(access: &Access, need: Need, uri: &Uri) -> Result<(), HttpError> {
@@ -361,7 +342,7 @@ fn check(access: &Access, need: Need, uri: &Uri) -> Result<(), HttpError> {
         Need::Key(right) => {
             let (namespace, key) = key_of(uri)?;
             // The response has the previous value.
-            if query.has(&PREV) {
+            if query.flag(&PREV)? {
                 check_key(access, Right::Read, &namespace, &key)?;
             }
             check_key(access, right, &namespace, &key)

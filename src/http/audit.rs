@@ -1,35 +1,46 @@
 //! The audit log: which user did what, from where, and with what outcome.
 //!
 //! ```text
-//!   middleware ---> AuditedRequest ---> response ---> queue ---> a thread ---> the file, line by line
+//!   middleware, handlers ---> request ---> a record ---> queue ---> a thread ---> file
 //! ```
 //!
-//! Promises: administrative changes and refused requests are always recorded, others on request.
-//! Values, tokens and request bodies are never recorded. Writing never delays a request: if the disk
-//! is slower than the requests, records are left out, and a line says how many. A file of
-//! [`AUDIT_FILE_BYTES`] is renamed, and the oldest of [`AUDIT_FILES_MAX`] is deleted.
+//! Promises: administrative effects, reads of all data and refusals are always recorded, other requests on
+//! demand. Values and tokens are never recorded. Writing never delays a request: if the disk is slower than
+//! the requests, records are left out; a metric counts them, and the next line says how many. Other records
+//! displace no administrative record, neither from the queue nor from the files.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+mod certificates;
+mod file;
+mod limits;
+mod request;
+mod text;
+
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-use axum::extract::Request;
-use axum::http::Method;
-use axum::response::Response;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use serde::Serialize;
+use serde_json::{Map, Value};
 
 use tetrarch_runtime::Env;
-use tetrarch_service::{Access, Outcome};
+use tetrarch_runtime::metrics::{AddMetric, Metrics};
+use tetrarch_service::Outcome;
 
-use super::access::Need;
-use super::parse::time::rfc3339;
-use super::routes::RouteEntry;
-use super::trace::RequestOrigin;
-use crate::limits::{AUDIT_FILE_BYTES, AUDIT_FILES_MAX, AUDIT_QUEUE_RECORDS, AUDIT_TARGET_BYTES};
-use crate::parameters::query::{END, KEY, PREFIX, START};
+use crate::HttpService;
+use crate::limits::AUDIT_QUEUE_RECORDS;
+use crate::parse::time::rfc3339;
+
+pub(crate) use certificates::RefusedCertificates;
+use file::AuditFiles;
+use limits::AUDIT_QUEUE_BYTES;
+pub(crate) use request::{AuditNotes, AuditedRequest};
 
 /// Whether a node of this process has an audit log. Its requests then know where they come from.
 static IS_ON: AtomicBool = AtomicBool::new(false);
@@ -39,35 +50,97 @@ pub(super) fn is_on() -> bool {
     IS_ON.load(Ordering::Relaxed)
 }
 
-/// The audit log of a node.
-#[derive(Debug)]
+/// The audit log of a node. Cheap to clone.
+#[derive(Clone, Debug)]
 pub struct AuditLog {
-    records: SyncSender<AuditRecord>,
-    missed: AtomicU64,
+    records: SyncSender<QueuedLine>,
+    counts: Arc<Counts>,
     includes_data: bool,
 }
 
-/// A line of the log.
+/// What waits for the disk, and what did not reach it.
+#[derive(Debug, Default)]
+struct Counts {
+    queued_admin_bytes: AtomicUsize,
+    queued_other_bytes: AtomicUsize,
+    /// The records that were lost since the last one that was queued.
+    missed: AtomicU64,
+    lost: Family<[(&'static str, &'static str); 1], Counter>,
+}
+
+/// The kind of a record, which decides how long it is kept.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Kind {
+    /// An administrative request that had an effect, or may have had one.
+    Admin,
+    /// A request or connection that was refused.
+    #[default]
+    Refusal,
+    /// A request for data.
+    Data,
+}
+
+/// A line of the log. [`file`] relies on the order of the first two fields.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct AuditRecord {
     time: String,
-    request_id: String,
+    kind: Kind,
+    /// What happened, if it was no request.
+    event: Option<&'static str>,
+    request_id: Option<String>,
     user: Option<String>,
     from: Option<String>,
-    method: &'static str,
+    method: Option<&'static str>,
     /// The path, which names the namespace and the key, and the range of a scan.
-    target: String,
-    status: u16,
+    target: Option<String>,
+    /// What the body names.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    details: Map<String, Value>,
+    /// `None` if the client left before the response.
+    status: Option<u16>,
     outcome: &'static str,
+    /// Why the client was refused.
+    reason: Option<String>,
     /// The number of records before this one that are missing.
-    #[serde(skip_serializing_if = "is_zero")]
+    missed: Option<u64>,
+}
+
+/// A record that waits for the disk.
+#[derive(Debug)]
+struct QueuedLine {
+    kind: Kind,
+    text: Vec<u8>,
     missed: u64,
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_zero(number: &u64) -> bool {
-    *number == 0
+impl QueuedLine {
+    /// Returns what it counts towards [`AUDIT_QUEUE_BYTES`]; this limits the number of lines too.
+    fn bytes(&self) -> usize {
+        self.text.len().max(AUDIT_QUEUE_BYTES / AUDIT_QUEUE_RECORDS)
+    }
+}
+
+impl Counts {
+    fn queued(&self, kind: Kind) -> &AtomicUsize {
+        if kind == Kind::Admin { &self.queued_admin_bytes } else { &self.queued_other_bytes }
+    }
+
+    fn lost(&self, kind: Kind) -> Counter {
+        let name = match kind {
+            Kind::Admin => "admin",
+            Kind::Refusal => "refusal",
+            Kind::Data => "data",
+        };
+        self.lost.get_or_create_owned(&[("kind", name)])
+    }
+
+    /// Counts a lost line. The lines that it would have reported as missing are reported by the next one.
+    fn lose(&self, kind: Kind, missed: u64) {
+        self.lost(kind).inc();
+        self.missed.fetch_add(missed + 1, Ordering::Relaxed);
+    }
 }
 
 impl AuditLog {
@@ -77,196 +150,83 @@ impl AuditLog {
     ///
     /// When the file cannot be written.
     pub fn open(path: &Path, includes_data: bool, env: &Env) -> io::Result<Self> {
-        let mut file = AuditFile::open(path)?;
-        let (records, queue) = sync_channel(AUDIT_QUEUE_RECORDS);
-        drop(env.tasks.thread("audit log", move || file.write_all(&queue)));
+        let mut files = AuditFiles::open(path)?;
+        let (log, queue) = Self::with_queue(includes_data);
+        let counts = Arc::clone(&log.counts);
+        drop(env.tasks.thread("audit log", move || write_all(&mut files, &queue, &counts)));
         IS_ON.store(true, Ordering::Relaxed);
-        Ok(Self { records, missed: AtomicU64::new(0), includes_data })
+        Ok(log)
+    }
+
+    fn with_queue(includes_data: bool) -> (Self, Receiver<QueuedLine>) {
+        let (records, queue) = sync_channel(2 * AUDIT_QUEUE_RECORDS);
+        (Self { records, counts: Arc::default(), includes_data }, queue)
+    }
+
+    /// Registers the metric of lost records.
+    pub(crate) fn register(&self, metrics: &Metrics) {
+        // An alert on an increase needs the series before the first loss.
+        for kind in [Kind::Admin, Kind::Refusal, Kind::Data] {
+            self.counts.lost(kind);
+        }
+        let help = "Records that the audit log lacks because its disk was slow or failed, by kind";
+        metrics.register(|r| drop(r.add("audit_records_lost", help, self.counts.lost.clone())));
     }
 
     fn add(&self, mut record: AuditRecord) {
-        record.missed = self.missed.swap(0, Ordering::Relaxed);
-        let missed = record.missed;
-        if self.records.try_send(record).is_err() {
-            self.missed.fetch_add(missed + 1, Ordering::Relaxed);
+        let (kind, missed) = (record.kind, self.counts.missed.swap(0, Ordering::Relaxed));
+        record.missed = (missed > 0).then_some(missed);
+        let mut text = serde_json::to_vec(&record).expect("a record holds only JSON values");
+        text.push(b'\n');
+        let line = QueuedLine { kind, text, missed };
+        let (queued, bytes) = (self.counts.queued(kind), line.bytes());
+        let has_room = queued.fetch_add(bytes, Ordering::Relaxed) + bytes <= AUDIT_QUEUE_BYTES;
+        if !has_room || self.records.try_send(line).is_err() {
+            queued.fetch_sub(bytes, Ordering::Relaxed);
+            self.counts.lose(kind, missed);
         }
     }
 }
 
-/// The file that is being written.
-struct AuditFile {
-    path: PathBuf,
-    file: File,
-    bytes: u64,
-}
-
-impl AuditFile {
-    fn open(path: &Path) -> io::Result<Self> {
-        let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
-        let bytes = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), file, bytes })
-    }
-
-    /// Writes the records until the node ends.
-    fn write_all(&mut self, queue: &Receiver<AuditRecord>) {
-        let mut has_failed = false;
-        while let Ok(record) = queue.recv() {
-            let written = self.write(&record);
-            if let (Err(error), false) = (&written, has_failed) {
-                let path = self.path.display();
+/// Writes the records until the node ends.
+fn write_all(files: &mut AuditFiles, queue: &Receiver<QueuedLine>, counts: &Counts) {
+    let mut has_failed = false;
+    while let Ok(line) = queue.recv() {
+        let written = files.write(line.kind, &line.text);
+        counts.queued(line.kind).fetch_sub(line.bytes(), Ordering::Relaxed);
+        if let Err(error) = &written {
+            counts.lose(line.kind, line.missed);
+            if !has_failed {
+                let path = files.path().display();
                 tracing::error!(%path, %error, "cannot write the audit log; requests go on unrecorded");
             }
-            has_failed = written.is_err();
         }
-    }
-
-    fn write(&mut self, record: &AuditRecord) -> io::Result<()> {
-        let mut line = serde_json::to_vec(record)?;
-        line.push(b'\n');
-        if self.bytes > 0 && self.bytes + line.len() as u64 > AUDIT_FILE_BYTES {
-            self.rotate()?;
-        }
-        self.file.write_all(&line)?;
-        self.bytes += line.len() as u64;
-        Ok(())
-    }
-
-    /// Renames `audit.log` to `audit.log.1`, `audit.log.1` to `audit.log.2`, and so on.
-    #[allow(clippy::disallowed_methods, reason = "no simulation has an audit log")]
-    fn rotate(&mut self) -> io::Result<()> {
-        let numbered = |number: usize| {
-            let mut name = self.path.clone().into_os_string();
-            name.push(format!(".{number}"));
-            PathBuf::from(name)
-        };
-        for number in (1..AUDIT_FILES_MAX - 1).rev() {
-            match std::fs::rename(numbered(number), numbered(number + 1)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
-        }
-        std::fs::rename(&self.path, numbered(1))?;
-        *self = Self::open(&self.path)?;
-        Ok(())
+        has_failed = written.is_err();
     }
 }
 
-/// A request that may be recorded when it is answered.
-#[derive(Debug)]
-pub(super) struct AuditedRequest {
-    target: String,
-    from: Option<String>,
-    user: Option<String>,
-    /// Whether it is recorded whatever its outcome.
-    is_wanted: bool,
+fn outcome_name(outcome: Outcome) -> &'static str {
+    match outcome {
+        Outcome::Applied => "applied",
+        Outcome::NotApplied => "not_applied",
+        Outcome::Unknown => "unknown",
+    }
 }
 
-impl AuditedRequest {
-    pub(super) fn begin(log: &AuditLog, entry: Option<&RouteEntry>, request: &Request) -> Self {
-        let origin = request.extensions().get::<RequestOrigin>();
-        let is_change = !matches!(*request.method(), Method::GET | Method::HEAD);
-        let is_administrative =
-            entry.and_then(|entry| entry.need(request.method())).is_some_and(Need::is_admin);
-        Self {
-            target: target(request),
-            from: origin.map(|RequestOrigin(address)| address.to_string()),
-            user: None,
-            is_wanted: log.includes_data || (is_change && is_administrative),
-        }
-    }
-
-    /// Records who the client is.
-    pub(super) fn identify(&mut self, access: &Access) {
-        self.user = access.user().map(str::to_owned);
-    }
-
-    /// Adds the request to the log, if it belongs there.
-    pub(super) fn answered(
-        self,
-        log: &AuditLog,
-        method: &'static str,
-        request_id: &str,
-        response: &Response,
-        now_ms: u64,
-    ) {
-        let status = response.status().as_u16();
-        if !self.is_wanted && !matches!(status, 401 | 403) {
-            return;
-        }
-        let outcome = match response.extensions().get::<Outcome>() {
-            None | Some(Outcome::Applied) => "applied",
-            Some(Outcome::NotApplied) => "not_applied",
-            Some(Outcome::Unknown) => "unknown",
-        };
+impl HttpService {
+    /// Records in the audit log that `--admin-token-file` has made a token that of an administrator, or may
+    /// have.
+    pub fn audit_token_file(&self, user: &str, token_id: &str, outcome: Outcome) {
+        let Some(state) = self.state() else { return };
+        let Some(log) = &state.audit else { return };
+        let details = [("user", user), ("token_id", token_id)];
         log.add(AuditRecord {
-            time: rfc3339(now_ms),
-            request_id: request_id.to_owned(),
-            user: self.user,
-            from: self.from,
-            method,
-            target: self.target,
-            status,
-            outcome,
-            missed: 0,
+            time: rfc3339(state.service.env().clock.wall_ms()),
+            kind: Kind::Admin,
+            event: Some("admin_token_file"),
+            details: details.into_iter().map(|(name, text)| (name.into(), text.into())).collect(),
+            outcome: outcome_name(outcome),
+            ..AuditRecord::default()
         });
-    }
-}
-
-/// Returns the path, with the parameters that name keys.
-fn target(request: &Request) -> String {
-    let mut target = request.uri().path().to_owned();
-    let names_keys = |pair: &&str| {
-        let name = pair.split('=').next().unwrap_or_default();
-        [KEY, PREFIX, START, END].iter().any(|known| known.name() == name.trim_end_matches("64"))
-    };
-    let pairs = request.uri().query().unwrap_or_default().split('&').filter(names_keys);
-    for (number, pair) in pairs.enumerate() {
-        target.push(if number == 0 { '?' } else { '&' });
-        target.push_str(pair);
-    }
-    // hyper accepts other characters than ASCII in a path.
-    let end = (0..=AUDIT_TARGET_BYTES.min(target.len())).rev();
-    let end = end.into_iter().find(|end| target.is_char_boundary(*end));
-    target.truncate(end.unwrap_or_default());
-    target
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_long_path_is_cut_between_characters() {
-        for begin in ["/", "/a"] {
-            let path = format!("{begin}{}", "é".repeat(AUDIT_TARGET_BYTES));
-            let request = Request::builder().uri(path).body(axum::body::Body::empty()).unwrap();
-            let target = target(&request);
-            assert!(target.len() + 1 >= AUDIT_TARGET_BYTES && target.len() <= AUDIT_TARGET_BYTES);
-        }
-    }
-
-    #[test]
-    fn full_files_are_renamed_and_the_oldest_is_deleted() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("audit.log");
-        let record = AuditRecord {
-            time: String::new(),
-            request_id: String::new(),
-            user: None,
-            from: None,
-            method: "PUT",
-            target: "/".to_owned(),
-            status: 200,
-            outcome: "applied",
-            missed: 0,
-        };
-        let mut file = AuditFile::open(&path).unwrap();
-        for _ in 0..AUDIT_FILES_MAX + 2 {
-            file.write(&record).unwrap();
-            file.bytes = AUDIT_FILE_BYTES;
-        }
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), AUDIT_FILES_MAX);
-        let text = std::fs::read_to_string(&path).unwrap();
-        assert!(text.ends_with("\n") && text.lines().count() == 1, "{text}");
     }
 }

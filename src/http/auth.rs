@@ -1,10 +1,10 @@
 //! `/v1/auth`: users, tokens and roles.
 //!
 //! Promises: a token is sent back only by the request that creates it, and never logged. Every change
-//! may be repeated.
+//! may be repeated. A change that is valid, and hardly what its sender means, is made with a warning.
 
 use axum::extract::Request;
-use axum::http::Uri;
+use axum::http::{HeaderValue, Uri};
 use axum::response::Response;
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ use tetrarch_runtime::random_token;
 use tetrarch_service::{Access, ErrorCode, ceil_ms, token_hash};
 use tetrarch_wire::{
     AUTH_PATH, AuthRole, AuthRule, AuthSelf, AuthToken, AuthUser, AuthView, ChangeReply,
-    RoleChange, TokenCreated, TokenRequest, UserChange,
+    KV_WARNING, RoleChange, TokenCreated, TokenRequest, UserChange, ZERO_TTL_WARNING, name_warning,
 };
 
 use super::admin::{answer, changed};
@@ -66,7 +66,12 @@ pub(super) async fn require(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let requested = read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
+    let requested: TokenRequest =
+        read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
+    if requested.token.is_none() {
+        // The response has the only copy of the token, and a group without a majority would prevent it.
+        state.service.check_groups_respond(&request_ctx.context()).await?;
+    }
     create(state, request_ctx, requested, |hash, token| AccessCommand::Require { hash, token })
         .await
 }
@@ -80,13 +85,6 @@ pub(super) async fn open(
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    if state.must_require_auth {
-        return Err(HttpError::refused(
-            ErrorCode::Refused,
-            "this node runs with admin-token-file, so the cluster requires tokens: restart all nodes \
-             without that setting first",
-        ));
-    }
     change(state, request_ctx, AccessCommand::Open).await
 }
 
@@ -102,7 +100,9 @@ pub(super) async fn put_user(
     let name = name_in(request.uri().path())?;
     let UserChange { roles } = read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
     let roles = roles.into_iter().collect();
-    change(state, request_ctx, AccessCommand::SetUser { name, roles }).await
+    let warning = name_warning(&name);
+    let response = change(state, request_ctx, AccessCommand::SetUser { name, roles }).await?;
+    Ok(with_warnings(response, request_ctx, warning))
 }
 
 /// Deletes a user, and revokes all tokens of this user.
@@ -126,9 +126,12 @@ pub(super) async fn put_role(
     request: Request,
 ) -> Result<Response, HttpError> {
     let name = name_in(request.uri().path())?;
-    let RoleChange { rules } = read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
-    let rules = rules.into_iter().map(rule).collect::<Result<_, _>>()?;
-    change(state, request_ctx, AccessCommand::SetRole { name, rules }).await
+    let role: RoleChange = read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
+    let warnings = role.warnings();
+    let warnings = warnings.iter().map(String::as_str).chain(name_warning(&name));
+    let rules = role.rules.into_iter().map(rule).collect::<Result<_, _>>()?;
+    let response = change(state, request_ctx, AccessCommand::SetRole { name, rules }).await?;
+    Ok(with_warnings(response, request_ctx, warnings))
 }
 
 /// Deletes a role that no user has.
@@ -164,7 +167,36 @@ pub(super) async fn revoke_token(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    remove(state, request_ctx, request.uri(), |id| AccessCommand::RevokeToken { id }).await
+    refuse_query(request.uri().query())?;
+    let id = name_in(request.uri().path()).unwrap_or_default();
+    if !TokenHash::is_id(&id) {
+        // It may be the token itself, which must reach neither the response nor a log.
+        let detail = "there is no token with this id, and none was revoked: an id has 12 hexadecimal \
+            digits, as `tetrarch auth show` lists them; `tetrarch auth revoke-token` also takes a token";
+        return Err(HttpError::refused(ErrorCode::RefusedNotFound, detail));
+    }
+    let before = state.service.catalog().map(|catalog| view(&catalog.access)).unwrap_or_default();
+    if let Some(token) = before.tokens.iter().find(|token| token.id == id) {
+        request_ctx.audit.detail("user", &token.user);
+    }
+    let warning = before.revocation_warning(&id);
+    let response = change(state, request_ctx, AccessCommand::RevokeToken { id }).await?;
+    Ok(with_warnings(response, request_ctx, warning))
+}
+
+/// Adds warnings to the response about a change, and to the node's log.
+fn with_warnings<'a>(
+    mut response: Response,
+    request_ctx: &RequestContext,
+    warnings: impl IntoIterator<Item = &'a str>,
+) -> Response {
+    for warning in warnings {
+        let request_id = request_ctx.id.to_string();
+        tracing::warn!(request_id, warning, "a change of access may be a mistake");
+        let value = HeaderValue::from_str(warning).expect("a warning is printable ASCII");
+        response.headers_mut().append(KV_WARNING, value);
+    }
+    response
 }
 
 /// Removes what the path names.
@@ -207,8 +239,11 @@ async fn create(
         expires_ms: ttl.map(|ttl| created_ms.saturating_add(ceil_ms(ttl))),
     };
     let hash = token_hash(token.as_bytes());
+    request_ctx.audit.detail("token_id", &hash.id());
     state.service.change_access(command(hash, entry), &request_ctx.context()).await?;
-    Ok(answer(state, request_ctx, TokenCreated { id: hash.id(), user, token }))
+    let warning = ttl.filter(|ttl| ttl.is_zero()).map(|_| ZERO_TTL_WARNING);
+    let response = answer(state, request_ctx, TokenCreated { id: hash.id(), user, token });
+    Ok(with_warnings(response, request_ctx, warning))
 }
 
 /// Returns whether a text can be a token: long enough not to be guessed, and fit for a header.

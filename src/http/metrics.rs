@@ -12,6 +12,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
 use tetrarch_service::Outcome;
 
+use super::audit::RefusedCertificates;
 use super::routes::KEY_ROUTE;
 
 /// Upper ends of the latency buckets in seconds: fine in the range of a healthy node.
@@ -45,6 +46,8 @@ pub struct HttpMetrics {
     frequent: Arc<[OnceLock<(Counter, Histogram)>; FREQUENT.len()]>,
     running: Gauge,
     connections_refused: Counter,
+    /// The refused client certificates that are not reported yet.
+    pub(crate) refused_certificates: Arc<RefusedCertificates>,
 }
 
 impl HttpMetrics {
@@ -62,6 +65,7 @@ impl HttpMetrics {
                 Family::new_with_constructor(|| Histogram::new(BUCKETS)),
             ),
             frequent: Arc::default(),
+            refused_certificates: Arc::default(),
             running: r.add("http_requests_running", "Requests being served", Gauge::default()),
             connections_refused: r.add(
                 "http_connections_refused",

@@ -21,12 +21,13 @@ mod memory;
 mod namespaces;
 mod parameters;
 mod proxies;
+mod revocation;
 pub(crate) mod sockets;
 
 pub(super) struct TestApi {
     service: Service,
     pub(super) world: Arc<World>,
-    router: HttpService,
+    pub(super) router: HttpService,
 }
 
 /// A response that was read to its end.

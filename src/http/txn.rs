@@ -13,7 +13,7 @@ use tetrarch_service::memory::txn_result_bytes;
 use tetrarch_service::{Condition, EntityTag, KeyStep, TxnRequest, TxnResult};
 use tetrarch_wire::{self as wire, KV_REVISION, OpResult};
 
-use super::access::{check_known, check_txn};
+use super::access::{check_known, check_txn, operations_of};
 use super::exact::{Exact, ExactTxn};
 use super::idempotency;
 use super::json_ops::{Verb, comparison, parse_op};
@@ -52,6 +52,7 @@ pub(super) async fn txn(
     let parsing = reserve_parsing(state, request_ctx, &body).await?;
     let (txn, then, otherwise) = parse_txn(parse_json(&body)?, &ExactTxn::of(&body))?;
     drop(parsing);
+    request_ctx.audit.transaction(operations_of(&txn));
     check_txn(&request_ctx.access, &namespace, &txn)?;
     let memory = reserve_result(state, request_ctx, txn_result_bytes(&txn)).await?;
     let done = state.service.txn(&namespace, txn, context).await?;

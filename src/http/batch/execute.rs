@@ -153,6 +153,20 @@ impl BatchRun {
         check_rights(&self.request_ctx.access, op.rights(), &self.namespace, op.key())
     }
 
+    /// Refuses the lines that the client may not make, and tells the audit log of all.
+    fn refuse_forbidden(&self, lines: &mut [ParsedLine]) {
+        let mut refused = Vec::new();
+        for line in lines.iter_mut() {
+            if let Err(refusal) = line.step.as_ref().map_or(Ok(()), |op| self.check(op)) {
+                refused.extend(std::mem::replace(&mut line.step, Err(refusal)));
+            }
+        }
+        let audit = &self.request_ctx.audit;
+        audit.refused_lines(refused.iter().map(|op| (op.rights(), &op.key()[..])));
+        let allowed = lines.iter().filter_map(|line| line.step.as_ref().ok());
+        audit.started_lines(allowed.map(|op| (op.rights(), &op.key()[..])));
+    }
+
     /// Executes lines; their results take their memory from the reservation.
     async fn run(
         &self,
@@ -160,12 +174,7 @@ impl BatchRun {
         allowance: ReadAllowance,
         memory: &mut Reservation,
     ) -> ChunkResults {
-        for line in &mut lines {
-            let allowed = line.step.as_ref().map_or(Ok(()), |op| self.check(op));
-            if let Err(refusal) = allowed {
-                line.step = Err(refusal);
-            }
-        }
+        self.refuse_forbidden(&mut lines);
         let context = Context {
             // Each chunk has the timeout of a request; the batch as a whole has none.
             deadline: self.clock.now() + self.request_ctx.timeout,

@@ -293,6 +293,8 @@ async fn unread_results_limit_stops_execution() {
         session,
         demands_weak: false,
         access: Access::Open,
+        admission: tetrarch_service::Admission::default(),
+        audit: crate::audit::AuditNotes::default(),
     };
     let backend = BatchBackend::Linearizable(service.batch("default"));
     let run = BatchRun {

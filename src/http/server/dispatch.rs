@@ -26,6 +26,7 @@ use super::middleware::{self, RequestInProgress, has_spans};
 use super::response_head::{Prefix, adapt};
 use crate::ApiState;
 use crate::access::authorize;
+use crate::access::lasting::if_still_allowed;
 use crate::keys::{read, write};
 use crate::routes::{KEY_ROUTE, RouteEntry, entry};
 
@@ -45,6 +46,12 @@ struct Inner {
 
 impl HttpService {
     pub(crate) fn new(state: ApiState, router: Router) -> Self {
+        if let Some(log) = &state.audit {
+            log.register(&state.registry);
+        }
+        if state.must_require_auth {
+            state.service.insist_on_tokens();
+        }
         Self(Arc::new(Inner { state: Some(state), router, built: None }))
     }
 
@@ -56,6 +63,11 @@ impl HttpService {
     /// Returns the service that answers now: the node's own one as soon as it is built.
     pub(crate) fn current(&self) -> &Self {
         self.0.built.as_ref().and_then(|built| built.get()).unwrap_or(self)
+    }
+
+    /// Returns the state of the node's own service, once that is built.
+    pub(crate) fn state(&self) -> Option<&ApiState> {
+        self.current().0.state.as_ref()
     }
 
     /// Counts a refused connection.
@@ -76,18 +88,18 @@ impl HttpService {
                 adapt(response.headers_mut(), prefix.as_ref());
                 return response;
             };
-            let (mut handling, admitted) =
-                RequestInProgress::begin(state, Some(entry), &mut request);
+            let (handling, admitted) = RequestInProgress::begin(state, Some(entry), &mut request);
             let response = match admitted {
                 Err(refusal) => refusal,
                 Ok(mut request_ctx) => {
                     let admitted =
                         authorize(state, Some(entry), (&request).into(), &mut request_ctx).await;
-                    handling.identify(&request_ctx);
+                    handling.identify(&request_ctx, admitted.is_ok(), &mut request);
                     let result = match admitted {
                         Err(refusal) => Err(refusal),
                         Ok(()) if request.method() == Method::GET => {
-                            read::get_key(state, &request_ctx, request).await
+                            let read = read::get_key(state, &request_ctx, request).await;
+                            if_still_allowed(read, state, &request_ctx)
                         }
                         Ok(()) => write::put_key(state, &request_ctx, request).await,
                     };

@@ -98,6 +98,7 @@ impl HttpError {
 
     /// Returns the error as an HTTP response.
     pub(crate) fn response(self, state: &ApiState, request_ctx: &RequestContext) -> Response {
+        request_ctx.audit.failed(&self);
         let mut problem = self.problem(state, request_ctx);
         let status = status(self.code);
         if status == StatusCode::PRECONDITION_FAILED && request_ctx.demands_weak {

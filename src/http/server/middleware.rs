@@ -17,7 +17,7 @@ use tracing::level_filters::LevelFilter;
 use tetrarch_model::GroupId;
 use tetrarch_runtime::Moment;
 use tetrarch_service::request_counts::{CountedNamespace, RequestKind};
-use tetrarch_service::{Access, Context, IdempotencyKey, Outcome, RequestId, Session};
+use tetrarch_service::{Access, Admission, Context, IdempotencyKey, Outcome, RequestId, Session};
 use tetrarch_tls::CertificateOwner;
 use tetrarch_wire as wire;
 
@@ -25,14 +25,15 @@ use super::concurrency_limits::{LimitClass, RequestPermit};
 use super::error::HttpError;
 use super::header_text::formatted;
 use crate::access::authorize;
-use crate::audit::AuditedRequest;
+use crate::access::lasting::serve_while_allowed;
+use crate::audit::{AuditNotes, AuditedRequest};
 use crate::finish::finish;
 use crate::metrics::Running;
 use crate::parse::etag::demands_weak;
 use crate::parse::{namespace_text, request_id, request_timeout, special_headers, text_header};
 use crate::routes::{RouteEntry, entry};
 use crate::trace::TracedRequest;
-use crate::{ApiState, ClientCertificate, access, cors, origin, trace};
+use crate::{ApiState, ClientCertificate, cors, origin, trace};
 
 const REQUEST_ID: HeaderName = HeaderName::from_static(wire::REQUEST_ID);
 
@@ -48,6 +49,10 @@ pub(crate) struct RequestContext {
     pub(crate) demands_weak: bool,
     /// What the client may do.
     pub(crate) access: Access,
+    /// Why the request was admitted.
+    pub(crate) admission: Admission,
+    /// The notes for the audit log.
+    pub(crate) audit: AuditNotes,
 }
 
 impl RequestContext {
@@ -60,7 +65,7 @@ impl RequestContext {
     pub(crate) fn context_with_idempotency(&self, key: Option<IdempotencyKey>) -> Context {
         let (deadline, request_id) = (self.deadline, self.id.clone());
         let (session, access) = (self.session.clone(), self.access.clone());
-        let admission = tetrarch_service::Admission::default();
+        let admission = self.admission.clone();
         Context { deadline, request_id, idempotency_key: key, session, access, admission }
     }
 }
@@ -119,12 +124,12 @@ pub(crate) async fn handle_with_limits<F: Future<Output = Response>>(
     mut request: Request,
     serve: impl FnOnce(RequestContext, Request) -> F,
 ) -> Response {
-    let (mut handling, admitted) = RequestInProgress::begin(state, entry, &mut request);
+    let (handling, admitted) = RequestInProgress::begin(state, entry, &mut request);
     let response = match admitted {
         Err(refusal) => refusal,
         Ok(mut request_ctx) => {
             let admitted = authorize(state, entry, (&request).into(), &mut request_ctx).await;
-            handling.identify(&request_ctx);
+            handling.identify(&request_ctx, admitted.is_ok(), &mut request);
             if let Err(refusal) = admitted {
                 return handling.finish(refusal.response(state, &request_ctx));
             }
@@ -136,17 +141,8 @@ pub(crate) async fn handle_with_limits<F: Future<Output = Response>>(
                 route = handling.route(),
                 method = handling.method,
             );
-            if access::may_last(entry, &request_ctx.access) {
-                let served = access::serve_while_allowed(
-                    &state.service,
-                    request_ctx.clone(),
-                    request,
-                    |request_ctx, request| serve(request_ctx, request).instrument(span),
-                );
-                served.await.unwrap_or_else(|refusal| refusal.response(state, &request_ctx))
-            } else {
-                serve(request_ctx, request).instrument(span).await
-            }
+            let serve = |request_ctx, request| serve(request_ctx, request).instrument(span);
+            serve_while_allowed(state, entry, request_ctx, request, serve).await
         }
     };
     handling.finish(response)
@@ -175,8 +171,7 @@ pub(crate) struct RequestInProgress<'a> {
     id: HeaderValue,
     /// Boxed, because every request would be larger by it.
     traced: Option<Box<TracedRequest>>,
-    /// Boxed for the same reason.
-    audited: Option<Box<AuditedRequest>>,
+    audited: Option<AuditedRequest>,
     /// The chosen origin of the page that sends the request.
     cors: Option<Box<HeaderValue>>,
     _permit: Option<RequestPermit<'a>>,
@@ -205,6 +200,10 @@ impl<'a> RequestInProgress<'a> {
             Err(error) => (Some(error), Default::default()),
         };
         let demands_weak = demands_weak(headers);
+        let method = method_label(request.method());
+        let audited = (state.audit.as_ref()).map(|log| {
+            AuditedRequest::begin(log, &state.service, entry, request, id.clone(), method)
+        });
         let request_ctx = RequestContext {
             id,
             deadline: began + timeout,
@@ -212,6 +211,8 @@ impl<'a> RequestInProgress<'a> {
             session,
             demands_weak,
             access: Access::Open,
+            admission: Admission::default(),
+            audit: audited.as_ref().map(AuditedRequest::notes).unwrap_or_default(),
         };
         let limit_class = entry.map_or(LimitClass::Request, |entry| entry.limit_class);
         let (permit, full) = match state.permits.of(limit_class) {
@@ -224,7 +225,6 @@ impl<'a> RequestInProgress<'a> {
             request.extensions_mut().remove::<ClientCertificate>();
             request.extensions_mut().remove::<CertificateOwner>();
         }
-        let method = method_label(request.method());
         let mut handling = Self {
             state,
             entry,
@@ -233,14 +233,11 @@ impl<'a> RequestInProgress<'a> {
             counted: counted(state, entry, request),
             id: id_value,
             traced: None,
-            audited: None,
+            audited,
             cors,
             _permit: permit,
             _running: running,
         };
-        if let Some(log) = &state.audit {
-            handling.audited = Some(Box::new(AuditedRequest::begin(log, entry, request)));
-        }
         if trace::is_on() {
             let traced = state.traces.observe_request(handling.route(), request);
             handling.traced = traced.map(Box::new);
@@ -259,9 +256,14 @@ impl<'a> RequestInProgress<'a> {
     }
 
     /// Records who the client is, for the audit log.
-    pub(crate) fn identify(&mut self, request_ctx: &RequestContext) {
-        if let Some(audited) = &mut self.audited {
-            audited.identify(&request_ctx.access);
+    pub(crate) fn identify(
+        &self,
+        request_ctx: &RequestContext,
+        is_admitted: bool,
+        request: &mut Request,
+    ) {
+        if let Some(audited) = &self.audited {
+            audited.identify(&request_ctx.access, is_admitted, request);
         }
     }
 
@@ -274,9 +276,8 @@ impl<'a> RequestInProgress<'a> {
     pub(crate) fn finish(self, mut response: Response) -> Response {
         let route = self.route();
         let Self { state, entry, method, began, counted, id, traced, audited, cors, .. } = self;
-        if let (Some(audited), Some(log)) = (audited, &state.audit) {
-            let now_ms = state.service.env().clock.wall_ms();
-            audited.answered(log, method, id.to_str().unwrap_or_default(), &response, now_ms);
+        if let Some(audited) = audited {
+            audited.answered(&response);
         }
         response.headers_mut().insert(REQUEST_ID, id);
         finish(&mut response, entry, method);

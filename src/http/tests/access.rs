@@ -251,7 +251,7 @@ async fn body_operations_need_rights_for_their_keys() {
     for namespace in ["default2", "missing"] {
         let path = format!("/v1/ns/{namespace}/txn");
         // It is refused before its namespace is looked up.
-        assert_eq!(ask(&api, "other", ("POST", &path), "{}").await.status, 400);
+        assert_eq!(ask(&api, "other", ("POST", &path), "{}").await.status, 403);
         let near = json!({"ttl": "9s", "near": {"ns": namespace, "key": "k"}}).to_string();
         assert_eq!(ask(&api, "other", ("POST", "/v1/leases"), &near).await.status, 403);
     }

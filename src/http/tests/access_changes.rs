@@ -208,3 +208,35 @@ async fn lagging_node_uses_the_newest_tokens() {
     let (read, ()) = tokio::join!(read, back);
     assert_eq!(read.status, 404, "the token is newer than what the node knew");
 }
+
+#[tokio::test(start_paused = true)]
+async fn admitted_requests_end_with_the_certificate() {
+    let api = TestApi::new(8);
+    secure(&api.world);
+    let ask = async |uri: &str, token: Option<&str>, end_ms| {
+        let mut request = get(uri, token);
+        request.extensions_mut().insert(ClientCertificate("other".into()));
+        request.extensions_mut().insert(tetrarch_tls::CertificateEnd(end_ms));
+        api.answer(request).await.status()
+    };
+    let key = "/v1/ns/default/keys/other/k";
+    assert_eq!(ask(key, None, u64::MAX).await, 404);
+    assert_eq!(ask(key, None, 1).await, 401);
+    assert_eq!(ask(key, Some("other"), 1).await, 404, "a token has its own end");
+    assert_ne!(ask("/v1/ns/default/watch?prefix=other/", None, 1).await, 200);
+}
+
+impl TestApi {
+    /// Creates the API of a cluster that requires tokens.
+    pub(crate) fn secured(options: HttpOptions) -> Self {
+        let world = World::new();
+        secure(&world);
+        Self::of(world.service(1, true), world, options)
+    }
+
+    /// Sends a request with a token, and without a media type.
+    pub(crate) async fn ask(&self, token: &str, request: (&str, &str), body: &str) -> Answer {
+        let token = format!("Bearer {token}");
+        self.with(request.0, request.1, &[("authorization", &token)], body.to_owned()).await
+    }
+}

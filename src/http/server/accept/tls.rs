@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{TlsAcceptor, rustls};
 use tokio_util::sync::CancellationToken;
 
-use tetrarch_tls::NodeTls;
+use tetrarch_tls::{NodeTls, refusal_reason};
 
 use super::{Client, serve_client};
 use crate::limited::without_tls;
@@ -102,6 +102,11 @@ impl TlsListener {
             Some(Err(error)) => {
                 let from = client.from;
                 tracing::debug!(%from, %error, "TLS handshake with a client failed");
+                if let Some(refusal @ rustls::Error::InvalidCertificate(_)) =
+                    error.get_ref().and_then(|cause| cause.downcast_ref())
+                {
+                    client.service.refused_certificate(from, &refusal_reason(refusal));
+                }
             }
             None => {}
         }

@@ -1,0 +1,148 @@
+//! The files of the audit log.
+//!
+//! ```text
+//!   FILE -> FILE.1 -> … -> FILE.7 -- its administrative records --> FILE.admin -> … -> FILE.admin.7
+//! ```
+//!
+//! Promises: a file of [`AUDIT_FILE_BYTES`] is renamed, and there are at most [`AUDIT_FILES_MAX`] of each
+//! series. Only administrative records displace administrative records. A file that was moved away is begun
+//! anew, and the older ones stay. A device or a pipe is never renamed.
+
+#![allow(clippy::disallowed_methods, reason = "no simulation has an audit log")]
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use super::Kind;
+use super::limits::AUDIT_QUEUE_BYTES;
+use crate::limits::{AUDIT_FILE_BYTES, AUDIT_FILES_MAX};
+
+/// The file that is being written, and the older ones.
+pub(super) struct AuditFiles {
+    series: Series,
+}
+
+impl AuditFiles {
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        Self::with_file_bytes(path, AUDIT_FILE_BYTES)
+    }
+
+    pub(super) fn with_file_bytes(path: &Path, bytes_max: u64) -> io::Result<Self> {
+        Ok(Self { series: Series::open(path.to_owned(), bytes_max)? })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.series.path
+    }
+
+    /// Appends a line. If no new file can be begun, only an administrative record is added to the old one.
+    pub(super) fn write(&mut self, kind: Kind, line: &[u8]) -> io::Result<()> {
+        match self.make_room(line.len()) {
+            Err(error) if kind != Kind::Admin => Err(error),
+            _ => self.series.file.write_all(line),
+        }
+    }
+
+    fn make_room(&mut self, bytes: usize) -> io::Result<()> {
+        if !self.series.is_full(bytes)? {
+            return Ok(());
+        }
+        if self.series.first_free_number().is_none() {
+            self.retire_oldest()?;
+        }
+        self.series.rotate()
+    }
+
+    /// Moves the administrative records of the oldest file to their own series, and deletes that file.
+    fn retire_oldest(&self) -> io::Result<()> {
+        let path = self.series.numbered(AUDIT_FILES_MAX - 1);
+        let mut oldest = BufReader::new(File::open(&path)?);
+        let (mut kept, mut line) = (None::<Series>, Vec::new());
+        // No record is longer than the queue.
+        while oldest.by_ref().take(AUDIT_QUEUE_BYTES as u64).read_until(b'\n', &mut line)? > 0 {
+            if is_kept(&line) {
+                let Series { path, bytes_max, .. } = &self.series;
+                let series = match &mut kept {
+                    Some(series) => series,
+                    None => kept.insert(Series::open(with_suffix(path, "admin"), *bytes_max)?),
+                };
+                if series.is_full(line.len())? {
+                    series.rotate()?;
+                }
+                series.file.write_all(&line)?;
+            }
+            line.clear();
+        }
+        kept.map_or(Ok(()), |series| series.file.sync_data())?;
+        fs::remove_file(path)
+    }
+}
+
+/// Returns whether a line is an administrative record. A line of release 0.2.0 has no kind, and may be one.
+fn is_kept(line: &[u8]) -> bool {
+    let second_field = line.split(|byte| *byte == b',').nth(1);
+    !matches!(second_field, Some(br#""kind":"refusal""# | br#""kind":"data""#))
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(format!(".{suffix}"));
+    name.into()
+}
+
+/// A file that is being written, and its numbered predecessors.
+struct Series {
+    path: PathBuf,
+    file: File,
+    bytes_max: u64,
+}
+
+impl Series {
+    fn open(path: PathBuf, bytes_max: u64) -> io::Result<Self> {
+        Ok(Self { file: append_to(&path)?, path, bytes_max })
+    }
+
+    /// Returns whether a new file must begin before these bytes. Opens the path again if another program has
+    /// moved the file away.
+    fn is_full(&mut self, bytes: usize) -> io::Result<bool> {
+        let mut open = self.file.metadata()?;
+        // `/dev/stdout` is a link, which may lead to a file.
+        let is_link_to_stream = self.path.parent() == Some(Path::new("/dev"))
+            || ["/dev/fd", "/proc"].iter().any(|directory| self.path.starts_with(directory));
+        if !open.is_file() || is_link_to_stream {
+            return Ok(false);
+        }
+        let named = fs::metadata(&self.path);
+        if !named.is_ok_and(|named| (named.dev(), named.ino()) == (open.dev(), open.ino())) {
+            self.file = append_to(&self.path)?;
+            open = self.file.metadata()?;
+        }
+        Ok(open.len() > 0 && open.len() + bytes as u64 > self.bytes_max)
+    }
+
+    fn numbered(&self, number: usize) -> PathBuf {
+        with_suffix(&self.path, &number.to_string())
+    }
+
+    fn first_free_number(&self) -> Option<usize> {
+        (1..AUDIT_FILES_MAX).find(|number| !self.numbered(*number).exists())
+    }
+
+    /// Renames `FILE` to `FILE.1`, `FILE.1` to `FILE.2`, and so on. It stops at the first free number, so
+    /// that attempts which fail halfway delete no further file.
+    fn rotate(&mut self) -> io::Result<()> {
+        let last = self.first_free_number().unwrap_or(AUDIT_FILES_MAX - 1);
+        for number in (1..last).rev() {
+            fs::rename(self.numbered(number), self.numbered(number + 1))?;
+        }
+        fs::rename(&self.path, self.numbered(1))?;
+        self.file = append_to(&self.path)?;
+        Ok(())
+    }
+}
+
+fn append_to(path: &Path) -> io::Result<File> {
+    OpenOptions::new().append(true).create(true).mode(0o600).open(path)
+}

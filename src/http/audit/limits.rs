@@ -1,0 +1,13 @@
+//! The limits of the queue and the records of the audit log.
+
+use std::time::Duration;
+
+/// Bytes of records that wait for the disk; further ones are left out. Administrative records have as many
+/// bytes and records for themselves.
+pub(super) const AUDIT_QUEUE_BYTES: usize = 8 * 1024 * 1024;
+
+/// Most lines of a batch in one record.
+pub(super) const AUDIT_RECORD_KEYS_MAX: usize = 128;
+
+/// Time after the report of a refused client certificate in which further ones are only counted.
+pub(super) const AUDIT_CERTIFICATE_PAUSE: Duration = Duration::from_secs(1);

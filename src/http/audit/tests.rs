@@ -1,0 +1,255 @@
+//! Tests of the audit log: its records, its queue and its files.
+
+use std::fs;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::Request;
+use futures_util::FutureExt;
+use serde_json::json;
+
+use super::*;
+use crate::HttpOptions;
+use crate::limits::{AUDIT_FILES_MAX, AUDIT_TARGET_BYTES};
+use crate::routes::TABLE;
+use crate::tests::TestApi;
+use tetrarch_service::token_hash;
+
+const SECRET: &str = "0123456789abcdef0123456789abcdef0123456789";
+
+/// A node that requires tokens, and the queue of its audit log.
+struct Audited {
+    api: TestApi,
+    queue: Receiver<QueuedLine>,
+}
+
+impl Audited {
+    fn new(includes_data: bool) -> Self {
+        let (log, queue) = AuditLog::with_queue(includes_data);
+        let options = HttpOptions { audit: Some(log), ..HttpOptions::default() };
+        Self { api: TestApi::secured(options), queue }
+    }
+
+    fn records(&self) -> Vec<Value> {
+        self.queue.try_iter().map(|line| serde_json::from_slice(&line.text).unwrap()).collect()
+    }
+
+    /// Makes a request, and returns its only record.
+    async fn record(&self, token: &str, request: (&str, &str), body: &str) -> Value {
+        self.api.ask(token, request, body).await;
+        let mut records = self.records();
+        assert_eq!(records.len(), 1, "{request:?}: {records:?}");
+        records.remove(0)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_names_the_user_and_the_key() {
+    let node = Audited::new(false);
+    for (request, body) in [
+        (("PUT", "/v1/ns/default/keys/us/7"), "x"),
+        (("POST", "/v1/ns/default/txn"), r#"{"then":[{"get":"us/7"}]}"#),
+        (("POST", "/v1/ns/default/batch"), "{\"get\":\"other/a\"}\n{\"get\":\"us/7\"}"),
+        (("PUT", "/v1/auth/users/us%2F7?key=us/7"), r#"{"roles":["admin"]}"#),
+    ] {
+        let record = node.record("other", request, body).await;
+        assert_eq!(
+            json!([record["kind"], record["user"], record["status"], record["outcome"]]),
+            json!(["refusal", "other", 403, "not_applied"])
+        );
+        let text = record.to_string();
+        assert!(text.contains("us/7") && !text.contains("other/a"), "{text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_administrative_record_names_its_object() {
+    let node = Audited::new(false);
+    for (request, details) in [
+        (("POST", "/v1/namespaces"), json!({"name": "payroll", "quota": 7})),
+        (("PUT", "/v1/auth/users/ann"), json!({"roles": ["reader"]})),
+        (("PATCH", "/v1/cluster/settings"), json!({"replace_after_s": 600})),
+    ] {
+        let record = node.record("admin", request, &details.to_string()).await;
+        assert_eq!(
+            json!([record["kind"], record["user"], record["details"], record["outcome"]]),
+            json!(["admin", "admin", details, "applied"])
+        );
+    }
+    let id = token_hash(SECRET.as_bytes()).id();
+    let body = json!({"user": "ann", "token": SECRET}).to_string();
+    let created = node.record("admin", ("POST", "/v1/auth/tokens"), &body).await;
+    assert_eq!(created["details"], json!({"user": "ann", "token_id": id}));
+    let revoked = node.record("admin", ("DELETE", &format!("/v1/auth/tokens/{id}")), "").await;
+    assert_eq!(revoked["details"], json!({"user": "ann"}));
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_of_all_data_are_recorded() {
+    let node = Audited::new(false);
+    for (method, uri, kind) in [
+        ("GET", "/v1/cluster/groups/1/rows", "admin"),
+        ("GET", "/v1/ns/default/trace", "admin"),
+        ("GET", "/v1/cluster/groups/1/changes", "data"),
+        ("POST", "/v1/ns/default/export", "data"),
+    ] {
+        let request = Request::builder().method(method).uri(uri);
+        let request = request.header("authorization", "Bearer admin");
+        drop(node.api.answer(request.body(Body::empty()).unwrap()).await);
+        let records = node.records();
+        assert_eq!(json!([records[0]["kind"], records[0]["target"]]), json!([kind, uri]));
+    }
+    node.api.ask("admin", ("GET", "/v1/ns/default/keys/k"), "").await;
+    assert_eq!(node.records(), [] as [Value; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn with_data_the_keys_of_bodies_are_recorded_without_values() {
+    let node = Audited::new(true);
+    let txn = r#"{"then":[{"put":"{a}1","value":"hidden"},{"get":"{a}2"}]}"#;
+    let record = node.record("admin", ("POST", "/v1/ns/default/txn"), txn).await;
+    assert_eq!(record["details"], json!({"write": ["{a}1"], "read": ["{a}2"]}));
+    let batch = "{\"put\":\"a\",\"value\":\"hidden\"}\n{\"delete\":\"b\"}\n";
+    node.api.ask("admin", ("POST", "/v1/ns/default/batch"), batch).await;
+    let text = json!(node.records()).to_string();
+    assert!(text.contains(r#""write":["a"]"#) && text.contains(r#""delete":["b"]"#), "{text}");
+    assert!(!text.contains("hidden"), "{text}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_whose_client_leaves_is_recorded_as_unknown() {
+    let node = Audited::new(false);
+    let mut change = Box::pin(node.api.ask("admin", ("POST", "/v1/namespaces"), r#"{"name":"x"}"#));
+    while node.api.world.proposals() == 0 {
+        assert!((&mut change).now_or_never().is_none());
+        tokio::task::yield_now().await;
+    }
+    drop(change);
+    let records = node.records();
+    assert_eq!(
+        json!([records[0]["kind"], records[0]["outcome"], records[0]["details"]]),
+        json!(["admin", "unknown", {"name": "x"}])
+    );
+    assert_eq!((records.len(), records[0].get("status")), (1, None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_in_the_wrong_place_is_not_recorded() {
+    let node = Audited::new(false);
+    let body = json!({"user": "other", "token": SECRET}).to_string();
+    node.record("admin", ("POST", "/v1/auth/tokens"), &body).await;
+    let (revoke, proposals) = (format!("/v1/auth/tokens/{SECRET}"), node.api.world.proposals());
+    let answer = node.api.ask("admin", ("DELETE", &revoke), "").await;
+    assert_eq!((answer.status, node.api.world.proposals()), (404, proposals));
+    assert!(!answer.problem().detail.contains(SECRET));
+    node.api.ask("admin", ("DELETE", &format!("/v1/auth/users/{SECRET}")), "").await;
+    node.api.ask("other", ("PUT", &format!("/v1/ns/default/keys/{SECRET}")), "").await;
+    for field in ["user", "tokn"] {
+        let body = json!({field: SECRET}).to_string();
+        node.api.ask("admin", ("POST", "/v1/auth/tokens"), &body).await;
+    }
+    let records = node.records();
+    assert_eq!(records.len(), 5);
+    assert!(!json!(records).to_string().contains(SECRET), "{records:?}");
+}
+
+#[test]
+fn all_fields_of_administrative_bodies_but_the_token_are_recorded() {
+    let document = serde_json::to_value(crate::openapi::document()).unwrap();
+    let mut fields = std::collections::BTreeSet::new();
+    for entry in TABLE {
+        for method in entry.methods() {
+            let body = &document["paths"][entry.path][method]["requestBody"]["content"];
+            let is_admin = entry.need(&method.parse().unwrap()).unwrap().is_admin();
+            if let Some(schema) = body["application/json"]["schema"]["$ref"].as_str()
+                && is_admin
+            {
+                let schema = document.pointer(&schema[1..]).unwrap();
+                fields.extend(schema["properties"].as_object().unwrap().keys().cloned());
+            }
+        }
+    }
+    assert!(fields.remove("token"));
+    assert_eq!(fields.iter().collect::<Vec<_>>(), text::BODY_FIELDS);
+}
+
+#[test]
+fn a_long_text_is_cut_between_characters() {
+    for begin in ["/", "/a"] {
+        let cut = text::cut(format!("{begin}{}", "é".repeat(AUDIT_TARGET_BYTES)));
+        assert!(cut.len() + 1 >= AUDIT_TARGET_BYTES && cut.len() <= AUDIT_TARGET_BYTES);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_certificates_are_recorded_at_a_limited_rate() {
+    let node = Audited::new(false);
+    let refuse = || node.api.router.refused_certificate(([127, 0, 0, 1], 9).into(), "expired");
+    (0..5).for_each(|_| refuse());
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    refuse();
+    let unreported = |record: &Value| record["details"]["unreported"].clone();
+    assert_eq!(node.records().iter().map(unreported).collect::<Vec<_>>(), [0, 4]);
+}
+
+#[test]
+fn refusals_that_fill_the_queue_are_counted_and_leave_room() {
+    let (log, queue) = AuditLog::with_queue(false);
+    (0..AUDIT_QUEUE_RECORDS + 3).for_each(|_| log.add(AuditRecord::default()));
+    log.add(AuditRecord { kind: Kind::Admin, ..AuditRecord::default() });
+    let last = queue.try_iter().last().unwrap();
+    assert_eq!((last.kind, last.missed), (Kind::Admin, 3));
+    assert_eq!([Kind::Refusal, Kind::Admin].map(|kind| log.counts.lost(kind).get()), [3, 0]);
+}
+
+fn write(files: &mut AuditFiles, kind: Kind, name: &str) {
+    let record = AuditRecord { kind, user: Some(name.to_owned()), ..AuditRecord::default() };
+    files.write(kind, format!("{}\n", serde_json::to_string(&record).unwrap()).as_bytes()).unwrap();
+}
+
+/// Returns the number of files in a directory, and their text.
+fn contents(directory: &Path) -> (usize, String) {
+    let read = |entry: io::Result<fs::DirEntry>| fs::read_to_string(entry.unwrap().path()).unwrap();
+    let texts: Vec<String> = fs::read_dir(directory).unwrap().map(read).collect();
+    (texts.len(), texts.concat())
+}
+
+#[test]
+fn only_administrative_records_displace_administrative_records() {
+    let dir = tempfile::tempdir().unwrap();
+    // Each file has one record.
+    let mut files = AuditFiles::with_file_bytes(&dir.path().join("audit"), 1).unwrap();
+    write(&mut files, Kind::Admin, "first");
+    for kind in [Kind::Refusal, Kind::Data].repeat(2 * AUDIT_FILES_MAX) {
+        write(&mut files, kind, "other");
+    }
+    let (count, text) = contents(dir.path());
+    assert_eq!((count, text.matches("first").count()), (AUDIT_FILES_MAX + 1, 1));
+    (0..3 * AUDIT_FILES_MAX).for_each(|_| write(&mut files, Kind::Admin, "later"));
+    let (count, text) = contents(dir.path());
+    assert_eq!((count, text.matches("later").count()), (2 * AUDIT_FILES_MAX, 2 * AUDIT_FILES_MAX));
+}
+
+#[test]
+#[allow(clippy::disallowed_methods, reason = "no simulation has an audit log")]
+fn a_file_that_is_moved_away_is_begun_anew() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("audit");
+    let mut files = AuditFiles::with_file_bytes(&path, 1).unwrap();
+    (0..AUDIT_FILES_MAX).for_each(|_| write(&mut files, Kind::Data, "old"));
+    fs::rename(&path, dir.path().join("archived")).unwrap();
+    write(&mut files, Kind::Data, "new");
+    assert!(fs::read_to_string(&path).unwrap().contains("new"));
+    assert_eq!(contents(dir.path()).1.matches("old").count(), AUDIT_FILES_MAX);
+}
+
+#[test]
+fn a_pipe_is_never_renamed() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("audit");
+    assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
+    let _reader = fs::OpenOptions::new().read(true).write(true).open(&path).unwrap();
+    let mut files = AuditFiles::with_file_bytes(&path, 1).unwrap();
+    (0..3).for_each(|_| write(&mut files, Kind::Admin, "ann"));
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+}
