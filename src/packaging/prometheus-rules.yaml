@@ -269,3 +269,13 @@ groups:
             Afterwards neither clients nor other nodes accept connections to this node. Put a new certificate into its
             file: the node reads it without a restart.
           runbook: docs/security.md#new-certificates
+
+      - alert: TetrarchAuditRecordsLost
+        expr: increase(tetrarch_audit_records_lost_total{kind="admin"}[10m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The audit log of {{ $labels.instance }} lacks administrative records"
+          description: >-
+            Its disk is full, has failed, or is too slow. The node's log names the error.
+          runbook: docs/access.md#audit-log

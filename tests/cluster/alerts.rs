@@ -51,7 +51,7 @@ async fn add_metrics(known: &mut Metrics, api: &Api, url: &str) {
     }
 }
 
-/// Runs a cluster with everything that has metrics: backups, TLS and an eventual namespace.
+/// Runs a cluster with everything that has metrics: backups, TLS, an audit log and an eventual namespace.
 async fn metrics_of_a_cluster() -> Metrics {
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
     let place: &'static str = dir.path().join("backups").display().to_string().leak();
@@ -81,7 +81,9 @@ async fn metrics_of_a_cluster() -> Metrics {
     })
     .await;
     cluster.terminate(1).await;
-    cluster.node_mut(1).set_flags(tls::flags(&files, "optional"));
+    let mut flags = tls::flags(&files, "optional");
+    flags.extend(["--audit-log".to_owned(), dir.path().join("audit").display().to_string()]);
+    cluster.node_mut(1).set_flags(flags);
     cluster.restart(1);
     cluster.wait_ready(1).await;
     add_metrics(&mut known, &api, &cluster.url(1)).await;

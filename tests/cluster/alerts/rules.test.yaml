@@ -177,3 +177,14 @@ tests:
           - {labels: '{alertname="TetrarchBackupTooOld", job="late"}', value: 1}
           - {labels: '{alertname="TetrarchBackupMissing", job="never"}', value: 1}
           - {labels: '{alertname="TetrarchCertificateExpires", job="late"}', value: 1}
+
+  - name: an audit log that loses administrative records, and one that loses refusals
+    interval: 1m
+    input_series:
+      - {series: 'tetrarch_audit_records_lost_total{instance="n1", kind="admin"}', values: "0x5 1x5"}
+      - {series: 'tetrarch_audit_records_lost_total{instance="n2", kind="refusal"}', values: "0+9x10"}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="TetrarchAuditRecordsLost", instance="n1"}', value: 1}
