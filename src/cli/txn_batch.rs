@@ -97,7 +97,10 @@ pub(super) async fn batch(args: BatchArgs, env: &Env) -> Result<(), CommandError
         let result = result.map_err(|error| CommandError::write(&error))?;
         bar.inc(1);
         let is_bad = result.status >= 400;
-        failed += u64::from(is_bad);
+        // An operation that took effect and lacks its result is shown, and has not failed.
+        let lacks_result =
+            result.code.as_deref() == Some("result_not_kept") && result.outcome == Outcome::Applied;
+        failed += u64::from(is_bad && !lacks_result);
         unknown += u64::from(is_bad && result.outcome == Outcome::Unknown);
         if is_bad || (args.namespace.json && !args.quiet) {
             bar.suspend(|| print::json(&json!(result)));

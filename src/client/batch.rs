@@ -20,7 +20,7 @@
 //! while let Some(result) = results.next().await {
 //!     let result = result?;
 //!     if result.status >= 400 {
-//!         println!("operation {} failed: {:?}", result.n, result.detail);
+//!         println!("operation {}, {:?}: {:?}", result.n, result.outcome, result.detail);
 //!     }
 //! }
 //! # Ok(()) }

@@ -236,6 +236,12 @@ impl ClientError {
         matches!(self, Self::Refused { problem, .. } if problem.status == 412)
     }
 
+    /// Whether an earlier try executed the request, and its response was too large to keep.
+    /// [`Self::outcome`] tells whether it changed anything.
+    pub fn is_result_not_kept(&self) -> bool {
+        matches!(self, Self::Refused { problem, .. } if problem.code == RESULT_NOT_KEPT)
+    }
+
     /// Whether the lease does not exist, so that all keys and locks attached to it are gone.
     pub fn is_missing_lease(&self) -> bool {
         matches!(self, Self::Refused { problem, .. } if problem.code == LEASE_NOT_FOUND)
@@ -289,10 +295,11 @@ const KEY_NOT_FOUND: &str = "key_not_found";
 const LEASE_NOT_FOUND: &str = "lease_not_found";
 const LOCK_HELD: &str = "lock_held";
 const LOCK_NOT_HELD: &str = "lock_not_held";
+const RESULT_NOT_KEPT: &str = "result_not_kept";
 const REQUEST_TIMEOUT: &str = "request_timeout";
 
-/// Errors that a node gives before the group decides, or where there is no group: an earlier try may
-/// have got further.
+/// Errors that a node gives before the group decides, that the group does not store, or where there is
+/// no group: an earlier try may have got further.
 const OUT_OF_ORDER: &[&str] = &[
     "namespace_not_found",
     "idempotency_mismatch",
@@ -301,6 +308,7 @@ const OUT_OF_ORDER: &[&str] = &[
     "forbidden",
     "tls_required",
     REQUEST_TIMEOUT,
+    "quota_exceeded",
     "read_replica",
     "too_many_siblings",
 ];

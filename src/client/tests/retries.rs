@@ -26,6 +26,21 @@ fn losses() -> Vec<Step> {
 }
 
 #[tokio::test]
+async fn only_a_stored_result_settles_a_lost_try() {
+    use tetrarch_wire::Outcome::{Applied, Unknown};
+    for (answer, outcome) in [
+        (Step::Problem(409, "result_not_kept", "applied"), Applied),
+        (Step::Problem(507, "quota_exceeded", "not_applied"), Unknown),
+    ] {
+        let (url, script) = serve(vec![Step::Lose, answer]).await;
+        let error =
+            client(&[&url], 60_000).put("default", b"a", Bytes::from("v")).await.unwrap_err();
+        assert_eq!((error.outcome(), error.is_result_not_kept()), (outcome, outcome == Applied));
+        assert_eq!(script.seen.lock().len(), 2);
+    }
+}
+
+#[tokio::test]
 async fn retried_write_keeps_its_idempotency_key() {
     let mut steps = losses();
     steps.push(Step::Answer(201, ""));
