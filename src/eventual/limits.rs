@@ -61,7 +61,10 @@ pub const CLOCK_SAMPLE_KEPT: Duration = Duration::from_secs(30);
 /// How long an idempotency key is remembered, in milliseconds of hybrid time.
 pub const EVENTUAL_IDEMPOTENCY_KEEP_MS: u64 = 60 * 60 * 1000;
 
-/// Idempotency keys that a shard remembers: about 60 MiB of rows.
+/// How long an idempotency key is remembered however many follow it, in milliseconds of hybrid time.
+pub const EVENTUAL_IDEMPOTENCY_KEEP_MIN_MS: u64 = 15 * 60 * 1000;
+
+/// Idempotency keys above which a shard remembers them only for the shorter time: about 60 MiB of rows.
 pub const EVENTUAL_IDEMPOTENCY_MAX: u64 = 500_000;
 
 /// Expired idempotency keys that are deleted for each new one, so that no write pays for an hour of

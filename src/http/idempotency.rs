@@ -54,9 +54,11 @@ fn unquoted(text: &str) -> Option<String> {
 /// Returns the idempotency key with the fingerprint of the request.
 pub(super) fn key_of(parts: &Parts, body: &[u8]) -> Result<Option<IdempotencyKey>, HttpError> {
     let key = key(special_headers(&parts.headers))?;
-    let named =
-        |(key, quoted)| IdempotencyKey { key, fingerprint: fingerprint(parts, body), quoted };
-    Ok(key.map(named))
+    Ok(key.map(|(key, quoted)| {
+        let mut named = IdempotencyKey::new(key, fingerprint(parts, body));
+        named.quoted = quoted;
+        named
+    }))
 }
 
 fn fingerprint(parts: &Parts, body: &[u8]) -> [u8; 16] {

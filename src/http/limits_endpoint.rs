@@ -15,9 +15,10 @@ use tetrarch_model::eventual::limits::{
     FIELD_BYTES_MAX, OP_CELLS_MAX, OPAQUE_TEXT_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX,
 };
 use tetrarch_model::limits::{
-    CONTENT_TYPE_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, IDEMPOTENCY_RECORDS_MAX, JSON_DEPTH_MAX,
-    LEASE_KEYS_MAX, LEASES_MAX, LOCK_OWNER_BYTES_MAX, LOCK_QUEUE_MAX, PATCH_STEPS_MAX,
-    PATCH_WORK_MAX,
+    CONTENT_TYPE_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, JSON_DEPTH_MAX, LARGE_REPLIES_BYTES_MAX,
+    LEASE_KEYS_MAX, LEASES_MAX, LOCK_OWNER_BYTES_MAX, LOCK_QUEUE_MAX, NAMESPACE_RECORDS_MIN,
+    NAMESPACE_RECORDS_PER_SLOT, PATCH_STEPS_MAX, PATCH_WORK_MAX, RECORD_REPLY_BYTES_MAX,
+    RESULT_BYTES_MAX,
 };
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::limits::{
@@ -64,6 +65,7 @@ fn view(memory_budget: usize) -> LimitsView {
         .into_iter()
         .chain([memory])
         .chain(counts())
+        .chain(records())
         .chain([overviews()])
         .chain(http2())
         .chain(times())
@@ -96,6 +98,7 @@ fn sizes() -> Vec<LimitEntry> {
             "Longest JSON body of other requests",
         ),
         bytes("txn_bytes", TXN_BYTES_MAX, "Keys, values and patches of a transaction"),
+        bytes("txn_result_bytes", RESULT_BYTES_MAX, "Values in the result of a transaction"),
         bytes("txn_body_bytes", limits::TXN_BODY_BYTES_MAX, "Longest JSON body of a transaction"),
         bytes("batch_line_bytes", limits::BATCH_LINE_BYTES_MAX, "Longest line of a batch"),
         bytes("lock_owner_bytes", LOCK_OWNER_BYTES_MAX, "Longest name of a lock's owner"),
@@ -103,6 +106,35 @@ fn sizes() -> Vec<LimitEntry> {
         bytes("scan_page_bytes", SCAN_PAGE_BYTES_MAX, "After which a page ends early"),
         bytes("watch_poll_bytes", limits::WATCH_POLL_BYTES, "After which a poll ends early"),
         bytes("history_bytes", HISTORY_BYTES, "History of a node, for watches and views"),
+    ]
+}
+
+fn records() -> Vec<LimitEntry> {
+    vec![
+        (
+            "once_records",
+            NAMESPACE_RECORDS_MIN,
+            "results",
+            "Kept for repeats, of a namespace in any group",
+        ),
+        (
+            "once_records_per_slot",
+            NAMESPACE_RECORDS_PER_SLOT,
+            "results",
+            "The same for each slot of the group, if that is more",
+        ),
+        (
+            "once_result_bytes",
+            RECORD_REPLY_BYTES_MAX as u64,
+            "bytes",
+            "Longest result with values that is always kept for repeats",
+        ),
+        (
+            "once_large_results_bytes",
+            LARGE_REPLIES_BYTES_MAX,
+            "bytes",
+            "Longer results that are kept, of a namespace in one group",
+        ),
     ]
 }
 
@@ -168,7 +200,6 @@ fn counts() -> Vec<LimitEntry> {
         count("lock_queue", LOCK_QUEUE_MAX, "requests", "Waiting for one lock"),
         ("lease_keys", LEASE_KEYS_MAX, "keys", "Attached to one lease"),
         ("leases", LEASES_MAX, "leases", "Alive in one group"),
-        ("once_records", IDEMPOTENCY_RECORDS_MAX, "results", "Kept for repeats in one group"),
         count("lock_waits", limits::LOCK_WAITS_MAX, "requests", "Waiting for locks at a node"),
         count(
             "slow_bodies",

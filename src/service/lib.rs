@@ -107,6 +107,7 @@ pub use watch::{
 
 use digest::DigestLimiter;
 use health::{DescribeMachine, MachineReport};
+use keys::idempotency::repeats::KnownIndexes;
 use locks::lease_access::LeaseApprovals;
 use memory::MemoryBudget;
 use overview::OverviewCache;
@@ -177,6 +178,7 @@ struct Coordinator {
     routing_table: CurrentTable,
     usage: Usage,
     ownership: OwnershipCache,
+    known_indexes: KnownIndexes,
     catalog_refresher: Arc<CatalogRefresher>,
     access_confirmation: AccessConfirmation,
     access_changes: AccessChanges,
@@ -232,6 +234,7 @@ impl Service {
             routing_table,
             usage: Usage::default(),
             ownership: OwnershipCache::default(),
+            known_indexes: KnownIndexes::default(),
             catalog_refresher: newest,
             access_confirmation: AccessConfirmation::default(),
             access_changes: AccessChanges::default(),

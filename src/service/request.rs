@@ -85,6 +85,8 @@ pub struct IdempotencyKey {
     pub fingerprint: [u8; 16],
     /// The key with the quotes in which it was sent: earlier releases remember it in this form.
     pub quoted: Option<Bytes>,
+    /// The user to whom the key belongs. The service sets it from the context of the request.
+    pub(crate) user: Option<Bytes>,
 }
 
 /// An ETag: the write at one index of one group's log.

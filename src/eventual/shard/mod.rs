@@ -209,16 +209,18 @@ impl Shard {
         self.end_writes(state);
     }
 
-    /// Returns whether the idempotency key with this hash is still remembered here.
+    /// Returns the hash of the request that used an idempotency key, if it is still remembered here.
     ///
     /// # Errors
     ///
     /// When the rows cannot be read.
-    pub fn remembers(&self, hash: u64) -> Result<bool, ReadError> {
+    pub fn remembered(&self, hash: u64) -> Result<Option<u64>, ReadError> {
         let row = self.inner.shard_rows.get(&idempotency_row_key(hash))?;
         let record = row.as_ref().map(IdempotencyRow::decode).transpose()?;
         let now_ms = self.inner.env.clock.wall_ms();
-        Ok(record.is_some_and(|record| record.hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS >= now_ms))
+        let record =
+            record.filter(|record| record.hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS >= now_ms);
+        Ok(record.map(|record| record.body))
     }
 
     /// Makes a write; returns when it is flushed and visible.

@@ -46,6 +46,9 @@ pub(crate) struct LocalHead {
     pub(crate) values_dropped_to: Bytes,
     /// The last write fence, set for a switch to the other mode.
     pub(crate) fence: Option<WriteFence>,
+    /// No remembered idempotency key is older. Not stored: it only lets scans skip removed rows.
+    #[serde(skip)]
+    pub(crate) oldest_idempotency: Hlc,
 }
 
 /// The location of a loss record. Its key is
@@ -126,9 +129,9 @@ pub(crate) fn split_idempotency_age_key(row: &[u8]) -> Option<(Hlc, u64)> {
     Some((Hlc(u64::from_be_bytes(*hlc)), u64::from_be_bytes(*hash)))
 }
 
-/// Returns the range of all [`idempotency_age_key`] rows, the oldest first.
-pub(crate) fn all_once_ages() -> Range<Bytes> {
-    Bytes::from_static(&[ONCE_AGE])..Bytes::from_static(&[ONCE_AGE + 1])
+/// Returns the range of the [`idempotency_age_key`] rows from a timestamp on, the oldest first.
+pub(crate) fn idempotency_ages_from(hlc: Hlc) -> Range<Bytes> {
+    idempotency_age_key(hlc, 0)..Bytes::from_static(&[ONCE_AGE + 1])
 }
 
 /// Returns the smallest key behind a row's key.

@@ -60,6 +60,15 @@ pub enum WriteError {
     /// The idempotency key was used for another request.
     #[error("idempotency mismatch: this key was used for another request")]
     IdempotencyMismatch,
+    /// The shard has the most idempotency keys that it may have, and must still remember all.
+    #[error(
+        "the namespace has {limit} idempotency records at this node, and each is kept for 15 minutes: \
+         repeat the request later"
+    )]
+    RecordsFull {
+        /// The limit.
+        limit: u64,
+    },
     /// The key or the value is longer than the namespace permits.
     #[error("{what} has {bytes} bytes; the limit is {max}")]
     TooLarge {

@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::actors::{is_applicable, next_actor};
 use super::commit_batch::{CommitBatch, CommitCallback};
+use super::rows::IdempotencyRow;
 use super::state_sync::ReceivedPage;
 use super::types::{
     ReadError, ReceiveResult, ShardStopped, ShardWriteResult, WriteError, WriteRequest,
@@ -314,17 +315,15 @@ impl ShardWorker {
             return Ok(Err(WriteError::TimeUp));
         }
         let WriteRequest { key, change, context, idempotency_key, return_view, .. } = request;
-        if let Some((hash, body)) = idempotency_key
-            && let Some(record) =
-                batch.writes.find_idempotency(hash, self.inner.env.clock.wall_ms())?
-        {
-            if record.body != body {
-                return Ok(Err(WriteError::IdempotencyMismatch));
+        if let Some((hash, body)) = idempotency_key {
+            match batch.writes.check_idempotency(hash, body, self.inner.env.clock.wall_ms())? {
+                Ok(None) => {}
+                Ok(Some(IdempotencyRow { dot, hlc, .. })) => {
+                    let shown = self.key_after_write(batch, &key, return_view)?;
+                    return Ok(Ok(ShardWriteResult { dot, hlc, replayed: true, ..shown }));
+                }
+                Err(error) => return Ok(Err(error)),
             }
-            let shown = self.key_after_write(batch, &key, return_view)?;
-            let wrote =
-                ShardWriteResult { dot: record.dot, hlc: record.hlc, replayed: true, ..shown };
-            return Ok(Ok(wrote));
         }
         if let Err(error) = self.check_write(&key, batch, now) {
             return Ok(Err(error));

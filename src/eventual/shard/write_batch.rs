@@ -15,16 +15,17 @@ use bytes::Bytes;
 
 use super::digests::DigestDelta;
 use super::rows::{self as own_rows, IdempotencyRow, LocalHead, LossPointer};
-use super::types::ReadError;
+use super::types::{ReadError, WriteError};
 use crate::limits::{
-    EVENTUAL_IDEMPOTENCY_KEEP_MS, EVENTUAL_IDEMPOTENCY_MAX, EVENTUAL_IDEMPOTENCY_TRIM,
-    SHARD_SCAN_ROWS,
+    EVENTUAL_IDEMPOTENCY_KEEP_MIN_MS, EVENTUAL_IDEMPOTENCY_KEEP_MS, EVENTUAL_IDEMPOTENCY_MAX,
+    EVENTUAL_IDEMPOTENCY_TRIM, SHARD_SCAN_ROWS,
 };
 use tetrarch_model::eventual::fate::{StabilityAck, record_ack};
 use tetrarch_model::eventual::{
     Cell, CellReader, Content, DataType, Dot, Field, FieldKind, Head, Member, Op, OpKind, Record,
     apply, rows,
 };
+use tetrarch_model::limits::NAMESPACE_RECORDS_MIN;
 use tetrarch_storage::{Effect, GroupId, State, StorageError};
 
 impl From<StorageError> for ReadError {
@@ -263,18 +264,35 @@ impl WriteBatch {
         Ok(())
     }
 
-    /// Returns the request that used an idempotency key, if it is remembered and not too old.
-    pub(crate) fn find_idempotency(
+    /// Returns the first execution of a request, if its idempotency key is remembered and not too
+    /// old; or why the request is refused.
+    pub(crate) fn check_idempotency(
         &self,
         hash: u64,
+        body: u64,
         now_ms: u64,
-    ) -> Result<Option<IdempotencyRow>, ReadError> {
-        let record = self
-            .get(&rows::idempotency_row_key(hash))?
-            .as_ref()
-            .map(IdempotencyRow::decode)
-            .transpose()?;
-        Ok(record.filter(|record| record.hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS >= now_ms))
+    ) -> Result<Result<Option<IdempotencyRow>, WriteError>, ReadError> {
+        let row = self.get(&rows::idempotency_row_key(hash))?;
+        let record = row.as_ref().map(IdempotencyRow::decode).transpose()?;
+        Ok(match record.filter(|record| record.hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS >= now_ms) {
+            Some(record) if record.body == body => Ok(Some(record)),
+            Some(_) => Err(WriteError::IdempotencyMismatch),
+            None => self.idempotency_refusal(now_ms)?.map_or(Ok(None), Err),
+        })
+    }
+
+    /// Returns the refusal of a write with a new idempotency key, if there is no room for the key.
+    fn idempotency_refusal(&self, now_ms: u64) -> Result<Option<WriteError>, ReadError> {
+        if self.local_head.idempotency_records < NAMESPACE_RECORDS_MIN {
+            return Ok(None);
+        }
+        // Only a new key removes old ones.
+        let oldest =
+            self.scan(&own_rows::idempotency_ages_from(self.local_head.oldest_idempotency), 1)?;
+        let oldest = oldest.first().and_then(|(row, _)| own_rows::split_idempotency_age_key(row));
+        let is_full =
+            oldest.is_some_and(|(hlc, _)| hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MIN_MS >= now_ms);
+        Ok(is_full.then_some(WriteError::RecordsFull { limit: NAMESPACE_RECORDS_MIN }))
     }
 
     fn store_idempotency(&mut self, hash: u64, record: IdempotencyRow) -> Result<(), ReadError> {
@@ -291,11 +309,17 @@ impl WriteBatch {
         self.local_head.idempotency_records += 1;
         // The clock of another node may be far ahead, and must not age the keys of this one.
         let now = record.hlc.min(self.local_head.last_hlc);
-        let oldest = self.scan(&own_rows::all_once_ages(), EVENTUAL_IDEMPOTENCY_TRIM)?;
+        let from = self.local_head.oldest_idempotency.min(record.hlc);
+        let oldest =
+            self.scan(&own_rows::idempotency_ages_from(from), EVENTUAL_IDEMPOTENCY_TRIM)?;
         for (age_row, _) in oldest {
             let Some((hlc, hash)) = own_rows::split_idempotency_age_key(&age_row) else { continue };
-            let is_old = hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS < now.ms();
-            if !is_old && self.local_head.idempotency_records <= EVENTUAL_IDEMPOTENCY_MAX {
+            self.local_head.oldest_idempotency = hlc;
+            let keep_ms = match self.local_head.idempotency_records > EVENTUAL_IDEMPOTENCY_MAX {
+                true => EVENTUAL_IDEMPOTENCY_KEEP_MIN_MS,
+                false => EVENTUAL_IDEMPOTENCY_KEEP_MS,
+            };
+            if hlc.ms() + keep_ms >= now.ms() {
                 break;
             }
             self.put_row(Bytes::copy_from_slice(&age_row), None);

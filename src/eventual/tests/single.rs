@@ -58,6 +58,33 @@ async fn repeated_request_is_applied_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn other_writes_never_displace_a_young_idempotency_key() {
+    let host = TestNode::new(1, DataType::Counter, 1);
+    let replica = host.open();
+    let write = async |hash| {
+        let request = WriteRequest {
+            key: text("n"),
+            change: add(1),
+            context: None,
+            idempotency_key: Some((hash, 1)),
+            return_view: false,
+            deadline: host.clock.now() + Duration::from_secs(60),
+        };
+        replica.shard.write(request).await.map(|written| written.replayed)
+    };
+    assert_eq!(write(1).await, Ok(false));
+    let limit = tetrarch_model::limits::NAMESPACE_RECORDS_MIN;
+    replica.shard.inner.live.write().local_head.idempotency_records = limit - 1;
+    host.clock.advance(Duration::from_secs(14 * 60));
+    assert_eq!(write(2).await, Ok(false));
+    assert_eq!(write(3).await, Err(WriteError::RecordsFull { limit }));
+    assert_eq!(write(1).await, Ok(true));
+    host.clock.advance(Duration::from_secs(2 * 60));
+    assert_eq!(write(3).await, Ok(false), "the first key has made room");
+    assert_eq!((replica.shard.remembered(1).unwrap(), write(2).await), (None, Ok(true)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn oversized_writes_and_writes_at_readers_fail() {
     let replica = TestNode::new(1, DataType::Lww, 1).open();
     let mut settings = settings(1);

@@ -128,9 +128,8 @@ impl EventualNamespace {
             change: write.change,
             context: seen,
             idempotency_key: context
-                .idempotency_key
-                .as_ref()
-                .map(|idempotency_key| self.hashes(idempotency_key))
+                .key_of_user()
+                .map(|idempotency_key| self.hashes(&idempotency_key))
                 .transpose()?,
             return_view: write.return_view,
             deadline: context.deadline,
@@ -185,18 +184,19 @@ impl EventualNamespace {
     }
 
     /// Returns the hashes of an idempotency key as the shard remembers it; an earlier release kept
-    /// its quotes.
+    /// its quotes, and not its user.
     fn hashes(&self, idempotency_key: &IdempotencyKey) -> Result<(u64, u64), ServiceError> {
-        let IdempotencyKey { key, fingerprint, quoted } = idempotency_key;
+        let IdempotencyKey { key, fingerprint, quoted, user } = idempotency_key;
         let (request, _) = fingerprint.split_at(8);
         let request = request.try_into().map(u64::from_le_bytes).unwrap_or_default();
-        let quoted = quoted.as_ref().map(|quoted| xxh3_64(quoted));
-        if let Some(quoted) = quoted
-            && self.shard.remembers(quoted).map_err(read_failed)?
-        {
-            return Ok((quoted, request));
+        for earlier in quoted.iter().chain(user.as_ref().map(|_| key)).map(|key| xxh3_64(key)) {
+            // A record of another request may be that of another user.
+            let found = self.shard.remembered(earlier).map_err(read_failed)?;
+            if found.is_some_and(|found| found == request || user.is_none()) {
+                return Ok((earlier, request));
+            }
         }
-        Ok((xxh3_64(key), request))
+        Ok((idempotency_key.number_of_user(), request))
     }
 
     /// Waits until that many nodes have flushed the write.
@@ -238,7 +238,7 @@ pub(super) fn rejected(error: WriteError) -> ServiceError {
         WriteError::Restore { .. } => {
             ErrorKind::Rejected { code: ErrorCode::NothingToRestore, reason }
         }
-        WriteError::Overloaded => ErrorKind::Overloaded { reason },
+        WriteError::Overloaded | WriteError::RecordsFull { .. } => ErrorKind::Overloaded { reason },
         WriteError::Receiving
         | WriteError::Unlinked
         | WriteError::Leaving

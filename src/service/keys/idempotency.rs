@@ -4,22 +4,28 @@
 //! Promises: a key derived from a client's key depends on nothing else, so a repetition by the
 //! client, at any node, finds the results of the first attempt. Derived and generated keys begin
 //! with a zero byte and never equal a client's key, which is printable. A key in quotes equals the
-//! key without them, also when an earlier release remembers it with quotes. Relies on the groups to
-//! remember the results.
+//! key without them, also when an earlier release remembers it with quotes. Once the upgrade is
+//! finalized, a key belongs to its user. Relies on the groups to remember the results.
+
+pub(crate) mod large_replies;
+pub(crate) mod repeats;
 
 use bytes::Bytes;
+use ring::digest;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use tetrarch_model::{
-    Action, Command, NamespaceId, Request, ScopedIdempotencyKey, Slot, idempotency_row_key,
+    Action, Command, NamespaceId, Request, RequestV2, ScopedIdempotencyKey, Slot,
+    idempotency_row_key, records,
 };
 
+use self::repeats::Version1Write;
 use crate::error::{ErrorKind, ServiceError};
 use crate::request::IdempotencyKey;
-use crate::routing::forward::{GroupRequest, GroupResponse, RowRead, StalenessBound};
-use crate::routing::retry::{QuotedKeyRequest, RoutedRequest, execute_with_retry};
+use crate::routing::forward::GroupRequest;
+use crate::routing::retry::RoutedRequest;
 use crate::routing::route::{RoutingTable, Target};
-use crate::{Context, Coordinator};
+use crate::{Context, Coordinator, internal};
 
 /// The longest idempotency key.
 const KEY_BYTES_MAX: usize = 255;
@@ -30,7 +36,7 @@ const DERIVED: u8 = 0;
 impl IdempotencyKey {
     /// Creates a key that every release remembers by these bytes.
     pub fn new(key: Bytes, fingerprint: [u8; 16]) -> Self {
-        Self { key, fingerprint, quoted: None }
+        Self { key, fingerprint, quoted: None, user: None }
     }
 
     /// Derives the key of one part of a request from the purpose of the part and its number.
@@ -47,7 +53,7 @@ impl IdempotencyKey {
             Bytes::from(key)
         };
         let (key, quoted) = (derived(&self.key), self.quoted.as_ref().map(derived));
-        Self { key, fingerprint: self.fingerprint, quoted }
+        Self { key, fingerprint: self.fingerprint, quoted, user: self.user.clone() }
     }
 
     /// Returns this key with a fingerprint that includes the content.
@@ -63,6 +69,21 @@ impl IdempotencyKey {
         xxh3_64(&self.key)
     }
 
+    /// Returns a number that depends on the key and its user. No other user can choose a key that
+    /// has the same number.
+    pub(crate) fn number_of_user(&self) -> u64 {
+        let Some(user) = &self.user else { return self.number() };
+        let mut hash = digest::Context::new(&digest::SHA256);
+        hash.update(&(user.len() as u64).to_be_bytes());
+        hash.update(user);
+        hash.update(&self.key);
+        u64::from_be_bytes(*hash.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+    }
+
+    fn scoped(&self, space: NamespaceId) -> ScopedIdempotencyKey {
+        ScopedIdempotencyKey { space, key: self.key.clone(), fingerprint: self.fingerprint }
+    }
+
     fn check(&self) -> Result<(), ServiceError> {
         if self.key.is_empty() || self.key.len() > KEY_BYTES_MAX {
             let reason = format!("an Idempotency-Key has 1 to {KEY_BYTES_MAX} bytes");
@@ -72,20 +93,32 @@ impl IdempotencyKey {
     }
 }
 
+impl Context {
+    /// Returns the client's idempotency key, with the user to whom it belongs.
+    pub(crate) fn key_of_user(&self) -> Option<IdempotencyKey> {
+        self.idempotency_key.clone().map(|key| self.with_user(key))
+    }
+
+    fn with_user(&self, key: IdempotencyKey) -> IdempotencyKey {
+        let user = self.access.user().map(|user| Bytes::copy_from_slice(user.as_bytes()));
+        IdempotencyKey { user, ..key }
+    }
+}
+
 impl Coordinator {
     /// Returns the key of the request, or a generated one: for commands whose result must be found
     /// again after a lost response.
     pub(crate) fn idempotency_key(&self, context: &Context) -> IdempotencyKey {
-        context.idempotency_key.clone().unwrap_or_else(|| {
+        context.key_of_user().unwrap_or_else(|| {
             let mut key = vec![DERIVED];
             key.extend_from_slice(&self.env.rng.next().to_be_bytes());
             key.extend_from_slice(&self.env.rng.next().to_be_bytes());
-            IdempotencyKey::new(Bytes::from(key), [0; 16])
+            context.with_user(IdempotencyKey::new(Bytes::from(key), [0; 16]))
         })
     }
 
     /// Returns the request for a proposal, routed by this catalog. With an idempotency key it may
-    /// be repeated.
+    /// be repeated, once the upgrade is finalized.
     pub(crate) fn proposal(
         &self,
         routes: &RoutingTable,
@@ -97,48 +130,64 @@ impl Coordinator {
         if let Some(idempotency_key) = idempotency_key {
             idempotency_key.check()?;
         }
-        let named = |key: &Bytes, idempotency_key: &IdempotencyKey| ScopedIdempotencyKey {
-            space: scope,
-            key: key.clone(),
-            fingerprint: idempotency_key.fingerprint,
-        };
-        let mut command = Command::Request(Request {
+        // A write of one key without an idempotency key is shorter in version 1, and means the same.
+        let is_plain = idempotency_key.is_none() && matches!(action, Action::Key(..));
+        let request = Request {
             epoch: routes.catalog.epoch,
             at_ms: self.env.clock.wall_ms(),
-            idempotency_key: idempotency_key
-                .map(|idempotency_key| named(&idempotency_key.key, idempotency_key)),
+            idempotency_key: idempotency_key.map(|key| key.scoped(scope)),
             action,
+        };
+        if is_plain || !routes.catalog.allows_commands_2() {
+            let earlier = idempotency_key.map(|key| Version1Write::new(scope, key, &request));
+            let request = GroupRequest::Propose(Command::Request(request).encode());
+            return Ok(RoutedRequest { target, request, repeatable: false, earlier });
+        }
+        let group = idempotency_key.and_then(|_| routes.group_entry(target));
+        let command = Command::RequestV2(RequestV2 {
+            request,
+            user: idempotency_key.and_then(|key| key.user.clone()),
+            slot: slot_of_target(target),
+            known_index: group.map_or(0, |(group, _)| self.known_index(group)),
+            quoted_key: idempotency_key.and_then(|key| key.quoted.clone()),
         });
         let request = GroupRequest::Propose(command.encode());
-        let earlier = idempotency_key.and_then(|idempotency_key| {
-            let quoted = idempotency_key.quoted.as_ref()?;
-            if let Command::Request(request) = &mut command {
-                request.idempotency_key = Some(named(quoted, idempotency_key));
-            }
-            let request = GroupRequest::Propose(command.encode());
-            Some(Box::new(QuotedKeyRequest { row: idempotency_row_key(scope, quoted), request }))
-        });
-        Ok(RoutedRequest { target, request, repeatable: idempotency_key.is_some(), earlier })
+        Ok(RoutedRequest { target, request, repeatable: idempotency_key.is_some(), earlier: None })
     }
 
-    /// Returns whether an earlier release has executed a request, and remembers it under its key in
-    /// quotes.
-    pub(crate) async fn has_stored_result(
+    /// Returns whether the group has a record by which it answers a request with this key, instead of
+    /// executing it.
+    pub(crate) async fn has_record(
         &self,
         target: Target,
-        earlier: &QuotedKeyRequest,
+        scope: NamespaceId,
+        key: &IdempotencyKey,
         context: &Context,
     ) -> Result<bool, ServiceError> {
-        let slot = if let Target::Slot(slot) = target { slot } else { Slot::of_hash(0) };
-        let (key, staleness) = (&earlier.row, StalenessBound::Linearizable);
-        let router = |_: &RoutingTable| {
-            let row_read = RowRead { slot, key: key.clone(), staleness, min_index: 0 };
-            Ok(RoutedRequest::read(target, GroupRequest::Read(row_read)))
-        };
-        // Boxed, because the future is recursive.
-        let result = Box::pin(execute_with_retry(self, context, &router)).await?;
-        Ok(matches!(result.response, GroupResponse::Read { row: Some(_), .. }))
+        let scoped = key.scoped(scope);
+        let version_1 =
+            key.quoted.iter().chain([&key.key]).map(|key| idempotency_row_key(scope, key));
+        let own = records::row_key(&scoped, key.user.as_deref());
+        for row in [own].into_iter().chain(version_1).collect::<Vec<_>>() {
+            if self.read_record(target, &row, context).await?.1.is_some() {
+                return Ok(true);
+            }
+        }
+        if key.user.is_none() {
+            return Ok(false);
+        }
+        // The first attempt may be from before authentication was required.
+        let (result, row) =
+            self.read_record(target, &records::row_key(&scoped, None), context).await?;
+        let found = row.as_ref().map(records::fingerprint).transpose();
+        Ok(found.map_err(|error| internal(result.group, &error.to_string()))?
+            == Some(key.fingerprint))
     }
+}
+
+/// Returns the slot of a request; 0 for one that belongs to no slot.
+const fn slot_of_target(target: Target) -> Slot {
+    if let Target::Slot(slot) = target { slot } else { Slot::of_hash(0) }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 
 use tetrarch_model::{GroupId, PatchError, WriteRejection};
 
+use super::idempotency::large_replies::RESULT_LIMIT;
 use crate::error::{ErrorCode, ErrorKind};
 use crate::request::EntityTag;
 
@@ -16,6 +17,9 @@ pub(crate) fn rejection_kind(
     match rejection {
         WriteRejection::Quota { used, limit } => {
             ErrorKind::Quota { name: namespace.to_owned(), used, limit }
+        }
+        WriteRejection::TooLarge { limit: limit @ RESULT_LIMIT } => {
+            rejection_kind(namespace, group, WriteRejection::ResultTooLarge { limit })
         }
         WriteRejection::TooLarge { limit } => ErrorKind::TooLarge { limit },
         WriteRejection::Patch { fault, reason } => {

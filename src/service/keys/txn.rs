@@ -2,7 +2,8 @@
 //!
 //! Promises: a transaction whose keys belong to several groups is rejected before anything is
 //! proposed, and the error names the groups; so is one that writes a key twice, or is too large for
-//! one entry. Relies on the group to compare and to execute all steps or none.
+//! one entry. A transaction that cannot write stores no result. Relies on the group to compare, to
+//! execute all steps or none, and to limit the size of the result.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ use super::write::{ProposalResult, op_bytes};
 use crate::error::{ErrorKind, ServiceError};
 use crate::request::{Comparison, Context, KeyStep, KeyTest, Step, TxnRequest};
 use crate::response::TxnResult;
-use crate::routing::retry::execute_with_retry;
+use crate::routing::retry::{RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
 use crate::{Coordinator, Service, check_key};
 
@@ -42,18 +43,18 @@ impl Service {
                 self.check_remote_lease(&routes, namespace, key, &write.op, &context).await?;
             }
         }
+        let mut steps = request.then.iter().chain(&request.or_else);
+        let only_reads = steps.all(|step| matches!(step.step, Step::Get));
+        let key = context.key_of_user().filter(|_| !only_reads);
         let router = |routes: &RoutingTable| {
             let entry = routes.writable(namespace)?;
             let (group, slot) = single_group(routes, entry, &request)?;
             let txn = self.coordinator.txn_of(routes, namespace, group, &request)?;
             let action = Action::Txn(self.coordinator.namespace_spec(entry), txn);
-            self.coordinator.proposal(
-                routes,
-                Target::Slot(slot),
-                entry.id,
-                action,
-                context.idempotency_key.as_ref(),
-            )
+            let target = Target::Slot(slot);
+            let routed =
+                self.coordinator.proposal(routes, target, entry.id, action, key.as_ref())?;
+            Ok(RoutedRequest { repeatable: routed.repeatable || only_reads, ..routed })
         };
         let result =
             execute_with_retry(&self.coordinator, &context, &router).await?.proposal_result()?;

@@ -44,6 +44,10 @@ impl GroupResult {
             Reply::IdempotencyMismatch => {
                 Err(ServiceError::from(ErrorKind::IdempotencyMismatch).with_group(group, Some(by)))
             }
+            Reply::ResultNotKept { changed, .. } => {
+                let error = ServiceError::from(ErrorKind::ResultNotKept { changed });
+                Err(error.with_group(group, Some(by)).with_replayed(true))
+            }
             Reply::Replayed { index, reply } => {
                 Ok(ProposalResult { group, by, index, reply: *reply, replayed: true })
             }
@@ -73,17 +77,12 @@ impl Service {
     ) -> Result<WriteResult, ServiceError> {
         let routes = self.coordinator.linearizable_routing_table(namespace, &context).await?;
         self.check_remote_lease(&routes, namespace, &key, &request.op, &context).await?;
+        let idempotency_key = context.key_of_user();
         let router = |routes: &RoutingTable| {
             let (entry, op) = self.coordinator.key_op(routes, namespace, &key, &request)?;
             let target = Target::Slot(op.slot);
             let action = Action::Key(self.coordinator.namespace_spec(entry), op);
-            self.coordinator.proposal(
-                routes,
-                target,
-                entry.id,
-                action,
-                context.idempotency_key.as_ref(),
-            )
+            self.coordinator.proposal(routes, target, entry.id, action, idempotency_key.as_ref())
         };
         let result =
             execute_with_retry(&self.coordinator, &context, &router).await?.proposal_result()?;
@@ -112,7 +111,7 @@ impl Service {
         let entry = routes.namespace(namespace)?;
         let slot = slot_of(entry.id, entry.layout, key);
         let target = NamespaceSlot { namespace: entry.id, slot };
-        self.check_lease_exists(routes, *id, target, context.idempotency_key.as_ref(), context)
+        self.check_lease_exists(routes, *id, target, context.key_of_user().as_ref(), context)
             .boxed()
             .await
     }

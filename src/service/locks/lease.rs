@@ -1,7 +1,7 @@
 //! Grants, renews, revokes and reads leases.
 //!
 //! Promises: a repeated grant finds the lease that the first one created (the id derives from the
-//! idempotency key, and it identifies the owner group). That a lease has ended is reported only
+//! idempotency key and its user, and identifies the owner group). That a lease has ended is reported only
 //! after a barrier of the owner group. Does not promise exact remaining times: leaders measure them
 //! by their own clocks, which stand still between two leaders. Relies on the leader of the owner
 //! group to end a lease, and on ids never being reused.
@@ -11,9 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 
-use tetrarch_model::{
-    Action, LeaseId, LeaseOp, LeaseReply, LeaseRow, NamespaceId, Reply, Slot, idempotency_row_key,
-};
+use tetrarch_model::{Action, LeaseId, LeaseOp, LeaseReply, LeaseRow, NamespaceId, Reply, Slot};
 use tetrarch_placement::slot_of;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 
@@ -23,7 +21,7 @@ use crate::keys::rejection::rejection_kind;
 use crate::keys::write::ProposalResult;
 use crate::request::{Context, IdempotencyKey};
 use crate::response::{LeaseGranted, LeaseRevoked, LeaseView};
-use crate::routing::forward::{GroupRequest, GroupResponse, RowRead, StalenessBound};
+use crate::routing::forward::{GroupRequest, GroupResponse};
 use crate::routing::retry::{GroupResult, RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
 use crate::{Service, ceil_ms, check_key, internal};
@@ -59,12 +57,13 @@ impl Service {
                 check_key(&key, entry.limits)?;
                 slot_of(entry.id, entry.layout, &key)
             }
+            // Not by the user: a repetition must reach the group in which an older release has its record.
             None => Slot::of_hash(idempotency_key.part("lease slot", 0).number()),
         };
         self.grant(ttl, slot, &idempotency_key.part("lease", 0), &context).await
     }
 
-    /// Creates a lease in a slot, with an id that derives from the idempotency key.
+    /// Creates a lease in a slot, with an id that derives from the idempotency key and its user.
     pub(crate) async fn grant(
         &self,
         ttl: Duration,
@@ -78,7 +77,7 @@ impl Service {
                 format!("the time to live of a lease is between {least} and {max} seconds");
             return Err(ErrorKind::Invalid { reason }.into());
         }
-        let id = LeaseId::new(slot, idempotency_key.number());
+        let id = LeaseId::new(slot, idempotency_key.number_of_user());
         let routes = self.coordinator.wait_for_catalog(context).await?;
         let ttl_ms = ceil_ms(ttl);
         let op = match context.access.user().filter(|_| routes.catalog.allows_commands_2()) {
@@ -110,7 +109,7 @@ impl Service {
         {
             return Err(ErrorKind::NoLease { id }.into());
         }
-        // Its result is not stored: no client asks for it again, and it would displace others.
+        // Its result is not stored: no client asks for it again.
         let result = self.lease_op(id, LeaseOp::Renew { id }, None, &context).await?;
         let (group, index) = (result.group, result.index);
         match &result.reply {
@@ -198,19 +197,9 @@ impl Service {
         else {
             return Err(error);
         };
-        let key = idempotency_row_key(namespace, &idempotency_key.key);
-        let row_read_for = |_: &RoutingTable| {
-            Ok(RowRead {
-                slot,
-                key: key.clone(),
-                staleness: StalenessBound::Linearizable,
-                min_index: 0,
-            })
-        };
-        match self.read_row(&row_read_for, context).await?.response {
-            GroupResponse::Read { row: Some(_), .. } => Ok(()),
-            _ => Err(error),
-        }
+        let has_record =
+            self.coordinator.has_record(Target::Slot(slot), namespace, idempotency_key, context);
+        if has_record.await? { Ok(()) } else { Err(error) }
     }
 
     async fn lease_op(

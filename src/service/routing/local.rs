@@ -21,6 +21,7 @@ use super::forward::{
     ForwardError, GroupRequest, GroupResponse, LockWaitRequest, RowRead, StalenessBound,
 };
 use crate::Coordinator;
+use crate::keys::idempotency::large_replies;
 
 /// The group, the epoch of the catalog that routed the request, and the deadline.
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +56,9 @@ impl LocalExecution<'_> {
         let Self { coordinator, group, deadline, .. } = *self;
         // When the client disconnects, this future is dropped and the write is still executed.
         match coordinator.groups.propose(group, command, deadline).await {
-            Ok((reply, index)) => Ok(GroupResponse::Applied { index, reply }),
+            Ok((reply, index)) => {
+                Ok(GroupResponse::Applied { index, reply: large_replies::limit(reply)? })
+            }
             Err(error) => Err(propose_rejection(error)),
         }
     }

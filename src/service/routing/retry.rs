@@ -6,7 +6,7 @@
 //!                  '--- wait for a new leader or a new catalog <-----'
 //! ```
 //!
-//! Promises: a write with an unknown outcome is never repeated, unless an idempotency key prevents
+//! Promises: a write with an unknown outcome is never repeated, unless the group can rule out
 //! a second effect; a request that surely had no effect is repeated until the deadline. When the
 //! local catalog turns out to be too old, the node waits for a newer one and routes and encodes the
 //! request again; only the newest catalog decides that a namespace does not exist. A waiting
@@ -17,7 +17,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
@@ -35,6 +34,8 @@ use super::forward::{
 use super::local::{LocalExecution, execute_local};
 use super::route::{ReplicaRotation, RoutingTable, Target};
 use crate::error::{ErrorKind, ServiceError};
+use crate::keys::idempotency::large_replies;
+use crate::keys::idempotency::repeats::Version1Write;
 use crate::{Context, Coordinator};
 
 /// The response to a request, with the group and the node that executed it.
@@ -55,16 +56,8 @@ pub(crate) struct RoutedRequest {
     /// Whether a write may be proposed again although it may have been executed: it has an
     /// idempotency key.
     pub(crate) repeatable: bool,
-    /// The request as an earlier release would have encoded it, where that differs.
-    pub(crate) earlier: Option<Box<QuotedKeyRequest>>,
-}
-
-/// A write under the idempotency key by which an earlier release remembers it.
-#[derive(Debug)]
-pub(crate) struct QuotedKeyRequest {
-    /// The row of the remembered result.
-    pub(crate) row: Bytes,
-    pub(crate) request: GroupRequest,
+    /// Set for a write with an idempotency key until the upgrade is finalized.
+    pub(crate) earlier: Option<Box<Version1Write>>,
 }
 
 impl RoutedRequest {
@@ -104,6 +97,8 @@ struct RetryLoop<'a> {
     last: Option<ForwardError>,
     /// The reason why the outcome of an earlier attempt is unknown.
     uncertain: Option<String>,
+    /// The known index of the first attempt whose outcome is unknown, once the request is routed again.
+    known_index: Option<u64>,
     /// Whether the request is a write.
     writes: bool,
     /// The index that the session requires.
@@ -136,11 +131,20 @@ pub(crate) async fn execute_routed(
         epoch_seen: 0,
         last: None,
         uncertain: None,
+        known_index: None,
         writes: false,
         session_index: 0,
     };
-    let result = retries.run(&mut first).await;
-    result.map_err(|error| retries.mark_uncertain(error))
+    let error = match retries.run(&mut first).await {
+        Ok(result) => return Ok(result),
+        Err(error) => retries.mark_uncertain(error),
+    };
+    match (&error.kind, &first) {
+        (ErrorKind::OutcomeUnknown { .. }, Some((_, routed))) => {
+            coordinator.find_result(routed, context).await.ok_or(error)
+        }
+        _ => Err(error),
+    }
 }
 
 impl RetryLoop<'_> {
@@ -153,6 +157,9 @@ impl RetryLoop<'_> {
             let is_current = |(routes, _): &Routed| routes.catalog.epoch == newest.catalog.epoch;
             if !current.as_ref().is_some_and(is_current) {
                 self.rotation = ReplicaRotation::default();
+                if let (Some(_), Some((_, routed))) = (&self.uncertain, &*current) {
+                    self.known_index = routed.known_index();
+                }
                 if let Some(routing) = self.route(newest, current) {
                     *current = routing.await?;
                 }
@@ -162,8 +169,13 @@ impl RetryLoop<'_> {
             if let GroupRequest::Read(row_read) = &routed.request {
                 self.session_index = row_read.min_index;
             }
-            if let Some(result) = self.step(routes, routed).await? {
+            let Some(result) = self.step(routes, routed).await? else { continue };
+            if !routed.repeatable {
                 return Ok(result);
+            }
+            match self.coordinator.settle(result, self.uncertain.is_some())? {
+                Some(result) => return Ok(result),
+                None => *current = None,
             }
         }
     }
@@ -176,12 +188,15 @@ impl RetryLoop<'_> {
         current: &mut Option<Routed>,
     ) -> Option<BoxFuture<'_, Result<Option<Routed>, ServiceError>>> {
         match (self.router)(&routes) {
-            Ok(routed) if routed.earlier.is_none() => {
+            Ok(mut routed) if !routed.has_quoted_key() => {
+                if let Some(index) = self.known_index {
+                    routed.set_known_index(index);
+                }
                 *current = Some((routes, routed));
                 None
             }
             Ok(routed) => Some(Box::pin(async move {
-                let routed = self.choose_key_form(routed).await?;
+                let routed = self.coordinator.choose_key_form(routed, self.context).await?;
                 Ok(Some((routes, routed)))
             })),
             Err(error) => Some(Box::pin(async move {
@@ -189,19 +204,6 @@ impl RetryLoop<'_> {
                 Ok(None)
             })),
         }
-    }
-
-    /// Returns the request under the idempotency key by which its first execution is remembered.
-    async fn choose_key_form(
-        &self,
-        mut routed: RoutedRequest,
-    ) -> Result<RoutedRequest, ServiceError> {
-        if let Some(earlier) = routed.earlier.take()
-            && self.coordinator.has_stored_result(routed.target, &earlier, self.context).await?
-        {
-            routed.request = earlier.request;
-        }
-        Ok(routed)
     }
 
     /// Succeeds when a newer catalog may contain the namespace that this one lacks; otherwise the
@@ -384,7 +386,7 @@ impl RetryLoop<'_> {
                 AttemptResult::Final(ErrorKind::OutcomeUnknown { reason })
             }
             Err(ForwardError::Internal { reason }) => {
-                AttemptResult::Final(ErrorKind::Internal { reason })
+                AttemptResult::Final(large_replies::internal_error(reason))
             }
             Err(rejection) => AttemptResult::Next(rejection),
         }

@@ -1,6 +1,9 @@
 //! Tests of idempotency keys with lost responses, and of requests routed by an old catalog.
 
+mod once;
+
 use super::*;
+use tetrarch_consensus::PendingUpgrade;
 use tetrarch_model::{NumberOp, Patch};
 
 const DEFAULT_NAMESPACE: &str = "default";
@@ -63,6 +66,7 @@ async fn an_idempotency_key_of_another_request_is_refused() {
 async fn quoted_key_finds_results_of_an_older_release() {
     let world = World::new();
     let service = world.service(1, true);
+    world.begin_upgrade(PendingUpgrade::default());
     let add = async |idempotency_key: IdempotencyKey| {
         let patch = Patch::Number(NumberOp::Add("1".parse().unwrap()));
         let request = WriteOp::Patch { patch }.into();
@@ -77,6 +81,8 @@ async fn quoted_key_finds_results_of_an_older_release() {
     assert!(add(quoted("a", b"\"a\"")).await);
     assert!(!add(quoted("b", b"\"b\"")).await);
     assert!(add(quoted("b", b"\"b\"")).await && add(key("b")).await);
+    service.finalize_upgrade(None, within(&service, 5_000)).await.unwrap();
+    assert!(add(quoted("a", b"\"a\"")).await && add(quoted("b", b"\"b\"")).await);
 }
 
 #[tokio::test(start_paused = true)]

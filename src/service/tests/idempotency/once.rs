@@ -1,0 +1,274 @@
+//! Tests that a write takes effect once: beside other traffic, for several users, across an upgrade.
+//! And that large results get the same answer at every node.
+
+use std::sync::Arc;
+
+use super::*;
+use crate::eventual::EventualWrite;
+use crate::routing::route::Target;
+use tetrarch_model::eventual::{DataType, KeyChange};
+use tetrarch_model::{Command, Maintenance};
+use tetrarch_peer::MemoryNetwork;
+use tetrarch_placement::{AccessState, Layout, Mode, NamespaceLimits, Right, Rule, Topology};
+
+const TTL: Duration = Duration::from_secs(60);
+
+fn keyed(service: &Service, key: &str) -> Context {
+    let key = IdempotencyKey::new(key.to_owned().into(), [1; 16]);
+    Context { idempotency_key: Some(key), ..within(service, 5_000) }
+}
+
+fn by(user: &str, context: Context) -> Context {
+    let rights = [Right::Read, Right::Write, Right::Lock, Right::Admin].into_iter().collect();
+    let rule = Rule { namespace: "*".to_owned(), prefix: Default::default(), rights };
+    let mut state = AccessState::default();
+    state.roles.insert("all".to_owned(), vec![rule]);
+    state.users.insert(user.to_owned(), ["all".to_owned()].into());
+    Context { access: Access::Of(Arc::new(state.grant(user).unwrap())), ..context }
+}
+
+async fn write(service: &Service, context: Context) -> Result<WriteResult, ServiceError> {
+    service.write("default", Bytes::from_static(b"k"), value("v").into(), context).await
+}
+
+fn append() -> KeyRequest {
+    WriteOp::Patch { patch: Patch::Append(Bytes::from_static(b"y")) }.into()
+}
+
+/// Puts a value of almost the greatest length.
+async fn put_large(service: &Service, key: &str) {
+    let value = vec![b'x'; 1024 * 1024 - 1000].into();
+    let op = WriteOp::Put { value, content_type: None, expiry: KeyExpiry::None };
+    service
+        .write("default", key.to_owned().into(), op.into(), within(service, 5_000))
+        .await
+        .unwrap();
+}
+
+/// Patches a large value in the group of `k` until the first replies are displaced.
+async fn patch_large(service: &Service) {
+    put_large(service, "doc{k}").await;
+    for n in 0..70 {
+        let context = keyed(service, &format!("edit-{n}"));
+        service.write("default", "doc{k}".into(), append(), context).await.unwrap();
+    }
+}
+
+/// Lets all idempotency records in the group of `k` expire.
+async fn expire(service: &Service) {
+    let group = get(service, ReadMode::Linearizable, 1_000).await.unwrap().group;
+    let work = Maintenance { idempotency_up_to: u64::MAX, ..Maintenance::default() };
+    let (command, deadline) =
+        (Command::Maintenance(work).encode(), within(service, 1_000).deadline);
+    service.coordinator.groups.propose(group, command, deadline).await.unwrap();
+}
+
+/// Writes `k` at node 2, whose response is lost, and does `meanwhile` before node 2 can act again.
+async fn write_with_lost_response(
+    world: &Arc<World>,
+    meanwhile: impl AsyncFnOnce(&Service),
+) -> Result<WriteResult, ServiceError> {
+    let (leader, service) = (world.service(1, true), world.service(2, true));
+    world.set_link(1, LinkState::NoResponse);
+    let mut written = Box::pin(write(&service, keyed(&service, "pay")));
+    while world.proposals() == 0 {
+        assert!(futures_util::poll!(&mut written).is_pending());
+        tokio::task::yield_now().await;
+    }
+    meanwhile(&leader).await;
+    world.set_link(1, LinkState::Open);
+    let written = written.await;
+    assert_eq!(version(&leader).await, 1);
+    written
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_sent_once_is_made_once_beside_large_results() {
+    let written = write_with_lost_response(&World::new(), patch_large).await;
+    assert!(written.unwrap().replayed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_does_not_repeat_a_write_after_its_record_has_expired() {
+    let world = World::new();
+    let meanwhile = async |leader: &Service| {
+        expire(leader).await;
+        // The request is routed again, and must keep the index of its first attempt.
+        world.edit_catalog(|catalog| catalog.epoch += 1);
+    };
+    let error = write_with_lost_response(&world, meanwhile).await.unwrap_err();
+    assert_eq!(error.outcome(), Outcome::Unknown);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_knows_only_an_old_index_still_writes() {
+    let world = World::new();
+    let (leader, service) = (world.service(1, true), world.service(2, false));
+    write(&leader, keyed(&leader, "a")).await.unwrap();
+    expire(&leader).await;
+    assert!(!write(&service, keyed(&service, "b")).await.unwrap().replayed);
+    assert_eq!(version(&leader).await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn before_finalization_a_node_only_looks_for_the_record() {
+    let world = World::new();
+    world.begin_upgrade(PendingUpgrade::default());
+    let service = world.service(1, true);
+    world.lose_next(1);
+    assert!(write(&service, keyed(&service, "a")).await.unwrap().replayed);
+    assert_eq!(world.proposals(), 1);
+
+    let world = World::new();
+    world.begin_upgrade(PendingUpgrade::default());
+    let error = write_with_lost_response(&world, patch_large).await.unwrap_err();
+    assert_eq!(error.outcome(), Outcome::Unknown);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repetition_without_a_kept_result_says_applied() {
+    let service = World::new().service(1, true);
+    patch_large(&service).await;
+    let again =
+        service.write("default", "doc{k}".into(), append(), keyed(&service, "edit-0")).await;
+    let error = again.unwrap_err();
+    assert_eq!((error.code(), error.outcome()), ("result_not_kept", Outcome::Applied));
+    assert!(error.replayed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_and_leases_from_before_finalization_are_found() {
+    let world = World::new();
+    world.begin_upgrade(PendingUpgrade::default());
+    let service = world.service(1, true);
+    let context = || by("ann", keyed(&service, "a"));
+    let lease = service.lease_grant(TTL, None, context()).await.unwrap();
+    write(&service, context()).await.unwrap();
+    service.finalize_upgrade(None, within(&service, 5_000)).await.unwrap();
+    let again = service.lease_grant(TTL, None, context()).await.unwrap();
+    assert_eq!((again.id, again.replayed), (lease.id, true));
+    assert!(write(&service, context()).await.unwrap().replayed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn users_with_one_key_get_their_own_writes_leases_and_locks() {
+    let service = World::new().service(1, true);
+    let context = |user| by(user, keyed(&service, "worker-1"));
+    let mut leases = Vec::new();
+    for (user, is_repeated) in [("ann", false), ("bob", false), ("ann", true), ("bob", true)] {
+        assert_eq!(write(&service, context(user)).await.unwrap().replayed, is_repeated);
+        leases.push(service.lease_grant(TTL, None, context(user)).await.unwrap().id);
+    }
+    assert!(leases[0] != leases[1] && leases[..2] == leases[2..]);
+    let lock = async |user| {
+        let (lifetime, wait) = (LockLifetime::Ttl(TTL), Duration::ZERO);
+        let request = LockRequest { lifetime, owner: String::new(), wait };
+        service.lock_acquire("default", "job".into(), request, context(user)).await
+    };
+    let token = lock("ann").await.unwrap().token;
+    assert_eq!(lock("bob").await.unwrap_err().code(), "lock_held");
+    assert_eq!(lock("ann").await.unwrap().token, token);
+    let routes = service.coordinator.routing_table().unwrap();
+    let entry = routes.namespace("default").unwrap();
+    let target = Target::Slot(slot_of(entry.id, entry.layout, b"k"));
+    for (user, has_record) in [("ann", true), ("eve", false)] {
+        let context = context(user);
+        let key = context.key_of_user().unwrap();
+        let found = service.coordinator.has_record(target, entry.id, &key, &context).await;
+        assert_eq!(found, Ok(has_record));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_of_namespaces_and_eventual_writes_belong_to_users() {
+    let (world, network) = (World::new(), MemoryNetwork::new(7));
+    let [service, ..] = &[1, 2, 3].map(|node| world.service_of_both(node, &network));
+    for user in ["ann", "bob"] {
+        let request = NamespaceRequest {
+            name: user.into(),
+            mode: Mode::Eventual,
+            layout: Layout::Spread,
+            limits: NamespaceLimits::default(),
+            quota: None,
+            history: Duration::ZERO,
+            data_type: Some(DataType::Lww),
+            topology: Topology::Mesh,
+        };
+        service.create_namespace(request, by(user, keyed(service, "new"))).await.unwrap();
+    }
+    let namespace = service.eventual("bob", &within(service, 5_000)).await.unwrap().unwrap();
+    let replays = async |context: Context| {
+        let write = EventualWrite::from(KeyChange::Delete);
+        namespace.write("k".into(), write, &context).await.unwrap().result.replayed
+    };
+    for (user, is_repeated) in [("ann", false), ("bob", false), ("ann", true), ("bob", true)] {
+        assert_eq!(replays(by(user, keyed(service, "a"))).await, is_repeated);
+    }
+    assert!(!replays(keyed(service, "old")).await, "as release 0.2.0 remembers it");
+    assert!(replays(by("ann", keyed(service, "old"))).await);
+}
+
+fn step(key: &str, step: Step) -> KeyStep {
+    KeyStep { key: key.to_owned().into(), step }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_transaction_gets_the_same_answer_at_every_node() {
+    for is_finalized in [true, false] {
+        let world = World::new();
+        if !is_finalized {
+            world.begin_upgrade(PendingUpgrade::default());
+        }
+        let services = [world.service(1, true), world.service(2, true), world.service(3, false)];
+        put_large(&services[0], "doc{k}").await;
+        for service in &services {
+            let mut then = vec![step("doc{k}", Step::Get); 9];
+            let refusal = async |then| {
+                let request = TxnRequest { then, ..TxnRequest::default() };
+                let error =
+                    service.txn("default", request, within(service, 5_000)).await.unwrap_err();
+                (error.code(), error.outcome())
+            };
+            let refused = ("result_too_large", Outcome::NotApplied);
+            assert_eq!(refusal(then.clone()).await, refused);
+            then.insert(0, step("k", Step::Write(value("v").into())));
+            let expected =
+                if is_finalized { refused } else { ("result_not_kept", Outcome::Applied) };
+            assert_eq!(refusal(then).await, expected);
+        }
+        let row = get(&services[0], ReadMode::Linearizable, 1_000).await.unwrap().row;
+        assert_eq!(row.map(|row| row.version), (!is_finalized).then_some(3));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn transaction_that_cannot_write_stores_no_result() {
+    let service = World::new().service(1, true);
+    let request = TxnRequest { then: vec![step("k", Step::Get)], ..TxnRequest::default() };
+    for _ in 0..2 {
+        let read = service.txn("default", request.clone(), keyed(&service, "a")).await.unwrap();
+        assert!(!read.replayed);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_with_large_results_is_divided_into_entries() {
+    // The group stops after four such results; before the finalization the node sends seven.
+    for (is_finalized, entries) in [(true, 3), (false, 2)] {
+        let world = World::new();
+        if !is_finalized {
+            world.begin_upgrade(PendingUpgrade::default());
+        }
+        let service = world.service(1, true);
+        let keys: Vec<String> = (0..9).map(|n| format!("{n}{{k}}")).collect();
+        for key in &keys {
+            put_large(&service, key).await;
+        }
+        let op = |(n, key): (u64, &String)| BatchOp::new(n, step(key, Step::Write(append())));
+        let ops = (0..).zip(&keys).map(op).collect();
+        let results = service.batch("default").run(ops, within(&service, 5_000)).await;
+        let versions =
+            results.into_iter().map(|result| result.unwrap().reply.row().unwrap().version);
+        assert_eq!((versions.collect::<Vec<_>>(), world.proposals()), (vec![2; 9], 9 + entries));
+    }
+}
