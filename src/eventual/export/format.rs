@@ -168,6 +168,12 @@ impl ExportReader {
         self.held.len()
     }
 
+    /// Returns the bytes that the incomplete section will have; 0 while its length is unknown.
+    pub(super) fn announced(&self) -> usize {
+        let head = self.held.get(..FRAME_HEAD).filter(|_| self.begun);
+        head.map_or(0, |mut head| usize::try_from(head.get_u32()).unwrap_or(usize::MAX))
+    }
+
     /// Returns the next section, if it is complete.
     pub(super) fn next(&mut self) -> Result<Option<ExportSection>, ExportFormatError> {
         if self.ended {

@@ -29,5 +29,5 @@ mod writer;
 mod tests;
 
 pub use format::{COPY_VERSION, ExportFormatError, ExportHeader, NamespaceOrigin};
-pub use reader::{ImportError, ImportErrorKind, ImportSummary, take};
+pub use reader::{ImportError, ImportErrorKind, ImportMemory, ImportSummary, take, take_within};
 pub use writer::NamespaceExport;

@@ -88,6 +88,9 @@ pub enum ImportErrorKind {
     /// The shard has stopped.
     #[error(transparent)]
     Stop(#[from] ShardStopped),
+    /// The node has no memory for a section.
+    #[error("{0}")]
+    NoMemory(String),
 }
 
 /// Imports an export file, piece by piece as it arrives. With `as_new`, it may be a copy of another namespace of
@@ -100,7 +103,37 @@ pub async fn take(
     sync: &NamespaceSync,
     cluster: u64,
     as_new: bool,
+    pieces: impl Stream<Item = Result<Bytes, String>> + Unpin,
+) -> Result<ImportSummary, ImportError> {
+    take_within(sync, cluster, as_new, pieces, Unlimited).await
+}
+
+/// Grants the memory for the sections of an import.
+pub trait ImportMemory {
+    /// Waits for the memory of a section of this length, in place of that of the last one. The error
+    /// is the reason why there is none.
+    fn reserve(&mut self, bytes: usize) -> impl Future<Output = Result<(), String>> + Send;
+}
+
+struct Unlimited;
+
+impl ImportMemory for Unlimited {
+    async fn reserve(&mut self, _bytes: usize) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+/// Imports an export file as [`take`] does, and reads a section only when it has its memory.
+///
+/// # Errors
+///
+/// See [`ImportErrorKind`]; what was applied before an error stays.
+pub async fn take_within(
+    sync: &NamespaceSync,
+    cluster: u64,
+    as_new: bool,
     mut pieces: impl Stream<Item = Result<Bytes, String>> + Unpin,
+    mut memory: impl ImportMemory,
 ) -> Result<ImportSummary, ImportError> {
     let mut importer = Importer {
         sync,
@@ -111,7 +144,7 @@ pub async fn take(
         partly: false,
         rows: None,
     };
-    match importer.all(&mut pieces).await {
+    match importer.all(&mut pieces, &mut memory).await {
         Ok(()) => Ok(ImportSummary { vector: sync.shard.vector(), ..importer.summary }),
         Err(why) => Err(ImportError { why, partially_applied: importer.partly }),
     }
@@ -143,6 +176,7 @@ impl Importer<'_> {
     async fn all(
         &mut self,
         pieces: &mut (impl Stream<Item = Result<Bytes, String>> + Unpin),
+        memory: &mut impl ImportMemory,
     ) -> Result<(), ImportErrorKind> {
         if self.sync.shard.settings().is_reader {
             return Err(ImportErrorKind::Reader);
@@ -156,6 +190,7 @@ impl Importer<'_> {
                 self.part(section, &mut head).await?;
                 since = self.sync.env.clock.now();
             }
+            memory.reserve(reader.announced()).await.map_err(ImportErrorKind::NoMemory)?;
         }
         Ok(reader.finish()?)
     }

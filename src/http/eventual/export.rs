@@ -203,7 +203,9 @@ fn import_error(error: ImportError) -> HttpError {
         ImportErrorKind::Type { .. } | ImportErrorKind::SameCluster(_) => ErrorCode::CopyMismatch,
         ImportErrorKind::Gap { .. } => ErrorCode::CopyGap,
         ImportErrorKind::Reader => ErrorCode::ReadReplica,
-        ImportErrorKind::Full | ImportErrorKind::Busy => ErrorCode::Overloaded,
+        ImportErrorKind::Full | ImportErrorKind::Busy | ImportErrorKind::NoMemory(_) => {
+            ErrorCode::Overloaded
+        }
         ImportErrorKind::Body(_) => ErrorCode::RequestTimeout,
         ImportErrorKind::Stop(_) => ErrorCode::Unavailable,
     };

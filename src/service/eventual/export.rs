@@ -8,12 +8,32 @@ use futures_util::Stream;
 
 use super::EventualNamespace;
 use crate::error::{ErrorKind, ServiceError};
+use crate::memory::{MemoryBudget, Purpose, Reservation};
 use tetrarch_eventual::export::{
-    ImportError, ImportErrorKind, ImportSummary, NamespaceExport, take,
+    ImportError, ImportErrorKind, ImportMemory, ImportSummary, NamespaceExport, take_within,
 };
+use tetrarch_eventual::limits::EXPORT_STALL_MAX;
 use tetrarch_eventual::{AccessMode, ShardStopped};
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::Vector;
+
+/// The memory of the section that an import reads: its bytes, and as much for their decoded form.
+struct SectionMemory(MemoryBudget, Option<Reservation>);
+
+impl ImportMemory for SectionMemory {
+    async fn reserve(&mut self, bytes: usize) -> Result<(), String> {
+        let (Self(budget, held), bytes) = (self, 2 * bytes);
+        if let Some(held) = held.as_mut().filter(|held| held.bytes() >= bytes) {
+            held.shrink_to(bytes);
+            return Ok(());
+        }
+        *held = None;
+        let reserved =
+            budget.reserve_for(Purpose::of_body(bytes), bytes, EXPORT_STALL_MAX / 2).await;
+        *held = Some(reserved.map_err(|exhausted| exhausted.to_string())?);
+        Ok(())
+    }
+}
 
 impl EventualNamespace {
     /// Exports the operations on this node that `since` does not include.
@@ -48,7 +68,8 @@ impl EventualNamespace {
             });
         };
         self.check_importable(false)?;
-        let summary = take(&exchange, self.cluster, as_new, pieces).await?;
+        let memory = SectionMemory(self.coordinator.memory.clone(), None);
+        let summary = take_within(&exchange, self.cluster, as_new, pieces, memory).await?;
         // Operations that were imported after the namespace was closed may be missing from its
         // copy.
         self.check_importable(true).map(|()| summary)

@@ -44,6 +44,7 @@ impl EventualNamespace {
     ) -> Result<WriteFate, ServiceError> {
         self.check_key(key)?;
         self.wait_for_vector(None, context).await?;
+        let _memory = self.reserve_page(context).await?;
         let (shard, key) = (self.shard.clone(), key.clone());
         self.coordinator
             .env
