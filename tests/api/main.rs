@@ -41,7 +41,10 @@ const UPDATE: &str = "TETRARCH_UPDATE_DOCS";
 #[tokio::test(flavor = "multi_thread")]
 async fn api_examples_print_what_the_pages_say() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let cluster = Cluster::start(&Shape::with_default_groups()).await;
+    let mut shape = Shape::with_default_groups();
+    // `/v1/limits` shows the budget, whose default depends on the machine.
+    shape.flags.extend(["--memory-budget-mib", "256"]);
+    let cluster = Cluster::start(&shape).await;
     cluster.wait_leaders_home(1).await;
     let mut runner = Runner::new(&cluster);
     let updates = std::env::var_os(UPDATE).is_some();
