@@ -5,12 +5,14 @@ use std::pin::pin;
 use futures_util::{FutureExt, StreamExt};
 use serde_json::{Value, json};
 
-use super::access::{ask, secure};
+use super::access::secure;
 use super::*;
 use crate::limits::BATCHES_MAX;
 use tetrarch_service::memory::{MemoryBudget, Purpose, Reservation};
 
 const MIB: usize = 1024 * 1024;
+/// A length that is not small, and fits into the small log segments of a test.
+const LARGE: usize = 300 * 1024;
 const KEYS: &str = "/v1/ns/default/keys";
 const MERGE: [(&str, &str); 1] = [("content-type", "application/merge-patch+json")];
 
@@ -45,9 +47,9 @@ async fn small_requests_are_served_while_large_ones_are_refused() {
     let (api, budget) = small_node("lww").await;
     for keys in [KEYS, "/v1/ns/e/keys"] {
         let (large, small) = (format!("{keys}/large"), format!("{keys}/small"));
-        assert_eq!(api.request("PUT", &large, vec![1; MIB]).await.status, 201);
+        assert_eq!(api.request("PUT", &large, vec![1; LARGE]).await.status, 201);
         let held = exhaust(&budget, &[Purpose::LargeBody, Purpose::LargeResult, Purpose::Scan]);
-        assert_overloaded(&api.request("PUT", &large, vec![2; MIB]).await);
+        assert_overloaded(&api.request("PUT", &large, vec![2; LARGE]).await);
         assert_overloaded(&api.request("GET", &large, "").await);
         assert_overloaded(&api.request("GET", keys, "").await);
         assert_eq!(api.request("PUT", &small, "v").await.status, 201);
@@ -58,7 +60,7 @@ async fn small_requests_are_served_while_large_ones_are_refused() {
         let mut waiting = pin!(api.request("GET", &large, ""));
         assert!(waiting.as_mut().now_or_never().is_none());
         drop(held);
-        assert!(waiting.await.body == vec![1; MIB], "the refused write had no effect");
+        assert!(waiting.await.body == vec![1; LARGE], "the refused write had no effect");
     }
     assert_eq!(budget.reserved(), 0);
 }
@@ -126,10 +128,10 @@ async fn a_batch_of_unexpectedly_long_values_stays_within_the_budget() {
 #[tokio::test(start_paused = true)]
 async fn a_read_of_a_batch_does_not_see_a_later_write() {
     let (api, _budget) = small_node("lww").await;
-    let value = "x".repeat(MIB / 2);
+    let value = "x".repeat(LARGE);
     for namespace in ["default", "e"] {
         let mut text = String::new();
-        for key in 0..5 {
+        for key in 0..6 {
             api.request("PUT", &format!("/v1/ns/{namespace}/keys/{key}"), value.clone()).await;
             text += &format!(
                 "{}\n{}\n",
@@ -140,7 +142,7 @@ async fn a_read_of_a_batch_does_not_see_a_later_write() {
         let answer = api.request("POST", &format!("/v1/ns/{namespace}/batch"), text).await;
         let statuses: Vec<_> =
             lines(&answer).iter().filter_map(|it| it["status"].as_u64()).collect();
-        assert_eq!(statuses, [200, 204].repeat(5), "{namespace}");
+        assert_eq!(statuses, [200, 204].repeat(6), "{namespace}");
     }
 }
 
@@ -178,12 +180,12 @@ async fn a_document_with_too_many_fields_is_refused() {
 #[tokio::test(start_paused = true)]
 async fn a_page_of_grouped_keys_ends_at_its_bytes() {
     let (api, _budget) = small_node("lww").await;
-    for key in 0..6 {
-        api.request("PUT", &format!("/v1/ns/e/keys/{key}"), vec![7; MIB]).await;
+    for key in 0..16 {
+        api.request("PUT", &format!("/v1/ns/e/keys/{key}"), vec![7; LARGE]).await;
     }
     let page = api.request("GET", "/v1/ns/e/keys?delimiter=/&fields=key", "").await;
     let page: Value = serde_json::from_slice(&page.body).unwrap();
-    assert_eq!((page["items"].as_array().unwrap().len(), page["next"].is_string()), (4, true));
+    assert_eq!((page["items"].as_array().unwrap().len(), page["next"].is_string()), (14, true));
 }
 
 #[tokio::test(start_paused = true)]
@@ -191,7 +193,9 @@ async fn a_user_without_a_right_is_refused_before_the_body_is_read() {
     let (api, _budget) = small_node("lww").await;
     secure(&api.world);
     for uri in ["/v1/ns/e/txn", "/v1/ns/e/batch"] {
-        assert_eq!(ask(&api, "reader", ("POST", uri), "not JSON").await.status, 403, "{uri}");
+        let refused =
+            api.with("POST", uri, &[("authorization", "Bearer reader")], "not JSON").await;
+        assert_eq!(refused.status, 403, "{uri}");
     }
 }
 
@@ -209,5 +213,6 @@ async fn one_user_does_not_get_all_places_for_batches() {
             open.push(response);
         }
     }
-    assert_eq!(ask(&api, "admin", ("POST", "/v1/ns/default/batch"), "").await.status, 200);
+    let admin = [("authorization", "Bearer admin")];
+    assert_eq!(api.with("POST", "/v1/ns/default/batch", &admin, "").await.status, 200);
 }
