@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use reqwest::Method;
+use reqwest::header::AUTHORIZATION;
 use serde_json::Value as Json;
 
 pub use repeats::RepeatPolicy;
@@ -299,7 +300,13 @@ impl Api {
             .timeout(self.timeout + GRACE)
             .header("request-timeout", format!("{}ms", self.timeout.as_millis()));
         for (name, value) in &request.headers {
-            sending = sending.header(*name, value);
+            sending = match value.parse() {
+                // The token of another user replaces that of the client.
+                Ok(token) if *name == AUTHORIZATION => {
+                    sending.headers([(AUTHORIZATION, token)].into_iter().collect())
+                }
+                _ => sending.header(*name, value),
+            };
         }
         let response = match self.http.send(sending.body(request.body)).await {
             Ok(response) => response,

@@ -18,6 +18,7 @@ pub mod completion;
 pub mod generator;
 pub mod history;
 pub mod http_client;
+pub mod isolation;
 pub mod nemesis;
 pub mod node_urls;
 pub mod pacing;

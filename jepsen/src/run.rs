@@ -1,7 +1,7 @@
 //! Runs one test, from the start of the cluster to the verdict.
 //!
-//! Order: start the cluster; prepare the workload; run clients and nemesis at the same time; heal
-//! all faults; wait for open operations; check that each group works again; do the final reads;
+//! Order: start the cluster; run the fixed schedules; prepare the workload; run clients and nemesis at
+//! the same time; heal all faults; wait for open operations; check that each group works again; do the final reads;
 //! stop the cluster and keep its logs; write the history; run all checkers at once, each in its own
 //! thread; write results and report.
 //!
@@ -34,6 +34,7 @@ use crate::clock::Clock;
 use crate::cluster::{Cluster, ClusterError, ClusterOptions};
 use crate::generator::{Clients, Crashed, LoadOptions};
 use crate::history::{History, Recorder};
+use crate::isolation::{Isolation, Schedule};
 use crate::nemesis::{self, Deadline, FaultEffect, Goal, Plan, Timing};
 use crate::pacing::Pacing;
 use crate::progress::Progress;
@@ -69,6 +70,7 @@ struct RunObservations {
     /// The number of responses over HTTP/2, if the clients had to use it.
     http2_responses: Option<u64>,
     recovery: Verdict,
+    isolation: Isolation,
     /// The responses to requests that a secure cluster must refuse.
     access: Option<AccessFindings>,
     /// The results of comparing the replicas; empty for an attached cluster, to which others may be
@@ -110,6 +112,7 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
     let mut verdicts = judge(checkers, &history, options.budget).await;
     verdicts.push(seen.recovery);
     verdicts.extend(seen.compared);
+    verdicts.extend(seen.isolation.verdict());
     verdicts.extend(seen.access.map(|access| access.verdict(&history)));
     let mut findings = Vec::new();
     if !attached {
@@ -118,7 +121,10 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
         findings = searched.anomalies.iter().filter_map(finding).collect();
         verdicts.push(searched);
     }
+    let mut cases = workload.cases(&history);
+    cases.extend(seen.isolation.counts().clone());
     let evidence = Evidence {
+        cases,
         final_reads: seen.final_reads,
         variations: seen.variations,
         http2_responses: seen.http2_responses,
@@ -257,6 +263,7 @@ async fn perform(
     let mut rng = fastrand::Rng::with_seed(options.seed);
     let probes = RecoveryProbes::find(&api).await?;
     let voters = Voters::find(&api).await.unwrap_or_default();
+    let isolation = isolate(options, plan, cluster, &probes).await?;
     workload.prepare(&api).await?;
 
     progress.set_phase("testing");
@@ -280,6 +287,7 @@ async fn perform(
     let (own_seed, mut own) = (rng.u64(..), rng.fork());
     let is_covered = |history: &History| {
         let evidence = evidence(options, &plan, workload.as_ref(), cluster, &observer.moves());
+        let evidence = Evidence { cases: workload.cases(history), ..evidence };
         coverage(history, &evidence).validity == Validity::Valid && workload.may_end(history)
     };
     let repeating = repeat(&clients_api, &pacing, options.rate, own_seed);
@@ -306,9 +314,23 @@ async fn perform(
         variations,
         http2_responses: options.http2.then(|| clients_api.http2_responses()),
         recovery,
+        isolation,
         access,
         compared,
     })
+}
+
+/// Runs the fixed schedules of the plan's faults.
+async fn isolate(
+    options: &TestOptions,
+    plan: &Plan,
+    cluster: &Cluster,
+    probes: &RecoveryProbes,
+) -> Result<Isolation, RunError> {
+    let faults = if options.steady { Vec::new() } else { plan.names() };
+    let schedules = Schedule::of_faults(&faults, options.target.groups_quiesce());
+    let mut rng = fastrand::Rng::with_seed(options.seed);
+    Ok(Isolation::run(&schedules, cluster, probes, &mut rng).await?)
 }
 
 /// Runs clients, repeats and nemesis at the same time, until the time limit or, with `--until-ok`,

@@ -124,6 +124,12 @@ fn namespace_is_valid_under_partition_and_pause() {
 }
 
 #[test]
+#[ignore = "long: the workload api under partition,pause,kill in a secure cluster"]
+fn whole_api_is_valid_under_partition_pause_and_kill() {
+    run("api", "partition,pause,kill", LONG, &["--secure"], Expected::Valid);
+}
+
+#[test]
 #[ignore = "long: the workload converge under partition"]
 fn converge_is_valid_under_partition() {
     run("converge", "partition", LONG, &[], Expected::Valid);

@@ -6,7 +6,8 @@
 //!
 //! Promises: `valid` means that faults of each named kind were in force; that enough operations of
 //! each kind succeeded, some of them during a fault; that leaders changed if nodes were killed or
-//! paused; that replicas moved if nodes joined or left; and that every final read succeeded.
+//! paused; that replicas moved if nodes joined or left; that every case of the workload and every
+//! schedule occurred; and that every final read succeeded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,6 +57,8 @@ pub struct Evidence {
     pub final_reads: FinalReads,
     /// How many operations of each kind must have succeeded.
     pub needed: Vec<(&'static str, u64)>,
+    /// How often each case of the workload and each schedule occurred; none may be 0.
+    pub cases: BTreeMap<String, u64>,
     /// How many operations must have succeeded during faults; in a run without faults, at any time.
     pub ok_during_faults: u64,
     /// Faults that this machine cannot inject, with the reason.
@@ -117,7 +120,8 @@ pub fn coverage(history: &History, evidence: &Evidence) -> Verdict {
         "faults_installed": installed, "faults_skipped": counted(&windows, Outcome::Skipped),
         "faults_failed": counted(&windows, Outcome::Failed), "operations": by_f,
         "leader_changes": evidence.leader_changes, "moves": evidence.moves, "missing": evidence.missing,
-        "final_reads": evidence.final_reads.ok, "load": load, "http2_responses": evidence.http2_responses,
+        "final_reads": evidence.final_reads.ok, "load": load, "cases": evidence.cases,
+        "http2_responses": evidence.http2_responses,
     });
     let verdict = if gaps.is_empty() {
         Verdict::valid(NAME, summary_sentence(&installed, evidence))
@@ -140,6 +144,11 @@ fn check_observations(
     }
     if evidence.moves == 0 && MOVING.iter().any(|name| installed.contains_key(name)) {
         gaps.push("no replica moved to another node".to_owned());
+    }
+    let missed = evidence.cases.iter().filter(|(_, count)| **count == 0);
+    let missed: Vec<String> = missed.map(|(case, _)| format!("`{case}`")).collect();
+    if !missed.is_empty() {
+        gaps.push(format!("these cases never occurred: {}", missed.join(", ")));
     }
     if evidence.http2_responses == Some(0) {
         gaps.push("no response came over HTTP/2".to_owned());
@@ -328,6 +337,18 @@ mod tests {
             let evidence = Evidence { http2_responses: responses, ..Evidence::default() };
             let verdict = coverage(&Script::default().history(), &evidence);
             assert_eq!(verdict.validity == Validity::Valid, is_valid, "{}", verdict.reason);
+        }
+    }
+
+    #[test]
+    fn every_case_must_have_occurred() {
+        for (count, is_valid) in [(0, false), (1, true)] {
+            let cases = BTreeMap::from([("put: 201".into(), 7), ("txn: else".into(), count)]);
+            let evidence = Evidence { cases, ..Evidence::default() };
+            let verdict = coverage(&Script::default().history(), &evidence);
+            assert_eq!(verdict.validity == Validity::Valid, is_valid, "{}", verdict.reason);
+            assert_eq!(verdict.reason.contains("`txn: else`"), !is_valid);
+            assert_eq!(verdict.figures["cases"]["put: 201"], 7);
         }
     }
 

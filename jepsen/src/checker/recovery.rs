@@ -36,6 +36,16 @@ pub struct RecoveryProbes {
 }
 
 impl RecoveryProbes {
+    /// Returns the namespace of the keys.
+    pub fn namespace(&self) -> &str {
+        &self.space
+    }
+
+    /// Returns the key of each group.
+    pub const fn keys(&self) -> &BTreeMap<u64, String> {
+        &self.keys
+    }
+
     /// Finds a key of each group. The cluster must be healthy.
     ///
     /// # Errors

@@ -36,6 +36,15 @@ pub enum Target {
 }
 
 impl Target {
+    /// Returns whether the idle groups of every node quiesce; an older release may not.
+    pub(super) fn groups_quiesce(&self) -> bool {
+        let Self::Start { older_binary: None, flags, environment, .. } = self else { return false };
+        let variables = environment.iter().map(|(name, text)| format!("{name}={text}"));
+        let is_off =
+            |setting: String| setting.to_lowercase().replace('=', " ").contains("quiesce off");
+        !variables.chain([flags.join(" ")]).any(is_off)
+    }
+
     /// Returns the number of nodes at the start of a run.
     pub(super) fn nodes(&self) -> u32 {
         match self {

@@ -20,7 +20,11 @@ pub mod set;
 pub mod stale;
 pub mod terms;
 pub(crate) mod test_namespace;
+pub(crate) mod test_user;
 pub mod watch;
+pub mod whole_api;
+
+use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 
@@ -115,6 +119,12 @@ pub trait Workload: Send + Sync {
     /// Returns how many operations of each kind (`f`) must have been `ok`.
     fn needed(&self) -> Vec<(&'static str, u64)>;
 
+    /// Returns how often each of its cases occurred: options, refusals and the like. A case with the
+    /// count 0 is a gap of the coverage.
+    fn cases(&self, _history: &History) -> BTreeMap<String, u64> {
+        BTreeMap::new()
+    }
+
     /// Returns whether a run with `--until-ok` may end with this history, if its coverage is
     /// sufficient.
     fn may_end(&self, _history: &History) -> bool {
@@ -138,6 +148,7 @@ pub fn all() -> Vec<Box<dyn Workload>> {
         Box::new(stale::Stale::default()),
         Box::new(scan::Scan::default()),
         Box::new(namespace::Namespace::default()),
+        Box::new(whole_api::WholeApi::default()),
         Box::new(terms::Terms),
         Box::new(eventual::converge::Converge::default()),
         Box::new(eventual::crdt::Crdt::default()),

@@ -16,7 +16,7 @@ use crate::api::{Api, ApiError, Request};
 use crate::completion::{Completion, OperationOutcome};
 
 /// The number of tries before the preparation fails.
-const TRIES: u32 = 150;
+pub(crate) const TRIES: u32 = 150;
 /// The pause between two tries.
 pub(crate) const PAUSE: Duration = Duration::from_millis(200);
 
