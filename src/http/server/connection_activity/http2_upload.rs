@@ -198,13 +198,15 @@ impl Upload {
         })
     }
 
-    /// Returns the number of frames so far; `None` if the client is not sending.
+    /// Returns the number of frames so far; `None` if the body has ended.
     fn frames(&self) -> Option<u64> {
         let state = self.0.as_ref()?.lock();
-        (state.progress == Progress::Sending).then_some(state.frames)
+        (!state.has_ended()).then_some(state.frames)
     }
 
     /// Drops the rest of the body as it arrives, until the client ends, pauses or takes too long.
+    /// Also waits for a client that expected `100 Continue`: curl drops a response that arrives
+    /// together with the reset of its stream.
     pub(super) async fn discard(&self) {
         let Some((state, _)) = self.0.as_ref().zip(self.frames()) else { return };
         state.lock().abandon();

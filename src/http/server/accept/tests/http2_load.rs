@@ -106,9 +106,11 @@ async fn continue_is_sent_only_if_the_body_is_wanted() {
     assert_eq!(first.unwrap().unwrap().status(), 100);
     body.send_data(Bytes::from_static(b"value"), true).unwrap();
     assert_eq!(response.await.unwrap().headers()["length"], "5");
-    let (mut response, _body) = begin(&sender, expecting("/"), true).await;
+    let (mut response, mut body) = begin(&sender, expecting("/"), true).await;
     assert!(poll_fn(|cx| response.poll_informational(cx)).await.is_none());
     assert_eq!(response.await.unwrap().status(), 405);
+    let reset = tokio::time::timeout(Duration::from_secs(1), poll_fn(|cx| body.poll_reset(cx)));
+    assert!(reset.await.is_err(), "the client has time to read the response");
 }
 
 #[tokio::test(start_paused = true)]
