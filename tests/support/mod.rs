@@ -17,6 +17,7 @@ pub(crate) mod load;
 pub(crate) mod mount;
 pub(crate) mod node;
 pub(crate) mod ports;
+pub(crate) mod proxy;
 pub(crate) mod seed;
 pub(crate) mod wait;
 pub(crate) mod write_log;

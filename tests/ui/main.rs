@@ -22,5 +22,6 @@ mod keyboard;
 mod keys;
 mod lost;
 mod markup;
+mod proxies;
 mod rights;
 mod screens;
