@@ -191,6 +191,11 @@ impl MergeScan {
         self.heads.clear();
     }
 
+    /// Returns whether every group has sent its last page.
+    pub(crate) fn has_all_pages(&self) -> bool {
+        self.cursors.iter().all(|cursor| cursor.next.is_none())
+    }
+
     /// Returns whether more items follow.
     pub(crate) async fn has_more(&mut self, deadline: Moment) -> Result<bool, ReplicaReadError> {
         if self.heads.is_empty() {

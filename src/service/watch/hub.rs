@@ -173,17 +173,24 @@ impl WatchHub {
         to: &[u8],
         bytes_max: usize,
     ) -> Result<Changes, HistoryTrimmed> {
+        let buffered = || {
+            let followed = self.groups.lock().get(&group).cloned();
+            let unknown = Err(HistoryTrimmed { floor: u64::MAX });
+            followed.map_or(unknown, |group| group.buffer.lock().0.read(after, from, to, bytes_max))
+        };
         if self.local_groups.hosts(group)
             && let Ok(found) = self.local_groups.changes(group, after, (from, Some(to)), bytes_max)
         {
-            if found.as_ref().is_ok_and(|found| !found.changes.is_empty()) {
+            let found = found?;
+            if !found.changes.is_empty() {
                 self.reader.note_local_replica(group);
+            } else if found.applied <= after {
+                // The follower may have bypassed the replica.
+                return Ok(buffered().ok().filter(|ahead| ahead.upto > after).unwrap_or(found));
             }
-            return found;
+            return Ok(found);
         }
-        let followed = self.groups.lock().get(&group).cloned();
-        let unknown = Err(HistoryTrimmed { floor: u64::MAX });
-        followed.map_or(unknown, |group| group.buffer.lock().0.read(after, from, to, bytes_max))
+        buffered()
     }
 
     fn start_ticking(self: &Arc<Self>) {

@@ -23,3 +23,7 @@ pub(super) const WATCH_SMALL_BYTES: usize = 64 * 1024;
 
 /// The bytes that a watch reserves before it reads changes from another node: a read and a value.
 pub(super) const WATCH_SEEK_BYTES: usize = crate::limits::WATCH_READ_BYTES + 1024 * 1024;
+
+/// The timeout of one such read. It is short, so that the client gets bookmarks meanwhile, but
+/// outlasts the waits at a local replica that lags: one for the changes and one for their epoch.
+pub(super) const WATCH_SEEK_ATTEMPT_MAX: Duration = Duration::from_secs(2);

@@ -35,7 +35,7 @@ use super::change_buffer::cost;
 use super::change_notifier::{ChangeNotifier, EntryRange};
 use super::event::{EndReason, Kind, Kinds, WatchEvent, Watched};
 use super::hub::{IdleBookmark, WatchHub, WatchRegistration};
-use super::limits::{WATCH_HOLD_MAX, WATCH_SEEK_BYTES};
+use super::limits::{WATCH_HOLD_MAX, WATCH_SEEK_ATTEMPT_MAX, WATCH_SEEK_BYTES};
 use super::memory::{WatchReservation, WatchShare};
 use super::position::Position;
 use super::{continue_scan, scan_of};
@@ -188,12 +188,13 @@ impl Watch {
     /// Adjusts the reservation to the rows of the initial state that are in memory, and to those
     /// that the scan may still read.
     pub(super) fn count_initial(&mut self) {
-        let Some(reserved) = &mut self.reserved else { return };
+        let (Some(merge), Some(reserved)) = (&self.initial, &mut self.reserved) else { return };
         let bytes = |queued: &Queued| {
             let value = queued.event.row.as_ref().map_or(0, |row| row.value.len());
             size_of::<Queued>() + queued.event.key.len() + value
         };
-        reserved.resize(SCAN_BUFFER_BYTES + self.queue.iter().map(bytes).sum::<usize>());
+        let held = merge.buffered_bytes() + self.queue.iter().map(bytes).sum::<usize>();
+        reserved.resize(if merge.has_all_pages() { held } else { held.max(SCAN_BUFFER_BYTES) });
     }
 
     /// Reserves memory for a read, unless the watch has some. Returns false if there is none before
@@ -391,8 +392,7 @@ impl Watch {
             at_least: entries.last,
             wait_ms: 0,
         };
-        // The timeout is short, so that the client gets its bookmarks meanwhile.
-        let deadline = now + WATCH_BOOKMARK_EVERY;
+        let deadline = now + WATCH_SEEK_ATTEMPT_MAX;
         let found = read_changes(hub.reader.as_ref(), group, query, deadline).await;
         found.map_err(|error| match error {
             ReplicaReadError::Gone { all: false, .. } | ReplicaReadError::Unavailable { .. }
