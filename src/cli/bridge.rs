@@ -8,7 +8,7 @@
 //! Promises: both clusters accept writes all the time. No write is sent back to its origin, since
 //! each cluster receives only what its vector lacks. The bridge has no state, so it may be stopped,
 //! started, or run twice at any time. When a cluster cannot be reached, the bridge retries at its
-//! other nodes without a time limit.
+//! other nodes without a time limit, also at members that were not named.
 //!
 //! Relies on: export and import for merging.
 
@@ -17,12 +17,14 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
+use super::connection::ConnectionArgs;
 use super::key::NameArgs;
 use super::namespaces::ClusterArgs;
 use super::other_cluster::{self, OtherClusterArgs};
 use super::{CommandError, duration, print};
 use crate::limits::BRIDGE_PAUSE_MAX;
 use tetrarch_client::{Client, ClientError, lacks};
+use tetrarch_local_cluster::Credentials;
 use tetrarch_runtime::{Backoff, Env};
 use tetrarch_wire::ImportView;
 
@@ -52,7 +54,11 @@ pub(super) struct BridgeArgs {
 #[derive(Debug)]
 struct BridgeEnd {
     ns: String,
-    /// One client for each node given: a vector is valid only for the node that the export goes to.
+    credentials: Credentials,
+    /// Learns the members of the cluster.
+    cluster: Client,
+    /// One client for each node given, then for members: a vector is valid only for the node that
+    /// the export goes to.
     clients: Vec<Client>,
     /// The index of the client in use.
     current: usize,
@@ -76,18 +82,25 @@ struct Bridge {
 
 pub(super) async fn run(args: BridgeArgs, env: &Env) -> Result<(), CommandError> {
     let connection = &args.cluster.connection;
-    let side = |ns: &str, clients| BridgeEnd { ns: ns.to_owned(), clients, current: 0 };
-    let here = connection.endpoints.iter().map(|endpoint| connection.client_at(env, endpoint));
-    let there = args.other.clients(connection, &args.to, env)?;
+    let side = |ns: &str, credentials, endpoints: &[String]| -> Result<_, CommandError> {
+        let client = |urls, pinned| connection.build(env, &credentials, urls, pinned);
+        let cluster = client(endpoints.to_vec(), connection.endpoints_only)?;
+        let clients = endpoints.iter().map(|url| client(vec![url.clone()], true));
+        let clients = clients.collect::<Result<_, _>>()?;
+        Ok(BridgeEnd { ns: ns.to_owned(), credentials, cluster, clients, current: 0 })
+    };
+    let to_ns = args.to_ns.as_deref().unwrap_or(args.name.get());
     let mut bridge = Bridge {
-        here: side(args.name.get(), here.collect::<Result<_, _>>()?),
-        there: side(args.to_ns.as_deref().unwrap_or(args.name.get()), there),
+        here: side(args.name.get(), connection.credentials()?, &connection.endpoints)?,
+        there: side(to_ns, args.other.credentials(connection, &args.to)?, &args.to)?,
         as_json: args.cluster.json,
         waiting: [0; 2],
     };
     let mut backoff = Backoff::new(args.interval, BRIDGE_PAUSE_MAX.max(args.interval));
     let mut last_error = String::new();
     loop {
+        bridge.here.cluster.follow_members();
+        bridge.there.cluster.follow_members();
         match bridge.pass().await {
             Ok(()) if args.once => return Ok(()),
             Ok(()) => {
@@ -106,7 +119,7 @@ pub(super) async fn run(args: BridgeArgs, env: &Env) -> Result<(), CommandError>
                 if args.once || error.is_permanent() {
                     return Err(CommandError::failed(text));
                 }
-                bridge.use_next_node(&error);
+                bridge.use_next_node(&error, connection, env).await?;
                 if last_error != text {
                     print::note(format!("{text}; retrying"));
                     last_error = text;
@@ -177,12 +190,28 @@ impl Bridge {
     }
 
     /// Switches to the next node of the cluster that failed.
-    fn use_next_node(&mut self, error: &BridgeError) {
+    async fn use_next_node(
+        &mut self,
+        error: &BridgeError,
+        connection: &ConnectionArgs,
+        env: &Env,
+    ) -> Result<(), CommandError> {
         let side = match error {
             BridgeError::Here(_) => &mut self.here,
             BridgeError::There(_) => &mut self.there,
         };
-        side.current = (side.current + 1) % side.clients.len().max(1);
+        let given = side.cluster.endpoints().len();
+        side.current += 1;
+        if side.current >= given {
+            side.clients.truncate(given);
+            for member in side.cluster.reachable_members().await {
+                side.clients.push(connection.build(env, &side.credentials, vec![member], true)?);
+            }
+        }
+        if side.current >= side.clients.len() {
+            side.current = 0;
+        }
+        Ok(())
     }
 
     fn report(&mut self, direction: usize, imported: &ImportView) {

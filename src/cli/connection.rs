@@ -32,7 +32,7 @@ pub(super) struct ConnectionArgs {
     pub(super) endpoints: Vec<String>,
     /// Sends requests only to the endpoints, never to the addresses that the nodes advertise.
     #[arg(long, env = "TETRARCH_ENDPOINTS_ONLY", value_parser = FalseyValueParser::new())]
-    endpoints_only: bool,
+    pub(super) endpoints_only: bool,
     #[command(flatten)]
     pub(super) credentials: CredentialArgs,
     /// The timeout of a request with all its retries: `500ms`, `5s` or seconds [default: 5s, but 1s

@@ -46,7 +46,8 @@ impl OtherClusterArgs {
         endpoints.iter().map(client).collect()
     }
 
-    fn credentials(
+    /// Reads the credentials for the other cluster.
+    pub(super) fn credentials(
         &self,
         own: &ConnectionArgs,
         endpoints: &[String],
