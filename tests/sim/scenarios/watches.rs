@@ -8,7 +8,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use axum::body::BodyDataStream;
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 use tower::ServiceExt;
@@ -175,6 +177,56 @@ async fn catch_up(cluster: &Cluster, watchers: &[Watcher]) -> BTreeMap<u64, u64>
     let have_all = || watchers.iter().all(has_all);
     cluster.wait_until("no watcher has missed the last changes", have_all).await;
     last
+}
+
+/// Opens a watch of all keys at a node; `Err` has the status of a refusal.
+async fn open(cluster: &Cluster, node: u64, since: &str) -> Result<BodyDataStream, u16> {
+    let call = Call::get(&format!("/v1/ns/default/watch?since={since}"));
+    let router = cluster.world.node_run(node).unwrap().up().unwrap().router().clone();
+    let Ok(response) =
+        router.oneshot(call.header("accept", "application/x-ndjson").request()).await;
+    match response.status().as_u16() {
+        200 => Ok(response.into_body().into_data_stream()),
+        status => Err(status),
+    }
+}
+
+/// Returns the next event that is not a bookmark, if there is one within this time.
+async fn event_within(time: Duration, body: &mut BodyDataStream) -> Option<Value> {
+    let next = async {
+        loop {
+            let event: Value =
+                serde_json::from_slice(&body.next().await.unwrap().unwrap()).unwrap();
+            if event["type"] != "bookmark" {
+                return event;
+            }
+        }
+    };
+    timeout(time, next).await.ok()
+}
+
+#[test]
+fn only_the_watch_at_a_cut_off_leader_ends() {
+    run(async |cluster| {
+        let time = Duration::from_secs(12);
+        let mut watches = BTreeMap::new();
+        for node in cluster.nodes() {
+            watches.insert(node, open(cluster, node, "now").await.unwrap());
+        }
+        let idle = join_all(watches.values_mut().map(|body| event_within(time, body))).await;
+        assert!(idle.iter().all(Option::is_none), "{idle:?}");
+        let outage = cluster.fail_leader(1, Failure::Partition).await;
+        let mut ends = join_all(watches.values_mut().map(|body| event_within(time, body))).await;
+        let end = ends.remove(usize::try_from(outage.node).unwrap() - 1).expect("the watch ends");
+        assert!(ends.iter().all(Option::is_none), "the election has ended a watch: {ends:?}");
+        assert_eq!((&end["type"], &end["reason"]), (&"end".into(), &"unavailable".into()));
+        let cursor = end["cursor"].as_str().unwrap();
+        assert_eq!(open(cluster, outage.node, cursor).await.err(), Some(503));
+        let other = cluster.next_node(outage.node);
+        assert_eq!(cluster.decide_at(other, &Call::put(&key_path("k"), "v")).await.status, 201);
+        let mut resumed = open(cluster, other, cursor).await.unwrap();
+        assert_eq!(event_within(time, &mut resumed).await.unwrap()["key"], "k");
+    });
 }
 
 #[test]
