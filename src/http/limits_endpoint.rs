@@ -24,6 +24,7 @@ use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::limits::{
     HTTP_CONNECTIONS_MAX, KEY_BYTES_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, SESSION_TEXT_BYTES_MAX,
 };
+use tetrarch_service::WATCH_UNCONFIRMED_MAX;
 use tetrarch_service::limits::{
     CURSOR_TEXT_BYTES_MAX, REQUEST_TIMEOUT_MAX, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, TXN_BYTES_MAX,
     TXN_OPS_MAX, WATCH_BOOKMARK_EVERY, WATCHES_MAX,
@@ -255,6 +256,7 @@ fn times() -> Vec<LimitEntry> {
         time("write_stall", limits::HTTP_WRITE_STALL_MAX, "Without taking a byte of an answer"),
         time("batch_stall", limits::BATCH_STALL_MAX, "Without a byte of a batch"),
         time("once_keep", IDEMPOTENCY_KEEP, "That a result is kept for repeats"),
+        time("watch_unconfirmed", WATCH_UNCONFIRMED_MAX, "Without a confirmed leader, for a watch"),
         time("watch_bookmark", WATCH_BOOKMARK_EVERY, "Between bookmarks of a watch"),
         time("lease_ttl_min", LEASE_TTL_MIN, "Shortest life of a lease or key with a ttl"),
         time("lease_ttl", LEASE_TTL_MAX, "Longest life of a lease or key with a ttl"),
