@@ -41,6 +41,7 @@ mod local_dev;
 mod locks;
 mod malformed;
 mod many_groups;
+mod memory;
 mod moments;
 mod namespaces;
 mod no_bugs;

@@ -1,0 +1,192 @@
+//! A node stays within its memory under the most costly requests, and goes on serving small ones.
+
+use std::fs;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use reqwest::{Client, Method, RequestBuilder};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::support::node::Node;
+use crate::support::ports;
+use crate::support::wait::{POLL_INTERVAL, wait_until};
+
+const MIB: usize = 1024 * 1024;
+const ADMIN: &str = "the-token-of-the-administrator-of-this-test";
+
+#[tokio::test]
+async fn a_node_stays_small_under_each_costly_request() {
+    let setup = Setup::start(32).await;
+    setup.send_beside_small_requests(&setup.costly_requests().await, 1, MIB).await;
+    setup.assert_peak_below(300);
+}
+
+#[tokio::test]
+#[ignore = "long: 64 of each costly request at once"]
+async fn a_node_of_1_gib_survives_64_of_each_costly_request() {
+    // The budget that a node chooses in a container of 1 GiB.
+    let setup = Setup::start(256).await;
+    let requests = setup.costly_requests().await;
+    for request in requests.chunks(1) {
+        setup.send_beside_small_requests(request, 64, 8 * MIB).await;
+        setup.assert_peak_below(1024);
+    }
+    setup.send_beside_small_requests(&requests, 64, 8 * MIB).await;
+    setup.assert_peak_below(1024);
+}
+
+/// A request, and the status that it gets unless the node is overloaded.
+struct Costly {
+    token: String,
+    method: Method,
+    path: &'static str,
+    body: Bytes,
+    status: u16,
+}
+
+struct Setup {
+    node: Node,
+    client: Client,
+    _dir: TempDir,
+}
+
+impl Setup {
+    async fn start(budget_mib: u64) -> Self {
+        let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+        let (port, token_file) = (ports::free(1)[0], dir.path().join("admin.token"));
+        fs::write(&token_file, ADMIN).unwrap();
+        let flags = [
+            format!("--founders=1=127.0.0.1:{port}"),
+            format!("--admin-token-file={}", token_file.display()),
+            format!("--memory-budget-mib={budget_mib}"),
+            "--groups=1".to_owned(),
+        ];
+        let mut node = Node::new(1, port, &dir.path().join("data"), dir.path(), &flags);
+        node.start();
+        let setup = Self { node, client: Client::builder().no_proxy().build().unwrap(), _dir: dir };
+        wait_until("the node knows its administrator", async || {
+            let response = setup.request(ADMIN, Method::GET, "/v1/auth").send().await;
+            response.and_then(|it| it.error_for_status()).map_err(|error| error.to_string())
+        })
+        .await;
+        setup
+    }
+
+    fn request(&self, token: &str, method: Method, path: &str) -> RequestBuilder {
+        let request = self.client.request(method, format!("{}{path}", self.node.url()));
+        request.bearer_auth(token).header("request-timeout", "60s")
+    }
+
+    /// Sends a request of the administrator, which must succeed.
+    async fn must(&self, method: Method, path: &str, body: impl Into<reqwest::Body>) -> Value {
+        let response = self.request(ADMIN, method, path).body(body).send().await.unwrap();
+        let (status, text) = (response.status(), response.text().await.unwrap());
+        assert!(status.is_success(), "{path}: {status} {text}");
+        serde_json::from_str(&text).unwrap_or_default()
+    }
+
+    /// Creates a user with these rights in all namespaces, and returns its token.
+    async fn user(&self, name: &str, rights: &[&str]) -> String {
+        let roles = if rights.is_empty() { vec![] } else { vec![name] };
+        for role in &roles {
+            let rules = json!({"rules": [{"namespace": "*", "prefix": "", "rights": rights}]});
+            self.must(Method::PUT, &format!("/v1/auth/roles/{role}"), rules.to_string()).await;
+        }
+        let user = json!({"roles": roles}).to_string();
+        self.must(Method::PUT, &format!("/v1/auth/users/{name}"), user).await;
+        let made = self.must(Method::POST, "/v1/auth/tokens", json!({"user": name}).to_string());
+        made.await["token"].as_str().unwrap().to_owned()
+    }
+
+    /// Creates what the requests need, and returns them.
+    async fn costly_requests(&self) -> Vec<Costly> {
+        for (key, value) in
+            [("small", vec![1]), ("large", vec![b'x'; MIB]), ("zeros", vec![0; MIB])]
+        {
+            self.must(Method::PUT, &format!("/v1/ns/default/keys/{key}"), value).await;
+        }
+        let maps = r#"{"name":"maps","mode":"eventual","type":"map"}"#;
+        self.must(Method::POST, "/v1/namespaces", maps).await;
+        let reader = self.user("reader", &["read"]).await;
+        let writer = self.user("writer", &["read", "write"]).await;
+        let nobody = self.user("nobody", &[]).await;
+        let list = |item: &str, count| vec![item; count].join(",");
+        let txn = |op, count| format!(r#"{{"then":[{}]}}"#, list(op, count));
+        let gets = |key, count| format!("{{\"get\":\"{key}\"}}\n").repeat(count);
+        let fields: Vec<_> = (0..90_000).map(|name| format!("\"{name:x}\":0")).collect();
+        let document =
+            format!("{}{{{}}}{}", "{\"a\":".repeat(120), fields.join(","), "}".repeat(120));
+        let patch = format!(r#"{{"patch":"k","json":[{}]}}"#, list(r#"{"":0}"#, 290_000));
+        let (batch_path, txn_path) = ("/v1/ns/default/batch", "/v1/ns/default/txn");
+        let requests = [
+            (&reader, Method::POST, batch_path, gets("small", 2048) + &gets("large", 1024), 200),
+            (&reader, Method::POST, txn_path, txn(r#"{"get":"zeros"}"#, 128), 422),
+            (&reader, Method::POST, txn_path, txn(r#"{"get":"zeros"}"#, 7), 200),
+            (&nobody, Method::POST, txn_path, txn("{}", 690_000), 403),
+            (&reader, Method::POST, txn_path, txn("{}", 690_000), 400),
+            (&writer, Method::PUT, "/v1/ns/maps/keys/k", document, 422),
+            (&writer, Method::POST, batch_path, patch, 200),
+        ];
+        let costly = |(token, method, path, body, status): (&String, _, _, String, _)| Costly {
+            token: token.clone(),
+            method,
+            path,
+            body: body.into(),
+            status,
+        };
+        requests.into_iter().map(costly).collect()
+    }
+
+    /// Sends each request so many times at once, and small requests until all are answered. Every
+    /// other client reads nothing of its response, and the rest so many bytes.
+    async fn send_beside_small_requests(&self, requests: &[Costly], times: usize, read: usize) {
+        let send = async |costly: &Costly, mut left: usize| {
+            let request = self.request(&costly.token, costly.method.clone(), costly.path);
+            let mut response = request.body(costly.body.clone()).send().await.unwrap();
+            let status = response.status().as_u16();
+            assert!([costly.status, 503].contains(&status), "{}: {status}", costly.path);
+            while left > 0
+                && let Some(piece) = response.chunk().await.unwrap()
+            {
+                left = left.saturating_sub(piece.len());
+            }
+            response
+        };
+        let each = requests.iter().map(async |costly| {
+            let all = join_all((0..times).map(|n| send(costly, if n % 2 == 0 { read } else { 0 })));
+            let all = all.await;
+            let served = all.iter().filter(|response| response.status() == costly.status).count();
+            println!("{} of {} bytes: {served} of {times} served", costly.path, costly.body.len());
+            assert!(served > 0, "{}: all were refused", costly.path);
+            all
+        });
+        let lease = self.must(Method::POST, "/v1/leases", r#"{"ttl":"1h"}"#).await;
+        let renew = format!("/v1/leases/{}/renew", lease["id"].as_str().unwrap());
+        let small = async || {
+            self.must(Method::PUT, "/v1/ns/default/keys/other", "7").await;
+            assert_eq!(self.must(Method::GET, "/v1/ns/default/keys/other", "").await, 7);
+            self.must(Method::POST, &renew, "").await;
+            self.must(Method::GET, "/livez", "").await;
+        };
+        let meanwhile = async {
+            loop {
+                small().await;
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let _unread = tokio::select! {
+            responses = join_all(each) => responses,
+            never = meanwhile => never,
+        };
+        small().await;
+    }
+
+    fn assert_peak_below(&self, limit_mib: u64) {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.node.pid())).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+        let peak_mib = line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024;
+        println!("peak resident size: {peak_mib} MiB");
+        assert!(peak_mib < limit_mib, "the node had {peak_mib} MiB");
+    }
+}
