@@ -48,6 +48,7 @@ mod no_bugs;
 mod overview;
 mod private;
 mod probes;
+mod proxies;
 mod quiet;
 mod recovery;
 mod released_client;
