@@ -8,11 +8,12 @@ use std::fmt;
 use std::path::Path;
 
 use tetrarch_cli::config::Config;
-use tetrarch_http::is_token;
 use tetrarch_http::limits::{TOKEN_BYTES_MAX, TOKEN_BYTES_MIN};
-use tetrarch_placement::{AccessCommand, TokenEntry};
+use tetrarch_http::{HttpService, is_token};
+use tetrarch_placement::{AccessCommand, RejectionCode, TokenEntry};
 use tetrarch_runtime::{causes, read_secret};
-use tetrarch_service::{Access, Context, Credentials, Service, token_hash};
+use tetrarch_service::access::TOKEN_FILE_LABEL;
+use tetrarch_service::{Access, Context, Credentials, ErrorKind, Outcome, Service, token_hash};
 
 use super::error::AppError;
 use crate::app::limits::{ADMIN_TOKEN_RETRY, ADMIN_TOKEN_TIMEOUT};
@@ -57,7 +58,8 @@ pub(super) fn read_token(file: &Path, setting: &'static str) -> Result<String, A
 }
 
 /// Lets the cluster require tokens and accept this one, now and after every change.
-pub(super) async fn keep(service: Service, AdminToken(token): AdminToken) {
+pub(super) async fn keep(service: Service, api: HttpService, AdminToken(token): AdminToken) {
+    let mut last_refusal = None;
     let hash = token_hash(token.as_bytes());
     loop {
         let known = service.access(|| Credentials::Token(token.as_bytes()));
@@ -67,12 +69,32 @@ pub(super) async fn keep(service: Service, AdminToken(token): AdminToken) {
             let context = Context::new(clock.now() + ADMIN_TOKEN_TIMEOUT, "admin-token-file");
             let token = TokenEntry {
                 user: USER.to_owned(),
-                label: "admin-token-file".to_owned(),
+                label: TOKEN_FILE_LABEL.to_owned(),
                 created_ms: clock.wall_ms(),
                 expires_ms: None,
             };
-            match service.change_access(AccessCommand::Require { hash, token }, &context).await {
+            let command = match service.catalog().is_some_and(|catalog| catalog.allows_commands_2())
+            {
+                true => AccessCommand::RequireFromReserve { hash, token },
+                false => AccessCommand::Require { hash, token },
+            };
+            let result = service.change_access(command, &context).await;
+            let outcome =
+                result.as_ref().map_or_else(|error| error.outcome(), |_| Outcome::Applied);
+            if outcome != Outcome::NotApplied {
+                api.audit_token_file(USER, &hash.id(), outcome);
+            }
+            match result.map_err(|error| error.kind) {
                 Ok(_) => tracing::info!(user = USER, "the cluster requires tokens"),
+                // Waiting does not help here, unlike for an upgrade that is not finalized.
+                Err(ErrorKind::Refused { code, reason }) if code != RejectionCode::NotFinalized => {
+                    if last_refusal.replace(code) != Some(code) {
+                        tracing::error!(
+                            reason,
+                            "the cluster refuses the token of admin-token-file"
+                        );
+                    }
+                }
                 Err(error) => tracing::info!(%error, "cannot require tokens yet, retrying"),
             }
         }

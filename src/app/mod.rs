@@ -199,7 +199,8 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     tasks.spawn("peers", node.track_peers());
     tasks.spawn("quiesce", quiesce::driver::run(Arc::clone(groups)));
     if let Some(token) = &node.admin_token {
-        tasks.spawn("administrator", administrator::keep(node.service.clone(), token.clone()));
+        let keep = administrator::keep(node.service.clone(), node.router.clone(), token.clone());
+        tasks.spawn("administrator", keep);
     }
     if let Some(backups) = &node.backups {
         tasks.spawn("backups", backups.run(node, config)?);
