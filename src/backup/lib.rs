@@ -39,6 +39,6 @@ pub use manifest::{Chunk, EventualExport, GroupChanges, GroupRows, LateLease, Ma
 pub use place::{Bucket, Place, Protocol};
 pub use points::{Archive, Archived};
 pub use prune::Pruned;
-pub use repository::{Change, Repository};
+pub use repository::{Change, Repository, sha256_hex};
 pub use restore::{Counts, Selection, restore, verify};
 pub use schedule::{Host, Schedule, ScheduleStatus, run_schedule};

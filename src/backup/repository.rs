@@ -191,7 +191,7 @@ impl Repository {
         let content = zstd::bulk::decompress(&stored, length)
             .map_err(|error| damaged(&name, &error.to_string()))?;
         let content = Bytes::from(content);
-        if hex(&content) != chunk.sha256 {
+        if sha256_hex(&content) != chunk.sha256 {
             return Err(damaged(&name, "its hash is another one"));
         }
         Ok(content)
@@ -209,7 +209,7 @@ impl Repository {
         record: &impl serde::Serialize,
     ) -> Result<(), BackupError> {
         let text = serde_json::to_vec(record).expect("a record is plain JSON");
-        let hash = hex(&text);
+        let hash = sha256_hex(&text);
         let name =
             Path::from(format!("{name}-{}.json", hash.get(..HASH_DIGITS).unwrap_or_default()));
         self.check_lock()?;
@@ -289,7 +289,7 @@ impl Repository {
             format: u32,
         }
         let text = self.read(name).await?;
-        let hash = hex(&text);
+        let hash = sha256_hex(&text);
         let known = name.filename().and_then(|name| name.strip_suffix(".json")?.rsplit('-').next());
         if known != hash.get(..HASH_DIGITS) {
             return Err(damaged(name, "its hash is another one"));
@@ -337,7 +337,7 @@ fn place_error(place: &Place, source: object_store::Error) -> BackupError {
 
 /// Returns the name and the length of a chunk with some content.
 pub(super) fn chunk_of(content: &[u8]) -> Chunk {
-    Chunk { sha256: hex(content), bytes: u64::try_from(content.len()).unwrap_or(u64::MAX) }
+    Chunk { sha256: sha256_hex(content), bytes: u64::try_from(content.len()).unwrap_or(u64::MAX) }
 }
 
 pub(super) fn chunk_name(chunk: &Chunk) -> Path {
@@ -350,7 +350,7 @@ pub(super) fn damaged(name: &Path, reason: &str) -> BackupError {
 }
 
 /// Returns the SHA-256 of some content in hex digits.
-fn hex(content: &[u8]) -> String {
+pub fn sha256_hex(content: &[u8]) -> String {
     digest(&SHA256, content).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

@@ -17,10 +17,12 @@ use serde_json::json;
 use super::namespaces::ClusterArgs;
 use super::{CommandError, print};
 use crate::units::duration_for_node;
+use tetrarch_backup::sha256_hex;
 use tetrarch_client::{Client, ClientError};
 use tetrarch_runtime::{Env, random_token};
 use tetrarch_wire::{
     AuthRule, AuthView, Outcome, RoleChange, TokenCreated, TokenRequest, UserChange,
+    ZERO_TTL_WARNING, name_warning,
 };
 
 /// The rights, in the order of the documentation.
@@ -105,7 +107,7 @@ pub(super) enum AuthCommand {
     RevokeToken {
         #[command(flatten)]
         cluster: ClusterArgs,
-        /// Its id, as `show` lists it.
+        /// Its id, as `show` lists it, or the token itself.
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         id: String,
     },
@@ -171,11 +173,7 @@ pub(super) async fn run(command: AuthCommand, env: &Env) -> Result<(), CommandEr
         AuthCommand::Require { cluster, user, out } => require(&cluster, user, &out, env).await?,
         AuthCommand::Open { cluster } => {
             let reply = cluster.connection.client(env)?.open_auth().await.map_err(write)?;
-            done(
-                &cluster,
-                reply.epoch,
-                "no request needs a token now, unless a node runs with --admin-token-file",
-            );
+            done(&cluster, reply.epoch, "no request needs a token now");
         }
         AuthCommand::Show { cluster } => {
             let view = cluster.connection.client(env)?.auth().await.map_err(read)?;
@@ -188,7 +186,10 @@ pub(super) async fn run(command: AuthCommand, env: &Env) -> Result<(), CommandEr
         AuthCommand::Whoami { cluster } => whoami(&cluster, env).await?,
         AuthCommand::SetRole(SetRoleArgs { cluster, rules, role }) => {
             let client: Client = cluster.connection.client(env)?;
-            let reply = client.put_role(&role, &RoleChange { rules }).await.map_err(write)?;
+            let change = RoleChange { rules };
+            let reply = client.put_role(&role, &change).await.map_err(write)?;
+            warn(change.warnings());
+            warn(name_warning(&role));
             done(&cluster, reply.epoch, &format!("role {role} is set"));
         }
         AuthCommand::DeleteRole { cluster, role } => {
@@ -198,6 +199,7 @@ pub(super) async fn run(command: AuthCommand, env: &Env) -> Result<(), CommandEr
         AuthCommand::SetUser { cluster, roles, user, .. } => {
             let client = cluster.connection.client(env)?;
             let reply = client.put_user(&user, &UserChange { roles }).await.map_err(write)?;
+            warn(name_warning(&user));
             done(&cluster, reply.epoch, &format!("user {user} is set"));
         }
         AuthCommand::DeleteUser { cluster, user } => {
@@ -210,20 +212,45 @@ pub(super) async fn run(command: AuthCommand, env: &Env) -> Result<(), CommandEr
             let client = cluster.connection.client(env)?;
             let file = out.open(&request)?;
             hand_over(client.create_token(&request).await, &request, file, cluster.json)?;
+            warn(request.ttl.filter(|ttl| is_zero(ttl)).map(|_| ZERO_TTL_WARNING));
         }
-        AuthCommand::RevokeToken { cluster, id } => {
-            let client = cluster.connection.client(env)?;
-            let known = client.auth().await.map_err(read)?.tokens;
-            let reply = client.revoke_token(&id).await.map_err(write)?;
-            if known.iter().any(|token| token.id == id && token.label == "admin-token-file") {
-                print::note(
-                    "a node that still has this token in its --admin-token-file adds it again: restart such \
-                     nodes with another file",
-                );
-            }
-            done(&cluster, reply.epoch, &format!("token {id} is revoked"));
-        }
+        AuthCommand::RevokeToken { cluster, id } => revoke(&cluster, &token_id(&id), env).await?,
     }
+    Ok(())
+}
+
+fn warn(warnings: impl IntoIterator<Item = impl std::fmt::Display>) {
+    warnings.into_iter().for_each(|warning| print::note(format!("warning: {warning}")));
+}
+
+/// Returns whether a duration, as it is sent to a node, is zero.
+fn is_zero(duration: &str) -> bool {
+    !duration.bytes().any(|byte| matches!(byte, b'1'..=b'9'))
+}
+
+/// Returns the id of a token that is given by its id or by itself. The token must not be sent in a path.
+fn token_id(given: &str) -> String {
+    const ID_DIGITS: usize = 12;
+    const SHORTEST_TOKEN: usize = 32;
+    if given.len() < SHORTEST_TOKEN {
+        return given.to_owned();
+    }
+    sha256_hex(given.trim().as_bytes()).chars().take(ID_DIGITS).collect()
+}
+
+async fn revoke(cluster: &ClusterArgs, id: &str, env: &Env) -> Result<(), CommandError> {
+    let client = cluster.connection.client(env)?;
+    let known = client.auth().await.map_err(|error| CommandError::read(&error))?;
+    let reply = client.revoke_token(id).await.map_err(|error| CommandError::write(&error))?;
+    if known.tokens.iter().any(|token| token.id == id && token.label == "admin-token-file") {
+        print::note(
+            "a node that still has this token in its --admin-token-file adds it again: restart such nodes \
+             with another file",
+        );
+    } else {
+        warn(known.revocation_warning(id));
+    }
+    done(cluster, reply.epoch, &format!("token {id} is revoked"));
     Ok(())
 }
 
@@ -242,9 +269,9 @@ async fn require(
         && let Ok(known) = client.with_token(token)
         && known.auth_self().await.is_ok_and(|own| own.user.as_ref() == Some(&request.user))
     {
-        // The response was lost, and the cluster requires the token.
-        let (user, token) = (request.user.clone(), token.clone());
-        created = Ok(TokenCreated { user, token, ..TokenCreated::default() });
+        // The cluster requires the token. The repetition tells whether all groups enforce that; if it
+        // fails, the outcome stays unknown.
+        created = known.require_auth(&request).await.or(created);
     }
     hand_over(created, &request, file, cluster.json)?;
     print::note(match &out.out {
@@ -388,6 +415,13 @@ fn show(view: &AuthView) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_token_in_place_of_an_id_is_replaced_by_its_id() {
+        for given in ["a-token-of-at-least-32-characters", "cefafa934415"] {
+            assert_eq!(token_id(given), "cefafa934415");
+        }
+    }
 
     #[test]
     fn rules_round_trip_through_text() {
