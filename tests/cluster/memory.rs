@@ -1,6 +1,7 @@
 //! A node stays within its memory under the most costly requests, and goes on serving small ones.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -56,6 +57,7 @@ impl Setup {
         let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
         let (port, token_file) = (ports::free(1)[0], dir.path().join("admin.token"));
         fs::write(&token_file, ADMIN).unwrap();
+        fs::set_permissions(&token_file, fs::Permissions::from_mode(0o600)).unwrap();
         let flags = [
             format!("--founders=1=127.0.0.1:{port}"),
             format!("--admin-token-file={}", token_file.display()),
