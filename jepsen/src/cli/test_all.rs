@@ -14,10 +14,14 @@ use super::args::RunArgs;
 use super::print;
 use super::test::{known_nemesis, known_workload};
 use crate::checker::verdict::Validity;
+use crate::history::History;
 use crate::progress::Progress;
 use crate::report::{RunSummary, matrix};
-use crate::run::{self, RunError};
+use crate::run::{self, RunError, TestOptions};
 use crate::{nemesis, workload};
+
+/// How many times longer than `--time-limit` the run of a workload with cases may take.
+const CASES_TIME_FACTOR: u32 = 20;
 
 /// Combined plans that are tested besides each single fault.
 const COMPOSED: &[&str] = &[
@@ -82,7 +86,7 @@ pub(super) async fn test_all(args: TestAllArgs) -> Result<Validity, String> {
                 found.lacks(workload, nemesis, why.clone(), true);
                 continue;
             }
-            let options = args.run.options(workload, nemesis, seed + turn - 1);
+            let options = with_all_cases(args.run.options(workload, nemesis, seed + turn - 1));
             let progress = Progress::new(!args.run.json);
             let done = run::run(&options, &progress).await;
             progress.done();
@@ -107,6 +111,17 @@ pub(super) async fn test_all(args: TestAllArgs) -> Result<Validity, String> {
     }
     found.show(args.run.json);
     found.validity()
+}
+
+/// Lets the run of a workload with cases go on until it has had all of them, which a fixed time
+/// does not ensure.
+fn with_all_cases(mut options: TestOptions) -> TestOptions {
+    let cases = workload::by_name(&options.workload).map(|it| it.cases(&History::default()));
+    if options.until_ok.is_none() && cases.is_some_and(|cases| !cases.is_empty()) {
+        options.until_ok = Some(1);
+        options.time_limit = options.time_limit.saturating_mul(CASES_TIME_FACTOR);
+    }
+    options
 }
 
 fn nemeses(args: &TestAllArgs) -> Vec<String> {

@@ -360,6 +360,18 @@ impl Draw<'_> {
         }
     }
 
+    /// Returns the last write of a namespace: a transaction that gives each key a time to live of its
+    /// own, short and long ones in turn. Earlier keys are mostly written again before they expire.
+    pub(super) fn last(&mut self) -> Op {
+        let ttls = [SHORT_TTL, LONG_TTL].into_iter().cycle().skip(self.rng.usize(..2));
+        let puts = KEYS.into_iter().zip(ttls).map(|(key, ttl)| {
+            let expiry = Expiry::Ttl(ttl);
+            let change = Change::Put { value: "last".into(), content_type: None, expiry };
+            Line::Write(Write { key: key.into(), change, condition: Condition::None })
+        });
+        Op::Txn(Txn { then: puts.collect(), ..Txn::default() })
+    }
+
     /// Returns a transaction that writes a large value, and reads it too often.
     fn large_result(&mut self) -> Op {
         let (key, value) = (self.one_of(&KEYS), text::filled(LARGE_BYTES, "result"));

@@ -231,10 +231,12 @@ impl State {
         let reuses_key = !only_reads && rng.u32(..8) == 0;
         let reused = reuses_key.then(|| namespace.reuse_key(rng, has_users)).flatten();
         let call = reused.unwrap_or_else(|| {
-            let Namespace { space, hints, last, .. } = &mut *namespace;
+            let Namespace { space, hints, last, left, .. } = &mut *namespace;
             let mut draw = Draw { rng, space, hints, number, malformed: &mut self.malformed };
             let op = if only_reads {
                 draw.read()
+            } else if *left == 1 && number.is_multiple_of(2) {
+                draw.last()
             } else {
                 let op = last.take().and_then(|last| draw.after(&last));
                 last.insert(op.unwrap_or_else(|| draw.any())).clone()
