@@ -196,11 +196,12 @@ impl ShardWorker {
 
     fn batch(&self) -> CommitBatch {
         let live = self.inner.live.read();
-        let writes = WriteBatch::new(
+        let mut writes = WriteBatch::new(
             self.inner.shard_rows.clone(),
             live.head.clone(),
             live.local_head.clone(),
         );
+        writes.wall_ms = self.inner.env.clock.wall_ms();
         CommitBatch::new(writes, live.index + 1, self.inner.log.entry_bytes_max())
     }
 

@@ -108,6 +108,8 @@ pub(crate) struct WriteBatch {
     pub(crate) head: Head,
     /// The replica's local state.
     pub(crate) local_head: LocalHead,
+    /// This node's wall clock, by which idempotency keys age; 0 during a replay of the log.
+    pub(crate) wall_ms: u64,
     /// The changes of digests and statistics.
     pub(crate) delta: DigestDelta,
     /// Whether anything but stability acks was applied.
@@ -122,7 +124,17 @@ impl WriteBatch {
     /// Creates a batch without changes.
     pub(crate) fn new(shard_rows: ShardRows, head: Head, local_head: LocalHead) -> Self {
         let (rows, delta) = (BTreeMap::new(), DigestDelta::default());
-        Self { shard_rows, rows, head, local_head, delta, is_news: false, ops: 0, accepted: None }
+        Self {
+            shard_rows,
+            rows,
+            head,
+            local_head,
+            delta,
+            is_news: false,
+            ops: 0,
+            accepted: None,
+            wall_ms: 0,
+        }
     }
 
     /// Returns a row as it will be.
@@ -308,7 +320,7 @@ impl WriteBatch {
         self.put_row(own_rows::idempotency_age_key(record.hlc, hash), Some(Bytes::new()));
         self.local_head.idempotency_records += 1;
         // The clock of another node may be far ahead, and must not age the keys of this one.
-        let now = record.hlc.min(self.local_head.last_hlc);
+        let now_ms = record.hlc.ms().min(self.local_head.last_hlc.ms().max(self.wall_ms));
         let from = self.local_head.oldest_idempotency.min(record.hlc);
         let oldest =
             self.scan(&own_rows::idempotency_ages_from(from), EVENTUAL_IDEMPOTENCY_TRIM)?;
@@ -319,7 +331,7 @@ impl WriteBatch {
                 true => EVENTUAL_IDEMPOTENCY_KEEP_MIN_MS,
                 false => EVENTUAL_IDEMPOTENCY_KEEP_MS,
             };
-            if hlc.ms() + keep_ms >= now.ms() {
+            if hlc.ms() + keep_ms >= now_ms {
                 break;
             }
             self.put_row(Bytes::copy_from_slice(&age_row), None);
