@@ -16,7 +16,7 @@ use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::tetrarch;
 use crate::support::wait::wait_until;
 
-/// The archives whose catalog has an older format, so that their upgrade waits to be finalized.
+/// The archives whose catalog has format 1, which allows no change of the settings.
 const OLDER_CATALOGS: [&str; 1] = ["0.1.0.tar.zst"];
 
 /// The block size of a tar archive.

@@ -4,6 +4,7 @@
 //! `tests/older_binary.sh` builds the older releases from git.
 
 mod clients;
+mod keyed_additions;
 
 use std::path::{Path, PathBuf};
 
@@ -14,8 +15,9 @@ use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{ProgramOutput, tetrarch, tool};
 use crate::support::wait::wait_until;
 use clients::Clients;
+use keyed_additions::KeyedAdditions;
 
-/// The commit of release 0.1.0, whose catalog has an older format.
+/// The commit of release 0.1.0.
 const RELEASE_0_1_0: &str = "f397150";
 
 /// The commit of release 0.2.0.
@@ -78,17 +80,29 @@ async fn rolling_upgrade_from_0_2_0_fails_no_request() {
     let Some(older) = older_binary(RELEASE_0_2_0) else { return };
     let mut cluster = start(&older).await;
     let clients = Clients::start(&cluster).await;
+    let mut additions = KeyedAdditions::default();
     clients.progress(ROUNDS).await;
+    additions.add_and_repeat(&cluster).await;
     for (direction, to) in [("upgraded", None), ("back", Some(&*older)), ("upgraded again", None)] {
         for node in cluster.ids() {
             change(&mut cluster, node, to).await;
             clients.progress(ROUNDS).await;
+            additions.add_and_repeat(&cluster).await;
             println!("  node {node} is {direction}");
+            if to.is_none() && node < 3 {
+                refused(&cluster, &["finalize"], "an older release").await;
+                let waits = |upgrade: Option<&UpgradeView>| {
+                    upgrade.is_some_and(|upgrade| upgrade.waits_for.is_some())
+                };
+                wait_upgrade(&cluster, "the upgrade waits for the older nodes", waits).await;
+                // What the older release can do needs no finalization.
+                accepted(&cluster, &["set", "--replace-after", &format!("2{node}m")]).await;
+            }
         }
     }
     accepted(&cluster, &["finalize"]).await;
     wait_upgrade(&cluster, "no upgrade is pending", |upgrade| upgrade.is_none()).await;
-    accepted(&cluster, &["set", "--replace-after", "20m"]).await;
+    additions.add_and_repeat(&cluster).await;
     clients.progress(ROUNDS).await;
     clients.stop_and_check(&cluster).await;
 }
