@@ -62,7 +62,7 @@ spec:
                 labelSelector: {matchLabels: {app: tetrarch}}
       containers:
         - name: tetrarch
-          image: YOUR-REGISTRY/tetrarch:0.2.0
+          image: YOUR-REGISTRY/tetrarch:0.3.0
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
