@@ -196,7 +196,13 @@ impl EventualNamespace {
                 return Ok((earlier, request));
             }
         }
-        Ok((idempotency_key.number_of_user(), request))
+        // Until the upgrade is finalized, release 0.2.0 may have to find the record. Another node may
+        // have learned of the finalization before this one.
+        let (routes, of_user) =
+            (self.coordinator.routing_table(), idempotency_key.number_of_user());
+        let is_of_user = routes.is_some_and(|routes| routes.catalog.allows_commands_2())
+            || self.shard.remembered(of_user).map_err(read_failed)?.is_some();
+        Ok((if is_of_user { of_user } else { idempotency_key.number() }, request))
     }
 
     /// Waits until that many nodes have flushed the write.

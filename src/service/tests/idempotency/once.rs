@@ -206,6 +206,14 @@ async fn keys_of_namespaces_and_eventual_writes_belong_to_users() {
     }
     assert!(!replays(keyed(service, "old")).await, "as release 0.2.0 remembers it");
     assert!(replays(by("ann", keyed(service, "old"))).await);
+
+    world.edit_catalog(|catalog| {
+        catalog.finalized_format = 2;
+        catalog.epoch += 1;
+    });
+    assert!(replays(by("ann", keyed(service, "a"))).await, "as a finalized node remembers it");
+    assert!(!replays(by("ann", keyed(service, "b"))).await);
+    assert!(replays(keyed(service, "b")).await, "as release 0.2.0 looks for it");
 }
 
 fn step(key: &str, step: Step) -> KeyStep {
