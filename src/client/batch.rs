@@ -39,6 +39,7 @@ use serde::Deserialize;
 
 use super::call::{Call, Idempotency, Repeat, random_key};
 use super::encoding::space_path;
+use super::error::OUT_OF_ORDER;
 use super::retry::Answer;
 use super::retry_state::BACKOFF;
 use super::txn::key_of;
@@ -204,7 +205,11 @@ impl Client {
             let mut call = Call::new(Method::POST, path, batch.repeat.clone());
             call = call.body(batch.body(part)).header("content-type", NDJSON);
             call.timeout = Some(deadline.since(clock.now()));
-            let refused = take(&self.call(call).await?, &mut batch.results);
+            let answer = self.call(call).await?;
+            if answer.is_after_unknown {
+                batch.record_unknown(part);
+            }
+            let refused = take(&answer, &mut batch.results);
             let pause = backoff.pause();
             let late = deadline.since(clock.now()) <= pause;
             if late || refused.is_some() || !part.clone().any(|at| batch.is_open(at)) {
@@ -275,9 +280,13 @@ impl<'a> Attempts<'a> {
     /// Records that the request with a part has failed. Unless it certainly had no effect, it may
     /// have made the operations that it had, whatever their earlier results say.
     fn record_failure(&mut self, part: &Range<usize>, error: &ClientError) {
-        if error.outcome() == Outcome::NotApplied {
-            return;
+        if error.outcome() != Outcome::NotApplied {
+            self.record_unknown(part);
         }
+    }
+
+    /// Records that a request may have made the operations of a part that have no final result.
+    fn record_unknown(&mut self, part: &Range<usize>) {
         for result in self.results.get_mut(part.clone()).unwrap_or_default() {
             result.take_if(|result| !is_final(result, &self.repeat));
         }
@@ -303,6 +312,12 @@ fn is_transient(status: u16) -> bool {
     status == 429 || (status >= 500 && !matches!(status, 501 | 507))
 }
 
+/// Whether an operation was refused before its group decided. That proves nothing about an earlier try.
+fn is_turned_away(result: &BatchResult) -> bool {
+    let is_out_of_order = result.code.as_deref().is_some_and(|code| OUT_OF_ORDER.contains(&code));
+    result.outcome == Outcome::NotApplied && (is_transient(result.status) || is_out_of_order)
+}
+
 /// Copies the results of a response. Returns the reason if the server stopped reading for a cause
 /// that a retry does not change.
 fn take(answer: &Answer, results: &mut [Option<BatchResult>]) -> Option<String> {
@@ -312,13 +327,13 @@ fn take(answer: &Answer, results: &mut [Option<BatchResult>]) -> Option<String> 
             Ok(Line::Result(result)) => {
                 let at = result.n.checked_sub(1).and_then(|at| usize::try_from(at).ok());
                 let Some(slot) = at.and_then(|at| results.get_mut(at)) else { continue };
-                // A try that was turned away proves nothing about an earlier one.
                 let was_unknown = slot.as_ref().is_some_and(|old| old.outcome == Outcome::Unknown);
-                let is_turned_away =
-                    is_transient(result.status) && result.outcome == Outcome::NotApplied;
-                if !(was_unknown && is_turned_away) {
-                    *slot = Some(result);
-                }
+                let outcome = if was_unknown && is_turned_away(&result) {
+                    Outcome::Unknown
+                } else {
+                    result.outcome
+                };
+                *slot = Some(BatchResult { outcome, ..result });
             }
             Ok(Line::End(end)) => {
                 let is_transient = matches!(

@@ -300,7 +300,7 @@ const REQUEST_TIMEOUT: &str = "request_timeout";
 
 /// Errors that a node gives before the group decides, that the group does not store, or where there is
 /// no group: an earlier try may have got further.
-const OUT_OF_ORDER: &[&str] = &[
+pub(super) const OUT_OF_ORDER: &[&str] = &[
     "namespace_not_found",
     "idempotency_mismatch",
     "not_found",

@@ -41,6 +41,8 @@ pub struct Answer {
     headers: header::HeaderMap,
     /// The unread body of a streaming call.
     pub(super) stream: Option<reqwest::Response>,
+    /// Whether an earlier try of the call may have taken effect.
+    pub(super) is_after_unknown: bool,
 }
 
 impl Answer {
@@ -53,7 +55,8 @@ impl Answer {
         let headers = std::mem::take(response.headers_mut());
         let body = read_body(&mut response, status).await;
         let body = body.map_err(|error| connection_error(endpoint, &error))?;
-        Ok(Self { status, body, endpoint: endpoint.to_owned(), headers, stream: None })
+        let endpoint = endpoint.to_owned();
+        Ok(Self { status, body, endpoint, headers, stream: None, is_after_unknown: false })
     }
 
     /// The text of a header.
@@ -118,7 +121,7 @@ impl Client {
                 Ok(answer) if answer.status < 400 => {
                     inner.selector.set_working(&endpoint, true);
                     self.follow_members();
-                    return Ok(answer);
+                    return Ok(Answer { is_after_unknown: state.unsure, ..answer });
                 }
                 Ok(answer) => self.handle_error_response(&mut state, &endpoint, &call, &answer),
                 Err(error) => {
@@ -298,7 +301,8 @@ impl Client {
             };
             (body, None)
         };
-        let answer = Answer { status, body, endpoint: endpoint.to_owned(), headers, stream };
+        let endpoint = endpoint.to_owned();
+        let answer = Answer { status, body, endpoint, headers, stream, is_after_unknown: false };
         self.record_headers(call, &answer);
         Ok(answer)
     }

@@ -145,6 +145,20 @@ async fn batch_retries_only_unsettled_operations() {
 }
 
 #[tokio::test]
+async fn refused_line_after_a_lost_response_does_not_prove_failure() {
+    let forbidden = r#"{"n":1,"status":403,"outcome":"not_applied","code":"forbidden"}"#;
+    let lines = || Step::Lines(vec![forbidden.to_owned(), result(2, 412)], false);
+    let (url, _) = serve(vec![Step::Lose, lines(), lines()]).await;
+    let client = client(&[&url], 60_000);
+    let op = |key: &[u8]| BatchOp { op: ops::put(key, b"v"), ..BatchOp::default() };
+    for first in [Outcome::Unknown, Outcome::NotApplied] {
+        let results = client.batch_once("default", &[op(b"a"), op(b"b")]).await.unwrap();
+        let found: Vec<_> = results.iter().map(|result| (result.status, result.outcome)).collect();
+        assert_eq!(found, [(403, first), (412, Outcome::NotApplied)]);
+    }
+}
+
+#[tokio::test]
 async fn operations_of_one_key_are_never_in_one_request() {
     let one = || Step::Lines(vec![result(1, 200)], false);
     let (url, script) = serve(vec![one(), one()]).await;
