@@ -89,7 +89,8 @@ async fn fetch(groups: &Groups, peer: NodeId) {
         COMMIT_REPORTS,
         Priority::Control,
         groups.fitness().request(),
-        RAFT_CALL_TIMEOUT_MIN * 4,
+        // Watches need the reports on every link that is fast enough for the heartbeats.
+        (RAFT_CALL_TIMEOUT_MIN * 4).max(groups.heartbeat()),
     );
     let Ok(answer) = call.await else { return };
     match codec::decode::<Vec<CommitReport>>("commit reports", &answer) {
