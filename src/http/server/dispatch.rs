@@ -23,7 +23,7 @@ use tower::ServiceExt;
 
 use super::error::{HttpError, rendered, status};
 use super::middleware::{self, RequestInProgress, has_spans};
-use super::response_head::{Prefix, adapt};
+use super::response_head::{Proxy, adapt};
 use crate::ApiState;
 use crate::access::authorize;
 use crate::access::lasting::if_still_allowed;
@@ -81,11 +81,11 @@ impl HttpService {
     pub fn handle(&self, mut request: Request) -> impl Future<Output = Response> + Send {
         let state = self.0.state.as_ref().filter(|_| !has_spans());
         let fast_path = state.zip(fast_path_route(&request));
-        let prefix = Prefix::of(request.headers());
+        let proxy = Proxy::of(&request);
         async move {
             let Some((state, entry)) = fast_path else {
                 let Ok(mut response) = self.0.router.clone().oneshot(request).await;
-                adapt(response.headers_mut(), prefix.as_ref());
+                adapt(response.headers_mut(), &proxy);
                 return response;
             };
             let (handling, admitted) = RequestInProgress::begin(state, Some(entry), &mut request);
@@ -107,7 +107,7 @@ impl HttpService {
                 }
             };
             let mut response = handling.finish(response);
-            adapt(response.headers_mut(), prefix.as_ref());
+            adapt(response.headers_mut(), &proxy);
             response
         }
     }

@@ -1,10 +1,10 @@
 //! Adapts the head of a response to reverse proxies: to their sub-path, and to their buffers.
 //!
 //! Promises: with `X-Forwarded-Prefix` the paths in `Location` and `Link` begin with that prefix,
-//! and never name another host. A head has at most [`RESPONSE_HEAD_BYTES`] if that can be reached by
-//! leaving out [`OPTIONAL`] headers.
+//! and never name another host. Behind a proxy a head has at most [`RESPONSE_HEAD_BYTES`] if that can
+//! be reached by leaving out [`OPTIONAL`] headers. Other clients get all headers.
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Version, header};
 use tetrarch_wire::KV_VECTOR;
 
 use crate::limits::{FORWARDED_PREFIX_BYTES_MAX, RESPONSE_HEAD_BYTES};
@@ -12,20 +12,45 @@ use crate::limits::{FORWARDED_PREFIX_BYTES_MAX, RESPONSE_HEAD_BYTES};
 const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 
 /// The headers that can be long and that a client can do without, in the order in which they are left
-/// out: it knows the key, the body has the cursor, and a route returns the vector.
-const OPTIONAL: [HeaderName; 3] =
-    [header::LOCATION, header::LINK, HeaderName::from_static(KV_VECTOR)];
+/// out: it knows the key, a route returns the vector, and the body has the cursor.
+const OPTIONAL: [&str; 3] = ["location", KV_VECTOR, "link"];
+
+/// The headers by which proxies show themselves.
+const FORWARDED: [&str; 3] = ["x-forwarded-for", "x-real-ip", "forwarded"];
 
 /// Room for the status line and for the headers that the HTTP library adds.
 const LIBRARY_BYTES: usize = 160;
 
+/// What a request shows of the proxy that it came through.
+#[derive(Debug)]
+pub(super) struct Proxy {
+    prefix: Option<Prefix>,
+    /// The number of [`OPTIONAL`] headers that may be left out.
+    optional: usize,
+}
+
+impl Proxy {
+    pub(super) fn of<B>(request: &Request<B>) -> Self {
+        let headers = request.headers();
+        let is_forwarded = || FORWARDED.iter().any(|name| headers.contains_key(*name));
+        // nginx speaks HTTP/1.0 while it has its defaults, among them the small buffer. Another proxy
+        // may pass a long `Link`, and a client that pages by it would take its absence for the end.
+        let optional = match request.version() {
+            Version::HTTP_10 => OPTIONAL.len(),
+            _ if is_forwarded() => 1,
+            _ => 0,
+        };
+        Self { prefix: Prefix::of(headers), optional }
+    }
+}
+
 /// The path under which a proxy serves the node, without a slash at its end.
 #[derive(Debug)]
-pub(super) struct Prefix(Box<str>);
+struct Prefix(Box<str>);
 
 impl Prefix {
     /// Returns the prefix that a request names; `None` also if that is no plain path.
-    pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
+    fn of(headers: &HeaderMap) -> Option<Self> {
         let text = headers.get(FORWARDED_PREFIX)?.to_str().ok()?.trim_end_matches('/');
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~%@:+=".contains(&byte);
         let is_segment =
@@ -48,20 +73,22 @@ impl Prefix {
 }
 
 /// Adapts the headers of a response.
-pub(super) fn adapt(headers: &mut HeaderMap, prefix: Option<&Prefix>) {
-    if let Some(prefix) = prefix {
+pub(super) fn adapt(headers: &mut HeaderMap, proxy: &Proxy) {
+    if let Some(prefix) = &proxy.prefix {
         prefix.insert(headers, header::LOCATION, "");
         prefix.insert(headers, header::LINK, "<");
     }
-    let all: usize = headers.iter().map(|(name, value)| line_bytes(name, value)).sum();
+    if proxy.optional == 0 {
+        return;
+    }
+    let all: usize = headers.iter().map(|(name, value)| line_bytes(name.as_str(), value)).sum();
     let mut excess = (all + LIBRARY_BYTES).saturating_sub(RESPONSE_HEAD_BYTES);
     if excess == 0 {
         return;
     }
-    let optional = OPTIONAL.map(|name| {
-        let bytes = headers.get(&name).map_or(0, |value| line_bytes(&name, value));
-        (name, bytes)
-    });
+    let sized = |name| (name, headers.get(name).map_or(0, |value| line_bytes(name, value)));
+    let optional: Vec<(&str, usize)> =
+        OPTIONAL.into_iter().take(proxy.optional).map(sized).collect();
     // A client whose session is too long for the limit has no proxy with that limit.
     if optional.iter().map(|(_, bytes)| bytes).sum::<usize>() < excess {
         return;
@@ -74,8 +101,8 @@ pub(super) fn adapt(headers: &mut HeaderMap, prefix: Option<&Prefix>) {
     }
 }
 
-fn line_bytes(name: &HeaderName, value: &HeaderValue) -> usize {
-    name.as_str().len() + ": ".len() + value.len() + "\r\n".len()
+fn line_bytes(name: &str, value: &HeaderValue) -> usize {
+    name.len() + ": ".len() + value.len() + "\r\n".len()
 }
 
 #[cfg(test)]
@@ -104,11 +131,11 @@ mod tests {
         let kept = |session: usize, link: usize| {
             let (session, link) = ("s".repeat(session), "l".repeat(link));
             let mut all = headers(&[("kv-session", &session), ("link", &link), (KV_VECTOR, "v")]);
-            adapt(&mut all, None);
+            adapt(&mut all, &Proxy { prefix: None, optional: OPTIONAL.len() });
             ["kv-session", "link", KV_VECTOR].map(|name| all.contains_key(name))
         };
         assert_eq!(kept(100, 3_000), [true, true, true]);
-        assert_eq!(kept(1_000, 3_000), [true, false, true]);
+        assert_eq!(kept(1_000, 3_000), [true, false, false]);
         assert_eq!(kept(5_000, 100), [true, true, true]);
     }
 }
