@@ -205,11 +205,14 @@ impl Client {
             let mut call = Call::new(Method::POST, path, batch.repeat.clone());
             call = call.body(batch.body(part)).header("content-type", NDJSON);
             call.timeout = Some(deadline.since(clock.now()));
+            call.has_patch = batch.has_patch(part);
+            call.tried_at.clone_from(&batch.tried_at);
             let answer = self.call(call).await?;
             if answer.is_after_unknown {
                 batch.record_unknown(part);
             }
             let refused = take(&answer, &mut batch.results);
+            batch.tried_at = batch.is_unsettled(part).then(|| answer.endpoint.clone());
             let pause = backoff.pause();
             let late = deadline.since(clock.now()) <= pause;
             if late || refused.is_some() || !part.clone().any(|at| batch.is_open(at)) {
@@ -236,13 +239,15 @@ struct Attempts<'a> {
     lines: Vec<Vec<u8>>,
     results: Vec<Option<BatchResult>>,
     repeat: Repeat,
+    /// The endpoint at which an operation without a final result may have taken effect.
+    tried_at: Option<String>,
 }
 
 impl<'a> Attempts<'a> {
     fn new(ops: &'a [BatchOp], repeat: Repeat) -> Self {
         let line = |op| serde_json::to_vec(op).expect("operations are plain JSON");
         let (lines, results) = ops.iter().map(|op| (line(op), None)).unzip();
-        Self { ops, lines, results, repeat }
+        Self { ops, lines, results, repeat, tried_at: None }
     }
 
     /// Returns the operations from `start` on that fit into `bytes_max`, at least one, and their bytes.
@@ -262,6 +267,19 @@ impl<'a> Attempts<'a> {
     fn is_open(&self, at: usize) -> bool {
         let result = self.results.get(at).and_then(Option::as_ref);
         result.is_none_or(|result| !is_final(result, &self.repeat))
+    }
+
+    /// Whether a patch of a part has no final result yet.
+    fn has_patch(&self, part: &Range<usize>) -> bool {
+        let is_patch = |line: &BatchOp| line.op.patch.is_some() || line.op.patch64.is_some();
+        part.clone().any(|at| self.is_open(at) && self.ops.get(at).is_some_and(is_patch))
+    }
+
+    /// Whether an operation of a part has no final result, and may have taken effect.
+    fn is_unsettled(&self, part: &Range<usize>) -> bool {
+        let is_refused = |result: &BatchResult| result.outcome == Outcome::NotApplied;
+        let result = |at: usize| self.results.get(at).and_then(Option::as_ref);
+        part.clone().any(|at| self.is_open(at) && !result(at).is_some_and(is_refused))
     }
 
     /// The body with the operations of a part that have no final result yet. An empty line stands for

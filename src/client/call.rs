@@ -76,6 +76,11 @@ pub(super) struct Call<'a> {
     pub(super) needs_body: bool,
     /// Whether the response must not be older than the client's session.
     pub(super) session: bool,
+    /// Whether the call has a patch. In an eventual namespace only the node that made a patch
+    /// recognises its repetition, and a second execution would change the value again.
+    pub(super) has_patch: bool,
+    /// The first endpoint at which a try may have taken effect.
+    pub(super) tried_at: Option<String>,
 }
 
 impl<'a> Call<'a> {
@@ -97,6 +102,8 @@ impl<'a> Call<'a> {
             streams: false,
             needs_body,
             session: false,
+            has_patch: false,
+            tried_at: None,
         }
     }
 

@@ -387,7 +387,7 @@ impl Client {
         patch: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<WriteResponse, ClientError> {
-        let call = self.write(Method::PATCH, ns, key, options);
+        let call = Call { has_patch: true, ..self.write(Method::PATCH, ns, key, options) };
         let call = call.body(patch.into()).header("content-type", media_type);
         let answer = self.call(call).await?;
         Ok(WriteResponse { value: Some(answer.body.clone()), ..write_response(&answer) })

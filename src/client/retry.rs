@@ -26,7 +26,7 @@ use crate::limits;
 use tetrarch_runtime::Moment;
 use tetrarch_wire::{
     CLUSTER_PATH, IDEMPOTENCY_KEY, KV_GROUP, KV_INDEX, KV_LEADER, KV_SERVED_BY, KV_SESSION,
-    Outcome, REQUEST_TIMEOUT,
+    KV_TRIED_ELSEWHERE, Outcome, REQUEST_TIMEOUT,
 };
 
 /// An HTTP response, read to its end.
@@ -141,6 +141,9 @@ impl Client {
                 call.try_timeout = Some(remaining);
             }
             state.unsure |= call.changes() && error.outcome() != Outcome::NotApplied;
+            if state.unsure {
+                call.tried_at.get_or_insert_with(|| endpoint.clone());
+            }
             state.record(&endpoint, error, &inner.options.endpoints, clock.now());
             // A cluster that has answered before is probably only briefly unavailable.
             let is_new = !inner.has_answered.load(Ordering::Relaxed);
@@ -347,6 +350,9 @@ impl Client {
         }
         if let Repeat::Keyed(key) = &call.repeat {
             request = request.header(IDEMPOTENCY_KEY, key);
+        }
+        if call.has_patch && call.tried_at.as_ref().is_some_and(|first| first != endpoint) {
+            request = request.header(KV_TRIED_ELSEWHERE, "?1");
         }
         if call.session
             && let Some(session) = inner.session.get()

@@ -49,6 +49,8 @@ struct Script {
     bodies: Arc<Mutex<Vec<String>>>,
     /// The idempotency key of each request.
     keys: Arc<Mutex<Vec<Option<String>>>>,
+    /// Whether each request had `KV-Tried-Elsewhere`.
+    tried_elsewhere: Arc<Mutex<Vec<bool>>>,
     view: Arc<Mutex<Option<ClusterView>>>,
     /// The number of requests for the cluster view.
     view_requests: Arc<Mutex<u64>>,
@@ -88,6 +90,7 @@ async fn answer(State(script): State<Script>, request: Request) -> Response {
     script.queries.lock().push(request.uri().query().unwrap_or_default().to_owned());
     let key = request.headers().get(IDEMPOTENCY_KEY).map(|key| key.to_str().unwrap().to_owned());
     script.keys.lock().push(key);
+    script.tried_elsewhere.lock().push(request.headers().contains_key(wire::KV_TRIED_ELSEWHERE));
     let body = axum::body::to_bytes(request.into_body(), usize::MAX).await.unwrap();
     script.bodies.lock().push(String::from_utf8_lossy(&body).into_owned());
     let step = script.steps.lock().pop_front();

@@ -88,7 +88,10 @@ pub(super) async fn batch(
     check_known(&request_ctx.access, &namespace)?;
     // An error here concerns the whole batch, so it is reported once and not for each line.
     let backend = match eventual::eventual_request(state, request_ctx, &parts.uri).await? {
-        Some(eventual) => BatchBackend::Eventual(eventual.namespace),
+        Some(eventual) => {
+            idempotency::refuse_tried_elsewhere(&parts.headers)?;
+            BatchBackend::Eventual(eventual.namespace)
+        }
         None => BatchBackend::Linearizable(state.service.batch(&namespace)),
     };
     let (env, budget) = (state.service.env(), state.service.memory().clone());

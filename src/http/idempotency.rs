@@ -12,8 +12,8 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
 use tetrarch_model::limits::IDEMPOTENCY_KEY_BYTES_MAX;
-use tetrarch_service::IdempotencyKey;
-use tetrarch_wire::IDEMPOTENCY_KEY;
+use tetrarch_service::{ErrorCode, IdempotencyKey, Outcome};
+use tetrarch_wire::{IDEMPOTENCY_KEY, KV_TRIED_ELSEWHERE};
 
 use super::parse::{special_headers, text_header};
 use super::server::error::HttpError;
@@ -59,6 +59,18 @@ pub(super) fn key_of(parts: &Parts, body: &[u8]) -> Result<Option<IdempotencyKey
         named.quoted = quoted;
         named
     }))
+}
+
+/// Refuses a write to an eventual namespace that another node may have made: this node cannot know.
+pub(super) fn refuse_tried_elsewhere(headers: &HeaderMap) -> Result<(), HttpError> {
+    if !headers.contains_key(KV_TRIED_ELSEWHERE) {
+        return Ok(());
+    }
+    let detail = "only the node of the first try knows whether this write to an eventual namespace \
+                  took effect: repeat the request there";
+    let mut refusal = HttpError::refused(ErrorCode::Undetermined, detail);
+    refusal.outcome = Outcome::Unknown;
+    Err(refusal)
 }
 
 fn fingerprint(parts: &Parts, body: &[u8]) -> [u8; 16] {

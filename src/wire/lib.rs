@@ -102,6 +102,8 @@ pub const KV_CURSOR: &str = "kv-cursor";
 pub const KV_CONFIRM: &str = "kv-confirm";
 /// Identifies a request, so that repeating it has no second effect.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
+/// In a request: an earlier try at another node may have taken effect.
+pub const KV_TRIED_ELSEWHERE: &str = "kv-tried-elsewhere";
 /// The client's timeout: `500ms`, `5s`, or a plain number of seconds.
 pub const REQUEST_TIMEOUT: &str = "request-timeout";
 /// Identifies the request in logs; the node creates one if the client sends none.

@@ -346,3 +346,28 @@ async fn empty_key_is_refused_and_dots_go_in_the_query() {
     assert_eq!(*script.seen.lock(), ["PUT /v1/ns/default/key"]);
     assert_eq!(*script.queries.lock(), ["key64=Li4"]);
 }
+
+#[tokio::test]
+async fn patch_tells_other_nodes_of_its_unanswered_try() {
+    for is_batch in [false, true] {
+        let done = || match is_batch {
+            true => Step::Lines(vec![r#"{"n":1,"status":200,"outcome":"applied"}"#.into()], false),
+            false => Step::Answer(200, "1"),
+        };
+        let refusals = (0..100).map(|_| Step::Problem(504, "undetermined", "unknown")).collect();
+        let (first, at_first) = serve(vec![Step::Lose, done()]).await;
+        let (other, at_other) = serve(refusals).await;
+        let client = client(&[&first, &other], 60_000);
+        let add = Patch::Add(1.into());
+        if is_batch {
+            let op = wire::Op { patch: Some("k".to_owned()), ..wire::Op::default() };
+            let line = BatchOp { op, ..BatchOp::default() };
+            assert_eq!(client.batch_once("e", &[line]).await.unwrap()[0].status, 200);
+        } else {
+            client.patch("e", b"k", &add).await.unwrap();
+        }
+        assert_eq!(*at_first.tried_elsewhere.lock(), [false, false]);
+        let at_other = at_other.tried_elsewhere.lock();
+        assert!(!at_other.is_empty() && !at_other.contains(&false), "{at_other:?}");
+    }
+}

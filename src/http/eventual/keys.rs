@@ -128,6 +128,7 @@ pub(in super::super) async fn patch(
 ) -> Result<Response, HttpError> {
     let (parts, body) = request.into_parts();
     let KeyTarget { key, query, .. } = key_address(&parts.uri, sets::PATCH_KEY.eventual_names())?;
+    idempotency::refuse_tried_elsewhere(&parts.headers)?;
     reject_unknown_conditions(&parts.headers)?;
     refuse_encodings(&parts.headers)?;
     reject_unsupported(&parts, &query)?;

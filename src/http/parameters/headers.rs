@@ -29,6 +29,9 @@ pub(super) const IDEMPOTENCY_KEY: Parameter = header("Idempotency-Key")
     .describe("Allows the client to repeat the request without a second effect.")
     .min(1)
     .max(IDEMPOTENCY_KEY_BYTES_MAX as u64);
+pub(super) const TRIED_ELSEWHERE: Parameter = header("KV-Tried-Elsewhere")
+    .describe("`?1`: a try at another node may have taken effect; eventual namespaces answer 504.")
+    .max(2);
 pub(super) const CONTEXT: Parameter = header("KV-Context")
     .describe(
         "Eventual namespaces: the context of a read; the write replaces what that read showed.",

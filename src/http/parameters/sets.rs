@@ -50,6 +50,7 @@ sets! {
         headers::IF_MATCH,
         headers::IF_NONE_MATCH,
         headers::IDEMPOTENCY_KEY,
+        headers::TRIED_ELSEWHERE,
         headers::CONTEXT,
     ];
     SCAN for "scan" => [

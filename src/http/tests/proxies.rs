@@ -56,11 +56,17 @@ async fn heads_stay_short_with_long_keys() {
     let api = both_modes().await;
     for namespace in ["default", "e"] {
         let keys = format!("/v1/ns/{namespace}/keys");
+        let proxied = async |method: &str, uri: String, body: &'static str| {
+            let request = Request::builder().version(axum::http::Version::HTTP_10);
+            api.send(request.method(method).uri(uri).body(Body::from(body)).unwrap()).await
+        };
         let mut answers = Vec::new();
         for key in ["a".repeat(4_000), "%D1%8F".repeat(700)] {
-            answers.push(api.request("PUT", &format!("{keys}/{key}"), "v").await);
+            answers.push(proxied("PUT", format!("{keys}/{key}"), "v").await);
         }
-        let page = api.request("GET", &format!("{keys}?limit=1"), "").await;
+        let direct = api.request("GET", &format!("{keys}?limit=1"), "").await;
+        assert!(direct.header("link").len() > RESPONSE_HEAD_BYTES, "a client may page by it");
+        let page = proxied("GET", format!("{keys}?limit=1"), "").await;
         assert!(serde_json::from_slice::<Value>(&page.body).unwrap()["next"].is_string());
         for answer in answers.into_iter().chain([page]) {
             let lines =
@@ -87,5 +93,24 @@ async fn a_lock_is_the_same_by_path_and_by_name64() {
     {
         let answer = api.request("GET", &format!("/v1/ns/default/{wrong}"), "").await;
         assert_eq!(answer.problem().code, "invalid", "{wrong}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn eventual_patch_that_was_tried_elsewhere_is_not_made() {
+    let api = TestApi::of_both();
+    let counters = r#"{"name":"e","mode":"eventual","type":"counter"}"#;
+    assert_eq!(api.request("POST", "/v1/namespaces", counters).await.status, 201);
+    let tried = ("kv-tried-elsewhere", "?1");
+    let (patch, lines) = ([tried, ("content-type", "application/kv-op+json")], [tried]);
+    for (namespace, status, read) in [("default", 200, 200), ("e", 504, 404)] {
+        let (key, batch) =
+            (format!("/v1/ns/{namespace}/keys/k"), format!("/v1/ns/{namespace}/batch"));
+        assert_eq!(api.with("PATCH", &key, &patch, r#"{"add":1}"#).await.status, status);
+        assert_eq!(
+            api.with("POST", &batch, &lines, r#"{"patch":"k","add":1}"#).await.status,
+            status
+        );
+        assert_eq!(api.request("GET", &key, "").await.status, read);
     }
 }
