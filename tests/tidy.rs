@@ -312,3 +312,17 @@ fn the_repository_is_tidy() {
 
 #[path = "tidy/planted.rs"]
 mod planted;
+
+#[test]
+fn the_tests_of_the_guarantees_exist() {
+    let files = files();
+    let (_, page) = files.iter().find(|(path, _)| path == "docs/consistency.md").unwrap();
+    let (_, section) = page.split_once("## Tests of the guarantees").unwrap();
+    let rows = section.lines().filter(|line| line.starts_with('|'));
+    let names: Vec<&str> = rows.flat_map(|row| row.split('`').skip(1).step_by(2)).collect();
+    assert!(!names.is_empty());
+    for name in names {
+        let declared = format!("fn {name}()");
+        assert!(files.iter().any(|(_, text)| text.contains(&declared)), "no test is called {name}");
+    }
+}
