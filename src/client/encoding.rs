@@ -13,7 +13,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::limits::CLIENT_PATH_NAME_BYTES_MAX;
+use crate::limits::{CLIENT_PATH_NAME_BYTES_MAX, CLIENT_VALUE_TEXT_BYTES_MAX};
 
 /// The characters of a path segment that are not percent-encoded.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
@@ -24,6 +24,20 @@ pub fn to_text(bytes: &[u8]) -> (Option<String>, Option<String>) {
         Ok(text) => (Some(text.to_owned()), None),
         Err(_) => (None, Some(to_base64(bytes))),
     }
+}
+
+/// Encodes a value for a request: as [`to_text`] does, but as base64 if its escapes in JSON could make
+/// it too long for a line of a batch.
+pub(super) fn value_to_text(bytes: &[u8]) -> (Option<String>, Option<String>) {
+    let json_bytes = |byte: &u8| match byte {
+        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 2,
+        ..0x20 => 6,
+        _ => 1,
+    };
+    if bytes.iter().map(json_bytes).sum::<usize>() > CLIENT_VALUE_TEXT_BYTES_MAX {
+        return (None, Some(to_base64(bytes)));
+    }
+    to_text(bytes)
 }
 
 /// Decodes text or base64; `None` when both are missing or the base64 is invalid.
@@ -145,6 +159,16 @@ mod tests {
             assert_eq!(from_text(text.as_deref(), base64.as_deref()).unwrap(), bytes);
         }
         assert_eq!(from_base64("+/8=").unwrap(), from_base64("-_8").unwrap());
+    }
+
+    #[test]
+    fn longest_value_fits_into_a_line_whatever_its_bytes() {
+        for byte in [b'a', b'"', 1, 0xff] {
+            let value = vec![byte; 1024 * 1024];
+            let (text, base64) = value_to_text(&value);
+            assert_eq!(text.is_some(), byte == b'a');
+            assert_eq!(from_text(text.as_deref(), base64.as_deref()).unwrap(), value);
+        }
     }
 
     #[test]

@@ -98,3 +98,7 @@ pub const PROBLEM_BYTES_MAX: usize = 64 * 1024;
 /// How long an export or import may make no progress before it fails: longer than a node waits for
 /// it.
 pub const CLIENT_COPY_SILENCE_MAX: Duration = Duration::from_secs(40);
+
+/// The longest value, with its escapes, that a request carries as JSON text. A longer one is sent as
+/// base64, in which the longest value is about as long.
+pub const CLIENT_VALUE_TEXT_BYTES_MAX: usize = 1_400_000;

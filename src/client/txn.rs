@@ -79,7 +79,7 @@ impl From<TxnRequest> for Txn {
 pub mod ops {
     use serde_json::Value;
 
-    use super::super::encoding::to_text;
+    use super::super::encoding::{to_text, value_to_text};
     use tetrarch_wire::{Amount, Condition, Op};
 
     /// A comparison operator.
@@ -119,7 +119,7 @@ pub mod ops {
 
     /// Writes a key.
     pub fn put(key: &[u8], value: &[u8]) -> Op {
-        let ((put, put64), (value, value64)) = (to_text(key), to_text(value));
+        let ((put, put64), (value, value64)) = (to_text(key), value_to_text(value));
         Op { put, put64, value, value64, ..Op::default() }
     }
 
@@ -182,7 +182,7 @@ pub mod ops {
 
     /// Compares the key's value with these bytes; false for a missing key.
     pub fn value(key: &[u8], compare: CompareOp, value: &[u8]) -> Condition {
-        let (value, value64) = to_text(value);
+        let (value, value64) = value_to_text(value);
         Condition { value, value64, op: compare.name(), ..of(key) }
     }
 
