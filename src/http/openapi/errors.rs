@@ -114,7 +114,7 @@ pub(super) fn of(operation: &str) -> Option<Vec<&'static [Code]>> {
             &[EVERY, GROUP, NAMESPACE, EVENTUAL_WRITE, &[Code::ViewGone, Code::ConfirmationMissing]]
         }
         "watch" => &[EVERY, GROUP, NAMESPACE, WATCH],
-        "batch" => &[EVERY, NAMESPACE, &[Code::UnsupportedMediaType]],
+        "batch" => &[EVERY, NAMESPACE, &[Code::UnsupportedMediaType, Code::Undetermined]],
         "get_limits" | "openapi" | "root" | "ui" => &[EVERY],
         "get_route" => &[EVERY, NAMESPACE, KEY],
         "livez" | "metrics" => &[&[Code::Invalid]],

@@ -93,7 +93,7 @@ fn an_expired_token_can_be_added_again() {
 #[test]
 fn access_control_needs_a_finalized_upgrade() {
     let mut catalog = founded();
-    catalog.placement = None;
+    (catalog.placement, catalog.finalized_format) = (None, 2);
     refused(&mut catalog, require(1), "release 0.1.0");
 }
 

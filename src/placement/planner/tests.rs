@@ -155,7 +155,7 @@ fn difference(counts: &[usize]) -> usize {
 fn new_or_unfinalized_cluster_has_no_moves() {
     let mut cluster = Cluster::new(3, 12, 3);
     assert_eq!(plan(&cluster.catalog, &cluster.facts), []);
-    cluster.catalog.placement = None;
+    (cluster.catalog.placement, cluster.catalog.finalized_format) = (None, 2);
     cluster.join(4);
     assert_eq!(plan(&cluster.catalog, &cluster.facts), []);
 }
