@@ -182,6 +182,9 @@ struct Coordinator {
     catalog_refresher: Arc<CatalogRefresher>,
     access_confirmation: AccessConfirmation,
     access_changes: AccessChanges,
+    /// When this node last took a user's keyed write to an eventual namespace. Its first keyed write
+    /// counts too, since it may have taken one before it started.
+    keyed_by_user_at: parking_lot::Mutex<Option<Moment>>,
     read_index: ReadIndexBatcher,
     digest_limiter: DigestLimiter,
     lease_approvals: LeaseApprovals,
@@ -238,6 +241,7 @@ impl Service {
             catalog_refresher: newest,
             access_confirmation: AccessConfirmation::default(),
             access_changes: AccessChanges::default(),
+            keyed_by_user_at: parking_lot::Mutex::default(),
             read_index: ReadIndexBatcher::default(),
             digest_limiter: DigestLimiter::default(),
             lease_approvals: LeaseApprovals::default(),

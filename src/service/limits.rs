@@ -57,6 +57,10 @@ pub const READ_ATTEMPT_MAX: Duration = Duration::from_secs(1);
 /// prevents a second effect, so a leader that hangs does not use up the whole timeout.
 pub const IDEMPOTENCY_ATTEMPT_MAX: Duration = Duration::from_secs(2);
 
+/// How long a keyed write without a user to an eventual namespace is compared with those of all users,
+/// after `auth open`: the time for which idempotency keys are promised.
+pub const USER_KEYS_LOOKUP: Duration = Duration::from_secs(15 * 60);
+
 /// The time for which proposals name the index from the last response of their group; after it the
 /// node asks its own replica. Much shorter than the life of an idempotency record.
 pub const KNOWN_INDEX_AGE_MAX: Duration = Duration::from_secs(60);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
-use crate::limits::SMALL_KEY_CELLS;
+use crate::limits::{SMALL_KEY_CELLS, USER_KEYS_LOOKUP};
 use crate::request::{Context, IdempotencyKey};
 use tetrarch_eventual::limits::KEY_CELLS_MAX;
 use tetrarch_eventual::{ReadError, ShardWriteResult, WriteError, WriteRequest};
@@ -196,6 +196,9 @@ impl EventualNamespace {
                 return Ok((earlier, request));
             }
         }
+        if let Some(of_user) = self.hash_before_open(idempotency_key, request)? {
+            return Ok((of_user, request));
+        }
         // Until the upgrade is finalized, release 0.2.0 may have to find the record. Another node may
         // have learned of the finalization before this one.
         let (routes, of_user) =
@@ -203,6 +206,31 @@ impl EventualNamespace {
         let is_of_user = routes.is_some_and(|routes| routes.catalog.allows_commands_2())
             || self.shard.remembered(of_user).map_err(read_failed)?.is_some();
         Ok((if is_of_user { of_user } else { idempotency_key.number() }, request))
+    }
+
+    /// Returns the hash under which a user has made the same request, if this one has no user because
+    /// the cluster has stopped requiring tokens since.
+    fn hash_before_open(
+        &self,
+        idempotency_key: &IdempotencyKey,
+        request: u64,
+    ) -> Result<Option<u64>, ServiceError> {
+        let now = self.coordinator.env.clock.now();
+        if idempotency_key.user.is_some() {
+            *self.coordinator.keyed_by_user_at.lock() = Some(now);
+            return Ok(None);
+        }
+        let since = *self.coordinator.keyed_by_user_at.lock().get_or_insert(now);
+        let routes =
+            self.coordinator.routing_table().filter(|_| now.since(since) <= USER_KEYS_LOOKUP);
+        for user in routes.iter().flat_map(|routes| routes.catalog.access.users.keys()) {
+            let user = Some(Bytes::copy_from_slice(user.as_bytes()));
+            let hash = IdempotencyKey { user, ..idempotency_key.clone() }.number_of_user();
+            if self.shard.remembered(hash).map_err(read_failed)? == Some(request) {
+                return Ok(Some(hash));
+            }
+        }
+        Ok(None)
     }
 
     /// Waits until that many nodes have flushed the write.

@@ -208,6 +208,12 @@ async fn keys_of_namespaces_and_eventual_writes_belong_to_users() {
     assert!(replays(by("ann", keyed(service, "old"))).await);
 
     world.edit_catalog(|catalog| {
+        catalog.access.users.insert("ann".to_owned(), [].into());
+        catalog.epoch += 1;
+    });
+    assert!(replays(keyed(service, "a")).await, "after the cluster has stopped requiring tokens");
+
+    world.edit_catalog(|catalog| {
         catalog.finalized_format = 2;
         catalog.epoch += 1;
     });
