@@ -27,6 +27,10 @@ pub struct AccessState {
     pub users: BTreeMap<String, BTreeSet<String>>,
     /// The tokens, by their hashes.
     pub tokens: BTreeMap<TokenHash, TokenEntry>,
+    /// The epoch at which each user was created, if the catalog had format 3 then. It tells a user from
+    /// a deleted one of the same name.
+    #[serde(skip)]
+    pub created: BTreeMap<String, u64>,
 }
 
 /// The SHA-256 of a token.
@@ -175,10 +179,19 @@ impl Rules {
 pub struct Grant {
     /// The user's name.
     pub user: String,
+    created: Option<u64>,
     rules: Rules,
 }
 
 impl Grant {
+    /// Returns a name that no earlier or later user has.
+    pub fn identity(&self) -> String {
+        match self.created {
+            Some(epoch) => format!("{}\0{epoch}", self.user),
+            None => self.user.clone(),
+        }
+    }
+
     /// Returns whether the user has this right for a key.
     pub fn allows_key(&self, right: Right, namespace: &str, key: &[u8]) -> bool {
         let mut rules = self.rules.iter().filter(|rule| rule.is_for(right, namespace));
@@ -244,7 +257,8 @@ impl AccessState {
     /// Returns what a user may do; `None` if there is no such user.
     pub fn grant(&self, user: &str) -> Option<Grant> {
         let roles = self.users.get(user)?.iter().map(|role| self.role(role));
-        Some(Grant { user: user.to_owned(), rules: Rules(roles.collect()) })
+        let created = self.created.get(user).copied();
+        Some(Grant { user: user.to_owned(), created, rules: Rules(roles.collect()) })
     }
 
     /// Returns what each user may do. The rules of a role are in memory once, however many users have it.
@@ -255,7 +269,11 @@ impl AccessState {
             for name in names {
                 roles.push(Arc::clone(shared.entry(name).or_insert_with(|| self.role(name))));
             }
-            Grant { user: user.clone(), rules: Rules(roles) }
+            Grant {
+                user: user.clone(),
+                created: self.created.get(user).copied(),
+                rules: Rules(roles),
+            }
         })
     }
 

@@ -113,6 +113,11 @@ impl Catalog {
                 format!("no user would have the role {ADMIN_ROLE}; give it to another user first"),
             );
         }
+        if self.allows_commands_2() {
+            next.created.retain(|user, _| next.users.contains_key(user));
+            let new = next.users.keys().filter(|user| !self.access.users.contains_key(*user));
+            next.created.extend(new.map(|user| (user.clone(), self.epoch + 1)));
+        }
         self.access = next;
         Ok(Change::Made)
     }

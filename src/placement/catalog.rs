@@ -190,8 +190,8 @@ const WHAT: &str = "catalog";
 /// The format says what every node must understand, in the catalog and elsewhere: a release writes
 /// and sends what an older one does not know only after
 /// [`CatalogCommand::Finalize`](super::CatalogCommand::Finalize) has changed the catalog to the
-/// format that goes with it. Release 0.1.0 knows format 1, and release 0.2.0 format 2. Format 3 has
-/// the fields of format 2, and allows version 2 of the commands and rows of groups.
+/// format that goes with it. Release 0.1.0 knows format 1, and release 0.2.0 format 2. Format 3 adds
+/// [`AccessState::created`], and allows version 2 of the commands and rows of groups.
 pub const CATALOG_FORMAT: u64 = 3;
 
 /// The first format that allows version 2 of the commands and rows of groups.
@@ -246,6 +246,10 @@ impl Catalog {
     pub fn encode(&self) -> Bytes {
         match &self.placement {
             None => codec::seal(self, &[]),
+            Some(placement) if self.allows_commands_2() => {
+                let fields = (self, placement, &self.access, &self.access.created);
+                codec::seal_as(self.finalized_format, &fields)
+            }
             Some(placement) => {
                 codec::seal_as(self.finalized_format, &(self, placement, &self.access))
             }
@@ -265,7 +269,13 @@ impl Catalog {
             return Ok(Self { finalized_format: VERSION_WITH_PLACEMENT, ..catalog });
         };
         let ((catalog, placement, access), tail): ((Self, PlacementState, AccessState), Bytes) =
-            codec::open_as(version, WHAT, bytes)?;
+            if version == VERSION_WITH_PLACEMENT {
+                codec::open_as(version, WHAT, bytes)?
+            } else {
+                let ((catalog, placement, access, created), tail) =
+                    codec::open_as(version, WHAT, bytes)?;
+                ((catalog, placement, AccessState { created, ..access }), tail)
+            };
         codec::no_tail(WHAT, &tail)?;
         Ok(Self { placement: Some(placement), access, finalized_format: version, ..catalog })
     }

@@ -77,6 +77,14 @@ impl Access {
         }
     }
 
+    /// Returns what tells the user from all earlier and later ones; `None` if there is no user.
+    pub(crate) fn identity(&self) -> Option<String> {
+        match self {
+            Self::Open => None,
+            Self::Of(grant) => Some(grant.identity()),
+        }
+    }
+
     fn allows(&self, check: impl FnOnce(&Grant) -> bool) -> bool {
         match self {
             Self::Open => true,

@@ -328,3 +328,6 @@ pub const LEASE_APPROVAL_KEEP: Duration = Duration::from_secs(1);
 
 /// The most such approvals of a node; beyond them each request is checked anew.
 pub const LEASE_APPROVALS_MAX: usize = 1024;
+
+/// The longest ttl until an upgrade is finalized: that of release 0.2.0.
+pub const UNFINALIZED_TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);

@@ -12,6 +12,7 @@ fn rule(namespace: &str, prefix: &str, rights: &[Right]) -> Rule {
 fn grant(rules: Vec<Rule>) -> Grant {
     Grant {
         user: "u".to_owned(),
+        created: None,
         rules: Rules(vec![Arc::new(Role { name: "role".to_owned(), rules })]),
     }
 }

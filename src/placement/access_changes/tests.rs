@@ -196,3 +196,20 @@ fn users_share_the_rules_of_their_roles() {
     assert!(wider.includes(&grants[0]) && !grants[0].includes(&wider));
     assert!(!wider.includes(&grants[1]), "another user");
 }
+
+#[test]
+fn user_differs_from_a_deleted_one_of_the_same_name() {
+    let mut catalog = founded();
+    let identity = |catalog: &Catalog| {
+        let stored = Catalog::decode(&catalog.encode()).unwrap();
+        stored.access.grant("bob").unwrap().identity()
+    };
+    assert_eq!(apply(&mut catalog, user("bob", &[])), None);
+    let first = identity(&catalog);
+    assert_eq!(apply(&mut catalog, user("bob", &["admin"])), None);
+    assert_eq!(identity(&catalog), first, "a change of roles keeps the user");
+    drop(catalog.apply(&CatalogCommand::Access(AccessCommand::DeleteUser { name: "bob".into() })));
+    assert!(catalog.access.created.is_empty());
+    assert_eq!(apply(&mut catalog, user("bob", &[])), None);
+    assert_ne!(identity(&catalog), first);
+}

@@ -16,6 +16,7 @@ use tetrarch_placement::{NamespaceEntry, NamespaceLimits, slot_of};
 use super::rejection::rejection_kind;
 use crate::error::{ErrorKind, ServiceError};
 use crate::locks::lease::NamespaceSlot;
+use crate::locks::lease::check_ttl_is_known;
 use crate::request::{Context, EntityTag, KeyRequest, namespace_spec};
 use crate::response::WriteResult;
 use crate::routing::forward::GroupResponse;
@@ -129,6 +130,9 @@ impl Coordinator {
         let entry = routes.writable(namespace)?;
         check_key(key, entry.limits)?;
         check_op(&request.op, entry.limits)?;
+        if let WriteOp::Put { expiry: KeyExpiry::Ttl(ttl_ms), .. } = request.op {
+            check_ttl_is_known(routes, ttl_ms)?;
+        }
         let slot = slot_of(entry.id, entry.layout, key);
         let group = routes.group(slot).ok_or_else(crate::no_catalog)?;
         let op = KeyOp {

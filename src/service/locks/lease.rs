@@ -19,6 +19,7 @@ use super::lease_access::{LeaseCheck, LeaseUse, lease_user};
 use crate::error::{ErrorKind, ServiceError};
 use crate::keys::rejection::rejection_kind;
 use crate::keys::write::ProposalResult;
+use crate::limits::UNFINALIZED_TTL_MAX;
 use crate::request::{Context, IdempotencyKey};
 use crate::response::{LeaseGranted, LeaseRevoked, LeaseView};
 use crate::routing::forward::{GroupRequest, GroupResponse};
@@ -28,6 +29,16 @@ use crate::{Service, ceil_ms, check_key, internal};
 
 /// Leases belong to no namespace: their idempotency keys share one scope.
 const SCOPE: NamespaceId = NamespaceId(0);
+
+/// Refuses a ttl that release 0.2.0 could not restore from a backup, while nodes can go back to it.
+pub(crate) fn check_ttl_is_known(routes: &RoutingTable, ttl_ms: u64) -> Result<(), ServiceError> {
+    if routes.catalog.allows_commands_2() || ttl_ms <= ceil_ms(UNFINALIZED_TTL_MAX) {
+        return Ok(());
+    }
+    let reason = "a ttl is at most 24h until the upgrade is finalized: choose a shorter one, or run \
+                  `tetrarch cluster finalize`";
+    Err(ErrorKind::Invalid { reason: reason.to_owned() }.into())
+}
 
 /// The namespace and the slot of a key or a lock.
 #[derive(Clone, Copy, Debug)]
@@ -80,8 +91,9 @@ impl Service {
         let id = LeaseId::new(slot, idempotency_key.number_of_user());
         let routes = self.coordinator.wait_for_catalog(context).await?;
         let ttl_ms = ceil_ms(ttl);
-        let op = match context.access.user().filter(|_| routes.catalog.allows_commands_2()) {
-            Some(user) => LeaseOp::GrantTo { id, ttl_ms, user: lease_user(user) },
+        check_ttl_is_known(&routes, ttl_ms)?;
+        let op = match context.access.identity().filter(|_| routes.catalog.allows_commands_2()) {
+            Some(user) => LeaseOp::GrantTo { id, ttl_ms, user: lease_user(&user) },
             None => LeaseOp::Grant { id, ttl_ms },
         };
         let result = self.lease_op(id, op, Some(idempotency_key), context).await?;

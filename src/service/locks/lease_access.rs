@@ -128,7 +128,8 @@ impl Service {
         let Some(name) = access.user().filter(|_| !access.allows_cluster()) else {
             return Ok(LeaseCheck::Allowed);
         };
-        let (user, user_key) = (Some(lease_user(name).encode()), lease_user_key(id));
+        let user = access.identity().map(|identity| lease_user(&identity).encode());
+        let user_key = lease_user_key(id);
         if self.lease_row(id, &user_key, StalenessBound::Stale, context).await? == user {
             return Ok(LeaseCheck::Allowed);
         }

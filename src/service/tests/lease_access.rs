@@ -153,3 +153,37 @@ async fn repeated_end_of_a_lease_gets_the_first_response() {
         assert_eq!(ended.await.unwrap().replayed, replayed);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn new_user_does_not_own_the_leases_of_a_namesake() {
+    let world = World::new();
+    let service = world.service(1, true);
+    let deleted = User::new(&service, "bob", "old/", WORKER);
+    let id = deleted.grant().await;
+    assert_eq!(deleted.put("old/key", KeyExpiry::Lease(id)).await, "ok");
+    let (namespace, rights) = ("*".to_owned(), WORKER.iter().copied().collect());
+    let mut state = AccessState::default();
+    state.roles.insert("new".to_owned(), vec![Rule { namespace, prefix: "new/".into(), rights }]);
+    state.users.insert("bob".to_owned(), ["new".to_owned()].into());
+    state.created.insert("bob".to_owned(), 9);
+    let new = User { service, access: Access::Of(Arc::new(state.grant("bob").unwrap())) };
+    new.assert_refused(id, "new/key").await;
+    assert_eq!(new.end(new.grant().await).await, "ok");
+}
+
+#[tokio::test(start_paused = true)]
+async fn ttl_above_a_day_needs_a_finalized_upgrade() {
+    let world = World::new();
+    let ann = User::new(&world.service(1, true), "ann", "", WORKER);
+    let day = limits::UNFINALIZED_TTL_MAX;
+    let ms = u64::try_from(day.as_millis()).unwrap();
+    for (format, longer) in [(2, "invalid"), (3, "ok")] {
+        world.edit_catalog(|catalog| {
+            catalog.finalized_format = format;
+            catalog.epoch += 1;
+        });
+        assert_eq!(ann.put("key", KeyExpiry::Ttl(ms)).await, "ok");
+        assert_eq!(ann.put("key", KeyExpiry::Ttl(ms + 1)).await, longer);
+        assert_eq!(code(ann.service.lease_grant(day * 2, None, ann.context()).await), longer);
+    }
+}
