@@ -134,6 +134,11 @@ impl Api {
     pub(crate) async fn send_surely(&self, request: RequestBuilder) -> Answer {
         static SENT: AtomicU64 = AtomicU64::new(0);
         let key = format!("surely-{}", SENT.fetch_add(1, Ordering::Relaxed));
+        self.send_with_key(request, &key).await
+    }
+
+    /// Does what [`Self::send_surely`] does, with this idempotency key.
+    pub(crate) async fn send_with_key(&self, request: RequestBuilder, key: &str) -> Answer {
         let request = request.header("idempotency-key", key);
         let began = Instant::now();
         loop {

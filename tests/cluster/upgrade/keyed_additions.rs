@@ -35,8 +35,7 @@ async fn add(cluster: &Cluster, url: &str, number: u64) -> Answer {
     let request = cluster
         .api
         .request(Method::PATCH, &Api::key_url(url, COUNTER))
-        .header("idempotency-key", format!("addition-{number}"))
         .header("content-type", "application/kv-op+json")
         .body(r#"{"add":1}"#);
-    cluster.api.send_surely(request).await
+    cluster.api.send_with_key(request, &format!("addition-{number}")).await
 }

@@ -1,7 +1,7 @@
 //! `api`: every operation, option and refusal of linearizable namespaces, on the same few keys.
 //!
 //! Why it exists: the other workloads use the main path of one feature each. This one mixes them,
-//! and compares every response with a sequential [`model`].
+//! and compares every response with a sequential model.
 //!
 //! Promises: each namespace gets a bounded number of operations, and few writes at once. After a write
 //! with an unknown outcome it gets only reads. So the checker has few orders to try, however long the
