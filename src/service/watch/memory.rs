@@ -214,7 +214,7 @@ impl WatchMemory {
     }
 
     /// Completes when memory that is held since this moment must be given up: it was held for
-    /// [`WATCH_HOLD_MAX`], and another watch waits for the share. Cancel-safe.
+    /// `WATCH_HOLD_MAX`, and another watch waits for the share. Cancel-safe.
     pub async fn wanted_back(&self, share: WatchShare, held_since: Instant) {
         sleep_until(held_since + WATCH_HOLD_MAX).await;
         let mut has_waiters = self.share(share).has_waiters.subscribe();
