@@ -29,8 +29,10 @@ use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 
 pub use first_sync::not_received;
 pub use shard::digests::ShardStats;
+pub use shard::duplicates::DuplicatePage;
 pub use shard::offline::{OfflineShard, begin_log};
 pub use shard::replica_state::ReplicaState;
+pub use shard::rows::Duplicate;
 pub use shard::types::{
     Audit, BucketSet, ConflictPage, Digest, KeyPage, KeyPageRequest, LogPage, LogStart,
     LogUnavailable, LoggedOp, LossTotals, LossesSince, PeerVector, ReadError, ReceiveResult,

@@ -58,10 +58,10 @@ pub const CLOCK_SAMPLES_MAX: usize = 16;
 /// write.
 pub const CLOCK_SAMPLE_KEPT: Duration = Duration::from_secs(30);
 
-/// How long an idempotency key is remembered, in milliseconds of hybrid time.
+/// How long an idempotency key is remembered, in milliseconds.
 pub const EVENTUAL_IDEMPOTENCY_KEEP_MS: u64 = 60 * 60 * 1000;
 
-/// How long an idempotency key is remembered however many follow it, in milliseconds of hybrid time.
+/// How long an idempotency key is remembered however many follow it, in milliseconds of real time.
 pub const EVENTUAL_IDEMPOTENCY_KEEP_MIN_MS: u64 = 15 * 60 * 1000;
 
 /// Idempotency keys above which a shard remembers them only for the shorter time: about 60 MiB of rows.
@@ -70,6 +70,15 @@ pub const EVENTUAL_IDEMPOTENCY_MAX: u64 = 500_000;
 /// Expired idempotency keys that are deleted for each new one, so that no write pays for an hour of
 /// them.
 pub const EVENTUAL_IDEMPOTENCY_TRIM: usize = 4;
+
+/// The precision of the ages of idempotency keys: a key counts as younger by up to this time.
+pub const EVENTUAL_IDEMPOTENCY_AGE_STEP: Duration = Duration::from_secs(30);
+
+/// Duplicates that a shard lists. Beyond that each new one displaces the oldest.
+pub const DUPLICATES_MAX: u64 = 10_000;
+
+/// Writes that one duplicate names.
+pub const DUPLICATE_WRITES_MAX: usize = 64;
 
 /// Bytes of lost values that a shard keeps. Beyond that the oldest losses keep their names only.
 pub const LOST_VALUE_BYTES: u64 = 64 * 1024 * 1024;

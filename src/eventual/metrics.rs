@@ -23,7 +23,7 @@ pub struct ShardCollector {
 
 type ShardGauge = (&'static str, &'static str, fn(&Shard) -> u64);
 
-const GAUGES: [ShardGauge; 15] = [
+const GAUGES: [ShardGauge; 16] = [
     ("eventual_ops", "Operations applied since the start", |s| {
         s.inner.counts.ops.load(Ordering::Relaxed)
     }),
@@ -50,6 +50,9 @@ const GAUGES: [ShardGauge; 15] = [
     ("eventual_siblings", "Registers with concurrent versions", |s| s.stats().siblings),
     ("eventual_open_losses", "Writes removed unseen, not yet final", |s| s.stats().marks),
     ("eventual_lost", "Recorded losses", |s| s.stats().lost),
+    ("eventual_duplicates", "Second executions of keyed requests found since the start", |s| {
+        s.inner.counts.duplicates.load(Ordering::Relaxed)
+    }),
     ("eventual_without_effect", "Writes that the visible values do not build on", |s| {
         s.stats().without_effect
     }),

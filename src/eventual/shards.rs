@@ -114,6 +114,7 @@ fn shard_settings(
             Some(_) => AccessMode::ReadOnly,
         },
         replica_state,
+        allows_commands_2: catalog.allows_commands_2(),
         epoch: catalog.epoch,
     }
 }

@@ -10,6 +10,8 @@ mod actors;
 pub(crate) mod audit;
 pub(crate) mod commit_batch;
 pub(crate) mod digests;
+pub(crate) mod duplicates;
+pub(crate) mod idempotency;
 pub(crate) mod log_positions;
 pub(crate) mod log_reader;
 pub(crate) mod log_trim;
@@ -37,8 +39,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::clock_offsets::ClockOffsets;
-use crate::limits::{EVENTUAL_IDEMPOTENCY_KEEP_MS, EVENTUAL_QUEUE_BYTES};
+use crate::limits::EVENTUAL_QUEUE_BYTES;
 use digests::{ShardDigests, ShardStats};
+use idempotency::VectorHistory;
 use log_positions::LogPositions;
 use replica_state::ReplicaState;
 use rows::{IdempotencyRow, LocalHead};
@@ -80,6 +83,8 @@ pub struct ShardSettings {
     pub access_mode: AccessMode,
     /// What clients may do, as far as this node is concerned.
     pub replica_state: ReplicaState,
+    /// Whether the catalog allows rows that release 0.2.0 does not know.
+    pub allows_commands_2: bool,
     /// The catalog epoch of these settings.
     pub epoch: u64,
 }
@@ -90,6 +95,7 @@ pub(super) struct VisibleState {
     pub(super) head: Head,
     pub(super) local_head: LocalHead,
     pub(super) vector: Arc<Vector>,
+    pub(super) history: VectorHistory,
     /// The last write of a client, for each actor of this data directory.
     pub(super) accepted: Vector,
     pub(super) digests: ShardDigests,
@@ -109,6 +115,7 @@ pub(super) struct ShardCounters {
     pub(super) refused: AtomicU64,
     pub(super) skewed: AtomicU64,
     pub(super) forks: AtomicU64,
+    pub(super) duplicates: AtomicU64,
     pub(super) log_bytes: AtomicU64,
     /// Buckets whose digest the last audit found to be wrong: a gauge, not a counter.
     pub(super) bad_buckets: AtomicU64,
@@ -217,9 +224,7 @@ impl Shard {
     pub fn remembered(&self, hash: u64) -> Result<Option<u64>, ReadError> {
         let row = self.inner.shard_rows.get(&idempotency_row_key(hash))?;
         let record = row.as_ref().map(IdempotencyRow::decode).transpose()?;
-        let now_ms = self.inner.env.clock.wall_ms();
-        let record =
-            record.filter(|record| record.hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS >= now_ms);
+        let record = record.filter(|record| self.inner.retention().is_remembered(record));
         Ok(record.map(|record| record.body))
     }
 

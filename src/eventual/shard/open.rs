@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::actors::next_actor;
+use super::idempotency::VectorHistory;
 use super::log_positions::LogPositions;
 use super::rows::{LocalHead, OWN_KEY};
 use super::types::{LogStart, ReadError};
@@ -63,7 +64,7 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
         shard_config;
     let group = crate::storage_group_id(namespace);
     let shard_rows = ShardRows { state, group, data_type, member };
-    let index = replay(&shard_rows, &log)?;
+    let index = replay(&shard_rows, &log, settings.allows_commands_2)?;
     let (head, local_head) = load_heads(&shard_rows)?;
     let (digests, _rows) = audit::compute_digests(&shard_rows)?;
     let log_start = log_start(&log, &shard_rows, &local_head)?;
@@ -79,6 +80,7 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
         head,
         local_head,
         vector: Arc::clone(&vector),
+        history: VectorHistory::new(env.clock.now(), &vector),
         accepted,
         digests,
         index,
@@ -147,7 +149,11 @@ pub(super) fn load_heads(shard_rows: &ShardRows) -> Result<(Head, LocalHead), Re
 }
 
 /// Applies the log entries that the rows lack; returns the index of the last entry.
-pub(super) fn replay(shard_rows: &ShardRows, log: &impl ShardLog) -> Result<u64, ReadError> {
+pub(super) fn replay(
+    shard_rows: &ShardRows,
+    log: &impl ShardLog,
+    stores_duplicates: bool,
+) -> Result<u64, ReadError> {
     let found = log.group_state(shard_rows.group);
     let purged = found.purged.as_ref().map_or(0, |mark| mark.index);
     let applied = shard_rows.state.applied(shard_rows.group).map_or(0, |applied| applied.index);
@@ -170,6 +176,7 @@ pub(super) fn replay(shard_rows: &ShardRows, log: &impl ShardLog) -> Result<u64,
                 WriteBatch::new(shard_rows.clone(), head, local_head)
             }
         };
+        folding.retention.stores_duplicates = stores_duplicates;
         for entry in &entries {
             if let Some(record) = pieces.take(Record::decode(&entry.bytes)?)? {
                 folding.apply(&record)?;

@@ -6,8 +6,10 @@
 //! | kind | row | key behind the kind |
 //! |---|---|---|
 //! | `0x02` | [`LocalHead`] | |
+//! | `0x03` | the number of [`Duplicate`] rows | |
 //! | `0x18` | a cell with losses that are not recorded | that of the cell's row |
 //! | `0x31` | an idempotency key, by age | stamp 8, hash 8 |
+//! | `0x38` | [`Duplicate`] | stamp 8, hash 8 |
 //!
 //! Promises: no kind is also one of the model's, and none is ever reused.
 
@@ -22,8 +24,11 @@ use tetrarch_model::eventual::{Dot, Hlc, Vector, WriteFence};
 
 /// Row of [`LocalHead`].
 pub(crate) const OWN_KEY: &[u8] = &[0x02];
+/// Row of the number of [`Duplicate`] rows.
+pub(crate) const DUPLICATE_COUNT_KEY: &[u8] = &[0x03];
 const OPEN: u8 = 0x18;
 const ONCE_AGE: u8 = 0x31;
+const DUPLICATE: u8 = 0x38;
 
 /// The local state of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +77,17 @@ pub(crate) struct IdempotencyRow {
     pub(crate) hlc: Hlc,
 }
 
+/// A request with an idempotency key that took effect more than once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Duplicate {
+    /// The key that was written.
+    pub key: Bytes,
+    /// The writes, in the order of their dots.
+    pub writes: Vec<Dot>,
+    /// The timestamp of the earliest write.
+    pub hlc: Hlc,
+}
+
 macro_rules! coded {
     ($name:ident, $what:literal) => {
         impl $name {
@@ -89,6 +105,7 @@ macro_rules! coded {
 coded!(LocalHead, "a replica's own row");
 coded!(LossPointer, "the location of a lost write's record");
 coded!(IdempotencyRow, "an idempotency key's request");
+coded!(Duplicate, "a duplicate");
 
 /// Returns the key of the row that lists a cell with losses which are not recorded.
 pub(crate) fn open_key(cell_row: &[u8]) -> Bytes {
@@ -132,6 +149,16 @@ pub(crate) fn split_idempotency_age_key(row: &[u8]) -> Option<(Hlc, u64)> {
 /// Returns the range of the [`idempotency_age_key`] rows from a timestamp on, the oldest first.
 pub(crate) fn idempotency_ages_from(hlc: Hlc) -> Range<Bytes> {
     idempotency_age_key(hlc, 0)..Bytes::from_static(&[ONCE_AGE + 1])
+}
+
+/// Returns the key of the [`Duplicate`] that belongs to an idempotency record.
+pub(crate) fn duplicate_key(hlc: Hlc, hash: u64) -> Bytes {
+    with_kind(DUPLICATE, &idempotency_age_key(hlc, hash))
+}
+
+/// Returns the range of all [`Duplicate`] rows.
+pub(crate) fn all_duplicates() -> Range<Bytes> {
+    Bytes::from_static(&[DUPLICATE])..Bytes::from_static(&[DUPLICATE + 1])
 }
 
 /// Returns the smallest key behind a row's key.

@@ -195,13 +195,11 @@ impl ShardWorker {
     }
 
     fn batch(&self) -> CommitBatch {
+        let retention = self.inner.retention();
         let live = self.inner.live.read();
-        let mut writes = WriteBatch::new(
-            self.inner.shard_rows.clone(),
-            live.head.clone(),
-            live.local_head.clone(),
-        );
-        writes.wall_ms = self.inner.env.clock.wall_ms();
+        let (head, local_head) = (live.head.clone(), live.local_head.clone());
+        let mut writes = WriteBatch::new(self.inner.shard_rows.clone(), head, local_head);
+        writes.retention = retention;
         CommitBatch::new(writes, live.index + 1, self.inner.log.entry_bytes_max())
     }
 
@@ -317,7 +315,7 @@ impl ShardWorker {
         }
         let WriteRequest { key, change, context, idempotency_key, return_view, .. } = request;
         if let Some((hash, body)) = idempotency_key {
-            match batch.writes.check_idempotency(hash, body, self.inner.env.clock.wall_ms())? {
+            match batch.writes.check_idempotency(hash, body)? {
                 Ok(None) => {}
                 Ok(Some(IdempotencyRow { dot, hlc, .. })) => {
                     let shown = self.key_after_write(batch, &key, return_view)?;
@@ -450,7 +448,7 @@ impl ShardWorker {
             let room = inner.env.tasks.blocking(move || state.wait_for_room()).await;
             room.map_err(|error| self.storage_failed(&error))?;
         }
-        let SealedBatch { effects, head, local_head, delta, is_news, ops, accepted } = sealed;
+        let SealedBatch { effects, head, local_head, delta, is_news, ops, accepted, .. } = sealed;
         let vector = Arc::new(head.vector.clone());
         let mut live = inner.live.write();
         let applied = inner.shard_rows.state.apply(inner.shard_rows.group, |applying| {
@@ -468,10 +466,12 @@ impl ShardWorker {
         live.local_head = local_head;
         live.vector = Arc::clone(&vector);
         live.accepted.0.extend(accepted.map(|dot| (dot.actor, dot.counter)));
+        live.history.record(inner.env.clock.now(), &vector);
         live.index = last;
         live.needs_ack = is_news || (live.needs_ack && !has_ack);
         live.check_stability = !is_settled;
         drop(live);
+        inner.report_duplicates(&sealed.duplicates);
         inner.counts.ops.fetch_add(ops, Ordering::Relaxed);
         inner.counts.batches.fetch_add(1, Ordering::Relaxed);
         inner.visible_vector.send_replace(Arc::clone(&vector));

@@ -5,8 +5,9 @@
 //! rows with the same code.
 //!
 //! Promises: [`WriteBatch::apply`] is a function of the rows and the record, without clock or
-//! randomness, so the log determines the rows. The changes of a batch become visible all at once or
-//! never. Relies on its owner to discard a batch after the first failure.
+//! randomness, so the log determines the rows; only the expiry of idempotency records depends on
+//! the time. The changes of a batch become visible all at once or never.
+//! Relies on its owner to discard a batch after the first failure.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -14,18 +15,15 @@ use std::ops::{Bound, Range};
 use bytes::Bytes;
 
 use super::digests::DigestDelta;
-use super::rows::{self as own_rows, IdempotencyRow, LocalHead, LossPointer};
-use super::types::{ReadError, WriteError};
-use crate::limits::{
-    EVENTUAL_IDEMPOTENCY_KEEP_MIN_MS, EVENTUAL_IDEMPOTENCY_KEEP_MS, EVENTUAL_IDEMPOTENCY_MAX,
-    EVENTUAL_IDEMPOTENCY_TRIM, SHARD_SCAN_ROWS,
-};
+use super::idempotency::Retention;
+use super::rows::{self as own_rows, Duplicate, IdempotencyRow, LocalHead, LossPointer};
+use super::types::ReadError;
+use crate::limits::SHARD_SCAN_ROWS;
 use tetrarch_model::eventual::fate::{StabilityAck, record_ack};
 use tetrarch_model::eventual::{
     Cell, CellReader, Content, DataType, Dot, Field, FieldKind, Head, Member, Op, OpKind, Record,
     apply, rows,
 };
-use tetrarch_model::limits::NAMESPACE_RECORDS_MIN;
 use tetrarch_storage::{Effect, GroupId, State, StorageError};
 
 impl From<StorageError> for ReadError {
@@ -108,8 +106,10 @@ pub(crate) struct WriteBatch {
     pub(crate) head: Head,
     /// The replica's local state.
     pub(crate) local_head: LocalHead,
-    /// This node's wall clock, by which idempotency keys age; 0 during a replay of the log.
-    pub(crate) wall_ms: u64,
+    /// Which idempotency records expire.
+    pub(crate) retention: Retention,
+    /// The duplicates that were found.
+    pub(crate) duplicates: Vec<Duplicate>,
     /// The changes of digests and statistics.
     pub(crate) delta: DigestDelta,
     /// Whether anything but stability acks was applied.
@@ -133,7 +133,8 @@ impl WriteBatch {
             is_news: false,
             ops: 0,
             accepted: None,
-            wall_ms: 0,
+            retention: Retention::default(),
+            duplicates: Vec::new(),
         }
     }
 
@@ -252,6 +253,7 @@ impl WriteBatch {
                 }
                 if let Some((hash, body)) = idempotency_key {
                     self.store_idempotency(
+                        key,
                         *hash,
                         IdempotencyRow { body: *body, dot: op.dot, hlc: op.hlc },
                     )?;
@@ -276,78 +278,13 @@ impl WriteBatch {
         Ok(())
     }
 
-    /// Returns the first execution of a request, if its idempotency key is remembered and not too
-    /// old; or why the request is refused.
-    pub(crate) fn check_idempotency(
-        &self,
-        hash: u64,
-        body: u64,
-        now_ms: u64,
-    ) -> Result<Result<Option<IdempotencyRow>, WriteError>, ReadError> {
-        let row = self.get(&rows::idempotency_row_key(hash))?;
-        let record = row.as_ref().map(IdempotencyRow::decode).transpose()?;
-        Ok(match record.filter(|record| record.hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS >= now_ms) {
-            Some(record) if record.body == body => Ok(Some(record)),
-            Some(_) => Err(WriteError::IdempotencyMismatch),
-            None => self.idempotency_refusal(now_ms)?.map_or(Ok(None), Err),
-        })
-    }
-
-    /// Returns the refusal of a write with a new idempotency key, if there is no room for the key.
-    fn idempotency_refusal(&self, now_ms: u64) -> Result<Option<WriteError>, ReadError> {
-        if self.local_head.idempotency_records < NAMESPACE_RECORDS_MIN {
-            return Ok(None);
-        }
-        // Only a new key removes old ones.
-        let oldest =
-            self.scan(&own_rows::idempotency_ages_from(self.local_head.oldest_idempotency), 1)?;
-        let oldest = oldest.first().and_then(|(row, _)| own_rows::split_idempotency_age_key(row));
-        let is_full =
-            oldest.is_some_and(|(hlc, _)| hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MIN_MS >= now_ms);
-        Ok(is_full.then_some(WriteError::RecordsFull { limit: NAMESPACE_RECORDS_MIN }))
-    }
-
-    fn store_idempotency(&mut self, hash: u64, record: IdempotencyRow) -> Result<(), ReadError> {
-        let row = rows::idempotency_row_key(hash);
-        if let Some(before) = self.get(&row)?.as_ref().map(IdempotencyRow::decode).transpose()? {
-            if before.hlc.ms() + EVENTUAL_IDEMPOTENCY_KEEP_MS >= record.hlc.ms() {
-                return Ok(());
-            }
-            self.put_row(own_rows::idempotency_age_key(before.hlc, hash), None);
-            self.local_head.idempotency_records -= 1;
-        }
-        self.put_row(row, Some(record.encode()));
-        self.put_row(own_rows::idempotency_age_key(record.hlc, hash), Some(Bytes::new()));
-        self.local_head.idempotency_records += 1;
-        // The clock of another node may be far ahead, and must not age the keys of this one.
-        let now_ms = record.hlc.ms().min(self.local_head.last_hlc.ms().max(self.wall_ms));
-        let from = self.local_head.oldest_idempotency.min(record.hlc);
-        let oldest =
-            self.scan(&own_rows::idempotency_ages_from(from), EVENTUAL_IDEMPOTENCY_TRIM)?;
-        for (age_row, _) in oldest {
-            let Some((hlc, hash)) = own_rows::split_idempotency_age_key(&age_row) else { continue };
-            self.local_head.oldest_idempotency = hlc;
-            let keep_ms = match self.local_head.idempotency_records > EVENTUAL_IDEMPOTENCY_MAX {
-                true => EVENTUAL_IDEMPOTENCY_KEEP_MIN_MS,
-                false => EVENTUAL_IDEMPOTENCY_KEEP_MS,
-            };
-            if hlc.ms() + keep_ms >= now_ms {
-                break;
-            }
-            self.put_row(Bytes::copy_from_slice(&age_row), None);
-            self.put_row(rows::idempotency_row_key(hash), None);
-            self.local_head.idempotency_records -= 1;
-        }
-        Ok(())
-    }
-
     /// Ends the batch; returns its changes.
     pub(crate) fn seal(mut self) -> SealedBatch {
         self.put_row(Bytes::from_static(rows::HEAD_KEY), Some(self.head.encode()));
         self.put_row(Bytes::from_static(own_rows::OWN_KEY), Some(self.local_head.encode()));
         let effects = self.rows.into_iter().map(|(row, value)| Effect::plain(row, value)).collect();
-        let Self { head, local_head, delta, is_news, ops, accepted, .. } = self;
-        SealedBatch { effects, head, local_head, delta, is_news, ops, accepted }
+        let Self { head, local_head, delta, is_news, ops, accepted, duplicates, .. } = self;
+        SealedBatch { effects, head, local_head, delta, is_news, ops, accepted, duplicates }
     }
 }
 
@@ -361,6 +298,7 @@ pub(crate) struct SealedBatch {
     pub(crate) is_news: bool,
     pub(crate) ops: u64,
     pub(crate) accepted: Option<Dot>,
+    pub(crate) duplicates: Vec<Duplicate>,
 }
 
 impl CellReader for WriteBatch {

@@ -6,6 +6,7 @@
 
 mod crash;
 mod exchange;
+mod idempotency;
 mod losses;
 mod registry;
 mod single;
@@ -14,6 +15,7 @@ mod write_fence;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,7 +32,7 @@ use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::NamespaceLimits;
 use tetrarch_runtime::clock::ManualClock;
 use tetrarch_runtime::metrics::Metrics;
-use tetrarch_runtime::{Clock, Env, Rng, Tasks};
+use tetrarch_runtime::{Clock, Env, Moment, Rng, Tasks};
 use tetrarch_storage::disk::SimDisk;
 use tetrarch_storage::log::{Log, LogMetrics, LogOptions};
 use tetrarch_storage::state::{State, StateMetrics, StateOptions};
@@ -43,9 +45,36 @@ const START: Duration = Duration::from_secs(1_780_000_000);
 struct TestNode {
     node: u64,
     disk: SimDisk,
-    clock: Arc<ManualClock>,
+    clock: Arc<TestClock>,
     data_type: DataType,
     nodes: u64,
+}
+
+/// A manual clock whose wall time can also jump by itself.
+#[derive(Debug, Default)]
+struct TestClock {
+    manual: ManualClock,
+    ahead_ms: AtomicI64,
+}
+
+impl TestClock {
+    fn advance(&self, time: Duration) {
+        self.manual.advance(time);
+    }
+
+    fn jump_hours(&self, hours: i64) {
+        self.ahead_ms.fetch_add(hours * 3_600_000, Ordering::Relaxed);
+    }
+}
+
+impl Clock for TestClock {
+    fn now(&self) -> Moment {
+        self.manual.now()
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.manual.wall_ms().saturating_add_signed(self.ahead_ms.load(Ordering::Relaxed))
+    }
 }
 
 /// One run of a replica.
@@ -74,13 +103,14 @@ fn settings(nodes: u64) -> ShardSettings {
         limits: NamespaceLimits::default(),
         access_mode: super::AccessMode::ReadWrite,
         replica_state: super::ReplicaState::Complete,
+        allows_commands_2: true,
         epoch: 1,
     }
 }
 
 impl TestNode {
     fn new(node: u64, data_type: DataType, nodes: u64) -> Self {
-        let clock = Arc::new(ManualClock::default());
+        let clock = Arc::new(TestClock::default());
         clock.advance(START);
         Self { node, disk: SimDisk::new(), clock, data_type, nodes }
     }
