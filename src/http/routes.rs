@@ -133,6 +133,8 @@ table! {
     "/v1/ns/{ns}/receipts/{receipt}", Request: get losses::receipt => Need::QueryKey(Right::Read);
     "/v1/ns/{ns}/conflicts", Own: get losses::conflicts => Need::Range(Right::Read);
     "/v1/ns/{ns}/conflicts/totals", Request: get losses::totals => Need::Range(Right::Read);
+    "/v1/ns/{ns}/conflicts/duplicates", Request:
+        get losses::duplicates => Need::Range(Right::Read);
     "/v1/ns/{ns}/conflicts/{receipt}/restore", Request:
         post losses::restore => Need::QueryKey(Right::Write);
     "/v1/ns/{ns}/convergence", Request: get convergence::convergence => Need::Known;

@@ -123,6 +123,32 @@ pub struct ConflictPage {
     pub next: Option<String>,
 }
 
+/// A request with an `Idempotency-Key` that took effect at more than one node.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Duplicate {
+    /// The key, if it is UTF-8.
+    pub key: Option<String>,
+    /// The key in base64url, if it is not UTF-8.
+    pub key64: Option<String>,
+    /// The writes that the request has made: two or more.
+    pub receipts: Vec<String>,
+    /// The time of the earliest write (RFC 3339).
+    pub written: String,
+}
+
+/// A page of duplicates, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct DuplicatePage {
+    /// The duplicates.
+    pub duplicates: Vec<Duplicate>,
+    /// The cursor of the next page at the same node; missing on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}
+
 /// A line in a followed stream of lost writes: the stream has returned everything before this
 /// point.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -43,8 +43,8 @@ pub use cluster::{
 };
 pub use eventual::{
     Conflict, ConflictBookmark, ConflictPage, Convergence, ConvergenceLag, ConvergenceMember,
-    EventualRow, ImportView, KV_CONTEXT, KV_PARTIAL, KV_RECEIPT, KV_SIBLINGS, KV_VECTOR,
-    LossTotals, PassView, ReceiptView, Restored, Sibling, VectorView,
+    Duplicate, DuplicatePage, EventualRow, ImportView, KV_CONTEXT, KV_PARTIAL, KV_RECEIPT,
+    KV_SIBLINGS, KV_VECTOR, LossTotals, PassView, ReceiptView, Restored, Sibling, VectorView,
 };
 pub use keys::{Changed, Envelope};
 pub use leases::{

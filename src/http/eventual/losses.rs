@@ -1,4 +1,4 @@
-//! Lost writes: `receipts`, `conflicts`, their totals, and restoring a lost value.
+//! Lost writes: `receipts`, `conflicts`, their totals, restoring a lost value, and duplicates.
 //!
 //! Promises: responses reflect what the answering node has received; what is final is the same at
 //! every node. A client that follows the losses gets each of them at least once.
@@ -18,8 +18,8 @@ use tetrarch_model::eventual::{Content, Dot, Fate, LostRecord, Vector};
 use tetrarch_service::memory::Purpose;
 use tetrarch_service::{Context, ServiceError};
 use tetrarch_wire::{
-    Conflict, ConflictBookmark, ConflictPage, LossTotals, NDJSON, ReceiptView, Restored,
-    StreamError,
+    Conflict, ConflictBookmark, ConflictPage, Duplicate, DuplicatePage, LossTotals, NDJSON,
+    ReceiptView, Restored, StreamError,
 };
 
 use super::super::keys::envelope::{json, text_or_64};
@@ -115,6 +115,32 @@ pub(in super::super) async fn totals(
         effective: sum.without_effect,
     };
     Ok(eventual.read(json(StatusCode::OK, &totals), &eventual.namespace.vector()))
+}
+
+/// Lists requests with an `Idempotency-Key` that took effect at more than one node.
+#[utoipa::path(get, path = "/v1/ns/{ns}/conflicts/duplicates", operation_id = "list_duplicates",
+    tag = "eventual",
+    responses((status = 200, description = "A page of those that this node has found",
+        body = DuplicatePage)))]
+pub(in super::super) async fn duplicates(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (eventual, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
+    let query = Query::of(parts.uri.query(), sets::LIST_DUPLICATES.eventual_names())?;
+    let prefix = query.either(&PREFIX, &PREFIX64)?.unwrap_or_default();
+    let (limit, cursor) = (query.get(&LIMIT)?.unwrap_or(SCAN_LIMIT_DEFAULT), query.get(&CURSOR)?);
+    let context = eventual.request_ctx.context();
+    let (found, next, memory) =
+        eventual.namespace.duplicates(&prefix, limit, cursor.as_deref(), &context).await?;
+    let duplicates = found.iter().map(|found| {
+        let (key, key64) = text_or_64(&found.key);
+        let receipts = found.writes.iter().map(Dot::to_string).collect();
+        Duplicate { key, key64, receipts, written: timestamp_text(found.hlc) }
+    });
+    let response = json(StatusCode::OK, &DuplicatePage { duplicates: duplicates.collect(), next });
+    Ok(eventual.read(hold(state, response, Some(memory)), &eventual.namespace.vector()))
 }
 
 /// Writes a lost value again.

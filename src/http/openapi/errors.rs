@@ -99,6 +99,7 @@ pub(super) fn of(operation: &str) -> Option<Vec<&'static [Code]>> {
             &[Code::InvalidCursor, Code::NotAcceptable, Code::HistoryTrimmed],
             &[Code::TooManyWatches],
         ],
+        "list_duplicates" => &[EVERY, GROUP, NAMESPACE, EVENTUAL_READ, &[Code::InvalidCursor]],
         "restore_conflict" => {
             &[EVERY, GROUP, NAMESPACE, KEY, EVENTUAL_WRITE, &[Code::NothingToRestore]]
         }

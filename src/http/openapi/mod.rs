@@ -52,6 +52,7 @@ use crate::parameters::query::{NAME64, TARGET_KEY64};
         super::eventual::losses::receipt,
         super::eventual::losses::conflicts,
         super::eventual::losses::totals,
+        super::eventual::losses::duplicates,
         super::eventual::losses::restore,
         super::eventual::convergence::convergence,
         super::eventual::convergence::pass,

@@ -107,6 +107,13 @@ sets! {
         query::FOLLOW,
         headers::SESSION,
     ];
+    LIST_DUPLICATES for "list_duplicates" => [
+        query::PREFIX,
+        query::PREFIX64,
+        query::LIMIT.describe("Maximum number of duplicates on a page."),
+        query::CURSOR.describe("`next` of the previous page at the same node."),
+        headers::SESSION,
+    ];
     CONFLICT_TOTALS for "get_conflict_totals" => [query::PREFIX, query::PREFIX64];
     PASS for "ask_pass" => [query::FROM];
     EXPORT for "export_copy" => [query::SINCE_VECTOR];

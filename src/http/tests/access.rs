@@ -85,6 +85,7 @@ const DECISIONS: [(Who, &[&str]); 7] = [
             "get_receipt",
             "list_conflicts",
             "get_conflict_totals",
+            "list_duplicates",
             "export_copy",
         ],
     ),

@@ -1,5 +1,5 @@
 //! The lost writes of an eventual namespace: the fate of a write, a list of losses, their totals,
-//! and their restoration.
+//! and their restoration; also the requests that took effect twice.
 //!
 //! Promises: those of the shard. A cursor is valid at every node; other nodes have recorded the
 //! losses in another order, so some may be returned again.
@@ -12,7 +12,7 @@ use crate::limits::SCAN_PAGE_BYTES_MAX;
 use crate::memory::Reservation;
 use crate::request::Context;
 use tetrarch_eventual::{
-    ConflictPage, LogUnavailable, LossTotals, LossesSince, ShardWriteResult, WriteFate,
+    ConflictPage, Duplicate, LogUnavailable, LossTotals, LossesSince, ShardWriteResult, WriteFate,
 };
 use tetrarch_model::eventual::{Dot, LostRecord, Member};
 
@@ -81,6 +81,32 @@ impl EventualNamespace {
             ScanCursor { scope, query, edge, view: None }.encode()
         });
         Ok(LossPage { records, next, memory })
+    }
+
+    /// Returns a page of the duplicates of keys with a prefix, the cursor of the next page at this
+    /// node, and the memory of the page.
+    ///
+    /// # Errors
+    ///
+    /// When the cursor belongs to another query or node.
+    pub async fn duplicates(
+        &self,
+        prefix: &Bytes,
+        limit: usize,
+        cursor: Option<&str>,
+        context: &Context,
+    ) -> Result<(Vec<Duplicate>, Option<String>, Reservation), ServiceError> {
+        self.wait_for_vector(None, context).await?;
+        let query = query_hash(&[b"duplicates", &self.log_query_hash(prefix).to_be_bytes()]);
+        let from = cursor
+            .map(|text| ScanCursor::decode(text, self.scope(), query))
+            .transpose()
+            .map_err(|error| ErrorKind::InvalidCursor { reason: error.to_string() })?;
+        let memory = self.reserve_page(context).await?;
+        let page = self.shard.duplicates(from.map(|cursor| cursor.edge), limit, prefix.clone());
+        let page = page.await.map_err(read_failed)?;
+        let cursor = |edge| ScanCursor { scope: self.scope(), query, edge, view: None }.encode();
+        Ok((page.duplicates, page.next.map(cursor), memory))
     }
 
     /// Returns the position in the log of this node from which later losses are recorded.
