@@ -7,7 +7,7 @@ use super::key::{KeyArgs, NamespaceArgs};
 use super::{CommandError, print, quote};
 use tetrarch_client::{Patch, from_text};
 use tetrarch_runtime::Env;
-use tetrarch_wire::{Conflict, ReceiptView};
+use tetrarch_wire::{Conflict, Duplicate, ReceiptView};
 
 #[derive(Debug, Args)]
 pub(super) struct AddArgs {
@@ -39,6 +39,10 @@ pub(super) enum LossCommand {
         /// Prints only the totals.
         #[arg(long)]
         totals: bool,
+        /// Lists the requests that took effect at more than one node instead, as the first endpoint
+        /// knows them.
+        #[arg(long, conflicts_with = "totals")]
+        duplicates: bool,
         /// The namespace; same as `--ns NAME`.
         #[arg(conflicts_with = "ns")]
         name: Option<String>,
@@ -114,8 +118,11 @@ async fn change(target: &KeyArgs, patch: &Patch, env: &Env) -> Result<(), Comman
 /// `ns conflicts`, `convergence`, `receipt`, `restore`.
 pub(super) async fn losses(command: LossCommand, env: &Env) -> Result<(), CommandError> {
     match command {
-        LossCommand::Conflicts { namespace, prefix, totals: true, name } => {
+        LossCommand::Conflicts { namespace, prefix, totals: true, name, .. } => {
             totals(&namespace.or_named(name), &prefix, env).await
+        }
+        LossCommand::Conflicts { namespace, prefix, duplicates: true, name, .. } => {
+            duplicates(&namespace.or_named(name), &prefix, env).await
         }
         LossCommand::Conflicts { namespace, prefix, name, .. } => {
             conflicts(&namespace.or_named(name), &prefix, env).await
@@ -187,6 +194,37 @@ async fn conflicts(namespace: &NamespaceArgs, prefix: &str, env: &Env) -> Result
             return Ok(());
         }
     }
+}
+
+async fn duplicates(
+    namespace: &NamespaceArgs,
+    prefix: &str,
+    env: &Env,
+) -> Result<(), CommandError> {
+    // A cursor is valid only at its node.
+    let any = namespace.connection.client(env)?;
+    let first = any.endpoints().first().expect("a client has at least one endpoint");
+    let client = namespace.connection.client_at(env, first)?;
+    let mut cursor: Option<String> = None;
+    loop {
+        let page =
+            client.duplicates(&namespace.ns, prefix.as_bytes(), None, cursor.as_deref()).await;
+        let page = page.map_err(|error| CommandError::read(&error))?;
+        page.duplicates.iter().for_each(|duplicate| show_duplicate(duplicate, namespace.json));
+        cursor = page.next;
+        if cursor.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+fn show_duplicate(duplicate: &Duplicate, as_json: bool) {
+    if as_json {
+        return print::json(&json!(duplicate));
+    }
+    let key = from_text(duplicate.key.as_deref(), duplicate.key64.as_deref()).unwrap_or_default();
+    let (key, receipts) = (quote::key(&key), duplicate.receipts.join(" "));
+    print::line(format!("{key}  written as {receipts}  {}", duplicate.written));
 }
 
 fn show_lost(lost: &Conflict, as_json: bool) {

@@ -27,7 +27,7 @@
 //! ```
 
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
@@ -199,7 +199,7 @@ impl Client {
     ) -> Result<Missing, ClientError> {
         let clock = &self.inner.env.clock;
         let deadline = clock.now() + self.inner.options.timeout;
-        let mut backoff = BACKOFF;
+        let (mut backoff, mut unknown_at) = (BACKOFF, BTreeSet::new());
         loop {
             let path = format!("{}/batch", space_path(ns));
             let mut call = Call::new(Method::POST, path, batch.repeat.clone());
@@ -208,11 +208,20 @@ impl Client {
             call.has_patch = batch.has_patch(part);
             call.tried_at.clone_from(&batch.tried_at);
             let answer = self.call(call).await?;
-            if answer.is_after_unknown {
+            if !answer.unknown_at.is_empty() {
                 batch.record_unknown(part);
             }
+            unknown_at.extend(answer.unknown_at.iter().cloned());
+            let sent_again =
+                if unknown_at.is_empty() { Vec::new() } else { batch.open_writes(part) };
             let refused = take(&answer, &mut batch.results);
+            let earlier: Vec<String> = unknown_at.iter().cloned().collect();
+            for result in sent_again.iter().filter_map(|at| batch.results.get(*at)?.as_ref()) {
+                let Some(receipt) = &result.receipt else { continue };
+                self.report_second_write(&earlier, &answer.endpoint, receipt, result.replayed);
+            }
             batch.tried_at = batch.is_unsettled(part).then(|| answer.endpoint.clone());
+            unknown_at.extend(batch.tried_at.clone());
             let pause = backoff.pause();
             let late = deadline.since(clock.now()) <= pause;
             if late || refused.is_some() || !part.clone().any(|at| batch.is_open(at)) {
@@ -267,6 +276,14 @@ impl<'a> Attempts<'a> {
     fn is_open(&self, at: usize) -> bool {
         let result = self.results.get(at).and_then(Option::as_ref);
         result.is_none_or(|result| !is_final(result, &self.repeat))
+    }
+
+    /// Returns the writes of a part that have no final result yet.
+    fn open_writes(&self, part: &Range<usize>) -> Vec<usize> {
+        let is_write = |line: &BatchOp| line.op.get.is_none() && line.op.get64.is_none();
+        part.clone()
+            .filter(|at| self.is_open(*at) && self.ops.get(*at).is_some_and(is_write))
+            .collect()
     }
 
     /// Whether a patch of a part has no final result yet.

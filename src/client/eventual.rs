@@ -6,8 +6,9 @@
 //!
 //! Promises: an answer covers the writes that the answering node has received. Does not promise
 //! that a write takes effect once: only the node that executed a write recognises its
-//! `Idempotency-Key`. A call that is retried at another endpoint may therefore count twice (`add`),
-//! or leave a value beside its own duplicate (mv).
+//! `Idempotency-Key`. So a patch is retried at that node only. A put or delete is retried at any node,
+//! and may then replace a later write, or leave a second sibling: [`Client::on_possible_duplicate`]
+//! reports such a call, and [`Client::duplicates`] lists those that did take effect twice.
 //!
 //! ```no_run
 //! # mod tetrarch { pub use ::tetrarch_client as client; pub use ::{tetrarch_runtime as runtime, tetrarch_wire as wire}; }
@@ -34,7 +35,9 @@ use reqwest::Method;
 use super::call::{Call, Idempotency, Repeat};
 use super::encoding::{Query, segment};
 use super::{Client, ClientError};
-use tetrarch_wire::{ConflictPage, Convergence, LossTotals, PassView, ReceiptView, Restored};
+use tetrarch_wire::{
+    ConflictPage, Convergence, DuplicatePage, LossTotals, PassView, ReceiptView, Restored,
+};
 
 impl Client {
     /// The fate of a write: whether its value is still current, or which write replaced it.
@@ -65,15 +68,23 @@ impl Client {
         limit: Option<u64>,
         cursor: Option<&str>,
     ) -> Result<ConflictPage, ClientError> {
-        let mut query = Query::after(path(ns, "conflicts"));
-        query.add_bytes("prefix", prefix);
-        if let Some(limit) = limit {
-            query.add("limit", limit.to_string());
-        }
-        if let Some(cursor) = cursor {
-            query.add("cursor", cursor);
-        }
-        self.call(Call::read(query.path())).await?.json()
+        self.call(page(path(ns, "conflicts"), prefix, limit, cursor)).await?.json()
+    }
+
+    /// A page of the requests that took effect at more than one node, the oldest first, of keys with
+    /// this prefix. Each node has a list of its own, so use a client with one endpoint.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::receipt`].
+    pub async fn duplicates(
+        &self,
+        ns: &str,
+        prefix: &[u8],
+        limit: Option<u64>,
+        cursor: Option<&str>,
+    ) -> Result<DuplicatePage, ClientError> {
+        self.call(page(path(ns, "conflicts/duplicates"), prefix, limit, cursor)).await?.json()
     }
 
     /// The number and size of lost writes, of keys with this prefix.
@@ -134,4 +145,16 @@ impl Client {
 
 fn path(ns: &str, rest: &str) -> String {
     format!("/v1/ns/{}/{rest}", segment(ns))
+}
+
+fn page(path: String, prefix: &[u8], limit: Option<u64>, cursor: Option<&str>) -> Call<'static> {
+    let mut query = Query::after(path);
+    query.add_bytes("prefix", prefix);
+    if let Some(limit) = limit {
+        query.add("limit", limit.to_string());
+    }
+    if let Some(cursor) = cursor {
+        query.add("cursor", cursor);
+    }
+    Call::read(query.path())
 }

@@ -87,6 +87,7 @@ mod retry;
 mod retry_state;
 mod row;
 mod scan;
+mod second_write;
 mod session;
 #[cfg(test)]
 mod tests;
@@ -119,6 +120,7 @@ pub use patch::Patch;
 pub use retry::Answer;
 pub use row::{Item, Row};
 pub use scan::{Page, ScanRequest};
+pub use second_write::PossibleDuplicate;
 use session::Session;
 pub use trace::TraceRequest;
 pub use txn::{Txn, ops};
@@ -191,6 +193,7 @@ pub struct Client {
     policy: RetryPolicy,
     http_version: HttpVersion,
     authorization: Option<auth::Authorization>,
+    on_duplicate: Option<second_write::DuplicateCallback>,
 }
 
 #[derive(Debug)]
@@ -305,6 +308,7 @@ impl Client {
             policy: RetryPolicy::default(),
             http_version: HttpVersion::default(),
             authorization: None,
+            on_duplicate: None,
         })
     }
 

@@ -38,7 +38,9 @@ async fn follow(inner: Weak<Inner>) {
         let credentials = inner.members.credentials.lock().clone();
         let Some(Credentials(authorization)) = credentials else { continue };
         let (policy, http_version) = (RetryPolicy::default(), HttpVersion::Http1);
-        pause = Client { inner, policy, http_version, authorization }.refresh_members().await;
+        pause = Client { inner, policy, http_version, on_duplicate: None, authorization }
+            .refresh_members()
+            .await;
     }
 }
 

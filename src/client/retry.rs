@@ -25,8 +25,8 @@ use super::{Client, ClientError, LogPosition, endpoint};
 use crate::limits;
 use tetrarch_runtime::Moment;
 use tetrarch_wire::{
-    CLUSTER_PATH, IDEMPOTENCY_KEY, KV_GROUP, KV_INDEX, KV_LEADER, KV_SERVED_BY, KV_SESSION,
-    KV_TRIED_ELSEWHERE, Outcome, REQUEST_TIMEOUT,
+    CLUSTER_PATH, IDEMPOTENCY_KEY, KV_GROUP, KV_INDEX, KV_LEADER, KV_RECEIPT, KV_REPLAYED,
+    KV_SERVED_BY, KV_SESSION, KV_TRIED_ELSEWHERE, Outcome, REQUEST_TIMEOUT,
 };
 
 /// An HTTP response, read to its end.
@@ -41,8 +41,8 @@ pub struct Answer {
     headers: header::HeaderMap,
     /// The unread body of a streaming call.
     pub(super) stream: Option<reqwest::Response>,
-    /// Whether an earlier try of the call may have taken effect.
-    pub(super) is_after_unknown: bool,
+    /// The endpoints at which an earlier try of the call may have taken effect.
+    pub(super) unknown_at: Vec<String>,
 }
 
 impl Answer {
@@ -56,7 +56,7 @@ impl Answer {
         let body = read_body(&mut response, status).await;
         let body = body.map_err(|error| connection_error(endpoint, &error))?;
         let endpoint = endpoint.to_owned();
-        Ok(Self { status, body, endpoint, headers, stream: None, is_after_unknown: false })
+        Ok(Self { status, body, endpoint, headers, stream: None, unknown_at: Vec::new() })
     }
 
     /// The text of a header.
@@ -107,6 +107,7 @@ impl Client {
         let deadline = clock.now() + call.timeout.unwrap_or(inner.options.timeout);
         self.refresh_routes(&call, deadline).await;
         let mut state = RetryState::new(clock.now(), deadline);
+        let mut unknown_at = Vec::new();
         loop {
             let now = clock.now();
             let remaining = state.deadline.since(now);
@@ -121,7 +122,7 @@ impl Client {
                 Ok(answer) if answer.status < 400 => {
                     inner.selector.set_working(&endpoint, true);
                     self.follow_members();
-                    return Ok(Answer { is_after_unknown: state.unsure, ..answer });
+                    return Ok(self.succeed(Answer { unknown_at, ..answer }));
                 }
                 Ok(answer) => self.handle_error_response(&mut state, &endpoint, &call, &answer),
                 Err(error) => {
@@ -140,9 +141,11 @@ impl Client {
                 // A part of the remaining time would not suffice either.
                 call.try_timeout = Some(remaining);
             }
-            state.unsure |= call.changes() && error.outcome() != Outcome::NotApplied;
-            if state.unsure {
+            let is_unknown = call.changes() && error.outcome() != Outcome::NotApplied;
+            if is_unknown && !unknown_at.contains(&endpoint) {
+                state.unsure = true;
                 call.tried_at.get_or_insert_with(|| endpoint.clone());
+                unknown_at.push(endpoint.clone());
             }
             state.record(&endpoint, error, &inner.options.endpoints, clock.now());
             // A cluster that has answered before is probably only briefly unavailable.
@@ -157,6 +160,17 @@ impl Client {
                 return Err(state.give_up());
             }
         }
+    }
+
+    /// Returns the answer with which a call succeeds, and reports a possible duplicate.
+    fn succeed(&self, answer: Answer) -> Answer {
+        if !answer.unknown_at.is_empty()
+            && let Some(receipt) = answer.header(KV_RECEIPT)
+        {
+            let is_replayed = answer.header(KV_REPLAYED).is_some();
+            self.report_second_write(&answer.unknown_at, &answer.endpoint, &receipt, is_replayed);
+        }
+        answer
     }
 
     /// Reports to the policy's callback that a call takes long, and why.
@@ -305,7 +319,7 @@ impl Client {
             (body, None)
         };
         let endpoint = endpoint.to_owned();
-        let answer = Answer { status, body, endpoint, headers, stream, is_after_unknown: false };
+        let answer = Answer { status, body, endpoint, headers, stream, unknown_at: Vec::new() };
         self.record_headers(call, &answer);
         Ok(answer)
     }

@@ -371,3 +371,25 @@ async fn patch_tells_other_nodes_of_its_unanswered_try() {
         assert!(!at_other.is_empty() && !at_other.contains(&false), "{at_other:?}");
     }
 }
+
+#[tokio::test]
+async fn batch_reports_the_writes_that_two_nodes_may_have_made() {
+    let lines = [
+        r#"{"n":1,"status":204,"outcome":"applied","receipt":"new"}"#,
+        r#"{"n":2,"status":204,"outcome":"applied","receipt":"old","replayed":true}"#,
+        r#"{"n":3,"status":200,"outcome":"applied","receipt":"read"}"#,
+    ];
+    let done = || Step::Lines(lines.map(str::to_owned).into(), false);
+    let ops = [ops::put(b"a", b"v"), ops::delete(b"b"), ops::get(b"c")];
+    let ops = ops.map(|op| BatchOp { op, ..BatchOp::default() });
+    let (first, _) = serve(vec![Step::Lose, Step::Lose, done()]).await;
+    let (other, _) = serve(vec![done()]).await;
+    for (endpoints, expected) in [(vec![&*first, &*other], vec!["new"]), (vec![&*first], vec![])] {
+        let reported = Arc::new(Mutex::new(Vec::new()));
+        let report = Arc::clone(&reported);
+        let client = client(&endpoints, 60_000)
+            .on_possible_duplicate(move |write| report.lock().push(write.receipt.clone()));
+        client.batch_once("e", &ops).await.unwrap();
+        assert_eq!(*reported.lock(), expected);
+    }
+}

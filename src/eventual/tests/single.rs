@@ -26,7 +26,7 @@ async fn writes_of_one_batch_see_each_other() {
         wrote.unwrap();
     }
     assert_eq!(replica.value("n").as_deref(), Some("100"));
-    let batches = replica.shard.inner.counts.batches.load(std::sync::atomic::Ordering::Relaxed);
+    let batches = replica.shard.inner.counts.batches.load(Ordering::Relaxed);
     assert!(batches < 25, "{batches} batches for 50 writes");
     replica.audit().await;
 }
