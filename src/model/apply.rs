@@ -21,6 +21,7 @@
 //! earlier ones visible, and to call [`MetadataCache::flush`] before the applied index advances.
 
 pub mod idempotency;
+pub mod inherited;
 mod key;
 mod lease;
 mod lease_clock;
@@ -132,6 +133,7 @@ pub fn apply(
             lease_clock::record(&mut batch, record)?;
             Ok(batch.finish(Reply::None))
         }
+        Command::Inherited(change) => inherited::apply(view, change),
         Command::Catalog(_) => Err(ApplyError::NotHere),
     }
 }

@@ -10,6 +10,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::apply::inherited::InheritedChange;
 use super::codec::{self, CodecError, IntoShared};
 use super::id::{NamespaceId, Slot, SlotRange};
 use super::lease::LeaseId;
@@ -36,6 +37,9 @@ pub enum Command<B = Bytes> {
     LeaseClock(ClockRecord),
     /// A client's request, version 2. Needs catalog format 3.
     RequestV2(RequestV2<B>),
+    /// Changes the idempotency records from before a mode switch (group 0 only). Needs catalog
+    /// format 3.
+    Inherited(InheritedChange),
 }
 
 /// The slots that a group owns, as `SetOwnership` stores them in a row.
@@ -142,6 +146,7 @@ impl Command {
         match self {
             Self::SetOwnership { .. } => 0,
             Self::LeaseClock(record) => 8 * record.unused_marks.len(),
+            Self::Inherited(change) => change.bytes(),
             Self::Catalog(bytes) => bytes.len(),
             Self::Request(request) => request.bytes(),
             Self::RequestV2(asked) => {
@@ -161,6 +166,7 @@ impl Command {
             Command::Request(request) => Self::Request(request.share(bytes)),
             Command::Maintenance(work) => Self::Maintenance(work),
             Command::LeaseClock(record) => Self::LeaseClock(record),
+            Command::Inherited(change) => Self::Inherited(change),
             Command::RequestV2(asked) => Self::RequestV2(RequestV2 {
                 request: asked.request.share(bytes),
                 user: asked.user.share(bytes),

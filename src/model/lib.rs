@@ -33,7 +33,7 @@ pub mod zone;
 
 pub use apply::{
     ApplyError, CHANGE_DELETE, CHANGE_EXPIRE, CHANGE_PUT, MetadataCache, Outcome, View, ViewError,
-    apply, idempotency, leases, namespace_has_rows, records,
+    apply, idempotency, inherited, leases, namespace_has_rows, records,
 };
 pub use codec::CodecError;
 pub use command::{

@@ -25,6 +25,7 @@
 //! | `0x1d` | reply that is too long for its record | namespace 8, index 8 |
 //! | `0x1e` | list of the records of 32 log indexes | index divided by 32, 8 |
 //! | `0x1f` | counts of the records | none for the group, or namespace 8 |
+//! | `0x28` | idempotency record from before a mode switch (group 0) | namespace 8, hash 0, 8 or 16 |
 //!
 //! Kinds are never reused. Kinds from `0x80` on belong to `storage`.
 
@@ -72,6 +73,8 @@ pub const LARGE_REPLY: u8 = 0x1d;
 pub const RECORD_LIST: u8 = 0x1e;
 /// Kind byte of the counts of records.
 pub const RECORD_COUNTS: u8 = 0x1f;
+/// Kind byte of the idempotency records from before a mode switch.
+pub const INHERITED: u8 = 0x28;
 
 pub(crate) fn numbered(kind: u8, number: u64, rest: &[u8]) -> Bytes {
     let mut row_key = Vec::with_capacity(1 + 8 + rest.len());

@@ -165,10 +165,11 @@ pub enum ErrorKind {
     /// The idempotency key was used for another request.
     #[error("this Idempotency-Key was used for another request")]
     IdempotencyMismatch,
-    /// The request was executed, and its result was too large to keep.
+    /// The request was executed, and its result was too large to keep, or is from before a mode
+    /// switch.
     #[error(
-        "the request was executed once and {}, but its result was too large to keep: read the keys \
-         to see their values",
+        "the request was executed once and {}, but its result was too large to keep, or is from \
+         before a mode switch: read the keys to see their values",
         if *changed { "took effect" } else { "changed nothing" }
     )]
     ResultNotKept {

@@ -228,6 +228,13 @@ pub const SWITCH_PAGE_KEYS: usize = 2048;
 /// The bytes, approximately, that a mode switch copies at a time.
 pub const SWITCH_PAGE_BYTES: usize = 1024 * 1024;
 
+/// The idempotency records that a mode switch copies, or removes, in one log entry of group 0: about
+/// 70 KiB.
+pub const SWITCH_PAGE_RECORDS: usize = 2048;
+
+/// The interval at which a node looks for expired idempotency records from before a mode switch.
+pub const SWITCH_RECORDS_TICK: Duration = Duration::from_secs(30);
+
 /// The keys in one log entry of a group while a mode switch copies them.
 pub const SWITCH_ENTRY_KEYS: usize = 128;
 

@@ -10,6 +10,8 @@
 //! nodes are always accepted. Relies on `Shards` for the catalog's settings, and on the worker to
 //! check the fence before each write.
 
+mod record_pages;
+
 use super::commit_batch::CommitBatch;
 use super::types::{ReadError, ShardStopped, WriteError};
 use super::worker::ShardCommand;

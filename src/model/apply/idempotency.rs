@@ -77,6 +77,12 @@ pub fn stored_reply(row: &Bytes, fingerprint: &[u8; 16]) -> Result<Reply, ApplyE
     Ok(Reply::Replayed { index: record.index, reply: Box::new(Reply::decode(&reply)?) })
 }
 
+/// Returns the fingerprint and the reply in a record.
+pub(super) fn contents(row: &Bytes) -> Result<([u8; 16], Reply), ApplyError> {
+    let (record, reply) = codec::open::<IdempotencyRecord>(WHAT, row)?;
+    Ok((record.fingerprint, Reply::decode(&reply)?))
+}
+
 /// Stores a result in the log entry that produced it.
 pub(super) fn retain(
     batch: &mut EntryWriteBatch<'_>,

@@ -159,6 +159,15 @@ pub fn fingerprint(row: &Bytes) -> Result<[u8; 16], ApplyError> {
     Ok(Record::decode(row)?.0.fingerprint)
 }
 
+/// Returns the fingerprint in a record, and its reply as far as the record has it.
+pub(super) fn contents(row: &Bytes) -> Result<([u8; 16], Reply), ApplyError> {
+    let (Record { index, fingerprint, reply, .. }, tail) = Record::decode(row)?;
+    Ok(match reply {
+        StoredReply::Here => (fingerprint, Reply::decode(&tail)?),
+        StoredReply::Large { changed } => (fingerprint, Reply::ResultNotKept { index, changed }),
+    })
+}
+
 /// Stores the result of a request that `placement` applied. The caller must have called [`check`]
 /// before.
 ///

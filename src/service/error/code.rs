@@ -80,7 +80,7 @@ error_codes! {
     LinkNotManual = "link_not_manual", 409, "The link does not wait to be asked";
     ReadReplica = "read_replica", 409, "The node only reads this namespace";
     ResultNotKept = "result_not_kept", 409,
-        "The request was executed, and its result was too large to keep";
+        "The request was executed, and its result was not kept";
     ViewGone = "view_gone", 410, "The view that the cursor belongs to is gone";
     HistoryTrimmed = "history_trimmed", 410, "Changes since the cursor are not kept any more";
     PreconditionFailed = "precondition_failed", 412, "The condition does not hold";

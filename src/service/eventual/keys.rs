@@ -16,6 +16,7 @@ use tetrarch_eventual::{ReadError, ShardWriteResult, WriteError, WriteRequest};
 use tetrarch_model::eventual::limits::SIBLINGS_BYTES_MAX;
 use tetrarch_model::eventual::text::Context as Seen;
 use tetrarch_model::eventual::{DataType, Dot, KeyChange, KeyView, OpRejection, Vector};
+use tetrarch_placement::Mode;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
 
 use super::EventualNamespace;
@@ -117,6 +118,9 @@ impl EventualNamespace {
         context: &Context,
     ) -> Result<EventualWriteResult, ServiceError> {
         self.check_key(&key)?;
+        if self.was_switched {
+            self.coordinator.check_switched(self.id, Mode::Eventual, context)?;
+        }
         let seen = write.seen.map(|seen| self.context_dots(seen)).transpose()?;
         self.check_ack_count(write.ack)?;
         self.wait_for_vector(None, context).await?;

@@ -48,6 +48,8 @@ pub struct EventualNamespace {
     limits: NamespaceLimits,
     cluster: u64,
     shard: Shard,
+    /// Whether it may have idempotency records from before a mode switch.
+    was_switched: bool,
 }
 
 impl Service {
@@ -84,6 +86,7 @@ impl Service {
             limits: entry.limits,
             cluster: routes.catalog.cluster.0,
             shard,
+            was_switched: entry.switch.is_some(),
         }))
     }
 }

@@ -387,12 +387,17 @@ fn blocked_by_unknown_outcome() -> ServiceError {
 
 /// Returns an operation as bytes, which do not depend on the catalog.
 fn content(write: &IndexedWrite) -> Bytes {
+    content_of(&write.key, &write.request, write.earlier.as_ref())
+}
+
+/// Returns the same for the parts of an operation.
+pub(crate) fn content_of(key: &Bytes, request: &KeyRequest, earlier: Option<&WriteOp>) -> Bytes {
     let op = KeyOp {
         slot: Slot::of_hash(0),
-        key: write.key.clone(),
-        precondition: write.request.precondition.of_any(),
-        op: write.earlier.as_ref().unwrap_or(&write.request.op).clone(),
-        return_row: write.request.return_row,
+        key: key.clone(),
+        precondition: request.precondition.of_any(),
+        op: earlier.unwrap_or(&request.op).clone(),
+        return_row: request.return_row,
     };
     let spec = NamespaceSpec {
         id: NamespaceId(0),

@@ -48,6 +48,9 @@ impl Service {
         let key = context.key_of_user().filter(|_| !only_reads);
         let router = |routes: &RoutingTable| {
             let entry = routes.writable(namespace)?;
+            if !only_reads {
+                self.coordinator.check_inherited(entry, &context)?;
+            }
             let (group, slot) = single_group(routes, entry, &request)?;
             let txn = self.coordinator.txn_of(routes, namespace, group, &request)?;
             let action = Action::Txn(self.coordinator.namespace_spec(entry), txn);

@@ -81,6 +81,7 @@ impl Service {
         let idempotency_key = context.key_of_user();
         let router = |routes: &RoutingTable| {
             let (entry, op) = self.coordinator.key_op(routes, namespace, &key, &request)?;
+            self.coordinator.check_inherited(entry, &context)?;
             let target = Target::Slot(op.slot);
             let action = Action::Key(self.coordinator.namespace_spec(entry), op);
             self.coordinator.proposal(routes, target, entry.id, action, idempotency_key.as_ref())
@@ -110,6 +111,8 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let WriteOp::Put { expiry: KeyExpiry::Lease(id), .. } = op else { return Ok(()) };
         let entry = routes.namespace(namespace)?;
+        // The lease of a write that was executed may have ended since.
+        self.coordinator.check_inherited(entry, context)?;
         let slot = slot_of(entry.id, entry.layout, key);
         let target = NamespaceSlot { namespace: entry.id, slot };
         self.check_lease_exists(routes, *id, target, context.key_of_user().as_ref(), context)

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   freezing   close the old namespace for writes, wait for all of them      -> copying
-//!   copying    close it again, copy, compare                                 -> sealing
+//!   copying    close it again, copy records and keys, compare                -> sealing
 //!   sealing    close it for reads too, fence late copies, wait for all nodes  -> done
 //! ```
 //!
@@ -29,9 +29,15 @@ use tetrarch_placement::{
 use super::JobError;
 use super::copy::CopyJob;
 use super::freeze::{Freeze, context, wait_for_all_nodes};
+use super::inherited::expiry;
 
-/// Drives the mode switches while this node leads group 0, for ever.
+/// Drives the mode switches and removes their expired idempotency records while this node leads
+/// group 0, for ever.
 pub async fn run(service: Service) {
+    tokio::join!(drive_all(&service), expiry::run(&service));
+}
+
+async fn drive_all(service: &Service) {
     let mut running: FuturesUnordered<BoxFuture<'static, u64>> = FuturesUnordered::new();
     let mut jobs: BTreeSet<u64> = BTreeSet::new();
     let mut tick = tokio::time::interval(SWITCH_TICK);
@@ -141,7 +147,10 @@ impl SwitchJob<'_> {
             Freeze { coordinator, catalog: &routes.catalog, from, epoch, sealed }.close().await?;
             let step = match switch.phase {
                 ModeSwitchPhase::Freezing => ModeSwitchStep::Copy,
-                ModeSwitchPhase::Copying => ModeSwitchStep::Seal { keys: copy_job.run().await? },
+                ModeSwitchPhase::Copying => {
+                    copy_job.copy_records().await?;
+                    ModeSwitchStep::Seal { keys: copy_job.run().await? }
+                }
                 ModeSwitchPhase::Sealing => {
                     self.seal(&copy_job, switch).await?;
                     ModeSwitchStep::Finish

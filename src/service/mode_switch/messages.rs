@@ -10,6 +10,7 @@ use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::eventual::Vector;
 
 use super::Progress;
+use super::inherited::collect::RecordPage;
 
 /// A request of the driver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +49,13 @@ pub(super) enum SwitchCall {
     Freeze(FreezeRequest),
     /// A request to the driver for the progress of a job.
     Progress(u64),
+    /// A request of the driver for a page of a replica's idempotency records. Needs catalog format 3.
+    Records {
+        /// The namespace.
+        namespace: NamespaceId,
+        /// The hash after which the page begins.
+        after: Option<u64>,
+    },
 }
 
 const WHAT: &str = "mode switch message";
@@ -75,6 +83,7 @@ macro_rules! coded {
 coded!(SwitchCall);
 coded!(FreezeReply);
 coded!(Progress);
+coded!(RecordPage);
 
 #[cfg(test)]
 mod tests {

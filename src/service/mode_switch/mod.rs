@@ -5,6 +5,7 @@
 //!   driver                   on the leader of group 0: one step after the other
 //!     |-- freeze             no client writes any more, and all writes are known
 //!     |-- copy, convert      convert the keys; key_reader reads them
+//!     |-- inherited          the idempotency records outlast the switch
 //!     '-- messages           the requests to the other nodes
 //! ```
 //!
@@ -17,6 +18,7 @@ mod convert;
 mod copy;
 pub mod driver;
 mod freeze;
+mod inherited;
 mod key_reader;
 mod messages;
 mod precheck;
@@ -38,8 +40,10 @@ use tetrarch_placement::{
 use super::error::{ErrorCode, ErrorKind, ServiceError};
 use super::{Context, Service};
 
+pub use inherited::InheritedLines;
 pub use precheck::{BlockedKey, Precheck};
 
+use inherited::collect::RecordPage;
 use messages::SwitchCall;
 
 /// The reason why a job does not continue.
@@ -209,6 +213,9 @@ impl Service {
         match SwitchCall::decode(body).map_err(|error| Rejected::new(error.to_string()))? {
             SwitchCall::Freeze(request) => {
                 Ok(freeze::handle_request(&self.coordinator, request).await.encode())
+            }
+            SwitchCall::Records { namespace, after } => {
+                Ok(RecordPage::read(&self.coordinator, namespace, after).await.encode())
             }
             SwitchCall::Progress(job) => {
                 Ok(self.coordinator.switch_progress.progress(job).encode())

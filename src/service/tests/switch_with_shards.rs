@@ -16,6 +16,8 @@ use tetrarch_placement::{
     Layout, Mode, ModeSwitchPhase, ModeSwitchTarget, NamespaceLimits, Siblings, Topology,
 };
 
+mod repeats;
+
 const NAME: &str = "visits";
 
 const KEYS: u64 = 300;

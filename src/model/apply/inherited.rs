@@ -1,0 +1,186 @@
+//! The idempotency records that a namespace inherits from the one that it replaces in a mode switch.
+//!
+//! ```text
+//!   namespace         -> the namespace that it has replaced
+//!   namespace, hash   -> the requests that were executed there with this idempotency key
+//! ```
+//!
+//! The rows are in group 0, so every node has them before its catalog shows the end of the switch.
+//! A hash has 16 bytes if the record is from a group, and 8 if it is from an eventual namespace.
+//!
+//! Promises: a change that is repeated has no further effect. Relies on the service to add the
+//! records, to consult them and to remove them.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+
+use super::{ApplyError, Outcome, View, idempotency, records};
+use crate::codec::{self, CodecError};
+use crate::id::NamespaceId;
+use crate::reply::{KeyReply, Reply};
+use crate::rows::{IDEMPOTENCY, INHERITED, RECORD, numbered, split_numbered};
+use tetrarch_runtime::Effect;
+
+const WHAT: &str = "inherited idempotency record";
+
+/// A change of the inherited records of a namespace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum InheritedChange {
+    /// Adds records, and notes from which namespace they are.
+    Add {
+        /// The new namespace.
+        namespace: NamespaceId,
+        /// The namespace that it replaces.
+        from: NamespaceId,
+        /// The records.
+        records: Vec<InheritedRecord>,
+    },
+    /// Removes rows.
+    Remove {
+        /// The namespace.
+        namespace: NamespaceId,
+        /// The hashes of the rows; the empty one stands for the note of the replaced namespace.
+        hashes: Vec<Vec<u8>>,
+    },
+}
+
+impl InheritedChange {
+    /// Estimates the encoded length.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Add { records, .. } => 40 * records.len(),
+            Self::Remove { hashes, .. } => 20 * hashes.len(),
+        }
+    }
+}
+
+/// An idempotency record without its result.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InheritedRecord {
+    /// The hash of the idempotency key.
+    pub hash: Vec<u8>,
+    /// The request.
+    pub request: ExecutedRequest,
+}
+
+/// A request that was executed before a mode switch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExecutedRequest {
+    /// The hash of its user; `None` without a user, or if the hash of the key includes the user.
+    pub user: Option<[u8; 8]>,
+    /// The first bytes of its fingerprint.
+    pub fingerprint: [u8; 8],
+    /// Whether it changed a key.
+    pub changed: bool,
+}
+
+impl InheritedRecord {
+    /// Converts a record of an eventual namespace.
+    pub fn of_shard(hash: u64, request: u64) -> Self {
+        let request =
+            ExecutedRequest { user: None, fingerprint: request.to_le_bytes(), changed: true };
+        Self { hash: hash.to_be_bytes().to_vec(), request }
+    }
+
+    /// Converts the row of a group's record, of either version. Returns `None` for other rows, and
+    /// for the records of locks and leases, which end with their namespace.
+    ///
+    /// # Errors
+    ///
+    /// When the row is damaged.
+    pub fn of_group(row_key: &[u8], row: &Bytes) -> Result<Option<Self>, ApplyError> {
+        let version_2 = split_numbered(RECORD, row_key).and_then(|(_, id)| id.split_first_chunk());
+        let (hash, user, (fingerprint, reply)) = if let Some((hash, user)) = version_2 {
+            (*hash, user.first_chunk().copied(), records::contents(row)?)
+        } else if let Some((_, key)) = split_numbered(IDEMPOTENCY, row_key) {
+            (group_hash(key), None, idempotency::contents(row)?)
+        } else {
+            return Ok(None);
+        };
+        let changed = match &reply {
+            Reply::ResultNotKept { changed, .. } => *changed,
+            Reply::Key(_) | Reply::Many(_) | Reply::Txn(_) => {
+                reply.key_replies().iter().any(KeyReply::is_change)
+            }
+            _ => return Ok(None),
+        };
+        let request = ExecutedRequest { user, fingerprint: shorten(&fingerprint), changed };
+        Ok(Some(Self { hash: hash.to_vec(), request }))
+    }
+}
+
+/// Returns the hash of an idempotency key in a record from a group.
+pub fn group_hash(key: &[u8]) -> [u8; 16] {
+    xxh3_128(key).to_be_bytes()
+}
+
+/// Returns the hash of a user's name in a record from a group.
+pub fn user_hash(user: &[u8]) -> [u8; 8] {
+    xxh3_64(user).to_be_bytes()
+}
+
+/// Returns the part of a fingerprint that the records of both modes have.
+pub fn shorten(fingerprint: &[u8; 16]) -> [u8; 8] {
+    *fingerprint.first_chunk().expect("8 bytes are less than 16")
+}
+
+/// Returns the row key of the requests with a hash; with an empty hash, that of the replaced
+/// namespace.
+pub fn row_key(namespace: NamespaceId, hash: &[u8]) -> Bytes {
+    numbered(INHERITED, namespace.0, hash)
+}
+
+/// Returns the namespace and the hash of a row key; `None` for a row of another kind.
+pub fn split_row_key(row_key: &[u8]) -> Option<(NamespaceId, &[u8])> {
+    split_numbered(INHERITED, row_key).map(|(number, hash)| (NamespaceId(number), hash))
+}
+
+/// Decodes the row that names the replaced namespace.
+///
+/// # Errors
+///
+/// When the row is damaged.
+pub fn replaced(row: &Bytes) -> Result<NamespaceId, CodecError> {
+    codec::open_whole(WHAT, row)
+}
+
+/// Decodes the row of a hash, if there is one.
+///
+/// # Errors
+///
+/// When the row is damaged.
+pub fn requests(row: Option<&Bytes>) -> Result<Vec<ExecutedRequest>, CodecError> {
+    row.map_or(Ok(Vec::new()), |row| codec::open_whole(WHAT, row))
+}
+
+pub(super) fn apply(view: &dyn View, change: &InheritedChange) -> Result<Outcome, ApplyError> {
+    let mut rows: BTreeMap<Bytes, Option<Bytes>> = BTreeMap::new();
+    match change {
+        InheritedChange::Add { namespace, from, records } => {
+            for InheritedRecord { hash, request } in records {
+                let row = match rows.entry(row_key(*namespace, hash)) {
+                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Vacant(new) => {
+                        let stored = view.get(new.key())?;
+                        new.insert(stored)
+                    }
+                };
+                let mut all = requests(row.as_ref())?;
+                if !all.contains(request) {
+                    all.push(*request);
+                    *row = Some(codec::seal_whole(&all, 20 * all.len()));
+                }
+            }
+            rows.insert(row_key(*namespace, &[]), Some(codec::seal_whole(from, 10)));
+        }
+        InheritedChange::Remove { namespace, hashes } => {
+            rows.extend(hashes.iter().map(|hash| (row_key(*namespace, hash), None)));
+        }
+    }
+    let effects = rows.into_iter().map(|(key, row)| Effect::plain(key, row)).collect();
+    Ok(Outcome { reply: Reply::None, effects, leases: Vec::new() })
+}
