@@ -108,8 +108,10 @@ pub(super) async fn batch(
         budget,
     };
     let place = state.permits.batch(&request_ctx.access)?;
+    let needs_reader = run.results.needs_reader.clone();
     let answer = answer(run, lines, &env.tasks, place);
     let mut response = Response::new(Body::from_stream(answer));
+    response.extensions_mut().insert(needs_reader);
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(NDJSON));
     KvHeaders::default().insert_headers(headers, state, request_ctx);

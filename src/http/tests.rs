@@ -25,7 +25,7 @@ mod revocation;
 pub(crate) mod sockets;
 
 pub(super) struct TestApi {
-    service: Service,
+    pub(super) service: Service,
     pub(super) world: Arc<World>,
     pub(super) router: HttpService,
 }

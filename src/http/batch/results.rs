@@ -18,7 +18,12 @@ use tokio::time::Instant;
 use tetrarch_service::memory::{MemoryBudget, Purpose};
 
 use crate::limits::BATCH_ROOM_CHECK;
+use crate::server::connection_activity::NeedsReader;
 use crate::server::json_text::Pieces;
+
+/// How long a batch waits for other batches to make room for results, before its response begins
+/// although its body has not been read.
+const BATCH_HEAD_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The client read nothing for too long while there was no room for more results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +42,7 @@ pub(super) struct Results {
     waiting: Mutex<Waiting>,
     added: Notify,
     taken: Notify,
+    pub(super) needs_reader: NeedsReader,
 }
 
 #[derive(Debug, Default)]
@@ -52,7 +58,8 @@ impl Results {
     /// Creates a queue in which so many bytes may wait, for a client that reads none for so long.
     pub(super) fn new(budget: &MemoryBudget, bytes_max: usize, unread_max: Duration) -> Self {
         let (waiting, added, taken) = (Mutex::default(), Notify::new(), Notify::new());
-        Self { budget: budget.clone(), bytes_max, unread_max, waiting, added, taken }
+        let (budget, needs_reader) = (budget.clone(), NeedsReader::default());
+        Self { budget, bytes_max, unread_max, waiting, added, taken, needs_reader }
     }
 
     /// Adds lines at the end of the queue.
@@ -116,6 +123,11 @@ impl Results {
                 let waiting = self.waiting.lock();
                 (waiting.bytes, waiting.read_at)
             };
+            // Other batches cannot make room if these results are the main cause.
+            let is_cause = bytes >= self.bytes_max.min(self.budget.limit() / 4);
+            if is_cause || began.elapsed() >= BATCH_HEAD_DELAY_MAX {
+                self.needs_reader.0.cancel();
+            }
             if Instant::now() >= read_at.map_or(began, |at| at.max(began)) + self.unread_max {
                 return Err(Unread { bytes });
             }

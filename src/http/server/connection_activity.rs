@@ -45,7 +45,7 @@ use crate::{audit, trace};
 use protocol::FirstBytes;
 
 pub(crate) use protocol::{BegunStream, Http2Start};
-pub(crate) use request::MayWait;
+pub(crate) use request::{MayWait, NeedsReader};
 
 /// The phase of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

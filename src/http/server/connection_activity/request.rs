@@ -22,6 +22,7 @@ use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::http2::wait_permit;
 use super::{ConnectionActivity, Phase};
@@ -137,6 +138,11 @@ pub(super) fn begun(
     (request.map(|body| Body::new(received(body))), Some(end))
 }
 
+/// An extension of a streamed response. The handler cancels the token when it cannot read more of the
+/// request until the client reads the response, which must then begin.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NeedsReader(pub(crate) CancellationToken);
+
 /// Tells how a handler has left the body of its request.
 #[derive(Debug)]
 pub(super) struct BodyEnd {
@@ -156,6 +162,7 @@ impl BodyEnd {
         // nginx stops sending a body when it gets the head of the response. It always sends the
         // length, and a client that knows the length needs no result to go on.
         let reads_first = self.length.is_some_and(|length| length <= HTTP_READ_FIRST_BYTES);
+        let needs_reader = response.extensions_mut().remove::<NeedsReader>();
         let mut frames = None;
         let rest = loop {
             match self.abandoned.try_recv() {
@@ -168,10 +175,16 @@ impl BodyEnd {
                 // The handler goes on reading, but may not reach the end.
                 return activity.must_linger.store(true, Ordering::Relaxed);
             }
-            match timeout(HTTP_BODY_STALL_MAX, &mut self.abandoned).await {
-                Ok(Ok(rest)) => break rest,
-                Ok(Err(_all_is_read)) => return,
-                Err(_late) => {}
+            let ended = timeout(HTTP_BODY_STALL_MAX, &mut self.abandoned);
+            let ended = match &needs_reader {
+                Some(NeedsReader(needed)) => needed.run_until_cancelled(ended).await,
+                None => Some(ended.await),
+            };
+            match ended {
+                Some(Ok(Ok(rest))) => break rest,
+                Some(Ok(Err(_all_is_read))) => return,
+                Some(Err(_late)) => {}
+                None => return activity.must_linger.store(true, Ordering::Relaxed),
             }
         };
         // Reading would ask a client for a body that it has not sent yet.

@@ -5,6 +5,7 @@ use axum::http::StatusCode;
 use axum::routing::{post, put};
 
 use super::*;
+use tetrarch_service::memory::Purpose;
 
 const MIB: usize = 1024 * 1024;
 
@@ -91,4 +92,31 @@ async fn a_streamed_response_begins_after_a_body_of_known_length() {
         known.write_all(b"x").await.unwrap();
     }
     assert!(until_closed(&mut known).await.contains("done"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_response_begins_when_a_batch_has_no_room_for_results() {
+    // The results fill the budget alone, or those of other batches have filled it.
+    for (of_others, wait_ms) in [(0, 500), (16 * MIB, 2_000)] {
+        let api = crate::tests::TestApi::new(8);
+        api.service.memory().set_limit(32 * MIB);
+        let _others = api.service.memory().charge_for(Purpose::BatchValues, of_others);
+        api.request("PUT", "/v1/ns/default/keys/k", vec![b'x'; 20_000]).await;
+        let server = MemoryServer { service: api.router.clone(), ..refusing() };
+        let (mut response, mut request) = tokio::io::split(server.connect());
+        let lines = "{\"get\":\"k\"}\n".repeat(50_000);
+        let head = "POST /v1/ns/default/batch HTTP/1.1\r\nhost: localhost";
+        let text = format!("{head}\r\ncontent-length: {}\r\n\r\n{lines}", lines.len());
+        let send = async {
+            request.write_all(text.as_bytes()).await.unwrap();
+            std::future::pending::<()>().await;
+        };
+        let mut status = [0; 12];
+        tokio::select! {
+            read = response.read_exact(&mut status) => assert_eq!(read.unwrap(), 12),
+            () = tokio::time::sleep(Duration::from_millis(wait_ms)) => panic!("no response"),
+            () = send => {}
+        }
+        assert_eq!(&status, b"HTTP/1.1 200");
+    }
 }
