@@ -59,12 +59,15 @@ pub(super) fn read_token(file: &Path, setting: &'static str) -> Result<String, A
 
 /// Lets the cluster require tokens and accept this one, now and after every change.
 pub(super) async fn keep(service: Service, api: HttpService, AdminToken(token): AdminToken) {
-    let mut last_refusal = None;
+    let (mut last_refusal, mut audited) = (None, None);
     let hash = token_hash(token.as_bytes());
     loop {
         let known = service.access(|| Credentials::Token(token.as_bytes()));
         let is_accepted = matches!(&known, Some(Ok(Access::Of(grant))) if grant.allows_cluster());
         if known.is_some() && !is_accepted {
+            if audited.is_none() {
+                audited = api.audit_token_file(USER, &hash.id()).await;
+            }
             let clock = &service.env().clock;
             let context = Context::new(clock.now() + ADMIN_TOKEN_TIMEOUT, "admin-token-file");
             let token = TokenEntry {
@@ -78,11 +81,17 @@ pub(super) async fn keep(service: Service, api: HttpService, AdminToken(token): 
                 true => AccessCommand::RequireFromReserve { hash, token },
                 false => AccessCommand::Require { hash, token },
             };
+            if let Some(audited) = &mut audited {
+                audited.outcome = Outcome::Unknown;
+            }
             let result = service.change_access(command, &context).await;
             let outcome =
                 result.as_ref().map_or_else(|error| error.outcome(), |_| Outcome::Applied);
+            if let Some(audited) = &mut audited {
+                audited.outcome = outcome;
+            }
             if outcome != Outcome::NotApplied {
-                api.audit_token_file(USER, &hash.id(), outcome);
+                audited = None;
             }
             match result.map_err(|error| error.kind) {
                 Ok(_) => tracing::info!(user = USER, "the cluster requires tokens"),
@@ -97,6 +106,8 @@ pub(super) async fn keep(service: Service, api: HttpService, AdminToken(token): 
                 }
                 Err(error) => tracing::info!(%error, "cannot require tokens yet, retrying"),
             }
+        } else {
+            audited = None;
         }
         tokio::time::sleep(ADMIN_TOKEN_RETRY).await;
     }

@@ -66,7 +66,7 @@ use crate::limits::HTTP_REQUESTS_MAX;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_service::Service;
 
-pub use audit::AuditLog;
+pub use audit::{AuditLog, AuditedTokenFile};
 pub use auth::is_token;
 pub use limited::Starting;
 pub use metrics::HttpMetrics;

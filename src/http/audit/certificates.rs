@@ -50,6 +50,7 @@ impl HttpService {
             event: Some("certificate_refused"),
             from: Some(from.to_string()),
             details: [("unreported".to_owned(), unreported.into())].into_iter().collect(),
+            status: 401,
             outcome: outcome_name(Outcome::NotApplied),
             reason: Some(reason),
             ..AuditRecord::default()

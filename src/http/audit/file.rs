@@ -17,11 +17,13 @@ use std::path::{Path, PathBuf};
 
 use super::Kind;
 use super::limits::AUDIT_QUEUE_BYTES;
+use super::pending::PendingFiles;
 use crate::limits::{AUDIT_FILE_BYTES, AUDIT_FILES_MAX};
 
 /// The file that is being written, and the older ones.
 pub(super) struct AuditFiles {
     series: Series,
+    pending: PendingFiles,
 }
 
 impl AuditFiles {
@@ -30,7 +32,8 @@ impl AuditFiles {
     }
 
     pub(super) fn with_file_bytes(path: &Path, bytes_max: u64) -> io::Result<Self> {
-        Ok(Self { series: Series::open(path.to_owned(), bytes_max)? })
+        let pending = PendingFiles::beside(path);
+        Ok(Self { series: Series::open(path.to_owned(), bytes_max)?, pending })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -43,6 +46,38 @@ impl AuditFiles {
             Err(error) if kind != Kind::Admin => Err(error),
             _ => self.series.file.write_all(line),
         }
+    }
+
+    /// Writes the record that precedes a change. It becomes a line of the log if it can have no file of its
+    /// own: beside a pipe, or in a directory that the node may not write.
+    pub(super) fn write_ahead(&mut self, number: u64, line: &[u8]) -> io::Result<()> {
+        let is_file = self.series.is_file()?;
+        if is_file && self.pending.write(number, line).is_ok() {
+            return Ok(());
+        }
+        self.write(Kind::Admin, line)?;
+        if is_file { self.series.file.sync_data() } else { Ok(()) }
+    }
+
+    /// Appends a line, and removes the pending record once the line is on the disk.
+    pub(super) fn write_final(&mut self, number: u64, kind: Kind, line: &[u8]) -> io::Result<()> {
+        self.write(kind, line)?;
+        if !self.pending.exists(number) {
+            return Ok(());
+        }
+        self.series.file.sync_data()?;
+        // The log may have begun a new file.
+        self.pending.sync_directory()?;
+        self.pending.remove(number)
+    }
+
+    /// Appends the pending records that a killed node has left.
+    pub(super) fn recover(&mut self) -> io::Result<()> {
+        if !self.series.is_file()? {
+            return Ok(());
+        }
+        let all = self.pending.all()?;
+        all.into_iter().try_for_each(|(line, number)| self.write_final(number, Kind::Admin, &line))
     }
 
     fn make_room(&mut self, bytes: usize) -> io::Result<()> {
@@ -104,16 +139,21 @@ impl Series {
         Ok(Self { file: append_to(&path)?, path, bytes_max })
     }
 
-    /// Returns whether a new file must begin before these bytes. Opens the path again if another program has
-    /// moved the file away.
-    fn is_full(&mut self, bytes: usize) -> io::Result<bool> {
-        let mut open = self.file.metadata()?;
+    /// Returns whether the path names a regular file, and no pipe or device.
+    fn is_file(&self) -> io::Result<bool> {
         // `/dev/stdout` is a link, which may lead to a file.
         let is_link_to_stream = self.path.parent() == Some(Path::new("/dev"))
             || ["/dev/fd", "/proc"].iter().any(|directory| self.path.starts_with(directory));
-        if !open.is_file() || is_link_to_stream {
+        Ok(!is_link_to_stream && self.file.metadata()?.is_file())
+    }
+
+    /// Returns whether a new file must begin before these bytes. Opens the path again if another program has
+    /// moved the file away.
+    fn is_full(&mut self, bytes: usize) -> io::Result<bool> {
+        if !self.is_file()? {
             return Ok(false);
         }
+        let mut open = self.file.metadata()?;
         let named = fs::metadata(&self.path);
         if !named.is_ok_and(|named| (named.dev(), named.ino()) == (open.dev(), open.ino())) {
             self.file = append_to(&self.path)?;
@@ -143,6 +183,6 @@ impl Series {
     }
 }
 
-fn append_to(path: &Path) -> io::Result<File> {
+pub(super) fn append_to(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(0o600).open(path)
 }

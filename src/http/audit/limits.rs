@@ -6,6 +6,9 @@ use std::time::Duration;
 /// bytes and records for themselves.
 pub(super) const AUDIT_QUEUE_BYTES: usize = 8 * 1024 * 1024;
 
+/// Longest wait of an administrative change for one write of its pending record.
+pub(super) const AUDIT_AHEAD_WAIT_MAX: Duration = Duration::from_secs(1);
+
 /// Most lines of a batch in one record.
 pub(super) const AUDIT_RECORD_KEYS_MAX: usize = 128;
 

@@ -1,15 +1,18 @@
 //! The record of a request: the middleware begins it, handlers add to it, and its end writes it.
 //!
 //! Promises: a request whose client leaves before the response is recorded too, with the outcome `unknown`.
+//! A handler gets an administrative change, and the end of its body, after the pending record was written.
 //! Only a client with an administrative right causes records of the kind `admin`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::Uri;
 use axum::response::Response;
+use futures_util::StreamExt;
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
@@ -17,9 +20,9 @@ use serde_json::{Map, Value};
 use tetrarch_placement::{AccessState, Right};
 use tetrarch_service::{Access, ErrorCode, Outcome, RequestId, Service};
 
-use super::limits::AUDIT_RECORD_KEYS_MAX;
+use super::limits::{AUDIT_AHEAD_WAIT_MAX, AUDIT_RECORD_KEYS_MAX};
 use super::text::{body_fields, remove_tokens, target, without_tokens};
-use super::{AuditLog, AuditRecord, Kind, outcome_name};
+use super::{AuditLog, AuditRecord, Kind, STATUS_CLIENT_LEFT, outcome_name};
 use crate::access::Need;
 use crate::limits::ADMIN_BODY_BYTES_MAX;
 use crate::parse::time::rfc3339;
@@ -73,6 +76,14 @@ struct Notes {
     body: Vec<u8>,
     details: Map<String, Value>,
     reason: Option<String>,
+    /// The number of the pending record.
+    pending: Option<u64>,
+}
+
+impl Notes {
+    fn administers(&self) -> bool {
+        self.access.as_ref().is_some_and(|access| access.has_any(&[Right::Admin]))
+    }
 }
 
 /// A request that may be recorded. Dropping it writes the record.
@@ -127,6 +138,32 @@ impl AuditedRequest {
         *request.body_mut() = Body::new(noted);
     }
 
+    /// Writes the pending record of an admitted request, if that is an administrative change; and again when
+    /// the handler has read the body. Takes at most half of the request's `timeout` for both.
+    pub(crate) async fn write_ahead(&self, timeout: Duration, request: &mut Request) {
+        let known = &self.known;
+        let is_change = known.class == Class::Admin && !request.method().is_safe();
+        if !is_change || !known.notes.lock().administers() {
+            return;
+        }
+        let (number, wait) =
+            (known.service.env().rng.next(), AUDIT_AHEAD_WAIT_MAX.min(timeout / 4));
+        known.notes.lock().pending = Some(number);
+        known.log.add_ahead(known.complete(AuditRecord::default()), number, wait).await;
+        let known = Arc::clone(known);
+        let mut chunks = std::mem::take(request.body_mut()).into_data_stream();
+        *request.body_mut() = Body::from_stream(async_stream::stream! {
+            while let Some(chunk) = chunks.next().await {
+                yield chunk;
+            }
+            let details = body_fields(&known.notes.lock().body);
+            if !details.is_empty() {
+                let record = known.complete(AuditRecord { details, ..AuditRecord::default() });
+                known.log.add_ahead(record, number, wait).await;
+            }
+        });
+    }
+
     /// Adds the request to the log, if it belongs there.
     pub(crate) fn answered(mut self, response: &Response) {
         let outcome = response.extensions().get::<Outcome>().copied().unwrap_or(Outcome::Applied);
@@ -139,40 +176,52 @@ impl Drop for AuditedRequest {
         let known = &self.known;
         let mut notes = known.notes.lock();
         let unanswered = if notes.is_admitted { Outcome::Unknown } else { Outcome::NotApplied };
-        let (status, outcome) = self.answer.map_or((None, unanswered), |(s, o)| (Some(s), o));
-        let administers = notes.access.as_ref().is_some_and(|it| it.has_any(&[Right::Admin]));
+        let (status, outcome) = self.answer.unwrap_or((STATUS_CLIENT_LEFT, unanswered));
         let kind = match known.class {
-            _ if matches!(status, Some(401 | 403)) => Kind::Refusal,
-            Class::Admin if administers && outcome != Outcome::NotApplied => Kind::Admin,
+            _ if matches!(status, 401 | 403) => Kind::Refusal,
+            Class::Admin if notes.administers() && outcome != Outcome::NotApplied => Kind::Admin,
             Class::Admin => Kind::Refusal,
             Class::Other if !known.log.includes_data => return,
             Class::Transfer | Class::Other => Kind::Data,
         };
         let mut details = body_fields(&notes.body);
         details.append(&mut notes.details);
-        let (outcome, reason) = (outcome_name(outcome), notes.reason.take());
+        let (outcome, reason, pending) =
+            (outcome_name(outcome), notes.reason.take(), notes.pending);
         drop(notes);
-        known.write(AuditRecord { kind, details, status, outcome, reason, ..Default::default() });
+        known.write(AuditRecord {
+            kind,
+            details,
+            status,
+            outcome,
+            reason,
+            pending,
+            ..Default::default()
+        });
     }
 }
 
 impl Known {
-    /// Completes a record with who sent what, removes tokens, and adds it to the log.
-    fn write(&self, mut record: AuditRecord) {
+    fn write(&self, record: AuditRecord) {
+        self.log.add(self.complete(record));
+    }
+
+    /// Completes a record with who sent what, and removes tokens.
+    fn complete(&self, mut record: AuditRecord) -> AuditRecord {
         let (catalog, none) = (self.service.catalog(), AccessState::default());
         let access = catalog.as_ref().map_or(&none, |catalog| &catalog.access);
         record.details.values_mut().for_each(|value| remove_tokens(value, access));
         let user = self.notes.lock().access.as_ref().and_then(Access::user).map(str::to_owned);
-        self.log.add(AuditRecord {
+        AuditRecord {
             time: rfc3339(self.service.env().clock.wall_ms()),
-            request_id: Some(without_tokens(&self.id.to_string(), access)),
+            request_id: without_tokens(&self.id.to_string(), access),
             user,
             from: self.from.map(|address| address.to_string()),
-            method: Some(self.method),
-            target: Some(without_tokens(&target(&self.uri), access)),
+            method: self.method,
+            target: without_tokens(&target(&self.uri), access),
             reason: record.reason.as_ref().map(|reason| without_tokens(reason, access)),
             ..record
-        });
+        }
     }
 }
 
@@ -208,13 +257,13 @@ impl AuditNotes {
 
     /// Records lines of a batch that its client may not make.
     pub(crate) fn refused_lines<'a>(&self, operations: impl Iterator<Item = Operation<'a>>) {
-        self.lines(Kind::Refusal, Some(403), Outcome::NotApplied, operations);
+        self.lines(Kind::Refusal, 403, Outcome::NotApplied, operations);
     }
 
     /// Records lines of a batch that begin to be executed, if all requests are recorded.
     pub(crate) fn started_lines<'a>(&self, operations: impl Iterator<Item = Operation<'a>>) {
         if self.0.as_ref().is_some_and(|known| known.log.includes_data) {
-            self.lines(Kind::Data, None, Outcome::Unknown, operations);
+            self.lines(Kind::Data, 200, Outcome::Unknown, operations);
         }
     }
 
@@ -222,7 +271,7 @@ impl AuditNotes {
     fn lines<'a>(
         &self,
         kind: Kind,
-        status: Option<u16>,
+        status: u16,
         outcome: Outcome,
         operations: impl Iterator<Item = Operation<'a>>,
     ) {

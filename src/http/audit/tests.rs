@@ -130,7 +130,110 @@ async fn a_change_whose_client_leaves_is_recorded_as_unknown() {
         json!([records[0]["kind"], records[0]["outcome"], records[0]["details"]]),
         json!(["admin", "unknown", {"name": "x"}])
     );
-    assert_eq!((records.len(), records[0].get("status")), (1, None));
+    assert_eq!((records.len(), &records[0]["status"]), (1, &json!(499)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_record_has_the_fields_of_release_0_2_0() {
+    let node = Audited::new(true);
+    node.api.ask("admin", ("POST", "/v1/ns/default/batch"), "{\"delete\":\"b\"}\n").await;
+    node.api.router.refused_certificate(([127, 0, 0, 1], 9).into(), "expired");
+    node.api.router.audit_token_file("admin", "1f").await.unwrap().outcome = Outcome::Applied;
+    let records = node.records();
+    assert_eq!(records.len(), 4);
+    for record in records {
+        let texts = ["time", "request_id", "method", "target", "outcome"];
+        assert!(texts.iter().all(|name| record[name].is_string()), "{record}");
+        assert!(record["status"].as_u64().is_some_and(|status| status >= 200), "{record}");
+    }
+}
+
+/// A node whose audit log is written only when the test says so.
+struct OnDisk {
+    node: Audited,
+    counts: Arc<Counts>,
+    files: AuditFiles,
+    dir: tempfile::TempDir,
+}
+
+impl OnDisk {
+    fn new() -> Self {
+        let (log, queue) = AuditLog::with_queue(false);
+        let counts = Arc::clone(&log.counts);
+        let audit = Some(AuditLog { has_writer: true, ..log });
+        let api = TestApi::secured(HttpOptions { audit, ..HttpOptions::default() });
+        let dir = tempfile::tempdir().unwrap();
+        let files = AuditFiles::open(&dir.path().join("audit")).unwrap();
+        Self { node: Audited { api, queue }, counts, files, dir }
+    }
+
+    /// Makes a change and writes its pending records, each of which must precede the proposal.
+    async fn change(&mut self, request: (&str, &str), body: &str) -> QueuedLine {
+        let before = self.node.api.world.proposals();
+        let mut change = Box::pin(self.node.api.ask("admin", request, body));
+        loop {
+            let answer = (&mut change).now_or_never();
+            tokio::task::yield_now().await;
+            let Ok(line) = self.node.queue.try_recv() else { continue };
+            if let Some(answer) = answer {
+                assert!(answer.status < 300, "{:?}", answer.body);
+                return line;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            assert!((&mut change).now_or_never().is_none());
+            assert_eq!(self.node.api.world.proposals(), before);
+            write_line(&mut self.files, line, &self.counts).unwrap();
+        }
+    }
+
+    /// Opens the log as a starting node does. Returns the records, which must all be in one file.
+    fn restart(&self) -> Vec<Value> {
+        AuditFiles::open(self.files.path()).unwrap().recover().unwrap();
+        let (count, text) = contents(self.dir.path());
+        assert_eq!(count, 1);
+        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_killed_node_keeps_a_record_of_each_administrative_change() {
+    let mut disk = OnDisk::new();
+    let last = disk.change(("POST", "/v1/namespaces"), r#"{"name":"a"}"#).await;
+    write_line(&mut disk.files, last, &disk.counts).unwrap();
+    // The final records of these changes never reach the disk.
+    disk.change(("POST", "/v1/namespaces"), r#"{"name":"b"}"#).await;
+    disk.change(("DELETE", "/v1/auth/users/other"), "").await;
+    let brief = |it: &Value| json!([it["user"], it["status"], it["outcome"], it["details"]]);
+    for _ in 0..2 {
+        let mut records: Vec<Value> = disk.restart().iter().map(brief).collect();
+        records.sort_by_key(Value::to_string);
+        let expected = json!([
+            ["admin", 102, "unknown", null],
+            ["admin", 102, "unknown", {"name": "b"}],
+            ["admin", 201, "applied", {"name": "a"}],
+        ]);
+        assert_eq!(json!(records), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_that_hangs_delays_a_change_and_does_not_prevent_it() {
+    let disk = OnDisk::new();
+    let answer = disk.node.api.ask("admin", ("POST", "/v1/namespaces"), r#"{"name":"a"}"#).await;
+    assert_eq!(answer.status, 201);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_file_without_an_effect_leaves_no_record() {
+    let mut disk = OnDisk::new();
+    drop(disk.node.api.router.audit_token_file("admin", "refused").await);
+    let _killed_meanwhile = disk.node.api.router.audit_token_file("admin", "begun").await;
+    for line in disk.node.queue.try_iter() {
+        write_line(&mut disk.files, line, &disk.counts).unwrap();
+    }
+    let ids: Vec<Value> =
+        disk.restart().iter().map(|record| record["details"]["token_id"].clone()).collect();
+    assert_eq!(ids, ["begun"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -251,5 +354,8 @@ fn a_pipe_is_never_renamed() {
     let _reader = fs::OpenOptions::new().read(true).write(true).open(&path).unwrap();
     let mut files = AuditFiles::with_file_bytes(&path, 1).unwrap();
     (0..3).for_each(|_| write(&mut files, Kind::Admin, "ann"));
+    files.write_ahead(1, b"{}\n").unwrap();
+    files.write_final(1, Kind::Admin, b"{}\n").unwrap();
+    files.write_ahead(2, b"{}\n").unwrap();
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 }

@@ -133,6 +133,9 @@ pub(crate) async fn handle_with_limits<F: Future<Output = Response>>(
             if let Err(refusal) = admitted {
                 return handling.finish(refusal.response(state, &request_ctx));
             }
+            if let Some(audited) = &handling.audited {
+                Box::pin(audited.write_ahead(request_ctx.timeout, &mut request)).await;
+            }
             let span = tracing::debug_span!(
                 "request",
                 node = state.service.node().0,
