@@ -15,10 +15,10 @@ use tetrarch_model::eventual::limits::{
     FIELD_BYTES_MAX, OP_CELLS_MAX, OPAQUE_TEXT_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX,
 };
 use tetrarch_model::limits::{
-    CONTENT_TYPE_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, JSON_DEPTH_MAX, LARGE_REPLIES_BYTES_MAX,
-    LEASE_KEYS_MAX, LEASES_MAX, LOCK_OWNER_BYTES_MAX, LOCK_QUEUE_MAX, NAMESPACE_RECORDS_MIN,
-    NAMESPACE_RECORDS_PER_SLOT, PATCH_STEPS_MAX, PATCH_WORK_MAX, RECORD_REPLY_BYTES_MAX,
-    RESULT_BYTES_MAX,
+    CONTENT_TYPE_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, IDEMPOTENCY_RECORDS_MAX, JSON_DEPTH_MAX,
+    LARGE_REPLIES_BYTES_MAX, LEASE_KEYS_MAX, LEASES_MAX, LOCK_OWNER_BYTES_MAX, LOCK_QUEUE_MAX,
+    NAMESPACE_RECORDS_MIN, NAMESPACE_RECORDS_PER_SLOT, PATCH_STEPS_MAX, PATCH_WORK_MAX,
+    RECORD_REPLY_BYTES_MAX, RESULT_BYTES_MAX,
 };
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::limits::{
@@ -47,7 +47,8 @@ pub(super) async fn limits(
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    let mut response = json(StatusCode::OK, &view(state.service.memory().limit()));
+    let is_finalized = state.service.catalog().is_some_and(|catalog| catalog.allows_commands_2());
+    let mut response = json(StatusCode::OK, &view(state.service.memory().limit(), is_finalized));
     KvHeaders::default().insert_headers(response.headers_mut(), state, request_ctx);
     Ok(response)
 }
@@ -55,7 +56,7 @@ pub(super) async fn limits(
 /// Name, value, unit, meaning.
 type LimitEntry = (&'static str, u64, &'static str, &'static str);
 
-fn view(memory_budget: usize) -> LimitsView {
+fn view(memory_budget: usize, is_finalized: bool) -> LimitsView {
     let what =
         "For bodies, results and unsent events at this node; beyond it requests wait or get 503";
     let memory = ("memory_budget", u64::try_from(memory_budget).unwrap_or(u64::MAX), "bytes", what);
@@ -66,7 +67,7 @@ fn view(memory_budget: usize) -> LimitsView {
         .into_iter()
         .chain([memory])
         .chain(counts())
-        .chain(records())
+        .chain(records(is_finalized))
         .chain([overviews()])
         .chain(http2())
         .chain(times())
@@ -110,17 +111,19 @@ fn sizes() -> Vec<LimitEntry> {
     ]
 }
 
-fn records() -> Vec<LimitEntry> {
+/// A client can rely on its record for `once_keep` while fewer than `once_records` follow it. Until an upgrade
+/// is finalized, that is the number of release 0.2.0.
+fn records(is_finalized: bool) -> Vec<LimitEntry> {
     vec![
         (
             "once_records",
-            NAMESPACE_RECORDS_MIN,
+            if is_finalized { NAMESPACE_RECORDS_MIN } else { IDEMPOTENCY_RECORDS_MAX },
             "results",
             "Kept for repeats, of a namespace in any group",
         ),
         (
             "once_records_per_slot",
-            NAMESPACE_RECORDS_PER_SLOT,
+            if is_finalized { NAMESPACE_RECORDS_PER_SLOT } else { 0 },
             "results",
             "The same for each slot of the group, if that is more",
         ),
@@ -261,4 +264,21 @@ fn times() -> Vec<LimitEntry> {
         time("lease_ttl_min", LEASE_TTL_MIN, "Shortest life of a lease or key with a ttl"),
         time("lease_ttl", LEASE_TTL_MAX, "Longest life of a lease or key with a ttl"),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::TestApi;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_limit_of_records_is_the_one_that_holds_during_an_upgrade() {
+        let api = TestApi::new(8);
+        for (format, records) in [(2, 65_536), (3, 20_000_000)] {
+            api.world.edit_catalog(|catalog| catalog.finalized_format = format);
+            let answer = api.request("GET", "/v1/limits", "").await;
+            let view: LimitsView = serde_json::from_slice(&answer.body).unwrap();
+            assert_eq!(view.limits["once_records"].value, records);
+        }
+    }
 }
