@@ -12,7 +12,8 @@
 //! learns which requests were not served. A client that does not read is cut off: if it reads
 //! nothing at all the connection ends, if it does not read one response that request ends.
 //! Only requests keep a connection busy, not control frames. When the node stops, requests in
-//! progress are answered.
+//! progress are answered. A connection on which too many requests wait takes no new ones, and serves
+//! those that it has for as long as they last.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -83,7 +84,8 @@ pub(super) async fn serve<S: ClientStream>(
     };
     let mut driver = Driver {
         protocol: Protocol::Beginning(Box::new(connection)),
-        service: Http2Service::new(requests),
+        service: Http2Service::new(Arc::clone(&requests)),
+        requests,
         must_close: pin!(must_close),
         timer: pin!(tokio::time::sleep(limits.idle.min(limits.stall))),
         streams,
@@ -91,6 +93,7 @@ pub(super) async fn serve<S: ClientStream>(
         activity,
         limits,
         closing_since: None,
+        is_full: false,
         was_used: false,
     };
     poll_fn(|cx| driver.poll(cx)).await;
@@ -100,6 +103,7 @@ pub(super) async fn serve<S: ClientStream>(
 struct Driver<'a, M, S: ClientStream> {
     protocol: Protocol<S>,
     service: Http2Service,
+    requests: Arc<Http2Requests>,
     /// Resolves when the connection must close.
     must_close: Pin<&'a mut M>,
     /// Runs at least as often as the shortest limit, so it never misses one.
@@ -110,6 +114,8 @@ struct Driver<'a, M, S: ClientStream> {
     limits: ConnectionLimits,
     /// Since when the connection takes no new requests.
     closing_since: Option<Moment>,
+    /// Whether the client was told to use another connection, because too many requests wait.
+    is_full: bool,
     /// Whether requests began since `activity` was told.
     was_used: bool,
 }
@@ -129,6 +135,7 @@ impl<M: Future<Output = ()>, S: ClientStream> Driver<'_, M, S> {
             if timer_is_ready && self.poll_timer().is_ready() {
                 return Poll::Ready(());
             }
+            self.check_waits();
             if turn == TURNS_MAX || !has_budget_remaining() {
                 // Other tasks get their turn.
                 self.report();
@@ -222,6 +229,19 @@ impl<M: Future<Output = ()>, S: ClientStream> Driver<'_, M, S> {
             self.timer.as_mut().reset(Instant::now() + next);
         }
         Poll::Pending
+    }
+
+    /// Sends the client to another connection if too many requests wait. A refusal would not do that: a
+    /// pool of connections opens another one only when all streams are taken, or after a `GOAWAY`.
+    fn check_waits(&mut self) {
+        if !self.is_full
+            && self.requests.has_too_many_waits()
+            && let Protocol::Open(connection) = &mut self.protocol
+        {
+            self.is_full = true;
+            connection.graceful_shutdown();
+            self.streams.set(CONNECTION);
+        }
     }
 
     /// Announces to the client that the connection closes.

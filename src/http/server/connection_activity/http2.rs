@@ -5,8 +5,8 @@
 //!
 //! Promises: a request that may change something is executed to its end when its client leaves,
 //! unless it only waits for a lock. Handlers see the same request as with HTTP/1.1: a path without
-//! an authority, and a `Host` header. Requests that wait get only a part of the streams, so that they
-//! never keep out short ones. The client of a refused request can send its body to the end.
+//! an authority, and a `Host` header. Requests that wait are counted, so that they never keep out
+//! short ones. The client of a refused request can send its body to the end.
 
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
@@ -30,7 +30,9 @@ use super::http2_response::{Broken, send_body, send_continue, send_head};
 use super::http2_upload::Upload;
 use super::request::{MayWait, Waits, resource};
 use super::{ClientIdentity, ConnectionActivity, HttpService, Phase, host};
-use crate::limits::{HTTP_DISCARD_FIRST, HTTP_HEADERS_MAX, HTTP2_READS_MAX, HTTP2_WAITS_MAX};
+use crate::limits::{
+    HTTP_DISCARD_FIRST, HTTP_HEADERS_MAX, HTTP2_READS_MAX, HTTP2_STREAMS_MAX, HTTP2_WAITS_MAX,
+};
 use crate::parameters::query::FOLLOW;
 use crate::parse::Query;
 use crate::server::error::HttpError;
@@ -107,13 +109,18 @@ impl Http2Requests {
             step: AtomicU8::new(0),
             received: AtomicU64::new(0),
             headers: HeaderIndex::default(),
-            waits: Arc::new(Semaphore::new(HTTP2_WAITS_MAX)),
+            waits: Arc::new(Semaphore::new(HTTP2_STREAMS_MAX as usize)),
             reads: Semaphore::new(HTTP2_READS_MAX),
         })
     }
 
     pub(crate) fn now(&self) -> Moment {
         self.activity.now()
+    }
+
+    /// Returns whether so many requests wait that further ones belong on another connection.
+    pub(crate) fn has_too_many_waits(&self) -> bool {
+        HTTP2_STREAMS_MAX as usize - self.waits.available_permits() > HTTP2_WAITS_MAX
     }
 
     /// Returns what a body did since the last call.
@@ -273,7 +280,7 @@ pub(super) fn wait_permit(
 ) -> Result<OwnedSemaphorePermit, HttpError> {
     Arc::clone(waits).try_acquire_owned().map_err(|_full| {
         let detail = format!(
-            "{HTTP2_WAITS_MAX} requests of this HTTP/2 connection already wait for changes or locks: \
+            "{HTTP2_STREAMS_MAX} requests of this HTTP/2 connection already wait for changes or locks: \
              open another connection"
         );
         HttpError::refused(code, detail)

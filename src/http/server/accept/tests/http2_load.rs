@@ -6,7 +6,7 @@ use axum::Extension;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::StatusCode;
 use axum::routing::{post, put};
-use futures_util::future::{join_all, pending};
+use futures_util::future::join_all;
 use h2::client::ResponseFuture;
 
 use super::http2::{H2Sender, connected_with_window, request};
@@ -117,12 +117,15 @@ async fn continue_is_sent_only_if_the_body_is_wanted() {
 async fn requests_that_wait_never_keep_out_short_ones() {
     let lock = |client: Extension<MayWait>| async move {
         match client.waits() {
-            Ok(_permit) => pending().await,
+            Ok(_permit) => {
+                tokio::time::sleep(Duration::from_secs(3_600)).await;
+                StatusCode::OK
+            }
             Err(_) => StatusCode::SERVICE_UNAVAILABLE,
         }
     };
-    let router =
-        done().route("/v1/ns/a/watch", get(pending::<()>)).route("/v1/ns/a/lock", post(lock));
+    let watch = || tokio::time::sleep(Duration::from_secs(3_600));
+    let router = done().route("/v1/ns/a/watch", get(watch)).route("/v1/ns/a/lock", post(lock));
     let sender = connected(router).await;
     let kinds = [("GET", "/v1/ns/a/watch"), ("POST", "/v1/ns/a/lock")];
     let mut waiting = Vec::new();
@@ -130,16 +133,17 @@ async fn requests_that_wait_never_keep_out_short_ones() {
         waiting.push(begin(&sender, request(method, path), false).await);
     }
     settled().await;
-    let follows =
-        [("GET", "/v1/cluster/overview?follow=1"), ("GET", "/v1/ns/a/conflicts?follow=1")];
-    for (method, path) in kinds.into_iter().chain(follows) {
-        assert_eq!(status(&sender, method, path).await, 503, "{path}");
-    }
     assert_eq!(status(&sender, "GET", "/").await, 200);
-    // A request that ends makes room for another one.
-    drop(waiting.pop());
+    // A pool puts requests on a connection as long as that has free streams. None of them may fail.
+    for (method, path) in kinds.into_iter().cycle().take(100) {
+        waiting.push(begin(&sender, request(method, path), false).await);
+    }
     settled().await;
-    assert_eq!(status(&sender, "GET", "/v1/ns/a/trace").await, 404);
+    let refusal = sender.clone().ready().await.unwrap_err();
+    assert!(refusal.is_go_away() && refusal.reason() == Some(h2::Reason::NO_ERROR), "{refusal}");
+    for (response, _body) in waiting {
+        assert_eq!(response.await.unwrap().status(), 200);
+    }
 }
 
 #[tokio::test(start_paused = true)]
