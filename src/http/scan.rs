@@ -12,11 +12,12 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use serde::Serialize;
 
 use crate::limits::SCAN_LIMIT_DEFAULT;
 use tetrarch_service::{
-    ErrorCode, Item, KeyRange, ReadMode, RowFields, ScanRequest, ScanStream, Session,
+    CursorRoom, ErrorCode, Item, KeyRange, ReadMode, RowFields, ScanRequest, ScanStream, Session,
 };
 use tetrarch_wire::{
     ENTRY_TYPE, KV_CONFIRM, NDJSON, PrefixDeleted, ScanEnd, ScanItem, ScanName, ScanPage,
@@ -30,6 +31,7 @@ use super::server::concurrency_limits::Place;
 use super::server::error::HttpError;
 use super::server::json_text::JsonText;
 use super::server::memory::hold;
+use super::server::response_head::cursor_room;
 use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext, eventual};
 use crate::parameters::query::{
@@ -94,10 +96,13 @@ pub(super) async fn list(
         return Ok(with_headers(state, request_ctx, response, read, view));
     }
     let limit = limit.unwrap_or(SCAN_LIMIT_DEFAULT);
-    let scanned = state
-        .service
-        .scan(&namespace, request, limit, cursor.as_deref(), request_ctx.context())
-        .await?;
+    let (service, context) = (&state.service, || request_ctx.context());
+    let mut scanned =
+        service.scan(&namespace, request.clone(), limit, cursor.as_deref(), context()).await?;
+    if scanned.next.is_some() {
+        let room = room_in_link(&parts, request_ctx, &scanned.view);
+        service.shorten_cursor(&namespace, request, &mut scanned, room, context()).boxed().await;
+    }
     let link = scanned.next.as_ref().and_then(|next| link(&parts, next));
     let page = ScanPage {
         items: Some(scanned.items.iter().map(scan_item).collect()),
@@ -170,6 +175,17 @@ pub(super) fn link(parts: &Parts, next: &str) -> Option<HeaderValue> {
     let cursor = format!("{}={next}", CURSOR.name());
     all.push(&cursor);
     HeaderValue::try_from(format!("<{}?{}>; rel=\"next\"", parts.uri.path(), all.join("&"))).ok()
+}
+
+/// Returns the room for the cursor in the link of a page that reflects `seen`.
+pub(super) fn room_in_link(
+    parts: &Parts,
+    request_ctx: &RequestContext,
+    seen: &Session,
+) -> CursorRoom {
+    let mut session = request_ctx.session.clone();
+    session.merge(seen);
+    cursor_room(parts, session.to_string().len() + link(parts, "").map_or(0, |link| link.len()))
 }
 
 fn scan_item(item: &Item) -> ScanItem {

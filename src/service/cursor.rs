@@ -106,6 +106,11 @@ impl ScanCursor {
         Self { edge, ..open(SCAN, text).unwrap() }.encode()
     }
 
+    /// Parses a cursor that this node has just made.
+    pub(super) fn decode_own(text: &str) -> Option<Self> {
+        open(SCAN, text).ok()
+    }
+
     /// Parses a cursor of this query.
     pub(super) fn decode(text: &str, scope: CursorScope, query: u64) -> Result<Self, CursorError> {
         let cursor: Self = open(SCAN, text)?;

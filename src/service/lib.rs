@@ -95,7 +95,9 @@ pub use response::{
 };
 pub use routing::forward::ceil_ms;
 pub use routing::rpc_server::ServiceRpcServer;
-pub use scan::{CountResult, Item, KeyRange, RangeDeleted, ScanPage, ScanRequest, ScanStream};
+pub use scan::{
+    CountResult, CursorRoom, Item, KeyRange, RangeDeleted, ScanPage, ScanRequest, ScanStream,
+};
 pub use session::{Session, SessionError};
 pub use upgrade::UpgradeInfo;
 pub use usage::Usage;

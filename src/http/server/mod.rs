@@ -13,5 +13,5 @@ pub(crate) mod json_text;
 pub(crate) mod memory;
 pub(crate) mod middleware;
 pub(crate) mod parse_limits;
-mod response_head;
+pub(crate) mod response_head;
 pub(crate) mod response_headers;

@@ -2,9 +2,12 @@
 //!
 //! Promises: with `X-Forwarded-Prefix` the paths in `Location` and `Link` begin with that prefix,
 //! and never name another host. Behind a proxy a head has at most [`RESPONSE_HEAD_BYTES`] if that can
-//! be reached by leaving out [`OPTIONAL`] headers. Other clients get all headers.
+//! be reached by leaving out [`OPTIONAL`] headers. Other clients get all headers. `Link` is never left
+//! out: a client that pages by it would take its absence for the end of the scan.
 
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Version, header};
+use tetrarch_service::CursorRoom;
 use tetrarch_wire::KV_VECTOR;
 
 use crate::limits::{FORWARDED_PREFIX_BYTES_MAX, RESPONSE_HEAD_BYTES};
@@ -12,14 +15,17 @@ use crate::limits::{FORWARDED_PREFIX_BYTES_MAX, RESPONSE_HEAD_BYTES};
 const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 
 /// The headers that can be long and that a client can do without, in the order in which they are left
-/// out: it knows the key, a route returns the vector, and the body has the cursor.
-const OPTIONAL: [&str; 3] = ["location", KV_VECTOR, "link"];
+/// out: it knows the key, and a route returns the vector.
+const OPTIONAL: [&str; 2] = ["location", KV_VECTOR];
 
 /// The headers by which proxies show themselves.
 const FORWARDED: [&str; 3] = ["x-forwarded-for", "x-real-ip", "forwarded"];
 
 /// Room for the status line and for the headers that the HTTP library adds.
 const LIBRARY_BYTES: usize = 160;
+
+/// Room for the names of the headers of a page of a scan, and for their short values.
+const PAGE_HEADERS_BYTES: usize = 1024;
 
 /// What a request shows of the proxy that it came through.
 #[derive(Debug)]
@@ -31,11 +37,14 @@ pub(super) struct Proxy {
 
 impl Proxy {
     pub(super) fn of<B>(request: &Request<B>) -> Self {
-        let headers = request.headers();
+        Self::of_head(request.version(), request.headers())
+    }
+
+    fn of_head(version: Version, headers: &HeaderMap) -> Self {
         let is_forwarded = || FORWARDED.iter().any(|name| headers.contains_key(*name));
         // nginx speaks HTTP/1.0 while it has its defaults, among them the small buffer. Another proxy
-        // may pass a long `Link`, and a client that pages by it would take its absence for the end.
-        let optional = match request.version() {
+        // may have a larger one.
+        let optional = match version {
             Version::HTTP_10 => OPTIONAL.len(),
             _ if is_forwarded() => 1,
             _ => 0,
@@ -69,6 +78,18 @@ impl Prefix {
         {
             *value = longer;
         }
+    }
+}
+
+/// Returns the room for the cursor in the head of a page, whose session and link without the cursor have
+/// `other_bytes`.
+pub(crate) fn cursor_room(parts: &Parts, other_bytes: usize) -> CursorRoom {
+    let proxy = Proxy::of_head(parts.version, &parts.headers);
+    let prefix_bytes = proxy.prefix.map_or(0, |prefix| prefix.0.len());
+    let taken = LIBRARY_BYTES + PAGE_HEADERS_BYTES + prefix_bytes + other_bytes;
+    CursorRoom {
+        bytes: RESPONSE_HEAD_BYTES.saturating_sub(taken),
+        may_end_earlier: proxy.optional > 0,
     }
 }
 
@@ -128,14 +149,14 @@ mod tests {
 
     #[test]
     fn only_optional_headers_are_left_out_and_only_if_it_helps() {
-        let kept = |session: usize, link: usize| {
-            let (session, link) = ("s".repeat(session), "l".repeat(link));
-            let mut all = headers(&[("kv-session", &session), ("link", &link), (KV_VECTOR, "v")]);
+        let kept = |link: usize, vector: usize| {
+            let (link, vector) = ("l".repeat(link), "v".repeat(vector));
+            let mut all = headers(&[("link", &link), (KV_VECTOR, &vector)]);
             adapt(&mut all, &Proxy { prefix: None, optional: OPTIONAL.len() });
-            ["kv-session", "link", KV_VECTOR].map(|name| all.contains_key(name))
+            ["link", KV_VECTOR].map(|name| all.contains_key(name))
         };
-        assert_eq!(kept(100, 3_000), [true, true, true]);
-        assert_eq!(kept(1_000, 3_000), [true, false, false]);
-        assert_eq!(kept(5_000, 100), [true, true, true]);
+        assert_eq!(kept(100, 3_000), [true, true]);
+        assert_eq!(kept(1_000, 3_000), [true, false]);
+        assert_eq!(kept(5_000, 100), [true, true]);
     }
 }

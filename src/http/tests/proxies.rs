@@ -51,28 +51,70 @@ async fn paths_in_responses_begin_with_the_forwarded_prefix() {
     assert_eq!(api.with("GET", "/", &prefix, "").await.header("location"), "ui");
 }
 
+/// Sends a request as nginx does by default.
+async fn proxied(api: &TestApi, method: &str, uri: &str) -> Answer {
+    let request = Request::builder().version(axum::http::Version::HTTP_10);
+    api.send(request.method(method).uri(uri).body(Body::empty()).unwrap()).await
+}
+
+fn head_is_short(answer: &Answer) -> bool {
+    let lines = answer.headers.iter().map(|(name, value)| name.as_str().len() + value.len() + 4);
+    lines.sum::<usize>() + 160 <= RESPONSE_HEAD_BYTES
+}
+
+fn items(page: &Answer) -> Vec<Value> {
+    assert_eq!(page.status, 200, "{:?}", page.body);
+    serde_json::from_slice::<Value>(&page.body).unwrap()["items"].as_array().unwrap().clone()
+}
+
+/// Follows `Link` through a proxy. Returns the items, and whether all heads were short.
+async fn paged_by_link(api: &TestApi, first: String) -> (Vec<Value>, bool) {
+    let (mut all, mut are_short, mut next) = (Vec::new(), true, Some(first));
+    while let Some(uri) = next {
+        let page = proxied(api, "GET", &uri).await;
+        all.extend(items(&page));
+        are_short &= head_is_short(&page);
+        next = page.header("link").split_once('>').map(|(uri, _)| uri[1..].to_owned());
+    }
+    (all, are_short)
+}
+
 #[tokio::test(start_paused = true)]
 async fn heads_stay_short_with_long_keys() {
     let api = both_modes().await;
     for namespace in ["default", "e"] {
-        let keys = format!("/v1/ns/{namespace}/keys");
-        let proxied = async |method: &str, uri: String, body: &'static str| {
-            let request = Request::builder().version(axum::http::Version::HTTP_10);
-            api.send(request.method(method).uri(uri).body(Body::from(body)).unwrap()).await
-        };
-        let mut answers = Vec::new();
         for key in ["a".repeat(4_000), "%D1%8F".repeat(700)] {
-            answers.push(proxied("PUT", format!("{keys}/{key}"), "v").await);
+            let made = proxied(&api, "PUT", &format!("/v1/ns/{namespace}/keys/{key}")).await;
+            assert!(made.status == 201 && head_is_short(&made));
         }
-        let direct = api.request("GET", &format!("{keys}?limit=1"), "").await;
-        assert!(direct.header("link").len() > RESPONSE_HEAD_BYTES, "a client may page by it");
-        let page = proxied("GET", format!("{keys}?limit=1"), "").await;
-        assert!(serde_json::from_slice::<Value>(&page.body).unwrap()["next"].is_string());
-        for answer in answers.into_iter().chain([page]) {
-            let lines =
-                answer.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
-            assert!(answer.status < 300 && lines.sum::<usize>() < RESPONSE_HEAD_BYTES);
+        let direct = api.request("GET", &format!("/v1/ns/{namespace}/keys?limit=1"), "").await;
+        assert!(direct.headers.contains_key("link") && head_is_short(&direct));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn paging_by_link_behind_a_proxy_returns_all_long_keys() {
+    let api = both_modes().await;
+    let long = "x".repeat(4_000);
+    for namespace in ["default", "e"] {
+        let keys = format!("/v1/ns/{namespace}/keys");
+        // Only the neighbours that begin with `b` or with `d` have a long common prefix.
+        for key in ["a*", "b*", "b*1", "c*/1", "d*/1", "d*1/", "e", "f*/1", "g*"] {
+            api.request("PUT", &format!("{keys}/{}", key.replace('*', &long)), "v").await;
         }
+        for form in ["", "&reverse=1", "&delimiter=/", "&delimiter=/&reverse=1"] {
+            let all = format!("{keys}?fields=key{form}");
+            let expected = items(&api.request("GET", &all, "").await);
+            assert_eq!(expected.len(), 9);
+            for limit in 1..=4 {
+                let (found, are_short) = paged_by_link(&api, format!("{all}&limit={limit}")).await;
+                assert!(found == expected, "{all}, {limit}: {} items", found.len());
+                // A page of one item cannot end earlier: its link is long, and never missing.
+                assert_eq!(are_short, limit > 1, "{all}, {limit}");
+            }
+        }
+        let direct = api.request("GET", &format!("{keys}?limit=2"), "").await;
+        assert_eq!(items(&direct).len(), 2, "without a proxy a page does not end earlier");
     }
 }
 

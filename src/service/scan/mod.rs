@@ -15,6 +15,7 @@
 pub(crate) mod delete;
 pub(super) mod merge;
 pub(super) mod range;
+mod short_cursor;
 mod stream;
 
 #[cfg(test)]
@@ -44,6 +45,7 @@ use super::{Context, ReadMode, Service};
 pub use delete::RangeDeleted;
 use merge::{MergePlan, MergeScan, MergedItem, ScanStart, edge_of};
 pub use range::KeyRange;
+pub use short_cursor::CursorRoom;
 pub use stream::ScanStream;
 
 /// A scan: its keys, and the form of the result.
