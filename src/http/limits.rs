@@ -143,8 +143,9 @@ pub const FORWARDED_PREFIX_BYTES_MAX: usize = 256;
 /// more uses several connections.
 pub const HTTP2_STREAMS_MAX: u32 = 1024;
 
-/// How many of them may wait for changes or for locks; one more gets 503. The rest is enough for
-/// short requests to fill packets and group commits.
+/// How many of them may wait for changes or for locks; one more makes the node send `GOAWAY`, so
+/// that the client opens another connection. The rest is enough for short requests to fill
+/// packets and group commits.
 pub const HTTP2_WAITS_MAX: usize = HTTP2_STREAMS_MAX as usize / 4 * 3;
 
 /// Other reads of one HTTP/2 connection that are served at the same time; one more waits. Each may

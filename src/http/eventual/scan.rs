@@ -25,7 +25,7 @@ use tetrarch_wire::{
 use super::super::keys::envelope::{json, text_or_64};
 use super::super::parse::Query;
 use super::super::parse::accept::Accept;
-use super::super::scan::{link, prefix_to_delete, range_of, short_line};
+use super::super::scan::{link, prefix_to_delete, range_of, room_in_link, short_line};
 use super::super::server::concurrency_limits::Place;
 use super::super::server::error::HttpError;
 use super::{EventualRequest, read_query, render};
@@ -77,7 +77,13 @@ pub(in super::super) async fn list(
         return Ok(with_headers(eventual, response, &vector));
     }
     let limit = limit.unwrap_or(SCAN_LIMIT_DEFAULT);
-    let scanned = eventual.namespace.scan(&scan, limit, cursor.as_deref(), &context).await?;
+    let mut scanned = eventual.namespace.scan(&scan, limit, cursor.as_deref(), &context).await?;
+    if scanned.next.is_some() {
+        let mut seen = Session::default();
+        seen.note_vector(eventual.namespace.id(), &scanned.vector);
+        let room = room_in_link(parts, &eventual.request_ctx, &seen);
+        Box::pin(eventual.namespace.shorten_cursor(&scan, &mut scanned, room, &context)).await;
+    }
     let link = scanned.next.as_ref().and_then(|next| link(parts, next));
     let item = |found: &EventualScanItem| item(eventual.namespace.id(), found, fields);
     let page = ScanPage {
