@@ -173,7 +173,8 @@ impl OnDisk {
         let mut change = Box::pin(self.node.api.ask("admin", request, body));
         loop {
             let answer = (&mut change).now_or_never();
-            tokio::task::yield_now().await;
+            // The paused clock, which the change needs, advances only while the test sleeps.
+            tokio::time::sleep(Duration::from_millis(1)).await;
             let Ok(line) = self.node.queue.try_recv() else { continue };
             if let Some(answer) = answer {
                 assert!(answer.status < 300, "{:?}", answer.body);
