@@ -1,6 +1,6 @@
 //! Eventual namespaces accept writes at every node, whatever happens to the others, and reach the
 //! same rows: counters and sets are exact at every node, although nodes are killed and paused
-//! meanwhile.
+//! meanwhile. A write whose response is lost never takes effect twice unnoticed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,6 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use reqwest::Method;
+use tetrarch::client::{Client, ClientOptions, HttpVersion, WriteOptions};
+use tetrarch::runtime::Env;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -160,4 +163,80 @@ async fn read(cluster: &Cluster, node: u64, path: &str) -> Answer {
     let answer = cluster.api.get_path(&cluster.url(node), &format!("/v1/ns/{path}")).await.unwrap();
     assert_eq!(answer.status, 200, "{}", answer.text());
     answer
+}
+
+/// Forwards connections to a node, but closes the first one in place of its response. Returns its URL.
+async fn lose_first_response(tasks: &mut JoinSet<()>, node: &str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let node = node.trim_start_matches("http://").to_owned();
+    tasks.spawn(async move {
+        let connect = async || {
+            (listener.accept().await.unwrap().0, TcpStream::connect(&node).await.unwrap())
+        };
+        let (mut client, server) = connect().await;
+        let (mut response, mut request) = server.into_split();
+        let mut first_byte = [0];
+        tokio::select! {
+            sent = tokio::io::copy(&mut client, &mut request) => panic!("the client left: {sent:?}"),
+            received = response.peek(&mut first_byte) => assert_eq!(received.unwrap(), 1),
+        }
+        drop(client);
+        loop {
+            let (mut client, mut server) = connect().await;
+            drop(tokio::io::copy_bidirectional(&mut client, &mut server).await);
+        }
+    });
+    url
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_response_never_makes_a_silent_second_write() {
+    let cluster = Cluster::start(&Shape::default()).await;
+    cluster.wait_leaders_home(1).await;
+    let client = |endpoints: Vec<String>| {
+        let options = ClientOptions { endpoints, timeout: TRIES_FOR, pinned: true };
+        Client::new(options, &Env::system()).unwrap().with_http_version(HttpVersion::Http1)
+    };
+    // Node 2 gets the writes of node 1 only on request.
+    let links = r#"[{"from":1,"to":2,"mode":"manual"},{"from":2,"to":1},{"from":1,"to":3}]"#;
+    let body =
+        format!(r#"{{"name":"e","mode":"eventual","type":"map","topology":{{"links":{links}}}}}"#);
+    let request = cluster.api.request(Method::POST, &format!("{}/v1/namespaces", cluster.url(1)));
+    let created = cluster.api.send(request.body(body)).await.unwrap();
+    assert_eq!(created.status, 201, "{}", created.text());
+    let nodes = [1, 2].map(|node| client(vec![cluster.url(node)]));
+    for node in &nodes {
+        node.put("e", b"ready", "{}".into()).await.unwrap();
+    }
+    let (mut relays, (report, reports)) = (JoinSet::new(), std::sync::mpsc::channel());
+    let mut failing_over = async || {
+        let (first, report) =
+            (lose_first_response(&mut relays, &cluster.url(1)).await, report.clone());
+        client(vec![first, cluster.url(2)])
+            .on_possible_duplicate(move |write| report.send(write.receipt.clone()).unwrap())
+    };
+
+    let (media_type, add) = ("application/kv-op+json", r#"{"fields":{"n":{"add":1}}}"#);
+    let options = WriteOptions::default();
+    let added =
+        failing_over().await.patch_as("e", b"sum", media_type, add, &options).await.unwrap();
+    assert_eq!((added.replayed, added.place.served_by), (true, Some(1)));
+    let put = failing_over().await.put("e", b"put", r#"{"a":1}"#.into()).await.unwrap();
+    assert_eq!((put.replayed, put.place.served_by), (false, Some(2)));
+    let receipt = put.receipt.unwrap();
+    assert_eq!(reports.try_iter().collect::<Vec<_>>(), [receipt.as_str()]);
+
+    nodes[1].ask_pass("e", 1).await.unwrap();
+    for node in &nodes {
+        wait_until("the node names the put, and only the put", async || {
+            let found = node.duplicates("e", b"", None, None).await.unwrap().duplicates;
+            match &found[..] {
+                [one] if one.key.as_deref() == Some("put") && one.receipts[1] == receipt => Ok(()),
+                _ => Err(format!("{found:?}")),
+            }
+        })
+        .await;
+    }
+    assert_eq!(read(&cluster, 2, "e/keys/sum").await.text(), r#"{"n":1}"#);
 }
