@@ -13,6 +13,7 @@
 
 mod chunk;
 mod execute;
+mod inherited;
 mod lines;
 mod parse;
 mod result;
@@ -96,12 +97,15 @@ pub(super) async fn batch(
     };
     let (env, budget) = (state.service.env(), state.service.memory().clone());
     let limits = ChunkLimits::new(&budget, backend.view_bytes_max());
-    let lines = LineReader::new(backend.mode(), body, BATCH_STALL_MAX, &env.tasks, limits);
+    let mut lines = LineReader::new(backend.mode(), body, BATCH_STALL_MAX, &env.tasks, limits);
+    // The number of a line identifies its operation. The coordinator compares the operation itself.
+    let idempotency_key = idempotency::key_of(&parts, &[])?;
+    let context = request_ctx.context_with_idempotency(idempotency_key.clone());
+    lines.inherited = state.service.inherited_lines(&namespace, &context)?;
     let run = BatchRun {
         clock: Arc::clone(&env.clock),
         request_ctx: request_ctx.clone(),
-        // The number of a line identifies its operation. The coordinator compares the operation itself.
-        idempotency_key: idempotency::key_of(&parts, &[])?,
+        idempotency_key,
         namespace,
         backend,
         results: Arc::new(Results::new(&budget, BATCH_RESULTS_BYTES_MAX, BATCH_UNREAD_MAX)),

@@ -23,12 +23,14 @@ use tetrarch_runtime::Tasks;
 use tetrarch_service::eventual::EventualBatchStep;
 use tetrarch_service::limits::MEMORY_SMALL_BYTES;
 use tetrarch_service::memory::{Purpose, Reservation};
+use tetrarch_service::mode_switch::InheritedLines;
 use tetrarch_service::{ErrorCode, KeyStep, Step};
 
 use super::super::access::rights_of;
 use super::super::server::error::HttpError;
 use super::super::server::parse_limits::{is_long, parsed_bytes};
 use super::chunk::{BatchChunk, ChunkLimits, SizedLine};
+use super::inherited::earlier_result;
 use super::parse::{has_only_texts, names_bytes, parse_line, refusal_by_counts};
 
 /// A parsed line.
@@ -148,6 +150,8 @@ pub(super) struct LineReader {
     number: u64,
     chunk: BatchChunk,
     pub(super) limits: ChunkLimits,
+    /// The idempotency records from before a mode switch, if the batch may have some.
+    pub(super) inherited: Option<InheritedLines>,
     /// A line that did not fit into the chunk, and begins the next one.
     carried: Option<SizedLine>,
     /// The memory of the line at the start of the buffer, if it is long.
@@ -175,6 +179,7 @@ impl LineReader {
             number: 0,
             chunk: BatchChunk::default(),
             limits,
+            inherited: None,
             carried: None,
             long_line: None,
             parsing: None,
@@ -316,7 +321,8 @@ impl LineReader {
             }
             return Ok(());
         }
-        let (id, step) = refusal.unwrap_or_else(|| parse_line(self.mode, &text));
+        let earlier = || earlier_result(self.inherited.as_ref()?, self.mode, self.number, &text);
+        let (id, step) = refusal.or_else(earlier).unwrap_or_else(|| parse_line(self.mode, &text));
         let bytes = text.len() + step.as_ref().map_or(0, names_bytes);
         if let Some(memory) = &mut memory {
             memory.resize(BODY_COPIES * bytes);

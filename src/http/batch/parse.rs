@@ -22,7 +22,7 @@ use crate::server::error::HttpError;
 use crate::server::parse_limits::OpCounts;
 
 /// The id of a line, and its operation or refusal.
-type Parsed = (Option<String>, Result<ParsedOp, HttpError>);
+pub(super) type Parsed = (Option<String>, Result<ParsedOp, HttpError>);
 
 /// Returns whether a line has only the members of a plain line, so that parsing it builds no lists.
 pub(super) fn has_only_texts(text: &[u8]) -> bool {

@@ -113,7 +113,11 @@ pub(super) fn all<T>(
     let mut done = done.into_iter();
     for WaitingLine { number, id, refusal, read } in lines {
         let mut result = match refusal {
-            Some(error) => failed(number, error.code, error.detail),
+            Some(error) => BatchResult {
+                outcome: wire_outcome(error.outcome),
+                replayed: error.kv_headers.replayed,
+                ..failed(number, error.code, error.detail)
+            },
             None => match done.next() {
                 Some(done) => convert(number, done),
                 None => {

@@ -1,5 +1,7 @@
 //! Tests of single keys and transactions through the whole router.
 
+mod mode_switch;
+
 use serde_json::{Value, json};
 
 use super::TestApi;

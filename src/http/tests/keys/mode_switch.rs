@@ -1,0 +1,63 @@
+//! Tests of requests that are repeated across a mode switch.
+
+use serde_json::{Value, json};
+
+use crate::HttpOptions;
+use crate::tests::{Answer, TestApi};
+use tetrarch_placement::NamespaceEntry;
+use tetrarch_service::mode_switch::driver;
+use tetrarch_service::testing::World;
+
+const TO_EVENTUAL: &str = r#"{"to":"eventual","type":"counter"}"#;
+const TO_LINEARIZABLE: &str = r#"{"to":"linearizable"}"#;
+
+async fn switch(api: &TestApi, to: &'static str) {
+    assert_eq!(api.request("POST", "/v1/namespaces/n/switch", to).await.status, 202);
+    let mut catalog = api.world.catalog.subscribe();
+    let ended = catalog.wait_for(|catalog| {
+        let entry = catalog.as_ref().and_then(|catalog| catalog.namespace("n"));
+        entry.and_then(NamespaceEntry::active_switch).is_none()
+    });
+    tokio::select! {
+        () = driver::run(api.service.clone()) => unreachable!("the driver never ends"),
+        ended = ended => drop(ended.unwrap()),
+    }
+}
+
+async fn add(api: &TestApi, key: &str) -> Answer {
+    let headers = [("idempotency-key", key), ("content-type", "application/kv-op+json")];
+    api.with("PATCH", "/v1/ns/n/keys/a", &headers, r#"{"add":1}"#).await
+}
+
+/// Adds each number to a key, in a batch; returns code, outcome and `replayed` of each line.
+async fn add_all(api: &TestApi, key: &str, numbers: &[u64]) -> Vec<Value> {
+    let body: String =
+        numbers.iter().map(|n| json!({"patch": "b", "add": n}).to_string() + "\n").collect();
+    let answer = api.with("POST", "/v1/ns/n/batch", &[("idempotency-key", key)], body).await;
+    let lines = serde_json::Deserializer::from_slice(&answer.body).into_iter::<Value>();
+    let summary = |line: Value| json!([line["code"], line["outcome"], line["replayed"] == true]);
+    lines.take(numbers.len()).map(Result::unwrap).map(summary).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn additions_and_batch_lines_count_once_across_mode_switches() {
+    let (world, network) = (World::new(), tetrarch_peer::MemoryNetwork::new(1));
+    let [service, _, _] = [1, 2, 3].map(|node| world.service_of_both(node, &network));
+    let api = TestApi::of(service, world, HttpOptions::default());
+    assert_eq!(api.request("POST", "/v1/namespaces", r#"{"name":"n"}"#).await.status, 201);
+    let executed = json!(["result_not_kept", "applied", true]);
+    let mismatch = json!(["idempotency_mismatch", "not_applied", false]);
+    let new = json!([null, "applied", false]);
+    for (key, to) in [("x", TO_EVENTUAL), ("y", TO_LINEARIZABLE)] {
+        assert!(add(&api, key).await.status < 300);
+        assert_eq!(add_all(&api, key, &[1, 10]).await, [new.clone(), new.clone()]);
+        switch(&api, to).await;
+        let again = add(&api, key).await;
+        assert_eq!((again.status, again.header("kv-replayed")), (409, "?1"));
+        let again = add_all(&api, key, &[1, 20, 100]).await;
+        assert_eq!(again, [executed.clone(), mismatch.clone(), new.clone()]);
+    }
+    assert_eq!(add_all(&api, "x", &[1, 10, 100]).await, vec![executed; 3]);
+    assert_eq!(api.request("GET", "/v1/ns/n/keys/a", "").await.body, "2");
+    assert_eq!(api.request("GET", "/v1/ns/n/keys/b", "").await.body, "222");
+}
