@@ -27,7 +27,11 @@ const WRITES_BEFORE_SWITCH: u64 = 31;
 
 /// Creates a cluster with a namespace.
 async fn cluster(data_type: Option<DataType>) -> (Arc<World>, [Service; 3]) {
-    let (world, network) = (World::new(), MemoryNetwork::new(7));
+    cluster_in(World::new(), data_type).await
+}
+
+async fn cluster_in(world: Arc<World>, data_type: Option<DataType>) -> (Arc<World>, [Service; 3]) {
+    let network = MemoryNetwork::new(7);
     let services = [1, 2, 3].map(|node| world.service_of_both(node, &network));
     let request = NamespaceRequest {
         name: NAME.into(),

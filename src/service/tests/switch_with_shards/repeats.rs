@@ -170,8 +170,9 @@ async fn inherited_records_are_removed_after_their_time() {
 
 #[tokio::test(start_paused = true)]
 async fn switch_copies_no_records_until_the_upgrade_is_finalized() {
-    let (world, services) = cluster(None).await;
+    let world = World::new();
     world.edit_catalog(|catalog| catalog.placement = None);
+    let (world, services) = cluster_in(world, None).await;
     assert_eq!(write(&services[0], keyed(&services[0], "key", 1)).await, Ok(()));
     switch_over(&world, &services).await;
     assert_eq!(write(&services[0], keyed(&services[0], "key", 1)).await, Ok(()));
