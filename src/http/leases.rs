@@ -60,7 +60,7 @@ pub(super) async fn get(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
-    // Whoever is shown the lease of a key or a lock may learn when it ends.
+    // A user who is shown the lease of a key or a lock may learn when it ends.
     if !request_ctx.access.has_any(&[Right::Read, Right::Watch, Right::Write, Right::Lock]) {
         let detail = format!(
             "user {} lacks the right `read`, `watch`, `write` or `lock` in any namespace: an \

@@ -82,6 +82,8 @@ struct State {
     /// node.
     replica_reads: u64,
     links: BTreeMap<NodeId, LinkState>,
+    /// The time that a call to another node takes.
+    round_trip: Duration,
     services: BTreeMap<NodeId, Service>,
     forwards: Vec<NodeId>,
     age: Option<Duration>,
@@ -128,6 +130,7 @@ impl World {
                 silent: None,
                 replica_reads: 0,
                 links: BTreeMap::new(),
+                round_trip: Duration::ZERO,
                 services: BTreeMap::new(),
                 forwards: Vec::new(),
                 age: Some(Duration::from_millis(20)),

@@ -1,23 +1,28 @@
 //! Decides who may renew a lease, end it, or attach to it.
 //!
-//! | the lease | may be used by |
-//! |---|---|
-//! | any | an administrator of the cluster |
-//! | has an owner | the owner; a user with the rights to everything that is attached, if something is |
-//! | has none | a user with the rights to everything that is attached; renewed by one with the rights to a part |
+//! | the lease | may be renewed or attached to by | may be ended by |
+//! |---|---|---|
+//! | any | an administrator of the cluster | the same; a user with `delete` and `lock` everywhere |
+//! | has an owner | the owner; a user with the rights to all that is attached, if something is | the owner |
+//! | has none | a user with the rights to all that is attached; for a renewal, to a part | a user with the rights to all that is attached |
+//!
+//! The rights to what is attached do not allow ending the lease of another user: any group may attach
+//! a key between the check and the end, and the owner group does not learn of that.
 //!
 //! A lease has no owner if it is that of one key, or if it was granted without a user or before the
-//! cluster had catalog format 3. Whoever may write its keys may have granted it, so `write` is then
-//! enough to end it, where otherwise `delete` is needed. Several users may have attached to it, so
+//! cluster had catalog format 3. Each user who may write its keys may have granted it, so such a user
+//! counts as its owner, and `write` is enough to end it. Several users may have attached to it, so
 //! each of them can keep it alive.
 //!
 //! Promises: a refusal names no key, and rests on the newest rows. Relies on: the owner of a lease
 //! never changes, so any replica can confirm it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::future::try_join;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
 use tetrarch_model::limits::LEASE_KEYS_MAX;
@@ -54,7 +59,7 @@ pub(crate) enum LeaseCheck {
     Missing,
 }
 
-/// Who may attach to leases of which they are not the owner, as found a moment ago. Without it each
+/// The users who may attach to leases of which they are not the owner, as found a moment ago. Without it each
 /// write of a batch would read all groups.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseApprovals(Mutex<BTreeMap<(LeaseId, String), (Access, Moment)>>);
@@ -116,6 +121,24 @@ enum Attached {
     Forbidden,
 }
 
+/// The owner of a lease.
+enum Owner {
+    /// The lease does not exist.
+    NoLease,
+    Nobody,
+    /// The stored form of the user.
+    User(Bytes),
+}
+
+/// Returns whether a client may remove all keys and locks, also of future namespaces.
+fn may_end_any_lease(access: &Access) -> bool {
+    let Access::Of(grant) = access else { return true };
+    [Right::Delete, Right::Lock].iter().all(|right| {
+        let mut rules = grant.rules().iter().filter(|rule| rule.rights.contains(right));
+        rules.any(|rule| rule.namespace == "*" && rule.prefix.is_empty())
+    })
+}
+
 impl Service {
     /// Refuses a client that may not use a lease in this way.
     pub(crate) async fn check_lease_use(
@@ -128,9 +151,13 @@ impl Service {
         let Some(name) = access.user().filter(|_| !access.allows_cluster()) else {
             return Ok(LeaseCheck::Allowed);
         };
+        if wanted == LeaseUse::End && may_end_any_lease(access) {
+            return Ok(LeaseCheck::Allowed);
+        }
         let user = access.identity().map(|identity| lease_user(&identity).encode());
-        let user_key = lease_user_key(id);
-        if self.lease_row(id, &user_key, StalenessBound::Stale, context).await? == user {
+        let (stale, user_key) = (StalenessBound::Stale, lease_user_key(id));
+        let (_, known_owner) = self.lease_row(id, &user_key, stale, 0, context).await?;
+        if known_owner == user {
             return Ok(LeaseCheck::Allowed);
         }
         let (approvals, approval) = (&self.coordinator.lease_approvals, (id, name.to_owned()));
@@ -138,17 +165,29 @@ impl Service {
         if wanted == LeaseUse::Attach && approvals.has(&approval, access, now) {
             return Ok(LeaseCheck::Allowed);
         }
-        // The lease first: if it exists, the row of its owner is stored too.
-        let newest = StalenessBound::Linearizable;
-        if self.lease_row(id, &lease_key(id), newest, context).await?.is_none() {
-            return Ok(LeaseCheck::Missing);
+        // If a replica has the lease, the groups are read while the owner group confirms it.
+        let had_owner = known_owner.is_some();
+        let is_known =
+            had_owner || self.lease_row(id, &lease_key(id), stale, 0, context).await?.1.is_some();
+        let mut rights =
+            self.has_rights_to_attached(id, wanted, had_owner, context).boxed().shared();
+        let mut confirming = self.newest_owner(id, context).boxed();
+        let found = tokio::select! {
+            biased;
+            found = &mut confirming => found,
+            _ = rights.clone(), if is_known => confirming.await,
+        };
+        let has_owner = match found? {
+            Owner::NoLease => return Ok(LeaseCheck::Missing),
+            Owner::User(owner) if Some(&owner) == user.as_ref() => return Ok(LeaseCheck::Allowed),
+            Owner::User(_) => true,
+            Owner::Nobody => false,
+        };
+        if has_owner != had_owner {
+            rights = self.has_rights_to_attached(id, wanted, has_owner, context).boxed().shared();
         }
-        let owner = self.lease_row(id, &user_key, newest, context).await?;
-        if owner == user {
-            return Ok(LeaseCheck::Allowed);
-        }
-        if !self.has_rights_to_attached(id, wanted, owner.is_some(), context).await? {
-            return Err(forbidden(name, id, wanted));
+        if !rights.await? {
+            return Err(forbidden(name, id, wanted, has_owner));
         }
         if wanted == LeaseUse::Attach {
             approvals.add(approval, access, now);
@@ -156,20 +195,33 @@ impl Service {
         Ok(LeaseCheck::Allowed)
     }
 
-    /// Reads a row from the owner group of a lease.
+    /// Returns the owner of a lease by the newest state of its group.
+    async fn newest_owner(&self, id: LeaseId, context: &Context) -> Result<Owner, ServiceError> {
+        let (newest, stale) = (StalenessBound::Linearizable, StalenessBound::Stale);
+        let (index, lease) = self.lease_row(id, &lease_key(id), newest, 0, context).await?;
+        if lease.is_none() {
+            return Ok(Owner::NoLease);
+        }
+        // A replica that has the lease has the row of its owner too.
+        let (_, owner) = self.lease_row(id, &lease_user_key(id), stale, index, context).await?;
+        Ok(owner.map_or(Owner::Nobody, Owner::User))
+    }
+
+    /// Reads a row from the owner group of a lease; returns it with the index of the read.
     async fn lease_row(
         &self,
         id: LeaseId,
         key: &Bytes,
         staleness: StalenessBound,
+        min_index: u64,
         context: &Context,
-    ) -> Result<Option<Bytes>, ServiceError> {
+    ) -> Result<(u64, Option<Bytes>), ServiceError> {
         let row_read_for = |_: &RoutingTable| {
-            Ok(RowRead { slot: id.slot(), key: key.clone(), staleness, min_index: 0 })
+            Ok(RowRead { slot: id.slot(), key: key.clone(), staleness, min_index })
         };
         let result = self.read_row(&row_read_for, context).await?;
         match result.response {
-            GroupResponse::Read { row, .. } => Ok(row),
+            GroupResponse::Read { index, row, .. } => Ok((index, row)),
             _ => Err(internal(result.group, "a lease read got a response of another kind")),
         }
     }
@@ -183,34 +235,38 @@ impl Service {
     ) -> Result<bool, ServiceError> {
         let key_rights: &[Right] = match (wanted, has_owner) {
             (LeaseUse::Renew | LeaseUse::Attach, _) => &[Right::Write],
-            (LeaseUse::End, true) => &[Right::Delete],
+            (LeaseUse::End, true) => return Ok(false),
             (LeaseUse::End, false) => &[Right::Delete, Right::Write],
         };
         let needs_part = wanted == LeaseUse::Renew && !has_owner;
         let decisive = if needs_part { Attached::Allowed } else { Attached::Forbidden };
+        let attached = |routes: Arc<RoutingTable>, is_newest| async move {
+            self.attached(id, key_rights, decisive, (&routes, is_newest), context).await
+        };
+        let known = self.coordinator.wait_for_catalog(context).await?;
         // The holder of a lease without an owner can renew it while other groups have no leader.
-        if needs_part && self.attached(id, key_rights, decisive, false, context).await? == decisive
-        {
+        if needs_part && attached(Arc::clone(&known), false).await? == decisive {
             return Ok(true);
         }
-        let found = self.attached(id, key_rights, decisive, true, context).await?;
+        let epoch = known.catalog.epoch;
+        let (newest, mut found) =
+            try_join(self.newest_routes(context), attached(known, true)).await?;
+        if newest.catalog.epoch != epoch {
+            // The test may have lacked a namespace or a group.
+            found = attached(newest, true).await?;
+        }
         Ok(found == Attached::Allowed || (found == Attached::Nothing && !has_owner))
     }
 
-    /// Tests what is attached to a lease in all groups.
+    /// Tests what is attached to a lease in all groups of a catalog.
     async fn attached(
         &self,
         id: LeaseId,
         key_rights: &'static [Right],
         decisive: Attached,
-        is_newest: bool,
+        (routes, is_newest): (&RoutingTable, bool),
         context: &Context,
     ) -> Result<Attached, ServiceError> {
-        let routes = if is_newest {
-            self.newest_routes(context).await?
-        } else {
-            self.coordinator.wait_for_catalog(context).await?
-        };
         let catalog = &routes.catalog;
         let names = catalog.namespaces.iter().map(|(name, entry)| (entry.id, name.as_str()));
         let test =
@@ -272,16 +328,17 @@ impl Service {
     }
 }
 
-fn forbidden(user: &str, id: LeaseId, wanted: LeaseUse) -> ServiceError {
-    let (verb, right) = match wanted {
-        LeaseUse::Renew => ("renew", Right::Write),
-        LeaseUse::Attach => ("attach to", Right::Write),
-        LeaseUse::End => ("end", Right::Delete),
+fn forbidden(user: &str, id: LeaseId, wanted: LeaseUse, has_owner: bool) -> ServiceError {
+    let attached = "the right `write` for all its keys and `lock` for all its locks";
+    let (verb, rights) = match wanted {
+        LeaseUse::Renew => ("renew", attached),
+        LeaseUse::Attach => ("attach to", attached),
+        LeaseUse::End if has_owner => ("end", "the rights `delete` and `lock` for all namespaces"),
+        LeaseUse::End => ("end", attached),
     };
+    let owner = if has_owner { "the user who granted it, or " } else { "" };
     let reason = format!(
-        "user {user} may not {verb} lease {id}: that needs the user who granted it, or the right \
-         `{}` for all its keys and `lock` for all its locks; use a lease of your own",
-        right.name()
+        "user {user} may not {verb} lease {id}: that needs {owner}{rights}; use a lease of your own"
     );
     ErrorKind::Rejected { code: ErrorCode::Forbidden, reason }.into()
 }

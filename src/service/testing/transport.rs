@@ -20,6 +20,13 @@ pub(super) struct FakeTransport {
     pub(super) node: NodeId,
 }
 
+impl World {
+    /// Delays each call to another node by this time.
+    pub fn set_round_trip(&self, time: Duration) {
+        self.state.lock().round_trip = time;
+    }
+}
+
 #[async_trait]
 impl Transport for FakeTransport {
     async fn call(
@@ -30,6 +37,10 @@ impl Transport for FakeTransport {
         body: Bytes,
         _: Duration,
     ) -> Result<Bytes, PeerError> {
+        let round_trip = self.world.state.lock().round_trip;
+        if !round_trip.is_zero() {
+            tokio::time::sleep(round_trip).await;
+        }
         let (service, link) = {
             let mut state = self.world.state.lock();
             if channel == FORWARD {

@@ -91,12 +91,69 @@ async fn lease_is_used_only_by_its_owner_or_with_the_rights() {
     partly.assert_refused(id, "ann/1").await;
     assert_eq!([ann.renew(id).await, peer.renew(id).await], ["ok"; 2]);
     assert_eq!(peer.put("ann/x", KeyExpiry::Lease(id)).await, "ok");
-    assert_eq!(peer.end(id).await, "forbidden", "it needs `delete`");
-    assert_eq!(User::new(&leader, "cleaner", "ann/", &[Right::Delete]).end(id).await, "ok");
+    for (prefix, rights, result) in [
+        ("ann/", &[Right::Delete, Right::Lock][..], "forbidden"),
+        ("", WORKER, "forbidden"),
+        ("", &[Right::Delete], "forbidden"),
+        ("", &[Right::Delete, Right::Lock], "ok"),
+    ] {
+        assert_eq!(User::new(&leader, "cleaner", prefix, rights).end(id).await, result);
+    }
     assert_eq!([ann.renew(id).await, bob.end(id).await], ["lease_not_found"; 2]);
 
     let admin = User::new(&leader, "admin", "", &[Right::Admin]);
     assert_eq!([ann.end(ann.grant().await).await, admin.end(ann.grant().await).await], ["ok"; 2]);
+}
+
+const ROUND_TRIP: Duration = Duration::from_millis(100);
+
+#[tokio::test(start_paused = true)]
+async fn key_attached_during_the_check_is_not_deleted_without_rights() {
+    for round_trips in 0..6 {
+        let world = World::new();
+        let ann = User::new(&world.service(1, true), "ann", "", WORKER);
+        let rights = [Right::Delete, Right::Lock];
+        let cleaner = User::new(&world.service(2, true), "cleaner", "old/", &rights);
+        let id = ann.grant().await;
+        assert_eq!(ann.put("old/key", KeyExpiry::Lease(id)).await, "ok");
+        world.set_round_trip(ROUND_TRIP);
+        let attach = async {
+            tokio::time::sleep(ROUND_TRIP * round_trips + ROUND_TRIP / 2).await;
+            ann.put("new/key", KeyExpiry::Lease(id)).await
+        };
+        assert_ne!(tokio::join!(cleaner.end(id), attach), ("ok", "ok"), "after {round_trips}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rights_to_a_lease_are_checked_in_one_round_trip() {
+    let world = World::new();
+    let leader = world.service(1, true);
+    let ann = User::new(&leader, "ann", "ann/", WORKER);
+    let peer = User::new(&world.service(2, true), "peer", "ann/", WORKER);
+    let without_owner = leader.lease_grant(TTL, None, within(&leader, 1_000)).await.unwrap().id;
+    let owned = ann.grant().await;
+    assert_eq!(ann.put("ann/key", KeyExpiry::Lease(owned)).await, "ok");
+    world.set_round_trip(ROUND_TRIP);
+    for id in [owned, without_owner] {
+        let start = tokio::time::Instant::now();
+        assert_eq!(peer.renew(id).await, "ok");
+        assert_eq!(start.elapsed(), 2 * ROUND_TRIP, "one for the check, one for the renewal");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lagging_replica_does_not_hide_the_owner_of_a_lease() {
+    let world = World::new();
+    let ann = User::new(&world.service(1, true), "ann", "ann/", WORKER);
+    let bob = User::new(&world.service(2, true), "bob", "bob/", WORKER);
+    world.hold(2);
+    let id = ann.grant().await;
+    let catch_up = async {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        world.release(2);
+    };
+    assert_eq!(tokio::join!(bob.end(id), catch_up).0, "forbidden");
 }
 
 #[tokio::test(start_paused = true)]
