@@ -2,7 +2,8 @@
 //!
 //! Promises: a token is written to standard output, or to a new file, by the command that creates it,
 //! and to no other place. The command chooses the token, so that it can be repeated when its response
-//! is lost.
+//! is lost. `require` writes its token before it sends the request, so no failure and no signal leaves
+//! a cluster that requires a token which its administrator lacks.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -17,8 +18,8 @@ use serde_json::json;
 use super::namespaces::ClusterArgs;
 use super::{CommandError, print};
 use crate::units::duration_for_node;
-use tetrarch_backup::sha256_hex;
 use tetrarch_client::{Client, ClientError};
+use tetrarch_placement::token_hash;
 use tetrarch_runtime::{Env, random_token};
 use tetrarch_wire::{
     AuthRule, AuthView, Outcome, RoleChange, TokenCreated, TokenRequest, UserChange,
@@ -230,12 +231,11 @@ fn is_zero(duration: &str) -> bool {
 
 /// Returns the id of a token that is given by its id or by itself. The token must not be sent in a path.
 fn token_id(given: &str) -> String {
-    const ID_DIGITS: usize = 12;
     const SHORTEST_TOKEN: usize = 32;
     if given.len() < SHORTEST_TOKEN {
         return given.to_owned();
     }
-    sha256_hex(given.trim().as_bytes()).chars().take(ID_DIGITS).collect()
+    token_hash(given.trim().as_bytes()).id()
 }
 
 async fn revoke(cluster: &ClusterArgs, id: &str, env: &Env) -> Result<(), CommandError> {
@@ -263,6 +263,13 @@ async fn require(
     let request = TokenRequest { user, token: Some(token()?), ..TokenRequest::default() };
     let client = cluster.connection.client(env)?;
     let file = out.open(&request)?;
+    if file.is_none() {
+        print_token(&request, None, cluster.json);
+        if !print::is_complete() {
+            let text = "the token cannot be printed: use --out FILE\nnothing was changed";
+            return Err(CommandError::failed(text));
+        }
+    }
     let mut created = client.require_auth(&request).await;
     if let (Err(error), Some(token)) = (&created, &request.token)
         && error.outcome() == Outcome::Unknown
@@ -273,7 +280,19 @@ async fn require(
         // fails, the outcome stays unknown.
         created = known.require_auth(&request).await.or(created);
     }
-    hand_over(created, &request, file, cluster.json)?;
+    let outcome = created.as_ref().err().map(ClientError::outcome);
+    let result = match file {
+        Some(_) => hand_over(created, &request, file, cluster.json),
+        None => created.map(drop).map_err(|error| CommandError::write(&error)),
+    };
+    result.map_err(|error| {
+        let advice = match outcome {
+            Some(Outcome::NotApplied) => "the new token is not valid",
+            _ => "keep the new token: it may be the only one that works; `tetrarch auth show` with it \
+                  tells whether tokens are required",
+        };
+        CommandError { text: format!("{}\n{advice}", error.text), ..error }
+    })?;
     print::note(match &out.out {
         None => {
             "every request needs a token now: put this one into a file that only you can read, \
@@ -346,37 +365,33 @@ fn remove(path: &Path) {
     drop(std::fs::remove_file(path));
 }
 
-/// Prints a token, or the name of its file. If it is not known whether the cluster has the token, the
-/// user gets it too: it may be the only one that works.
+/// Prints a token, or the name of its file. Unless the cluster surely lacks the token, the user gets it
+/// after a failure too: it may be the only one that works.
 fn hand_over(
     created: Result<TokenCreated, ClientError>,
     request: &TokenRequest,
     file: Option<TokenFile>,
     json: bool,
 ) -> Result<(), CommandError> {
-    let failure = created.as_ref().err().map(CommandError::write);
-    let created = match created {
-        Ok(created) => created,
-        Err(error) if error.outcome() == Outcome::Unknown => {
-            let token = request.token.clone().unwrap_or_default();
-            TokenCreated { user: request.user.clone(), token, ..TokenCreated::default() }
-        }
-        Err(_) => {
-            if let Some(TokenFile(path)) = &file {
-                remove(path);
-            }
-            return failure.map_or(Ok(()), Err);
-        }
-    };
-    match (file, json) {
-        (None, true) => print::json(&json!(created)),
-        (None, false) => print::line(&created.token),
-        (Some(TokenFile(path)), true) => {
-            print::json(&json!({"id": created.id, "user": created.user, "file": path}));
-        }
-        (Some(TokenFile(path)), false) => print::line(path.display()),
+    let path = file.map(|TokenFile(path)| path);
+    if !created.as_ref().is_err_and(|error| error.outcome() == Outcome::NotApplied) {
+        print_token(request, path.as_deref(), json);
+    } else if let Some(path) = &path {
+        remove(path);
     }
-    failure.map_or(Ok(()), Err)
+    created.map(drop).map_err(|error| CommandError::write(&error))
+}
+
+/// Prints the token of a request, or the name of the file that has it.
+fn print_token(request: &TokenRequest, file: Option<&Path>, json: bool) {
+    let (user, token) = (request.user.clone(), request.token.clone().unwrap_or_default());
+    let id = token_hash(token.as_bytes()).id();
+    match (file, json) {
+        (None, true) => print::json(&json!(TokenCreated { id, user, token })),
+        (None, false) => print::line(token),
+        (Some(path), true) => print::json(&json!({"id": id, "user": user, "file": path})),
+        (Some(path), false) => print::line(path.display()),
+    }
 }
 
 fn done(cluster: &ClusterArgs, epoch: u64, text: &str) {

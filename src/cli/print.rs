@@ -131,6 +131,11 @@ pub(super) fn written() -> Result<(), CommandError> {
     }
 }
 
+/// Returns whether all of the result was written so far, also if its reader closed the pipe.
+pub(super) fn is_complete() -> bool {
+    BROKEN.lock().is_none()
+}
+
 /// Waits until standard output can no longer be written, even while nothing is written to it.
 pub(super) async fn lost() {
     tokio::select! {

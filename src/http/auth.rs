@@ -1,7 +1,8 @@
 //! `/v1/auth`: users, tokens and roles.
 //!
-//! Promises: a token is sent back only by the request that creates it, and never logged. Every change
-//! may be repeated. A change that is valid, and hardly what its sender means, is made with a warning.
+//! Promises: a token is sent back only by the request that creates it, and never logged. A generated
+//! token is sent also with an error after which the cluster may have it. Every change may be repeated.
+//! A change that is valid, and hardly what its sender means, is made with a warning.
 
 use axum::extract::Request;
 use axum::http::{HeaderValue, Uri};
@@ -10,7 +11,7 @@ use bytes::Bytes;
 
 use tetrarch_placement::{AccessCommand, AccessState, Right, Rule, TokenEntry, TokenHash};
 use tetrarch_runtime::random_token;
-use tetrarch_service::{Access, ErrorCode, ceil_ms, token_hash};
+use tetrarch_service::{Access, ErrorCode, Outcome, ceil_ms, token_hash};
 use tetrarch_wire::{
     AUTH_PATH, AuthRole, AuthRule, AuthSelf, AuthToken, AuthUser, AuthView, ChangeReply,
     KV_WARNING, RoleChange, TokenCreated, TokenRequest, UserChange, ZERO_TTL_WARNING, name_warning,
@@ -57,7 +58,9 @@ pub(super) async fn own(
 
 /// Requires authentication from now on.
 ///
-/// Returns a token of an administrator, who is created if there is no such user.
+/// Returns a token of an administrator, who is created if there is no such user. A client that sends a
+/// token of its own keeps it even if the response is lost. Otherwise an error with the outcome `unknown`
+/// has the generated token in its member `token`.
 #[utoipa::path(post, path = "/v1/auth/require", operation_id = "require_auth", tag = "auth",
     request_body = TokenRequest,
     responses((status = 200, description = "Every request needs a token now", body = TokenCreated)))]
@@ -69,7 +72,7 @@ pub(super) async fn require(
     let requested: TokenRequest =
         read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
     if requested.token.is_none() {
-        // The response has the only copy of the token, and a group without a majority would prevent it.
+        // The response has the only copy of the token, and many clients discard the body of an error.
         state.service.check_groups_respond(&request_ctx.context()).await?;
     }
     create(state, request_ctx, requested, |hash, token| AccessCommand::Require { hash, token })
@@ -146,6 +149,8 @@ pub(super) async fn delete_role(
 }
 
 /// Creates a token.
+///
+/// An error with the outcome `unknown` has a generated token in its member `token`.
 #[utoipa::path(post, path = "/v1/auth/tokens", operation_id = "create_token", tag = "auth",
     request_body = TokenRequest,
     responses((status = 200, description = "The token, shown this once", body = TokenCreated)))]
@@ -226,6 +231,7 @@ async fn create(
     command: impl FnOnce(TokenHash, TokenEntry) -> AccessCommand,
 ) -> Result<Response, HttpError> {
     let TokenRequest { user, label, ttl, token } = requested;
+    let is_generated = token.is_none();
     let token = match token {
         Some(token) => checked(token)?,
         None => random_token().map_err(|error| no_randomness(&error.to_string()))?,
@@ -240,7 +246,15 @@ async fn create(
     };
     let hash = token_hash(token.as_bytes());
     request_ctx.audit.detail("token_id", &hash.id());
-    state.service.change_access(command(hash, entry), &request_ctx.context()).await?;
+    let changed = state.service.change_access(command(hash, entry), &request_ctx.context()).await;
+    if let Err(error) = changed {
+        let mut error = HttpError::from(error);
+        if is_generated && error.outcome != Outcome::NotApplied {
+            error.detail.push_str("; keep the member `token`, and send it with the repetition");
+            error.extras.token = Some(token);
+        }
+        return Err(error);
+    }
     let warning = ttl.filter(|ttl| ttl.is_zero()).map(|_| ZERO_TTL_WARNING);
     let response = answer(state, request_ctx, TokenCreated { id: hash.id(), user, token });
     Ok(with_warnings(response, request_ctx, warning))

@@ -9,6 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use tetrarch_model::end_of_prefix;
@@ -36,6 +37,13 @@ pub struct AccessState {
 /// The SHA-256 of a token.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TokenHash(pub [u8; 32]);
+
+/// Returns the hash under which the catalog knows a token.
+pub fn token_hash(token: &[u8]) -> TokenHash {
+    let mut hash = [0; 32];
+    hash.copy_from_slice(digest(&SHA256, token).as_ref());
+    TokenHash(hash)
+}
 
 /// How many bytes of a hash name its token.
 const TOKEN_ID_BYTES: usize = 6;

@@ -31,7 +31,9 @@ mod replica_changes;
 pub mod slots;
 pub mod topology;
 
-pub use access::{ADMIN_ROLE, AccessState, Grant, Right, Rule, Rules, TokenEntry, TokenHash};
+pub use access::{
+    ADMIN_ROLE, AccessState, Grant, Right, Rule, Rules, TokenEntry, TokenHash, token_hash,
+};
 pub use access_changes::AccessCommand;
 pub use authorized::Proof;
 pub use catalog::{

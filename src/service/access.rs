@@ -13,9 +13,7 @@ pub(crate) mod table;
 
 use std::sync::Arc;
 
-use ring::digest::{SHA256, digest};
-
-use tetrarch_placement::{AccessState, Grant, Right, TokenHash};
+use tetrarch_placement::{AccessState, Grant, Right};
 
 use super::Service;
 use super::error::ServiceError;
@@ -24,6 +22,7 @@ use super::scan::KeyRange;
 
 pub use admission::Admission;
 pub use changes::TOKEN_FILE_LABEL;
+pub use tetrarch_placement::token_hash;
 
 /// What a client presents to prove who it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,13 +128,6 @@ impl Access {
     pub fn allows_cluster(&self) -> bool {
         self.allows(Grant::allows_cluster)
     }
-}
-
-/// Returns the hash under which the catalog knows a token.
-pub fn token_hash(token: &[u8]) -> TokenHash {
-    let mut hash = [0; 32];
-    hash.copy_from_slice(digest(&SHA256, token).as_ref());
-    TokenHash(hash)
 }
 
 impl Service {

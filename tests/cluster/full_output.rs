@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
 use crate::support::cluster::{Cluster, Shape};
-use crate::support::command::tetrarch;
+use crate::support::command::{tetrarch, tetrarch_with};
 use crate::support::node::binary;
 use crate::support::ports;
 use crate::support::wait::wait_until;
@@ -96,6 +96,27 @@ async fn unwritable_output_fails_the_command() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tokens_are_not_required_unless_the_token_was_printed() {
+    let mut cluster = Cluster::start(&Shape::one_node()).await;
+    cluster.wait_all_ready().await;
+    let url = cluster.url(1);
+    let require = ["auth", "require", "--endpoint", &url];
+    let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
+    let (reader, closed) = std::io::pipe().unwrap();
+    drop(reader);
+    for output in [Stdio::from(full), Stdio::from(closed)] {
+        let mut command = binary();
+        command.args(require).stdin(Stdio::null()).stdout(output).stderr(Stdio::null());
+        let status = tokio::process::Command::from(command).status().await.unwrap();
+        assert_eq!(status.code(), Some(FAILED));
+        assert!(tetrarch(&["kv", "put", "--endpoint", &url, "k", "v"]).await.success);
+    }
+    let variables = [("TETRARCH_TOKEN", tetrarch(&require).await.stdout.trim().to_owned())];
+    let own = tetrarch_with(&variables, &["auth", "whoami", "--endpoint", &url]).await;
+    assert_eq!(own.stdout.lines().next(), Some("admin"), "{}", own.stderr);
 }
 
 #[tokio::test(flavor = "multi_thread")]

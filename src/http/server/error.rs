@@ -28,6 +28,15 @@ pub(crate) struct HttpError {
     pub(crate) extras: Box<ErrorExtras>,
 }
 
+/// The body of an error response.
+#[derive(serde::Serialize)]
+struct ProblemBody<'a> {
+    #[serde(flatten)]
+    problem: &'a Problem,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
+}
+
 /// Members and headers that only some errors have.
 #[derive(Debug, Default)]
 pub(crate) struct ErrorExtras {
@@ -38,6 +47,8 @@ pub(crate) struct ErrorExtras {
     pub(crate) holder: Option<wire::LockHolder>,
     /// The receipt of the write, if it was written in spite of the error.
     pub(crate) receipt: Option<Dot>,
+    /// The token that the node generated, if the cluster may have it in spite of the error.
+    pub(crate) token: Option<String>,
 }
 
 impl HttpError {
@@ -104,8 +115,9 @@ impl HttpError {
         if status == StatusCode::PRECONDITION_FAILED && request_ctx.demands_weak {
             problem.detail = format!("{}; {}", problem.detail, parse::etag::WEAK);
         }
-        let ErrorExtras { etag, revision, receipt, .. } = *self.extras;
-        let body = serde_json::to_vec(&problem).expect("a problem holds only strings and numbers");
+        let ErrorExtras { etag, revision, receipt, token, .. } = *self.extras;
+        let body = serde_json::to_vec(&ProblemBody { problem: &problem, token })
+            .expect("a problem holds only strings and numbers");
         let mut response = Response::new(Body::from(body));
         *response.status_mut() = status;
         let headers = response.headers_mut();
