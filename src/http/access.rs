@@ -21,7 +21,7 @@ use tetrarch_service::{
     Unauthenticated,
 };
 use tetrarch_tls::{CertificateEnd, CertificateOwner};
-use tetrarch_wire::{FINALIZE_PATH, NODES_PATH};
+use tetrarch_wire::{FINALIZE_PATH, IDEMPOTENCY_KEY, NODES_PATH};
 
 use super::keys::read::key_of;
 use super::parse::{Query, lock_of, namespace_text, segment};
@@ -160,6 +160,14 @@ fn decide(
         return Some((Admission::default(), Ok(())));
     }
     let admission = match admitted {
+        Ok(admission)
+            if !request.method.is_safe() && request.headers.contains_key(IDEMPOTENCY_KEY) =>
+        {
+            until_certificate_ends(
+                state.service.name_user(admission, credentials(request)),
+                request,
+            )
+        }
         Ok(admission) => until_certificate_ends(admission, request),
         Err(reason) => return Some((Admission::default(), Err(unauthenticated(reason, request)))),
     };

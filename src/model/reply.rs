@@ -66,6 +66,9 @@ pub enum Reply {
     /// Records after the request's `known_index` have expired, so the group cannot tell whether an
     /// earlier proposal was applied. Nothing was changed. Only in version 2.
     RecordsExpired,
+    /// The request has no user, and several users have made it with its idempotency key. The group
+    /// cannot tell which of them repeats it. Nothing was changed. Only in version 2.
+    SeveralRecords,
 }
 
 /// The result of a write of one key.
@@ -233,6 +236,7 @@ enum Wire<B> {
     ResultNotKept { index: u64, changed: bool },
     RecordsFull { limit: u64 },
     RecordsExpired,
+    SeveralRecords,
 }
 
 const WHAT: &str = "reply";
@@ -260,6 +264,7 @@ impl Reply {
             }
             Self::RecordsFull { limit } => Wire::RecordsFull { limit: *limit },
             Self::RecordsExpired => Wire::RecordsExpired,
+            Self::SeveralRecords => Wire::SeveralRecords,
         };
         codec::seal_whole(&wire, wire.bytes())
     }
@@ -319,6 +324,7 @@ impl Reply {
             Wire::ResultNotKept { index, changed } => Self::ResultNotKept { index, changed },
             Wire::RecordsFull { limit } => Self::RecordsFull { limit },
             Wire::RecordsExpired => Self::RecordsExpired,
+            Wire::SeveralRecords => Self::SeveralRecords,
             Wire::Replayed { .. } => {
                 let reason = "a replayed reply within another".to_owned();
                 return Err(CodecError::Malformed { what: WHAT, reason });
@@ -348,7 +354,8 @@ impl Wire<Bytes> {
             | Self::IdempotencyMismatch
             | Self::ResultNotKept { .. }
             | Self::RecordsFull { .. }
-            | Self::RecordsExpired => 0,
+            | Self::RecordsExpired
+            | Self::SeveralRecords => 0,
         }
     }
 }

@@ -312,3 +312,48 @@ async fn prev_0_needs_no_right_to_read() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn token_names_the_user_of_an_idempotency_key_in_an_open_cluster() {
+    let api = TestApi::new(8);
+    secure(&api.world);
+    let delete = async |token: &str| {
+        let token = format!("Bearer {token}");
+        let headers = [("authorization", token.as_str()), ("idempotency-key", "a")];
+        let answer = api.with("DELETE", KEY, &headers, "").await;
+        (answer.status, !answer.header("kv-replayed").is_empty())
+    };
+    assert_eq!(delete("other").await, (404, false));
+    administer(&api, ("POST", "/v1/auth/open"), Value::Null).await;
+    assert_eq!(api.request("PUT", KEY, "x").await.status, 201);
+    assert_eq!(delete("admin").await, (204, false), "the record is that of another user");
+    assert_eq!([delete("other").await, delete("admin").await], [(404, true), (204, true)]);
+    assert_eq!(delete("unknown").await, (504, false));
+    secure(&api.world);
+    api.world.edit_catalog(|catalog| catalog.epoch += 1);
+    assert_eq!([delete("other").await, delete("admin").await], [(404, true), (204, true)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn error_with_an_unknown_outcome_has_the_generated_token() {
+    let token_in = |answer: &Answer| {
+        let body: Value = serde_json::from_slice(&answer.body).unwrap();
+        body.get("token").map(|token| token.as_str().unwrap().to_owned())
+    };
+    let api = TestApi::new(8);
+    api.world.silence(Some(api.service.route("default", b"k").unwrap().group));
+    let required = api.request("POST", "/v1/auth/require", r#"{"user":"admin"}"#).await;
+    assert_eq!(required.problem().outcome, Outcome::Unknown);
+    let token = token_in(&required).expect("the only token of an administrator");
+    assert!(!required.problem().detail.contains(&token), "clients log the detail");
+    api.world.silence(None);
+    let repeated = json!({"user": "admin", "token": token}).to_string();
+    assert_eq!(api.ask(&token, ("POST", "/v1/auth/require"), &repeated).await.status, 200);
+
+    let refused = api.ask(&token, ("POST", "/v1/auth/tokens"), r#"{"user":"nobody"}"#).await;
+    assert_eq!((refused.problem().outcome, token_in(&refused)), (Outcome::NotApplied, None));
+    api.world.lose_next(u64::MAX);
+    let created = api.ask(&token, ("POST", "/v1/auth/tokens"), r#"{"user":"admin"}"#).await;
+    assert_eq!(created.problem().outcome, Outcome::Unknown);
+    assert_eq!(api.ask(&token_in(&created).unwrap(), ("GET", "/v1/auth"), "").await.status, 200);
+}

@@ -10,7 +10,8 @@
 //! ([`Maintenance::idempotency_up_to`](crate::Maintenance)) or its namespace is deleted. A namespace
 //! with too many records refuses new ones. Until then a request with the same user, key and
 //! fingerprint changes nothing; with another fingerprint it is rejected. A request also finds its
-//! record of version 1, and the one from before authentication was switched on or off. A request of
+//! record of version 1, and the one from before authentication was switched on or off. A request
+//! without a user that fits the records of several users gets none of their results. A request of
 //! version 1 is refused while there are records of version 2, which it could not find.
 //!
 //! A new request reads one absent row and adds one. It also extends the newest list, which is in
@@ -91,24 +92,38 @@ fn find(
     key: &ScopedIdempotencyKey,
 ) -> Result<Option<Reply>, ApplyError> {
     let id = RecordId::of(key, asked.user.as_deref());
-    if let Some(row) = view.get(&id.row_key())? {
-        return Ok(Some(replay(view, key, &row)?.unwrap_or(Reply::IdempotencyMismatch)));
+    let own = view.get(&id.row_key())?;
+    if let Some(row) = &own
+        && fingerprint(row)? == key.fingerprint
+    {
+        return replay(view, key, row).map(Some);
     }
     // Authentication may have been switched on or off since the first attempt. A record of the other
     // kind counts only if it is of the same request.
-    let without_user = || RecordId { user: None, ..id }.row_key();
     let others = match id.user {
         Some(_) if counts.newest_without_user > counts.expired => {
-            view.get(&without_user())?.into_iter().collect()
+            view.get(&row_key(key, None))?.into_iter().collect()
         }
         None if counts.newest_with_user > counts.expired => {
-            let from = without_user();
+            let from = row_key(key, None);
             let to = end_of_prefix(&from).expect("the kind byte is not 0xff");
-            view.scan(&from, &to, RECORD_USERS_MAX)?.into_iter().map(|(_, row)| row).collect()
+            view.scan(&from, &to, RECORD_USERS_MAX + 1)?.into_iter().map(|(_, row)| row).collect()
         }
         _ => Vec::new(),
     };
-    others.iter().find_map(|row| replay(view, key, row).transpose()).transpose()
+    if others.len() > RECORD_USERS_MAX {
+        return Ok(Some(Reply::SeveralRecords));
+    }
+    let mut first = None;
+    for row in &others {
+        if fingerprint(row)? == key.fingerprint && first.replace(row).is_some() {
+            return Ok(Some(Reply::SeveralRecords));
+        }
+    }
+    match first {
+        Some(row) => replay(view, key, row).map(Some),
+        None => Ok(own.map(|_| Reply::IdempotencyMismatch)),
+    }
 }
 
 fn find_version_1(
@@ -125,24 +140,17 @@ fn find_version_1(
     idempotency::lookup(view, key)
 }
 
-/// Returns the reply to a repetition; `None` if the record is of another request.
-fn replay(
-    view: &dyn View,
-    key: &ScopedIdempotencyKey,
-    row: &Bytes,
-) -> Result<Option<Reply>, ApplyError> {
-    let (Record { index, fingerprint, reply, .. }, tail) = Record::decode(row)?;
-    if fingerprint != key.fingerprint {
-        return Ok(None);
-    }
+/// Returns the reply to a repetition of the request in a record.
+fn replay(view: &dyn View, key: &ScopedIdempotencyKey, row: &Bytes) -> Result<Reply, ApplyError> {
+    let (Record { index, reply, .. }, tail) = Record::decode(row)?;
     let bytes = match reply {
         StoredReply::Here => tail,
         StoredReply::Large { changed } => match view.get(&large_reply_key(key.space, index))? {
             Some(bytes) => bytes,
-            None => return Ok(Some(Reply::ResultNotKept { index, changed })),
+            None => return Ok(Reply::ResultNotKept { index, changed }),
         },
     };
-    Ok(Some(Reply::Replayed { index, reply: Box::new(Reply::decode(&bytes)?) }))
+    Ok(Reply::Replayed { index, reply: Box::new(Reply::decode(&bytes)?) })
 }
 
 /// Returns the row key of the record of a user's idempotency key.

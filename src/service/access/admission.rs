@@ -18,7 +18,7 @@ use tetrarch_placement::{CatalogCommand, Grant, Proof};
 
 use super::limits::ACCESS_CATALOG_WAIT_MAX;
 use super::table::AccessTable;
-use super::{Access, Unauthenticated};
+use super::{Access, Credentials, Unauthenticated, token_hash};
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
 use crate::limits::ACCESS_CHECK_MAX;
 use crate::request::Context;
@@ -43,14 +43,15 @@ pub struct Admission(Basis);
 enum Basis {
     #[default]
     Unchecked,
-    Anybody,
+    /// With the user whom the client's token or certificate names, if the request needs that.
+    Anybody(Option<Arc<str>>),
     User(Arc<Identity>),
 }
 
 impl Admission {
     /// Returns the admission of any client, which holds while the cluster requires no tokens.
     pub fn anybody() -> Self {
-        Self(Basis::Anybody)
+        Self(Basis::Anybody(None))
     }
 
     pub(super) fn of(identity: Arc<Identity>) -> Self {
@@ -68,9 +69,14 @@ impl Admission {
     /// Returns what the client may do.
     pub fn access(&self) -> Access {
         match &self.0 {
-            Basis::Unchecked | Basis::Anybody => Access::Open,
+            Basis::Unchecked | Basis::Anybody(_) => Access::Open,
             Basis::User(identity) => Access::Of(Arc::clone(&identity.grant)),
         }
+    }
+
+    /// Returns the user whom the client has named to a cluster that requires no tokens.
+    pub(crate) fn named_user(&self) -> Option<&str> {
+        if let Basis::Anybody(user) = &self.0 { user.as_deref() } else { None }
     }
 
     /// Checks that the client still has all its rights; returns when its proof ends.
@@ -81,7 +87,7 @@ impl Admission {
     ) -> Result<Option<u64>, ErrorKind> {
         let admitted = match &self.0 {
             Basis::User(admitted) if table.is_required => admitted,
-            Basis::Anybody if table.is_required => return Err(rights_changed()),
+            Basis::Anybody(_) if table.is_required => return Err(rights_changed()),
             _ => return Ok(None),
         };
         let has_ended = admitted.ends_ms.is_some_and(|end| end <= now_ms());
@@ -107,6 +113,26 @@ fn rights_changed() -> ErrorKind {
     ErrorKind::Rejected { code: ErrorCode::Unavailable, reason }
 }
 
+impl Service {
+    /// Adds the user whom the credentials name to the admission of any client. That user gets no
+    /// rights by it, but keeps the idempotency keys across `auth open` and `auth require`.
+    pub fn name_user(&self, admission: Admission, credentials: Credentials<'_>) -> Admission {
+        let (Basis::Anybody(_), Some(routes)) = (&admission.0, self.coordinator.routing_table())
+        else {
+            return admission;
+        };
+        let access = &routes.catalog.access;
+        let user = match credentials {
+            Credentials::Token(token) => {
+                access.tokens.get(&token_hash(token)).map(|entry| entry.user.as_str())
+            }
+            Credentials::Certificate(user) => access.users.contains_key(user).then_some(user),
+            Credentials::None | Credentials::Node => None,
+        };
+        Admission(Basis::Anybody(user.map(Arc::from)))
+    }
+}
+
 impl Context {
     /// Returns a change of the catalog in the form in which the system group checks the client's rights.
     pub(crate) fn authorized(
@@ -115,7 +141,7 @@ impl Context {
         command: &CatalogCommand,
     ) -> CatalogCommand {
         let by = match &self.admission.0 {
-            Basis::Anybody if routes.catalog.allows_commands_2() => Proof::None,
+            Basis::Anybody(_) if routes.catalog.allows_commands_2() => Proof::None,
             Basis::User(identity) if routes.catalog.allows_commands_2() => identity.proof.clone(),
             _ => return command.clone(),
         };

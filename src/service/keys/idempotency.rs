@@ -5,7 +5,8 @@
 //! client, at any node, finds the results of the first attempt. Derived and generated keys begin
 //! with a zero byte and never equal a client's key, which is printable. A key in quotes equals the
 //! key without them, also when an earlier release remembers it with quotes. Once the upgrade is
-//! finalized, a key belongs to its user. Relies on the groups to remember the results.
+//! finalized, a key belongs to its user, also while the cluster requires no tokens. Relies on the
+//! groups to remember the results.
 
 pub(crate) mod large_replies;
 pub(crate) mod repeats;
@@ -14,18 +15,21 @@ use bytes::Bytes;
 use ring::digest;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
+use tetrarch_model::limits::RECORD_USERS_MAX;
 use tetrarch_model::{
-    Action, Command, NamespaceId, Request, RequestV2, ScopedIdempotencyKey, Slot,
-    idempotency_row_key, records,
+    Action, Command, GroupId, NamespaceId, Request, RequestV2, ScopedIdempotencyKey, Slot,
+    end_of_prefix, idempotency_row_key, records,
 };
 
 use self::repeats::Version1Write;
 use crate::error::{ErrorKind, ServiceError};
+use crate::limits::SCAN_PAGE_BYTES_MAX;
+use crate::replica_read::{PageQuery, ReplicaQuery, RowFields, read_page, scan_error};
 use crate::request::IdempotencyKey;
-use crate::routing::forward::GroupRequest;
+use crate::routing::forward::{GroupRequest, GroupResponse};
 use crate::routing::retry::RoutedRequest;
 use crate::routing::route::{RoutingTable, Target};
-use crate::{Context, Coordinator, internal};
+use crate::{Context, Coordinator, Service, internal};
 
 /// The longest idempotency key.
 const KEY_BYTES_MAX: usize = 255;
@@ -100,7 +104,8 @@ impl Context {
     }
 
     fn with_user(&self, key: IdempotencyKey) -> IdempotencyKey {
-        let user = self.access.user().map(|user| Bytes::copy_from_slice(user.as_bytes()));
+        let user = self.access.user().or_else(|| self.admission.named_user());
+        let user = user.map(|user| Bytes::copy_from_slice(user.as_bytes()));
         IdempotencyKey { user, ..key }
     }
 }
@@ -154,7 +159,9 @@ impl Coordinator {
         let request = GroupRequest::Propose(command.encode());
         Ok(RoutedRequest { target, request, repeatable: idempotency_key.is_some(), earlier: None })
     }
+}
 
+impl Service {
     /// Returns whether the group has a record by which it answers a request with this key, instead of
     /// executing it.
     pub(crate) async fn has_record(
@@ -165,24 +172,73 @@ impl Coordinator {
         context: &Context,
     ) -> Result<bool, ServiceError> {
         let scoped = key.scoped(scope);
-        let version_1 =
-            key.quoted.iter().chain([&key.key]).map(|key| idempotency_row_key(scope, key));
-        let own = records::row_key(&scoped, key.user.as_deref());
-        for row in [own].into_iter().chain(version_1).collect::<Vec<_>>() {
-            if self.read_record(target, &row, context).await?.1.is_some() {
+        let read =
+            |row: Bytes| async move { self.coordinator.read_record(target, &row, context).await };
+        let (own, row) = read(records::row_key(&scoped, key.user.as_deref())).await?;
+        if row.is_some() {
+            return Ok(true);
+        }
+        for form in key.quoted.clone().into_iter().chain([key.key.clone()]) {
+            if read(idempotency_row_key(scope, &form)).await?.1.is_some() {
                 return Ok(true);
             }
         }
-        if key.user.is_none() {
-            return Ok(false);
+        // Authentication may have been switched on or off since the first attempt.
+        if key.user.is_some() {
+            let (result, row) = read(records::row_key(&scoped, None)).await?;
+            return row.map_or(Ok(false), |row| is_record_of(&scoped, &row, result.group));
         }
-        // The first attempt may be from before authentication was required.
-        let (result, row) =
-            self.read_record(target, &records::row_key(&scoped, None), context).await?;
-        let found = row.as_ref().map(records::fingerprint).transpose();
-        Ok(found.map_err(|error| internal(result.group, &error.to_string()))?
-            == Some(key.fingerprint))
+        let GroupResponse::Read { index, .. } = own.response else {
+            return Err(internal(own.group, "a read of a record got a response of another kind"));
+        };
+        self.has_record_of_any_user(own.group, index, &scoped, context).await
     }
+
+    /// Returns whether some user has made this request, by a replica that has applied `at_least`.
+    async fn has_record_of_any_user(
+        &self,
+        group: GroupId,
+        at_least: u64,
+        key: &ScopedIdempotencyKey,
+        context: &Context,
+    ) -> Result<bool, ServiceError> {
+        let reader = self.query_context.reader.as_ref();
+        // The row keys of the users' records begin with that of the record without a user.
+        let mut from = records::row_key(key, None);
+        let to = end_of_prefix(&from).expect("the kind byte is not 0xff");
+        loop {
+            let query = ReplicaQuery::Page(PageQuery {
+                from,
+                to: to.clone(),
+                reverse: false,
+                at: None,
+                at_least,
+                limit: RECORD_USERS_MAX,
+                bytes_max: SCAN_PAGE_BYTES_MAX,
+                fields: RowFields::Rows,
+                grouping: None,
+            });
+            let page =
+                read_page(reader, group, query, context.deadline).await.map_err(scan_error)?;
+            for row in page.items.iter().filter_map(|item| item.row.as_ref()) {
+                if is_record_of(key, row, group)? {
+                    return Ok(true);
+                }
+            }
+            let Some(next) = page.next else { return Ok(false) };
+            from = next;
+        }
+    }
+}
+
+/// Returns whether a record is that of the same request.
+fn is_record_of(
+    key: &ScopedIdempotencyKey,
+    row: &Bytes,
+    group: GroupId,
+) -> Result<bool, ServiceError> {
+    let found = records::fingerprint(row).map_err(|error| internal(group, &error.to_string()))?;
+    Ok(found == key.fingerprint)
 }
 
 /// Returns the slot of a request; 0 for one that belongs to no slot.

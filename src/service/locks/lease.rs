@@ -209,8 +209,7 @@ impl Service {
         else {
             return Err(error);
         };
-        let has_record =
-            self.coordinator.has_record(Target::Slot(slot), namespace, idempotency_key, context);
+        let has_record = self.has_record(Target::Slot(slot), namespace, idempotency_key, context);
         if has_record.await? { Ok(()) } else { Err(error) }
     }
 

@@ -171,6 +171,16 @@ fn repetition_is_found_after_authentication_is_switched() {
 }
 
 #[test]
+fn request_without_a_user_gets_no_result_of_several_users() {
+    let mut group = Group::new();
+    group.ask(by("ann", keyed("k", add())));
+    group.ask(by("eve", other_request(keyed("k", add()))));
+    assert!(group.replays(keyed("k", add())), "one record is of this request");
+    group.ask(by("bob", keyed("k", add())));
+    assert_eq!((group.ask(keyed("k", add())), group.sum()), (Reply::SeveralRecords, "3".into()));
+}
+
+#[test]
 fn repetition_straddles_the_finalization_in_both_directions() {
     let mut group = Group::new();
     group.run(&request_once("old", 1, add()));

@@ -104,7 +104,8 @@ impl Coordinator {
     ///
     /// # Errors
     ///
-    /// When the group refused this attempt without a record. That says nothing of earlier attempts.
+    /// When the group refused this attempt without a record that is surely its own. That says nothing of
+    /// earlier attempts.
     pub(crate) fn settle(
         &self,
         result: GroupResult,
@@ -123,6 +124,11 @@ impl Coordinator {
                      minutes: repeat the request later"
                 );
                 ErrorKind::Overloaded { reason }
+            }
+            Reply::SeveralRecords => {
+                let reason = "several users have made this request with this Idempotency-Key, and it \
+                              was not executed again: repeat it with the token of its first attempt";
+                ErrorKind::OutcomeUnknown { reason: reason.to_owned() }
             }
             _ if is_uncertain && (*reply == Reply::RecordsExpired || reply.is_over_quota()) => {
                 ErrorKind::OutcomeUnknown {

@@ -174,8 +174,63 @@ async fn users_with_one_key_get_their_own_writes_leases_and_locks() {
     for (user, has_record) in [("ann", true), ("eve", false)] {
         let context = context(user);
         let key = context.key_of_user().unwrap();
-        let found = service.coordinator.has_record(target, entry.id, &key, &context).await;
+        let found = service.has_record(target, entry.id, &key, &context).await;
         assert_eq!(found, Ok(has_record));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repetition_that_fits_two_users_has_an_unknown_outcome() {
+    let service = World::new().service(1, true);
+    let delete =
+        async |context| service.write("default", "k".into(), WriteOp::Delete.into(), context).await;
+    put(&service, 1_000).await.unwrap();
+    let first = delete(by("ann", keyed(&service, "a"))).await.unwrap();
+    assert_eq!(delete(keyed(&service, "a")).await.unwrap().reply, first.reply);
+    assert_ne!(delete(by("bob", keyed(&service, "a"))).await.unwrap().reply, first.reply);
+    put(&service, 1_000).await.unwrap();
+    assert_eq!(delete(keyed(&service, "a")).await.unwrap_err().outcome(), Outcome::Unknown);
+    assert_eq!(version(&service).await, 1, "the key is not deleted again");
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_request_with_the_key_does_not_hide_the_first_attempt() {
+    for is_opened in [true, false] {
+        let service = World::new().service(1, true);
+        let context = |has_user: bool, fingerprint| {
+            let idempotency_key = Some(IdempotencyKey::new("a".into(), [fingerprint; 16]));
+            let context = Context { idempotency_key, ..within(&service, 5_000) };
+            if has_user { by("ann", context) } else { context }
+        };
+        write(&service, context(is_opened, 1)).await.unwrap();
+        assert!(!write(&service, context(!is_opened, 2)).await.unwrap().replayed);
+        assert!(write(&service, context(!is_opened, 1)).await.unwrap().replayed);
+        let third = write(&service, context(!is_opened, 3)).await.unwrap_err();
+        assert_eq!((third.code(), version(&service).await), ("idempotency_mismatch", 2));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_with_an_ended_lease_is_found_after_auth_is_switched() {
+    for is_opened in [true, false] {
+        let service = World::new().service(1, true);
+        let context = |has_user: bool, key| {
+            if has_user { by("ann", keyed(&service, key)) } else { keyed(&service, key) }
+        };
+        let near = Some(("default", Bytes::from_static(b"elsewhere")));
+        let lease = service.lease_grant(TTL, near, within(&service, 5_000)).await.unwrap();
+        let attach = async |context| {
+            let expiry = KeyExpiry::Lease(lease.id);
+            let op = WriteOp::Put { value: Bytes::new(), content_type: None, expiry };
+            service.write("default", "k".into(), op.into(), context).await
+        };
+        assert_ne!(attach(context(is_opened, "a")).await.unwrap().group, lease.group);
+        service.lease_revoke(lease.id, within(&service, 5_000)).await.unwrap();
+        assert!(attach(context(!is_opened, "a")).await.unwrap().replayed);
+        assert_eq!(attach(context(!is_opened, "b")).await.unwrap_err().code(), "lease_not_found");
+        let idempotency_key = Some(IdempotencyKey::new("a".into(), [2; 16]));
+        let other = Context { idempotency_key, ..context(!is_opened, "a") };
+        assert_eq!(attach(other).await.unwrap_err().code(), "lease_not_found");
     }
 }
 
