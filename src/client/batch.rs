@@ -208,7 +208,7 @@ impl Client {
             call.has_patch = batch.has_patch(part);
             call.tried_at.clone_from(&batch.tried_at);
             let answer = self.call(call).await?;
-            if !answer.unknown_at.is_empty() {
+            if answer.is_after_unknown {
                 batch.record_unknown(part);
             }
             unknown_at.extend(answer.unknown_at.iter().cloned());

@@ -41,7 +41,9 @@ pub struct Answer {
     headers: header::HeaderMap,
     /// The unread body of a streaming call.
     pub(super) stream: Option<reqwest::Response>,
-    /// The endpoints at which an earlier try of the call may have taken effect.
+    /// Whether an earlier try of the call may have taken effect.
+    pub(super) is_after_unknown: bool,
+    /// The endpoints at which such a try may have written to an eventual namespace.
     pub(super) unknown_at: Vec<String>,
 }
 
@@ -56,7 +58,15 @@ impl Answer {
         let body = read_body(&mut response, status).await;
         let body = body.map_err(|error| connection_error(endpoint, &error))?;
         let endpoint = endpoint.to_owned();
-        Ok(Self { status, body, endpoint, headers, stream: None, unknown_at: Vec::new() })
+        Ok(Self {
+            status,
+            body,
+            endpoint,
+            headers,
+            stream: None,
+            is_after_unknown: false,
+            unknown_at: Vec::new(),
+        })
     }
 
     /// The text of a header.
@@ -98,6 +108,17 @@ fn may_repeat(call: &Call<'_>, error: &ClientError) -> bool {
     error.is_transient() && (harmless || error.outcome() == Outcome::NotApplied)
 }
 
+/// Whether a try tells its endpoint that another one may have made the write.
+fn is_tried_elsewhere(call: &Call<'_>, endpoint: &str) -> bool {
+    call.has_patch && call.tried_at.as_ref().is_some_and(|first| first != endpoint)
+}
+
+/// Whether an error is that of a node which leaves the write to the node of the first try.
+fn is_left_to_first(call: &Call<'_>, endpoint: &str, error: &ClientError) -> bool {
+    is_tried_elsewhere(call, endpoint)
+        && matches!(error, ClientError::Refused { problem, .. } if problem.code == "undetermined")
+}
+
 impl Client {
     /// Sends a call and retries it where that is safe, until it succeeds or the timeout passes.
     pub(super) async fn call(&self, mut call: Call<'_>) -> Result<Answer, ClientError> {
@@ -122,7 +143,11 @@ impl Client {
                 Ok(answer) if answer.status < 400 => {
                     inner.selector.set_working(&endpoint, true);
                     self.follow_members();
-                    return Ok(self.succeed(Answer { unknown_at, ..answer }));
+                    return Ok(self.succeed(Answer {
+                        is_after_unknown: state.unsure,
+                        unknown_at,
+                        ..answer
+                    }));
                 }
                 Ok(answer) => self.handle_error_response(&mut state, &endpoint, &call, &answer),
                 Err(error) => {
@@ -142,10 +167,12 @@ impl Client {
                 call.try_timeout = Some(remaining);
             }
             let is_unknown = call.changes() && error.outcome() != Outcome::NotApplied;
-            if is_unknown && !unknown_at.contains(&endpoint) {
+            if is_unknown {
                 state.unsure = true;
                 call.tried_at.get_or_insert_with(|| endpoint.clone());
-                unknown_at.push(endpoint.clone());
+                if !is_left_to_first(&call, &endpoint, &error) && !unknown_at.contains(&endpoint) {
+                    unknown_at.push(endpoint.clone());
+                }
             }
             state.record(&endpoint, error, &inner.options.endpoints, clock.now());
             // A cluster that has answered before is probably only briefly unavailable.
@@ -319,7 +346,15 @@ impl Client {
             (body, None)
         };
         let endpoint = endpoint.to_owned();
-        let answer = Answer { status, body, endpoint, headers, stream, unknown_at: Vec::new() };
+        let answer = Answer {
+            status,
+            body,
+            endpoint,
+            headers,
+            stream,
+            is_after_unknown: false,
+            unknown_at: Vec::new(),
+        };
         self.record_headers(call, &answer);
         Ok(answer)
     }
@@ -365,7 +400,7 @@ impl Client {
         if let Repeat::Keyed(key) = &call.repeat {
             request = request.header(IDEMPOTENCY_KEY, key);
         }
-        if call.has_patch && call.tried_at.as_ref().is_some_and(|first| first != endpoint) {
+        if is_tried_elsewhere(call, endpoint) {
             request = request.header(KV_TRIED_ELSEWHERE, "?1");
         }
         if call.session

@@ -349,15 +349,17 @@ async fn empty_key_is_refused_and_dots_go_in_the_query() {
 
 #[tokio::test]
 async fn patch_tells_other_nodes_of_its_unanswered_try() {
+    let line = r#"{"n":1,"status":200,"outcome":"applied","receipt":"r"}"#;
     for is_batch in [false, true] {
         let done = || match is_batch {
-            true => Step::Lines(vec![r#"{"n":1,"status":200,"outcome":"applied"}"#.into()], false),
+            true => Step::Lines(vec![line.into()], false),
             false => Step::Answer(200, "1"),
         };
         let refusals = (0..100).map(|_| Step::Problem(504, "undetermined", "unknown")).collect();
         let (first, at_first) = serve(vec![Step::Lose, done()]).await;
         let (other, at_other) = serve(refusals).await;
-        let client = client(&[&first, &other], 60_000);
+        let client = client(&[&first, &other], 60_000)
+            .on_possible_duplicate(|write| panic!("no other node has made it: {write}"));
         let add = Patch::Add(1.into());
         if is_batch {
             let op = wire::Op { patch: Some("k".to_owned()), ..wire::Op::default() };
