@@ -4,19 +4,23 @@
 //! cursor with a bounded queue; the next item is the smallest head (in reverse the largest), once
 //! every cursor with more items shows one. Promises: each key once, in order; a prefix that several
 //! groups have grouped is one item; every cursor stays at the index of its first page, where there
-//! are views; the buffer is bounded by [`SCAN_BUFFER_BYTES`] and a row for each group. Does not
-//! promise one instant across groups. Relies on [`ReplicaReader`].
+//! are views; the buffer and the pages on their way stay within [`MergeScan::bytes_max`], however many
+//! groups there are: without room the merge drops the rows that it needs last, and reads them again in
+//! their turn. Does not promise one instant across groups. Relies on [`ReplicaReader`].
 
+use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 
+use super::range::after;
 use crate::cursor::Vector;
 use crate::limits::{
     MEMORY_SCAN_BYTES_MAX, SCAN_BUFFER_BYTES, SCAN_CHUNK_BYTES_MIN, SCAN_CHUNK_ROWS_MAX,
-    SCAN_PARALLEL_MAX,
+    SCAN_PAGE_BYTES_MAX, SCAN_PARALLEL_MAX,
 };
 use crate::replica_read::{
     PageItem, PageQuery, PageResponse, PrefixGrouping, ReplicaQuery, ReplicaReadError,
@@ -27,6 +31,9 @@ use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_runtime::planted::{self, Bug};
+
+/// The most bytes of an item beside its key and value.
+const ROW_OVERHEAD: usize = 1024;
 
 /// The parameters of a merge.
 #[derive(Clone, Debug)]
@@ -47,6 +54,19 @@ pub(crate) struct MergePlan {
     pub(crate) hint: usize,
 }
 
+impl MergePlan {
+    /// Returns the most bytes of an item.
+    fn row_bytes(&self) -> usize {
+        let value = if self.fields == RowFields::Keys { 0 } else { VALUE_BYTES_MAX };
+        ROW_OVERHEAD + KEY_BYTES_MAX + value
+    }
+
+    /// Compares row keys in the order of the scan.
+    fn compare(&self, a: &Bytes, b: &Bytes) -> Ordering {
+        if self.reverse { b.cmp(a) } else { a.cmp(b) }
+    }
+}
+
 /// An item with its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MergedItem {
@@ -64,6 +84,8 @@ struct GroupCursor {
     queue: VecDeque<PageItem>,
     /// The start of the next page, or in reverse its end; `None`: there are no more pages.
     next: Option<Bytes>,
+    /// The key of its next item, if that was read and dropped. The queue is then empty.
+    dropped: Option<Bytes>,
     /// The number of items of the last page.
     last_page: usize,
     chunk: usize,
@@ -78,6 +100,12 @@ pub(crate) struct MergeScan {
     /// The next item of each cursor that has one.
     heads: BTreeSet<(Bytes, usize)>,
     chunk_bytes: usize,
+    /// The bytes of the queued items and of the keys of dropped ones.
+    buffered: usize,
+    /// The limit of those bytes, together with the pages on their way.
+    buffer_max: usize,
+    /// The values of `chunk_bytes` and `buffer_max` with as much memory as the merge can use.
+    full_size: (usize, usize),
     epoch: u64,
     /// The row key from which the scan continues after the last item that was taken.
     edge: Option<Bytes>,
@@ -103,6 +131,11 @@ impl MergeScan {
         let groups = vector.len().max(1);
         let chunk = (plan.hint / groups).saturating_add(plan.hint / groups / 4 + 8);
         let chunk = chunk.min(SCAN_CHUNK_ROWS_MAX);
+        let row = plan.row_bytes();
+        let chunk_bytes =
+            (SCAN_BUFFER_BYTES / groups).max(SCAN_CHUNK_BYTES_MIN).min(2 * chunk * row);
+        let buffer_max =
+            (groups * (chunk_bytes + row)).min(MEMORY_SCAN_BYTES_MAX - SCAN_PAGE_BYTES_MAX - row);
         let empty = plan.from >= plan.to;
         let cursor = |(group, index): (GroupId, u64)| GroupCursor {
             group,
@@ -111,6 +144,7 @@ impl MergeScan {
             queue: VecDeque::new(),
             // The first page is requested in any case, since it determines the view.
             next: (!empty || !fixed).then(|| edge.clone()),
+            dropped: None,
             last_page: 0,
             chunk,
         };
@@ -119,7 +153,10 @@ impl MergeScan {
             cursors: vector.into_iter().map(cursor).collect(),
             plan,
             heads: BTreeSet::new(),
-            chunk_bytes: (SCAN_BUFFER_BYTES / groups).max(SCAN_CHUNK_BYTES_MIN),
+            chunk_bytes,
+            buffered: 0,
+            buffer_max,
+            full_size: (chunk_bytes, buffer_max),
             epoch: 0,
             edge: None,
         }
@@ -166,29 +203,41 @@ impl MergeScan {
         Ok(taken)
     }
 
-    /// Returns the memory to reserve for [`Self::take`]: the taken items, the buffer, and a row for
-    /// each group.
+    /// Returns the memory to reserve for [`Self::take`]: the taken items, the buffer, and the pages on
+    /// their way.
     pub(crate) fn bytes_max(&self, limit: usize, bytes: usize) -> usize {
-        let value = if self.plan.fields == RowFields::Keys { 0 } else { VALUE_BYTES_MAX };
-        let row = KEY_BYTES_MAX + value;
-        let of_cursor = |cursor: &GroupCursor| self.chunk_bytes.min(2 * cursor.chunk * row) + row;
-        let buffer: usize = self.cursors.iter().map(of_cursor).sum();
-        (buffer + bytes.min(limit.saturating_mul(row))).min(MEMORY_SCAN_BYTES_MAX)
+        let row = self.plan.row_bytes();
+        self.full_size.1 + (bytes + row).min(limit.saturating_mul(row))
+    }
+
+    /// Fits the buffer into a reservation that also holds the items of a [`Self::take`] of so many
+    /// bytes. With less than [`Self::bytes_max`] the merge reads shorter pages, and fewer at a time.
+    pub(crate) fn fit_into(&mut self, reserved: usize, bytes: usize) {
+        let row = self.plan.row_bytes();
+        let room = reserved.saturating_sub(bytes + row);
+        (self.chunk_bytes, self.buffer_max) = self.full_size;
+        if room < self.buffer_max {
+            let chunk_bytes = (room / 2).saturating_sub(row).max(SCAN_CHUNK_BYTES_MIN);
+            (self.chunk_bytes, self.buffer_max) = (self.chunk_bytes.min(chunk_bytes), room);
+        }
     }
 
     /// Returns the bytes of the items that were read and not taken yet.
-    pub(crate) fn buffered_bytes(&self) -> usize {
-        self.cursors.iter().flat_map(|cursor| &cursor.queue).map(PageItem::bytes).sum()
+    pub(crate) const fn buffered_bytes(&self) -> usize {
+        self.buffered
     }
 
     /// Drops the items that were read and not taken yet; the groups are asked for them again.
     pub(crate) fn forget_buffered(&mut self) {
         let Some(edge) = &self.edge else { return };
-        for cursor in self.cursors.iter_mut().filter(|cursor| !cursor.queue.is_empty()) {
-            cursor.queue = VecDeque::new();
-            cursor.next = Some(edge.clone());
+        for cursor in &mut self.cursors {
+            if cursor.dropped.take().is_some() || !cursor.queue.is_empty() {
+                cursor.queue = VecDeque::new();
+                cursor.next = Some(edge.clone());
+            }
         }
         self.heads.clear();
+        self.buffered = 0;
     }
 
     /// Returns whether every group has sent its last page.
@@ -205,7 +254,17 @@ impl MergeScan {
     }
 
     fn is_ready(&self) -> bool {
-        self.cursors.iter().all(|cursor| !cursor.queue.is_empty() || cursor.next.is_none())
+        !self.cursors.iter().any(|cursor| self.may_be_next(cursor))
+    }
+
+    /// Returns whether the next item of the merge may be one that the cursor has yet to read.
+    fn may_be_next(&self, cursor: &GroupCursor) -> bool {
+        if !cursor.queue.is_empty() || cursor.next.is_none() {
+            return false;
+        }
+        let first = if self.plan.reverse { self.heads.last() } else { self.heads.first() };
+        let known = cursor.dropped.as_ref().zip(first);
+        known.is_none_or(|(dropped, (head, _))| self.plan.compare(dropped, head).is_le())
     }
 
     fn pop(&mut self) -> Option<MergedItem> {
@@ -213,13 +272,14 @@ impl MergeScan {
         let cursor = self.cursors.get_mut(n)?;
         let item = cursor.queue.pop_front()?;
         let group = cursor.group;
+        self.buffered -= item.bytes();
         self.update_heap(n);
         if item.row.is_none() {
             // Other groups may have grouped the same prefix.
             while self.heads.range((key.clone(), 0)..=(key.clone(), usize::MAX)).next().is_some() {
                 let Some((_, other)) = self.pop_smallest() else { break };
                 if let Some(cursor) = self.cursors.get_mut(other) {
-                    cursor.queue.pop_front();
+                    self.buffered -= cursor.queue.pop_front().map_or(0, |same| same.bytes());
                 }
                 self.update_heap(other);
             }
@@ -237,38 +297,91 @@ impl MergeScan {
         }
     }
 
-    /// Requests pages until every cursor with more items shows one. Cursors that will soon be empty
-    /// are refilled too: otherwise the merge would wait for each of them in turn.
+    /// Requests pages until the next item is known, as many at a time as the buffer has room for.
     async fn fill(&mut self, deadline: Moment) -> Result<(), ReplicaReadError> {
+        let reader = Arc::clone(&self.reader);
+        let read = async |(n, group, query)| {
+            (n, read_page(reader.as_ref(), group, ReplicaQuery::Page(query), deadline).await)
+        };
         while !self.is_ready() {
-            let low: Vec<usize> =
-                (0..self.cursors.len()).filter(|n| self.needs_refill(*n)).collect();
-            let queries: Vec<_> = low.into_iter().filter_map(|n| self.page_query(n)).collect();
-            let reader = &self.reader;
-            let mut responses = futures_util::stream::iter(queries)
-                .map(|(n, group, query)| async move {
-                    (
-                        n,
-                        read_page(reader.as_ref(), group, ReplicaQuery::Page(query), deadline)
-                            .await,
-                    )
-                })
-                .buffer_unordered(SCAN_PARALLEL_MAX);
-            let mut found = Vec::new();
-            while let Some((n, response)) = responses.next().await {
-                found.push((n, response?));
+            if !self.has_room_for(1) {
+                self.drop_last_needed();
             }
-            drop(responses);
-            for (n, response) in found {
-                self.queue(n, response);
+            let mut wanted = self.cursors_to_refill().into_iter();
+            let mut running = FuturesUnordered::new();
+            running.extend(wanted.next().and_then(|n| self.page_query(n)).map(&read));
+            loop {
+                while running.len() < SCAN_PARALLEL_MAX
+                    && self.has_room_for(running.len() + 1)
+                    && let Some(n) = wanted.next()
+                {
+                    running.extend(self.page_query(n).map(&read));
+                }
+                let Some((n, response)) = running.next().await else { break };
+                self.queue(n, response?);
             }
         }
         Ok(())
     }
 
-    fn needs_refill(&self, n: usize) -> bool {
-        let Some(cursor) = self.cursors.get(n) else { return false };
-        cursor.next.is_some() && cursor.queue.len() <= cursor.last_page / 2
+    fn has_room_for(&self, pages: usize) -> bool {
+        self.buffered + pages * (self.chunk_bytes + self.plan.row_bytes()) <= self.buffer_max
+    }
+
+    /// Returns the cursors to request a page for, the most urgent first. Cursors that will soon be
+    /// empty are among them: otherwise the merge would wait for each of them in turn.
+    fn cursors_to_refill(&self) -> Vec<usize> {
+        let (mut empty, mut dropped, mut low) = (Vec::new(), Vec::new(), Vec::new());
+        for (n, cursor) in self.cursors.iter().enumerate() {
+            match (&cursor.dropped, self.may_be_next(cursor)) {
+                (None, true) => empty.push(n),
+                (Some(key), true) => dropped.push((key, n)),
+                (None, false)
+                    if cursor.next.is_some() && cursor.queue.len() <= cursor.last_page / 2 =>
+                {
+                    low.push(n);
+                }
+                (_, false) => {}
+            }
+        }
+        dropped.sort_by(|(a, _), (b, _)| self.plan.compare(a, b));
+        // More of them would be dropped again before their turn.
+        let dropped = dropped.into_iter().take(SCAN_PARALLEL_MAX / 2).map(|(_, n)| n);
+        empty.into_iter().chain(dropped).chain(low).collect()
+    }
+
+    /// Frees half of the buffer by dropping the items that come last. The first item stays, and so does
+    /// a grouped item at the head of a queue: it is no more than a key.
+    fn drop_last_needed(&mut self) {
+        let mut items: Vec<&PageItem> = self.cursors.iter().flat_map(|it| &it.queue).collect();
+        items.sort_by(|a, b| self.plan.compare(&a.key, &b.key));
+        let mut bytes = 0;
+        let kept = items.iter().take_while(|item| {
+            let is_first = bytes == 0;
+            bytes += item.bytes();
+            is_first || bytes <= self.buffer_max / 2
+        });
+        let Some(last_kept) = kept.last().map(|item| item.key.clone()) else { return };
+        for (n, cursor) in self.cursors.iter_mut().enumerate() {
+            let kept =
+                cursor.queue.partition_point(|it| self.plan.compare(&it.key, &last_kept).is_le());
+            let kept =
+                kept.max(usize::from(cursor.queue.front().is_some_and(|it| it.row.is_none())));
+            let dropped = cursor.queue.split_off(kept);
+            let Some(first) = dropped.front() else { continue };
+            self.buffered -= dropped.iter().map(PageItem::bytes).sum::<usize>();
+            cursor.last_page = 0;
+            if let Some(last) = cursor.queue.back() {
+                cursor.next = edge_after(last, self.plan.reverse);
+                continue;
+            }
+            self.heads.remove(&(first.key.clone(), n));
+            // A copy, because the key may share its memory with the row.
+            let key = Bytes::copy_from_slice(&first.key);
+            self.buffered += key.len();
+            cursor.next = Some(if self.plan.reverse { after(&key) } else { key.clone() });
+            cursor.dropped = Some(key);
+        }
     }
 
     fn page_query(&self, n: usize) -> Option<(usize, GroupId, PageQuery)> {
@@ -301,6 +414,8 @@ impl MergeScan {
             cursor.at_least = response.at;
         }
         cursor.next = response.next;
+        self.buffered += response.items.iter().map(PageItem::bytes).sum::<usize>();
+        self.buffered -= cursor.dropped.take().map_or(0, |key| key.len());
         cursor.last_page = response.items.len();
         cursor.chunk = cursor.chunk.saturating_mul(2).min(SCAN_CHUNK_ROWS_MAX);
         let was_empty = cursor.queue.is_empty();

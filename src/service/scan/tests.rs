@@ -1,5 +1,7 @@
 //! Tests of scans: merges of several groups, compared with one ordered map.
 
+mod memory;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;

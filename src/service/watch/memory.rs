@@ -15,7 +15,9 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::limits::{WATCH_HOLD_MAX, WATCH_MEMORY_PARTS, WATCH_SMALL_BYTES};
+use crate::limits::{SCAN_LIMIT_MAX, WATCH_READ_BYTES};
 use crate::memory::{MemoryBudget, MemoryExhausted, Reservation};
+use crate::scan::merge::MergeScan;
 
 /// What watches use memory for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,6 +142,24 @@ impl WatchReservation {
 }
 
 impl WatchMemory {
+    /// Fits the next read of an initial state into the memory that its watch holds, and into more if
+    /// that is free. The caller keeps the result until it has counted the rows that were read.
+    pub(super) fn fit_read(
+        &self,
+        merge: &mut MergeScan,
+        held: &WatchReservation,
+    ) -> Option<WatchReservation> {
+        let held = held.of_share.bytes;
+        let wanted = merge.bytes_max(SCAN_LIMIT_MAX, WATCH_READ_BYTES).saturating_sub(held);
+        let wanted = wanted.min(self.limit(WatchShare::Reads) / 2);
+        let more = match merge.has_all_pages() {
+            true => None,
+            false => self.try_reserve(WatchShare::Reads, wanted),
+        };
+        merge.fit_into(held + more.as_ref().map_or(0, |_| wanted), WATCH_READ_BYTES);
+        more
+    }
+
     pub(crate) fn new(budget: MemoryBudget) -> Self {
         Self { budget, shares: Default::default() }
     }

@@ -313,9 +313,12 @@ impl WatchStart<'_> {
         let deadline = self.context.deadline;
         let wait = deadline.since(query_context.env.clock.now());
         let memory = self.service.watch_memory();
-        let reserved = memory.reserve(WatchShare::Reads, SCAN_BUFFER_BYTES, wait).await?;
+        let mut reserved = memory.reserve(WatchShare::Reads, SCAN_BUFFER_BYTES, wait).await?;
+        let more = memory.fit_read(&mut merge, &reserved);
         // This reads from every group, which determines the view.
         merge.has_more(deadline).await.map_err(scan_error)?;
+        reserved.resize(merge.buffered_bytes().max(SCAN_BUFFER_BYTES));
+        drop(more);
         if !self.service.query_context.is_current(self.namespace, merge.epoch(), deadline).await? {
             // The namespace was looked up a moment ago and has been replaced: a repeated request
             // finds the new one.

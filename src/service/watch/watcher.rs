@@ -276,6 +276,7 @@ impl Watch {
         let clock = Arc::clone(&self.registration.hub.env.clock);
         let deadline = clock.now() + SCAN_CHUNK_WAIT_MAX;
         let merge = self.initial.as_mut()?;
+        let _more = self.registration.hub.memory.fit_read(merge, self.reserved.as_ref()?);
         let taken = merge.take(SCAN_LIMIT_MAX, WATCH_READ_BYTES, deadline).await;
         let taken = match taken {
             Ok(taken) => taken,
