@@ -18,7 +18,7 @@ const ADMIN: &str = "the-token-of-the-administrator-of-this-test";
 
 #[tokio::test]
 async fn a_node_stays_small_under_each_costly_request() {
-    let setup = Setup::start(32).await;
+    let setup = Setup::start(32, None).await;
     setup.send_beside_small_requests(&setup.costly_requests().await, 1, MIB).await;
     setup.assert_peak_below(300);
 }
@@ -27,7 +27,10 @@ async fn a_node_stays_small_under_each_costly_request() {
 #[ignore = "long: 64 of each costly request at once"]
 async fn a_node_of_1_gib_survives_64_of_each_costly_request() {
     // The budget that a node chooses in a container of 1 GiB.
-    let setup = Setup::start(256).await;
+    let setup = Setup::start(256, Some(1024)).await;
+    let limits = fs::read_to_string(format!("/proc/{}/limits", setup.node.pid())).unwrap();
+    let data = limits.lines().find(|line| line.starts_with("Max data size")).unwrap();
+    assert!(data.contains(&(1024 * MIB).to_string()), "{data}");
     let requests = setup.costly_requests().await;
     for request in requests.chunks(1) {
         setup.send_beside_small_requests(request, 64, 8 * MIB).await;
@@ -53,7 +56,7 @@ struct Setup {
 }
 
 impl Setup {
-    async fn start(budget_mib: u64) -> Self {
+    async fn start(budget_mib: u64, cap_mib: Option<u64>) -> Self {
         let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
         let (port, token_file) = (ports::free(1)[0], dir.path().join("admin.token"));
         fs::write(&token_file, ADMIN).unwrap();
@@ -65,6 +68,7 @@ impl Setup {
             "--groups=1".to_owned(),
         ];
         let mut node = Node::new(1, port, &dir.path().join("data"), dir.path(), &flags);
+        node.memory_mib = cap_mib;
         node.start();
         let setup = Self { node, client: Client::builder().no_proxy().build().unwrap(), _dir: dir };
         wait_until("the node knows its administrator", async || {

@@ -48,6 +48,8 @@ pub(crate) struct Node {
     pub(crate) program: Option<PathBuf>,
     /// The maximum number of open files; `None` for the default of the system.
     pub(crate) open_files: Option<u32>,
+    /// The limit of its writable memory in MiB; an allocation beyond it ends the process.
+    pub(crate) memory_mib: Option<u64>,
     /// Whether it was started before.
     is_known: bool,
 }
@@ -71,6 +73,7 @@ impl Node {
             child: None,
             program: None,
             open_files: None,
+            memory_mib: None,
             is_known: false,
         }
     }
@@ -93,10 +96,13 @@ impl Node {
         let next = std::env::var_os(NEXT).filter(|_| self.is_known);
         let program = self.program.clone().map(PathBuf::into_os_string).or(next);
         let mut command = program.map_or_else(binary, |program| command(&program));
-        if let Some(limit) = self.open_files {
+        let files = self.open_files.map(|limit| format!("ulimit -n {limit} && "));
+        let memory = self.memory_mib.map(|mib| format!("ulimit -d {} && ", mib * 1024));
+        let limits: String = files.into_iter().chain(memory).collect();
+        if !limits.is_empty() {
             let program = command.get_program().to_owned();
             command = self::command("sh".as_ref());
-            let script = format!("ulimit -n {limit} && exec \"$0\" \"$@\"");
+            let script = format!("{limits}exec \"$0\" \"$@\"");
             command.args(["-c", &script]).arg(program);
         }
         self.is_known = true;
