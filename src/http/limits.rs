@@ -218,6 +218,10 @@ pub const BATCH_MEMORY_WAIT_MAX: Duration = Duration::from_secs(15);
 /// How often a batch without room for results checks whether other batches have made some.
 pub const BATCH_ROOM_CHECK: Duration = Duration::from_millis(100);
 
+/// How long a batch waits for other batches to make room for results, before its response begins
+/// although its body has not been read.
+pub const BATCH_HEAD_DELAY_MAX: Duration = Duration::from_secs(1);
+
 /// Chunks of one batch in progress at the same time.
 pub const BATCH_PORTIONS_MAX: usize = 2;
 

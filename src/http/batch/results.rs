@@ -17,13 +17,9 @@ use tokio::time::Instant;
 
 use tetrarch_service::memory::{MemoryBudget, Purpose};
 
-use crate::limits::BATCH_ROOM_CHECK;
+use crate::limits::{BATCH_HEAD_DELAY_MAX, BATCH_ROOM_CHECK};
 use crate::server::connection_activity::NeedsReader;
 use crate::server::json_text::Pieces;
-
-/// How long a batch waits for other batches to make room for results, before its response begins
-/// although its body has not been read.
-const BATCH_HEAD_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The client read nothing for too long while there was no room for more results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
