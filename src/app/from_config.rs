@@ -90,9 +90,11 @@ pub(super) fn plan(config: &Config) -> BootstrapPlan {
     }
 }
 
-/// Returns the memory budget in bytes: the setting, or what suits the memory of the machine.
-pub(super) fn memory_budget(config: &Config) -> usize {
+/// Sets the size of the memory budget: the setting, or what suits the memory of the machine.
+pub(super) fn size_memory_budget(budget: &MemoryBudget, config: &Config) {
     let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
-    let by_machine = || MemoryBudget::default_limit(memory_limit_bytes().map(bytes));
-    config.memory_budget_bytes.map_or_else(by_machine, bytes)
+    match config.memory_budget_bytes {
+        Some(limit) => budget.set_limit(bytes(limit)),
+        None => budget.set_default_limit(memory_limit_bytes().map(bytes)),
+    }
 }

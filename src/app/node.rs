@@ -9,7 +9,7 @@ use super::administrator::AdminToken;
 use super::backups::Backups;
 use super::error::AppError;
 use super::from_config::{
-    about, http_options, memory_budget, plan, raft_timing, warn_of_other_settings,
+    about, http_options, plan, raft_timing, size_memory_budget, warn_of_other_settings,
 };
 use super::machine;
 use super::platform::Platform;
@@ -120,7 +120,7 @@ impl Node {
             health: health(node_storage.log, Arc::clone(&shards), Arc::clone(&streams)),
             machine: machine::describe(root, certificate, backups.as_ref(), &groups),
         });
-        service.memory().set_limit(memory_budget(config));
+        size_memory_budget(service.memory(), config);
         let bootstrap = Bootstrap::new(node_storage.disk, Arc::clone(&verifier), env.clone());
         let bootstrap = Arc::new(bootstrap);
         let consensus_rpc = Arc::new(ConsensusRpcServer::new(Arc::clone(&bootstrap)));

@@ -142,6 +142,13 @@ pub const EXPORT_TURN_MAX: Duration = Duration::from_secs(10);
 /// in memory.
 pub const KEY_CELLS_MAX: usize = 100_000;
 
+/// Bytes of the text of a set or a map that the result of a write contains at most. The caller reads
+/// a longer one afterwards.
+pub const WRITE_VIEW_BYTES_MAX: usize = tetrarch_placement::limits::VALUE_BYTES_MAX;
+
+/// Rows of one key that a page of keys decodes together. A key with more is read a row at a time.
+pub const PAGE_KEY_ROWS_MAX: usize = 256;
+
 /// How often the digests in memory are compared with the rows. Each comparison reads all rows.
 pub const AUDIT_EVERY: Duration = Duration::from_secs(6 * 60 * 60);
 

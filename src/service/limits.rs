@@ -32,10 +32,13 @@ pub const MEMORY_SCAN_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// read at a time.
 pub const MEMORY_EVENTUAL_PAGE_BYTES: usize = SCAN_PAGE_BYTES_MAX + 2 * 1024 * 1024;
 
-/// The most elements or fields of a key that is read beside any number of others.
-pub const SMALL_KEY_CELLS: usize = 1024;
+/// The most memory of a set or a map that is read without a reservation.
+pub const SMALL_KEY_BYTES: usize = 256 * 1024;
 
-/// The most larger keys that a node reads at a time: each is built in memory from all of its rows.
+/// The most memory of a set or a map that is read within the reservation of a page.
+pub const PAGE_KEY_BYTES: usize = 1024 * 1024;
+
+/// Larger sets and maps that a node measures at the same time.
 pub const LARGE_KEY_READS_MAX: usize = 2;
 
 /// The bytes of dropped values after which a portion of a batch starts no further read.

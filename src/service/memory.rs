@@ -102,6 +102,8 @@ pub enum Purpose {
     BatchValues,
     /// A page of a scan, of lost writes, or of an export.
     Scan,
+    /// A large set or map of an eventual namespace, from before it is built until it is sent.
+    LargeKey,
     /// Work for another node, which never waits for a third one's budget.
     Peer,
 }
@@ -126,6 +128,8 @@ type Ticket = (Purpose, u64);
 #[derive(Debug, Default)]
 struct Account {
     limit: usize,
+    /// The memory of the process, if the limit is a part of it that no operator has chosen.
+    process_bytes: usize,
     /// The reserved bytes, by purpose.
     reserved: [usize; PURPOSES],
     arrivals: u64,
@@ -205,6 +209,19 @@ impl MemoryBudget {
     pub fn set_limit(&self, limit: usize) {
         self.0.metrics.limit.set(gauge(limit));
         self.change(|account| account.limit = limit);
+    }
+
+    /// Sets the default size for a process that may use this much memory, if that is known. A set or a
+    /// map may then exceed the budget, as long as the process has the memory for its read.
+    pub fn set_default_limit(&self, memory_bytes: Option<usize>) {
+        self.set_limit(Self::default_limit(memory_bytes));
+        self.change(|account| account.process_bytes = memory_bytes.unwrap_or(usize::MAX));
+    }
+
+    /// Returns the most bytes of a set or a map that is read. A read needs three times as many.
+    pub(crate) fn key_bytes_max(&self) -> usize {
+        let account = self.0.account.lock();
+        (account.limit / 2).max(account.process_bytes / 3)
     }
 
     /// Returns the size of the budget in bytes.

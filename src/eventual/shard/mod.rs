@@ -12,6 +12,7 @@ pub(crate) mod commit_batch;
 pub(crate) mod digests;
 pub(crate) mod duplicates;
 pub(crate) mod idempotency;
+mod key_view;
 pub(crate) mod log_positions;
 pub(crate) mod log_reader;
 pub(crate) mod log_trim;

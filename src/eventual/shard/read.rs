@@ -1,7 +1,7 @@
-//! Reads of a shard: keys, fates, losses, and the log.
+//! Reads of a shard: pages of keys, fates, losses, and the log.
 //!
-//! Every replica answers by itself, also when it is cut off. Promises: a single key's rows and the
-//! vector returned with them are of one moment. A page of keys contains at least what its vector
+//! Every replica answers by itself, also when it is cut off. Promises:
+//! A page of keys contains at least what its vector
 //! covers. A scan from page to page skips no key that exists throughout.
 
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Shard;
+use super::key_view::{has_many_cells, visit_cells};
 use super::rows::{LossPointer, after};
 use super::state_sync::lost_record;
 use super::types::{
@@ -17,60 +18,18 @@ use super::types::{
 };
 use super::write_batch::{decode_cell, is_ranked};
 use crate::limits::{
-    CONFLICT_PAGE_BYTES, KEY_CELLS_MAX, SHARD_LOOK_ROWS, SHARD_PAGE_ROWS_MAX, SHARD_SCAN_BYTES,
+    CONFLICT_PAGE_BYTES, PAGE_KEY_ROWS_MAX, SHARD_LOOK_ROWS, SHARD_PAGE_ROWS_MAX, SHARD_SCAN_BYTES,
     SHARD_SCAN_ROWS,
 };
 use tetrarch_model::eventual::fate::{fate, losses};
 use tetrarch_model::eventual::{
     Cell, Content, DataType, Dot, Fate, Field, FieldChange, FieldEdit, FieldKind, KeyChange,
-    KeyContent, KeyView, LostRecord, Vector, read, rows,
+    KeyContent, KeyView, LostRecord, Vector, ViewSize, read, rows,
 };
 use tetrarch_runtime::Moment;
 use tetrarch_storage::state::Page;
 
 impl Shard {
-    /// Returns the content of a key, and the vector of the same moment.
-    ///
-    /// # Errors
-    ///
-    /// When the rows cannot be read.
-    pub fn read(&self, key: &[u8]) -> Result<(KeyView, Arc<Vector>), ReadError> {
-        let (cells, vector) = self.cells(key)?;
-        Ok((read(self.data_type(), &cells), vector))
-    }
-
-    /// Returns the content of a key like [`Shard::read`], but reads types with many rows on a
-    /// blocking thread. `None` when the key has more than [`KEY_CELLS_MAX`] elements or fields.
-    ///
-    /// # Errors
-    ///
-    /// When the rows cannot be read.
-    pub async fn get(&self, key: &Bytes) -> Result<Option<(KeyView, Arc<Vector>)>, ReadError> {
-        self.get_up_to(key, KEY_CELLS_MAX).await
-    }
-
-    /// Returns the content of a key like [`Shard::get`], if it has at most so many elements or fields.
-    ///
-    /// # Errors
-    ///
-    /// When the rows cannot be read.
-    pub async fn get_up_to(
-        &self,
-        key: &Bytes,
-        cells_max: usize,
-    ) -> Result<Option<(KeyView, Arc<Vector>)>, ReadError> {
-        if matches!(self.data_type(), DataType::Lww | DataType::Mv | DataType::Counter) {
-            return self.read(key).map(Some);
-        }
-        let (shard, key) = (self.clone(), key.clone());
-        let read = move || {
-            let range = rows::key_cells(&key);
-            let found = shard.inner.shard_rows.count(&range, cells_max + 1)?;
-            if found > cells_max { Ok(None) } else { shard.read(&key).map(Some) }
-        };
-        self.inner.env.tasks.blocking(read).await
-    }
-
     /// Returns whether a key holds a value. It reads only as many rows as it needs.
     ///
     /// # Errors
@@ -92,30 +51,34 @@ impl Shard {
         }
     }
 
-    #[allow(clippy::type_complexity, reason = "the cells of a key, as they are shown")]
-    fn cells(&self, key: &[u8]) -> Result<(Vec<(Field, Cell)>, Arc<Vector>), ReadError> {
-        let live = self.inner.live.read();
-        let found = self.inner.shard_rows.scan(&rows::key_cells(key), usize::MAX)?;
-        let vector = Arc::clone(&live.vector);
-        drop(live);
-        let cells: Result<_, _> = found
-            .iter()
-            .map(|(row, value)| decode_cell(row, value).map(|(_, f, c)| (f, c)))
-            .collect();
-        Ok((cells?, vector))
-    }
-
     /// Returns a page of keys.
     ///
     /// # Errors
     ///
     /// When the rows cannot be read.
     pub async fn page(&self, request: KeyPageRequest) -> Result<KeyPage, ReadError> {
-        let shard = self.clone();
-        self.inner.env.tasks.blocking(move || shard.page_now(&request)).await
+        self.page_within(request, usize::MAX).await
     }
 
-    fn page_now(&self, request: &KeyPageRequest) -> Result<KeyPage, ReadError> {
+    /// Returns a page of keys that ends at a set or a map whose read needs more memory than this.
+    ///
+    /// # Errors
+    ///
+    /// When the rows cannot be read.
+    pub async fn page_within(
+        &self,
+        request: KeyPageRequest,
+        key_bytes_max: usize,
+    ) -> Result<KeyPage, ReadError> {
+        let shard = self.clone();
+        self.inner.env.tasks.blocking(move || shard.page_now(&request, key_bytes_max)).await
+    }
+
+    fn page_now(
+        &self,
+        request: &KeyPageRequest,
+        key_bytes_max: usize,
+    ) -> Result<KeyPage, ReadError> {
         let vector = self.vector();
         let mut from = rows::cells_from(&request.from);
         let end =
@@ -126,11 +89,13 @@ impl Shard {
             data_type: self.data_type(),
             page: Vec::new(),
             bytes: 0,
+            text_bytes: 0,
             key: None,
+            size: ViewSize::default(),
         };
         let mut looked = 0;
         loop {
-            let rows = self.rows(&from, &to, request.reverse)?;
+            let mut rows = self.rows(&from, &to, request.reverse)?;
             let Some((last, _)) = rows.0.last() else {
                 page.close();
                 return Ok(page.done(vector, false));
@@ -146,6 +111,22 @@ impl Shard {
                 if page.take(key, field, cell, row.len() + value.len()) {
                     return Ok(page.done(vector, true));
                 }
+                let Some(key) = page.take_large_key(key_bytes_max) else { continue };
+                let Some((view, _)) =
+                    self.read_if(&key, |it| it.memory_bytes() <= key_bytes_max)?
+                else {
+                    return Ok(KeyPage {
+                        keys: page.page,
+                        next: Some(key),
+                        next_is_large: true,
+                        vector,
+                    });
+                };
+                let cells = rows::key_cells(&key);
+                (from, to) = if request.reverse { (from, cells.start) } else { (cells.end, to) };
+                page.push(key, view);
+                rows.1 = from < to;
+                break;
             }
             if !rows.1 {
                 page.close();
@@ -185,19 +166,26 @@ impl Shard {
     ///
     /// When the rows cannot be read.
     pub fn fate(&self, dot: Dot, key: &[u8]) -> Result<WriteFate, ReadError> {
-        let (cells, vector) = self.cells(key)?;
+        let live = self.inner.live.read();
+        let vector = Arc::clone(&live.vector);
         let recorded = self.losses_of(dot, key)?;
         let data_type = self.data_type();
         let mut best: Option<WriteFate> = None;
-        for (field, cell) in &cells {
-            let field_kind = (field.kind, is_ranked(data_type, field));
-            let lost = recorded.iter().find(|lost| lost.field == *field);
-            let (fate, is_final) = fate(dot, field_kind, Some(cell), lost, &vector);
-            if rank(fate) > best.as_ref().map_or(0, |best| rank(best.fate)) {
-                let (field, lost) = (Some(field.clone()), lost.cloned());
-                best = Some(WriteFate { fate, is_final, field, lost });
-            }
-        }
+        visit_cells(
+            &|range, limit| self.inner.shard_rows.scan(range, limit),
+            key,
+            |field, cell| {
+                let field_kind = (field.kind, is_ranked(data_type, &field));
+                let lost = recorded.iter().find(|lost| lost.field == field);
+                let (fate, is_final) = fate(dot, field_kind, Some(&cell), lost, &vector);
+                if rank(fate) > best.as_ref().map_or(0, |best| rank(best.fate)) {
+                    best =
+                        Some(WriteFate { fate, is_final, field: Some(field), lost: lost.cloned() });
+                }
+                true
+            },
+        )?;
+        drop(live);
         if best.as_ref().is_none_or(|best| rank(best.fate) < 2)
             && let Some(lost) = recorded.into_iter().next()
         {
@@ -399,9 +387,13 @@ struct KeyPageBuilder<'a> {
     request: &'a KeyPageRequest,
     data_type: DataType,
     page: Vec<(Bytes, KeyView)>,
+    /// The bytes of the rows that were gathered, or of the texts if those are more.
     bytes: usize,
+    text_bytes: usize,
     /// The key whose cells are being gathered.
     key: Option<(Bytes, Vec<(Field, Cell)>)>,
+    /// The size of those cells, if the key is a set or a map.
+    size: ViewSize,
 }
 
 impl KeyPageBuilder<'_> {
@@ -417,12 +409,22 @@ impl KeyPageBuilder<'_> {
                 return true;
             }
             self.key = Some((key, Vec::new()));
+            self.size = ViewSize::default();
         }
         if let Some((_, cells)) = &mut self.key {
+            if has_many_cells(self.data_type) {
+                self.size.add(self.data_type, &field, &cell);
+            }
             cells.push((field, cell));
             self.bytes += bytes;
         }
         false
+    }
+
+    /// Gives up gathering the present key if its cells are too many or too long, and returns it.
+    fn take_large_key(&mut self, bytes_max: usize) -> Option<Bytes> {
+        let is_large = self.size.cells > PAGE_KEY_ROWS_MAX || self.size.memory_bytes() > bytes_max;
+        self.key.take_if(|_| is_large).map(|(key, _)| key)
     }
 
     /// Ends the present key: all of its cells are gathered.
@@ -431,7 +433,14 @@ impl KeyPageBuilder<'_> {
         if self.request.reverse {
             cells.reverse();
         }
-        let shown = read(self.data_type, &cells);
+        self.push(key, read(self.data_type, &cells));
+    }
+
+    fn push(&mut self, key: Bytes, shown: KeyView) {
+        if let KeyContent::Json(text) = &shown.content {
+            self.text_bytes += text.len();
+            self.bytes = self.bytes.max(self.text_bytes);
+        }
         if shown.content != KeyContent::Missing {
             self.page.push((key, shown));
         }
@@ -439,6 +448,6 @@ impl KeyPageBuilder<'_> {
 
     fn done(self, vector: Arc<Vector>, more: bool) -> KeyPage {
         let next = self.page.last().filter(|_| more).map(|(key, _)| key.clone());
-        KeyPage { keys: self.page, next, vector }
+        KeyPage { keys: self.page, next, next_is_large: false, vector }
     }
 }

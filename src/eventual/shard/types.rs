@@ -47,7 +47,8 @@ pub struct ShardWriteResult {
     pub vector: Arc<Vector>,
     /// The number of concurrent versions in the key's register.
     pub siblings: usize,
-    /// The key's content after the write, if the request asked for it.
+    /// The key's content after the write, if the request asked for it. `None` also for a set or a map
+    /// that exceeds [`WRITE_VIEW_BYTES_MAX`](crate::limits::WRITE_VIEW_BYTES_MAX).
     pub after: Option<KeyView>,
 }
 
@@ -161,6 +162,8 @@ pub struct KeyPage {
     pub keys: Vec<(Bytes, KeyView)>,
     /// The key after which the next page begins; `None` on the last page.
     pub next: Option<Bytes>,
+    /// Whether `next` is a set or a map that was too large for the page, and is not in `keys`.
+    pub next_is_large: bool,
     /// What this replica had applied when the page was begun. The page contains at least this.
     pub vector: Arc<Vector>,
 }

@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::actors::{is_applicable, next_actor};
 use super::commit_batch::{CommitBatch, CommitCallback};
+use super::key_view::view_of_write;
 use super::rows::IdempotencyRow;
 use super::state_sync::ReceivedPage;
 use super::types::{
@@ -25,11 +26,10 @@ use super::types::{
 };
 use super::write_batch::{SealedBatch, WriteBatch, content_bytes};
 use super::{QueuedBytes, ShardInner, stopped};
-use crate::limits::{EVENTUAL_BATCH_BYTES, EVENTUAL_BATCH_MAX, KEY_CELLS_MAX, MAX_DRIFT_MS};
+use crate::limits::{EVENTUAL_BATCH_BYTES, EVENTUAL_BATCH_MAX, MAX_DRIFT_MS};
 use tetrarch_model::eventual::{
     Actor, CellChange, CellReader, DataType, Field, FieldEdit, HybridClock, KeyChange, KeyWrite,
     LocalError, Op, OpKind, OpOrigin, Record, StateSyncDone, Vector, WriteFence, encode_op, local,
-    read,
 };
 use tetrarch_runtime::{Moment, causes};
 use tetrarch_storage::StorageError;
@@ -368,11 +368,7 @@ impl ShardWorker {
             DataType::Counter | DataType::Set | DataType::Map => None,
         };
         let after = match show {
-            // The limit of a read applies here as well.
-            true => {
-                let cells = batch.writes.some_cells_of(key, KEY_CELLS_MAX + 1)?;
-                (cells.len() <= KEY_CELLS_MAX).then(|| read(data_type, &cells))
-            }
+            true => view_of_write(&|range, max| batch.writes.scan(range, max), data_type, key)?,
             false => None,
         };
         Ok(ShardWriteResult {

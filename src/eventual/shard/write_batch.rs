@@ -68,21 +68,6 @@ impl ShardRows {
     }
 }
 
-impl ShardRows {
-    /// Returns the number of visible rows in a range, up to a maximum.
-    pub(crate) fn count(&self, range: &Range<Bytes>, max: usize) -> Result<usize, ReadError> {
-        let (mut count, mut range) = (0, range.clone());
-        while count < max {
-            let step = SHARD_SCAN_ROWS.min(max - count);
-            let found = self.scan(&range, step)?;
-            count += found.len();
-            let Some((last, _)) = found.last().filter(|_| found.len() >= step) else { break };
-            range.start = own_rows::after(last);
-        }
-        Ok(count)
-    }
-}
-
 /// Returns the bytes of a value.
 pub(crate) fn content_bytes(content: &Content) -> u64 {
     match content {
@@ -171,16 +156,6 @@ impl WriteBatch {
         }
         found.truncate(limit);
         Ok(found)
-    }
-
-    /// Returns up to `limit` cells of a key.
-    pub(crate) fn some_cells_of(
-        &self,
-        key: &[u8],
-        limit: usize,
-    ) -> Result<Vec<(Field, Cell)>, ReadError> {
-        let found = self.scan(&rows::key_cells(key), limit)?;
-        found.iter().map(|(row, value)| decode_cell(row, value).map(|(_, f, c)| (f, c))).collect()
     }
 
     pub(crate) fn put_row(&mut self, row: Bytes, value: Option<Bytes>) {
@@ -310,7 +285,8 @@ impl CellReader for WriteBatch {
     }
 
     fn cells_of(&self, key: &[u8]) -> Result<Vec<(Field, Cell)>, ReadError> {
-        self.some_cells_of(key, usize::MAX)
+        let found = self.scan(&rows::key_cells(key), usize::MAX)?;
+        found.iter().map(|(row, value)| decode_cell(row, value).map(|(_, f, c)| (f, c))).collect()
     }
 }
 

@@ -11,9 +11,10 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
+use tetrarch_model::eventual::DataType;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::Clock;
-use tetrarch_service::eventual::{EventualBatchOp, EventualNamespace};
+use tetrarch_service::eventual::{EventualBatchOp, EventualBatchResult, EventualNamespace};
 use tetrarch_service::memory::{MemoryBudget, Purpose, ReadAllowance, Reservation};
 use tetrarch_service::{Batch, BatchOp, Context, IdempotencyKey};
 use tetrarch_wire::BatchResult;
@@ -52,6 +53,12 @@ impl BatchBackend {
             Self::Linearizable(_) => NamespaceMode::Linearizable,
             Self::Eventual(_) => NamespaceMode::Eventual,
         }
+    }
+
+    /// Returns whether a read may have to wait for memory of its own. It must not do so while the
+    /// result of a later line holds some.
+    fn has_large_keys(&self) -> bool {
+        matches!(self, Self::Eventual(it) if matches!(it.data_type(), DataType::Set | DataType::Map))
     }
 
     /// Returns the most bytes of the values of a key.
@@ -117,7 +124,8 @@ impl BatchRun {
                 }
                 Part::Dropped(read) => vec![self.line_of(read)],
             };
-            let lines_max = if self.results.is_crowded() { 1 } else { BATCH_REPEATED_READS };
+            let is_alone = self.results.is_crowded() || self.backend.has_large_keys();
+            let lines_max = if is_alone { 1 } else { BATCH_REPEATED_READS };
             while lines.len() < lines_max
                 && matches!(parts.front(), Some(Part::Dropped(_)))
                 && let Some(Part::Dropped(read)) = parts.pop_front()
@@ -230,8 +238,18 @@ async fn run_eventual(
         ParsedOp::Eventual(key, step) => Some(EventualBatchOp { number, key, step }),
         ParsedOp::Linearizable(..) => None,
     });
-    let done =
+    let mut done =
         if ops.is_empty() { Vec::new() } else { namespace.run(ops, allowance, &context).await };
+    // The text of large sets and maps stays in the part of the budget that they have reserved.
+    let of_large_keys = done.iter_mut().flatten().filter_map(EventualBatchResult::take_memory);
+    let mut large = of_large_keys.reduce(|mut all, other| {
+        all.merge(other);
+        all
+    });
+    if let Some(large) = &mut large {
+        large.merge(memory.split(memory.bytes()));
+    }
+    let memory = large.as_mut().unwrap_or(memory);
     let convert = |number, result| eventual::batch::result(namespace, number, result);
     result::all(lines, done, &allowance.take_dropped(), memory, convert)
 }

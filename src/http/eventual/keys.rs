@@ -47,10 +47,12 @@ pub(in super::super) async fn get(
     let conditions = Conditions::of(&parts.headers)?;
     let context = eventual.request_ctx.context();
     let read = || eventual.namespace.get(&key, min_vector.as_ref(), &context);
-    let bytes_of = |read: &EventualRead| view_bytes(&read.view);
+    let bytes_of =
+        |read: &EventualRead| if read.memory.is_some() { 0 } else { view_bytes(&read.view) };
     let (read, memory) =
         read_within(&eventual.state, &eventual.request_ctx, read, bytes_of).await?;
-    let EventualRead { view, vector } = read;
+    let EventualRead { view, vector, memory: of_large_key } = read;
+    let memory = of_large_key.or(memory);
     if view.content == KeyContent::Missing {
         return Err(eventual.missing(&vector));
     }
@@ -101,7 +103,8 @@ pub(in super::super) async fn put(
     let write =
         EventualWrite { change: KeyChange::Put { value, content_type }, seen, return_view, ack };
     let memory = eventual.reserve_view(&write).await?;
-    let result = eventual.namespace.write(key.clone(), write, &context).await?;
+    let mut result = eventual.namespace.write(key.clone(), write, &context).await?;
+    let memory = result.memory.take().or(memory);
     let mut response = match &result.result.after {
         Some(after) if return_view => {
             let form = accept.form(render::kind(after));
@@ -144,7 +147,8 @@ pub(in super::super) async fn patch(
         eventual.request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
     let write = EventualWrite { change, seen, return_view: true, ack };
     let memory = eventual.reserve_view(&write).await?;
-    let result = eventual.namespace.write(key.clone(), write, &context).await?;
+    let mut result = eventual.namespace.write(key.clone(), write, &context).await?;
+    let memory = result.memory.take().or(memory);
     let response = match &result.result.after {
         Some(after) => {
             let form = accept.form(render::kind(after));

@@ -49,7 +49,8 @@ pub(in super::super) async fn list(
     let cursor = query.get(&CURSOR)?;
     let reverse = query.flag(&REVERSE)?;
     let delimiter = query.get(&DELIMITER)?.flatten();
-    let scan = EventualScanRequest { range, prefix_bytes, reverse, delimiter, need };
+    let keys_only = fields == Fields::Key;
+    let scan = EventualScanRequest { range, prefix_bytes, reverse, delimiter, need, keys_only };
     // The items of a page are envelopes already, so the media type of envelopes is accepted too.
     let form = Accept::of(&parts.headers).best(&[JSON, NDJSON, ENTRY_TYPE])?;
     let whole = limit.is_none() && cursor.is_none();
@@ -118,13 +119,13 @@ fn item(namespace: NamespaceId, found: &EventualScanItem, fields: Fields) -> Sca
             let (prefix, prefix64) = text_or_64(prefix);
             ScanItem::Name(ScanName { prefix, prefix64, ..ScanName::default() })
         }
-        EventualScanItem::Key { key, .. } if fields == Fields::Key => {
-            let (key, key64) = text_or_64(key);
-            ScanItem::Name(ScanName { key, key64, ..ScanName::default() })
-        }
-        EventualScanItem::Key { key, view } => {
+        EventualScanItem::Key { key, view } if fields != Fields::Key => {
             let with_value = fields == Fields::Value;
             ScanItem::Held(Box::new(render::row(key, namespace, view, with_value)))
+        }
+        EventualScanItem::Key { key, .. } | EventualScanItem::Name { key } => {
+            let (key, key64) = text_or_64(key);
+            ScanItem::Name(ScanName { key, key64, ..ScanName::default() })
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of the memory budget through the whole router.
 
+mod large_keys;
+
 use std::pin::pin;
 
 use futures_util::{FutureExt, StreamExt};

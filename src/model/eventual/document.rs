@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::cell::{Cell, Content, sum};
+use super::cell::{Cell, Content};
 use super::make_op::{OpBuilder, bounded, element, unsupported};
 use super::op::{Field, FieldKind};
 use super::request::{DataType, FieldChange, FieldEdit, KeyChange, OpRejection};
@@ -76,17 +76,6 @@ impl DocumentTree {
         root
     }
 
-    /// Returns `false` if the document was deleted concurrently with a write to one of its fields.
-    pub(super) fn is_whole(&self) -> bool {
-        is_live(self.exists.as_ref())
-    }
-
-    /// Returns the document as a read returns it, or `None` if there is none.
-    pub(super) fn json(&self) -> Option<Bytes> {
-        let mut out = Vec::new();
-        self.write(&mut out).then(|| out.into())
-    }
-
     fn shape(&self) -> NodeKind {
         let is_object = is_live(self.exists.as_ref())
             || self.children.values().any(|child| child.shape() != NodeKind::Missing);
@@ -101,41 +90,6 @@ impl DocumentTree {
         } else {
             NodeKind::Missing
         }
-    }
-
-    /// Writes the content of this node; returns whether there is any.
-    fn write(&self, out: &mut Vec<u8>) -> bool {
-        let start = out.len();
-        let mut is_object = is_live(self.exists.as_ref());
-        out.push(b'{');
-        for (name, child) in &self.children {
-            let before = out.len();
-            if before > start + 1 {
-                out.push(b',');
-            }
-            text(name).write(out);
-            out.push(b':');
-            if child.write(out) {
-                is_object = true;
-            } else {
-                out.truncate(before);
-            }
-        }
-        if is_object {
-            out.push(b'}');
-            return true;
-        }
-        out.truncate(start);
-        let names = self.elements.iter().filter(|(_, cell)| is_live(Some(cell)));
-        let names: Vec<Json> = names.map(|(name, _)| text(name)).collect();
-        if !names.is_empty() {
-            Json::Array(names).write(out);
-        } else if let Some(sum) = self.counter.as_ref().and_then(sum) {
-            out.extend_from_slice(sum.to_string().as_bytes());
-        } else if let Some(value) = self.register.as_ref().and_then(value) {
-            out.extend_from_slice(value);
-        }
-        out.len() > start
     }
 
     fn at(&self, path: &[Bytes]) -> Option<&Self> {
@@ -395,15 +349,12 @@ fn within(path: &[Bytes], name: &Bytes) -> Vec<Bytes> {
     path.iter().chain([name]).cloned().collect()
 }
 
-fn text(name: &Bytes) -> Json {
-    Json::Text(String::from_utf8_lossy(name).into_owned())
-}
-
 fn is_live(cell: Option<&Cell>) -> bool {
     cell.is_some_and(|cell| !cell.live.is_empty())
 }
 
-fn value(cell: &Cell) -> Option<&Bytes> {
+/// Returns the value that a register shows.
+pub(super) fn value(cell: &Cell) -> Option<&Bytes> {
     match &cell.winner()?.1.content {
         Content::Value { value, .. } => Some(value),
         Content::Counter(_) | Content::Element | Content::ValueDropped => None,

@@ -37,6 +37,7 @@ pub mod rows;
 #[cfg(test)]
 mod tests;
 pub mod text;
+mod view_builder;
 
 pub use apply::apply;
 pub use cell::{Cell, Content, RemovedUnseen, Version};
@@ -58,3 +59,4 @@ pub use request::{
     DataType, FieldChange, FieldEdit, KeyChange, KeyWrite, LocalError, OpOrigin, OpRejection,
 };
 pub use text::{Context, TextError};
+pub use view_builder::{ViewBuilder, ViewSize};

@@ -6,11 +6,10 @@
 use bytes::Bytes;
 
 use super::cell::{Cell, Content, Version, sum};
-use super::document::DocumentTree;
 use super::dot::{Dot, Hlc};
-use super::op::{Field, FieldKind};
+use super::op::Field;
 use super::request::DataType;
-use crate::json::Json;
+use super::view_builder::ViewBuilder;
 
 /// A key as a read returns it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,21 +80,12 @@ pub fn read(ty: DataType, cells: &[(Field, Cell)]) -> KeyView {
                 shown.content = KeyContent::Text(sum.to_string());
             }
         }
-        DataType::Set => {
-            let there = cells.iter().filter(|(_, cell)| !cell.live.is_empty());
-            let names: Vec<Json> = there.filter_map(|(field, _)| name(field)).collect();
-            if !names.is_empty() {
-                let mut text = Vec::new();
-                Json::Array(names).write(&mut text);
-                shown.content = KeyContent::Json(text.into());
+        DataType::Set | DataType::Map => {
+            let mut builder = ViewBuilder::new(ty);
+            for (field, cell) in cells {
+                builder.add(field, cell);
             }
-        }
-        DataType::Map => {
-            let tree = DocumentTree::of(cells.to_vec());
-            if let Some(text) = tree.json() {
-                shown.content = KeyContent::Json(text);
-                shown.partial = !tree.is_whole();
-            }
+            return builder.finish();
         }
     }
     shown
@@ -115,10 +105,4 @@ pub fn siblings(cell: &Cell) -> Vec<Sibling> {
     let mut siblings: Vec<Sibling> = cell.live.iter().filter_map(sibling).collect();
     siblings.sort_by_key(|sibling| std::cmp::Reverse((sibling.hlc, sibling.dot)));
     siblings
-}
-
-/// Returns the element in a field's path, as JSON.
-fn name(field: &Field) -> Option<Json> {
-    let name = field.path.last().filter(|_| field.kind == FieldKind::Element)?;
-    Some(Json::Text(String::from_utf8_lossy(name).into_owned()))
 }

@@ -9,25 +9,28 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
-use crate::limits::{SMALL_KEY_CELLS, USER_KEYS_LOOKUP};
+use crate::limits::{SMALL_KEY_BYTES, USER_KEYS_LOOKUP};
+use crate::memory::Reservation;
 use crate::request::{Context, IdempotencyKey};
 use tetrarch_eventual::limits::KEY_CELLS_MAX;
 use tetrarch_eventual::{ReadError, ShardWriteResult, WriteError, WriteRequest};
 use tetrarch_model::eventual::limits::SIBLINGS_BYTES_MAX;
 use tetrarch_model::eventual::text::Context as Seen;
-use tetrarch_model::eventual::{DataType, Dot, KeyChange, KeyView, OpRejection, Vector};
+use tetrarch_model::eventual::{DataType, Dot, KeyChange, KeyView, OpRejection, Vector, ViewSize};
 use tetrarch_placement::Mode;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
 
 use super::EventualNamespace;
 
 /// The state of a key, with the operations that this node had received when it was read.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct EventualRead {
     /// The contents of the key.
     pub view: KeyView,
     /// The vector of the operations that the contents reflect, exactly.
     pub vector: Arc<Vector>,
+    /// The memory of a large set or map.
+    pub memory: Option<Reservation>,
 }
 
 /// A write of one key.
@@ -51,12 +54,14 @@ impl From<KeyChange> for EventualWrite {
 }
 
 /// The result of a flushed write.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct EventualWriteResult {
     /// The result from the shard.
     pub result: ShardWriteResult,
     /// Whether the key did not exist on this node before.
     pub created: bool,
+    /// The memory of a large set or map in the result.
+    pub memory: Option<Reservation>,
 }
 
 impl EventualNamespace {
@@ -71,33 +76,32 @@ impl EventualNamespace {
         need: Option<&Vector>,
         context: &Context,
     ) -> Result<EventualRead, ServiceError> {
-        self.check_key(key)?;
-        self.wait_for_vector(need, context).await?;
-        let small = self.shard.get_up_to(key, SMALL_KEY_CELLS).await.map_err(read_failed)?;
-        let (view, vector) = match small {
-            Some(held) => held,
-            None => Box::pin(self.get_large(key, context)).await?,
-        };
-        Ok(EventualRead { view, vector })
+        match self.get_small(key, need, context).await? {
+            Some(read) => Ok(read),
+            None => {
+                Box::pin(self.get_large(key, KEY_CELLS_MAX, self.memory_wait(context), context))
+                    .await
+            }
+        }
     }
 
-    /// Reads a key with many elements or fields, after other such reads.
-    async fn get_large(
+    /// Reads a key, unless it is a set or a map that needs a reservation.
+    pub(super) async fn get_small(
         &self,
         key: &Bytes,
+        need: Option<&Vector>,
         context: &Context,
-    ) -> Result<(KeyView, Arc<Vector>), ServiceError> {
-        let remaining = context.deadline.since(self.coordinator.env.clock.now());
-        let turn = tokio::time::timeout(remaining, self.coordinator.large_key_reads.acquire());
-        let _turn = turn.await.map_err(|_late| {
-            let reason = "this node reads as many large sets and maps as it can".to_owned();
-            ErrorKind::Overloaded { reason }
-        })?;
-        self.shard.get(key).await.map_err(read_failed)?.ok_or_else(too_many)
+    ) -> Result<Option<EventualRead>, ServiceError> {
+        self.check_key(key)?;
+        self.wait_for_vector(need, context).await?;
+        let fits =
+            |size: &ViewSize| size.cells <= KEY_CELLS_MAX && size.memory_bytes() <= SMALL_KEY_BYTES;
+        let small = self.shard.get_if(key, fits).await.map_err(read_failed)?;
+        Ok(small.map(|(view, vector)| EventualRead { view, vector, memory: None }))
     }
 
-    /// Returns the bytes to reserve for a write that returns its key. Only a set, or a key to which
-    /// disconnected nodes have written, can have more.
+    /// Returns the bytes to reserve for a write that returns its key. A longer set or map reserves its
+    /// own memory, and only siblings from disconnected nodes can have more.
     pub fn view_bytes_max(&self) -> usize {
         match self.data_type() {
             DataType::Counter => 0,
@@ -112,6 +116,22 @@ impl EventualNamespace {
     ///
     /// [`ServiceError::outcome`] shows whether the write took effect.
     pub async fn write(
+        &self,
+        key: Bytes,
+        write: EventualWrite,
+        context: &Context,
+    ) -> Result<EventualWriteResult, ServiceError> {
+        let shown = write.return_view.then(|| key.clone());
+        let mut written = self.write_with_small_view(key, write, context).await?;
+        if let Some(key) = shown.filter(|_| written.result.after.is_none()) {
+            Box::pin(self.add_large_view(&key, &mut written, self.memory_wait(context), context))
+                .await;
+        }
+        Ok(written)
+    }
+
+    /// Writes a key; the result lacks a set or a map that needs a reservation.
+    pub(super) async fn write_with_small_view(
         &self,
         key: Bytes,
         write: EventualWrite,
@@ -143,7 +163,7 @@ impl EventualNamespace {
         // A set that was put without elements does not exist.
         let exists = |key: Bytes| self.shard.exists(&key).map_err(read_failed);
         let created = new.map(exists).transpose()?.unwrap_or(false);
-        Ok(EventualWriteResult { result, created })
+        Ok(EventualWriteResult { result, created, memory: None })
     }
 
     /// Deletes a key; returns `None` when it does not exist on this node and nothing was written.
@@ -250,14 +270,6 @@ impl EventualNamespace {
         let kind = ErrorKind::Unacknowledged { dot: result.dot, nodes: ack };
         Err(ServiceError::from(kind).with_replayed(result.replayed))
     }
-}
-
-fn too_many() -> ServiceError {
-    let reason = format!(
-        "the key has more than {KEY_CELLS_MAX} elements or fields, more than one answer can hold: \
-         spread them over several keys; they can still be added and removed by name"
-    );
-    ErrorKind::ModeUnsupported { reason }.into()
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "it is what map_err gives")]

@@ -14,6 +14,7 @@
 mod batch;
 mod export;
 mod keys;
+mod large_keys;
 mod local_shards;
 mod losses;
 mod scan;

@@ -11,16 +11,16 @@ use bytes::Bytes;
 use crate::cursor::{CursorScope, ScanCursor, edge_within, query_hash};
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::{
-    BATCH_PORTION, MEMORY_EVENTUAL_PAGE_BYTES, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX,
+    BATCH_PORTION, MEMORY_EVENTUAL_PAGE_BYTES, PAGE_KEY_BYTES, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX,
 };
 use crate::memory::{Purpose, Reservation, view_bytes};
 use crate::request::Context;
 use crate::scan::KeyRange;
 use crate::scan::delete::{error_to_report, partial_failure};
 use crate::scan::range::after;
-use tetrarch_eventual::KeyPageRequest;
+use tetrarch_eventual::{KeyPage, KeyPageRequest};
 use tetrarch_model::end_of_prefix;
-use tetrarch_model::eventual::{KeyChange, KeyView, Vector};
+use tetrarch_model::eventual::{KeyChange, KeyContent, KeyView, Vector};
 
 use super::keys::read_failed;
 use super::{EventualNamespace, EventualWrite};
@@ -39,6 +39,8 @@ pub struct EventualScanRequest {
     pub delimiter: Option<Bytes>,
     /// The vector that the page must reflect at least.
     pub need: Option<Vector>,
+    /// Whether the caller needs no contents; large sets and maps are then not read.
+    pub keys_only: bool,
 }
 
 /// An item of a scan.
@@ -51,11 +53,35 @@ pub enum EventualScanItem {
         /// Its contents.
         view: KeyView,
     },
+    /// A large set or map whose contents were not requested.
+    Name {
+        /// The key.
+        key: Bytes,
+    },
     /// All keys with a common prefix.
     Folded {
         /// The prefix.
         prefix: Bytes,
     },
+}
+
+impl EventualScanItem {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Key { key, view } => key.len() + view_bytes(view),
+            Self::Name { key } | Self::Folded { prefix: key } => key.len(),
+        }
+    }
+}
+
+/// Items that were read together.
+struct Items {
+    items: Vec<EventualScanItem>,
+    /// Whether more may follow.
+    more: bool,
+    vector: Arc<Vector>,
+    /// The memory of the first item, if that is a large set or map.
+    large: Option<Reservation>,
 }
 
 /// A page of a scan.
@@ -129,8 +155,14 @@ impl EventualNamespace {
     ) -> Result<EventualScanPage, ServiceError> {
         self.wait_for_vector(scan.need.as_ref(), context).await?;
         let mut remaining = self.remaining_range(scan, cursor)?;
-        let memory = self.reserve_page(context).await?;
-        let (items, more, vector) = self.items(scan, &mut remaining, limit).await?;
+        let mut memory = self.reserve_page(context).await?;
+        let Items { items, more, vector, large } =
+            self.items(scan, &mut remaining, limit, context).await?;
+        if let Some(mut large) = large {
+            memory.shrink_to(items.iter().skip(1).map(EventualScanItem::bytes).sum());
+            large.merge(memory);
+            memory = large;
+        }
         let next = more.then(|| self.cursor(scan, &remaining).encode());
         Ok(EventualScanPage { items, next, vector, memory })
     }
@@ -141,7 +173,7 @@ impl EventualNamespace {
     ///
     /// When the memory is not free in time.
     pub async fn reserve_page(&self, context: &Context) -> Result<Reservation, ServiceError> {
-        let wait = context.deadline.since(self.coordinator.env.clock.now()) / 2;
+        let wait = self.memory_wait(context);
         let budget = &self.coordinator.memory;
         Ok(budget.reserve_for(Purpose::Scan, MEMORY_EVENTUAL_PAGE_BYTES, wait).await?)
     }
@@ -160,9 +192,11 @@ impl EventualNamespace {
         let mut remaining = self.remaining_range(scan, None)?;
         let _memory = self.reserve_page(context).await?;
         let first = self.shard.vector();
+        let scan = &EventualScanRequest { keys_only: true, ..scan.clone() };
         let mut count = 0;
         loop {
-            let (items, more, _) = self.items(scan, &mut remaining, SCAN_LIMIT_MAX).await?;
+            let Items { items, more, .. } =
+                self.items(scan, &mut remaining, SCAN_LIMIT_MAX, context).await?;
             count += items.len() as u64;
             if !more {
                 return Ok((count, first));
@@ -182,15 +216,16 @@ impl EventualNamespace {
         context: &Context,
     ) -> Result<(u64, Arc<Vector>), ServiceError> {
         self.wait_for_vector(None, context).await?;
-        let scan = EventualScanRequest { range, ..EventualScanRequest::default() };
+        let scan = EventualScanRequest { range, keys_only: true, ..EventualScanRequest::default() };
         let mut remaining = self.remaining_range(&scan, None)?;
         let _memory = self.reserve_page(context).await?;
         let mut deleted = 0;
         loop {
-            let portion = self.items(&scan, &mut remaining, BATCH_PORTION).await;
-            let (items, more, _) = portion.map_err(|error| partial_failure(deleted, error))?;
+            let portion = self.items(&scan, &mut remaining, BATCH_PORTION, context).await;
+            let Items { items, more, .. } =
+                portion.map_err(|error| partial_failure(deleted, error))?;
             let writes = items.into_iter().filter_map(|item| match item {
-                EventualScanItem::Key { key, .. } => Some(key),
+                EventualScanItem::Key { key, .. } | EventualScanItem::Name { key } => Some(key),
                 EventualScanItem::Folded { .. } => None,
             });
             let writes =
@@ -216,54 +251,77 @@ impl EventualNamespace {
         Err(ErrorKind::Unavailable { reason }.into())
     }
 
-    /// Returns at most `limit` items, and whether there are more; `remaining` is then the part that
-    /// remains.
+    /// Returns at most `limit` items; `remaining` is then the part that remains.
     async fn items(
         &self,
         scan: &EventualScanRequest,
         remaining: &mut RemainingRange,
         limit: usize,
-    ) -> Result<(Vec<EventualScanItem>, bool, Arc<Vector>), ServiceError> {
-        let mut items = Vec::new();
-        let (mut vector, mut bytes) = (None, 0);
+        context: &Context,
+    ) -> Result<Items, ServiceError> {
+        // The vector is read first, so that the items reflect it.
+        let mut found =
+            Items { items: Vec::new(), more: true, vector: self.shard.vector(), large: None };
+        let mut bytes = 0;
         loop {
             let request = KeyPageRequest {
                 from: remaining.from.clone(),
                 to: remaining.to.clone(),
                 reverse: remaining.reverse,
-                limit: limit - items.len(),
+                limit: limit - found.items.len(),
                 bytes_max: SCAN_PAGE_BYTES_MAX - bytes,
             };
-            let page = self.shard.page(request).await.map_err(read_failed)?;
-            let vector = Arc::clone(vector.get_or_insert(page.vector));
-            for (key, view) in page.keys {
+            let page = self.shard.page_within(request, PAGE_KEY_BYTES).await;
+            let KeyPage { keys, next, next_is_large, .. } = page.map_err(read_failed)?;
+            let mut large = next.clone().filter(|_| next_is_large);
+            if let Some(key) = &large
+                && !self.shard.exists(key).map_err(read_failed)?
+            {
+                large = None;
+            }
+            let keys = keys.into_iter().map(|(key, view)| (key, Some(view)));
+            for (key, view) in keys.chain(large.map(|key| (key, None))) {
                 if !remaining.contains(&key) {
                     continue;
                 }
-                match common_prefix(scan, &key) {
-                    Some(prefix) => {
-                        let has_more = remaining.advance_past_prefix(&prefix);
-                        bytes += key.len();
-                        items.push(EventualScanItem::Folded { prefix });
-                        if !has_more {
-                            return Ok((items, false, vector));
+                let item = match (common_prefix(scan, &key), view) {
+                    (Some(prefix), _) => {
+                        found.more = remaining.advance_past_prefix(&prefix);
+                        EventualScanItem::Folded { prefix }
+                    }
+                    (None, Some(view)) => EventualScanItem::Key { key: key.clone(), view },
+                    (None, None) if scan.keys_only => EventualScanItem::Name { key: key.clone() },
+                    // A large key begins a page, so that no page waits for memory while it holds one.
+                    (None, None) if !found.items.is_empty() => return Ok(found),
+                    (None, None) => {
+                        let read = self
+                            .get_large(&key, usize::MAX, self.memory_wait(context), context)
+                            .await?;
+                        if read.view.content == KeyContent::Missing {
+                            continue;
                         }
+                        found.large = read.memory;
+                        EventualScanItem::Key { key: key.clone(), view: read.view }
                     }
-                    None => {
-                        remaining.advance_past(&key);
-                        bytes += key.len() + view_bytes(&view);
-                        items.push(EventualScanItem::Key { key, view });
-                    }
+                };
+                if remaining.contains(&key) {
+                    remaining.advance_past(&key);
+                }
+                bytes += item.bytes();
+                found.items.push(item);
+                if !found.more {
+                    return Ok(found);
                 }
             }
-            let Some(next) = page.next else { return Ok((items, false, vector)) };
+            let Some(next) = next else { return Ok(Items { more: false, ..found }) };
             if remaining.contains(&next) {
                 remaining.advance_past(&next);
             }
             // A page that the byte limit has ended is returned as it is; a scan that groups keys
-            // continues.
-            if items.len() >= limit || bytes >= SCAN_PAGE_BYTES_MAX || scan.delimiter.is_none() {
-                return Ok((items, true, vector));
+            // continues, and so does one that has met a large key.
+            let continues = scan.delimiter.is_some() || next_is_large;
+            if found.items.len() >= limit || bytes >= SCAN_PAGE_BYTES_MAX || !continues {
+                return Ok(found);
             }
         }
     }

@@ -86,6 +86,8 @@ pub fn view_bytes(view: &KeyView) -> usize {
 pub struct ReadAllowance {
     /// The numbers of the operations whose values are kept in any case.
     exempt: BTreeSet<u64>,
+    /// Whether all are.
+    keeps_all: bool,
     state: Mutex<Allowed>,
 }
 
@@ -100,7 +102,11 @@ struct Allowed {
 impl ReadAllowance {
     /// Creates an allowance of this many bytes, which the operations in `exempt` do not use.
     pub fn new(bytes: usize, exempt: BTreeSet<u64>) -> Self {
-        Self { exempt, state: Mutex::new(Allowed { remaining: bytes, ..Allowed::default() }) }
+        Self {
+            exempt,
+            keeps_all: false,
+            state: Mutex::new(Allowed { remaining: bytes, ..Allowed::default() }),
+        }
     }
 
     /// Executes the read of an operation; `bytes_of` returns the length of its value.
@@ -129,6 +135,14 @@ impl ReadAllowance {
         Ok(found)
     }
 
+    /// Fails a read so that the caller repeats it, unless its value must be kept.
+    pub(crate) fn postpone(&self, number: u64) -> Result<(), ServiceError> {
+        if self.keeps_all || self.exempt.contains(&number) {
+            return Ok(());
+        }
+        Err(self.state.lock().drop_value(number, 0))
+    }
+
     /// Returns the numbers of the operations whose values were dropped, or not read.
     pub fn take_dropped(&self) -> BTreeSet<u64> {
         std::mem::take(&mut self.state.lock().dropped)
@@ -138,7 +152,7 @@ impl ReadAllowance {
 impl Default for ReadAllowance {
     /// Creates an allowance that keeps every value.
     fn default() -> Self {
-        Self::new(usize::MAX, BTreeSet::new())
+        Self { keeps_all: true, ..Self::new(usize::MAX, BTreeSet::new()) }
     }
 }
 

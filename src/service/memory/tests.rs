@@ -41,12 +41,12 @@ async fn a_waiter_that_leaves_keeps_no_bytes_and_blocks_nobody() {
 
 #[test]
 fn no_purpose_takes_the_part_that_is_kept_for_another() {
-    let budget = MemoryBudget::new(32 * MIB);
+    let budget = MemoryBudget::new(36 * MIB);
     let fill = |purpose| {
         std::iter::from_fn(|| budget.try_reserve_for(purpose, MIB / 4).ok()).collect::<Vec<_>>()
     };
     let held = [Purpose::Batch, Purpose::LargeBody, Purpose::Peer].map(fill);
-    assert_eq!(held.each_ref().map(Vec::len), [96, 4, 4]);
+    assert_eq!(held.each_ref().map(Vec::len), [108, 4, 4]);
     assert!(budget.is_crowded_by(&[Purpose::Batch]) && !budget.is_crowded_by(&[Purpose::Peer]));
 }
 

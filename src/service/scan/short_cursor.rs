@@ -66,16 +66,17 @@ impl EventualNamespace {
             return;
         };
         // The page is right without the following item. The request for the next page reports the error.
-        let following = self.scan(scan, 1, Some(cursor), context).await.ok();
+        let of_keys = EventualScanRequest { keys_only: true, ..scan.clone() };
+        let following = self.scan(&of_keys, 1, Some(cursor), context).await.ok();
         if following.as_ref().is_some_and(|page| page.items.is_empty() && page.next.is_none()) {
             page.next = None;
             return;
         }
         let following = following.iter().flat_map(|following| &following.items);
         let name_of = |item: &EventualScanItem| match item {
-            EventualScanItem::Key { key: name, .. } | EventualScanItem::Folded { prefix: name } => {
-                name.clone()
-            }
+            EventualScanItem::Key { key: name, .. }
+            | EventualScanItem::Name { key: name }
+            | EventualScanItem::Folded { prefix: name } => name.clone(),
         };
         let names: Vec<Bytes> = page.items.iter().chain(following).map(name_of).collect();
         let edge_of = |_, key: &[u8]| Bytes::copy_from_slice(key);
