@@ -2,11 +2,14 @@
 //!
 //! Promises: results go to standard output, and progress to standard error.
 
+mod list;
+mod prune;
+mod restore;
+
 use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use comfy_table::Table;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::json;
 
@@ -14,9 +17,7 @@ use super::archive::ArchiveArgs;
 use super::namespaces::ClusterArgs;
 use super::{CommandError, advice, print};
 use crate::units::{MIB, size_in};
-use tetrarch_backup::{
-    BackupError, Change, Counts, CutPolicy, Manifest, Place, Repository, Selection, Source,
-};
+use tetrarch_backup::{BackupError, Change, CutPolicy, Manifest, Place, Repository, Source};
 use tetrarch_runtime::{Env, causes};
 
 #[derive(Debug, Subcommand)]
@@ -51,15 +52,9 @@ pub(super) enum BackupCommand {
         id: Option<String>,
     },
     /// Removes old backups, and what only they have.
-    Prune {
-        #[command(flatten)]
-        stored: StoredArgs,
-        /// The number of the newest backups to keep.
-        #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-        keep: u32,
-    },
+    Prune(prune::PruneArgs),
     /// Writes a backup into a cluster, into namespaces without keys.
-    Restore(RestoreArgs),
+    Restore(restore::RestoreArgs),
 }
 
 #[derive(Debug, Args)]
@@ -70,25 +65,6 @@ pub(super) struct StoredArgs {
     /// The place of the backups: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
     /// az://CONTAINER/PREFIX.
     place: OsString,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct RestoreArgs {
-    #[command(flatten)]
-    cluster: ClusterArgs,
-    /// Restores only this namespace, under another name if one is given. May be given several times
-    /// [default: all].
-    #[arg(long = "ns", value_name = "NAME[=NEW]", value_delimiter = ',')]
-    namespaces: Vec<String>,
-    /// The last moment that the archive has up to this time, such as 2026-12-24T06:15:00Z [default: the last
-    /// one of the backup].
-    #[arg(long, value_name = "TIME", value_parser = tetrarch_backup::parse_time)]
-    at: Option<u64>,
-    /// The place of the backups: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
-    /// az://CONTAINER/PREFIX.
-    place: OsString,
-    /// The id of the backup [default: the newest].
-    id: Option<String>,
 }
 
 pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), CommandError> {
@@ -123,7 +99,7 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
             }
         }
         BackupCommand::Archive(args) => super::archive::run(args, env).await?,
-        BackupCommand::List(args) => list(args).await?,
+        BackupCommand::List(args) => list::run(args).await?,
         BackupCommand::Verify { stored, id } => {
             let repository = existing(&stored.place).await?.1;
             let backup = repository.latest(id.as_deref()).await.map_err(failed)?;
@@ -138,117 +114,10 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
                 print::line(format!("{} is whole: {} keys", backup.id, read.keys));
             }
         }
-        BackupCommand::Prune { stored, keep } => {
-            let (place, _) = existing(&stored.place).await?;
-            let repository = open_to_change(&place, Change::Remove, env).await?;
-            let keep = usize::try_from(keep).unwrap_or(usize::MAX);
-            let pruned = repository.prune(keep, env.clock.wall_ms()).await;
-            repository.close().await;
-            let pruned = pruned.map_err(failed)?;
-            if stored.json {
-                print::json(&json!(pruned));
-            } else {
-                print::line(format!("{} backups removed", pruned.backups));
-            }
-        }
-        BackupCommand::Restore(args) => restore(args, env).await?,
+        BackupCommand::Prune(args) => prune::run(args, env).await?,
+        BackupCommand::Restore(args) => restore::run(args, env).await?,
     }
     Ok(())
-}
-
-async fn list(StoredArgs { json, place }: StoredArgs) -> Result<(), CommandError> {
-    let repository = existing(&place).await?.1;
-    let backups = repository.backups().await.map_err(failed)?;
-    let damaged = backups.iter().filter(|(_, backup)| backup.is_err()).count();
-    if json {
-        let mut entries = Vec::new();
-        for (id, backup) in &backups {
-            entries.push(match backup {
-                Ok(backup) => {
-                    summary(backup, repository.last_moment(backup).await.map_err(failed)?)
-                }
-                Err(error) => json!({ "id": id, "error": causes(error) }),
-            });
-        }
-        print::json(&json!({ "backups": entries }));
-        return damage(damaged);
-    }
-    let mut table = Table::new();
-    table.load_preset(comfy_table::presets::NOTHING);
-    table.set_header(["BACKUP", "NAMESPACES", "KEYS AND LEASES", "SIZE", "MOMENTS"]);
-    for (id, backup) in &backups {
-        let Ok(backup) = backup else {
-            table.add_row([id.as_str(), "damaged"]);
-            continue;
-        };
-        let size = HumanBytes(backup.bytes()).to_string();
-        let namespaces = backup.namespaces.len().to_string();
-        let moments = moments(&repository, backup).await?;
-        table.add_row([backup.id.clone(), namespaces, rows(backup).to_string(), size, moments]);
-    }
-    print::lines(table);
-    damage(damaged)
-}
-
-async fn restore(args: RestoreArgs, env: &Env) -> Result<(), CommandError> {
-    let RestoreArgs { cluster, namespaces, at, place, id } = args;
-    let (_, repository) = existing(&place).await?;
-    let backup = match at {
-        Some(at) => repository.at(id.as_deref(), at).await,
-        None => repository.latest(id.as_deref()).await,
-    };
-    let backup = backup.map_err(failed)?;
-    let mut selection = Selection::new();
-    for text in &namespaces {
-        let (name, new) = text.split_once('=').unwrap_or((text, text));
-        if new.is_empty() || name.is_empty() {
-            return Err(CommandError::usage(format!("--ns {text}: give NAME or NAME=OTHER")));
-        }
-        if selection.insert(name.to_owned(), new.to_owned()).is_some() {
-            return Err(CommandError::usage(format!("--ns {name} is given twice")));
-        }
-    }
-    let client = cluster.connection.client(env)?;
-    let progress = Progress::new();
-    let on_progress = |bytes, what: &str| progress.set(bytes, what);
-    let restored =
-        tetrarch_backup::restore(&repository, &backup, &client, &selection, &on_progress, env)
-            .await;
-    progress.end();
-    let restored = restored.map_err(failed)?;
-    if cluster.json {
-        let moment = backup.moment_ms.map(tetrarch_backup::time_text);
-        print::json(&json!({ "id": backup.id, "moment": moment, "restored": restored }));
-    } else {
-        let state = match backup.moment_ms {
-            Some(moment) => format!("as of {}", tetrarch_backup::time_text(moment)),
-            None => format!("from the backup {}", backup.id),
-        };
-        let Counts { namespaces, keys, changes, .. } = restored;
-        print::line(format!(
-            "{namespaces} namespaces restored {state}: {keys} keys, {changes} changes"
-        ));
-    }
-    Ok(())
-}
-
-/// Returns the moments that can be restored from a backup.
-async fn moments(repository: &Repository, backup: &Manifest) -> Result<String, CommandError> {
-    let Some(first) = backup.moment_ms else { return Ok("one for each group".to_owned()) };
-    let last = repository.last_moment(backup).await.map_err(failed)?;
-    let first = tetrarch_backup::time_text(first);
-    Ok(match last.map(tetrarch_backup::time_text).filter(|last| *last != first) {
-        Some(last) => format!("{first} to {last}"),
-        None => first,
-    })
-}
-
-/// Fails if manifests are damaged.
-fn damage(manifests: usize) -> Result<(), CommandError> {
-    match manifests {
-        0 => Ok(()),
-        _ => Err(CommandError::failed(format!("{manifests} backups have a damaged manifest"))),
-    }
 }
 
 /// Opens a place that must have backups: a misspelt name must not create a directory.

@@ -1,0 +1,63 @@
+//! `tetrarch backup list`: the backups in a place.
+
+use comfy_table::Table;
+use indicatif::HumanBytes;
+use serde_json::json;
+
+use super::{StoredArgs, existing, failed, rows, summary};
+use crate::{CommandError, print};
+use tetrarch_backup::{Manifest, Repository};
+use tetrarch_runtime::causes;
+
+pub(super) async fn run(StoredArgs { json, place }: StoredArgs) -> Result<(), CommandError> {
+    let repository = existing(&place).await?.1;
+    let backups = repository.backups().await.map_err(failed)?;
+    let damaged = backups.iter().filter(|(_, backup)| backup.is_err()).count();
+    if json {
+        let mut entries = Vec::new();
+        for (id, backup) in &backups {
+            entries.push(match backup {
+                Ok(backup) => {
+                    summary(backup, repository.last_moment(backup).await.map_err(failed)?)
+                }
+                Err(error) => json!({ "id": id, "error": causes(error) }),
+            });
+        }
+        print::json(&json!({ "backups": entries }));
+        return damage(damaged);
+    }
+    let mut table = Table::new();
+    table.load_preset(comfy_table::presets::NOTHING);
+    table.set_header(["BACKUP", "NAMESPACES", "KEYS AND LEASES", "SIZE", "MOMENTS"]);
+    for (id, backup) in &backups {
+        let Ok(backup) = backup else {
+            table.add_row([id.as_str(), "damaged"]);
+            continue;
+        };
+        let size = HumanBytes(backup.bytes()).to_string();
+        let namespaces = backup.namespaces.len().to_string();
+        let moments = moments(&repository, backup).await?;
+        table.add_row([backup.id.clone(), namespaces, rows(backup).to_string(), size, moments]);
+    }
+    print::lines(table);
+    damage(damaged)
+}
+
+/// Returns the moments that can be restored from a backup.
+async fn moments(repository: &Repository, backup: &Manifest) -> Result<String, CommandError> {
+    let Some(first) = backup.moment_ms else { return Ok("one for each group".to_owned()) };
+    let last = repository.last_moment(backup).await.map_err(failed)?;
+    let first = tetrarch_backup::time_text(first);
+    Ok(match last.map(tetrarch_backup::time_text).filter(|last| *last != first) {
+        Some(last) => format!("{first} to {last}"),
+        None => first,
+    })
+}
+
+/// Fails if manifests are damaged.
+fn damage(manifests: usize) -> Result<(), CommandError> {
+    match manifests {
+        0 => Ok(()),
+        _ => Err(CommandError::failed(format!("{manifests} backups have a damaged manifest"))),
+    }
+}
