@@ -245,7 +245,7 @@ groups:
           description: >-
             At least one scheduled backup was not made. The log of the node that leads group 0 says why; also look
             whether the place of the backups can be written to.
-          runbook: docs/operations.md#scheduled-backups
+          runbook: docs/backups.md#scheduled-backups
 
       - alert: TetrarchBackupMissing
         expr: max by (job) (tetrarch_backup_last_success_timestamp_seconds) == 0
@@ -257,7 +257,7 @@ groups:
           description: >-
             Backups are scheduled, but none is complete. The log of the node that leads group 0 says why; also look
             whether the place of the backups can be written to.
-          runbook: docs/operations.md#scheduled-backups
+          runbook: docs/backups.md#scheduled-backups
 
       - alert: TetrarchCertificateExpires
         expr: tetrarch_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
