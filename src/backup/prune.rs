@@ -6,7 +6,8 @@ use object_store::path::Path;
 
 use super::error::BackupError;
 use super::id::is_of_future;
-use super::repository::{CHUNKS, POINTS, Repository, chunk_name};
+use super::names::{CHUNKS, POINTS};
+use super::repository::{Repository, chunk_name};
 
 /// What a clean-up has removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]

@@ -10,12 +10,11 @@
 //! after all its chunks, so a backup that was cut off is in no list. What is read has the content that was
 //! written, or is refused. No clean-up runs beside another change.
 
-use std::collections::BTreeMap;
 use std::path::Path as FilePath;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
@@ -25,13 +24,11 @@ use super::bucket_lock::BucketLock;
 use super::error::BackupError;
 use super::limits::{CHUNK_READ_BYTES_MAX, COMPRESSION_LEVEL, OBJECT_BYTES_MAX};
 use super::manifest::{Chunk, FORMAT, Manifest};
+pub(super) use super::names::POINTS;
+use super::names::{BACKUPS, CHUNKS};
 use super::place::Place;
 use super::{buckets, partial_files};
 use tetrarch_runtime::{DirectoryLock, Env};
-
-const BACKUPS: &str = "backups";
-pub(super) const CHUNKS: &str = "chunks";
-pub(super) const POINTS: &str = "points";
 
 /// The hex digits of a manifest's hash in its name.
 const HASH_DIGITS: usize = 16;
@@ -39,8 +36,8 @@ const HASH_DIGITS: usize = 16;
 /// The place where backups are kept.
 #[derive(Clone, Debug)]
 pub struct Repository {
-    store: Arc<dyn ObjectStore>,
-    place: Place,
+    pub(super) store: Arc<dyn ObjectStore>,
+    pub(super) place: Place,
     lock: Lock,
 }
 
@@ -110,10 +107,9 @@ impl Repository {
             }
         };
         if let Place::Directory(directory) = place {
-            for folder in [BACKUPS, CHUNKS].map(|name| directory.join(name)) {
-                let removed = env.tasks.blocking(move || partial_files::remove(&folder)).await;
-                removed.map_err(|error| place_error(place, io_error(error)))?;
-            }
+            let directory = directory.clone();
+            let removed = env.tasks.blocking(move || partial_files::remove(&directory)).await;
+            removed.map_err(|error| place_error(place, io_error(error)))?;
         }
         Ok(Self { lock, ..Self::open(place)? })
     }
@@ -126,7 +122,7 @@ impl Repository {
     }
 
     /// Fails if other processes may have begun a change that excludes this one.
-    fn check_lock(&self) -> Result<(), BackupError> {
+    pub(super) fn check_lock(&self) -> Result<(), BackupError> {
         match &self.lock {
             Lock::Bucket(lock) if !lock.is_held() => {
                 Err(BackupError::LockLost(self.place.to_string()))
@@ -154,11 +150,6 @@ impl Repository {
             }
         }
         Ok(count)
-    }
-
-    pub(super) async fn list(&self, prefix: &Path) -> Result<Vec<Path>, BackupError> {
-        let listed = self.store.list(Some(prefix)).map_ok(|object| object.location).try_collect();
-        listed.await.map_err(|source| self.error("list", prefix, source))
     }
 
     /// Stores a chunk, unless it is there already.
@@ -217,63 +208,6 @@ impl Repository {
         put.map(drop).map_err(|source| self.error("write", &name, source))
     }
 
-    /// Returns the ids of all backups with the names of their manifests, the oldest first.
-    pub(super) async fn names(&self) -> Result<BTreeMap<String, Path>, BackupError> {
-        let found = self.list(&Path::from(BACKUPS)).await?;
-        let named = found.into_iter().filter_map(|name| {
-            let (id, _hash) = name.filename()?.strip_suffix(".json")?.rsplit_once('-')?;
-            Some((id.to_owned(), name))
-        });
-        Ok(named.collect())
-    }
-
-    /// Returns the ids of all backups with their manifests, the oldest first. A damaged one does not hide
-    /// the others.
-    ///
-    /// # Errors
-    ///
-    /// When the place cannot be read.
-    pub async fn backups(
-        &self,
-    ) -> Result<Vec<(String, Result<Manifest, BackupError>)>, BackupError> {
-        let mut backups = Vec::new();
-        for (id, name) in self.names().await? {
-            backups.push((id, self.manifest(&name).await));
-        }
-        Ok(backups)
-    }
-
-    /// Returns whether there is no backup.
-    ///
-    /// # Errors
-    ///
-    /// When the place cannot be read.
-    pub async fn is_empty(&self) -> Result<bool, BackupError> {
-        Ok(self.names().await?.is_empty())
-    }
-
-    /// Returns the ids of all backups.
-    pub(super) async fn ids(&self) -> Result<Vec<String>, BackupError> {
-        Ok(self.names().await?.into_keys().collect())
-    }
-
-    /// Returns a backup, or the newest one.
-    ///
-    /// # Errors
-    ///
-    /// When there is none, or its manifest is damaged.
-    pub async fn backup(&self, id: Option<&str>) -> Result<Manifest, BackupError> {
-        let names = self.names().await?;
-        let name = match id {
-            Some(id) => names.get(id),
-            None => names.last_key_value().map(|(_, name)| name),
-        };
-        match name {
-            Some(name) => self.manifest(name).await,
-            None => Err(BackupError::Missing(id.unwrap_or("here").to_owned())),
-        }
-    }
-
     pub(super) async fn manifest(&self, name: &Path) -> Result<Manifest, BackupError> {
         self.record(name).await
     }
@@ -311,7 +245,12 @@ impl Repository {
         Err(damaged(name, "it is too long"))
     }
 
-    fn error(&self, action: &'static str, name: &Path, source: object_store::Error) -> BackupError {
+    pub(super) fn error(
+        &self,
+        action: &'static str,
+        name: &Path,
+        source: object_store::Error,
+    ) -> BackupError {
         let (object, place) = (name.to_string(), self.place.to_string());
         BackupError::Object { action, object, place, source: Box::new(source) }
     }
@@ -327,7 +266,7 @@ fn lock_directory(place: &Place, directory: &FilePath) -> Result<Lock, BackupErr
     }
 }
 
-fn io_error(error: std::io::Error) -> object_store::Error {
+pub(super) fn io_error(error: std::io::Error) -> object_store::Error {
     object_store::Error::Generic { store: "directory", source: error.into() }
 }
 
@@ -357,23 +296,6 @@ pub fn sha256_hex(content: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Pruned;
-
-    fn manifest(id: &str, chunk: &Chunk) -> Manifest {
-        let part = crate::EventualExport { namespace: "n".to_owned(), parts: vec![chunk.clone()] };
-        Manifest {
-            format: FORMAT,
-            id: id.to_owned(),
-            release: "0".to_owned(),
-            cluster: None,
-            namespaces: Vec::new(),
-            groups: Vec::new(),
-            eventual: vec![part],
-            late_leases: Vec::new(),
-            changes: Vec::new(),
-            moment_ms: None,
-        }
-    }
 
     async fn open_to_change(root: &FilePath) -> Result<Repository, BackupError> {
         let place = Place::Directory(root.to_owned());
@@ -410,40 +332,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn damaged_manifest_stops_prune_but_not_listing() {
-        let root = tempfile::tempdir().unwrap();
-        let repository = open_to_change(root.path()).await.unwrap();
-        let (a, b) = (put(&repository, &"a".into()).await, put(&repository, &"b".into()).await);
-        repository.put_manifest(&manifest("2026-a", &a)).await.unwrap();
-        repository.put_manifest(&manifest("2026-b", &b)).await.unwrap();
-        assert_eq!(repository.backup(None).await.unwrap().id, "2026-b");
-        assert!(matches!(repository.backup(Some("2026")).await, Err(BackupError::Missing(_))));
-
-        let newest = file(root.path(), &repository.names().await.unwrap()["2026-b"]);
-        let text = std::fs::read_to_string(&newest).unwrap();
-        std::fs::write(&newest, text.replace("\"release\":\"0\"", "\"release\":\"1\"")).unwrap();
-        assert_eq!(repository.backup(Some("2026-a")).await.unwrap().id, "2026-a");
-        assert!(matches!(repository.backup(None).await, Err(BackupError::Damaged { .. })));
-        let listed = repository.backups().await.unwrap();
-        assert!(listed[0].1.is_ok() && listed[1].1.is_err());
-        repository.prune(1, 0).await.unwrap_err();
-        assert_eq!(repository.names().await.unwrap().len(), 2);
-
-        std::fs::write(&newest, text).unwrap();
-        assert_eq!(repository.prune(1, 0).await.unwrap(), Pruned { backups: 1, chunks: 1 });
-        repository.chunk(&a).await.unwrap_err();
-        repository.chunk(&b).await.unwrap();
-    }
-
-    #[tokio::test]
     async fn files_that_a_killed_process_left_are_removed() {
         let root = tempfile::tempdir().unwrap();
         let repository = open_to_change(root.path()).await.unwrap();
         let chunk = put(&repository, &"a".into()).await;
         drop(repository);
         let whole = file(root.path(), &chunk_name(&chunk));
-        let partial = whole.with_extension("#12");
-        let other = root.path().join("notes#1");
+        let partial = std::path::PathBuf::from(format!("{}#12", whole.display()));
+        let other = whole.with_file_name("notes#1");
         for file in [&partial, &other] {
             std::fs::write(file, "x").unwrap();
         }
