@@ -70,6 +70,7 @@ pub async fn create(
         let what = what.to_owned();
         move |source| BackupError::Cluster { what, source }
     };
+    let began_ms = Some(env.clock.wall_ms());
     let cluster =
         source.client.cluster().await.map_err(failed("cannot read the cluster's state"))?;
     let namespaces = source.client.namespaces().await;
@@ -129,6 +130,7 @@ pub async fn create(
         groups,
         eventual,
         late_leases,
+        began_ms,
         moment_ms: moment.as_ref().map(|moment| moment.wall_ms),
         changes: moment.map(|moment| moment.changes).unwrap_or_default(),
     };

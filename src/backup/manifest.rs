@@ -35,6 +35,9 @@ pub struct Manifest {
     /// different moments.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moment_ms: Option<u64>,
+    /// When the backup began, in milliseconds since 1970; `None` in backups of release 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub began_ms: Option<u64>,
 }
 
 /// The changes of one group between two indexes.
@@ -59,6 +62,10 @@ pub(super) struct Point {
     pub backup: String,
     /// The moment, in milliseconds since 1970.
     pub moment_ms: u64,
+    /// The moment of the last point with a change before it, or else of the backup; `None` in points of release
+    /// 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follows_ms: Option<u64>,
     /// The namespaces at that moment, with their settings.
     pub namespaces: Vec<NamespaceView>,
     /// The changes of the groups that have any.

@@ -148,6 +148,7 @@ impl Archive {
             backup: self.backup.clone(),
             // Points are in the order of their moments, whatever the clocks of the nodes say.
             moment_ms: moment.wall_ms.max(self.moment_ms + 1),
+            follows_ms: Some(self.moment_ms),
             namespaces,
             changes: moment.changes,
             late_leases,

@@ -81,6 +81,7 @@ mod tests {
                 late_leases: Vec::new(),
                 changes: Vec::new(),
                 moment_ms: None,
+                began_ms: None,
             };
             repository.put_manifest(&manifest).await.unwrap();
         }
