@@ -17,7 +17,7 @@ pub enum BackupError {
     Address(String),
     /// The environment has no credentials for an object store.
     #[error(
-        "there are no credentials for {place}: {advice}, or see `Backups` in docs/operations.md"
+        "there are no credentials for {place}: {advice}, or see `Object stores` in docs/backups.md"
     )]
     Credentials {
         /// The place.
@@ -25,6 +25,41 @@ pub enum BackupError {
         /// What to do.
         advice: &'static str,
     },
+    /// A variable of an object store has an impossible value.
+    #[error("the variable {name} {fault}: correct it, or remove it")]
+    Variable {
+        /// The name of the variable. Its value may be a secret.
+        name: String,
+        /// What is wrong.
+        fault: &'static str,
+    },
+    /// A call on the place has not returned.
+    #[error(
+        "{0} does not answer: check its file system or its network; backups go on when it answers"
+    )]
+    Hangs(String),
+    /// The code of backups or one of its libraries has panicked.
+    #[error(
+        "an internal error ended the backup ({0}): check the settings of the place, and report it"
+    )]
+    Panic(String),
+    /// The lock of a bucket is still there after a change.
+    #[error(
+        "the lock of {place} was not released ({reason}): other commands may have to wait for up to {} minutes",
+        LOCK_EXPIRES.as_secs() / 60
+    )]
+    NotReleased {
+        /// The place.
+        place: String,
+        /// The error of the store.
+        reason: String,
+    },
+    /// A chunk cannot be read although it was written again.
+    #[error(
+        "{0} is in an archive class, in which it cannot be read: let the store keep backups in a class with \
+         immediate access"
+    )]
+    Archived(String),
     /// The place for backups cannot be used.
     #[error("cannot use {place}: {}", place_advice(place))]
     Place {
@@ -200,7 +235,18 @@ fn place_advice(place: &str) -> &'static str {
 /// Returns what to do about an object that cannot be read or written.
 fn object_advice(place: &str, error: &object_store::Error) -> &'static str {
     use object_store::Error;
+    let text = error.to_string();
+    let names = |codes: &[&str]| codes.iter().any(|code| text.contains(code));
     match error {
+        _ if names(&["InvalidObjectState", "BlobArchived"]) => {
+            "it is in an archive class; bring it back with the tools of the store, or use a newer backup"
+        }
+        _ if names(&["RetentionPolicyNotMet", "retentionPolicyNotMet", "BlobImmutable"]) => {
+            "the store retains it; keep backups for longer than the retention period"
+        }
+        _ if names(&["SlowDown", "ServerBusy", "Too Many Requests"]) => {
+            "the store asks for fewer requests; run the command again later"
+        }
         Error::NotFound { .. } => "check that the place exists, or use another backup",
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => {
             "check the credentials and their rights"

@@ -20,6 +20,13 @@ pub const OBJECT_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// Chunks that a backup stores at the same time.
 pub const STORE_PARALLEL_MAX: usize = 8;
 
+/// Bytes of chunks that a backup stores at the same time before it knows the speed of the place.
+pub const STORE_BYTES_FIRST: usize = 4 * CHUNK_BYTES_MAX;
+
+/// Time in which the place should take all chunks that are stored at the same time. A node ends a stream of rows
+/// that is not read for 30 seconds.
+pub const STORE_TIME_WANTED: Duration = Duration::from_secs(10);
+
 /// Chunks that a check reads at the same time.
 pub const READ_PARALLEL_MAX: usize = 8;
 
@@ -60,22 +67,51 @@ pub const CONNECT_MAX: Duration = Duration::from_secs(10);
 /// Connections to an object store that stay open without requests.
 pub const CONNECTIONS_IDLE_MAX: usize = 16;
 
-/// Longest time for the answer to a request to an object store, besides the transfer of its bytes.
+/// Longest time in which a request to an object store makes no progress.
 pub const REQUEST_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Bytes a second below which a transfer counts as failed, once [`REQUEST_WAIT_MAX`] is over.
 pub const REQUEST_BYTES_PER_SECOND_MIN: u64 = 1024 * 1024;
 
-/// Longest time of a request to an object store, with all bytes in both directions.
+/// Bytes of a request that are given to its connection at a time.
+pub const SEND_BYTES: usize = 64 * 1024;
+
+/// Bytes of a request that may wait in the buffers of systems and proxies, where their progress cannot be seen.
+pub const BUFFERED_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// Bytes a second with which these buffers are taken to drain at least.
+pub const BUFFERED_BYTES_PER_SECOND_MIN: u32 = 16 * 1024;
+
+/// Longest time of a request to an object store that may rely on the lock, with its redirects.
 pub const REQUEST_MAX: Duration = Duration::from_secs(240);
 
-/// Most retries of a request to an object store.
-pub const RETRIES_MAX: usize = 8;
+/// Longest time of a transfer, which does no harm after the end of the lock: a chunk, or the read of a manifest.
+pub const TRANSFER_MAX: Duration = Duration::from_secs(3_600);
+
+/// Most tries of a transfer that breaks late. Such tries use up [`RETRY_FOR`].
+pub const TRANSFER_TRIES: u32 = 3;
+
+/// Time from its beginning after which a transfer breaks late.
+pub const TRANSFER_LATE: Duration = Duration::from_secs(10);
+
+/// Time after which a transfer is not sent again: its signature is valid for 15 minutes.
+pub const TRANSFER_RETRY_FOR: Duration = Duration::from_secs(600);
+
+/// Longest answer of an object store, in bytes, except to a successful `GET`.
+pub const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// Most redirects of a request to an object store.
+pub const REDIRECTS_MAX: usize = 5;
+
+/// Most retries of a request to an object store: so many that [`RETRY_FOR`] ends them.
+pub const RETRIES_MAX: usize = 1_000;
+
+const _: () = assert!(RETRIES_MAX as u128 * RETRY_PAUSE.as_millis() > RETRY_FOR.as_millis());
 
 /// Time after which such a request is not sent again.
 pub const RETRY_FOR: Duration = Duration::from_secs(60);
 
-/// Pause before the first retry; each further one is up to twice as long.
+/// Pause before the first retry; each further one is up to three times as long.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Longest pause before a retry.
@@ -92,8 +128,27 @@ pub const LOCK_HELD_MAX: Duration = Duration::from_secs(180);
 pub const LOCK_EXPIRES: Duration = Duration::from_secs(600);
 
 const _: () = assert!(
-    LOCK_HELD_MAX.as_secs() + RETRY_FOR.as_secs() + REQUEST_MAX.as_secs() < LOCK_EXPIRES.as_secs()
+    LOCK_HELD_MAX.as_secs()
+        + RETRY_FOR.as_secs()
+        + RETRY_PAUSE_MAX.as_secs()
+        + REQUEST_MAX.as_secs()
+        < LOCK_EXPIRES.as_secs()
 );
+
+/// Longest time that a process waits for the release of its lock. It goes on trying while it runs.
+pub const LOCK_RELEASE_WAIT_MAX: Duration = Duration::from_secs(15);
+
+/// Pause between these tries.
+pub const LOCK_RELEASE_PAUSE: Duration = Duration::from_secs(5);
+
+/// Most objects of ended locks that a process removes when it takes a lock.
+pub const LOCK_REMOVALS_MAX: usize = 16;
+
+/// Time after which a node reports a call on the place of its backups that has not returned.
+pub const SCHEDULE_CALL_MAX: Duration = Duration::from_secs(60);
+
+/// How often a node checks for such a call.
+pub const SCHEDULE_CALL_CHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// How often a node looks for the newest backup, if backups are not made more often.
 pub const SCHEDULE_CHECK_EVERY: Duration = Duration::from_secs(60);
