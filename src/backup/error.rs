@@ -5,6 +5,7 @@ use tetrarch_model::codec::CodecError;
 use tetrarch_storage::checkpoint::RowStreamError;
 
 use super::limits::LOCK_EXPIRES;
+use super::prune::PruneError;
 
 /// Why a backup was not made, read or restored.
 #[derive(Debug, thiserror::Error)]
@@ -106,6 +107,9 @@ pub enum BackupError {
     /// The program ends.
     #[error("the backup was stopped: run the command again")]
     Stopped,
+    /// A clean-up was refused or not completed.
+    #[error(transparent)]
+    Prune(#[from] PruneError),
     /// There is no such backup.
     #[error("there is no backup {0}: `tetrarch backup list` shows all")]
     Missing(String),

@@ -69,16 +69,6 @@ impl Repository {
         Ok(backup)
     }
 
-    /// Returns the backup with the latest moment: the one with which an archive goes on.
-    pub(super) async fn archived(&self) -> Result<Option<String>, BackupError> {
-        let points = self.list(&Path::from(POINTS)).await?;
-        let named = points.iter().filter_map(|name| {
-            let (moment, _hash) = name.filename()?.split_once('-')?;
-            Some((moment.parse::<u64>().ok()?, name.parts().nth(1)?.as_ref().to_owned()))
-        });
-        Ok(named.max().map(|(_, id)| id))
-    }
-
     /// Returns the last moment that a backup has; `None` if it is not of one moment.
     ///
     /// # Errors

@@ -1,13 +1,58 @@
-//! Removes old backups, and what only they have.
+//! Removes backups, and what only they have.
+//!
+//! Promises: a chunk or a point goes only after each manifest that needs it is gone for good, so a clean-up that
+//! is interrupted or refused leaves each listed backup whole. Nothing behind a symbolic link goes. `retention`
+//! decides which backups go.
 
 use std::collections::BTreeSet;
 
 use object_store::path::Path;
 
 use super::error::BackupError;
-use super::id::is_of_future;
-use super::names::{CHUNKS, POINTS};
-use super::repository::{Repository, chunk_name};
+use super::listing::{Object, on_disk};
+use super::names::{BACKUPS, POINTS, backup_id};
+use super::place::Place;
+use super::repository::Repository;
+use super::retention::{KeptFor, Removal};
+use super::survey::{Condition, Stored, Survey};
+
+/// Why a clean-up was refused or not completed.
+#[derive(Debug, thiserror::Error)]
+pub enum PruneError {
+    /// The manifest of a backup that stays is damaged.
+    #[error(
+        "nothing was removed, since the manifest of backup {0} is damaged and its chunks are not known: put a \
+         copy of it back, or remove it with `tetrarch backup prune --remove {0}`"
+    )]
+    Damaged(String),
+    /// The order names a cluster without backups.
+    #[error("there is no backup of cluster {0}: `tetrarch backup list` shows the clusters")]
+    NoCluster(String),
+    /// The order would leave a cluster without a backup.
+    #[error(
+        "nothing was removed, since no backup of cluster {0} would be left that can be restored: make another \
+         backup first, or remove all with `--remove-cluster {0}`"
+    )]
+    LastOfCluster(String),
+    /// The order would leave the place without a backup.
+    #[error(
+        "nothing was removed, since no backup would be left that can be restored: make another backup first, or \
+         delete the whole place"
+    )]
+    LastOfPlace,
+    /// The store lists a manifest whose removal it has confirmed.
+    #[error(
+        "the store has kept backup {0}, so its chunks stay too: run the command again when the store's retention \
+         time has passed"
+    )]
+    Stayed(String),
+    /// A backup appeared although the place was locked.
+    #[error(
+        "another process has added {0} meanwhile, so no chunk was removed: check that the file system has \
+         working locks, and run the command again"
+    )]
+    Added(String),
+}
 
 /// What a clean-up has removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
@@ -18,79 +63,186 @@ pub struct Pruned {
     pub chunks: u64,
 }
 
-impl Repository {
-    /// Removes all backups but the newest `keep` and the one with which an archive goes on, and the chunks that
-    /// no other backup has. Backups whose time has not come yet are kept and not counted: a node whose clock
-    /// was wrong has made them, and they would take the places of the really newest ones.
-    ///
-    /// # Errors
-    ///
-    /// When a backup to keep is damaged: then nothing is removed, since its chunks are not known.
-    pub async fn prune(&self, keep: usize, now_ms: u64) -> Result<Pruned, BackupError> {
-        let archived = self.archived().await?;
-        let names = self.names().await?.into_iter();
-        let (mut kept, mut names): (Vec<_>, Vec<_>) =
-            names.partition(|(id, _)| is_of_future(id, now_ms));
-        kept.extend(names.split_off(names.len().saturating_sub(keep)));
-        kept.extend(names.extract_if(.., |(id, _)| Some(&*id) == archived.as_ref()));
-        let names: Vec<Path> = names.into_iter().map(|(_, name)| name).collect();
-        let (mut used, mut ids) = (BTreeSet::new(), BTreeSet::new());
-        for (_, name) in &kept {
-            let mut backup = self.manifest(name).await?;
-            self.advance(&mut backup, u64::MAX).await?;
-            used.extend(backup.chunks().map(chunk_name));
-            ids.insert(backup.id);
+/// What a clean-up does with a backup.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+pub struct Planned {
+    /// The id of the backup.
+    pub id: String,
+    /// The id of its cluster.
+    pub cluster: Option<String>,
+    /// Why it stays; `None` if it goes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<KeptFor>,
+}
+
+/// What a clean-up would remove.
+#[derive(Debug)]
+pub struct PrunePlan {
+    survey: Survey,
+    /// In the order of the survey.
+    backups: Vec<Planned>,
+}
+
+impl PrunePlan {
+    /// Returns all backups of the place, the oldest first.
+    pub fn backups(&self) -> &[Planned] {
+        &self.backups
+    }
+
+    /// Returns the numbers of the backups and chunks that go.
+    pub fn totals(&self) -> Pruned {
+        let (_, chunks) = self.unused(&self.with(Option::is_some));
+        let chunks = removable(&chunks).len();
+        let count = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
+        Pruned { backups: count(self.with(Option::is_none).len()), chunks: count(chunks) }
+    }
+
+    /// Returns the number of the chunks that no backup needs, and that stay since a symbolic link leads to them.
+    pub fn linked_chunks(&self) -> usize {
+        let (_, chunks) = self.unused(&self.with(Option::is_some));
+        chunks.iter().filter(|chunk| chunk.is_linked).count()
+    }
+
+    fn with(&self, reason: fn(&Option<KeptFor>) -> bool) -> Vec<&Stored> {
+        let all = self.survey.backups.iter().zip(&self.backups);
+        all.filter(|(_, planned)| reason(&planned.reason)).map(|(backup, _)| backup).collect()
+    }
+
+    /// Returns the points and the chunks that none of some backups needs.
+    fn unused(&self, staying: &[&Stored]) -> (Vec<&Object>, Vec<&Object>) {
+        // Without any manifest, their folder may only have been moved or not be mounted.
+        if staying.is_empty() || staying.iter().any(|one| one.condition == Condition::Damaged) {
+            return (Vec::new(), Vec::new());
         }
-        // Manifests first: an interrupted clean-up leaves no backup without its chunks.
-        let backups = self.remove(names).await?;
-        let mut points: Vec<Path> = self.list(&Path::from(POINTS)).await?;
-        points.retain(|name| !name.parts().nth(1).is_some_and(|id| ids.contains(id.as_ref())));
-        self.remove(points).await?;
-        let mut stored: Vec<Path> = self.list(&Path::from(CHUNKS)).await?;
-        stored.retain(|name| !used.contains(name));
-        Ok(Pruned { backups, chunks: self.remove(stored).await? })
+        let ids: BTreeSet<_> = staying.iter().map(|backup| Some(backup.id.as_str())).collect();
+        let used: BTreeSet<_> = staying.iter().flat_map(|backup| backup.chunks.keys()).collect();
+        let Survey { points, chunks, .. } = &self.survey;
+        (
+            points.iter().filter(|point| !ids.contains(&backup_id(&point.name))).collect(),
+            chunks.iter().filter(|chunk| !used.contains(&chunk.name)).collect(),
+        )
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use tetrarch_runtime::Env;
+fn removable(objects: &[&Object]) -> Vec<Path> {
+    objects.iter().filter(|object| !object.is_linked).map(|object| object.name.clone()).collect()
+}
 
-    use super::*;
-    use crate::manifest::{FORMAT, Manifest};
-    use crate::repository::Change;
-    use crate::{Place, parse_time};
+impl Repository {
+    /// Removes the backups of one cluster that its newest `keep` supersede, and the chunks that no backup needs.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::plan_prune`] and [`Self::carry_out`].
+    pub async fn prune_cluster(
+        &self,
+        cluster: &str,
+        keep: usize,
+        now_ms: u64,
+    ) -> Result<Pruned, BackupError> {
+        let removal = Removal::Superseded { keep, cluster: Some(cluster.to_owned()) };
+        self.carry_out(&self.plan_prune(&removal, now_ms).await?).await
+    }
 
-    #[tokio::test]
-    async fn prune_does_not_count_future_backups() {
-        let root = tempfile::tempdir().unwrap();
-        let place = Place::Directory(root.path().to_owned());
-        let repository = Repository::open_to_change(&place, Change::Remove, &Env::tokio()).await;
-        let repository = repository.unwrap();
-        let [old, new] = ["2026-12-20T061504.123Z-00ff", "2026-12-24T061504.123Z-00ff"];
-        let future = ["2027-01-24T061504.123Z-00ff", "2031-12-24T061504.123Z-00ff"];
-        for id in [old, new].iter().chain(&future) {
-            let manifest = Manifest {
-                format: FORMAT,
-                id: (*id).to_owned(),
-                release: "0".to_owned(),
-                cluster: None,
-                namespaces: Vec::new(),
-                groups: Vec::new(),
-                eventual: Vec::new(),
-                late_leases: Vec::new(),
-                changes: Vec::new(),
-                moment_ms: None,
-                began_ms: None,
-            };
-            repository.put_manifest(&manifest).await.unwrap();
+    /// Does what [`Self::prune_cluster`] does for each cluster.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::plan_prune`] and [`Self::carry_out`].
+    pub async fn prune(&self, keep: usize, now_ms: u64) -> Result<Pruned, BackupError> {
+        let removal = Removal::Superseded { keep, cluster: None };
+        self.carry_out(&self.plan_prune(&removal, now_ms).await?).await
+    }
+
+    /// Returns what a clean-up would remove. Changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// When the place cannot be read, the order names something that is not there or the last backup that can be
+    /// restored, or the manifest of a backup that stays is damaged.
+    pub async fn plan_prune(
+        &self,
+        removal: &Removal,
+        now_ms: u64,
+    ) -> Result<PrunePlan, BackupError> {
+        let survey = self.survey().await?;
+        match removal {
+            Removal::Superseded { cluster: None, .. } => {}
+            Removal::Superseded { cluster: Some(id), .. } | Removal::Cluster(id) => {
+                if !survey.backups.iter().any(|backup| backup.cluster.as_ref() == Some(id)) {
+                    return Err(PruneError::NoCluster(id.clone()).into());
+                }
+            }
+            Removal::Backups(ids) => {
+                let is_missing = |id: &&String| survey.backups.iter().all(|one| one.id != **id);
+                if let Some(id) = ids.iter().find(is_missing) {
+                    return Err(BackupError::Missing(id.clone()));
+                }
+            }
         }
-        let now = parse_time("2026-12-24T07:00:00Z").unwrap();
-        assert_eq!(repository.prune(1, now).await.unwrap(), Pruned { backups: 1, chunks: 0 });
-        assert_eq!(repository.ids().await.unwrap(), [new, future[0], future[1]]);
-        // Their time comes.
-        let later = parse_time("2027-02-01T00:00:00Z").unwrap();
-        assert_eq!(repository.prune(1, later).await.unwrap().backups, 1);
-        assert_eq!(repository.ids().await.unwrap(), future);
+        let mut backups = Vec::new();
+        for (backup, reason) in self.decide(&survey.backups, removal, now_ms).await? {
+            // An order that names backups is carried out: it is the way to remove damaged ones one by one.
+            let is_named = matches!(removal, Removal::Backups(_));
+            if backup.condition == Condition::Damaged && reason.is_some() && !is_named {
+                return Err(PruneError::Damaged(backup.id.clone()).into());
+            }
+            backups.push(Planned {
+                id: backup.id.clone(),
+                cluster: backup.cluster.clone(),
+                reason,
+            });
+        }
+        Ok(PrunePlan { survey, backups })
+    }
+
+    /// Removes what a plan says. The place must have been open to remove backups since before the plan was made.
+    ///
+    /// # Errors
+    ///
+    /// When the store fails or refuses a removal. A backup that stays then keeps all its parts, and what only the
+    /// removed backups had is removed all the same.
+    pub async fn carry_out(&self, plan: &PrunePlan) -> Result<Pruned, BackupError> {
+        let going = plan.with(Option::is_none);
+        let mut failure = None;
+        for backup in &going {
+            failure = failure.or(self.remove(vec![backup.manifest.name.clone()]).await.err());
+        }
+        let mut staying = plan.with(Option::is_some);
+        for name in self.list(&Path::from(BACKUPS)).await? {
+            if let Some(backup) = going.iter().find(|backup| backup.manifest.name == name) {
+                failure = failure.or(Some(PruneError::Stayed(backup.id.clone()).into()));
+                staying.push(backup);
+            } else if staying.iter().all(|backup| backup.manifest.name != name) {
+                return Err(PruneError::Added(name.to_string()).into());
+            }
+        }
+        // Also without a removal: a clean-up that was killed may have left one that is not durable.
+        self.sync_manifests().await?;
+        let (points, chunks) = plan.unused(&staying);
+        let points = removable(&points);
+        failure = failure.or(self.remove(points.clone()).await.err());
+        self.remove_folders(&points).await;
+        let chunks = self.remove(removable(&chunks)).await;
+        let backups = u64::try_from(going.len()).unwrap_or(u64::MAX);
+        failure.map_or(chunks, Err).map(|chunks| Pruned { backups, chunks })
+    }
+
+    /// Makes the removal of manifests durable, so that a power cut cannot bring one back without its chunks.
+    async fn sync_manifests(&self) -> Result<(), BackupError> {
+        let Place::Directory(directory) = &self.place else { return Ok(()) };
+        let folder = directory.join(BACKUPS);
+        #[allow(clippy::disallowed_methods, reason = "backups are no files of the node")]
+        let synced = on_disk(move || std::fs::File::open(folder)?.sync_all()).await;
+        synced.map_err(|source| self.error("sync", &Path::from(BACKUPS), source))
+    }
+
+    /// Removes the folders of points that were removed, unless they have other files.
+    async fn remove_folders(&self, points: &[Path]) {
+        let Place::Directory(directory) = &self.place else { return };
+        let ids: BTreeSet<&str> = points.iter().filter_map(backup_id).collect();
+        for folder in ids.into_iter().map(|id| directory.join(POINTS).join(id)) {
+            on_disk(move || std::fs::remove_dir(folder)).await.ok();
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! `tetrarch backup list`: the backups in a place.
 
+use std::collections::BTreeSet;
+
 use comfy_table::Table;
 use indicatif::HumanBytes;
 use serde_json::json;
@@ -13,6 +15,8 @@ pub(super) async fn run(StoredArgs { json, place }: StoredArgs) -> Result<(), Co
     let repository = existing(&place).await?.1;
     let backups = repository.backups().await.map_err(failed)?;
     let damaged = backups.iter().filter(|(_, backup)| backup.is_err()).count();
+    let readable = backups.iter().filter_map(|(_, backup)| backup.as_ref().ok());
+    let clusters: BTreeSet<_> = readable.filter_map(|backup| backup.cluster.as_ref()).collect();
     if json {
         let mut entries = Vec::new();
         for (id, backup) in &backups {
@@ -23,12 +27,12 @@ pub(super) async fn run(StoredArgs { json, place }: StoredArgs) -> Result<(), Co
                 Err(error) => json!({ "id": id, "error": causes(error) }),
             });
         }
-        print::json(&json!({ "backups": entries }));
+        print::json(&json!({ "backups": entries, "clusters": clusters }));
         return damage(damaged);
     }
     let mut table = Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
-    table.set_header(["BACKUP", "NAMESPACES", "KEYS AND LEASES", "SIZE", "MOMENTS"]);
+    table.set_header(["BACKUP", "NAMESPACES", "KEYS AND LEASES", "SIZE", "MOMENTS", "CLUSTER"]);
     for (id, backup) in &backups {
         let Ok(backup) = backup else {
             table.add_row([id.as_str(), "damaged"]);
@@ -37,9 +41,16 @@ pub(super) async fn run(StoredArgs { json, place }: StoredArgs) -> Result<(), Co
         let size = HumanBytes(backup.bytes()).to_string();
         let namespaces = backup.namespaces.len().to_string();
         let moments = moments(&repository, backup).await?;
-        table.add_row([backup.id.clone(), namespaces, rows(backup).to_string(), size, moments]);
+        let cluster = backup.cluster.clone().unwrap_or_else(|| "unknown".to_owned());
+        table.add_row([id.clone(), namespaces, rows(backup).to_string(), size, moments, cluster]);
     }
     print::lines(table);
+    if clusters.len() > 1 {
+        let count = clusters.len();
+        print::note(format!(
+            "these are backups of {count} clusters: `restore` and `verify` need --cluster ID"
+        ));
+    }
     damage(damaged)
 }
 

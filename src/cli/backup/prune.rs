@@ -1,34 +1,95 @@
 //! `tetrarch backup prune`: removes old backups.
 
-use clap::Args;
+use std::collections::BTreeSet;
+
+use clap::{ArgGroup, Args};
 use serde_json::json;
 
 use super::{StoredArgs, existing, failed, open_to_change};
 use crate::{CommandError, print};
-use tetrarch_backup::Change;
+use tetrarch_backup::{Change, KeptFor, PrunePlan, Pruned, Removal};
 use tetrarch_runtime::Env;
 
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("removal").required(true)))]
 pub(crate) struct PruneArgs {
     #[command(flatten)]
     stored: StoredArgs,
-    /// The number of the newest backups to keep.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    keep: u32,
+    /// The number of the newest backups to keep, of each cluster.
+    #[arg(long, group = "removal", value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+    /// With --keep: removes only backups of this cluster.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["remove", "remove_cluster"])]
+    cluster: Option<String>,
+    /// Removes this backup, such as a damaged one. Can be repeated.
+    #[arg(long, value_name = "ID", group = "removal")]
+    remove: Vec<String>,
+    /// Removes all backups of this cluster.
+    #[arg(long, value_name = "ID", group = "removal")]
+    remove_cluster: Option<String>,
+    /// Lists what would be removed, and changes nothing.
+    #[arg(long)]
+    dry_run: bool,
 }
 
 pub(super) async fn run(args: PruneArgs, env: &Env) -> Result<(), CommandError> {
-    let PruneArgs { stored, keep } = args;
-    let (place, _) = existing(&stored.place).await?;
-    let repository = open_to_change(&place, Change::Remove, env).await?;
-    let keep = usize::try_from(keep).unwrap_or(usize::MAX);
-    let pruned = repository.prune(keep, env.clock.wall_ms()).await;
-    repository.close().await;
-    let pruned = pruned.map_err(failed)?;
-    if stored.json {
-        print::json(&json!(pruned));
+    let PruneArgs { stored, keep, cluster, remove, remove_cluster, dry_run } = args;
+    let removal = match (keep, remove_cluster) {
+        (Some(keep), _) => {
+            Removal::Superseded { keep: usize::try_from(keep).unwrap_or(usize::MAX), cluster }
+        }
+        (None, Some(cluster)) => Removal::Cluster(cluster),
+        (None, None) => Removal::Backups(remove),
+    };
+    let (place, reader) = existing(&stored.place).await?;
+    let (pruned, plan) = if dry_run {
+        let plan = reader.plan_prune(&removal, env.clock.wall_ms()).await.map_err(failed)?;
+        (plan.totals(), plan)
     } else {
-        print::line(format!("{} backups removed", pruned.backups));
+        let repository = open_to_change(&place, Change::Remove, env).await?;
+        let done = match repository.plan_prune(&removal, env.clock.wall_ms()).await {
+            Ok(plan) => repository.carry_out(&plan).await.map(|pruned| (pruned, plan)),
+            Err(error) => Err(error),
+        };
+        repository.close().await;
+        done.map_err(failed)?
+    };
+    if stored.json {
+        let (removed, kept): (Vec<_>, Vec<_>) =
+            plan.backups().iter().partition(|backup| backup.reason.is_none());
+        print::json(&json!({
+            "backups": pruned.backups, "chunks": pruned.chunks, "dry_run": dry_run,
+            "removed": removed, "kept": kept, "linked_chunks": plan.linked_chunks(),
+        }));
+    } else {
+        print_text(&plan, pruned, dry_run);
     }
     Ok(())
+}
+
+fn print_text(plan: &PrunePlan, Pruned { backups, chunks }: Pruned, dry_run: bool) {
+    let mut clusters = BTreeSet::new();
+    for backup in plan.backups() {
+        let (id, cluster) = (&backup.id, backup.cluster.as_deref().unwrap_or("unknown"));
+        match backup.reason {
+            None if dry_run => print::line(format!("remove {id} of cluster {cluster}")),
+            Some(why) if dry_run => print::line(format!("keep   {id} of cluster {cluster}: {why}")),
+            None | Some(KeptFor::Newest | KeptFor::Archive | KeptFor::NotSelected) => {}
+            Some(why) => print::note(format!("backup {id} stays: {why}")),
+        }
+        clusters.extend((backup.reason == Some(KeptFor::Newest)).then_some(cluster));
+    }
+    if dry_run {
+        print::line(format!("{backups} backups and {chunks} chunks would be removed"));
+    } else {
+        print::line(format!("{backups} backups removed"));
+    }
+    if let linked @ 1.. = plan.linked_chunks() {
+        print::note(format!("{linked} unused chunks stay, since they are behind a symbolic link"));
+    }
+    if let count @ 2.. = clusters.len() {
+        print::note(format!(
+            "each of {count} clusters keeps its backups: --remove-cluster ID removes those of a cluster that is gone"
+        ));
+    }
 }

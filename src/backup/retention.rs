@@ -1,0 +1,197 @@
+//! Decides which backups a clean-up removes.
+//!
+//! Promises: unless the order names it, a backup goes only if a backup of the same cluster stays that has all
+//! groups as late, and that was read back. No order removes the last backup of a place that can be restored.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use super::error::BackupError;
+use super::id::is_of_future;
+use super::limits::CLOCK_ERROR_S;
+use super::prune::PruneError;
+use super::repository::Repository;
+use super::survey::{Condition, Stored};
+
+/// Which backups a clean-up removes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Removal {
+    /// The backups that newer ones of their cluster supersede.
+    Superseded {
+        /// The number of the newest backups of a cluster that stay.
+        keep: usize,
+        /// The only cluster whose backups are removed; `None` for each cluster.
+        cluster: Option<String>,
+    },
+    /// All backups of a cluster.
+    Cluster(String),
+    /// The backups with these ids.
+    Backups(Vec<String>),
+}
+
+/// Why a backup stays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KeptFor {
+    /// It is one of the newest of its cluster that can be restored.
+    Newest,
+    /// An archive continues it.
+    Archive,
+    /// Its date has not come yet.
+    FutureDate,
+    /// It has later writes than the backup with the newest date.
+    LaterWrites,
+    /// It cannot be restored, and too few newer backups can.
+    Incomplete,
+    /// A symbolic link leads to it.
+    Link,
+    /// It has no cluster id, so nothing is known to supersede it.
+    UnknownCluster,
+    /// The order is about other backups.
+    NotSelected,
+}
+
+impl fmt::Display for KeptFor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Newest => "it is one of the newest of its cluster",
+            Self::Archive => "an archive continues it",
+            Self::FutureDate => "its date is in the future",
+            Self::LaterWrites => "it has later writes than the backup with the newest date",
+            Self::Incomplete => "it lacks a part or has a damaged one, and does not count",
+            Self::Link => "it is behind a symbolic link",
+            Self::UnknownCluster => "its cluster is not known",
+            Self::NotSelected => "it is not selected",
+        })
+    }
+}
+
+/// A backup, and why it stays; `None` if it goes.
+pub(super) type Decision<'a> = (&'a Stored, Option<KeptFor>);
+
+impl Repository {
+    /// Decides about each backup, and keeps their order.
+    pub(super) async fn decide<'a>(
+        &self,
+        backups: &'a [Stored],
+        removal: &Removal,
+        now_ms: u64,
+    ) -> Result<Vec<Decision<'a>>, BackupError> {
+        let clusters: BTreeSet<&Option<String>> = backups.iter().map(|one| &one.cluster).collect();
+        let mut decisions = Vec::new();
+        for cluster in clusters {
+            let own: Vec<&Stored> = backups.iter().filter(|one| one.cluster == *cluster).collect();
+            let all = |kept| own.iter().map(move |backup| (*backup, kept));
+            match removal {
+                Removal::Superseded { cluster: only @ Some(_), .. } if only != cluster => {
+                    decisions.extend(all(Some(KeptFor::NotSelected)));
+                }
+                Removal::Superseded { .. } if cluster.is_none() => {
+                    decisions.extend(all(Some(KeptFor::UnknownCluster)));
+                }
+                Removal::Superseded { keep, .. } => {
+                    decisions.extend(self.supersede(&own, *keep, now_ms).await?);
+                }
+                Removal::Cluster(id) => {
+                    let is_named = cluster.as_ref() == Some(id);
+                    decisions.extend(own.iter().map(|backup| named(backup, is_named)));
+                }
+                Removal::Backups(ids) => {
+                    let own: Vec<_> =
+                        own.iter().map(|backup| named(backup, ids.contains(&backup.id))).collect();
+                    if let Some(id) = cluster
+                        && !self.leaves_one(&own).await?
+                    {
+                        return Err(PruneError::LastOfCluster(id.clone()).into());
+                    }
+                    decisions.extend(own);
+                }
+            }
+        }
+        if !matches!(removal, Removal::Superseded { .. }) && !self.leaves_one(&decisions).await? {
+            return Err(PruneError::LastOfPlace.into());
+        }
+        decisions.sort_by_key(|(backup, _)| &backup.manifest.name);
+        Ok(decisions)
+    }
+
+    /// Decides about the backups of one cluster.
+    async fn supersede<'a>(
+        &self,
+        backups: &[&'a Stored],
+        keep: usize,
+        now_ms: u64,
+    ) -> Result<Vec<Decision<'a>>, BackupError> {
+        let mut unreadable = BTreeSet::new();
+        loop {
+            let decisions = by_date(backups, keep, &unreadable, now_ms);
+            let newest = decisions.iter().find(|(_, kept)| *kept == Some(KeptFor::Newest));
+            match newest {
+                Some((newest, _)) if !self.can_replace(newest, &going(&decisions)).await? => {
+                    unreadable.insert(newest.id.as_str());
+                }
+                _ => return Ok(decisions),
+            }
+        }
+    }
+
+    /// Returns whether a backup that can be restored stays, if one goes.
+    async fn leaves_one(&self, decisions: &[Decision<'_>]) -> Result<bool, BackupError> {
+        let mut going = going(decisions);
+        going.retain(|backup| backup.condition == Condition::Whole);
+        for (backup, kept) in decisions.iter().rev() {
+            if kept.is_some()
+                && backup.condition == Condition::Whole
+                && self.can_replace(backup, &going).await?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(going.is_empty())
+    }
+}
+
+/// Decides about a backup that an order may name.
+fn named(backup: &Stored, is_named: bool) -> Decision<'_> {
+    let linked = backup.manifest.is_linked.then_some(KeptFor::Link);
+    (backup, if is_named { linked } else { Some(KeptFor::NotSelected) })
+}
+
+/// Returns the backups that go, without those whose chunks are not known.
+fn going<'a>(decisions: &[Decision<'a>]) -> Vec<&'a Stored> {
+    let going = decisions.iter().filter(|(_, kept)| kept.is_none()).map(|(backup, _)| *backup);
+    going.filter(|backup| backup.condition != Condition::Damaged).collect()
+}
+
+/// Decides about the backups of one cluster; returns the newest first.
+fn by_date<'a>(
+    backups: &[&'a Stored],
+    keep: usize,
+    unreadable: &BTreeSet<&str>,
+    now_ms: u64,
+) -> Vec<Decision<'a>> {
+    let latest_ms = now_ms.saturating_add(CLOCK_ERROR_S.unsigned_abs() * 1_000);
+    let points = backups.iter().filter(|backup| backup.condition != Condition::Damaged);
+    let points = points.filter_map(|backup| Some((backup.last_point_ms?, &backup.id)));
+    let archived = points.filter(|(moment, _)| *moment <= latest_ms).max().map(|(_, id)| id);
+    let mut counted: Vec<&Stored> = Vec::new();
+    let mut decisions = Vec::new();
+    for &backup in backups.iter().rev() {
+        let is_whole = backup.condition == Condition::Whole && !unreadable.contains(&*backup.id);
+        let kept = match counted.first() {
+            _ if backup.manifest.is_linked => Some(KeptFor::Link),
+            _ if is_of_future(&backup.id, now_ms) => Some(KeptFor::FutureDate),
+            Some(newest) if counted.len() >= keep => {
+                let later = (!newest.covers(backup)).then_some(KeptFor::LaterWrites);
+                (archived == Some(&backup.id)).then_some(KeptFor::Archive).or(later)
+            }
+            _ if is_whole => {
+                counted.push(backup);
+                Some(KeptFor::Newest)
+            }
+            _ => Some(KeptFor::Incomplete),
+        };
+        decisions.push((backup, kept));
+    }
+    decisions
+}

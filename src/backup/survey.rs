@@ -1,0 +1,182 @@
+//! Reads what a clean-up must know of a place: each backup with its points, and which chunks are there.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::{StreamExt, stream};
+use object_store::path::Path;
+use object_store::{GetOptions, ObjectStore};
+
+use super::error::BackupError;
+use super::limits::{OBJECT_BYTES_MAX, READ_PARALLEL_MAX};
+use super::listing::{Object, is_lost};
+use super::manifest::{Chunk, Manifest, Point};
+use super::names::{BACKUPS, CHUNKS, POINTS, backup_id, point_moment};
+use super::repository::{Repository, chunk_name};
+
+/// All objects of a place but its locks.
+#[derive(Debug)]
+pub(super) struct Survey {
+    /// The backups in the order of their ids.
+    pub backups: Vec<Stored>,
+    pub points: Vec<Object>,
+    pub chunks: Vec<Object>,
+}
+
+/// A backup with its points.
+#[derive(Debug)]
+pub(super) struct Stored {
+    pub id: String,
+    pub manifest: Object,
+    pub cluster: Option<String>,
+    pub condition: Condition,
+    /// The chunks that the manifest and the points name.
+    pub chunks: BTreeMap<Path, Chunk>,
+    /// The index up to which the manifest has each group.
+    pub first: BTreeMap<u64, u64>,
+    /// The index up to which the points have each group.
+    pub last: BTreeMap<u64, u64>,
+    /// The moment of the last point.
+    pub last_point_ms: Option<u64>,
+}
+
+/// Whether a backup can be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Condition {
+    /// No part is known to be missing or damaged.
+    Whole,
+    /// A chunk or a point is missing or damaged.
+    Incomplete,
+    /// The manifest is damaged, so its chunks are not known.
+    Damaged,
+}
+
+impl Stored {
+    /// Returns whether this backup has each group as late as another backup of its cluster. Unlike a date, an
+    /// index does not depend on a clock.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        let is_behind = |own: &BTreeMap<u64, u64>, other: &BTreeMap<u64, u64>| {
+            own.iter().any(|(group, index)| other.get(group).is_some_and(|other| other > index))
+        };
+        !is_behind(&self.first, &other.first) && !is_behind(&self.last, &other.last)
+    }
+
+    fn add_chunks<'a>(&mut self, chunks: impl Iterator<Item = &'a Chunk>) {
+        self.chunks.extend(chunks.map(|chunk| (chunk_name(chunk), chunk.clone())));
+    }
+}
+
+impl Repository {
+    /// Reads all manifests and points. Fails if one cannot be read, or is of a newer format.
+    pub(super) async fn survey(&self) -> Result<Survey, BackupError> {
+        let mut manifests = self.objects(&Path::from(BACKUPS)).await?;
+        let mut points = self.objects(&Path::from(POINTS)).await?;
+        let chunks = self.objects(&Path::from(CHUNKS)).await?;
+        for objects in [&mut manifests, &mut points] {
+            objects.sort_by(|a, b| a.name.cmp(&b.name));
+        }
+        let present: BTreeSet<&Path> = chunks.iter().map(|chunk| &chunk.name).collect();
+        let mut backups = Vec::new();
+        for manifest in manifests {
+            let id = backup_id(&manifest.name).unwrap_or_default().to_owned();
+            let own = points.iter().filter(|point| backup_id(&point.name) == Some(&id));
+            let own: Vec<Path> = own.map(|point| point.name.clone()).collect();
+            let mut backup = Stored {
+                id,
+                manifest,
+                cluster: None,
+                condition: Condition::Whole,
+                chunks: BTreeMap::new(),
+                first: BTreeMap::new(),
+                last: BTreeMap::new(),
+                last_point_ms: own.last().and_then(point_moment),
+            };
+            match self.manifest(&backup.manifest.name).await {
+                Ok(manifest) => self.read_parts(&mut backup, manifest, own).await?,
+                Err(BackupError::Damaged { .. }) => {
+                    let text = self.damaged_text(&backup.manifest.name).await?;
+                    backup.cluster = texts_of(&text, "cluster").next().map(str::to_owned);
+                    backup.condition = Condition::Damaged;
+                }
+                Err(error) => return Err(error),
+            }
+            if backup.chunks.keys().any(|name| !present.contains(name)) {
+                backup.condition = Condition::Incomplete;
+            }
+            backups.push(backup);
+        }
+        Ok(Survey { backups, points, chunks })
+    }
+
+    /// Notes what the manifest and the points of a backup have.
+    async fn read_parts(
+        &self,
+        backup: &mut Stored,
+        mut manifest: Manifest,
+        points: Vec<Path>,
+    ) -> Result<(), BackupError> {
+        backup.cluster.clone_from(&manifest.cluster);
+        backup.first = manifest.indexes();
+        backup.last = manifest.indexes();
+        let read = |name: Path| async move { (self.record::<Point>(&name).await, name) };
+        let mut points = stream::iter(points).map(read).buffered(READ_PARALLEL_MAX);
+        while let Some((point, name)) = points.next().await {
+            let continues = match point {
+                Ok(point) => {
+                    backup.add_chunks(point.changes.iter().flat_map(|changes| &changes.chunks));
+                    manifest.advance(point, &mut backup.last).is_ok()
+                }
+                Err(BackupError::Damaged { .. }) => {
+                    let text = self.damaged_text(&name).await?;
+                    let chunk = |hash: &str| Chunk { sha256: hash.to_owned(), bytes: 0 };
+                    let named: Vec<Chunk> = texts_of(&text, "sha256").map(chunk).collect();
+                    backup.add_chunks(named.iter());
+                    false
+                }
+                Err(error) => return Err(error),
+            };
+            if !continues {
+                backup.condition = Condition::Incomplete;
+            }
+        }
+        backup.add_chunks(manifest.chunks());
+        Ok(())
+    }
+
+    /// Returns what is left of a damaged manifest or point.
+    async fn damaged_text(&self, name: &Path) -> Result<String, BackupError> {
+        let failed = |source| self.error("read", name, source);
+        let found = self.store.get_opts(name, GetOptions::default()).await.map_err(failed)?;
+        if !usize::try_from(found.meta.size).is_ok_and(|size| size <= OBJECT_BYTES_MAX) {
+            return Ok(String::new());
+        }
+        Ok(String::from_utf8_lossy(&found.bytes().await.map_err(failed)?).into_owned())
+    }
+
+    /// Returns whether a backup can be restored, or else none of some others can. Reads only the chunks that one
+    /// of the others lacks: a damaged chunk that all have makes none of them better than this backup.
+    pub(super) async fn can_replace(
+        &self,
+        backup: &Stored,
+        others: &[&Stored],
+    ) -> Result<bool, BackupError> {
+        let is_shared = |name: &Path| others.iter().all(|other| other.chunks.contains_key(name));
+        let own = backup.chunks.iter().filter(|(name, _)| !is_shared(name));
+        let own: Vec<Chunk> = own.map(|(_, chunk)| chunk.clone()).collect();
+        let read = |chunk: Chunk| async move { self.chunk(&chunk).await.map(drop) };
+        let mut read = stream::iter(own).map(read).buffered(READ_PARALLEL_MAX);
+        while let Some(chunk) = read.next().await {
+            match chunk {
+                Err(error) if is_lost(&error) => return Ok(false),
+                chunk => chunk?,
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Returns the strings of the fields with a name in text that was JSON before it was damaged.
+fn texts_of<'a>(json: &'a str, field: &'a str) -> impl Iterator<Item = &'a str> {
+    json.split(field)
+        .skip(1)
+        .filter_map(|rest| Some(rest.strip_prefix("\":\"")?.split_once('"')?.0))
+}
