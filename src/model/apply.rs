@@ -177,6 +177,9 @@ fn apply_request(
         return Ok(Outcome::unchanged(reply));
     }
     let mut batch = EntryWriteBatch::new(metadata, view, index, request.at_ms);
+    if let Command::RequestV2(RequestV2 { floor: floor @ 1.., .. }) = command {
+        batch.count_above(*floor)?;
+    }
     let is_limited = matches!(command, Command::RequestV2(_));
     let result_bytes_max = if is_limited { RESULT_BYTES_MAX } else { usize::MAX };
     let mut reply = match &request.action {

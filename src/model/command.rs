@@ -69,7 +69,7 @@ pub struct Request<B = Bytes> {
 /// record is never removed early, and the values in the reply are limited.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestV2<B = Bytes> {
-    /// What version 1 has too. The other fields matter only if it has an idempotency key.
+    /// What version 1 has too. The next four fields matter only if it has an idempotency key.
     pub request: Request<B>,
     /// The user to whom the key belongs; `None` if the cluster requires no authentication.
     pub user: Option<B>,
@@ -80,6 +80,8 @@ pub struct RequestV2<B = Bytes> {
     pub known_index: u64,
     /// The key with the quotes in which it was sent: release 0.1.0 stored it in this form.
     pub quoted_key: Option<B>,
+    /// The [floor](super::floor) of the namespace; 0 if it has none.
+    pub floor: u64,
 }
 
 /// The key under which the result of a request is stored.
@@ -173,6 +175,7 @@ impl Command {
                 slot: asked.slot,
                 known_index: asked.known_index,
                 quoted_key: asked.quoted_key.share(bytes),
+                floor: asked.floor,
             }),
         })
     }

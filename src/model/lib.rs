@@ -13,6 +13,7 @@ pub mod apply;
 pub mod codec;
 pub mod command;
 pub mod eventual;
+pub mod floor;
 pub mod id;
 mod json;
 pub mod lease;

@@ -1,7 +1,8 @@
 //! Locks: a lock is a queue of places, and the first place holds it.
 //!
 //! Promises: the token of a place is the log index at which it was taken. So the tokens of
-//! successive holders only grow, and a resource that the lock protects can reject an older token.
+//! successive holders only grow, and a resource that the lock protects can reject an older token. In a
+//! namespace with a [floor](super::floor), the token includes the group's offset.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,21 +1,25 @@
 //! Recoveries: how often a cluster was made anew from the directories of lost nodes.
 //!
 //! Why it exists: writes may be missing after a recovery. If later writes got the same log indexes, an
-//! ETag, a fencing token or a session from before could be taken for one of them. So the upper bits of
-//! each log index count the recoveries, and no index is ever assigned twice.
+//! ETag, a fencing token or a session from before could be taken for one of them. So each recovery has a
+//! number, which the upper bits of its first log index hold, and no index is ever assigned twice. A busy
+//! group grows into the indexes of later numbers: the next recovery skips these numbers.
 //!
 //! Promises: an index from before a recovery is lower than each one after it. For [`RECOVERIES_MAX`]
 //! recoveries, log indexes fit into the 49 bits that the ids of leases have for them, and so into the
 //! numbers of every JSON parser.
 
-/// The bits of a log index below the number of recoveries: enough for a million entries a second over
-/// twelve days that a recovery does not know of.
+/// The bits of a log index below the number of recoveries.
 const INDEX_BITS: u32 = 40;
+
+/// Most entries or revisions that lost nodes are taken to have beyond those of a surviving replica: a
+/// million a second over six days.
+pub const UNSEEN_ENTRIES_MAX: u64 = 1 << (INDEX_BITS - 1);
 
 /// Most recoveries of a cluster.
 pub const RECOVERIES_MAX: u64 = (1 << (49 - INDEX_BITS)) - 1;
 
-/// Returns how many recoveries came before a log index.
+/// Returns the highest number of a recovery whose first index is not above this one.
 pub const fn recoveries_before(index: u64) -> u64 {
     index >> INDEX_BITS
 }

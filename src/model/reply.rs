@@ -71,7 +71,8 @@ pub enum Reply {
     SeveralRecords,
 }
 
-/// The result of a write of one key.
+/// The result of a write of one key. In a namespace with a [floor](super::floor), its log indexes include
+/// the group's offset, as in [`Row::write_index`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyReply<B = Bytes> {
     /// The value was set.

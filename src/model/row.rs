@@ -20,7 +20,8 @@ use super::lease::LeaseId;
 pub struct Row<B = Bytes> {
     /// Revision of the write that created the key; overwrites keep it.
     pub created: u64,
-    /// Log index of the last write: the key's ETag.
+    /// Log index of the last write: the key's ETag. In a namespace with a [floor](super::floor) it
+    /// includes the group's offset, like every index that serves as a revision.
     pub write_index: u64,
     /// Revision of the last write: its log index, or in an ordered namespace a value of the
     /// counter.

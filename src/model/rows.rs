@@ -10,6 +10,7 @@
 //! | `0x01` | ownership | |
 //! | `0x02` | catalog (group 0) | |
 //! | `0x03` | totals of the group | |
+//! | `0x04` | offset of the log index in restored namespaces | |
 //! | `0x10` | data | namespace 8, key |
 //! | `0x11` | usage of a namespace | namespace 8 |
 //! | `0x12` | lock | namespace 8, name |
@@ -42,6 +43,9 @@ pub const CATALOG_KEY: &[u8] = &[0x02];
 
 /// Row key of the group's [`GroupTotals`](super::GroupTotals).
 pub const TOTALS_KEY: &[u8] = &[0x03];
+
+/// Row key of the group's [`IndexOffset`](super::floor::IndexOffset).
+pub const OFFSET_KEY: &[u8] = &[0x04];
 
 /// Kind byte of users' keys.
 pub const DATA: u8 = 0x10;

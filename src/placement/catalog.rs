@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::access::AccessState;
+use super::floors::Floor;
 use super::mode_switch::ModeSwitch;
 use super::placement_state::PlacementState;
 use super::topology::Topology;
@@ -44,6 +45,9 @@ pub struct Catalog {
     /// Who may do what. Empty while `placement` is `None`.
     #[serde(skip)]
     pub access: AccessState,
+    /// The floors of restored namespaces. Empty before format 3.
+    #[serde(skip)]
+    pub floors: BTreeMap<NamespaceId, Floor>,
     /// The format to which the catalog was finalized; it counts only once `placement` is set.
     #[serde(skip)]
     pub finalized_format: u8,
@@ -191,7 +195,7 @@ const WHAT: &str = "catalog";
 /// and sends what an older one does not know only after
 /// [`CatalogCommand::Finalize`](super::CatalogCommand::Finalize) has changed the catalog to the
 /// format that goes with it. Release 0.1.0 knows format 1, and release 0.2.0 format 2. Format 3 adds
-/// [`AccessState::created`], and allows version 2 of the commands and rows of groups.
+/// [`AccessState::created`] and [`Catalog::floors`], and allows version 2 of the commands and rows of groups.
 pub const CATALOG_FORMAT: u64 = 3;
 
 /// The first format that allows version 2 of the commands and rows of groups.
@@ -222,6 +226,7 @@ impl Catalog {
             next_namespace: NamespaceId(1),
             placement: None,
             access: AccessState::default(),
+            floors: BTreeMap::new(),
             finalized_format: VERSION_WITH_PLACEMENT,
         }
     }
@@ -247,7 +252,7 @@ impl Catalog {
         match &self.placement {
             None => codec::seal(self, &[]),
             Some(placement) if self.allows_commands_2() => {
-                let fields = (self, placement, &self.access, &self.access.created);
+                let fields = (self, placement, &self.access, &self.access.created, &self.floors);
                 codec::seal_as(self.finalized_format, &fields)
             }
             Some(placement) => {
@@ -272,9 +277,9 @@ impl Catalog {
             if version == VERSION_WITH_PLACEMENT {
                 codec::open_as(version, WHAT, bytes)?
             } else {
-                let ((catalog, placement, access, created), tail) =
+                let ((catalog, placement, access, created, floors), tail) =
                     codec::open_as(version, WHAT, bytes)?;
-                ((catalog, placement, AccessState { created, ..access }), tail)
+                ((Self { floors, ..catalog }, placement, AccessState { created, ..access }), tail)
             };
         codec::no_tail(WHAT, &tail)?;
         Ok(Self { placement: Some(placement), access, finalized_format: version, ..catalog })

@@ -76,6 +76,7 @@ impl Catalog {
             Ok(Change::None) => self.reply(command, false),
             Ok(Change::Made) => {
                 self.finish_replacement();
+                self.remove_unused_floors();
                 self.epoch += 1;
                 self.reply(command, true)
             }

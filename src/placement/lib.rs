@@ -19,6 +19,7 @@ mod authorized;
 pub mod catalog;
 pub mod change;
 pub mod command;
+mod floors;
 pub mod limits;
 pub mod links;
 pub mod mode_switch;
@@ -41,6 +42,7 @@ pub use catalog::{
     NodeState,
 };
 pub use command::{CatalogCommand, CatalogReply, PlacementCommand, RejectionCode};
+pub use floors::Floor;
 pub use mode_switch::{ModeSwitch, ModeSwitchPhase, ModeSwitchStep, ModeSwitchTarget, Siblings};
 pub use placement_state::{NodeAttributes, PlacementSettings, PlacementState, ReplicaChange};
 pub use planner::{Action, ClusterFacts, GroupFacts, NodeFacts, plan};

@@ -25,6 +25,7 @@ mod cut;
 mod digest;
 mod error;
 pub mod eventual;
+mod floors;
 pub mod health;
 mod keys;
 pub mod limits;

@@ -61,7 +61,7 @@ pub(super) fn write(
     let before = read(batch, &row_key)?;
     let existing = ExistingKey { row_key, before };
     let late = planted::active(Bug::CasOldValue)
-        && matched_recently(&key_op.precondition, existing.row(), batch.index);
+        && matched_recently(&key_op.precondition, existing.row(), batch.number);
     if !late && !check_precondition(&key_op.precondition, existing.row()) {
         let (row_at, revision) =
             (existing.row().map(|r| r.write_index), existing.row().map(|r| r.revision));
@@ -111,7 +111,7 @@ pub(super) fn read(
 ) -> Result<Option<(Bytes, Row)>, ApplyError> {
     let Some(bytes) = batch.get(row_key)? else { return Ok(None) };
     let row = Row::decode(&bytes)?;
-    if row.write_index >= batch.index
+    if batch.is_at_or_before(&row)
         && !batch.is_changed(row_key)
         && !planted::active(Bug::ApplyTwice)
     {
@@ -166,7 +166,7 @@ fn delete(
     existing: ExistingKey,
     revision: u64,
 ) -> Result<KeyReply, ApplyError> {
-    let at = batch.index;
+    let at = batch.number;
     let Some((bytes, row)) = existing.before else {
         let revision = batch.newest_revision(space)?;
         return Ok(KeyReply::Deleted { existed: false, at, revision, row: None });
@@ -221,7 +221,7 @@ fn set(
     usage.counter = if space.ordered { revision } else { 0 };
     let row = Row {
         created: before.as_ref().map_or(revision, |row| row.created),
-        write_index: batch.index,
+        write_index: batch.number,
         revision,
         version: before.as_ref().map_or(1, |row| row.version + 1),
         modified_ms: batch.at_ms,
@@ -235,7 +235,7 @@ fn set(
         batch.put(row_key, Some(row.encode()));
     }
     batch.set_usage(space.id, usage);
-    let (created, at) = (before.is_none(), batch.index);
+    let (created, at) = (before.is_none(), batch.number);
     Ok(match (&key_op.op, key_op.return_row) {
         (WriteOp::Patch { .. }, ReturnRow::Before) => {
             KeyReply::Patched { created, at, revision, row: before.unwrap_or(row) }

@@ -55,7 +55,7 @@ pub(super) fn run(
                 return Ok(LockReply::Rejected(rejection));
             }
             let existing = find(batch, space.id, name)?;
-            let mut token = batch.index;
+            let mut token = batch.number;
             if planted::active(Bug::FencingTokenReset) {
                 token = existing.row.queue.last().map_or(1, |last| last.token + 1);
             }

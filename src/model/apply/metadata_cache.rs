@@ -13,8 +13,9 @@ use bytes::Bytes;
 use super::records::CountsCache;
 use super::{ApplyError, View};
 use crate::command::Ownership;
+use crate::floor::IndexOffset;
 use crate::id::NamespaceId;
-use crate::rows::{OWNED_KEY, TOTALS_KEY, usage_key};
+use crate::rows::{OFFSET_KEY, OWNED_KEY, TOTALS_KEY, usage_key};
 use crate::usage::{GroupTotals, NamespaceUsage};
 use tetrarch_runtime::Effect;
 
@@ -24,6 +25,7 @@ pub struct MetadataCache {
     owned: Option<Ownership>,
     usage: BTreeMap<NamespaceId, CachedRow<NamespaceUsage>>,
     totals: Option<CachedRow<GroupTotals>>,
+    offset: Option<CachedRow<IndexOffset>>,
     pub(super) records: CountsCache,
 }
 
@@ -92,6 +94,23 @@ impl MetadataCache {
         self.totals.get_or_insert_default().now = totals;
     }
 
+    /// Raises the group's offset to `least` if it is lower, and returns it.
+    pub(crate) fn raise_offset(
+        &mut self,
+        view: &dyn View,
+        least: IndexOffset,
+    ) -> Result<IndexOffset, ApplyError> {
+        let CachedRow { stored, now } = match self.offset {
+            Some(cached) => cached,
+            None => {
+                let row = view.get(OFFSET_KEY)?;
+                let stored = row.as_ref().map(IndexOffset::decode).transpose()?.unwrap_or_default();
+                CachedRow { stored, now: stored }
+            }
+        };
+        Ok(self.offset.insert(CachedRow { stored, now: now.max(least) }).now)
+    }
+
     /// Returns the changed rows, to be written before the applied index advances. Usage and totals
     /// that are all zero have no row, so that it makes no difference whether one was written in
     /// between.
@@ -110,6 +129,12 @@ impl MetadataCache {
             page.stored = page.now;
             let row = (page.now != GroupTotals::default()).then(|| page.now.encode());
             effects.push(Effect::plain(Bytes::from_static(TOTALS_KEY), row));
+        }
+        if let Some(page) = &mut self.offset
+            && page.now != page.stored
+        {
+            page.stored = page.now;
+            effects.push(Effect::plain(Bytes::from_static(OFFSET_KEY), Some(page.now.encode())));
         }
         self.records.flush(&mut effects);
         effects

@@ -1,6 +1,7 @@
 //! Tests of `apply`: a group in memory, the effect of each command, and invariants.
 
 mod bounds;
+mod floors;
 mod leases;
 mod model;
 mod scenarios;

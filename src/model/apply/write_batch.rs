@@ -12,6 +12,7 @@ use super::{ApplyError, Outcome, View};
 use crate::apply::metadata_cache::MetadataCache;
 use crate::codec;
 use crate::command::Ownership;
+use crate::floor::{FLOOR_MIN, IndexOffset};
 use crate::id::{NamespaceId, Slot};
 use crate::lease::{LeaseEvent, LeaseId, LeaseRow, LeaseState};
 use crate::limits::{LEASE_KEYS_MAX, LEASES_MAX};
@@ -29,6 +30,11 @@ pub(super) struct EntryWriteBatch<'a> {
     pub(super) metadata: &'a mut MetadataCache,
     pub(super) view: &'a dyn View,
     pub(super) index: u64,
+    /// The entry's number in ETags, revisions and fencing tokens: its index, plus the group's offset if
+    /// the namespace has a floor.
+    pub(super) number: u64,
+    /// The floor of the request's namespace; 0 if it has none.
+    floor: u64,
     /// Wall clock of the node that accepted the request.
     pub(super) at_ms: u64,
     /// The budget for the entry's patches. Undone changes are not refunded, since they took their
@@ -90,10 +96,26 @@ impl<'a> EntryWriteBatch<'a> {
             metadata,
             view,
             index,
+            number: index,
+            floor: 0,
             at_ms,
             patching: Budget::default(),
             changes: Changes::default(),
         }
+    }
+
+    /// Gives the entry a number above the floor of its namespace.
+    pub(super) fn count_above(&mut self, floor: u64) -> Result<(), ApplyError> {
+        let least = IndexOffset::above(floor, self.index);
+        self.number = self.metadata.raise_offset(self.view, least)?.number(self.index);
+        self.floor = floor;
+        Ok(())
+    }
+
+    /// Returns whether the entry is the one that has written a row, or an earlier one. An entry without
+    /// a floor, such as the end of a lease, cannot tell that of a row that has one.
+    pub(super) const fn is_at_or_before(&self, row: &Row) -> bool {
+        row.write_index >= self.number && (self.floor > 0 || row.write_index < FLOOR_MIN)
     }
 
     /// Makes room for this many more changes.
@@ -204,12 +226,12 @@ impl<'a> EntryWriteBatch<'a> {
 
     /// Returns the revision of the next change in a namespace.
     pub(super) fn next_revision(&mut self, space: &NamespaceSpec) -> Result<u64, ApplyError> {
-        Ok(if space.ordered { self.usage(space.id)?.counter + 1 } else { self.index })
+        Ok(self.newest_revision(space)? + u64::from(space.ordered))
     }
 
     /// Returns the revision of the newest change in a namespace.
     pub(super) fn newest_revision(&mut self, space: &NamespaceSpec) -> Result<u64, ApplyError> {
-        Ok(if space.ordered { self.usage(space.id)?.counter } else { self.index })
+        Ok(if space.ordered { self.usage(space.id)?.counter.max(self.floor) } else { self.number })
     }
 
     /// Returns a lease, including the entry's changes.
@@ -280,11 +302,18 @@ impl<'a> EntryWriteBatch<'a> {
         if !at_once && let Err(rejection) = self.check_lease_limit()? {
             return Ok(Err(rejection));
         }
-        // The log index, unless it is taken already: one entry may create several leases.
-        let number = self.index.max(self.totals()?.own_newest + 1);
+        let number = self.next_key_lease()?;
         let (granted, renewed) = (self.index, self.index);
         let row = LeaseRow { ttl_ms, granted, renewed, remote: false, keys: 0 };
         Ok(Ok(LeaseReference { id: LeaseId::own(slot, number), row }))
+    }
+
+    /// Returns the number in the id of the next single-key lease: the log index, unless it is taken
+    /// already, since one entry may create several leases.
+    fn next_key_lease(&mut self) -> Result<u64, ApplyError> {
+        // An id from before a restore must not come again. Ids have 49 bits for a floor of 53.
+        let least = self.index.max(self.floor >> 4);
+        Ok(least.max(self.totals()?.own_newest + 1))
     }
 
     /// Makes a row depend on a lease.
@@ -297,7 +326,7 @@ impl<'a> EntryWriteBatch<'a> {
         let LeaseReference { id, mut row } = reference;
         if id.is_own() {
             let mut totals = self.totals()?;
-            totals.own_newest = self.index.max(totals.own_newest + 1);
+            totals.own_newest = self.next_key_lease()?;
             self.set_totals(totals);
         }
         row.keys += 1;

@@ -135,8 +135,9 @@ impl Coordinator {
         if let Some(idempotency_key) = idempotency_key {
             idempotency_key.check()?;
         }
-        // A write of one key without an idempotency key is shorter in version 1, and means the same.
-        let is_plain = idempotency_key.is_none() && matches!(action, Action::Key(..));
+        let floor = routes.catalog.floors.get(&scope).map_or(0, |floor| floor.number);
+        // Such a write is shorter in version 1, and means the same.
+        let is_plain = idempotency_key.is_none() && floor == 0 && matches!(action, Action::Key(..));
         let request = Request {
             epoch: routes.catalog.epoch,
             at_ms: self.env.clock.wall_ms(),
@@ -155,6 +156,7 @@ impl Coordinator {
             slot: slot_of_target(target),
             known_index: group.map_or(0, |(group, _)| self.known_index(group)),
             quoted_key: idempotency_key.and_then(|key| key.quoted.clone()),
+            floor,
         });
         let request = GroupRequest::Propose(command.encode());
         Ok(RoutedRequest { target, request, repeatable: idempotency_key.is_some(), earlier: None })

@@ -27,6 +27,7 @@ use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::{ChangesQuery, ChangesResponse, ReplicaReadError, read_changes};
 use crate::scan::merge::{MergeScan, edge_of};
 use crate::scan::{Item, KeyRange, Scan, item};
+use tetrarch_model::floor::FLOOR_MIN;
 use tetrarch_model::{GroupId, NamespaceId, Row, split_data_key};
 use tetrarch_runtime::Moment;
 use tetrarch_storage::state::{Change, HistoryTrimmed};
@@ -294,11 +295,13 @@ impl Watch {
             let Ok(Item::Key { key, group, row: Some(row) }) = item(merged) else {
                 return Some(self.end(EndReason::Broken));
             };
+            // The row of a restored namespace does not tell its log index.
+            let is_index = row.write_index < FLOOR_MIN;
             let event = Watched {
                 kind: Kind::Put,
                 key,
                 group,
-                index: row.write_index,
+                index: if is_index { row.write_index } else { self.position.of_group(group) },
                 seq: 0,
                 row: Some(row),
                 previous: None,

@@ -36,7 +36,14 @@ fn txn(then: Vec<TxnOp>) -> Action {
 
 fn without_key(action: Action) -> RequestV2 {
     let request = Request { epoch: 1, at_ms: 7, idempotency_key: None, action };
-    RequestV2 { request, user: None, slot: slot(3), known_index: u64::MAX, quoted_key: None }
+    RequestV2 {
+        request,
+        user: None,
+        slot: slot(3),
+        known_index: u64::MAX,
+        quoted_key: None,
+        floor: 0,
+    }
 }
 
 fn keyed(key: &str, action: Action) -> RequestV2 {
