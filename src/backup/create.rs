@@ -14,6 +14,7 @@ use std::fmt;
 use tetrarch_client::{Client, ClientError};
 use tetrarch_runtime::Env;
 
+use super::access::SavedAccess;
 use super::error::BackupError;
 use super::id::new_id;
 use super::limits::FOLLOW_EVERY;
@@ -108,8 +109,7 @@ pub async fn create(
     let late_leases = reader.late_leases().await?;
     reader.finish_uploads().await?;
     // A namespace whose rows were deleted meanwhile must not look whole.
-    let now = reader.client().namespaces().await;
-    let now = now.map_err(failed("cannot list the namespaces"))?;
+    let now = reader.client().namespaces().await.map_err(failed("cannot list the namespaces"))?;
     if let Some(switched) = namespaces
         .iter()
         .find(|old| now.iter().any(|new| new.name == old.name && new.mode != old.mode))
@@ -130,6 +130,7 @@ pub async fn create(
         groups,
         eventual,
         late_leases,
+        access: SavedAccess::read(reader.client()).await?,
         began_ms,
         moment_ms: moment.as_ref().map(|moment| moment.wall_ms),
         changes: moment.map(|moment| moment.changes).unwrap_or_default(),

@@ -11,6 +11,7 @@
 //! Promises: see [`create()`] and [`restore()`]. Relies on: [`tetrarch_client`], and `storage` for the format
 //! of rows.
 
+mod access;
 mod apply;
 mod bucket_lock;
 mod buckets;
@@ -36,6 +37,7 @@ mod schedule;
 mod survey;
 mod uploads;
 
+pub use access::{AccessError, AccessPlan, LeftOut, SavedAccess};
 pub use create::{CutPolicy, Source, create};
 pub use error::BackupError;
 pub use id::{parse_time, time_text};

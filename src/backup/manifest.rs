@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use tetrarch_wire::NamespaceView;
 
+use super::access::SavedAccess;
+
 /// The format of manifests and chunks that this release writes.
 pub(super) const FORMAT: u32 = 1;
 
@@ -38,6 +40,9 @@ pub struct Manifest {
     /// When the backup began, in milliseconds since 1970; `None` in backups of release 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub began_ms: Option<u64>,
+    /// The users and roles; `None` if an older release has made the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<SavedAccess>,
 }
 
 /// The changes of one group between two indexes.
@@ -72,6 +77,9 @@ pub(super) struct Point {
     pub changes: Vec<GroupChanges>,
     /// The leases that no chunk has.
     pub late_leases: Vec<LateLease>,
+    /// The users and roles, if they have changed since the moment before.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<SavedAccess>,
 }
 
 /// A lease that no chunk has.
@@ -148,6 +156,7 @@ impl Manifest {
         }
         indexes.extend(point.changes.iter().map(|changes| (changes.group, changes.last)));
         self.namespaces = point.namespaces;
+        self.access = point.access.or(self.access.take());
         self.changes.extend(point.changes);
         self.late_leases.extend(point.late_leases);
         self.moment_ms = Some(point.moment_ms);

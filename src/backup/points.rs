@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tetrarch_wire::NamespaceView;
 
+use super::access::SavedAccess;
 use super::changes::settings;
 use super::create::{BackupReader, CutPolicy, Source, create, is_recorded};
 use super::error::BackupError;
@@ -30,6 +31,7 @@ pub struct Archive {
     /// The index up to which it has each group.
     indexes: BTreeMap<u64, u64>,
     namespaces: Vec<NamespaceView>,
+    access: Option<SavedAccess>,
 }
 
 /// What a step of an archive has stored.
@@ -47,8 +49,13 @@ impl Archive {
     /// Returns the state of a backup with all its points; `None` if the backup is not of one moment.
     fn of(backup: Manifest) -> Option<Self> {
         let (moment_ms, indexes) = (backup.moment_ms?, backup.indexes());
-        let cluster = backup.cluster;
-        Some(Self { cluster, backup: backup.id, moment_ms, indexes, namespaces: backup.namespaces })
+        let Manifest { cluster, id, namespaces, access, .. } = backup;
+        Some(Self { cluster, backup: id, moment_ms, indexes, namespaces, access })
+    }
+
+    /// Returns the id of the cluster.
+    pub fn cluster(&self) -> Option<&str> {
+        self.cluster.as_deref()
     }
 
     /// Stores the present moment of a cluster: as a point of the newest backup of one moment, or as a new
@@ -138,7 +145,13 @@ impl Archive {
         if !continues(&self.namespaces, &namespaces) {
             return Err(BackupError::Gone(Vec::new()));
         }
-        if moment.changes.is_empty() && settings(&namespaces) == settings(&self.namespaces) {
+        let access = SavedAccess::read(reader.client())
+            .await?
+            .filter(|new| self.access.as_ref() != Some(new));
+        if moment.changes.is_empty()
+            && access.is_none()
+            && settings(&namespaces) == settings(&self.namespaces)
+        {
             return Ok((self, Archived::Nothing));
         }
         let late_leases = reader.late_leases().await?;
@@ -152,6 +165,7 @@ impl Archive {
             namespaces,
             changes: moment.changes,
             late_leases,
+            access,
         };
         repository.put_point(&point).await?;
         let chunks = point.changes.iter().flat_map(|changes| &changes.chunks);
@@ -159,6 +173,7 @@ impl Archive {
         self.moment_ms = point.moment_ms;
         self.indexes.extend(point.changes.iter().map(|changes| (changes.group, changes.last)));
         self.namespaces = point.namespaces;
+        self.access = point.access.or(self.access);
         Ok((self, Archived::Changes(bytes)))
     }
 }
