@@ -75,7 +75,13 @@ impl Repository {
                 Arc::new(store.with_fsync(true))
             }
         };
-        Ok(Self { store, place: place.clone(), lock: Lock::None })
+        Ok(Self::with_store(place, store))
+    }
+
+    /// Uses a given store for a place, and takes no lock. Tests pass a store that fails.
+    #[doc(hidden)]
+    pub fn with_store(place: &Place, store: Arc<dyn ObjectStore>) -> Self {
+        Self { store, place: place.clone(), lock: Lock::None }
     }
 
     /// Opens a place to add or remove backups. Creates a directory if necessary, for its owner only.
