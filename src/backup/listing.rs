@@ -13,7 +13,7 @@ use object_store::path::Path;
 use super::error::BackupError;
 use super::id::is_of_future;
 use super::manifest::Manifest;
-use super::names::{self, BACKUPS};
+use super::names::{self, BACKUPS, POINTS};
 use super::place::Place;
 use super::repository::{Repository, io_error};
 
@@ -170,7 +170,8 @@ pub(super) fn is_lost(error: &BackupError) -> bool {
     matches!(error, BackupError::Damaged { .. }) || is_absent(error)
 }
 
-fn is_absent(error: &BackupError) -> bool {
+/// Returns whether an object is not there.
+pub(super) fn is_absent(error: &BackupError) -> bool {
     matches!(error, BackupError::Object { source, .. }
         if matches!(**source, object_store::Error::NotFound { .. }))
 }
@@ -197,7 +198,10 @@ pub(super) fn files(
     let mut found = Vec::new();
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
-        let entries = match std::fs::read_dir(directory.join(&folder)) {
+        let path = directory.join(&folder);
+        let entries = match std::fs::read_dir(&path) {
+            // The target of the link may only not be mounted: the chunks of its points must not look unused.
+            Err(error) if folder.starts_with(POINTS) && path.is_symlink() => return Err(error),
             Err(error) if is_gone(&error) => continue,
             entries => entries?,
         };

@@ -11,7 +11,12 @@ use super::names::{self, BACKUPS, CHUNKS, POINTS};
 /// Removes such files from a place, except behind symbolic links. No other process may write there meanwhile.
 pub(super) fn remove(directory: &Path) -> io::Result<()> {
     for folder in [BACKUPS, CHUNKS, POINTS] {
-        for (name, is_linked) in files(directory, folder, is_partial)? {
+        let found = match files(directory, folder, is_partial) {
+            // A link without a target must not keep a backup from being made.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            found => found?,
+        };
+        for (name, is_linked) in found {
             if !is_linked {
                 #[allow(clippy::disallowed_methods, reason = "backups are no files of the node")]
                 std::fs::remove_file(directory.join(name))?;

@@ -246,3 +246,6 @@ impl Repository {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -8,7 +8,7 @@ use object_store::{GetOptions, ObjectStore};
 
 use super::error::BackupError;
 use super::limits::{OBJECT_BYTES_MAX, READ_PARALLEL_MAX};
-use super::listing::{Object, is_lost};
+use super::listing::{Object, is_absent, is_lost};
 use super::manifest::{Chunk, Manifest, Point};
 use super::names::{BACKUPS, CHUNKS, POINTS, backup_id, point_moment};
 use super::repository::{Repository, chunk_name};
@@ -79,7 +79,7 @@ impl Repository {
         for manifest in manifests {
             let id = backup_id(&manifest.name).unwrap_or_default().to_owned();
             let own = points.iter().filter(|point| backup_id(&point.name) == Some(&id));
-            let own: Vec<Path> = own.map(|point| point.name.clone()).collect();
+            let own: Vec<Object> = own.cloned().collect();
             let mut backup = Stored {
                 id,
                 manifest,
@@ -88,7 +88,7 @@ impl Repository {
                 chunks: BTreeMap::new(),
                 first: BTreeMap::new(),
                 last: BTreeMap::new(),
-                last_point_ms: own.last().and_then(point_moment),
+                last_point_ms: own.last().and_then(|point| point_moment(&point.name)),
             };
             match self.manifest(&backup.manifest.name).await {
                 Ok(manifest) => self.read_parts(&mut backup, manifest, own).await?,
@@ -112,14 +112,14 @@ impl Repository {
         &self,
         backup: &mut Stored,
         mut manifest: Manifest,
-        points: Vec<Path>,
+        points: Vec<Object>,
     ) -> Result<(), BackupError> {
         backup.cluster.clone_from(&manifest.cluster);
         backup.first = manifest.indexes();
         backup.last = manifest.indexes();
-        let read = |name: Path| async move { (self.record::<Point>(&name).await, name) };
+        let read = |point: Object| async move { (self.record::<Point>(&point.name).await, point) };
         let mut points = stream::iter(points).map(read).buffered(READ_PARALLEL_MAX);
-        while let Some((point, name)) = points.next().await {
+        while let Some((point, Object { name, is_linked })) = points.next().await {
             let continues = match point {
                 Ok(point) => {
                     backup.add_chunks(point.changes.iter().flat_map(|changes| &changes.chunks));
@@ -132,6 +132,8 @@ impl Repository {
                     backup.add_chunks(named.iter());
                     false
                 }
+                // A dry run takes no lock, and an archive replaces its points without changes.
+                Err(error) if is_absent(&error) && !is_linked => true,
                 Err(error) => return Err(error),
             };
             if !continues {

@@ -1,0 +1,266 @@
+//! Tests of what a clean-up removes and keeps.
+
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use serde_json::json;
+use tempfile::TempDir;
+use tetrarch_runtime::Env;
+
+use super::*;
+use crate::manifest::{Chunk, Manifest, Point};
+use crate::repository::{Change, chunk_name, chunk_of};
+
+/// 2026-12-24, 07:00.
+const NOW_MS: u64 = 1_798_095_600_000;
+
+struct Fixture {
+    root: TempDir,
+    repository: Repository,
+}
+
+/// Returns the id of a backup of a day in December 2026.
+fn id(day: u64) -> String {
+    format!("2026-12-{day:02}T061504.123Z-00ff")
+}
+
+/// Returns the chunk that only the backup of a day has.
+fn own_chunk(day: u64) -> Chunk {
+    chunk_of(id(day).as_bytes())
+}
+
+fn keep(keep: usize) -> Removal {
+    Removal::Superseded { keep, cluster: None }
+}
+
+impl Fixture {
+    /// Creates a place with backups, each given as its day and its cluster.
+    async fn with(backups: &[(u64, &str)]) -> Self {
+        let root = tempfile::tempdir().unwrap();
+        let repository = Repository::open(&Place::Directory(root.path().to_owned())).unwrap();
+        let fixture = Self { root, repository };
+        for (day, cluster) in backups {
+            fixture.add(*day, Some(cluster), *day).await;
+        }
+        fixture
+    }
+
+    async fn put(&self, content: String) -> Chunk {
+        let chunk = chunk_of(content.as_bytes());
+        self.repository.put_chunk(&chunk, Bytes::from(content)).await.unwrap();
+        chunk
+    }
+
+    /// Adds a backup with a chunk that all have, and one of its own.
+    async fn add(&self, day: u64, cluster: Option<&str>, index: u64) {
+        let keys = [self.put("shared".to_owned()).await, self.put(id(day)).await];
+        let manifest = json!({
+            "format": 1, "id": id(day), "release": "0", "cluster": cluster, "namespaces": [],
+            "groups": [
+                { "group": 1, "applied": index, "rows": 0, "digest": 0, "keys": keys, "leases": [] },
+            ],
+            "eventual": [], "late_leases": [], "moment_ms": 1,
+        });
+        let manifest: Manifest = serde_json::from_value(manifest).unwrap();
+        self.repository.put_manifest(&manifest).await.unwrap();
+    }
+
+    /// Adds a point with one change after an index; returns its chunk.
+    async fn add_point(&self, day: u64, after: u64) -> Chunk {
+        let chunk = self.put(format!("changes {day} {after}")).await;
+        let point = json!({
+            "format": 1, "backup": id(day), "moment_ms": 100 + after, "namespaces": [], "late_leases": [],
+            "changes": [{ "group": 1, "after": after, "last": after + 1, "chunks": [chunk] }],
+        });
+        self.repository.put_point(&serde_json::from_value::<Point>(point).unwrap()).await.unwrap();
+        chunk
+    }
+
+    fn file(&self, name: &Path) -> PathBuf {
+        self.root.path().join(name.as_ref())
+    }
+
+    async fn manifest_file(&self, day: u64) -> PathBuf {
+        self.file(&self.repository.names().await.unwrap()[&id(day)])
+    }
+
+    async fn prune(&self, removal: &Removal) -> Result<Pruned, BackupError> {
+        let before = self.days().await;
+        let plan = self.repository.plan_prune(removal, NOW_MS).await?;
+        assert_eq!(self.days().await, before, "a plan changes nothing");
+        let pruned = self.repository.carry_out(&plan).await?;
+        assert_eq!(pruned, plan.totals());
+        Ok(pruned)
+    }
+
+    async fn days(&self) -> Vec<u64> {
+        let ids = self.repository.ids().await.unwrap();
+        ids.iter().map(|id| id[8..10].parse().unwrap()).collect()
+    }
+}
+
+#[allow(clippy::disallowed_methods, reason = "it is no file of a node")]
+fn remove(file: &std::path::Path) {
+    std::fs::remove_file(file).unwrap();
+}
+
+#[allow(clippy::disallowed_methods, reason = "it is no file of a node")]
+fn move_and_link(file: &std::path::Path, target: &std::path::Path) {
+    std::fs::rename(file, target).unwrap();
+    symlink(target, file).unwrap();
+}
+
+fn cut_end(file: &std::path::Path) {
+    let bytes = std::fs::read(file).unwrap();
+    std::fs::write(file, &bytes[..bytes.len() - 2]).unwrap();
+}
+
+#[tokio::test]
+async fn each_cluster_keeps_its_newest_backups() {
+    let place = Fixture::with(&[(1, "a"), (2, "a"), (3, "b"), (4, "b"), (5, "b")]).await;
+    place.add(6, None, 1).await;
+    place.add(7, None, 2).await;
+    let pruned = place.repository.prune_cluster("b", 1, NOW_MS).await.unwrap();
+    assert_eq!(
+        (pruned, place.days().await),
+        (Pruned { backups: 2, chunks: 2 }, vec![1, 2, 5, 6, 7])
+    );
+    place.prune(&keep(1)).await.unwrap();
+    assert_eq!(place.days().await, [2, 5, 6, 7]);
+    let newest = place.repository.newest_of(Some("a"), NOW_MS).await.unwrap();
+    assert_eq!(newest.unwrap().id, id(2));
+    let unknown = place.repository.prune_cluster("c", 1, NOW_MS).await.unwrap_err();
+    assert!(matches!(unknown, BackupError::Prune(PruneError::NoCluster(_))), "{unknown}");
+}
+
+#[tokio::test]
+async fn an_order_removes_named_backups_but_not_the_last() {
+    let place = Fixture::with(&[(1, "a"), (2, "a"), (3, "b"), (4, "b")]).await;
+    let last = place.prune(&Removal::Backups(vec![id(3), id(4)])).await.unwrap_err();
+    assert!(matches!(last, BackupError::Prune(PruneError::LastOfCluster(_))), "{last}");
+    place.prune(&Removal::Backups(vec![id(4)])).await.unwrap();
+    let pruned = place.prune(&Removal::Cluster("a".to_owned())).await.unwrap();
+    assert_eq!((pruned, place.days().await), (Pruned { backups: 2, chunks: 2 }, vec![3]));
+    let last = place.prune(&Removal::Cluster("b".to_owned())).await.unwrap_err();
+    assert!(matches!(last, BackupError::Prune(PruneError::LastOfPlace)), "{last}");
+}
+
+#[tokio::test]
+async fn the_last_backup_that_can_be_restored_stays() {
+    let place = Fixture::with(&[(1, "a"), (2, "a"), (3, "a"), (4, "a")]).await;
+    remove(&place.file(&chunk_name(&own_chunk(4))));
+    cut_end(&place.file(&chunk_name(&own_chunk(3))));
+    place.prune(&keep(1)).await.unwrap();
+    assert_eq!(place.days().await, [2, 3, 4]);
+    place.prune(&Removal::Backups(vec![id(2)])).await.unwrap_err();
+    place.add(5, Some("a"), 5).await;
+    place.prune(&keep(1)).await.unwrap();
+    assert_eq!(place.days().await, [5]);
+}
+
+#[tokio::test]
+async fn a_wrong_date_does_not_make_a_backup_the_newest() {
+    let place = Fixture::with(&[(20, "a"), (22, "a")]).await;
+    // Clocks that were ahead, and one that was behind.
+    place.add(30, Some("a"), 10).await;
+    place.add(23, Some("a"), 21).await;
+    place.add(2, Some("a"), 40).await;
+    place.prune(&keep(1)).await.unwrap();
+    assert_eq!(place.days().await, [2, 22, 23, 30]);
+    place.add(24, Some("a"), 41).await;
+    place.prune(&keep(1)).await.unwrap();
+    assert_eq!(place.days().await, [24, 30]);
+}
+
+#[tokio::test]
+async fn a_damaged_manifest_stops_prune_until_it_is_superseded() {
+    let place = Fixture::with(&[(1, "a"), (2, "a"), (3, "a")]).await;
+    cut_end(&place.manifest_file(3).await);
+    let listed = place.repository.backups().await.unwrap();
+    assert!(listed[1].1.is_ok() && listed[2].1.is_err());
+    let stopped = place.prune(&keep(1)).await.unwrap_err();
+    assert!(matches!(stopped, BackupError::Prune(PruneError::Damaged(_))), "{stopped}");
+    place.add(4, Some("a"), 4).await;
+    assert_eq!(place.prune(&keep(1)).await.unwrap(), Pruned { backups: 3, chunks: 3 });
+
+    // Nothing tells the cluster of this one.
+    place.add(5, Some("b"), 5).await;
+    std::fs::write(place.manifest_file(5).await, "").unwrap();
+    place.add(6, Some("a"), 6).await;
+    place.prune(&keep(1)).await.unwrap_err();
+    let pruned = place.prune(&Removal::Backups(vec![id(5)])).await.unwrap();
+    assert_eq!((pruned, place.days().await), (Pruned { backups: 1, chunks: 1 }, vec![4, 6]));
+}
+
+#[tokio::test]
+async fn the_archive_of_each_cluster_stays_with_its_chunks() {
+    let place = Fixture::with(&[(1, "a"), (3, "a"), (5, "b"), (10, "a"), (11, "b")]).await;
+    place.add_point(1, 1).await;
+    let chunks =
+        [place.add_point(3, 3).await, place.add_point(3, 4).await, place.add_point(5, 5).await];
+    let mut points = place.repository.list(&Path::from(format!("points/{}", id(3)))).await.unwrap();
+    points.sort();
+    cut_end(&place.file(&points[0]));
+    assert_eq!(place.prune(&keep(1)).await.unwrap(), Pruned { backups: 1, chunks: 2 });
+    assert_eq!(place.days().await, [3, 5, 10, 11]);
+    for chunk in &chunks {
+        place.repository.chunk(chunk).await.unwrap();
+    }
+    assert!(!place.root.path().join("points").join(id(1)).exists());
+}
+
+#[tokio::test]
+async fn nothing_goes_while_a_link_to_points_has_no_target() {
+    let place = Fixture::with(&[(1, "a")]).await;
+    let chunk = place.add_point(1, 1).await;
+    let elsewhere = tempfile::tempdir().unwrap();
+    move_and_link(&place.root.path().join("points"), &elsewhere.path().join("points"));
+    drop(elsewhere);
+    place.prune(&keep(1)).await.unwrap_err();
+    place.repository.chunk(&chunk).await.unwrap();
+    let directory = Place::Directory(place.root.path().to_owned());
+    Repository::open_to_change(&directory, Change::Add, &Env::tokio()).await.unwrap();
+}
+
+#[tokio::test]
+async fn nothing_goes_without_manifests() {
+    let place = Fixture::with(&[(1, "a")]).await;
+    remove(&place.manifest_file(1).await);
+    assert_eq!(place.prune(&keep(1)).await.unwrap(), Pruned::default());
+}
+
+#[tokio::test]
+async fn what_is_behind_a_link_is_read_and_not_removed() {
+    let place = Fixture::with(&[(1, "a"), (2, "a"), (3, "a"), (4, "a")]).await;
+    let elsewhere = tempfile::tempdir().unwrap();
+    move_and_link(&place.manifest_file(1).await, &elsewhere.path().join("manifest"));
+    let linked = place.file(&chunk_name(&own_chunk(2)));
+    move_and_link(linked.parent().unwrap(), &elsewhere.path().join("folder"));
+    let partial = PathBuf::from(format!("{}#1", linked.display()));
+    std::fs::write(&partial, "x").unwrap();
+    symlink("loop", place.root.path().join("chunks/loop")).unwrap();
+
+    let directory = Place::Directory(place.root.path().to_owned());
+    let _lock =
+        Repository::open_to_change(&directory, Change::Remove, &Env::tokio()).await.unwrap();
+    assert_eq!(place.prune(&keep(1)).await.unwrap(), Pruned { backups: 2, chunks: 1 });
+    assert_eq!(place.days().await, [1, 4]);
+    assert!(linked.exists() && partial.exists());
+    place.repository.chunk(&own_chunk(1)).await.unwrap();
+
+    place.add(5, Some("a"), 5).await;
+    move_and_link(&place.root.path().join("chunks"), &elsewhere.path().join("chunks"));
+    assert_eq!(place.prune(&keep(1)).await.unwrap(), Pruned { backups: 1, chunks: 0 });
+}
+
+#[tokio::test]
+async fn a_backup_that_appears_meanwhile_keeps_its_chunks() {
+    let place = Fixture::with(&[(1, "a"), (2, "a")]).await;
+    let unused = place.put(id(3)).await;
+    let plan = place.repository.plan_prune(&keep(1), NOW_MS).await.unwrap();
+    place.add(3, Some("a"), 3).await;
+    let stopped = place.repository.carry_out(&plan).await.unwrap_err();
+    assert!(matches!(stopped, BackupError::Prune(PruneError::Added(_))), "{stopped}");
+    place.repository.chunk(&unused).await.unwrap();
+}
