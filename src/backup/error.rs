@@ -140,12 +140,9 @@ pub enum BackupError {
         #[source]
         source: ClientError,
     },
-    /// No backup has the wanted moment.
-    #[error(
-        "no backup of one moment is that old: `backup list` shows the moments, and `backup create --one-moment` \
-         or `backup archive` makes them"
-    )]
-    NoMoment,
+    /// The place has no clear source for a restore.
+    #[error(transparent)]
+    Choice(#[from] super::choice::ChoiceError),
     /// Namespaces change all the time.
     #[error("namespaces were created, changed or deleted meanwhile: run the command again")]
     Changing,

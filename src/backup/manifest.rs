@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use tetrarch_wire::NamespaceView;
 
 use super::access::SavedAccess;
+use super::changes::settings;
 
 /// The format of manifests and chunks that this release writes.
 pub(super) const FORMAT: u32 = 1;
@@ -82,6 +83,17 @@ pub(super) struct Point {
     pub access: Option<SavedAccess>,
 }
 
+impl Point {
+    /// Returns whether the point only says that the state of a backup is still true.
+    pub(super) fn is_idle(&self, backup: &Manifest) -> bool {
+        self.backup == backup.id
+            && self.follows_ms.is_some_and(|follows| Some(follows) == backup.moment_ms)
+            && self.changes.is_empty()
+            && self.access.is_none()
+            && settings(&self.namespaces) == settings(&backup.namespaces)
+    }
+}
+
 /// A lease that no chunk has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LateLease {
@@ -140,7 +152,7 @@ impl Manifest {
         rows.chain(self.changes.iter().map(|changes| (changes.group, changes.last))).collect()
     }
 
-    /// Returns the backup as of a later moment.
+    /// Brings the backup to a later moment. An idle point changes nothing, not even the moment.
     ///
     /// # Errors
     ///
@@ -150,8 +162,12 @@ impl Manifest {
         point: Point,
         indexes: &mut BTreeMap<u64, u64>,
     ) -> Result<(), &'static str> {
+        if point.is_idle(self) {
+            return Ok(());
+        }
+        let follows = point.follows_ms.is_none_or(|follows| Some(follows) == self.moment_ms);
         let continues = |new: &GroupChanges| indexes.get(&new.group) == Some(&new.after);
-        if point.backup != self.id || !point.changes.iter().all(continues) {
+        if point.backup != self.id || !follows || !point.changes.iter().all(continues) {
             return Err("it does not continue the point before it");
         }
         indexes.extend(point.changes.iter().map(|changes| (changes.group, changes.last)));

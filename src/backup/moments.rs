@@ -1,15 +1,19 @@
 //! The moments of stored backups: which there are, and a backup as of one of them.
+//!
+//! An idle point has no change: it says that the archive worked at its moment, and that the point before it was
+//! still true. The next idle point replaces it, also while another process reads the points.
 
 use std::collections::BTreeMap;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use object_store::path::Path;
 
 use super::error::BackupError;
-use super::id::time_of;
-use super::limits::READ_PARALLEL_MAX;
+use super::limits::{MOMENT_TRIES, READ_PARALLEL_MAX};
+use super::listing::is_lost;
 use super::manifest::{Manifest, Point};
-use super::repository::{POINTS, Repository, damaged};
+use super::names::{POINTS, point_moment};
+use super::repository::{Repository, damaged};
 
 /// The digits of a point's moment in its name, so that names are in order.
 const MOMENT_DIGITS: usize = 15;
@@ -22,51 +26,84 @@ impl Repository {
     }
 
     /// Returns the names of the points of a backup by their moments.
-    async fn points(&self, backup: &str) -> Result<BTreeMap<u64, Path>, BackupError> {
+    pub(super) async fn points(&self, backup: &str) -> Result<BTreeMap<u64, Path>, BackupError> {
         let found = self.list(&Path::from(format!("{POINTS}/{backup}"))).await?;
-        let named = found.into_iter().filter_map(|name| {
-            let (moment, _hash) = name.filename()?.split_once('-')?;
-            Some((moment.parse().ok()?, name))
-        });
-        Ok(named.collect())
+        Ok(found.into_iter().filter_map(|name| Some((point_moment(&name)?, name))).collect())
     }
 
-    /// Brings a backup of one moment to its last point that is not later than a time.
+    /// Brings a backup of one moment to its last point with a change that is not later than a time. Returns the
+    /// moments of the idle points that follow up to that time.
     pub(super) async fn advance(
         &self,
         backup: &mut Manifest,
         until_ms: u64,
-    ) -> Result<(), BackupError> {
+    ) -> Result<Vec<u64>, BackupError> {
         let mut points = self.points(&backup.id).await?;
         drop(until_ms.checked_add(1).map(|end| points.split_off(&end)));
-        let read = async |name: Path| Ok::<_, BackupError>((self.record(&name).await?, name));
-        let mut read = stream::iter(points.into_values()).map(read).buffered(READ_PARALLEL_MAX);
-        let mut indexes = backup.indexes();
-        while let Some((point, name)) = read.try_next().await? {
+        let read = async |(moment, name): (u64, Path)| (self.record(&name).await, moment, name);
+        let mut read = stream::iter(points).map(read).buffered(READ_PARALLEL_MAX);
+        let (mut indexes, mut idle) = (backup.indexes(), Vec::new());
+        while let Some((point, moment, name)) = read.next().await {
+            let point: Point = match point {
+                Err(error)
+                    if is_lost(&error) && self.is_unchanged_after(backup, moment).await? =>
+                {
+                    continue;
+                }
+                point => point?,
+            };
+            if point.is_idle(backup) {
+                idle.push(moment);
+            } else {
+                idle.clear();
+            }
             backup.advance(point, &mut indexes).map_err(|reason| damaged(&name, reason))?;
         }
-        Ok(())
+        Ok(idle)
     }
 
-    /// Returns a backup as of its last moment; without an id, the newest state of all backups.
-    ///
-    /// # Errors
-    ///
-    /// When there is none, or a part of it is damaged.
-    pub async fn latest(&self, id: Option<&str>) -> Result<Manifest, BackupError> {
-        let mut backup = self.backup(id).await?;
-        if id.is_none() {
-            // An archive may go on with an older backup. The id has the time at which a backup was complete.
-            let made = time_of(&backup.id).and_then(|seconds| u64::try_from(seconds).ok());
-            match self.at(None, u64::MAX).await {
-                Ok(newest) if backup.moment_ms.is_some() => return Ok(newest),
-                Ok(newest) if newest.moment_ms.map(|ms| ms / 1_000) >= made => return Ok(newest),
-                Ok(_) | Err(BackupError::NoMoment) => {}
+    /// Returns whether the first point after a time says that nothing has changed since the state of a backup.
+    pub(super) async fn is_unchanged_after(
+        &self,
+        backup: &Manifest,
+        time_ms: u64,
+    ) -> Result<bool, BackupError> {
+        for _ in 0..MOMENT_TRIES {
+            let points = self.points(&backup.id).await?;
+            let Some((_, name)) = points.range(time_ms.saturating_add(1)..).next() else { break };
+            match self.record::<Point>(name).await {
+                Ok(point) => return Ok(point.is_idle(backup)),
+                Err(error) if is_lost(&error) => {}
                 Err(error) => return Err(error),
             }
         }
-        self.advance(&mut backup, u64::MAX).await?;
+        Ok(false)
+    }
+
+    /// Returns a backup as of its last moment that is not later than a time, or else as it was made.
+    ///
+    /// # Errors
+    ///
+    /// When there is no such backup, or a part of it is damaged.
+    pub async fn at(&self, id: &str, until_ms: u64) -> Result<Manifest, BackupError> {
+        let mut backup = self.backup(Some(id)).await?;
+        self.advance(&mut backup, until_ms).await?;
         Ok(backup)
+    }
+
+    /// Returns a backup as of a point that was listed, or as it was made. Fails if that point is gone.
+    pub(super) async fn at_point(
+        &self,
+        id: &str,
+        point_ms: Option<u64>,
+    ) -> Result<Manifest, BackupError> {
+        let mut backup = self.backup(Some(id)).await?;
+        let Some(point_ms) = point_ms else { return Ok(backup) };
+        let last = self.advance(&mut backup, point_ms).await?.pop().or(backup.moment_ms);
+        if last == Some(point_ms) || self.is_unchanged_after(&backup, point_ms).await? {
+            return Ok(backup);
+        }
+        Err(damaged(&Path::from(format!("{POINTS}/{id}")), "a point is missing"))
     }
 
     /// Returns the last moment that a backup has; `None` if it is not of one moment.
@@ -82,38 +119,5 @@ impl Repository {
     /// Returns the moment of the last point of a backup.
     pub(super) async fn last_point(&self, id: &str) -> Result<Option<u64>, BackupError> {
         Ok(self.points(id).await?.pop_last().map(|(moment, _)| moment))
-    }
-
-    /// Returns a backup as of its last moment that is not later than a time: the backup with this id, or the
-    /// one that has the latest such moment. Only backups of one moment count.
-    ///
-    /// # Errors
-    ///
-    /// When there is none, or a part of it is damaged.
-    pub async fn at(&self, id: Option<&str>, until_ms: u64) -> Result<Manifest, BackupError> {
-        let mut best: Option<(u64, Manifest)> = None;
-        for name in self
-            .names()
-            .await?
-            .into_iter()
-            .rev()
-            .filter(|(known, _)| id.is_none_or(|id| id == known))
-        {
-            let backup = match self.manifest(&name.1).await {
-                // A damaged manifest must not hide the other backups.
-                Err(BackupError::Damaged { .. }) if id.is_none() => continue,
-                backup => backup?,
-            };
-            let Some(own) = backup.moment_ms.filter(|own| *own <= until_ms) else { continue };
-            let last =
-                self.points(&backup.id).await?.range(..=until_ms).next_back().map(|(at, _)| *at);
-            let last = last.unwrap_or(own);
-            if best.as_ref().is_none_or(|(best, _)| last > *best) {
-                best = Some((last, backup));
-            }
-        }
-        let (_, mut backup) = best.ok_or(BackupError::NoMoment)?;
-        self.advance(&mut backup, until_ms).await?;
-        Ok(backup)
     }
 }

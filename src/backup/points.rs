@@ -7,16 +7,21 @@
 //!
 //! Promises: each point is one moment of all groups, as the backup itself. A restore never skips a point: if one
 //! is missing or damaged, the restore fails. Relies on: the histories of the nodes. If the cluster no longer has
-//! a change that is needed, or the backup was removed, the next moment is a new backup.
+//! a change that is needed, or the backup was removed, the next moment is a new backup. An archive continues
+//! only a backup of its own cluster. While nothing changes it keeps one idle point (`moments`) up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tetrarch_wire::NamespaceView;
 
 use super::access::SavedAccess;
 use super::changes::settings;
+use super::choice::{Candidates, Wanted, present_end_ms};
 use super::create::{BackupReader, CutPolicy, Source, create, is_recorded};
 use super::error::BackupError;
+use super::id::{is_of_future, time_of};
+use super::listing::is_lost;
 use super::manifest::{FORMAT, Manifest, Point};
 use super::repository::Repository;
 use tetrarch_runtime::Env;
@@ -26,8 +31,10 @@ use tetrarch_runtime::Env;
 pub struct Archive {
     cluster: Option<String>,
     backup: String,
-    /// The last point, or the backup itself.
+    /// The last point with a change, or the backup itself.
     moment_ms: u64,
+    /// The moments of the idle points after it: one, unless a removal has failed.
+    idle: Vec<u64>,
     /// The index up to which it has each group.
     indexes: BTreeMap<u64, u64>,
     namespaces: Vec<NamespaceView>,
@@ -41,21 +48,32 @@ pub enum Archived {
     Backup(String),
     /// The changes since the last moment, in bytes.
     Changes(u64),
-    /// Nothing, because nothing has changed.
+    /// Only the time, because nothing has changed.
     Nothing,
 }
 
 impl Archive {
-    /// Returns the state of a backup with all its points; `None` if the backup is not of one moment.
-    fn of(backup: Manifest) -> Option<Self> {
+    /// Returns the state of a backup that was brought to its last change; `None` if it is not of one moment.
+    fn of(backup: Manifest, idle: Vec<u64>) -> Option<Self> {
         let (moment_ms, indexes) = (backup.moment_ms?, backup.indexes());
         let Manifest { cluster, id, namespaces, access, .. } = backup;
-        Some(Self { cluster, backup: id, moment_ms, indexes, namespaces, access })
+        Some(Self { cluster, backup: id, moment_ms, idle, indexes, namespaces, access })
     }
 
     /// Returns the id of the cluster.
     pub fn cluster(&self) -> Option<&str> {
         self.cluster.as_deref()
+    }
+
+    /// Returns the age of the backup that the archive continues.
+    pub fn backup_age(&self, now_ms: u64) -> Duration {
+        let made = time_of(&self.backup).and_then(|seconds| u64::try_from(seconds).ok());
+        Duration::from_secs((now_ms / 1_000).saturating_sub(made.unwrap_or(0)))
+    }
+
+    /// Returns the moment of the last point, or of the backup.
+    fn last_ms(&self) -> u64 {
+        self.idle.last().copied().unwrap_or(self.moment_ms)
     }
 
     /// Stores the present moment of a cluster: as a point of the newest backup of one moment, or as a new
@@ -72,10 +90,18 @@ impl Archive {
         source: Source<'_>,
         env: &Env,
     ) -> Result<(Self, Archived), BackupError> {
+        let cluster = source.client.cluster().await.map_err(|source| {
+            let what = "cannot read the cluster's state".to_owned();
+            BackupError::Cluster { what, source }
+        })?;
+        let now_ms = env.clock.wall_ms();
+        // A restore leaves out a backup of the future, with all its points.
+        let last = last
+            .filter(|last| last.cluster == cluster.cluster && !is_of_future(&last.backup, now_ms));
         let known = match last {
             Some(last) if last.is_newest(repository).await? => Some(last),
             // Another process has added a point, or the backup was removed.
-            _ => Self::newest(repository, &source).await?,
+            _ => Self::newest(repository, cluster.cluster.as_deref(), now_ms).await?,
         };
         if let Some(known) = known {
             match known.add_point(repository, source.clone(), env).await {
@@ -90,7 +116,7 @@ impl Archive {
     async fn is_newest(&self, repository: &Repository) -> Result<bool, BackupError> {
         let is_there = repository.ids().await?.contains(&self.backup);
         let last = repository.last_point(&self.backup).await?;
-        Ok(is_there && last.is_none_or(|last| last == self.moment_ms))
+        Ok(is_there && last.unwrap_or(self.moment_ms) == self.last_ms())
     }
 
     /// Makes a new backup, from which the next steps go on.
@@ -106,22 +132,73 @@ impl Archive {
         let made =
             create(repository, Source { cut_policy: CutPolicy::Required, ..source }, env).await?;
         let id = made.id.clone();
-        let archive = Self::of(made).expect("the backup is of one moment");
+        let archive = Self::of(made, Vec::new()).expect("the backup is of one moment");
         Ok((archive, Archived::Backup(id)))
     }
 
-    /// Returns the newest backup of one moment of this cluster.
-    async fn newest(
+    /// Returns the newest backup of one moment of a cluster; `None` if a restore would not take it.
+    pub(super) async fn newest(
         repository: &Repository,
-        source: &Source<'_>,
+        cluster: Option<&str>,
+        now_ms: u64,
     ) -> Result<Option<Self>, BackupError> {
-        let cluster = source.client.cluster().await.map_err(|source| {
-            let what = "cannot read the cluster's state".to_owned();
-            BackupError::Cluster { what, source }
-        })?;
-        let Ok(newest) = repository.at(None, u64::MAX).await else { return Ok(None) };
-        let is_same = cluster.cluster.is_some() && newest.cluster == cluster.cluster;
-        Ok(Self::of(newest).filter(|_| is_same))
+        let mut all = repository.stored().await?;
+        all.retain(|one| {
+            one.damage.is_some() || cluster.is_some() && one.cluster.as_deref() == cluster
+        });
+        let wanted = Wanted { one_moment: true, now_ms, ..Wanted::default() };
+        let Ok(lead) = Candidates::new(&all, &wanted).and_then(|all| all.lead()) else {
+            return Ok(None);
+        };
+        let read = async {
+            let mut backup = repository.backup(Some(&lead.backup.id)).await?;
+            let idle = repository.advance(&mut backup, u64::MAX).await?;
+            Ok(Self::of(backup, idle))
+        };
+        match read.await {
+            Err(error) if is_lost(&error) => Ok(None),
+            read => read,
+        }
+    }
+
+    /// Stores that nothing has changed up to a moment, in place of the idle point before.
+    pub(super) async fn add_idle(
+        &mut self,
+        repository: &Repository,
+        wall_ms: u64,
+    ) -> Result<(), BackupError> {
+        // A place that refuses removals must not get a point at each step.
+        self.remove_replaced(repository).await?;
+        let point = self.point(wall_ms, self.namespaces.clone());
+        repository.put_point(&point).await?;
+        self.idle.push(point.moment_ms);
+        self.remove_replaced(repository).await
+    }
+
+    /// Removes the idle points after the last change, but the newest one.
+    async fn remove_replaced(&mut self, repository: &Repository) -> Result<(), BackupError> {
+        if self.idle.len() > 1 {
+            let mut points = repository.points(&self.backup).await?;
+            let replaced = self.idle.drain(..self.idle.len() - 1);
+            let names = replaced.filter_map(|moment| points.remove(&moment)).collect();
+            repository.remove(names).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the next point, without changes.
+    fn point(&self, wall_ms: u64, namespaces: Vec<NamespaceView>) -> Point {
+        Point {
+            format: FORMAT,
+            backup: self.backup.clone(),
+            // Points are in the order of their moments, whatever the clocks of the nodes say.
+            moment_ms: wall_ms.max(self.last_ms() + 1),
+            follows_ms: Some(self.moment_ms),
+            namespaces,
+            changes: Vec::new(),
+            late_leases: Vec::new(),
+            access: None,
+        }
     }
 
     async fn add_point(
@@ -142,7 +219,9 @@ impl Archive {
         let mut reader = BackupReader::new(repository, source, env);
         let moment = reader.moment(&cluster, &self.indexes).await?;
         let namespaces = moment.namespaces;
-        if !continues(&self.namespaces, &namespaces) {
+        // After a point from a clock that was ahead, all further points would be dated in the future.
+        let is_of_future = self.last_ms() > present_end_ms(moment.wall_ms);
+        if is_of_future || !continues(&self.namespaces, &namespaces) {
             return Err(BackupError::Gone(Vec::new()));
         }
         let access = SavedAccess::read(reader.client())
@@ -152,25 +231,22 @@ impl Archive {
             && access.is_none()
             && settings(&namespaces) == settings(&self.namespaces)
         {
+            self.add_idle(repository, moment.wall_ms).await?;
             return Ok((self, Archived::Nothing));
         }
         let late_leases = reader.late_leases().await?;
         reader.finish_uploads().await?;
         let point = Point {
-            format: FORMAT,
-            backup: self.backup.clone(),
-            // Points are in the order of their moments, whatever the clocks of the nodes say.
-            moment_ms: moment.wall_ms.max(self.moment_ms + 1),
-            follows_ms: Some(self.moment_ms),
-            namespaces,
             changes: moment.changes,
             late_leases,
             access,
+            ..self.point(moment.wall_ms, namespaces)
         };
         repository.put_point(&point).await?;
         let chunks = point.changes.iter().flat_map(|changes| &changes.chunks);
         let bytes = chunks.map(|chunk| chunk.bytes).sum();
         self.moment_ms = point.moment_ms;
+        self.idle.clear();
         self.indexes.extend(point.changes.iter().map(|changes| (changes.group, changes.last)));
         self.namespaces = point.namespaces;
         self.access = point.access.or(self.access);

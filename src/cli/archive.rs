@@ -14,6 +14,7 @@ use serde_json::json;
 use super::backup::{failed, usage_error};
 use super::namespaces::ClusterArgs;
 use super::{CommandError, print};
+use tetrarch_backup::limits::ARCHIVE_LOCKED_PAUSE_MAX;
 use tetrarch_backup::{
     Archive, Archived, BackupError, Change, CutPolicy, Place, Repository, Source,
 };
@@ -40,18 +41,18 @@ struct Progress {
     client: Client,
     /// What the last step has returned.
     last: Option<Archive>,
-    /// When the last backup began.
-    backup_began: Option<Moment>,
+    /// When the next backup is due.
+    backup_due: Option<Moment>,
 }
 
 pub(super) async fn run(args: ArchiveArgs, env: &Env) -> Result<(), CommandError> {
     let place = Place::parse(&args.place).map_err(usage_error)?;
     let client = args.cluster.connection.client(env)?;
-    let mut progress = Progress { client, last: None, backup_began: None };
+    let mut progress = Progress { client, last: None, backup_due: None };
     let mut has_worked = false;
     let mut stop = std::pin::pin!(super::stopped());
     loop {
-        let next = env.clock.now() + args.every;
+        let mut next = env.clock.now() + args.every;
         let repository = Repository::open_to_change(&place, Change::Remove, env).await;
         let stored = match &repository {
             Err(_) => None,
@@ -75,6 +76,12 @@ pub(super) async fn run(args: ArchiveArgs, env: &Env) -> Result<(), CommandError
                 }
             }
         };
+        if error.as_ref().is_some_and(BackupError::is_locked) {
+            // The archive of another cluster with the same interval would hold the place at each step.
+            let pause = args.every.min(ARCHIVE_LOCKED_PAUSE_MAX);
+            let share = u32::try_from(env.rng.next() % 75).unwrap_or(0) + 25;
+            next = env.clock.now() + pause * share / 100;
+        }
         match error {
             // A process that was killed keeps a bucket locked for some minutes.
             Some(error) if !(has_worked || error.is_locked()) => return Err(failed(error)),
@@ -104,14 +111,18 @@ async fn step(
         progress: &|_bytes, _what| {},
     };
     let now = env.clock.now();
-    let is_old = progress.backup_began.is_some_and(|began| now.since(began) >= args.backup_every);
+    let is_old = progress.backup_due.is_some_and(|due| now >= due);
     let result = match is_old {
         true => Archive::begin(repository, source, env).await,
         false => Archive::step(progress.last.take(), repository, source, env).await,
     };
     let (archive, archived) = result?;
-    if progress.backup_began.is_none() || matches!(archived, Archived::Backup(_)) {
-        progress.backup_began = Some(now);
+    if matches!(archived, Archived::Backup(_)) {
+        progress.backup_due = Some(now + args.backup_every);
+    } else if progress.backup_due.is_none() {
+        // A restart must not put off the next backup: eventual namespaces are as old as the last one.
+        let age = archive.backup_age(env.clock.wall_ms());
+        progress.backup_due = Some(now + args.backup_every.saturating_sub(age));
     }
     progress.last = Some(archive);
     Ok(archived)

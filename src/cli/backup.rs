@@ -5,6 +5,7 @@
 mod list;
 mod prune;
 mod restore;
+mod verify;
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -17,7 +18,9 @@ use super::archive::ArchiveArgs;
 use super::namespaces::ClusterArgs;
 use super::{CommandError, advice, print};
 use crate::units::{MIB, size_in};
-use tetrarch_backup::{BackupError, Change, CutPolicy, Manifest, Place, Repository, Source};
+use tetrarch_backup::{
+    BackupError, Change, Choice, CutPolicy, Manifest, Place, Repository, Source,
+};
 use tetrarch_runtime::{Env, causes};
 
 #[derive(Debug, Subcommand)]
@@ -45,12 +48,7 @@ pub(super) enum BackupCommand {
     /// Lists the backups in a place.
     List(StoredArgs),
     /// Reads a backup back, and checks every part of it. Needs no cluster.
-    Verify {
-        #[command(flatten)]
-        stored: StoredArgs,
-        /// The id of the backup [default: the newest].
-        id: Option<String>,
-    },
+    Verify(verify::VerifyArgs),
     /// Removes old backups, and what only they have.
     Prune(prune::PruneArgs),
     /// Writes a backup into a cluster, into namespaces without keys.
@@ -100,20 +98,7 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
         }
         BackupCommand::Archive(args) => super::archive::run(args, env).await?,
         BackupCommand::List(args) => list::run(args).await?,
-        BackupCommand::Verify { stored, id } => {
-            let repository = existing(&stored.place).await?.1;
-            let backup = repository.latest(id.as_deref()).await.map_err(failed)?;
-            let progress = Progress::new();
-            let on_progress = |bytes, what: &str| progress.set(bytes, what);
-            let read = tetrarch_backup::verify(&repository, &backup, &on_progress).await;
-            progress.end();
-            let read = read.map_err(failed)?;
-            if stored.json {
-                print::json(&json!({ "id": backup.id, "verified": read }));
-            } else {
-                print::line(format!("{} is whole: {} keys", backup.id, read.keys));
-            }
-        }
+        BackupCommand::Verify(args) => verify::run(args, env).await?,
         BackupCommand::Prune(args) => prune::run(args, env).await?,
         BackupCommand::Restore(args) => restore::run(args, env).await?,
     }
@@ -172,6 +157,13 @@ fn summary(backup: &Manifest, last: Option<u64>) -> serde_json::Value {
         "moment": backup.moment_ms.map(tetrarch_backup::time_text),
         "last_moment": last.map(tetrarch_backup::time_text),
     })
+}
+
+/// Prints what the user must know about the sources of a restore.
+fn warn_about(choice: &Choice) {
+    for warning in &choice.warnings {
+        print::note(format!("warning: {warning}"));
+    }
 }
 
 /// A line on the terminal with the bytes so far.

@@ -215,7 +215,7 @@ async fn archive_restores_any_point_in_time() {
     // A point that is missing is never skipped.
     let args = ["backup", "restore", "--at", "2020-01-01T00:00:00Z", "--endpoint", &at, &dir];
     let early = tetrarch(&args).await;
-    assert!(early.stderr.contains("no backup of one moment is that old"), "{}", early.stderr);
+    assert!(early.stderr.contains("no backup is that old"), "{}", early.stderr);
     let backup =
         std::fs::read_dir(location.path().join("points")).unwrap().next().unwrap().unwrap();
     let mut files: Vec<_> =

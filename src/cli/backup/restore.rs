@@ -1,14 +1,15 @@
 //! `tetrarch backup restore`: writes a backup into a cluster.
 
+mod report;
+
 use std::ffi::OsString;
 
 use clap::Args;
-use serde_json::json;
 
-use super::{Progress, existing, failed};
+use super::{Progress, existing, failed, warn_about};
 use crate::namespaces::ClusterArgs;
 use crate::{CommandError, print};
-use tetrarch_backup::{Counts, Selection};
+use tetrarch_backup::{Counts, Part, Selection, Wanted, restore};
 use tetrarch_runtime::Env;
 
 #[derive(Debug, Args)]
@@ -19,27 +20,61 @@ pub(crate) struct RestoreArgs {
     /// [default: all].
     #[arg(long = "ns", value_name = "NAME[=NEW]", value_delimiter = ',')]
     namespaces: Vec<String>,
-    /// The last moment that the archive has up to this time, such as 2026-12-24T06:15:00Z [default: the last
-    /// one of the backup].
+    /// Takes the newest data up to this time, such as 2026-12-24T06:15:00Z [default: the newest data].
     #[arg(long, value_name = "TIME", value_parser = tetrarch_backup::parse_time)]
     at: Option<u64>,
+    /// Takes the linearizable namespaces from a backup of one moment or an archive, also if another backup is
+    /// newer.
+    #[arg(long)]
+    one_moment: bool,
+    /// The cluster whose backups are used, if the place has several: its id, or the beginning of it.
+    #[arg(long = "cluster", value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    source_cluster: Option<String>,
     /// The place of the backups: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
     /// az://CONTAINER/PREFIX.
     place: OsString,
-    /// The id of the backup [default: the newest].
+    /// The id of the only backup that is used [default: the newest one of each namespace].
     id: Option<String>,
 }
 
 pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError> {
-    let RestoreArgs { cluster, namespaces, at, place, id } = args;
+    let RestoreArgs { cluster, namespaces, at, one_moment, source_cluster, place, id } = args;
+    let selection = selection(&namespaces)?;
     let (_, repository) = existing(&place).await?;
-    let backup = match at {
-        Some(at) => repository.at(id.as_deref(), at).await,
-        None => repository.latest(id.as_deref()).await,
+    let client = cluster.connection.client(env)?;
+    let now_ms = env.clock.wall_ms();
+    let wanted = Wanted { id, cluster: source_cluster, until_ms: at, one_moment, now_ms };
+    let choice = repository.choose(&wanted, &selection, &[]).await.map_err(failed)?;
+    warn_about(&choice);
+    let progress = Progress::new();
+    let on_progress = |bytes, what: &str| progress.set(bytes, what);
+    let restored = async {
+        let mut all = Counts::default();
+        for Part { manifest, selection } in choice.parts() {
+            let part =
+                restore(&repository, manifest, &client, &selection, &on_progress, env).await?;
+            all.namespaces += part.namespaces;
+            all.keys += part.keys;
+            all.changes += part.changes;
+            all.bytes += part.bytes;
+        }
+        Ok(all)
     };
-    let backup = backup.map_err(failed)?;
+    let restored = restored.await;
+    progress.end();
+    let restored = restored.map_err(failed)?;
+    if cluster.json {
+        print::json(&report::json(&choice, restored));
+    } else {
+        print::lines(report::text(&choice, restored));
+    }
+    Ok(())
+}
+
+/// Reads the values of `--ns`.
+fn selection(namespaces: &[String]) -> Result<Selection, CommandError> {
     let mut selection = Selection::new();
-    for text in &namespaces {
+    for text in namespaces {
         let (name, new) = text.split_once('=').unwrap_or((text, text));
         if new.is_empty() || name.is_empty() {
             return Err(CommandError::usage(format!("--ns {text}: give NAME or NAME=OTHER")));
@@ -48,26 +83,5 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
             return Err(CommandError::usage(format!("--ns {name} is given twice")));
         }
     }
-    let client = cluster.connection.client(env)?;
-    let progress = Progress::new();
-    let on_progress = |bytes, what: &str| progress.set(bytes, what);
-    let restored =
-        tetrarch_backup::restore(&repository, &backup, &client, &selection, &on_progress, env)
-            .await;
-    progress.end();
-    let restored = restored.map_err(failed)?;
-    if cluster.json {
-        let moment = backup.moment_ms.map(tetrarch_backup::time_text);
-        print::json(&json!({ "id": backup.id, "moment": moment, "restored": restored }));
-    } else {
-        let state = match backup.moment_ms {
-            Some(moment) => format!("as of {}", tetrarch_backup::time_text(moment)),
-            None => format!("from the backup {}", backup.id),
-        };
-        let Counts { namespaces, keys, changes, .. } = restored;
-        print::line(format!(
-            "{namespaces} namespaces restored {state}: {keys} keys, {changes} changes"
-        ));
-    }
-    Ok(())
+    Ok(selection)
 }

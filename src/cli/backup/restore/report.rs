@@ -1,0 +1,60 @@
+//! What `tetrarch backup restore` says about its result: from when each namespace is.
+
+use serde_json::{Value, json};
+
+use tetrarch_backup::{Choice, Counts, NamespaceSource, time_text};
+
+/// Returns the result as JSON.
+pub(super) fn json(choice: &Choice, restored: Counts) -> Value {
+    let source = |source: &NamespaceSource| {
+        json!({
+            "namespace": source.name, "target": source.target, "backup": source.backup,
+            "from": source.from_ms.map(time_text), "until": time_text(source.until_ms),
+            "one_moment": source.is_one_moment,
+        })
+    };
+    let sources: Vec<Value> = choice.namespaces.iter().map(source).collect();
+    json!({
+        "id": choice.lead().id, "moment": choice.moment_ms.map(time_text), "restored": restored,
+        "cluster": choice.lead().cluster, "sources": sources,
+        "one_moment": choice.is_one_moment(), "warnings": choice.warnings,
+    })
+}
+
+/// Returns the result as lines of text.
+pub(super) fn text(choice: &Choice, restored: Counts) -> String {
+    let sources = &choice.namespaces;
+    // One time or one backup is named only if it is true of all namespaces.
+    let state = match sources.first() {
+        Some(first) if choice.is_one_moment() && sources.iter().all(|one| one.is_one_moment) => {
+            format!(" as of {}", time_text(first.until_ms))
+        }
+        Some(first) if sources.iter().all(|one| one.backup == first.backup) => {
+            format!(" from the backup {}", first.backup)
+        }
+        _ => String::new(),
+    };
+    let Counts { namespaces, keys, changes, .. } = restored;
+    let mut lines =
+        vec![format!("{namespaces} namespaces restored{state}: {keys} keys, {changes} changes")];
+    lines.extend(sources.iter().map(line));
+    if sources.iter().any(|source| !source.is_eventual) {
+        lines.push(match choice.is_one_moment() {
+            true => "the linearizable namespaces are of one moment".to_owned(),
+            false => "the linearizable namespaces are not of one moment".to_owned(),
+        });
+    }
+    lines.join("\n")
+}
+
+fn line(source: &NamespaceSource) -> String {
+    let NamespaceSource { name, target, backup, .. } = source;
+    let name = if name == target { name.clone() } else { format!("{name} as {target}") };
+    let until = time_text(source.until_ms);
+    let time = match source.from_ms {
+        _ if source.is_one_moment => format!("as of {until}"),
+        Some(from_ms) => format!("as read between {} and {until}", time_text(from_ms)),
+        None => format!("as read before {until}"),
+    };
+    format!("  {name}: {time}, from the backup {backup}")
+}
