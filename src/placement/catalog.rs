@@ -13,6 +13,7 @@ use super::access::AccessState;
 use super::floors::Floor;
 use super::mode_switch::ModeSwitch;
 use super::placement_state::PlacementState;
+use super::restore::Restores;
 use super::topology::Topology;
 use crate::limits::{HISTORY_MS_DEFAULT, VALUE_BYTES_MAX};
 use tetrarch_model::codec::{self, CodecError};
@@ -48,6 +49,9 @@ pub struct Catalog {
     /// The floors of restored namespaces. Empty before format 3.
     #[serde(skip)]
     pub floors: BTreeMap<NamespaceId, Floor>,
+    /// Unfinished restores, and what replicas need of finished ones. Empty before format 3.
+    #[serde(skip)]
+    pub restores: Restores,
     /// The format to which the catalog was finalized; it counts only once `placement` is set.
     #[serde(skip)]
     pub finalized_format: u8,
@@ -195,7 +199,8 @@ const WHAT: &str = "catalog";
 /// and sends what an older one does not know only after
 /// [`CatalogCommand::Finalize`](super::CatalogCommand::Finalize) has changed the catalog to the
 /// format that goes with it. Release 0.1.0 knows format 1, and release 0.2.0 format 2. Format 3 adds
-/// [`AccessState::created`] and [`Catalog::floors`], and allows version 2 of the commands and rows of groups.
+/// [`AccessState::created`], [`Catalog::floors`] and [`Catalog::restores`], and allows
+/// version 2 of the commands and rows of groups.
 pub const CATALOG_FORMAT: u64 = 3;
 
 /// The first format that allows version 2 of the commands and rows of groups.
@@ -227,6 +232,7 @@ impl Catalog {
             placement: None,
             access: AccessState::default(),
             floors: BTreeMap::new(),
+            restores: Restores::default(),
             finalized_format: VERSION_WITH_PLACEMENT,
         }
     }
@@ -252,7 +258,14 @@ impl Catalog {
         match &self.placement {
             None => codec::seal(self, &[]),
             Some(placement) if self.allows_commands_2() => {
-                let fields = (self, placement, &self.access, &self.access.created, &self.floors);
+                let fields = (
+                    self,
+                    placement,
+                    &self.access,
+                    &self.access.created,
+                    &self.floors,
+                    &self.restores,
+                );
                 codec::seal_as(self.finalized_format, &fields)
             }
             Some(placement) => {
@@ -277,9 +290,16 @@ impl Catalog {
             if version == VERSION_WITH_PLACEMENT {
                 codec::open_as(version, WHAT, bytes)?
             } else {
-                let ((catalog, placement, access, created, floors), tail) =
+                let ((catalog, placement, access, created, floors, restores), tail) =
                     codec::open_as(version, WHAT, bytes)?;
-                ((Self { floors, ..catalog }, placement, AccessState { created, ..access }), tail)
+                (
+                    (
+                        Self { floors, restores, ..catalog },
+                        placement,
+                        AccessState { created, ..access },
+                    ),
+                    tail,
+                )
             };
         codec::no_tail(WHAT, &tail)?;
         Ok(Self { placement: Some(placement), access, finalized_format: version, ..catalog })
@@ -294,9 +314,13 @@ impl Catalog {
             .map(|(&group, _)| group)
     }
 
-    /// Returns the namespace with this name.
+    /// Returns the namespace with this name. One that is being restored is found only by the alias of
+    /// its [restore](super::restore).
     pub fn namespace(&self, name: &str) -> Option<&NamespaceEntry> {
-        self.namespaces.get(name)
+        if self.restores.unfinished.is_empty() {
+            return self.namespaces.get(name);
+        }
+        self.namespace_beside_restores(name)
     }
 
     /// Returns the groups of which a node has a replica, in order.
@@ -336,6 +360,7 @@ impl Catalog {
             entry.check(self).map_err(|wrong| format!("group {group}: {wrong}"))?;
         }
         self.check_changes()?;
+        self.check_restores()?;
         self.check_namespaces()
     }
 }

@@ -66,6 +66,7 @@ impl Catalog {
             CatalogCommand::Moved { group, from, to } => self.replica_moved(*group, *from, *to),
             CatalogCommand::Placement(command) => self.apply_to_placement(command),
             CatalogCommand::Access(command) => self.apply_to_access(command),
+            CatalogCommand::Restore(command) => self.apply_to_restores(command),
             CatalogCommand::Finalize { format } => Ok(self.finalize(*format)),
             CatalogCommand::Authorized { by, command } => {
                 return self.apply_authorized(by, command);
@@ -155,6 +156,7 @@ impl Catalog {
             | CatalogCommand::Moved { .. }
             | CatalogCommand::Placement(_)
             | CatalogCommand::Access(_)
+            | CatalogCommand::Restore(_)
             | CatalogCommand::Authorized { .. }
             | CatalogCommand::Finalize { .. }
             | CatalogCommand::FoundInFormat { .. } => Ok(Change::None),

@@ -12,6 +12,7 @@ use super::authorized::Proof;
 use super::catalog::{CATALOG_FORMAT, Layout, Mode, NamespaceEntry, NamespaceLimits};
 use super::mode_switch::{ModeSwitchStep, ModeSwitchTarget};
 use super::placement_state::{NodeAttributes, ReplicaChange};
+use super::restore::RestoreCommand;
 use super::topology::Topology;
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::eventual::DataType;
@@ -160,6 +161,8 @@ pub enum CatalogCommand {
         /// The command.
         command: Box<Self>,
     },
+    /// Begins, advances or ends a restore. The catalog must have format 3.
+    Restore(RestoreCommand),
 }
 
 /// A change that moves replicas. The catalog must have format 2.
@@ -301,6 +304,12 @@ pub enum RejectionCode {
     UnknownName,
     /// The client of [`CatalogCommand::Authorized`] may not make the change.
     NotAllowed,
+    /// The namespace is being restored.
+    Restoring,
+    /// The namespace has an unfinished restore from another source.
+    OtherRestore,
+    /// The run of a restore has lost a namespace: to a later run, or because it was given up.
+    RestoreSuperseded,
 }
 
 const WHAT_COMMAND: &str = "catalog command";

@@ -29,6 +29,7 @@ pub mod planner;
 pub mod rebalance;
 mod recovery;
 mod replica_changes;
+pub mod restore;
 pub mod slots;
 pub mod topology;
 

@@ -32,6 +32,13 @@ pub const SWITCH_REASON_BYTES_MAX: usize = 2048;
 /// change of the catalog writes it whole, and ten thousand entries are about a megabyte.
 pub const NAMESPACES_MAX: usize = 10_000;
 
+/// Most ids of namespaces, including deleted ones. Only a restore goes beyond [`NAMESPACES_MAX`]: it
+/// replaces each namespace that exists by a new one.
+pub const NAMESPACE_IDS_MAX: usize = 3 * NAMESPACES_MAX;
+
+/// Longest id of a backup, or of its cluster, in bytes: the catalog contains them during a restore.
+pub const RESTORE_SOURCE_BYTES_MAX: usize = 128;
+
 /// Longest name of a namespace, in bytes: paths, log lines and labels contain it.
 pub const NAMESPACE_NAME_BYTES_MAX: usize = 64;
 

@@ -160,6 +160,7 @@ impl Catalog {
         to: &ModeSwitchTarget,
     ) -> Result<Change, CatalogRejection> {
         check_history(to.history_ms)?;
+        self.check_not_restoring(name)?;
         let Some(entry) = self.namespaces.get(name) else { return unknown(name) };
         let settings = NamespaceSettings {
             mode: to.mode,

@@ -29,7 +29,8 @@ use super::change::{CatalogRejection, Change, refuse};
 use super::command::RejectionCode;
 use super::topology::Topology;
 use crate::limits::{
-    HISTORY_KEPT_MIN_MS, HISTORY_MS_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, VALUE_BYTES_MAX,
+    HISTORY_KEPT_MIN_MS, HISTORY_MS_MAX, NAMESPACE_IDS_MAX, NAMESPACE_NAME_BYTES_MAX,
+    NAMESPACES_MAX, VALUE_BYTES_MAX,
 };
 use tetrarch_model::NamespaceId;
 use tetrarch_model::eventual::DataType;
@@ -82,6 +83,7 @@ impl Catalog {
         check_limits(settings.limits)?;
         check_history(settings.history_ms)?;
         self.check_mode_settings(&settings)?;
+        self.check_not_restoring(name)?;
         if let Some(known) = self.namespaces.get(name) {
             if settings_of(known) == settings {
                 return Ok(Change::None);
@@ -137,6 +139,7 @@ impl Catalog {
         if let Some(history_ms) = change.history_ms {
             check_history(history_ms)?;
         }
+        self.check_not_restoring(name)?;
         let epoch = self.epoch + 1;
         let Some(entry) = self.namespaces.get(name) else { return unknown(name) };
         if entry.active_switch().is_some() {
@@ -189,6 +192,7 @@ impl Catalog {
             );
         }
         let Some(entry) = self.namespaces.remove(name) else { return unknown(name) };
+        self.restores.remove(name, entry.id);
         self.deleted_namespaces.insert(entry.id, self.epoch + 1);
         if let Some(hidden) = entry.hidden() {
             self.deleted_namespaces.insert(hidden.id, self.epoch + 1);
@@ -198,6 +202,7 @@ impl Catalog {
 
     pub(super) fn purged(&mut self, namespace: NamespaceId) -> Result<Change, CatalogRejection> {
         if self.deleted_namespaces.remove(&namespace).is_some() {
+            self.restores.forget(namespace);
             return Ok(Change::Made);
         }
         if self.entries().any(|entry| entry.id == namespace) {
@@ -293,7 +298,7 @@ impl Catalog {
                 self.epoch
             ));
         }
-        if ids.len() > NAMESPACES_MAX {
+        if self.entries().count() > NAMESPACES_MAX || ids.len() > NAMESPACE_IDS_MAX {
             return Err(format!("there are {} namespaces, more than {NAMESPACES_MAX}", ids.len()));
         }
         if self.is_founded() && !self.namespaces.contains_key(DEFAULT_NAMESPACE) {
@@ -324,7 +329,7 @@ pub(super) fn unknown<T>(name: &str) -> Result<T, CatalogRejection> {
     )
 }
 
-fn check_name(name: &str) -> Result<(), CatalogRejection> {
+pub(super) fn check_name(name: &str) -> Result<(), CatalogRejection> {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let good = name.len() <= NAMESPACE_NAME_BYTES_MAX
         && name.bytes().next().is_some_and(plain)
@@ -342,7 +347,7 @@ fn check_name(name: &str) -> Result<(), CatalogRejection> {
     )
 }
 
-fn check_limits(limits: NamespaceLimits) -> Result<(), CatalogRejection> {
+pub(super) fn check_limits(limits: NamespaceLimits) -> Result<(), CatalogRejection> {
     let NamespaceLimits { key_bytes_max: key, value_bytes_max: value } = limits;
     if !(1..=wide(KEY_BYTES_MAX)).contains(&key) {
         return refuse(

@@ -56,6 +56,7 @@ impl Catalog {
                 return Err(reason);
             }
         }
+        next.restores.forget_progress();
         next.cluster = cluster;
         assert!(recoveries > self.recoveries(), "each recovery has a number of its own");
         next.epoch = recoveries << EPOCH_BITS;
