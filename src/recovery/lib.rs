@@ -14,6 +14,7 @@ mod error;
 mod inspect;
 mod keys;
 mod loss;
+mod numbers;
 mod owner;
 mod plan;
 mod survivor;

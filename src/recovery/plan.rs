@@ -13,7 +13,7 @@ use super::{Damage, RecoveryError, write};
 use tetrarch_consensus::membership::identity::BootstrapRecord;
 use tetrarch_consensus::membership::rollback_detector::noted_lsns;
 use tetrarch_consensus::raft::offline::OfflineReplica;
-use tetrarch_model::recovery::{RECOVERIES_MAX, recoveries_before};
+use tetrarch_model::recovery::{RECOVERIES_MAX, UNSEEN_ENTRIES_MAX, recoveries_before};
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NodeId};
 use tetrarch_placement::{Catalog, Mode, OnlyNode, Topology};
 use tetrarch_runtime::Env;
@@ -43,6 +43,10 @@ pub struct RecoveryPlan {
     pub(super) env: Env,
     report: RecoveryReport,
 }
+
+/// The numbers of recoveries that are skipped if no replica tells the index of a group: enough for 30,000
+/// entries a second over nine years.
+const SKIPPED_FOR_LOST_GROUP: u64 = 7;
 
 /// The term and the number of recoveries with which the new logs begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +82,9 @@ impl RecoveryPlan {
         };
         let old = old.transpose()?.flatten().ok_or(RecoveryError::NoCatalog)?;
         let replicas = survivors.iter().flat_map(|survivor| survivor.replicas.values());
-        let origin = log_origin(replicas, old.recoveries())?;
+        let is_any_lost = old.groups.keys().any(|group| best(&survivors, *group).is_none());
+        let skipped = if is_any_lost { SKIPPED_FOR_LOST_GROUP } else { 0 };
+        let origin = log_origin(replicas, old.recoveries() + skipped)?;
         let node = node.or_else(|| survivors.first().map(|survivor| survivor.node));
         let only = only_node(&old, node.ok_or(RecoveryError::NoCatalog)?, env);
         let mut unknown = UnknownNamespaces::new();
@@ -189,7 +195,7 @@ fn detect_old_copies(directories: &[NodeDirectory], damage: &mut [Vec<Damage>]) 
 }
 
 /// Returns the term and the number of recoveries with which the new logs begin: both are higher than any
-/// that a directory knows.
+/// that a directory knows, and the first index is above those that only lost nodes had.
 fn log_origin<'a>(
     replicas: impl IntoIterator<Item = &'a OfflineReplica>,
     mut recoveries: u64,
@@ -199,7 +205,7 @@ fn log_origin<'a>(
         term = term.max(replica.vote.map_or(0, |vote| vote.term));
         if let Some(last) = replica.last {
             term = term.max(last.term);
-            recoveries = recoveries.max(recoveries_before(last.index));
+            recoveries = recoveries.max(recoveries_before(last.index + UNSEEN_ENTRIES_MAX));
         }
     }
     if recoveries >= RECOVERIES_MAX {

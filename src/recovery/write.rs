@@ -10,13 +10,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::RecoveryError;
+use super::numbers::NewStart;
 use super::plan::LogOrigin;
 use super::plan::RecoveryPlan;
 use tetrarch_consensus::membership::identity::{BootstrapRecord, FoundingMember, Identity};
 use tetrarch_consensus::raft::offline::{self, EntryId, apply_log};
 use tetrarch_eventual::{LogStart, OfflineShard, begin_log, storage_group_id};
+use tetrarch_model::floor::IndexOffset;
 use tetrarch_model::recovery::first_index_after;
-use tetrarch_model::{CATALOG_KEY, Effect, GroupId, NamespaceId, NamespaceUsage, rows};
+use tetrarch_model::{CATALOG_KEY, CodecError, Effect, GroupId, NamespaceId, NamespaceUsage, rows};
 use tetrarch_placement::{Layout, Mode, slot_of};
 use tetrarch_runtime::DirectoryLock;
 use tetrarch_runtime::metrics::Metrics;
@@ -128,10 +130,20 @@ impl RecoveryPlan {
 
     /// Returns the changes of a group's rows: the new catalog, and revisions that nobody has seen.
     fn effects(&self, state: &State, group: GroupId) -> Result<Vec<Effect>, StorageError> {
+        let start = NewStart { index: self.first_entry().index, wall_ms: self.env.clock.wall_ms() };
+        let damaged = |error: CodecError| StorageError::Index { reason: error.to_string() };
+        let floors = &self.catalog.floors;
         let mut effects = Vec::new();
         if group == GroupId::SYSTEM {
             let key = Bytes::from_static(CATALOG_KEY);
             effects.push(Effect::plain(key, Some(self.catalog.encode())));
+        }
+        let read = state.get(group.0, rows::OFFSET_KEY)?;
+        let stored = read.value.as_ref().map(IndexOffset::decode).transpose().map_err(damaged)?;
+        let highest = floors.values().map(|floor| floor.number).max();
+        if let Some(offset) = start.offset(stored, read.index, highest) {
+            effects
+                .push(Effect::plain(Bytes::from_static(rows::OFFSET_KEY), Some(offset.encode())));
         }
         for entry in self.catalog.namespaces.values() {
             let slot = slot_of(entry.id, entry.layout, b"");
@@ -144,10 +156,9 @@ impl RecoveryPlan {
             let key = rows::usage_key(entry.id);
             let stored = state.get(group.0, &key)?.value;
             let usage = stored.map(|row| NamespaceUsage::decode(&row)).transpose();
-            let mut usage = usage
-                .map_err(|error| StorageError::Index { reason: error.to_string() })?
-                .unwrap_or_default();
-            usage.counter = usage.counter.max(self.first_entry().index);
+            let mut usage = usage.map_err(damaged)?.unwrap_or_default();
+            let floor = floors.get(&entry.id).map(|floor| floor.number);
+            usage.counter = start.counter(usage.counter, floor);
             effects.push(Effect::plain(key, Some(usage.encode())));
         }
         Ok(effects)

@@ -41,6 +41,14 @@ fn recovery_number_exceeds_catalog_and_logs() {
 }
 
 #[test]
+fn new_logs_begin_above_what_lost_nodes_may_have_added() {
+    for last in [first_index_after(1) - 5, first_index_after(1) + 5, first_index_after(4) - 1] {
+        let origin = log_origin([&replica(Some(entry(1, last)))], 0).unwrap();
+        assert!(first_index_after(origin.recoveries) > last + UNSEEN_ENTRIES_MAX, "{last}");
+    }
+}
+
+#[test]
 fn recoveries_are_bounded() {
     assert_eq!(log_origin([], RECOVERIES_MAX - 1).unwrap().recoveries, RECOVERIES_MAX);
     assert!(matches!(log_origin([], RECOVERIES_MAX), Err(RecoveryError::TooOften)));
