@@ -18,6 +18,7 @@ use serde::Serialize;
 use crate::limits::SCAN_LIMIT_DEFAULT;
 use tetrarch_service::{
     CursorRoom, ErrorCode, Item, KeyRange, ReadMode, RowFields, ScanRequest, ScanStream, Session,
+    SessionOrigin,
 };
 use tetrarch_wire::{
     ENTRY_TYPE, KV_CONFIRM, NDJSON, PrefixDeleted, ScanEnd, ScanItem, ScanName, ScanPage,
@@ -32,7 +33,7 @@ use super::server::error::HttpError;
 use super::server::json_text::JsonText;
 use super::server::memory::hold;
 use super::server::response_head::cursor_room;
-use super::server::response_headers::KvHeaders;
+use super::server::response_headers::{KvHeaders, with_origin};
 use super::{ApiState, RequestContext, eventual};
 use crate::parameters::query::{
     CURSOR, DELIMITER, END, END64, FIELDS, Fields, LIMIT, PREFIX, PREFIX64, REVERSE, START, START64,
@@ -72,7 +73,7 @@ pub(super) async fn list(
             return Err(HttpError::invalid("fields=count takes no limit and no cursor"));
         }
         let counted = state.service.count(&namespace, request, request_ctx.context()).await?;
-        let view = counted.view.to_string();
+        let view = with_origin(counted.view.clone(), state.service.session_origin());
         let page = ScanPage { count: Some(counted.count), view, ..ScanPage::default() };
         return Ok(with_headers(
             state,
@@ -108,7 +109,7 @@ pub(super) async fn list(
         items: Some(scanned.items.iter().map(scan_item).collect()),
         count: None,
         next: scanned.next,
-        view: scanned.view.to_string(),
+        view: with_origin(scanned.view.clone(), service.session_origin()),
     };
     let mut response = hold(state, json(StatusCode::OK, &page), Some(scanned.memory));
     if let Some(link) = link {
@@ -185,7 +186,8 @@ pub(super) fn room_in_link(
 ) -> CursorRoom {
     let mut session = request_ctx.session.clone();
     session.merge(seen);
-    cursor_room(parts, session.to_string().len() + link(parts, "").map_or(0, |link| link.len()))
+    let session_bytes = session.to_string().len() + SessionOrigin::TEXT_BYTES_MAX;
+    cursor_room(parts, session_bytes + link(parts, "").map_or(0, |link| link.len()))
 }
 
 fn scan_item(item: &Item) -> ScanItem {

@@ -22,6 +22,7 @@ mod namespaces;
 mod parameters;
 mod proxies;
 mod revocation;
+mod sessions;
 pub(crate) mod sockets;
 
 pub(super) struct TestApi {

@@ -99,7 +99,7 @@ pub use routing::rpc_server::ServiceRpcServer;
 pub use scan::{
     CountResult, CursorRoom, Item, KeyRange, RangeDeleted, ScanPage, ScanRequest, ScanStream,
 };
-pub use session::{Session, SessionError};
+pub use session::{Session, SessionError, SessionOrigin};
 pub use upgrade::UpgradeInfo;
 pub use usage::Usage;
 pub use watch::limits::WATCH_UNCONFIRMED_MAX;
@@ -313,6 +313,11 @@ impl Service {
     /// Returns the catalog, as far as this node knows it.
     pub fn catalog(&self) -> Option<Arc<Catalog>> {
         self.coordinator.routing_table().map(|map| Arc::clone(&map.catalog))
+    }
+
+    /// Returns the origin of a session that begins now; `None` before this node knows the cluster.
+    pub fn session_origin(&self) -> Option<SessionOrigin> {
+        self.coordinator.routing_table().map(|map| map.session_origin)
     }
 
     /// Returns how often the cluster was recovered; `None` before this node knows the cluster.

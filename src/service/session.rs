@@ -8,13 +8,17 @@
 //! used are dropped. Does not promise secrecy: a client that forges a session harms only itself.
 //! The text is a [`sealed_text`].
 
+mod origin;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
 use tetrarch_model::eventual::Vector;
-use tetrarch_model::recovery::{first_index_after, recoveries_before};
+use tetrarch_model::recovery::first_index_after;
 use tetrarch_model::{GroupId, NamespaceId, sealed_text};
 use tetrarch_runtime::limits::{GROUPS_MAX, SESSION_SPACES_MAX, SESSION_TEXT_BYTES_MAX};
+
+pub use origin::SessionOrigin;
 
 /// The version of the text without eventual namespaces, and with them.
 const VERSION: u8 = 1;
@@ -54,7 +58,8 @@ impl Session {
             VERSION_WITH_VECTORS => postcard::from_bytes(&content).map_err(unread)?,
             _ => return Err(wrong("its version is not supported")),
         };
-        if u64::try_from(groups.len()).is_ok_and(|groups| groups > GROUPS_MAX) {
+        // One position is the origin.
+        if u64::try_from(groups.len()).is_ok_and(|groups| groups > GROUPS_MAX + 1) {
             return Err(wrong("it has more groups than there can be"));
         }
         if vectors.len() > SESSION_SPACES_MAX {
@@ -64,17 +69,13 @@ impl Session {
     }
 
     /// Checks that the session is not from before one of the cluster's recoveries: what it has seen may
-    /// be lost.
-    ///
-    /// # Errors
-    ///
-    /// When it is, or is from another cluster.
-    pub fn check_recoveries(&self, recoveries: u64) -> Result<(), SessionError> {
+    /// be lost. A higher index tells nothing, since a busy group grows into it.
+    fn check_recoveries(&self, recoveries: u64) -> Result<(), SessionError> {
         // A replica without any entry has index 0.
         let mut positions = self.groups.values().filter(|index| **index > 0);
-        let is_other = positions.any(|index| recoveries_before(*index) != recoveries);
+        let is_older = positions.any(|index| *index < first_index_after(recoveries));
         let is_unmarked = !self.vectors.is_empty() && !self.groups.contains_key(&GroupId::SYSTEM);
-        if is_other || (recoveries > 0 && is_unmarked) {
+        if is_older || (recoveries > 0 && is_unmarked) {
             let why = "it is from before the cluster was recovered, and what it has seen may be lost: \
                        begin a new session, without this header";
             return Err(SessionError { why });
@@ -91,8 +92,8 @@ impl Session {
     }
 
     /// Returns the text of the session with this position only: that of a client that sent none.
-    pub fn text_of(group: GroupId, index: u64) -> String {
-        let positions = [(group, index)];
+    pub fn text_of(group: GroupId, index: u64, origin: SessionOrigin) -> String {
+        let positions = [(group, index), (origin.group, origin.index)];
         // A map is written as the sequence of its entries.
         sealed(postcard::to_extend(&positions[..], with_version(VERSION)))
     }
@@ -267,9 +268,12 @@ mod tests {
 
     #[test]
     fn text_of_matches_a_session_of_one_position() {
-        for (group, index) in [(GroupId(1), 0), (GroupId(3), 900), (GroupId(u64::MAX), u64::MAX)] {
-            let session: Session = [(group, index)].into_iter().collect();
-            assert_eq!(Session::text_of(group, index), session.to_string());
+        let origin = SessionOrigin::of(&tetrarch_placement::Catalog::unfounded());
+        for (group, index) in [(GroupId(1), 0), (GroupId(3), 900), (GroupId(GROUPS_MAX), u64::MAX)]
+        {
+            let mut session: Session = [(group, index)].into_iter().collect();
+            session.note_origin(origin);
+            assert_eq!(Session::text_of(group, index, origin), session.to_string());
         }
     }
 
@@ -281,7 +285,7 @@ mod tests {
         for session in [Session::default(), at(0), at(900), eventual.clone()] {
             session.check_recoveries(0).unwrap();
         }
-        for session in [at(900), eventual.clone(), at(first_index_after(2))] {
+        for session in [at(900), eventual.clone(), at(first_index_after(1) - 1)] {
             let refused = session.check_recoveries(1).unwrap_err().to_string();
             assert!(refused.contains("before the cluster was recovered"), "{refused}");
         }

@@ -33,6 +33,7 @@ use crate::parameters::query::{CURSOR, DELIMITER, FIELDS, Fields, LIMIT, REVERSE
 use crate::parameters::sets;
 use crate::server::json_text::JsonText;
 use crate::server::memory::hold;
+use crate::server::response_headers::with_origin;
 
 const JSON: &str = "application/json";
 
@@ -110,7 +111,7 @@ fn view(eventual: &EventualRequest, vector: &Vector) -> String {
     let mut seen = Session::default();
     seen.note_vector(eventual.namespace.id(), vector);
     seen.note_recoveries(eventual.state.service.recoveries().unwrap_or(0));
-    seen.to_string()
+    with_origin(seen, eventual.state.service.session_origin())
 }
 
 fn item(namespace: NamespaceId, found: &EventualScanItem, fields: Fields) -> ScanItem {

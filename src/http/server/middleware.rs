@@ -76,7 +76,7 @@ fn timeout_and_session(
     request: &Request,
     headers: &HeaderMap,
 ) -> Result<(Duration, Session), HttpError> {
-    let parsed = (request_timeout(headers)?, session(state, headers)?);
+    let parsed = (request_timeout(headers)?, session(state, request, headers)?);
     if state.cors.find(headers).is_some() {
         return Ok(parsed);
     }
@@ -94,13 +94,13 @@ fn is_own_name(state: &ApiState, name: &str) -> bool {
         || state.service.with_address(state.service.node(), is_advertised) == Some(true)
 }
 
-fn session(state: &ApiState, headers: &HeaderMap) -> Result<Session, HttpError> {
+fn session(state: &ApiState, request: &Request, headers: &HeaderMap) -> Result<Session, HttpError> {
     let text = text_header(headers, wire::KV_SESSION)?.unwrap_or_default();
     let checked = Session::parse(text).and_then(|session| {
         if !session.is_empty()
-            && let Some(recoveries) = state.service.recoveries()
+            && let Some(catalog) = state.service.catalog()
         {
-            session.check_recoveries(recoveries)?;
+            session.check(&catalog, &namespace_text(request.uri().path()).unwrap_or_default())?;
         }
         Ok(session)
     });

@@ -9,7 +9,7 @@ use axum::response::Response;
 use parking_lot::RwLock;
 
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_service::{ReadMode, Service, Session, ceil_ms};
+use tetrarch_service::{ReadMode, Service, Session, SessionOrigin, ceil_ms};
 use tetrarch_wire::{
     KV_GROUP, KV_INDEX, KV_LEADER, KV_READ, KV_REPLAYED, KV_REVISION, KV_SERVED_BY, KV_SESSION,
     KV_VERSION, base_url,
@@ -96,7 +96,8 @@ impl KvHeaders {
         request_ctx: &RequestContext,
     ) {
         headers.reserve(HEADERS);
-        if let Some(session) = self.session_text(&request_ctx.session)
+        if let Some(session) =
+            self.session_text(&request_ctx.session, state.service.session_origin())
             && let Ok(mut session) = HeaderValue::try_from(session)
         {
             // See `header_text`: HTTP/2 must not index what differs in each response.
@@ -125,12 +126,12 @@ impl KvHeaders {
     }
 
     /// Returns the client's session, extended by what this response shows; `None` if it is empty.
-    fn session_text(&self, client: &Session) -> Option<String> {
+    fn session_text(&self, client: &Session, now: Option<SessionOrigin>) -> Option<String> {
         let position = self.group.zip(self.index);
-        if let (None, Some((group, index))) = (&self.seen, position)
+        if let (None, Some((group, index)), Some(origin)) = (&self.seen, position, now)
             && client.is_empty()
         {
-            return Some(Session::text_of(group, index));
+            return Some(Session::text_of(group, index, origin));
         }
         let mut session = client.clone();
         if let Some(seen) = &self.seen {
@@ -139,13 +140,21 @@ impl KvHeaders {
         if let Some((group, index)) = position {
             session.note(group, index);
         }
-        (!session.is_empty()).then(|| session.to_string())
+        (!session.is_empty()).then(|| with_origin(session, now.map(|now| client.origin(now))))
     }
 
     /// Returns the base URL of the leader's node.
     pub(crate) fn leader_url(&self, state: &ApiState) -> Option<String> {
         state.service.address(self.leader?).map(|address| state.node_urls.url(&address))
     }
+}
+
+/// Returns the text of a session with its origin, if this node knows the cluster.
+pub(crate) fn with_origin(mut session: Session, origin: Option<SessionOrigin>) -> String {
+    if let Some(origin) = origin {
+        session.note_origin(origin);
+    }
+    session.to_string()
 }
 
 fn read_value(mode: ReadMode, age: Option<Duration>) -> HeaderValue {

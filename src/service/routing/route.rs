@@ -10,6 +10,7 @@ use tetrarch_placement::{Catalog, GroupEntry, Mode, NamespaceEntry, SlotTable};
 
 use crate::access::table::AccessTable;
 use crate::error::{ErrorKind, ServiceError};
+use crate::session::SessionOrigin;
 
 /// The destination of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +28,7 @@ pub(crate) enum Target {
 pub(crate) struct RoutingTable {
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) access: AccessTable,
+    pub(crate) session_origin: SessionOrigin,
     table: SlotTable,
 }
 
@@ -35,7 +37,8 @@ impl RoutingTable {
     pub(crate) fn of(catalog: Arc<Catalog>, earlier: Option<&Self>) -> Self {
         let earlier = earlier.map(|routes| (&routes.catalog.access, &routes.access));
         let access = AccessTable::of(&catalog.access, earlier);
-        Self { table: SlotTable::of(&catalog), access, catalog }
+        let session_origin = SessionOrigin::of(&catalog);
+        Self { table: SlotTable::of(&catalog), access, session_origin, catalog }
     }
 
     /// Returns the group of a target, with its entry.
