@@ -1,5 +1,11 @@
 //! The lock of a bucket: an object that its holder writes again and again.
 //!
+//! ```text
+//!   locks/add-3f9a…            the lock of one process
+//!   locks/add-3f9a….7          its renewal, if the store refuses to overwrite objects
+//!   locks/add-3f9a….released   its end, if the store refuses to remove objects
+//! ```
+//!
 //! Why it exists: a clean-up must not remove a chunk that a backup in progress relies on. Several backups
 //! can be made at the same time, and a clean-up runs alone.
 //!
@@ -7,23 +13,36 @@
 //! exclude each other, at least one sees the other, and gives up. An object that was not written again for
 //! [`LOCK_EXPIRES`] is that of a process that was killed; the clock of the store says how old it is.
 //!
-//! Promises: while [`BucketLock::is_held`] says so, no other process has a lock that excludes this one.
-//! Relies on: a store whose lists have every object that was written before, as those of all large clouds.
+//! Promises: while [`BucketLock::is_held`] says so, no other process has a lock that excludes this one. Objects
+//! with other names are ignored. Relies on: a store whose lists have every object that was written before, as
+//! those of all large clouds.
 
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
 use std::fmt;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use futures_util::TryStreamExt;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
-use super::limits::{LOCK_EXPIRES, LOCK_HELD_MAX, LOCK_RENEW};
+use super::limits::{
+    LOCK_EXPIRES, LOCK_HELD_MAX, LOCK_RELEASE_PAUSE, LOCK_RELEASE_WAIT_MAX, LOCK_REMOVALS_MAX,
+    LOCK_RENEW,
+};
+use super::names::{self, LOCKS};
 use super::repository::Change;
-use tetrarch_runtime::{Clock, Env, Moment};
+use tetrarch_runtime::{Env, Moment, causes};
 
-const LOCKS: &str = "locks";
+/// The ending of the object that says that a lock has ended.
+const RELEASED: &str = "released";
 
 /// For a person who finds the object.
 const TEXT: &str = "A process changes the backups here. It writes this object again each minute; without \
@@ -33,7 +52,7 @@ const TEXT: &str = "A process changes the backups here. It writes this object ag
 pub(super) struct BucketLock {
     store: Arc<dyn ObjectStore>,
     name: Path,
-    clock: Arc<dyn Clock>,
+    env: Env,
     /// When the last successful renewal began.
     renewed: Arc<Mutex<Moment>>,
     renewal: JoinHandle<()>,
@@ -59,6 +78,29 @@ fn kind(change: Change) -> &'static str {
     }
 }
 
+/// An object of a lock.
+struct Part<'a> {
+    object: &'a ObjectMeta,
+    /// The name of the lock's first object.
+    lock: &'a str,
+    change: Change,
+    is_release: bool,
+}
+
+impl<'a> Part<'a> {
+    /// Returns `None` for an object that no lock has written.
+    fn of(object: &'a ObjectMeta) -> Option<Self> {
+        let name = object.location.as_ref();
+        let (lock, ending) = name.split_once('.').unwrap_or((name, "0"));
+        let (word, _id) = lock.strip_prefix(LOCKS)?.strip_prefix('/')?.split_once('-')?;
+        let change =
+            [Change::Add, Change::Remove].into_iter().find(|change| kind(*change) == word)?;
+        let is_release = ending == RELEASED;
+        let is_own = names::is_object(lock) && (is_release || ending.parse::<u64>().is_ok());
+        is_own.then_some(Self { object, lock, change, is_release })
+    }
+}
+
 impl BucketLock {
     /// Takes the lock; returns `None` if another process has one that excludes it.
     pub(super) async fn take(
@@ -68,48 +110,107 @@ impl BucketLock {
     ) -> object_store::Result<Option<Self>> {
         let name = Path::from(format!("{LOCKS}/{}-{:016x}", kind(change), env.rng.next()));
         let renewed = Arc::new(Mutex::new(env.clock.now()));
-        store.put(&name, TEXT.into()).await?;
+        if let Err(error) = store.put(&name, TEXT.into()).await {
+            if !is_refusal(&error) {
+                // The store may have the object although its answer was lost.
+                drop(release(store, name, env));
+            }
+            return Err(error);
+        }
         let renewal = renew(Arc::clone(&store), name.clone(), Arc::clone(&renewed), env);
-        let clock = Arc::clone(&env.clock);
-        let lock = Self { store, name, clock, renewed, renewal };
+        let lock = Self { store, name, env: env.clone(), renewed, renewal };
         let is_free = lock.is_free(change).await;
         if !matches!(is_free, Ok(true)) {
-            lock.release().await;
+            // The caller learns of the first failure.
+            lock.release().await.ok();
         }
         Ok(is_free?.then_some(lock))
     }
 
     /// Returns whether no other process excludes this one. Removes the locks of killed processes.
     async fn is_free(&self, change: Change) -> object_store::Result<bool> {
-        let locks = self.store.list(Some(&Path::from(LOCKS)));
-        let locks: Vec<ObjectMeta> = locks.try_collect().await?;
-        let Some(own) = locks.iter().find(|lock| lock.location == self.name) else {
+        let objects = self.store.list(Some(&Path::from(LOCKS)));
+        let objects: Vec<ObjectMeta> = objects.try_collect().await?;
+        let Some(own) = objects.iter().find(|object| object.location == self.name) else {
             let source = "it does not list an object that was just written".into();
             return Err(object_store::Error::Generic { store: "the object store", source });
         };
-        let mut is_free = true;
-        for lock in locks.iter().filter(|lock| lock.location != self.name) {
-            let age = (own.last_modified - lock.last_modified).to_std().unwrap_or_default();
-            if age > LOCK_EXPIRES {
-                // Another process may have removed it.
-                self.store.delete(&lock.location).await.ok();
-                continue;
-            }
-            let adds = lock.location.filename().is_some_and(|name| name.starts_with("add"));
-            is_free &= adds && change == Change::Add;
-        }
-        Ok(is_free)
+        let others =
+            objects.iter().filter_map(Part::of).filter(|part| part.lock != self.name.as_ref());
+        let (mut expired, recent): (Vec<_>, Vec<_>) = others.partition(|part| {
+            (own.last_modified - part.object.last_modified)
+                .to_std()
+                .is_ok_and(|age| age > LOCK_EXPIRES)
+        });
+        // The oldest first: the store may retain the others. Another process may have removed them.
+        expired.sort_by_key(|part| part.object.last_modified);
+        let names =
+            expired.iter().take(LOCK_REMOVALS_MAX).map(|part| Ok(part.object.location.clone()));
+        let removals = self.store.delete_stream(stream::iter(names.collect::<Vec<_>>()).boxed());
+        timeout(LOCK_RELEASE_WAIT_MAX, removals.count()).await.ok();
+
+        let released: BTreeSet<_> =
+            recent.iter().filter(|part| part.is_release).map(|part| part.lock).collect();
+        let mut held = recent.iter().filter(|part| !released.contains(part.lock));
+        Ok(held.all(|part| part.change == Change::Add && change == Change::Add))
     }
 
     /// Returns whether the lock is still held, and will be until a request that begins now has ended.
     pub(super) fn is_held(&self) -> bool {
-        self.clock.now().since(*self.renewed.lock()) <= LOCK_HELD_MAX
+        self.env.clock.now().since(*self.renewed.lock()) <= LOCK_HELD_MAX
     }
 
-    /// Releases the lock. If the store does not answer, the lock expires.
-    pub(super) async fn release(&self) {
+    /// Releases the lock, or returns why that has not happened yet. Then the process goes on trying while it
+    /// runs, so that it does not wait for its own lock.
+    pub(super) async fn release(&self) -> Result<(), String> {
         self.renewal.abort();
-        self.store.delete(&self.name).await.ok();
+        let mut result = release(Arc::clone(&self.store), self.name.clone(), &self.env);
+        timeout(LOCK_RELEASE_WAIT_MAX, result.changed()).await.ok();
+        result.borrow().clone()
+    }
+}
+
+/// Returns whether the store has refused a request for good, as it does for an object that it retains.
+pub(super) fn is_refusal(error: &object_store::Error) -> bool {
+    use object_store::Error::{AlreadyExists, PermissionDenied, Unauthenticated};
+    matches!(error, PermissionDenied { .. } | Unauthenticated { .. } | AlreadyExists { .. })
+}
+
+/// Runs a task of a lock. A panic of the library ends only this task, and the lock expires.
+fn spawn(env: &Env, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    env.tasks.spawn_to_end("backup-lock", AssertUnwindSafe(task).catch_unwind().map(drop))
+}
+
+/// Tries to end a lock until it has expired. Returns the result of the last try.
+fn release(
+    store: Arc<dyn ObjectStore>,
+    name: Path,
+    env: &Env,
+) -> watch::Receiver<Result<(), String>> {
+    let (sender, result) = watch::channel(Err("the store does not answer".to_owned()));
+    let tries = async move {
+        loop {
+            let ended = end(&*store, &name).await;
+            let is_final = ended.as_ref().err().is_none_or(is_refusal);
+            sender.send_modify(|result| *result = ended.map_err(|error| causes(&error)));
+            if is_final {
+                return;
+            }
+            tokio::time::sleep(LOCK_RELEASE_PAUSE).await;
+        }
+    };
+    drop(spawn(env, timeout(LOCK_EXPIRES, tries).map(drop)));
+    result
+}
+
+/// Removes the object of a lock, or else writes that it has ended.
+async fn end(store: &dyn ObjectStore, name: &Path) -> object_store::Result<()> {
+    match store.delete(name).await {
+        Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+        Err(_) => {
+            let release = Path::from(format!("{name}.{RELEASED}"));
+            store.put(&release, "The lock has ended.\n".into()).await.map(drop)
+        }
     }
 }
 
@@ -121,81 +222,22 @@ fn renew(
     env: &Env,
 ) -> JoinHandle<()> {
     let clock = Arc::clone(&env.clock);
-    env.tasks.spawn_to_end("backup-lock", async move {
-        loop {
+    spawn(env, async move {
+        // Others may have ignored it already: it must never come back.
+        let is_lost = || clock.now().since(*renewed.lock()) > LOCK_HELD_MAX;
+        for number in 1_u64.. {
             tokio::time::sleep(LOCK_RENEW).await;
             let now = clock.now();
-            // Others may have ignored it already: it must never come back.
-            if now.since(*renewed.lock()) > LOCK_HELD_MAX {
+            if is_lost() {
                 return;
             }
-            if store.put(&name, TEXT.into()).await.is_ok() {
+            let mut written = store.put(&name, TEXT.into()).await;
+            if written.as_ref().is_err_and(is_refusal) && !is_lost() {
+                written = store.put(&Path::from(format!("{name}.{number}")), TEXT.into()).await;
+            }
+            if written.is_ok() {
                 *renewed.lock() = now;
             }
         }
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::{Duration, SystemTime};
-
-    use object_store::local::LocalFileSystem;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn clean_up_lock_is_exclusive_until_it_expires() {
-        let root = tempfile::tempdir().unwrap();
-        let store: Arc<dyn ObjectStore> =
-            Arc::new(LocalFileSystem::new_with_prefix(root.path()).unwrap());
-        let env = Env::tokio();
-        let take = async |change| BucketLock::take(Arc::clone(&store), change, &env).await.unwrap();
-        let adding = (take(Change::Add).await.unwrap(), take(Change::Add).await.unwrap());
-        assert!(take(Change::Remove).await.is_none());
-        adding.0.release().await;
-        assert!(take(Change::Remove).await.is_none());
-        adding.1.release().await;
-        let removing = take(Change::Remove).await.unwrap();
-        assert!(take(Change::Add).await.is_none());
-        assert!(take(Change::Remove).await.is_none());
-
-        // As if its process had been killed.
-        let file = root.path().join(removing.name.as_ref());
-        let set_age = |age: Duration| {
-            let file = std::fs::OpenOptions::new().write(true).open(&file).unwrap();
-            #[allow(clippy::disallowed_methods, reason = "the file system has no other clock")]
-            file.set_modified(SystemTime::now() - age).unwrap();
-        };
-        set_age(LOCK_EXPIRES - Duration::from_secs(60));
-        assert!(take(Change::Add).await.is_none());
-        set_age(LOCK_EXPIRES + Duration::from_secs(60));
-        assert!(take(Change::Add).await.is_some());
-        assert!(!file.exists());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn unrenewed_lock_stays_lost() {
-        let root = tempfile::tempdir().unwrap();
-        let store = Arc::new(LocalFileSystem::new_with_prefix(root.path()).unwrap());
-        let lock = BucketLock::take(store, Change::Add, &Env::tokio()).await.unwrap().unwrap();
-        let folder = root.path().join(LOCKS);
-        let is_renewed = async || {
-            #[allow(clippy::disallowed_methods, reason = "it is no file of a node")]
-            std::fs::remove_file(root.path().join(lock.name.as_ref())).unwrap();
-            // It ends between two renewals, so that the next step meets none.
-            tokio::time::sleep(LOCK_RENEW * 3 / 2).await;
-            root.path().join(lock.name.as_ref()).exists() && lock.is_held()
-        };
-        assert!(is_renewed().await);
-        // A file in place of the folder: nothing can be written there.
-        std::fs::remove_dir_all(&folder).unwrap();
-        std::fs::write(&folder, "").unwrap();
-        tokio::time::sleep(LOCK_HELD_MAX + LOCK_RENEW).await;
-        assert!(!lock.is_held());
-        #[allow(clippy::disallowed_methods, reason = "it is no file of a node")]
-        std::fs::remove_file(&folder).unwrap();
-        tokio::time::sleep(3 * LOCK_RENEW).await;
-        assert!(!lock.is_held() && !folder.exists());
-    }
 }

@@ -3,10 +3,15 @@
 //! Promises: nobody asks the metadata service of a cloud for credentials unless a variable says so. Such a
 //! service is at a fixed address, and elsewhere another program may answer there.
 
-use std::env::{home_dir, var_os};
+#[cfg(test)]
+mod tests;
+mod variables;
+
+use std::env::home_dir;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3Key};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3Key, Checksum};
 use object_store::azure::{AzureConfigKey as AzureKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as GoogleKey};
 use object_store::path::Path;
@@ -17,6 +22,7 @@ use super::error::BackupError;
 use super::http::Connector;
 use super::limits::{RETRIES_MAX, RETRY_FOR, RETRY_PAUSE, RETRY_PAUSE_MAX};
 use super::place::{Bucket, Place, Protocol};
+pub(super) use variables::Variables;
 
 /// The files with credentials that `gcloud auth application-default login` writes.
 const GOOGLE_LOGIN: &str = ".config/gcloud/application_default_credentials.json";
@@ -24,57 +30,116 @@ const GOOGLE_LOGIN: &str = ".config/gcloud/application_default_credentials.json"
 /// The variables that give the address of Google's metadata service.
 const GOOGLE_METADATA: [&str; 3] = ["GCE_METADATA_HOST", "GCE_METADATA_ROOT", "GCE_METADATA_IP"];
 
+/// A pause is random between the first one and `base` times the last one; with a base of 2 it would hardly grow.
+const RETRY: RetryConfig = RetryConfig {
+    backoff: BackoffConfig { init_backoff: RETRY_PAUSE, max_backoff: RETRY_PAUSE_MAX, base: 3.0 },
+    max_retries: RETRIES_MAX,
+    retry_timeout: RETRY_FOR,
+};
+
 /// Opens a bucket. Sends nothing yet.
 ///
 /// # Errors
 ///
 /// When the environment has no credentials, or a wrong setting.
 pub(super) fn open(bucket: &Bucket) -> Result<Arc<dyn ObjectStore>, BackupError> {
-    let place = || Place::Bucket(bucket.clone()).to_string();
-    let without = |advice| BackupError::Credentials { place: place(), advice };
-    let failed = |source| BackupError::Place { place: place(), source };
-    let retry = RetryConfig {
-        backoff: BackoffConfig {
-            init_backoff: RETRY_PAUSE,
-            max_backoff: RETRY_PAUSE_MAX,
-            base: 2.0,
-        },
-        max_retries: RETRIES_MAX,
-        retry_timeout: RETRY_FOR,
-    };
+    open_with(bucket, &Variables::of_process())
+}
+
+/// Opens a bucket as [`open`] does, with some variables.
+pub(super) fn open_with(
+    bucket: &Bucket,
+    variables: &Variables,
+) -> Result<Arc<dyn ObjectStore>, BackupError> {
+    let place = Place::Bucket(bucket.clone()).to_string();
+    let failed = |source| BackupError::Place { place: place.clone(), source };
     let prefix = Path::parse(&bucket.prefix).map_err(|error| failed(error.into()))?;
-    match bucket.protocol {
+    let without = |advice| BackupError::Credentials { place: place.clone(), advice };
+    Ok(match bucket.protocol {
         Protocol::S3 => {
-            let builder = AmazonS3Builder::from_env();
+            let builder = s3(variables)?.with_bucket_name(&bucket.name).with_retry(RETRY);
             if !has_s3_credentials(&builder) {
                 return Err(without("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"));
             }
-            let builder = builder.with_bucket_name(&bucket.name).with_retry(retry);
-            let store = builder.with_http_connector(Connector).build().map_err(failed)?;
-            Ok(Arc::new(PrefixStore::new(store, prefix)))
+            Arc::new(PrefixStore::new(builder.build().map_err(failed)?, prefix))
         }
         Protocol::Google => {
-            let builder = GoogleCloudStorageBuilder::from_env();
-            let is_logged_in = home_dir().is_some_and(|home| home.join(GOOGLE_LOGIN).exists());
-            let has_metadata = GOOGLE_METADATA.iter().any(|name| var_os(name).is_some());
-            if !(is_logged_in || has_metadata || has_google_credentials(&builder)) {
+            let Some(builder) = google(variables, home_dir())? else {
                 return Err(without("set GOOGLE_APPLICATION_CREDENTIALS to the file with the key"));
-            }
-            let builder = builder.with_bucket_name(&bucket.name).with_retry(retry);
-            let store = builder.with_http_connector(Connector).build().map_err(failed)?;
-            Ok(Arc::new(PrefixStore::new(store, prefix)))
+            };
+            let builder = builder.with_bucket_name(&bucket.name).with_retry(RETRY);
+            Arc::new(PrefixStore::new(builder.build().map_err(failed)?, prefix))
         }
         Protocol::Azure => {
-            let builder = MicrosoftAzureBuilder::from_env();
+            let builder = azure(variables)?.with_container_name(&bucket.name).with_retry(RETRY);
             if !has_azure_credentials(&builder) {
                 let advice = "set AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY";
                 return Err(without(advice));
             }
-            let builder = builder.with_container_name(&bucket.name).with_retry(retry);
-            let store = builder.with_http_connector(Connector).build().map_err(failed)?;
-            Ok(Arc::new(PrefixStore::new(store, prefix)))
+            Arc::new(PrefixStore::new(builder.build().map_err(failed)?, prefix))
         }
+    })
+}
+
+fn s3(variables: &Variables) -> Result<AmazonS3Builder, BackupError> {
+    let mut builder = AmazonS3Builder::new().with_http_connector(Connector::default());
+    for (key, value) in variables.settings("AWS_")? {
+        builder = builder.with_config(key, value);
     }
+    let value = |key| builder.get_config_value(&key);
+    let endpoint = match value(S3Key::S3Endpoint).or_else(|| value(S3Key::Endpoint)) {
+        Some(endpoint) => endpoint,
+        None => {
+            let region = value(S3Key::Region).unwrap_or_else(|| "us-east-1".to_owned());
+            format!("https://s3.{region}.amazonaws.com")
+        }
+    };
+    if !variables::is_address(&endpoint) {
+        let name = "AWS_REGION or AWS_DEFAULT_REGION".to_owned();
+        return Err(BackupError::Variable { name, fault: "is no region of Amazon S3" });
+    }
+    // Object Lock demands a checksum. Other stores get one when they ask for it: see `http`.
+    if endpoint.contains(".amazonaws.com") && value(S3Key::Checksum).is_none() {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
+    Ok(builder)
+}
+
+/// Returns `None` if there are no credentials.
+fn google(
+    variables: &Variables,
+    home: Option<PathBuf>,
+) -> Result<Option<GoogleCloudStorageBuilder>, BackupError> {
+    let mut builder = GoogleCloudStorageBuilder::new();
+    if let Some(file) = variables.get("SERVICE_ACCOUNT")? {
+        builder = builder.with_service_account_path(file);
+    }
+    for (key, value) in variables.settings("GOOGLE_")? {
+        builder = builder.with_config(key, value);
+    }
+    // Without HOME the library would not find the login, and ask the metadata service.
+    if !has_google_credentials(&builder)
+        && let Some(login) = home.map(|home| home.join(GOOGLE_LOGIN)).filter(|login| login.exists())
+    {
+        builder = builder.with_application_credentials(login.to_string_lossy());
+    }
+    let mut google_metadata = Vec::new();
+    for name in GOOGLE_METADATA {
+        google_metadata.extend(variables.get(name)?);
+    }
+    let has_credentials = has_google_credentials(&builder) || !google_metadata.is_empty();
+    Ok(has_credentials.then(|| builder.with_http_connector(Connector { google_metadata })))
+}
+
+fn azure(variables: &Variables) -> Result<MicrosoftAzureBuilder, BackupError> {
+    let mut builder = MicrosoftAzureBuilder::new().with_http_connector(Connector::default());
+    for (key, value) in variables.settings("AZURE_")? {
+        builder = builder.with_config(key, value);
+    }
+    if let Some(address) = variables.get("IDENTITY_ENDPOINT")? {
+        builder = builder.with_msi_endpoint(address);
+    }
+    Ok(builder)
 }
 
 /// The values that are like no value; `auto` is the usual type of Azure's credentials.
@@ -126,27 +191,4 @@ fn has_azure_credentials(builder: &MicrosoftAzureBuilder) -> bool {
         &[AzureKey::SkipSignature],
     ];
     has_one(&combinations, |key| builder.get_config_value(key))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn credentials_must_be_given() {
-        let s3 = AmazonS3Builder::new;
-        assert!(!has_s3_credentials(&s3()));
-        assert!(!has_s3_credentials(&s3().with_region("eu-central-1")));
-        assert!(!has_s3_credentials(&s3().with_config(S3Key::RoleArn, "arn:a")));
-        assert!(has_s3_credentials(&s3().with_access_key_id("id")));
-        assert!(has_s3_credentials(&s3().with_config(S3Key::SkipSignature, "yes")));
-        assert!(!has_s3_credentials(&s3().with_config(S3Key::SkipSignature, "NO")));
-        let google = GoogleCloudStorageBuilder::new;
-        assert!(!has_google_credentials(&google()));
-        assert!(has_google_credentials(&google().with_application_credentials("f.json")));
-        let azure = || MicrosoftAzureBuilder::new().with_account("store");
-        assert!(!has_azure_credentials(&azure()));
-        assert!(!has_azure_credentials(&azure().with_client_id("id")));
-        assert!(has_azure_credentials(&azure().with_access_key("a2V5")));
-    }
 }

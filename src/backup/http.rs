@@ -3,88 +3,270 @@
 //! Why it exists: the client that `object_store` would bring needs a library for cryptography that cannot
 //! be built with gcc alone.
 //!
-//! Promises: every request ends within a time that depends on its length. A response is complete, or an
-//! error that the store's retries handle.
+//! Promises: a request ends when it makes no progress, and within [`REQUEST_MAX`] if it may rely on the lock. A
+//! response is complete, or an error that the store's retries handle. Relies on: requests that can all be
+//! repeated, since the name of an object determines its content.
 
-use std::time::Duration;
+mod progress;
+mod redirects;
+#[cfg(test)]
+pub(super) mod test_store;
+#[cfg(test)]
+mod tests;
+
+use std::error::Error;
+use std::io;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Limited};
-use hyper::body::Body;
+use http_body_util::BodyExt;
+use hyper::header::{HeaderMap, HeaderValue};
+use hyper::{Method, StatusCode, Uri};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector as TcpConnector;
+use hyper_util::client::legacy::connect::{Connect, HttpConnector as TcpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use md5::{Digest, Md5};
 use object_store::ClientOptions;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
-    HttpResponse, HttpResponseBody, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+    HttpResponseBody, HttpService,
 };
+use tokio::time::Instant;
 
 use super::limits::{
-    CONNECT_MAX, CONNECTIONS_IDLE_MAX, OBJECT_BYTES_MAX, REQUEST_BYTES_PER_SECOND_MIN, REQUEST_MAX,
-    REQUEST_WAIT_MAX,
+    CONNECT_MAX, CONNECTIONS_IDLE_MAX, REDIRECTS_MAX, REQUEST_MAX, TRANSFER_LATE, TRANSFER_MAX,
+    TRANSFER_RETRY_FOR, TRANSFER_TRIES,
 };
+use progress::WatchedBody;
 use tetrarch_tls::{ClientFiles, ClientTls};
 
+type Request = hyper::Request<Bytes>;
+type Response = hyper::Response<Bytes>;
+
+/// The hex digits in the name of a chunk.
+const CHUNK_NAME_DIGITS: usize = 64;
+
+const CONTENT_MD5: &str = "content-md5";
+
+/// Marks the response about an object that exists, but cannot be read because of its storage class.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct InArchive;
+
 /// Creates the clients of an object store: one for its objects, and some for its credentials.
-#[derive(Debug)]
-pub(super) struct Connector;
+#[derive(Debug, Default)]
+pub(super) struct Connector {
+    /// The addresses at which Google's metadata service may be asked. The library also tries fixed ones.
+    pub google_metadata: Vec<String>,
+}
 
 impl HttpConnector for Connector {
     fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let tls = ClientTls::load(&ClientFiles::default()).map_err(|error| {
-            object_store::Error::Generic { store: "TLS", source: Box::new(error) }
-        })?;
-        let mut tcp = TcpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_MAX));
-        let connector = HttpsConnector::from((tcp, tls.config(&["http/1.1"])));
-        let client = Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .timer(TokioTimer::new())
-            .pool_max_idle_per_host(CONNECTIONS_IDLE_MAX)
-            .build(connector);
-        Ok(HttpClient::new(Requests(client)))
+        Ok(HttpClient::new(Requests {
+            plain: client(tcp()),
+            encrypted: OnceLock::new(),
+            google_metadata: self.google_metadata.clone(),
+            needs_md5: AtomicBool::new(false),
+        }))
     }
 }
 
-#[derive(Debug)]
-struct Requests(Client<HttpsConnector<TcpConnector>, HttpRequestBody>);
+fn tcp() -> TcpConnector {
+    let mut tcp = TcpConnector::new();
+    tcp.set_nodelay(true);
+    tcp.set_connect_timeout(Some(CONNECT_MAX));
+    tcp
+}
 
-/// Returns how long the transfer of some bytes may take.
-fn time_for(bytes: u64) -> Duration {
-    let transfer = Duration::from_secs(bytes / REQUEST_BYTES_PER_SECOND_MIN);
-    (REQUEST_WAIT_MAX + transfer).min(REQUEST_MAX / 2)
+fn client<C: Connect + Clone>(connector: C) -> Client<C, WatchedBody> {
+    Client::builder(TokioExecutor::new())
+        .pool_timer(TokioTimer::new())
+        .timer(TokioTimer::new())
+        .pool_max_idle_per_host(CONNECTIONS_IDLE_MAX)
+        .build(connector)
+}
+
+#[derive(Debug)]
+struct Requests {
+    plain: Client<TcpConnector, WatchedBody>,
+    /// Created for the first `https` request: a machine without authorities can use other stores.
+    encrypted: OnceLock<Client<HttpsConnector<TcpConnector>, WatchedBody>>,
+    google_metadata: Vec<String>,
+    /// Whether the store has demanded a checksum, as a bucket with Object Lock does.
+    needs_md5: AtomicBool,
 }
 
 #[async_trait]
 impl HttpService for Requests {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let within = time_for(request.body().size_hint().lower());
-        let response = match tokio::time::timeout(within, self.0.request(request)).await {
-            Err(elapsed) => return Err(HttpError::new(HttpErrorKind::Timeout, elapsed)),
-            Ok(Err(error)) => {
-                let kind = match error.is_connect() {
-                    true => HttpErrorKind::Connect,
-                    false => HttpErrorKind::Interrupted,
-                };
-                return Err(HttpError::new(kind, error));
-            }
-            Ok(Ok(response)) => response,
-        };
-        let (head, body) = response.into_parts();
-        let within = time_for(body.size_hint().lower());
-        let body = Limited::new(body, OBJECT_BYTES_MAX).collect();
-        let body: Bytes = match tokio::time::timeout(within, body).await {
-            Err(elapsed) => return Err(HttpError::new(HttpErrorKind::Timeout, elapsed)),
-            Ok(Err(error)) => {
-                return Err(HttpError::new_boxed(HttpErrorKind::Interrupted, error));
-            }
-            Ok(Ok(body)) => body.to_bytes(),
-        };
-        Ok(HttpResponse::from_parts(head, HttpResponseBody::from(body)))
+        self.check_metadata(request.uri())?;
+        let (head, body) = request.into_parts();
+        let request = Request::from_parts(head, body.collect().await?.to_bytes());
+        let mut response = within_limits(&request, || self.send_with_checksum(&request)).await?;
+        if is_in_archive(response.headers()) {
+            response.extensions_mut().insert(InArchive);
+        }
+        Ok(response.map(HttpResponseBody::from))
     }
+}
+
+impl Requests {
+    /// Refuses a request to Google's metadata service at an address that no variable names.
+    fn check_metadata(&self, uri: &Uri) -> Result<(), HttpError> {
+        let is_named =
+            |named: &String| uri.authority().is_some_and(|given| given == named.as_str());
+        if uri.path().starts_with("/computeMetadata/") && !self.google_metadata.iter().any(is_named)
+        {
+            return Err(fatal(
+                "not sent: only the metadata service that GCE_METADATA_HOST or GCE_METADATA_IP names is \
+                 asked, and it gave no credentials",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Sends a request, with the MD5 of its content if the store demands a checksum. Stores that speak the
+    /// protocol of S3 all know this one, and some refuse the newer ones.
+    async fn send_with_checksum(&self, request: &Request) -> Result<Response, HttpError> {
+        let is_put = request.method() == Method::PUT;
+        if !(is_put && self.needs_md5.load(Ordering::Relaxed)) {
+            let response = self.send_and_follow(request.clone()).await?;
+            if !(is_put && is_bad_request(&response, &["md5", "checksum"])) {
+                return Ok(response);
+            }
+        }
+        let mut request = request.clone();
+        let md5 = HeaderValue::try_from(BASE64_STANDARD.encode(Md5::digest(request.body())));
+        request.headers_mut().insert(CONTENT_MD5, md5.expect("Base64 is a valid header value"));
+        let response = self.send_and_follow(request).await?;
+        self.needs_md5.fetch_or(response.status().is_success(), Ordering::Relaxed);
+        Ok(response)
+    }
+
+    async fn send_and_follow(&self, mut request: Request) -> Result<Response, HttpError> {
+        for _ in 0..=REDIRECTS_MAX {
+            let response = self.send(request.clone()).await?;
+            // S3 reports an upload that paused as a fault of the client, which the library would not repeat.
+            if is_bad_request(&response, &["<code>requesttimeout</code>"]) {
+                return Err(transient("the store has waited too long for the request"));
+            }
+            match redirects::follow(request, &response).map_err(fatal)? {
+                Some(next) => request = next,
+                None => return Ok(response),
+            }
+        }
+        Err(fatal("the store redirects the request again and again"))
+    }
+
+    async fn send(&self, request: Request) -> Result<Response, HttpError> {
+        let encrypted = match request.uri().scheme_str() {
+            Some("https") => Some(self.encrypted()?),
+            _ => None,
+        };
+        let send = |request| async move {
+            let sent = match encrypted {
+                Some(client) => client.request(request),
+                None => self.plain.request(request),
+            };
+            sent.await.map_err(|error| match error.is_connect() && is_refused_by_tls(&error) {
+                true => fatal(error),
+                false => transient(error),
+            })
+        };
+        progress::exchange(request, send).await
+    }
+
+    fn encrypted(&self) -> Result<&Client<HttpsConnector<TcpConnector>, WatchedBody>, HttpError> {
+        if let Some(client) = self.encrypted.get() {
+            return Ok(client);
+        }
+        let tls = ClientTls::load(&ClientFiles::default()).map_err(|_no_authority| {
+            fatal(
+                "this machine has no certificate authorities: install the package ca-certificates, or set \
+                 SSL_CERT_FILE to a file with the authority of the store",
+            )
+        })?;
+        let mut tcp = tcp();
+        tcp.enforce_http(false);
+        let connector = HttpsConnector::from((tcp, tls.config(&["http/1.1"])));
+        Ok(self.encrypted.get_or_init(|| client(connector)))
+    }
+}
+
+/// Runs a request within its longest time. Repeats a transfer that breaks late: the library counts the time of
+/// the transfer as time of retries, and would give up.
+async fn within_limits<F>(request: &Request, send: impl Fn() -> F) -> Result<Response, HttpError>
+where
+    F: Future<Output = Result<Response, HttpError>>,
+{
+    let (within, mut tries) =
+        if is_transfer(request) { (TRANSFER_MAX, TRANSFER_TRIES) } else { (REQUEST_MAX, 1) };
+    let first = Instant::now();
+    loop {
+        let began = Instant::now();
+        let sent = tokio::time::timeout(within, send()).await.unwrap_or_else(|_elapsed| {
+            Err(transient(format!("the request took more than {} s", within.as_secs())))
+        });
+        tries -= 1;
+        let is_transient = sent.as_ref().is_err_and(|error| error.kind() == HttpErrorKind::Request);
+        let is_late = began.elapsed() >= TRANSFER_LATE && first.elapsed() < TRANSFER_RETRY_FOR;
+        if !(is_transient && is_late && tries > 0) {
+            return sent;
+        }
+    }
+}
+
+/// Returns whether a request reads or writes a chunk, or reads a manifest. It may outlast the lock.
+fn is_transfer(request: &Request) -> bool {
+    let path = request.uri().path();
+    let digits = path.bytes().rev().take_while(u8::is_ascii_hexdigit).count();
+    let is_chunk = digits >= CHUNK_NAME_DIGITS;
+    match *request.method() {
+        Method::PUT => is_chunk,
+        // Google's names are percent-encoded as a whole.
+        Method::GET => is_chunk || path.ends_with(".json") || path.ends_with("%2Ejson"),
+        _ => false,
+    }
+}
+
+/// Returns whether a response has the status 400 and one of some words, in lower case.
+fn is_bad_request(response: &Response, words: &[&str]) -> bool {
+    response.status() == StatusCode::BAD_REQUEST && {
+        let text = String::from_utf8_lossy(response.body()).to_ascii_lowercase();
+        words.iter().any(|word| text.contains(word))
+    }
+}
+
+/// Returns whether an object is in a class that needs a request and hours before a read. A copy that was brought
+/// back does not count, since it expires.
+fn is_in_archive(headers: &HeaderMap) -> bool {
+    let is = |name, values: &[&str]| {
+        headers.get(name).is_some_and(|found| values.iter().any(|value| found == value))
+    };
+    is("x-amz-storage-class", &["GLACIER", "DEEP_ARCHIVE"])
+        || headers.contains_key("x-amz-archive-status")
+        || is("x-ms-access-tier", &["Archive"])
+}
+
+/// Returns whether a connection failed in its TLS handshake, as with an unknown certificate.
+fn is_refused_by_tls(error: &(dyn Error + 'static)) -> bool {
+    let Some(io) = error.downcast_ref::<io::Error>() else {
+        return error.source().is_some_and(is_refused_by_tls);
+    };
+    io.kind() == io::ErrorKind::InvalidData
+        || io.get_ref().is_some_and(|inner| is_refused_by_tls(inner))
+}
+
+/// Returns an error after which the library repeats a request, whatever its method.
+fn transient(error: impl Into<Box<dyn Error + Send + Sync>>) -> HttpError {
+    HttpError::new_boxed(HttpErrorKind::Request, error.into())
+}
+
+/// Returns an error after which the library does not repeat a request.
+fn fatal(error: impl Into<Box<dyn Error + Send + Sync>>) -> HttpError {
+    HttpError::new_boxed(HttpErrorKind::Unknown, error.into())
 }

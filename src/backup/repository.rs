@@ -20,11 +20,11 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use ring::digest::{SHA256, digest};
 
-use super::bucket_lock::BucketLock;
+use super::bucket_lock::{BucketLock, is_refusal};
 use super::error::BackupError;
 use super::limits::{CHUNK_READ_BYTES_MAX, COMPRESSION_LEVEL, OBJECT_BYTES_MAX};
+use super::listing::on_disk;
 use super::manifest::{Chunk, FORMAT, Manifest};
-pub(super) use super::names::POINTS;
 use super::names::{BACKUPS, CHUNKS};
 use super::place::Place;
 use super::{buckets, partial_files};
@@ -97,34 +97,42 @@ impl Repository {
         change: Change,
         env: &Env,
     ) -> Result<Self, BackupError> {
-        if let Place::Directory(directory) = place
-            && directory.join("identity").exists()
-        {
-            return Err(BackupError::DataDirectory(place.to_string()));
-        }
-        let lock = match place {
-            Place::Directory(directory) => lock_directory(place, directory)?,
-            Place::Bucket(_) => {
-                let store = Self::open(place)?.store;
-                let taken = BucketLock::take(store, change, env).await;
-                let taken = taken.map_err(|source| place_error(place, source))?;
-                let lock = taken.ok_or_else(|| BackupError::Locked { place: place.to_string() })?;
-                Lock::Bucket(Arc::new(lock))
-            }
-        };
         if let Place::Directory(directory) = place {
             let directory = directory.clone();
-            let removed = env.tasks.blocking(move || partial_files::remove(&directory)).await;
-            removed.map_err(|error| place_error(place, io_error(error)))?;
+            return env.tasks.blocking(move || Self::open_directory(&directory)).await;
         }
+        let repository = Self::open(place)?;
+        let taken = BucketLock::take(Arc::clone(&repository.store), change, env).await;
+        let taken = taken.map_err(|source| place_error(place, source))?;
+        let lock = taken.ok_or_else(|| BackupError::Locked { place: place.to_string() })?;
+        Ok(Self { lock: Lock::Bucket(Arc::new(lock)), ..repository })
+    }
+
+    /// Opens a directory for a change. Blocks for as long as its file system does.
+    fn open_directory(directory: &FilePath) -> Result<Self, BackupError> {
+        let place = &Place::Directory(directory.to_owned());
+        if directory.join("identity").exists() {
+            return Err(BackupError::DataDirectory(place.to_string()));
+        }
+        let lock = lock_directory(place, directory)?;
+        partial_files::remove(directory).map_err(|error| place_error(place, io_error(error)))?;
         Ok(Self { lock, ..Self::open(place)? })
     }
 
-    /// Ends a change, so that other processes can begin theirs at once.
-    pub async fn close(self) {
-        if let Lock::Bucket(lock) = &self.lock {
-            lock.release().await;
-        }
+    /// Ends a change, so that other processes can begin theirs at once. Returns a warning if they may have to
+    /// wait; the change itself is not affected.
+    pub async fn close(self) -> Option<BackupError> {
+        let Lock::Bucket(lock) = &self.lock else {
+            // At a node, this call comes after those of a change that was given up.
+            let released = on_disk(move || {
+                drop(self);
+                Ok(())
+            });
+            released.await.ok();
+            return None;
+        };
+        let reason = lock.release().await.err()?;
+        Some(BackupError::NotReleased { place: self.place.to_string(), reason })
     }
 
     /// Fails if other processes may have begun a change that excludes this one.
@@ -137,7 +145,7 @@ impl Repository {
         }
     }
 
-    /// Removes objects, and returns their number.
+    /// Removes objects, and returns their number. One that the store retains is an error, after the others.
     pub(super) async fn remove(&self, names: Vec<Path>) -> Result<u64, BackupError> {
         let repository = self.clone();
         let names = stream::iter(names).map(move |name| match repository.check_lock() {
@@ -147,34 +155,34 @@ impl Repository {
             }
         });
         let mut removed = self.store.delete_stream(names.boxed());
-        let mut count = 0;
+        let (mut count, mut refused) = (0, None);
         while let Some(ended) = removed.next().await {
             match ended {
                 // A retry does not find what the first try has removed.
                 Ok(_) | Err(object_store::Error::NotFound { .. }) => count += 1,
-                Err(source) => return Err(self.error("remove", &Path::default(), source)),
+                Err(source) if is_refusal(&source) => refused = refused.or(Some(source)),
+                Err(source) => return Err(self.error("remove", &"objects".into(), source)),
             }
         }
-        Ok(count)
+        refused.map_or(Ok(count), |source| Err(self.error("remove", &"objects".into(), source)))
     }
 
-    /// Stores a chunk, unless it is there already.
-    pub(super) async fn put_chunk(&self, chunk: &Chunk, content: Bytes) -> Result<(), BackupError> {
+    /// Stores a chunk, unless it is there already. Returns whether it was written.
+    pub(super) async fn put_chunk(
+        &self,
+        chunk: &Chunk,
+        content: Bytes,
+    ) -> Result<bool, BackupError> {
         let name = chunk_name(chunk);
         let is_bucket = matches!(self.place, Place::Bucket(_));
         // Read, not only looked for: a damaged chunk must not get into a new backup. An object store checks
         // its objects itself, and reading them costs money.
         if !is_bucket && self.chunk(chunk).await.is_ok() {
-            return Ok(());
+            return Ok(false);
         }
         let compressed = zstd::bulk::compress(&content, COMPRESSION_LEVEL)
             .map_err(|error| damaged(&name, &error.to_string()))?;
-        let length = u64::try_from(compressed.len()).unwrap_or(u64::MAX);
-        if is_bucket && self.store.head(&name).await.is_ok_and(|found| found.size == length) {
-            return Ok(());
-        }
-        let put = self.store.put(&name, compressed.into()).await;
-        put.map(drop).map_err(|source| self.error("write", &name, source))
+        self.upload(&name, compressed.into()).await
     }
 
     /// Returns the content of a chunk.

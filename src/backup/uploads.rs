@@ -1,48 +1,140 @@
 //! Stores several chunks at the same time, while the next ones are read.
 //!
+//! On a slow line fewer chunks are stored at a time. Otherwise all would end together, after so long that the
+//! node has ended the stream of rows.
+//!
 //! Promises: at most [`STORE_PARALLEL_MAX`] chunks are in memory for it. After [`Uploads::end`] all are stored.
 
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use bytes::Bytes;
+use object_store::path::Path;
+use object_store::{Attribute, GetOptions, ObjectStoreExt, PutOptions};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::error::BackupError;
-use super::limits::STORE_PARALLEL_MAX;
+use super::http::InArchive;
+use super::limits::{STORE_BYTES_FIRST, STORE_PARALLEL_MAX, STORE_TIME_WANTED};
 use super::manifest::Chunk;
+use super::place::{Bucket, Place, Protocol};
 use super::repository::{Repository, chunk_of};
 
 /// The chunks that are being stored; dropping it gives them up.
-#[derive(Debug, Default)]
-pub(super) struct Uploads(JoinSet<Result<(), BackupError>>);
+#[derive(Debug)]
+pub(super) struct Uploads {
+    tasks: JoinSet<Result<Upload, BackupError>>,
+    /// The lengths of the chunks of these tasks, by their hashes.
+    running: BTreeMap<String, usize>,
+    /// The bytes that the place takes in [`STORE_TIME_WANTED`].
+    window: usize,
+}
+
+/// An upload that has ended.
+#[derive(Debug)]
+struct Upload {
+    sha256: String,
+    /// The bytes of all uploads when it began.
+    shared: usize,
+    /// How long it took; `None` if the chunk was there already.
+    time: Option<Duration>,
+}
+
+impl Default for Uploads {
+    fn default() -> Self {
+        Self { tasks: JoinSet::new(), running: BTreeMap::new(), window: STORE_BYTES_FIRST }
+    }
+}
 
 impl Uploads {
-    /// Begins to store a chunk, as soon as one of too many is stored.
+    /// Begins to store a chunk, as soon as there is room for it.
     pub(super) async fn add(
         &mut self,
         repository: &Repository,
         content: Bytes,
     ) -> Result<Chunk, BackupError> {
-        while self.0.len() >= STORE_PARALLEL_MAX {
+        let chunk = chunk_of(&content);
+        // A group that is read again has the same chunks.
+        if self.running.contains_key(&chunk.sha256) {
+            return Ok(chunk);
+        }
+        while !self.has_room(content.len()) {
             self.next().await?;
         }
-        let chunk = chunk_of(&content);
-        let (repository, stored) = (repository.clone(), chunk.clone());
-        self.0.spawn(async move { repository.put_chunk(&stored, content).await });
+        self.running.insert(chunk.sha256.clone(), content.len());
+        let (repository, stored, shared) = (repository.clone(), chunk.clone(), self.bytes());
+        self.tasks.spawn(async move {
+            let began = Instant::now();
+            let was_written = repository.put_chunk(&stored, content).await?;
+            Ok(Upload { sha256: stored.sha256, shared, time: was_written.then(|| began.elapsed()) })
+        });
         Ok(chunk)
     }
 
     /// Waits until all chunks are stored.
     pub(super) async fn end(&mut self) -> Result<(), BackupError> {
-        while !self.0.is_empty() {
+        while !self.tasks.is_empty() {
             self.next().await?;
         }
-        Ok(())
+        // The task of a chunk has failed, and the caller went on.
+        if self.running.is_empty() { Ok(()) } else { Err(BackupError::Stopped) }
+    }
+
+    fn bytes(&self) -> usize {
+        self.running.values().sum()
+    }
+
+    fn has_room(&self, length: usize) -> bool {
+        self.tasks.is_empty()
+            || (self.tasks.len() < STORE_PARALLEL_MAX && self.bytes() + length <= self.window)
     }
 
     async fn next(&mut self) -> Result<(), BackupError> {
-        let Some(ended) = self.0.join_next().await else { return Ok(()) };
-        ended.unwrap_or_else(|error| match error.try_into_panic() {
+        let Some(ended) = self.tasks.join_next().await else { return Ok(()) };
+        let upload = ended.unwrap_or_else(|error| match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
             Err(_cancelled) => Err(BackupError::Stopped),
-        })
+        })?;
+        self.running.remove(&upload.sha256);
+        if let Some(time) = upload.time {
+            let shared = u128::try_from(upload.shared).unwrap_or_default();
+            let fits = shared * STORE_TIME_WANTED.as_millis() / time.as_millis().max(1);
+            let fits = usize::try_from(fits).unwrap_or(usize::MAX);
+            // A short upload that ends in time shows only what the place can take at least.
+            self.window = if time > STORE_TIME_WANTED { fits } else { fits.max(self.window) };
+        }
+        Ok(())
+    }
+}
+
+impl Repository {
+    /// Writes the object of a chunk, unless a bucket has it and can read it. Returns whether it was written.
+    pub(super) async fn upload(&self, name: &Path, object: Bytes) -> Result<bool, BackupError> {
+        let failed = |source| self.error("write", name, source);
+        let Place::Bucket(Bucket { protocol, .. }) = &self.place else {
+            return self.store.put(name, object.into()).await.map(|_| true).map_err(failed);
+        };
+        let head = || self.store.get_opts(name, GetOptions { head: true, ..GetOptions::default() });
+        let found = head().await.ok().map(|found| (found.meta.size, found.extensions));
+        let is_archived =
+            found.as_ref().is_some_and(|(_, marks)| marks.get::<InArchive>().is_some());
+        if !is_archived && found.is_some_and(|(size, _)| usize::try_from(size) == Ok(object.len()))
+        {
+            return Ok(false);
+        }
+        let mut options = PutOptions::default();
+        if is_archived && *protocol == Protocol::Azure {
+            // A blob may keep the tier of the one that it replaces.
+            options.attributes.insert(Attribute::StorageClass, "Hot".into());
+        }
+        self.store.put_opts(name, object.into(), options).await.map_err(failed)?;
+        if is_archived && head().await.map_err(failed)?.extensions.get::<InArchive>().is_some() {
+            return Err(BackupError::Archived(format!("{name} in {}", self.place)));
+        }
+        Ok(true)
     }
 }
