@@ -236,16 +236,17 @@ groups:
       - alert: TetrarchBackupTooOld
         expr: >-
           time() - (max by (job) (tetrarch_backup_last_success_timestamp_seconds) > 0)
-          > 2 * max by (job) (tetrarch_backup_interval_seconds)
+          > 2 * (max by (job) (tetrarch_backup_interval_seconds)
+          or max by (job) (tetrarch_backup_expected_interval_seconds))
         for: 10m
         labels:
           severity: warning
         annotations:
           summary: "The newest backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old"
           description: >-
-            At least one scheduled backup was not made. The log of the node that leads group 0 says why; also look
-            whether the place of the backups can be written to.
-          runbook: docs/backups.md#scheduled-backups
+            At least one backup was not made. Look at the job that runs `backup create` or `backup archive`, or with
+            a schedule at the log of the node that leads group 0; also look whether the place can be written to.
+          runbook: docs/backups.md#the-last-backup
 
       - alert: TetrarchBackupMissing
         expr: max by (job) (tetrarch_backup_last_success_timestamp_seconds) == 0
@@ -255,9 +256,9 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has no backup"
           description: >-
-            Backups are scheduled, but none is complete. The log of the node that leads group 0 says why; also look
-            whether the place of the backups can be written to.
-          runbook: docs/backups.md#scheduled-backups
+            The cluster knows of no complete backup of itself. Run `tetrarch backup create PLACE`. If backups are
+            scheduled, the log of the node that leads group 0 says why none was made.
+          runbook: docs/backups.md#the-last-backup
 
       - alert: TetrarchCertificateExpires
         expr: tetrarch_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400

@@ -178,6 +178,24 @@ tests:
           - {labels: '{alertname="TetrarchBackupMissing", job="never"}', value: 1}
           - {labels: '{alertname="TetrarchCertificateExpires", job="late"}', value: 1}
 
+  - name: backups without a schedule, by a daily job, an archive, one that has stopped, and by nobody
+    interval: 5m
+    input_series:
+      - {series: 'tetrarch_backup_expected_interval_seconds{job="daily"}', values: "86400x50"}
+      - {series: 'tetrarch_backup_last_success_timestamp_seconds{job="daily"}', values: "60x50"}
+      - {series: 'tetrarch_backup_expected_interval_seconds{job="archive"}', values: "1800x50"}
+      - {series: 'tetrarch_backup_last_success_timestamp_seconds{job="archive"}', values: "1+300x50"}
+      - {series: 'tetrarch_backup_expected_interval_seconds{job="stopped"}', values: "1800x50"}
+      - {series: 'tetrarch_backup_last_success_timestamp_seconds{job="stopped"}', values: "60x50"}
+      - {series: 'tetrarch_backup_expected_interval_seconds{job="never"}', values: "86400x50"}
+      - {series: 'tetrarch_backup_last_success_timestamp_seconds{job="never"}', values: "0x50"}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 4h
+        exp_samples:
+          - {labels: '{alertname="TetrarchBackupTooOld", job="stopped"}', value: 1}
+          - {labels: '{alertname="TetrarchBackupMissing", job="never"}', value: 1}
+
   - name: an audit log that loses administrative records, and one that loses refusals
     interval: 1m
     input_series:
