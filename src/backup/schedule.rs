@@ -72,18 +72,15 @@ struct LastCheck {
 }
 
 impl ScheduleStatus {
-    /// Registers the metrics.
+    /// Registers the metric of the interval.
     pub fn register(schedule: &Schedule, metrics: &Metrics) -> Self {
-        let help = "Time of the newest complete backup, in seconds since 1970; 0 without one";
-        let (last_success, interval) = metrics.register(|registry| {
-            let mut add =
-                |name, help| registry.add_with_unit(name, help, Unit::Seconds, Gauge::default());
-            let last_success: Gauge = add("backup_last_success_timestamp", help);
-            (last_success, add("backup_interval", "Time from one scheduled backup to the next"))
+        let help = "Time from one scheduled backup to the next";
+        let interval: Gauge = metrics.register(|registry| {
+            registry.add_with_unit("backup_interval", help, Unit::Seconds, Gauge::default())
         });
         interval.set(i64::try_from(schedule.every.as_secs()).unwrap_or(i64::MAX));
         let (every, place) = (schedule.every, schedule.place.clone());
-        Self { last_success, every, place, last_check: Arc::default() }
+        Self { last_success: Gauge::default(), every, place, last_check: Arc::default() }
     }
 
     /// Returns the time from one backup to the next.

@@ -1,5 +1,6 @@
 //! `tetrarch cluster`: the state of nodes and groups, and what operators do with them.
 
+mod last_backup;
 mod problems;
 
 use std::time::Duration;
@@ -293,6 +294,7 @@ fn width() -> usize {
 
 async fn status_text(client: &Client, json: bool) -> Result<String, CommandError> {
     let overview = client.cluster_overview().await.map_err(|error| CommandError::read(&error))?;
+    let backup = overview.as_ref().map(|all| last_backup::draw(&all.backup, all.wall_ms) + "\n");
     let overview = match overview {
         Some(overview) => overview,
         // The node runs an older release.
@@ -312,7 +314,8 @@ async fn status_text(client: &Client, json: bool) -> Result<String, CommandError
     let scheme = if uses_tls { "https" } else { "http" };
     let grid = cluster_grid::draw(&overview.status, scheme, width());
     let problems = problems::draw(&overview, width());
-    Ok(format!("{}\n{problems}", grid.trim_end()).trim_end().to_owned())
+    let backup = backup.unwrap_or_default();
+    Ok(format!("{}\n{backup}{problems}", grid.trim_end()).trim_end().to_owned())
 }
 
 fn as_json(view: &impl Serialize) -> Result<String, CommandError> {

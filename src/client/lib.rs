@@ -61,6 +61,7 @@
 //! Every error says whether the request took effect: [`ClientError::outcome`].
 
 mod auth;
+mod backups;
 mod batch;
 mod call;
 mod cluster;

@@ -29,6 +29,7 @@ mod group_rows;
 mod idempotency;
 mod json_ops;
 mod keys;
+mod last_backup;
 mod leases;
 mod limited;
 pub mod limits;

@@ -21,6 +21,9 @@ pub const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// Longest request id that is accepted from a client.
 pub const REQUEST_ID_BYTES_MAX: usize = 128;
 
+/// Longest time until the next backup that the report of a backup can name, in seconds.
+pub const BACKUP_EVERY_S_MAX: u64 = 366 * 86_400;
+
 /// Longest JSON body of an administrative request.
 pub const ADMIN_BODY_BYTES_MAX: usize = 64 * 1024;
 

@@ -1,4 +1,4 @@
-//! Metrics of the requests to each namespace, and of the machine. They are read at each scrape.
+//! Metrics of the requests to each namespace, of the machine and of backups. They are read at each scrape.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -64,6 +64,9 @@ impl Collector for NamespaceCollector {
                 let encoder = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
                 ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(encoder)?;
             }
+        }
+        if let Some(times) = self.0.backup_times(machine.backups.as_ref()) {
+            super::last_backup::encode_metrics(times, &mut encoder)?;
         }
         let all = self.counts();
         let help = "Requests of clients at this node by namespace, kind and result";

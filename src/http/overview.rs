@@ -22,8 +22,8 @@ use tetrarch_service::health::{BACKUP_LATE, NamespaceFacts, Problem};
 use tetrarch_service::overview::{Overview, health};
 use tetrarch_service::request_counts::{NamespaceRequests, RequestTimes, bucket_ends};
 use tetrarch_wire::{
-    BackupView, ClusterOverview, EventualSummary, LatencyView, NDJSON, NamespaceLoad,
-    NamespaceSummary, NodeLoad, ProblemView,
+    ClusterOverview, EventualSummary, LatencyView, NDJSON, NamespaceLoad, NamespaceSummary,
+    NodeLoad, ProblemView,
 };
 
 use super::parse::Query;
@@ -31,7 +31,7 @@ use super::scan::line;
 use super::server::concurrency_limits::Permit;
 use super::server::error::HttpError;
 use super::server::response_headers::KvHeaders;
-use super::{ApiState, RequestContext, cluster_json};
+use super::{ApiState, RequestContext, cluster_json, last_backup};
 use crate::limits::{OVERVIEW_EVERY_MAX, OVERVIEW_EVERY_MIN};
 use crate::parameters::query::FOLLOW;
 use crate::parameters::sets;
@@ -173,7 +173,7 @@ fn document(overview: &Overview, access: &Access) -> ClusterOverview {
         load: load.collect(),
         bucket_ends: bucket_ends().collect(),
         namespaces: namespaces.iter().map(|namespace| summary(overview, namespace)).collect(),
-        backup: backup(overview),
+        backup: last_backup::view(overview, access),
     }
 }
 
@@ -231,15 +231,5 @@ fn summary(overview: &Overview, namespace: &NamespaceFacts) -> NamespaceSummary 
         bytes: namespace.bytes,
         quota: namespace.quota,
         eventual,
-    }
-}
-
-fn backup(overview: &Overview) -> BackupView {
-    let Some(backups) = overview.backups() else { return BackupView::default() };
-    BackupView {
-        scheduled: true,
-        every_s: Some(backups.every_s),
-        last_success_ms: backups.last_success_ms.filter(|at| *at > 0),
-        to: Some(backups.place),
     }
 }

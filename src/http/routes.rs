@@ -11,9 +11,9 @@ use axum::routing::MethodRouter;
 
 use tetrarch_service::ErrorCode;
 use tetrarch_wire::{
-    AUTH_PATH, CLUSTER_PATH, CUT_PATH, DIGEST_PATH, FINALIZE_PATH, LEASES_PATH, LIMITS_PATH,
-    MEMBERS_PATH, MOVE_PATH, NAMESPACES_PATH, NODES_PATH, OPENAPI_PATH, OVERVIEW_PATH, REMOVE_PATH,
-    REPLACE_PATH, ROUTE_PATH, SETTINGS_PATH,
+    AUTH_PATH, CLUSTER_PATH, CUT_PATH, DIGEST_PATH, FINALIZE_PATH, LAST_BACKUP_PATH, LEASES_PATH,
+    LIMITS_PATH, MEMBERS_PATH, MOVE_PATH, NAMESPACES_PATH, NODES_PATH, OPENAPI_PATH, OVERVIEW_PATH,
+    REMOVE_PATH, REPLACE_PATH, ROUTE_PATH, SETTINGS_PATH,
 };
 
 use tetrarch_placement::Right;
@@ -26,8 +26,8 @@ use super::namespaces::{self, mode_switch};
 use super::server::concurrency_limits::LimitClass;
 use super::server::error::{HttpError, rendered};
 use super::{
-    ApiState, RequestContext, admin, auth, batch, group_rows, leases, limits_endpoint, locks,
-    openapi, overview, placement, probes, scan, trace, txn, ui, watch,
+    ApiState, RequestContext, admin, auth, batch, group_rows, last_backup, leases, limits_endpoint,
+    locks, openapi, overview, placement, probes, scan, trace, txn, ui, watch,
 };
 
 /// The route of a key in the path.
@@ -189,6 +189,7 @@ table! {
     "/v1/cluster/groups/{group}/rows", Own: get group_rows::rows => Need::Cluster;
     "/v1/cluster/groups/{group}/changes", Request: get group_rows::changes => Need::Cluster;
     CUT_PATH, Request: post group_rows::cut => Need::Cluster;
+    LAST_BACKUP_PATH, Request: put last_backup::record => Need::Cluster;
     ROUTE_PATH, Request: get admin::route => Need::Body;
     AUTH_PATH, Request: get auth::show => Need::Cluster;
     "/v1/auth/self", Request: get auth::own => Need::User;

@@ -134,6 +134,7 @@ pub fn apply(
             Ok(batch.finish(Reply::None))
         }
         Command::Inherited(change) => inherited::apply(view, change),
+        Command::LastBackup(last) => Ok(last.store()),
         Command::Catalog(_) => Err(ApplyError::NotHere),
     }
 }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::apply::inherited::InheritedChange;
 use super::codec::{self, CodecError, IntoShared};
 use super::id::{NamespaceId, Slot, SlotRange};
+use super::last_backup::LastBackup;
 use super::lease::LeaseId;
 use super::lease_clock::ClockRecord;
 use super::op::{KeyOp, LeaseOp, LockOp, NamespaceSpec, Patch, Txn, TxnOp, WriteOp};
@@ -40,6 +41,8 @@ pub enum Command<B = Bytes> {
     /// Changes the idempotency records from before a mode switch (group 0 only). Needs catalog
     /// format 3.
     Inherited(InheritedChange),
+    /// Records the last backup (group 0 only). Needs catalog format 3.
+    LastBackup(LastBackup),
 }
 
 /// The slots that a group owns, as `SetOwnership` stores them in a row.
@@ -149,6 +152,7 @@ impl Command {
             Self::SetOwnership { .. } => 0,
             Self::LeaseClock(record) => 8 * record.unused_marks.len(),
             Self::Inherited(change) => change.bytes(),
+            Self::LastBackup(last) => last.place.len(),
             Self::Catalog(bytes) => bytes.len(),
             Self::Request(request) => request.bytes(),
             Self::RequestV2(asked) => {
@@ -169,6 +173,7 @@ impl Command {
             Command::Maintenance(work) => Self::Maintenance(work),
             Command::LeaseClock(record) => Self::LeaseClock(record),
             Command::Inherited(change) => Self::Inherited(change),
+            Command::LastBackup(last) => Self::LastBackup(last),
             Command::RequestV2(asked) => Self::RequestV2(RequestV2 {
                 request: asked.request.share(bytes),
                 user: asked.user.share(bytes),

@@ -16,6 +16,7 @@ pub mod eventual;
 pub mod floor;
 pub mod id;
 mod json;
+mod last_backup;
 pub mod lease;
 pub mod lease_clock;
 pub mod limits;
@@ -41,6 +42,7 @@ pub use command::{
     Action, Command, Maintenance, Ownership, Request, RequestV2, ScopedIdempotencyKey,
 };
 pub use id::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot, SlotRange};
+pub use last_backup::LastBackup;
 pub use lease::{LeaseEvent, LeaseId, LeaseRow, LeaseState, LeaseUser};
 pub use lease_clock::{ClockReading, ClockRecord, StoredClock};
 pub use lock::{LockQueueEntry, LockRow};

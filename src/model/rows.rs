@@ -11,6 +11,7 @@
 //! | `0x02` | catalog (group 0) | |
 //! | `0x03` | totals of the group | |
 //! | `0x04` | offset of the log index in restored namespaces | |
+//! | `0x05` | last backup (group 0) | |
 //! | `0x10` | data | namespace 8, key |
 //! | `0x11` | usage of a namespace | namespace 8 |
 //! | `0x12` | lock | namespace 8, name |
@@ -46,6 +47,9 @@ pub const TOTALS_KEY: &[u8] = &[0x03];
 
 /// Row key of the group's [`IndexOffset`](super::floor::IndexOffset).
 pub const OFFSET_KEY: &[u8] = &[0x04];
+
+/// Row key of the [`LastBackup`](super::LastBackup) (group 0 only).
+pub const LAST_BACKUP_KEY: &[u8] = &[0x05];
 
 /// Kind byte of users' keys.
 pub const DATA: u8 = 0x10;

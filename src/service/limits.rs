@@ -310,6 +310,9 @@ pub const HEALTH_RECONNECT_MAX: Duration = Duration::from_secs(2);
 /// refuses writes to eventual namespaces in which the later write wins.
 pub const HEALTH_CLOCK_MS: u64 = 500;
 
+/// The expected time from one backup to the next, if neither a schedule nor the last backup names one.
+pub const BACKUP_EVERY_ASSUMED: Duration = Duration::from_secs(86_400);
+
 /// The time before the end of a certificate in which it is a problem.
 pub const HEALTH_CERTIFICATE: Duration = Duration::from_secs(14 * 86_400);
 

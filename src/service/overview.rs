@@ -156,6 +156,7 @@ impl Service {
                 clock_leads,
                 namespaces: catalog.as_ref().map_or_else(Vec::new, |c| service.sizes(c)),
                 progress: service.coordinator.env.tasks.progress().text(),
+                last_backup: service.last_backup(),
             };
             let mut problems = problems(&facts);
             let changes = before.as_ref().map_or(0, |before| {
@@ -310,6 +311,7 @@ fn differs(now: &Facts, before: &Facts) -> bool {
     now.view.epoch != before.view.epoch
         || now.view.groups != before.view.groups
         || now.namespaces != before.namespaces
+        || now.last_backup != before.last_backup
         || nodes(now) != nodes(before)
         || requests(now) != requests(before)
         || moves(now) != moves(before)

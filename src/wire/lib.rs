@@ -12,6 +12,7 @@
 //! unnoticed.
 
 mod auth;
+mod backups;
 mod batch;
 mod cluster;
 mod eventual;
@@ -36,6 +37,7 @@ pub use auth::{
     AuthRole, AuthRule, AuthSelf, AuthToken, AuthUser, AuthView, RoleChange, TokenCreated,
     TokenRequest, UserChange,
 };
+pub use backups::{BackupMade, BackupRecorded, LAST_BACKUP_PATH, public_place};
 pub use batch::{BatchEnd, BatchLine, BatchResult};
 pub use cluster::{
     ChangeReply, ClusterView, CutView, DigestView, GroupDigest, GroupIndex, GroupView, JoinRequest,

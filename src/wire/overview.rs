@@ -26,7 +26,7 @@ pub struct ClusterOverview {
     pub bucket_ends: Vec<f64>,
     /// The namespaces in which the user has a right.
     pub namespaces: Vec<NamespaceSummary>,
-    /// The backups that the cluster makes by itself.
+    /// The last backup, and the schedule.
     pub backup: BackupView,
 }
 
@@ -144,7 +144,7 @@ pub struct EventualSummary {
     pub siblings: u64,
 }
 
-/// The backups that the cluster makes by itself.
+/// The last backup of the cluster, however it was made, and the schedule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BackupView {
@@ -156,7 +156,7 @@ pub struct BackupView {
     pub every_s: Option<u64>,
     /// When the newest complete backup was made, in milliseconds since 1970; `null` if there is none.
     pub last_success_ms: Option<u64>,
-    /// Where the backups are kept.
+    /// Where scheduled backups are kept. Without a schedule: where the last one is, for administrators.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub to: Option<String>,

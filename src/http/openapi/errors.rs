@@ -161,7 +161,7 @@ fn of_cluster(operation: &str) -> Option<Vec<&'static [Code]>> {
         "add_node" | "replace_node" | "remove_node" | "move_replica" | "change_settings" => {
             &[EVERY, GROUP, BODY, CATALOG, &[Code::RefusedNotFound]]
         }
-        "finalize_upgrade" => &[EVERY, GROUP, BODY, CATALOG],
+        "finalize_upgrade" | "record_backup" => &[EVERY, GROUP, BODY, CATALOG],
         "get_settings" | "get_auth" => &[EVERY, GROUP],
         "get_auth_self" => &[EVERY],
         "open_auth" => &[EVERY, GROUP, CATALOG],

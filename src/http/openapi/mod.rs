@@ -93,6 +93,7 @@ use crate::parameters::query::{NAME64, TARGET_KEY64};
         super::group_rows::rows,
         super::group_rows::changes,
         super::group_rows::cut,
+        super::last_backup::record,
         super::admin::route,
         super::auth::show,
         super::auth::own,

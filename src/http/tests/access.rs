@@ -114,6 +114,7 @@ const DECISIONS: [(Who, &[&str]); 7] = [
             "get_group_rows",
             "get_group_changes",
             "cut",
+            "record_backup",
             "add_node",
             "replace_node",
             "remove_node",

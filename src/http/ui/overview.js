@@ -34,7 +34,7 @@ function verdict(doc) {
 function lastBackup({ backup, wall_ms }) {
   if (!backup) return "not known";
   if (backup.last_success_ms) return [duration(wall_ms - backup.last_success_ms), " ago"];
-  return backup.scheduled ? "none yet" : "not scheduled";
+  return backup.scheduled ? "none yet" : "none known";
 }
 
 function problems(doc) {

@@ -136,6 +136,9 @@ fn backup(facts: &Facts) -> Option<Problem> {
         command: Some("tetrarch backup create PLACE".to_owned()),
     };
     let Some(schedule) = schedule(facts) else {
+        if let Some(last) = &facts.last_backup {
+            return super::last_backup::problem(last, facts.now_ms);
+        }
         // Nodes of an older release do not say whether they make backups.
         let answered = facts.view.nodes.iter().filter(|node| node.answered.is_some()).count();
         if facts.reports.is_empty() || facts.reports.len() < answered {
@@ -143,8 +146,9 @@ fn backup(facts: &Facts) -> Option<Problem> {
         }
         let effect = "Copies on several nodes do not help against a wrong command or a faulty program: \
                       only a backup does.";
-        let remedy = "Set `backup-to` and `backup-every` at all nodes, or make backups by hand.";
-        let title = "No backups are scheduled";
+        let remedy =
+            "Set `backup-to` and `backup-every` at all nodes, or run `backup create` regularly.";
+        let title = "No backup is known, and none is scheduled";
         let (effect, remedy) = (effect.to_owned(), remedy.to_owned());
         return Some(problem(Severity::Notice, "no_backups", title, None, effect, remedy));
     };
@@ -162,6 +166,12 @@ fn backup(facts: &Facts) -> Option<Problem> {
         "Look at the log of the node that leads group 0, which makes the backups in {}.",
         schedule.place
     );
+    if is_late && facts.last_backup.as_ref().is_some_and(|other| other.at_ms > last + ms(every)) {
+        let effect = "Only backups that clients make are up to date.".to_owned();
+        let title = "Scheduled backups are late";
+        return Some(problem(Severity::Warning, BACKUP_LATE, title, None, effect, remedy));
+    }
+    let last = facts.last_backup.as_ref().map_or(last, |recorded| recorded.at_ms.max(last));
     if last == 0 {
         let effect = "Nothing brings back deleted or overwritten keys.".to_owned();
         let title = "There is no backup yet";

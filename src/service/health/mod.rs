@@ -8,7 +8,9 @@
 //! is reported with the time of the event that began it, or without a time. A command that is shown
 //! exists.
 
+mod backup_record;
 mod groups;
+mod last_backup;
 mod machines;
 mod namespaces;
 mod nodes;
@@ -19,11 +21,12 @@ mod text;
 
 use std::collections::BTreeMap;
 
-use tetrarch_model::{GroupId, NamespaceId, NodeId};
+use tetrarch_model::{GroupId, LastBackup, NamespaceId, NodeId};
 use tetrarch_placement::{Layout, Mode};
 
 use crate::ClusterView;
 use crate::cluster::NodeInfo;
+pub use backup_record::BackupTimes;
 pub use machines::BACKUP_LATE;
 pub(crate) use machines::schedule;
 pub(crate) use namespaces::eventual;
@@ -125,6 +128,8 @@ pub struct Facts {
     pub namespaces: Vec<NamespaceFacts>,
     /// What the node that responds still does before it takes part in the cluster.
     pub progress: Option<String>,
+    /// The last backup that the cluster has recorded.
+    pub last_backup: Option<LastBackup>,
 }
 
 impl Facts {

@@ -97,6 +97,7 @@ fn healthy() -> Facts {
             quota: None,
         }],
         progress: None,
+        last_backup: None,
     }
 }
 
@@ -342,6 +343,21 @@ fn disks_logs_and_certificates_are_checked() {
         of(|machine| machine.certificate_ends_ms = Some(NOW - 5)),
         ("certificate_ends", Severity::Critical, Some(NOW - 5))
     );
+}
+
+#[test]
+fn a_recorded_backup_becomes_late_without_a_schedule() {
+    let with = |age: u64, every_s| {
+        let mut facts = healthy();
+        facts.reports.values_mut().for_each(|report| report.machine.backups = None);
+        let (cluster, at_ms, place) = (ClusterId(1), NOW - age, "/b".to_owned());
+        facts.last_backup = Some(LastBackup { cluster, at_ms, place, every_s });
+        problems(&facts).iter().map(|found| (found.code, found.severity)).collect::<Vec<_>>()
+    };
+    assert_eq!(with(2 * DAY, None), []);
+    assert_eq!(with(2 * DAY + 1, None), [(BACKUP_LATE, Severity::Notice)]);
+    assert_eq!(with(3 * DAY, Some(7 * 86_400)), []);
+    assert_eq!(with(DAY, Some(3_600)), [(BACKUP_LATE, Severity::Warning)]);
 }
 
 #[test]

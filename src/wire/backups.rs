@@ -1,0 +1,73 @@
+//! The report of a complete backup.
+//!
+//! Why it exists: clients make backups, so the cluster knows of one only by such a report.
+
+use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
+
+/// The path to which a client reports a complete backup.
+pub const LAST_BACKUP_PATH: &str = "/v1/cluster/last-backup";
+
+/// The report of a backup that is complete and durable. It has no time: the node's clock counts.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct BackupMade {
+    /// The id of the cluster whose data the backup has. Another cluster refuses the report.
+    pub cluster: String,
+    /// Where the backup is kept. The cluster stores at most 256 bytes, without credentials and query.
+    pub place: String,
+    /// The seconds after which the next backup is expected: 1 to 31,622,400, which are 366 days.
+    #[serde(default)]
+    pub every_s: Option<u64>,
+}
+
+/// The response to the report of a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct BackupRecorded {
+    /// The time that the cluster has recorded, in milliseconds since 1970.
+    pub last_success_ms: u64,
+}
+
+/// Longest text of a place that the cluster stores and shows, in bytes.
+const PLACE_BYTES_MAX: usize = 256;
+
+/// Returns the address of a place as it may be stored and shown: without the credentials before an `@`, a query,
+/// a fragment and control characters.
+pub fn public_place(address: &str) -> String {
+    let (scheme, rest) = address.split_at(address.find("://").map_or(0, |at| at + "://".len()));
+    // A password may contain `/`, `?` and `#`. The name of a directory may contain `@`.
+    let are_credentials = |text: &&str| text.contains(':') || !text.contains('/');
+    let credentials = rest.rsplit_once('@').map(|(before, _)| before).filter(are_credentials);
+    let begin = credentials.map_or(0, |credentials| credentials.len() + 1);
+    let kept = rest.get(begin..rest.find(['?', '#']).unwrap_or(rest.len())).unwrap_or_default();
+    let scheme = if scheme.contains(['?', '#', '@']) { "" } else { scheme };
+    let mut text: String = scheme.chars().chain(kept.chars()).filter(|c| !c.is_control()).collect();
+    while text.len() > PLACE_BYTES_MAX {
+        text.pop();
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_public_place_has_no_secret() {
+        for (address, public) in [
+            ("/mnt/@backups", "/mnt/@backups"),
+            ("s3://bucket/orders", "s3://bucket/orders"),
+            ("az://box/orders?sv=1&sig=secret", "az://box/orders"),
+            ("s3://key:sec/ret@bucket/orders#secret", "s3://bucket/orders"),
+            ("s3://key:sec?ret@bucket", "s3://"),
+            ("az://box?user=a@secret", "az://"),
+            ("/mnt/\u{1b}[2Jb\n", "/mnt/[2Jb"),
+        ] {
+            assert_eq!(public_place(address), public);
+        }
+        assert_eq!(public_place(&"ä".repeat(200)), "ä".repeat(128));
+    }
+}
