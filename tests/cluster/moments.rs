@@ -10,7 +10,7 @@ use reqwest::Method;
 use tempfile::TempDir;
 use tetrarch::client::{Client, ClientOptions, LogPosition, ReadMode, WriteOptions};
 use tetrarch::runtime::Env;
-use tetrarch_backup::time_text;
+use tetrarch_backup::{parse_time, time_text};
 use tokio::task::JoinSet;
 
 use super::support::cluster::{Cluster, Shape};
@@ -273,4 +273,69 @@ async fn eventual_namespace_is_restored_under_a_new_name() {
     }
     let again = tetrarch(&restore).await;
     assert!(!again.success && again.stderr.contains("stay deleted"), "{}", again.stderr);
+}
+
+/// Returns the last moment of each backup in a place.
+async fn last_moments(dir: &str) -> Vec<String> {
+    let listed = tetrarch(&["backup", "list", "--json", dir]).await.stdout;
+    let listed: serde_json::Value = serde_json::from_str(&listed).unwrap_or_default();
+    let backups = listed["backups"].as_array().into_iter().flatten();
+    backups.filter_map(|backup| Some(backup["last_moment"].as_str()?.to_owned())).collect()
+}
+
+/// Waits until each of two archives has stored a moment after the present one.
+async fn both_archives_go_on(dir: &str) {
+    let now = Env::system().clock.wall_ms();
+    wait_until("both archives have a later moment", async || {
+        let moments = last_moments(dir).await;
+        let later = moments.iter().filter(|moment| parse_time(moment).unwrap() > now);
+        if later.count() == 2 { Ok(()) } else { Err(format!("{moments:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_takes_the_newest_sources_of_the_chosen_cluster() {
+    let location = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let dir = location.path().display().to_string();
+    let shape = Shape { groups: Some(2), ..Shape::one_node() };
+    let (old, new) = tokio::join!(Cluster::start(&shape), Cluster::start(&shape));
+    let (from, to) = (old.url(1), new.url(1));
+    run(&["ns", "create", "carts", "--mode", "eventual", "--type", "lww", "--endpoint", &from])
+        .await;
+    let archives = [&from, &to].map(|at| {
+        let mut archive = binary();
+        archive.args(["backup", "archive", "--every", "300ms", "--endpoint", at, &dir]);
+        tokio::process::Command::from(archive).kill_on_drop(true).spawn().unwrap()
+    });
+    both_archives_go_on(&dir).await;
+    ask(&old, 1, Method::PUT, "carts/keys/a", "in the plain backup").await;
+    let plain = wait_until("no archive holds the place", async || {
+        let made = tetrarch(&["backup", "create", "--endpoint", &from, &dir]).await;
+        if made.success { Ok(made.stdout.trim().to_owned()) } else { Err(made.stderr) }
+    })
+    .await;
+    ask(&old, 1, Method::PUT, "default/keys/b", "in a point").await;
+    // One of the clusters is idle.
+    both_archives_go_on(&dir).await;
+    for mut archive in archives {
+        archive.kill().await.unwrap();
+    }
+    assert_eq!(last_moments(&dir).await.len(), 2, "each archive has continued its backup");
+    let verified = run(&["backup", "verify", &dir]).await.stdout;
+    assert_eq!(verified.matches("is whole").count(), 3, "{verified}");
+
+    let id = client(&old).cluster().await.unwrap().cluster.unwrap();
+    let restore = ["backup", "restore", "--json", "--endpoint", &to, &dir];
+    let asked = tetrarch(&restore).await;
+    assert!(!asked.success && asked.stderr.contains(&format!("{id}: 2 backups")), "{asked:?}");
+    let restore = [&restore[..], &["--cluster", &id[..8]]].concat();
+    let late = tetrarch(&[&restore[..], &["--at", "2999-01-01T00:00:00Z"]].concat()).await;
+    assert!(!late.success && late.stderr.contains("the backups end at"), "{late:?}");
+    let said: serde_json::Value = serde_json::from_str(&run(&restore).await.stdout).unwrap();
+    assert_eq!(said["sources"][0]["backup"], plain, "{said}");
+    assert_eq!(said["sources"][1]["until"], said["moment"], "{said}");
+    assert_eq!(said["one_moment"], true, "{said}");
+    assert_eq!(ask(&new, 1, Method::GET, "carts/keys/a", "").await, "in the plain backup");
+    assert_eq!(ask(&new, 1, Method::GET, "default/keys/b", "").await, "in a point");
 }
