@@ -21,10 +21,11 @@ use super::choice::{Candidates, Wanted, present_end_ms};
 use super::create::{BackupReader, CutPolicy, Source, create, is_recorded};
 use super::error::BackupError;
 use super::id::{is_of_future, time_of};
+use super::limits::AT_GAP_QUIET_MAX_MS;
 use super::listing::is_lost;
 use super::manifest::{FORMAT, Manifest, Point};
 use super::repository::Repository;
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, causes};
 
 /// What an archive has stored last.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -167,23 +168,31 @@ impl Archive {
         repository: &Repository,
         wall_ms: u64,
     ) -> Result<(), BackupError> {
+        self.remove_replaced(repository).await;
         // A place that refuses removals must not get a point at each step.
-        self.remove_replaced(repository).await?;
+        if self.idle.len() > 1 && wall_ms.saturating_sub(self.last_ms()) < AT_GAP_QUIET_MAX_MS {
+            return Ok(());
+        }
         let point = self.point(wall_ms, self.namespaces.clone());
         repository.put_point(&point).await?;
         self.idle.push(point.moment_ms);
-        self.remove_replaced(repository).await
+        self.remove_replaced(repository).await;
+        Ok(())
     }
 
-    /// Removes the idle points after the last change, but the newest one.
-    async fn remove_replaced(&mut self, repository: &Repository) -> Result<(), BackupError> {
-        if self.idle.len() > 1 {
+    /// Removes the idle points after the last change, but the newest one. Points that stay do no harm, and go
+    /// with their backup.
+    async fn remove_replaced(&mut self, repository: &Repository) {
+        let Some((&newest, replaced @ [_, ..])) = self.idle.split_last() else { return };
+        let removed = async {
             let mut points = repository.points(&self.backup).await?;
-            let replaced = self.idle.drain(..self.idle.len() - 1);
-            let names = replaced.filter_map(|moment| points.remove(&moment)).collect();
-            repository.remove(names).await?;
+            let names = replaced.iter().filter_map(|moment| points.remove(moment)).collect();
+            repository.remove(names).await
+        };
+        match removed.await {
+            Ok(_) => self.idle = vec![newest],
+            Err(error) => tracing::warn!(error = causes(&error), "cannot remove idle points"),
         }
-        Ok(())
     }
 
     /// Returns the next point, without changes.
