@@ -96,6 +96,7 @@ Architecture: $architecture
 Maintainer: Tetrarch developers <packages@tetrarch.invalid>
 Installed-Size: $(du -sk --apparent-size --exclude=DEBIAN "$deb" | cut -f1)
 Depends: $needs
+Recommends: ca-certificates
 Section: database
 Priority: optional
 Description: replicated key-value store over HTTP

@@ -201,7 +201,7 @@ async fn backup_survives_a_slow_store_and_fails_cleanly() {
     let mut chunks = 0;
     server.set_faults(move |method, path| {
         chunks += u64::from(*method == Method::PUT && path.contains("/chunks/"));
-        if chunks > 1 { Fault::Refuse } else { Fault::None }
+        if chunks > 1 { Fault::Deny } else { Fault::None }
     });
     let failed = create(&cluster, &server.variables, &broken).await;
     assert!(server.faults() > 0 && !failed.success, "{failed:?}");

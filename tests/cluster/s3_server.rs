@@ -31,6 +31,8 @@ pub(crate) enum Fault {
     Delay(Duration),
     /// It gets an error that asks for less load.
     Refuse,
+    /// It gets an error that no retry mends.
+    Deny,
     /// The server does what it asks for, and the connection breaks before the response.
     Lose,
     /// It gets no response.
@@ -66,6 +68,10 @@ impl Proxy {
                 let text = "<Error><Code>SlowDown</Code></Error>".to_owned();
                 let response = Response::builder().status(StatusCode::SERVICE_UNAVAILABLE);
                 return response.body(text.into()).map_err(io::Error::other);
+            }
+            Fault::Deny => {
+                let response = Response::builder().status(StatusCode::FORBIDDEN);
+                return response.body(s3s::Body::empty()).map_err(io::Error::other);
             }
             Fault::Hang => std::future::pending().await,
             Fault::Hold => changed.await,
