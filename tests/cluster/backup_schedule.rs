@@ -109,3 +109,41 @@ async fn failed_scheduled_backup_is_logged() {
     .await;
     wait_metric(&cluster, &[1], 0).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_serves_and_stops_while_its_backup_directory_hangs() {
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    // Opening a pipe blocks until it has a reader.
+    let made = std::process::Command::new("mkfifo").arg(root.path().join("LOCK")).status();
+    assert!(made.unwrap().success());
+    let dir: &'static str = root.path().display().to_string().leak();
+    let flags = vec!["--backup-to", dir, "--backup-every", "1s", "--worker-threads", "1"];
+    let mut cluster = Cluster::start(&Shape { groups: Some(1), flags, ..Shape::one_node() }).await;
+    wait_until("the node reports the directory", async || {
+        let answer = cluster.api.get_path(&cluster.url(1), "/v1/cluster/overview").await;
+        let text = answer.map_err(|no_response| format!("{no_response:?}"))?.text();
+        let is_there = text.contains("backup_late") && text.contains("does not answer: check");
+        if is_there { Ok(()) } else { Err(text) }
+    })
+    .await;
+    cluster.terminate(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_cluster_neither_counts_nor_removes_older_backups() {
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let dir: &'static str = root.path().display().to_string().leak();
+    let flags = vec!["--backup-to", dir, "--backup-every", "24h", "--backup-keep", "1"];
+    let shape = Shape { groups: Some(1), flags, ..Shape::one_node() };
+    let old = Cluster::start(&Shape { flags: Vec::new(), groups: Some(1), ..Shape::one_node() }).await;
+    let made = tetrarch(&["backup", "create", "--endpoint", &old.url(1), dir]).await;
+    assert!(made.success, "{made:?}");
+    let new = Cluster::start(&shape).await;
+    wait_until("the new cluster has made a backup and cleaned up", async || {
+        let is_done = new.node(1).count_in_log("checked for old backups") > 0;
+        if is_done { Ok(()) } else { Err(new.node(1).tail()) }
+    })
+    .await;
+    let ids = backups(dir).await;
+    assert!(ids.len() == 2 && ids.iter().any(|id| id == made.stdout.trim()), "{ids:?}");
+}
