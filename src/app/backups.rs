@@ -69,7 +69,16 @@ impl Backups {
         let groups = std::sync::Arc::clone(&node.groups);
         let is_chosen =
             move || groups.group(GroupId::SYSTEM).is_some_and(|group| group.is_leader());
-        let host = Host { is_chosen: Box::new(is_chosen), client: Box::new(client) };
+        let catalog = node.groups.catalog();
+        let cluster = move || {
+            let founded = catalog.borrow().clone().filter(|catalog| catalog.is_founded());
+            founded.map(|catalog| catalog.cluster.to_string())
+        };
+        let host = Host {
+            cluster: Box::new(cluster),
+            is_chosen: Box::new(is_chosen),
+            client: Box::new(client),
+        };
         Ok(run_schedule(self.schedule.clone(), host, self.status.clone(), node.env.clone()))
     }
 }

@@ -232,7 +232,10 @@ fn watch_for_panics(env: &Env) {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         default_hook(panic);
-        tasks.fail(format!("a task panicked: {panic}"));
+        // The threads of backups share no state with the node, and report a panic as a failed backup.
+        if !tetrarch_backup::Schedule::owns_this_thread() {
+            tasks.fail(format!("a task panicked: {panic}"));
+        }
     }));
 }
 

@@ -3,8 +3,12 @@
 //! Every node looks at the place of the backups and reports the time of the newest one. So the time is
 //! right also after a restart. One node makes the backups.
 //!
-//! Promises: a node that is no longer the one to make them gives up the backup that it makes. Relies on: a
-//! place that all nodes share, and that no other cluster uses.
+//! Promises: only the backups of the node's own cluster are counted and removed. A node that is no longer the one
+//! to make them gives up the backup that it makes. Whatever the place does, the node goes on and reports it
+//! (`thread`). Relies on: a place that all nodes share.
+
+mod newest;
+mod thread;
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,11 +20,13 @@ use prometheus_client::registry::Unit;
 
 use super::create::{CutPolicy, Source, create};
 use super::error::BackupError;
-use super::id::{is_of_future, time_of};
+use super::id::time_of;
 use super::limits::{SCHEDULE_CHECK_EVERY, SCHEDULE_CHOSEN_CHECK_EVERY, SCHEDULE_RETRY};
 use super::manifest::Manifest;
 use super::place::Place;
+use super::prune::Pruned;
 use super::repository::{Change, Repository};
+use newest::Known;
 use tetrarch_client::{Client, ClientError};
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
 use tetrarch_runtime::{Env, causes};
@@ -28,7 +34,7 @@ use tetrarch_runtime::{Env, causes};
 /// When backups are made, and where they are kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule {
-    /// The place, which only this cluster uses.
+    /// The place of the backups.
     pub place: Place,
     /// The time from one backup to the next.
     pub every: Duration,
@@ -41,6 +47,8 @@ type NewClient = Box<dyn Fn(Option<&str>) -> Result<Client, ClientError> + Send 
 
 /// What a schedule asks its node.
 pub struct Host {
+    /// Returns the id of the node's cluster, once it is founded.
+    pub cluster: Box<dyn Fn() -> Option<String> + Send + Sync>,
     /// Returns whether this node makes the backups.
     pub is_chosen: Box<dyn Fn() -> bool + Send + Sync>,
     /// Returns a client that asks only the node at an address, or with `None` one of the whole cluster.
@@ -69,6 +77,10 @@ struct LastCheck {
     has_checked: bool,
     /// Why the last attempt failed.
     failure: Option<String>,
+    /// Why the last clean-up failed, unless another node has made a backup since.
+    prune_failure: Option<String>,
+    /// Whether a call on the place has not returned for too long.
+    hangs: bool,
 }
 
 impl ScheduleStatus {
@@ -102,19 +114,67 @@ impl ScheduleStatus {
 
     /// Returns why the last attempt to look at the place, or to make a backup, failed.
     pub fn failure(&self) -> Option<String> {
-        self.last_check.lock().failure.clone()
+        let last = self.last_check.lock();
+        let hangs = last.hangs.then(|| BackupError::Hangs(self.place.to_string()).to_string());
+        hangs.or_else(|| last.failure.clone()).or_else(|| last.prune_failure.clone())
     }
 
     fn found(&self, newest: i64) {
-        self.last_success.set(newest);
-        self.last_check.lock().has_checked = true;
+        let mut last = self.last_check.lock();
+        last.has_checked = true;
+        if self.last_success.set(newest) != newest {
+            last.prune_failure = None;
+        }
+    }
+
+    fn set_hangs(&self, hangs: bool) {
+        self.last_check.lock().hangs = hangs;
+        let place = self.place.to_string();
+        match hangs {
+            true => tracing::error!(place, "the place of the backups does not answer"),
+            false => tracing::info!(place, "the place of the backups answers again"),
+        }
     }
 }
 
 /// Makes the backups of a schedule until the node stops.
 pub async fn run_schedule(schedule: Schedule, host: Host, status: ScheduleStatus, env: Env) {
+    let (schedule, host) = (Arc::new(schedule), Arc::new(host));
     while !env.tasks.are_waits_ended() {
-        let checked = schedule.check(&host, &status, &env).await;
+        let started = thread::start({
+            let (schedule, host) = (Arc::clone(&schedule), Arc::clone(&host));
+            let (status, env) = (status.clone(), env.clone());
+            async move || {
+                tokio::select! {
+                    () = run_checks(&schedule, &host, &status, &env) => {}
+                    () = env.tasks.stopping() => {}
+                }
+            }
+        });
+        match started {
+            Ok(heartbeat) => {
+                thread::watch(heartbeat, schedule.every, |hangs| status.set_hangs(hangs)).await;
+            }
+            Err(error) => {
+                let failure = format!("cannot start the thread for backups: {error}");
+                tracing::error!(error = failure, "a scheduled backup failed, and is tried again");
+                status.last_check.lock().failure = Some(failure);
+            }
+        }
+        tokio::time::sleep(SCHEDULE_CHECK_EVERY).await;
+    }
+}
+
+/// Looks at the place again and again, on the threads of the schedule.
+async fn run_checks(schedule: &Schedule, host: &Host, status: &ScheduleStatus, env: &Env) {
+    let mut known = Known::default();
+    while !env.tasks.are_waits_ended() {
+        let Some(cluster) = (host.cluster)() else {
+            tokio::time::sleep(SCHEDULE_CHOSEN_CHECK_EVERY).await;
+            continue;
+        };
+        let check = Box::pin(schedule.check(&cluster, &mut known, host, status, env));
+        let checked = thread::contain(check).await;
         let failure = checked.as_ref().err().filter(|error| !error.is_locked());
         status.last_check.lock().failure = failure.map(|error| causes(error));
         let pause = match checked {
@@ -133,15 +193,29 @@ pub async fn run_schedule(schedule: Schedule, host: Host, status: ScheduleStatus
     }
 }
 
+/// Ends a change of the place.
+async fn close(repository: Repository) {
+    if let Some(warning) = repository.close().await {
+        tracing::warn!(reason = causes(&warning), "a scheduled backup has left its lock");
+    }
+}
+
 impl Schedule {
+    /// Returns whether the calling thread runs a schedule. A panic there fails a backup, and not the node.
+    pub fn owns_this_thread() -> bool {
+        thread::is_current()
+    }
+
     /// Reports the time of the newest backup, and makes another one if it is time and the node's turn.
     async fn check(
         &self,
+        cluster: &str,
+        known: &mut Known,
         host: &Host,
         status: &ScheduleStatus,
         env: &Env,
     ) -> Result<(), BackupError> {
-        let newest = self.newest(env).await?;
+        let newest = self.newest(cluster, known, env).await?;
         status.found(newest);
         let now = i64::try_from(env.clock.wall_ms() / 1_000).unwrap_or(i64::MAX);
         let every = i64::try_from(self.every.as_secs()).unwrap_or(i64::MAX);
@@ -150,26 +224,37 @@ impl Schedule {
         }
         let Some(made) = self.create(host, env).await? else { return Ok(()) };
         tracing::info!(id = made.id, bytes = made.bytes(), "made a scheduled backup");
+        known.add_own(&made.id);
         status.found(time_of(&made.id).unwrap_or(now));
-        if let Some(keep) = self.keep {
-            let repository = Repository::open_to_change(&self.place, Change::Remove, env).await?;
-            let pruned = repository.prune(keep, env.clock.wall_ms()).await;
-            repository.close().await;
-            pruned?;
-        }
+        let Some(keep) = self.keep else { return Ok(()) };
+        let pruned = self.prune(cluster, keep, env).await;
+        let failure = pruned.as_ref().err().filter(|error| !error.is_locked());
+        status.last_check.lock().prune_failure =
+            failure.map(|error| format!("old backups were not removed: {}", causes(error)));
+        pruned
+    }
+
+    async fn prune(&self, cluster: &str, keep: usize, env: &Env) -> Result<(), BackupError> {
+        let repository = Repository::open_to_change(&self.place, Change::Remove, env).await?;
+        let pruned = repository.prune_cluster(cluster, keep, env.clock.wall_ms()).await;
+        close(repository).await;
+        let Pruned { backups, chunks } = pruned?;
+        tracing::info!(backups, chunks, "checked for old backups, and removed them");
         Ok(())
     }
 
-    /// Returns the time of the newest backup in seconds since 1970, or 0.
-    async fn newest(&self, env: &Env) -> Result<i64, BackupError> {
-        if matches!(&self.place, Place::Directory(directory) if !directory.exists()) {
+    /// Returns the time of the newest backup of a cluster in seconds since 1970, or 0.
+    async fn newest(
+        &self,
+        cluster: &str,
+        known: &mut Known,
+        env: &Env,
+    ) -> Result<i64, BackupError> {
+        let is_missing = |directory: &std::path::Path| matches!(directory.try_exists(), Ok(false));
+        if matches!(&self.place, Place::Directory(directory) if is_missing(directory)) {
             return Ok(0);
         }
-        // A node whose clock was wrong may have made a backup of the future, which must not stop all others.
-        let now = env.clock.wall_ms();
-        let ids = Repository::open(&self.place)?.ids().await?;
-        let past = ids.iter().filter(|id| !is_of_future(id, now));
-        Ok(past.filter_map(|id| time_of(id)).max().unwrap_or(0))
+        known.newest(&Repository::open(&self.place)?, cluster, env.clock.wall_ms()).await
     }
 
     /// Makes a backup; returns `None` if the node stops, or another one makes them now.
@@ -196,7 +281,7 @@ impl Schedule {
             () = no_longer_chosen => Ok(None),
             () = env.tasks.waits_ended() => Ok(None),
         };
-        repository.close().await;
+        close(repository).await;
         made
     }
 }

@@ -135,7 +135,8 @@ async fn new_cluster_neither_counts_nor_removes_older_backups() {
     let dir: &'static str = root.path().display().to_string().leak();
     let flags = vec!["--backup-to", dir, "--backup-every", "24h", "--backup-keep", "1"];
     let shape = Shape { groups: Some(1), flags, ..Shape::one_node() };
-    let old = Cluster::start(&Shape { flags: Vec::new(), groups: Some(1), ..Shape::one_node() }).await;
+    let old =
+        Cluster::start(&Shape { flags: Vec::new(), groups: Some(1), ..Shape::one_node() }).await;
     let made = tetrarch(&["backup", "create", "--endpoint", &old.url(1), dir]).await;
     assert!(made.success, "{made:?}");
     let new = Cluster::start(&shape).await;

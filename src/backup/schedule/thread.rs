@@ -60,7 +60,11 @@ where
 
 /// Calls `report` with `true` when the heartbeat has stopped for [`SCHEDULE_CALL_MAX`] or `every`, and with
 /// `false` when it goes on. Returns when the threads have ended.
-pub(super) async fn watch(mut heartbeat: watch::Receiver<()>, every: Duration, report: impl Fn(bool)) {
+pub(super) async fn watch(
+    mut heartbeat: watch::Receiver<()>,
+    every: Duration,
+    report: impl Fn(bool),
+) {
     let within = SCHEDULE_CALL_CHECK_EVERY + SCHEDULE_CALL_MAX.min(every);
     loop {
         let beat = match tokio::time::timeout(within, heartbeat.changed()).await {
