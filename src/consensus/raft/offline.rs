@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use openraft::EmptyNode;
 use tokio::sync::watch;
 
 use super::codec::{self, AppliedState, CodecError, EncodedMembership};
 use super::state_machine::StateMachine;
-use super::types::{EntryPayload, LeaderId, LogId, Membership, StoredMembership, Vote};
+use super::types::{Entry, EntryPayload, LeaderId, LogId, Membership, StoredMembership, Vote};
 use crate::limits::APPLY_READ_BYTES_MAX;
 use crate::maintenance::lease_table::LeaseTable;
 use tetrarch_model::{GroupId, NodeId};
@@ -145,14 +146,65 @@ impl OfflineReplica {
 ///
 /// See [`OfflineError`].
 pub fn apply_log(log: &OfflineLog, state: &State, group: GroupId) -> Result<(), OfflineError> {
+    apply_log_to(log, state, group, u64::MAX, None)
+}
+
+/// Returns the command to apply in place of the one at a log index; `None` to apply nothing. The state
+/// has all earlier entries.
+pub type Rewrite<'a> = dyn FnMut(u64, Bytes) -> Result<Option<Bytes>, StorageError> + 'a;
+
+/// Applies the entries up to the index `last` that the rows of `state` lack, each as `rewrite` returns
+/// it.
+///
+/// # Errors
+///
+/// See [`OfflineError`].
+pub fn apply_log_to(
+    log: &OfflineLog,
+    state: &State,
+    group: GroupId,
+    last: u64,
+    mut rewrite: Option<&mut Rewrite<'_>>,
+) -> Result<(), OfflineError> {
     let catalog = (group == GroupId::SYSTEM).then(|| Arc::new(watch::Sender::new(None)));
     let (tasks, leases) = (Tasks::default(), Arc::new(LeaseTable::default()));
     let machine = StateMachine::open(group, state.clone(), tasks, catalog, leases);
     let mut machine = machine.map_err(OfflineError::Apply)?;
+    let mut apply = |entries: &[Entry]| {
+        machine.apply_batch(entries, |_| false).map_err(OfflineError::Apply).map(drop)
+    };
     let from = state.applied(group.0).map_or(0, |applied| applied.index + 1);
-    for_each_portion(log, group, from, |entries| {
-        machine.apply_batch(&entries, |_| false).map_err(OfflineError::Apply).map(drop)
+    for_each_portion(log, group, from, |mut entries| {
+        entries.retain(|entry| entry.log_id.index <= last);
+        let Some(rewrite) = &mut rewrite else { return apply(&entries) };
+        for mut entry in entries {
+            if let EntryPayload::Normal(payload) = &mut entry.payload {
+                match rewrite(entry.log_id.index, payload.0.clone())? {
+                    Some(command) => payload.0 = command,
+                    None => entry.payload = EntryPayload::Blank,
+                }
+            }
+            apply(&[entry])?;
+        }
+        Ok(())
     })
+}
+
+/// Returns the id of the entry at an index; `None` if the log does not have that entry.
+pub fn entry_at(log: &OfflineLog, group: GroupId, index: u64) -> Option<EntryId> {
+    let records = log.read(group.0, index..index + 1, 1).ok()?;
+    Some(codec::decode_entry(&records.first()?.bytes).ok()?.log_id.into())
+}
+
+/// Returns the metadata for a checkpoint at an index whose header is lost. It has no members, and the
+/// leader that the log knows at that index or before it.
+pub fn metadata_at(log: &OfflineLog, group: GroupId, index: u64) -> Bytes {
+    let purged = log.state(group.0).purged.filter(|purged| purged.index <= index);
+    let purged = purged.and_then(|purged| codec::decode::<LogId>("log id", &purged.bytes).ok());
+    let known = entry_at(log, group, index).or(purged.map(EntryId::from));
+    let (term, leader) = known.map_or((0, 0), |entry| (entry.term, entry.leader.0));
+    let nobody = EncodedMembership::new(StoredMembership::default());
+    codec::encode_applied_state(Some(codec::log_id(term, leader, index)), &nobody)
 }
 
 /// Sets the first entry of the only replica of a new cluster: `voter` alone is its member, and
@@ -199,7 +251,7 @@ fn for_each_portion(
     log: &OfflineLog,
     group: GroupId,
     from: u64,
-    mut f: impl FnMut(Vec<super::types::Entry>) -> Result<(), OfflineError>,
+    mut f: impl FnMut(Vec<Entry>) -> Result<(), OfflineError>,
 ) -> Result<(), OfflineError> {
     let mut next = from;
     loop {

@@ -4,6 +4,8 @@
 //! same code. Merging two shards gives what both nodes would have after they had exchanged everything.
 //! Relies on: an [`OfflineLog`], and a state that has the checkpoint of the same directory.
 
+mod salvage;
+
 use bytes::Bytes;
 
 use super::commit_batch::CommitBatch;

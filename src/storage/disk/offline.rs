@@ -7,7 +7,7 @@
 //! disk, or are refused if there is none. Removing an old file succeeds and has no effect. Relies on:
 //! nobody else changes the old directory meanwhile.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,6 +24,8 @@ pub struct OfflineDisk {
     new: Option<Arc<dyn Disk>>,
     /// Files of the old directory that are treated as missing.
     hidden: BTreeSet<PathBuf>,
+    /// What is read in place of files of the old directory.
+    replaced: BTreeMap<PathBuf, Arc<dyn DiskFile>>,
     /// The files that were created through this disk.
     created: Mutex<BTreeSet<PathBuf>>,
 }
@@ -32,7 +34,13 @@ impl OfflineDisk {
     /// Reads the directory `old`, without the `hidden` files; new files go to `new`.
     pub fn new(old: &Path, hidden: BTreeSet<PathBuf>, new: Option<Arc<dyn Disk>>) -> Self {
         let old = RealDisk::existing(old.to_owned());
-        Self { old, new, hidden, created: Mutex::default() }
+        Self { old, new, hidden, replaced: BTreeMap::new(), created: Mutex::default() }
+    }
+
+    /// Reads `file` in place of the old directory's file at `path`.
+    pub fn replace(&mut self, path: &Path, file: Arc<dyn DiskFile>) {
+        self.hidden.remove(path);
+        self.replaced.insert(path.to_owned(), file);
     }
 
     fn new_disk(&self) -> io::Result<&Arc<dyn Disk>> {
@@ -61,7 +69,7 @@ impl Disk for OfflineDisk {
         if self.hidden.contains(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        self.old.open(path, mode)
+        self.replaced.get(path).cloned().map_or_else(|| self.old.open(path, mode), Ok)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
