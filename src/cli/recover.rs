@@ -74,17 +74,18 @@ fn show(report: &RecoveryReport) {
     }
     print::line("");
     for group in &report.groups {
-        print::line(group);
+        print::lines(group.to_string());
     }
     for namespace in &report.namespaces {
-        print::line(namespace);
+        print::lines(namespace.to_string());
     }
+    print::lines(report.access.to_string());
     for note in &report.notes {
         print::line(format!("note: {note}"));
     }
     print::lines(match report.is_complete() {
         true => "\nEvery acknowledged write is there.",
-        false => "\nOther nodes may have acknowledged writes that are missing, as listed above.",
+        false => "\nAcknowledged writes may be missing, as listed above.",
     });
 }
 

@@ -1,25 +1,30 @@
 //! Opens the data directory of a stopped node, and notes what of it is damaged.
 //!
-//! Promises: nothing in the directory is changed. Damaged files are listed and left out, and the rest
-//! stays readable. A directory that a running node uses is refused.
+//! Promises: nothing in the directory is changed. Damaged files are listed, and the rest stays
+//! readable. The log replaces a damaged checkpoint if it can; else the readable blocks are used.
+//! A directory that a running node uses is refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::Serialize;
 
 use super::RecoveryError;
+use super::salvage::Context;
+use super::salvage::ranges::KeyRange;
 use tetrarch_consensus::membership::identity::Identity;
-use tetrarch_consensus::raft::offline::apply_log;
-use tetrarch_eventual::{OfflineShard, short_incarnation};
+use tetrarch_consensus::raft::offline::metadata_at;
+use tetrarch_eventual::{OfflineShard, short_incarnation, storage_group_id};
 use tetrarch_model::eventual::Member;
 use tetrarch_model::{CATALOG_KEY, GroupId, NodeId};
 use tetrarch_placement::{Catalog, Mode, NamespaceEntry};
+use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{DirectoryLock, Env, causes};
-use tetrarch_storage::checkpoint::{ExaminedCheckpoint, examine};
+use tetrarch_storage::checkpoint::{ExaminedCheckpoint, SalvagedCheckpoint, examine, salvage};
 use tetrarch_storage::disk::OfflineDisk;
 use tetrarch_storage::log::OfflineLog;
 use tetrarch_storage::state::{StateMetrics, StateOptions};
@@ -43,6 +48,8 @@ pub struct NodeDirectory {
     pub(super) identity: Option<Identity>,
     pub(super) log: OfflineLog,
     pub(super) checkpoints: Vec<ExaminedCheckpoint>,
+    /// What is readable of the damaged checkpoints that are needed, by group.
+    salvaged: BTreeMap<u64, (PathBuf, SalvagedCheckpoint)>,
     pub(super) damage: Vec<Damage>,
     env: Env,
     /// Held while another process must not start a node here.
@@ -113,15 +120,30 @@ impl NodeDirectory {
                 damage.push(Damage { group, reason: causes(found) });
             }
         }
+        let of_groups = checkpoints.chunk_by(|one, other| one.group == other.group);
+        let salvaged = of_groups.filter_map(|files| salvage_newest(&*disk, &log, files)).collect();
         let (root, env) = (root.to_owned(), env.clone());
-        Ok(Self { root, identity, log, checkpoints, damage, env, lock })
+        Ok(Self { root, identity, log, checkpoints, salvaged, damage, env, lock })
+    }
+
+    /// Returns the ranges of rows that the checkpoint of a group or a shard lacks.
+    pub(super) fn lost(&self, group: u64) -> &[KeyRange] {
+        self.salvaged.get(&group).map_or(&[], |(_, found)| &found.lost)
+    }
+
+    pub(super) fn context<'a>(&self, catalog: Option<&'a Catalog>) -> Context<'a> {
+        Context { catalog, wall_ms: self.env.clock.wall_ms() }
     }
 
     /// Opens the state of all groups as the checkpoints have it. New checkpoints go to `new`.
     pub(super) fn state(&self, new: Option<Arc<dyn Disk>>) -> Result<State, StorageError> {
         let damaged = self.checkpoints.iter().filter(|checkpoint| checkpoint.damage.is_some());
         let hidden = damaged.map(|checkpoint| checkpoint.path.clone()).collect();
-        let disk = Arc::new(OfflineDisk::new(&self.root, hidden, new));
+        let mut disk = OfflineDisk::new(&self.root, hidden, new);
+        for (path, found) in self.salvaged.values() {
+            disk.replace(path, Arc::clone(&found.file));
+        }
+        let disk = Arc::new(disk);
         let metrics = StateMetrics::new(&Metrics::default());
         // Without a directory for the working index, no thread is started and nothing is written.
         State::open(disk, None, StateOptions::default(), &self.env, metrics, &|_progress| {})
@@ -145,18 +167,15 @@ impl NodeDirectory {
             let state = self.log.state(*group);
             state.last_index.is_some() || state.purged.is_some()
         });
-        let linearizable = |group: &u64| *group < tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
+        let linearizable = |group: &u64| *group < EVENTUAL_GROUP_BASE;
         checkpoints.chain(logged).filter(linearizable).map(GroupId).collect()
     }
 
     /// Returns the catalog as this directory has it, with all entries of its log.
     pub(super) fn catalog(&self) -> Result<Option<Catalog>, RecoveryError> {
-        let failed = |source| RecoveryError::Replica { group: 0, source };
         let state = self.state(None)?;
-        apply_log(&self.log, &state, GroupId::SYSTEM).map_err(failed)?;
-        let stored = state.get(GroupId::SYSTEM.0, CATALOG_KEY)?.value;
-        let catalog = stored.map(|bytes| Catalog::decode(&bytes)).transpose();
-        catalog.map_err(|error| RecoveryError::Catalog(error.to_string()))
+        self.apply_log(&state, GroupId::SYSTEM, self.context(None))?;
+        stored_catalog(&state)
     }
 
     /// Returns the shard of an eventual namespace, with all entries of its log. `state` has the
@@ -167,6 +186,16 @@ impl NodeDirectory {
         name: &str,
         entry: &NamespaceEntry,
     ) -> Result<OfflineShard, RecoveryError> {
+        self.shard_with_lost(state, name, entry).map(|(shard, _lost)| shard)
+    }
+
+    /// Returns the shard like [`NodeDirectory::shard`], and the ranges of cells that it lacks.
+    pub(super) fn shard_with_lost(
+        &self,
+        state: &State,
+        name: &str,
+        entry: &NamespaceEntry,
+    ) -> Result<(OfflineShard, Vec<KeyRange>), RecoveryError> {
         let data_type = entry.data_type.filter(|_| entry.mode == Mode::Eventual);
         let data_type =
             data_type.ok_or_else(|| RecoveryError::UnknownNamespace(name.to_owned()))?;
@@ -177,9 +206,45 @@ impl NodeDirectory {
                     short_incarnation: short_incarnation(identity.incarnation),
                 }
             });
-        OfflineShard::open(state, &self.log, entry.id, data_type, member)
-            .map_err(|source| RecoveryError::Shard { namespace: name.to_owned(), source })
+        let opened = match self.lost(storage_group_id(entry.id)) {
+            [] => OfflineShard::open(state, &self.log, entry.id, data_type, member)
+                .map(|shard| (shard, Vec::new())),
+            lost => OfflineShard::open_damaged(state, &self.log, entry.id, data_type, member, lost),
+        };
+        opened.map_err(|source| RecoveryError::Shard { namespace: name.to_owned(), source })
     }
+}
+
+/// Returns the catalog in the rows of group 0.
+pub(super) fn stored_catalog(state: &State) -> Result<Option<Catalog>, RecoveryError> {
+    let stored = state.get(GroupId::SYSTEM.0, CATALOG_KEY)?.value;
+    let catalog = stored.map(|bytes| Catalog::decode(&bytes)).transpose();
+    catalog.map_err(|error| RecoveryError::Catalog(error.to_string()))
+}
+
+/// Returns what is readable of the first of a group's checkpoints, if it is damaged and the log cannot
+/// replace it.
+fn salvage_newest(
+    disk: &dyn Disk,
+    log: &OfflineLog,
+    files: &[ExaminedCheckpoint],
+) -> Option<(u64, (PathBuf, SalvagedCheckpoint))> {
+    let newest = files.first().filter(|file| file.damage.is_some())?;
+    let ExaminedCheckpoint { group, index, .. } = *newest;
+    let whole = files.iter().find(|file| file.damage.is_none()).map(|file| file.index);
+    let logged = log.state(group);
+    let is_logged = logged.purged.map(|purged| purged.index) <= whole
+        && log.last_readable(group) >= Some(index);
+    if is_logged || whole == Some(index) {
+        return None;
+    }
+    let is_raft = group < EVENTUAL_GROUP_BASE;
+    let metadata = if is_raft { metadata_at(log, GroupId(group), index) } else { Bytes::new() };
+    let found = salvage(disk, newest, metadata)?;
+    // Nothing can be applied to group 0 without the catalog.
+    let lacks_catalog = group == GroupId::SYSTEM.0
+        && found.lost.iter().any(|range| range.contains(&Bytes::from_static(CATALOG_KEY)));
+    (!lacks_catalog).then(|| (group, (newest.path.clone(), found)))
 }
 
 fn lock(root: &Path) -> Result<Option<DirectoryLock>, RecoveryError> {

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::directory::{Damage, NodeDirectory, names};
 use super::{RecoveryError, keys};
-use tetrarch_consensus::raft::offline::{EntryId, LastVote, OfflineReplica, apply_log};
+use tetrarch_consensus::raft::offline::{EntryId, LastVote, OfflineReplica};
 use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_placement::{Catalog, Mode, NodeState};
 use tetrarch_runtime::causes;
@@ -125,7 +125,7 @@ impl NodeDirectory {
         let mut state = self.state(None)?;
         let (mut groups, mut keys) = (Vec::new(), BTreeMap::new());
         for group in self.groups() {
-            match self.describe(&state, group, &mut keys) {
+            match self.describe(&state, group, catalog.as_ref(), &mut keys) {
                 Ok((report, missing)) => {
                     damage.extend(missing);
                     groups.push(report);
@@ -180,11 +180,12 @@ impl NodeDirectory {
         &self,
         state: &State,
         group: GroupId,
+        catalog: Option<&Catalog>,
         keys: &mut BTreeMap<NamespaceId, u64>,
     ) -> Result<(GroupReport, Option<Damage>), RecoveryError> {
         let failed = |source| RecoveryError::Replica { group: group.0, source };
         let replica = OfflineReplica::read(&self.log, state, group).map_err(failed)?;
-        apply_log(&self.log, state, group).map_err(failed)?;
+        self.apply_log(state, group, self.context(catalog))?;
         let mut count = 0;
         let all = keys::data_rows(None, b"");
         keys::for_each_row(state, group, all, &mut |namespace, _key, _row| {

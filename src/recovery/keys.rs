@@ -9,7 +9,6 @@ use bytes::Bytes;
 
 use super::RecoveryError;
 use super::directory::{NodeDirectory, names};
-use tetrarch_consensus::raft::offline::apply_log;
 use tetrarch_model::eventual::{KeyContent, KeyView, Sibling};
 use tetrarch_model::{GroupId, NamespaceId, Row, end_of_prefix, rows, split_data_key};
 use tetrarch_placement::Mode;
@@ -83,8 +82,7 @@ impl NodeDirectory {
         }
         for group in groups.into_iter().filter(|id| selection.group.is_none_or(|only| only == id.0))
         {
-            let failed = |source| RecoveryError::Replica { group: group.0, source };
-            apply_log(&self.log, &state, group).map_err(failed)?;
+            self.apply_log(&state, group, self.context(catalog.as_ref()))?;
             let range = data_rows(namespace, &selection.prefix);
             for_each_row(&state, group, range, &mut |id, key, row| {
                 if !key.starts_with(&selection.prefix) {

@@ -9,6 +9,7 @@
 //! Relies on: `storage`, `consensus` and `eventual` for the files, and on the caller to ask the operator
 //! before [`RecoveryPlan::write`].
 
+mod access;
 mod directory;
 mod error;
 mod inspect;
@@ -17,9 +18,13 @@ mod loss;
 mod numbers;
 mod owner;
 mod plan;
+mod salvage;
+mod shards;
+mod source;
 mod survivor;
 mod write;
 
+pub use access::AccessReport;
 pub use directory::{Damage, NodeDirectory};
 pub use error::RecoveryError;
 pub use inspect::{
@@ -29,3 +34,4 @@ pub use keys::{KeySelection, StoredKey};
 pub use loss::{EventualLoss, GroupLoss, Missing, RecoveryReport, SourceReport, WriterReport};
 pub use owner::{DirectoryOwner, Origin};
 pub use plan::{RecoveryPlan, RecoveryRequest};
+pub use salvage::{KeyBound, KeyName, LostKeys, LostRange, OlderValues, UncertainKey};

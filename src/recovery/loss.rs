@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::Damage;
+use super::{AccessReport, Damage, LostKeys};
 
 /// What a recovery keeps, and what may be missing.
 #[derive(Clone, Debug, Serialize)]
@@ -22,6 +22,8 @@ pub struct RecoveryReport {
     pub groups: Vec<GroupLoss>,
     /// The eventual namespaces.
     pub namespaces: Vec<EventualLoss>,
+    /// Who can use the new cluster.
+    pub access: AccessReport,
     /// Other things that an operator has to know.
     pub notes: Vec<String>,
 }
@@ -66,6 +68,8 @@ pub struct GroupLoss {
     pub keys: u64,
     /// What the directories say about it.
     pub reason: String,
+    /// What a damaged checkpoint has cost. If it names keys, `complete_to` is `None`.
+    pub lost: Option<LostKeys>,
 }
 
 /// What may be missing of an eventual namespace.
@@ -79,6 +83,8 @@ pub struct EventualLoss {
     pub complete: Vec<u64>,
     /// Of the other nodes: the last write of each that had arrived.
     pub writers: Vec<WriterReport>,
+    /// What a damaged checkpoint has cost. If it names keys, `complete` and `writers` are empty.
+    pub lost: Option<LostKeys>,
 }
 
 /// The last write of a node that had arrived in an eventual namespace.
@@ -101,7 +107,19 @@ impl RecoveryReport {
 impl fmt::Display for GroupLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { group, reason, keys, .. } = self;
+        let lost = self.lost.as_ref().filter(|lost| lost.has_keys());
         match (self.missing, self.complete_to) {
+            _ if lost.is_some() => {
+                write!(f, "group {group}: SOME OF ITS KEYS ARE DAMAGED; of the others ")?;
+                match lost.map(|lost| (lost.are_others_complete, lost.others_complete_to)) {
+                    Some((true, _)) => f.write_str("nothing is missing")?,
+                    Some((_, Some(index))) => {
+                        write!(f, "writes after index {index} may be missing")?;
+                    }
+                    _ => f.write_str("any write may be missing")?,
+                }
+                write!(f, ": {reason}")?;
+            }
             (Missing::Nothing, _) => write!(f, "group {group}: nothing is missing: {reason}")?,
             (Missing::Later, Some(index)) => {
                 write!(f, "group {group}: writes after index {index} may be missing: {reason}")?;
@@ -113,12 +131,59 @@ impl fmt::Display for GroupLoss {
                 return write!(f, "group {group}: ALL ITS KEYS ARE LOST: {reason}");
             }
         }
-        write!(f, " ({keys} keys)")
+        write!(f, " ({keys} keys)")?;
+        self.lost.iter().try_for_each(|lost| lost.fmt(f))
     }
 }
 
 impl fmt::Display for EventualLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.lost.as_ref().filter(|lost| lost.has_keys()) {
+            None => self.describe_writes(f)?,
+            Some(lost) => {
+                let others = match lost.are_others_complete {
+                    true => "nothing is missing",
+                    false => "the last writes may be missing",
+                };
+                let namespace = &self.namespace;
+                write!(
+                    f,
+                    "namespace {namespace}: SOME OF ITS KEYS ARE DAMAGED; of the others {others}"
+                )?;
+            }
+        }
+        self.lost.iter().try_for_each(|lost| lost.fmt(f))
+    }
+}
+
+impl GroupLoss {
+    /// Adds what a damaged checkpoint has cost.
+    pub(super) fn with_lost(mut self, mut lost: Option<LostKeys>) -> Self {
+        if let Some(lost) = &mut lost {
+            lost.are_others_complete = self.missing == Missing::Nothing;
+            lost.others_complete_to = self.complete_to;
+            if lost.has_keys() {
+                (self.missing, self.complete_to) = (Missing::Later, None);
+            }
+        }
+        Self { lost, ..self }
+    }
+}
+
+impl EventualLoss {
+    /// Adds what a damaged checkpoint has cost.
+    pub(super) fn with_lost(mut self, mut lost: Option<LostKeys>) -> Self {
+        if let Some(lost) = &mut lost {
+            lost.are_others_complete = self.missing == Missing::Nothing;
+            if lost.has_keys() {
+                (self.missing, self.complete, self.writers) =
+                    (Missing::Later, Vec::new(), Vec::new());
+            }
+        }
+        Self { lost, ..self }
+    }
+
+    fn describe_writes(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { namespace, complete, writers, .. } = self;
         let nodes =
             |nodes: &[u64]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");

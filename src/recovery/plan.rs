@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use super::directory::NodeDirectory;
-use super::loss::{RecoveryReport, SourceReport};
+use super::directory::{NodeDirectory, stored_catalog};
+use super::loss::{GroupLoss, Missing, RecoveryReport, SourceReport};
+use super::source::Source;
 use super::survivor::{Survivor, UnknownNamespaces, best, eventual_loss, group_loss};
-use super::{Damage, RecoveryError, write};
+use super::{AccessReport, Damage, RecoveryError, write};
 use tetrarch_consensus::membership::identity::BootstrapRecord;
 use tetrarch_consensus::membership::rollback_detector::noted_lsns;
 use tetrarch_consensus::raft::offline::OfflineReplica;
@@ -37,8 +38,10 @@ pub struct RecoveryPlan {
     pub(super) only: OnlyNode,
     /// The catalog of the new cluster.
     pub(super) catalog: Catalog,
-    /// The directory from which each group is taken; `None` for a group that is lost.
-    pub(super) sources: BTreeMap<GroupId, Option<usize>>,
+    /// The catalog of the lost cluster.
+    pub(super) old: Catalog,
+    /// From where each group is taken; `None` for a group that is lost.
+    pub(super) sources: BTreeMap<GroupId, Option<Source>>,
     pub(super) origin: LogOrigin,
     pub(super) env: Env,
     report: RecoveryReport,
@@ -76,11 +79,7 @@ impl RecoveryPlan {
         for (directory, damage) in directories.iter().zip(&mut damage) {
             survivors.extend(Survivor::read(directory, damage)?);
         }
-        let old = match best(&survivors, GroupId::SYSTEM) {
-            Some(at) => survivors.get(at).map(|survivor| survivor.directory.catalog()),
-            None => None,
-        };
-        let old = old.transpose()?.flatten().ok_or(RecoveryError::NoCatalog)?;
+        let old = old_catalog(&survivors)?;
         let replicas = survivors.iter().flat_map(|survivor| survivor.replicas.values());
         let is_any_lost = old.groups.keys().any(|group| best(&survivors, *group).is_none());
         let skipped = if is_any_lost { SKIPPED_FOR_LOST_GROUP } else { 0 };
@@ -90,8 +89,8 @@ impl RecoveryPlan {
         let mut unknown = UnknownNamespaces::new();
         let (mut sources, mut groups) = (BTreeMap::new(), Vec::new());
         for group in old.groups.keys() {
-            let source = best(&survivors, *group);
-            groups.push(group_loss(&old, &survivors, *group, source, &mut unknown)?);
+            let source = Source::choose(&survivors, *group);
+            groups.push(group_loss(&old, &survivors, *group, source.as_ref(), &mut unknown)?);
             sources.insert(*group, source);
         }
         let (cluster, ids) = (ClusterId(env.rng.next()), unknown.keys().copied().collect());
@@ -100,7 +99,7 @@ impl RecoveryPlan {
             .map_err(RecoveryError::Catalog)?;
         let mut namespaces = Vec::new();
         for (name, entry) in catalog.namespaces.iter().filter(|(_, e)| e.mode == Mode::Eventual) {
-            namespaces.push(eventual_loss(&old, &survivors, name, entry, &mut damage));
+            namespaces.push(eventual_loss(&old, &survivors, name, entry, &mut damage)?);
         }
         drop(survivors);
         let source_reports =
@@ -113,18 +112,37 @@ impl RecoveryPlan {
             cluster: cluster.to_string(),
             node: only.node.0,
             from: source_reports.collect(),
+            access: AccessReport::of(&catalog, has_whole_catalog(&groups)),
             groups,
             namespaces,
             notes: notes(&catalog, &unknown),
         };
         let env = env.clone();
-        Ok(Self { data_dir, directories, only, catalog, sources, origin, env, report })
+        Ok(Self { data_dir, directories, only, catalog, old, sources, origin, env, report })
     }
 
     /// Returns what is kept and what may be missing.
     pub fn report(&self) -> &RecoveryReport {
         &self.report
     }
+}
+
+/// Returns the catalog of the lost cluster.
+fn old_catalog(survivors: &[Survivor<'_>]) -> Result<Catalog, RecoveryError> {
+    let source = Source::choose(survivors, GroupId::SYSTEM).ok_or(RecoveryError::NoCatalog)?;
+    let directories = survivors.iter().map(|survivor| survivor.directory);
+    let states = directories.clone().map(|directory| directory.state(None));
+    let states = states.collect::<Result<Vec<_>, _>>()?;
+    let opened: Vec<_> = directories.zip(&states).collect();
+    let context = opened.first().ok_or(RecoveryError::NoCatalog)?.0.context(None);
+    let (state, _doubts) = source.build(&opened, GroupId::SYSTEM, context)?;
+    stored_catalog(state)?.ok_or(RecoveryError::NoCatalog)
+}
+
+/// Returns whether the catalog has exactly the acknowledged changes.
+fn has_whole_catalog(groups: &[GroupLoss]) -> bool {
+    let system = groups.iter().find(|group| group.group == GroupId::SYSTEM.0);
+    system.is_some_and(|group| group.missing == Missing::Nothing && group.lost.is_none())
 }
 
 /// Checks that no old directory is named twice, and that the new one is in none of them.

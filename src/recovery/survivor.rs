@@ -11,8 +11,9 @@ use std::ops::Bound;
 
 use super::directory::NodeDirectory;
 use super::loss::{EventualLoss, GroupLoss, Missing, WriterReport};
-use super::{Damage, RecoveryError};
-use tetrarch_consensus::raft::offline::{EntryId, LastVote, OfflineReplica, apply_log};
+use super::source::Source;
+use super::{Damage, LostKeys, RecoveryError, shards};
+use tetrarch_consensus::raft::offline::{EntryId, LastVote, OfflineReplica};
 use tetrarch_eventual::{not_received, storage_group_id};
 use tetrarch_model::eventual::{Dot, Vector};
 use tetrarch_model::{GroupId, NamespaceId, NamespaceUsage, NodeId, rows};
@@ -67,6 +68,11 @@ impl<'a> Survivor<'a> {
     }
 }
 
+/// Returns each directory with the state that has its checkpoints.
+pub(super) fn opened<'a>(survivors: &'a [Survivor<'_>]) -> Vec<(&'a NodeDirectory, &'a State)> {
+    survivors.iter().map(|survivor| (survivor.directory, &survivor.state)).collect()
+}
+
 /// Returns whether a replica of an intact directory has every entry that it ever acknowledged.
 fn has_all_acknowledged(replica: &OfflineReplica, counts_from: Option<u64>) -> bool {
     let last = replica.last.map_or(0, |last| last.index);
@@ -98,11 +104,14 @@ pub(super) fn group_loss(
     catalog: &Catalog,
     survivors: &[Survivor<'_>],
     group: GroupId,
-    source: Option<usize>,
+    source: Option<&Source>,
     unknown: &mut UnknownNamespaces,
 ) -> Result<GroupLoss, RecoveryError> {
-    let source = source.and_then(|at| survivors.get(at));
-    let Some((source, replica)) = source.and_then(|s| Some((s, s.replicas.get(&group)?))) else {
+    let found = source.and_then(|source| {
+        let newest = survivors.get(source.log)?;
+        Some((source, newest, newest.replicas.get(&group)?))
+    });
+    let Some((source, newest, replica)) = found else {
         let is_there =
             survivors.iter().any(|survivor| survivor.directory.groups().contains(&group));
         let reason = match is_there {
@@ -117,6 +126,7 @@ pub(super) fn group_loss(
             node: None,
             keys: 0,
             reason: reason.to_owned(),
+            lost: None,
         });
     };
     let committed =
@@ -131,11 +141,15 @@ pub(super) fn group_loss(
     let last = replica.last.map(|last| last.index);
     let (missing, complete_to, reason) = match is_complete {
         true => (Missing::Nothing, last, "a majority of its replicas is there".to_owned()),
-        false => (Missing::Later, committed, role(source.node, replica.vote)),
+        false => (Missing::Later, committed, role(newest.node, replica.vote)),
     };
-    let keys = count_keys(catalog, source, group, unknown)?;
-    let node = Some(source.node.0);
-    Ok(GroupLoss { group: group.0, missing, complete_to, kept_to: last, node, keys, reason })
+    let context = newest.directory.context(Some(catalog));
+    let (state, doubts) = source.build(&opened(survivors), group, context)?;
+    let keys = count_keys(catalog, state, group, unknown)?;
+    let (node, kept_to) = (Some(source.base.node.0), last);
+    let loss =
+        GroupLoss { group: group.0, missing, complete_to, kept_to, node, keys, reason, lost: None };
+    Ok(loss.with_lost(LostKeys::of_group(catalog, group, &doubts)))
 }
 
 /// Describes what a node was in a group when it stopped, as far as it knew.
@@ -153,13 +167,10 @@ fn role(node: NodeId, vote: Option<LastVote>) -> String {
 /// Counts the keys of a group, and adds the namespaces that the catalog does not have.
 fn count_keys(
     catalog: &Catalog,
-    source: &Survivor<'_>,
+    state: &State,
     group: GroupId,
     unknown: &mut UnknownNamespaces,
 ) -> Result<u64, RecoveryError> {
-    let failed = |source| RecoveryError::Replica { group: group.0, source };
-    let state = &source.state;
-    apply_log(&source.directory.log, state, group).map_err(failed)?;
     let (from, to) = rows::kind_rows(rows::FIGURES);
     let (from, to) = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
     let (figures, _index) = state.scan(group.0, from, to, usize::MAX)?;
@@ -187,7 +198,7 @@ pub(super) fn eventual_loss(
     name: &str,
     entry: &NamespaceEntry,
     damage: &mut [Vec<Damage>],
-) -> EventualLoss {
+) -> Result<EventualLoss, RecoveryError> {
     let (mut known, mut complete, mut is_readable) = (Vector::default(), BTreeSet::new(), false);
     for (survivor, damage) in survivors.iter().zip(damage) {
         let awaits = not_received(&survivor.directory.log).unwrap_or_default();
@@ -214,7 +225,7 @@ pub(super) fn eventual_loss(
         node: actor.node,
         last_receipt: Dot { actor: *actor, counter: *counter }.to_string(),
     });
-    EventualLoss {
+    let loss = EventualLoss {
         namespace: name.to_owned(),
         missing: match (is_readable, is_complete) {
             (false, _) => Missing::Everything,
@@ -223,7 +234,25 @@ pub(super) fn eventual_loss(
         },
         writers: writers.collect(),
         complete: complete.into_iter().map(|node| node.0).collect(),
+        lost: None,
+    };
+    Ok(loss.with_lost(lost_cells(survivors, name, entry)?))
+}
+
+/// Returns what damaged checkpoints have cost an eventual namespace.
+fn lost_cells(
+    survivors: &[Survivor<'_>],
+    name: &str,
+    entry: &NamespaceEntry,
+) -> Result<Option<LostKeys>, RecoveryError> {
+    let directories = survivors.iter().map(|survivor| survivor.directory);
+    if directories.clone().all(|directory| directory.lost(storage_group_id(entry.id)).is_empty()) {
+        return Ok(None);
     }
+    let states = directories.clone().map(|directory| directory.state(None));
+    let states = states.collect::<Result<Vec<_>, _>>()?;
+    let merged = shards::merge(&directories.zip(&states).collect::<Vec<_>>(), name, entry)?;
+    Ok(merged.and_then(|merged| LostKeys::of_shard(name, &merged.doubts)))
 }
 
 #[cfg(test)]

@@ -13,9 +13,10 @@ use super::RecoveryError;
 use super::numbers::NewStart;
 use super::plan::LogOrigin;
 use super::plan::RecoveryPlan;
+use super::shards::{Merged, merge};
 use tetrarch_consensus::membership::identity::{BootstrapRecord, FoundingMember, Identity};
-use tetrarch_consensus::raft::offline::{self, EntryId, apply_log};
-use tetrarch_eventual::{LogStart, OfflineShard, begin_log, storage_group_id};
+use tetrarch_consensus::raft::offline::{self, EntryId};
+use tetrarch_eventual::{LogStart, begin_log, storage_group_id};
 use tetrarch_model::floor::IndexOffset;
 use tetrarch_model::recovery::first_index_after;
 use tetrarch_model::{CATALOG_KEY, CodecError, Effect, GroupId, NamespaceId, NamespaceUsage, rows};
@@ -108,24 +109,27 @@ impl RecoveryPlan {
     /// Writes a checkpoint of each group.
     fn write_groups(&self, disk: &Arc<dyn Disk>) -> Result<(), RecoveryError> {
         let failed = |source| RecoveryError::Write { path: self.data_dir.clone(), source };
-        for (at, directory) in self.directories.iter().enumerate() {
-            let state = directory.state(Some(Arc::clone(disk)))?;
-            for (group, source) in &self.sources {
-                if *source == Some(at) {
-                    apply_log(&directory.log, &state, *group)
-                        .map_err(|source| RecoveryError::Replica { group: group.0, source })?;
-                } else if source.is_some() || at > 0 {
-                    continue;
-                } else {
-                    // A lost group begins without rows, also where some of them are readable.
-                    state.drop_group(group.0)?;
-                }
-                let effects = self.effects(&state, *group)?;
-                offline::start_over(&state, *group, self.first_entry(), effects).map_err(failed)?;
-                state.checkpoint(group.0).map_err(failed)?;
-            }
+        let states = self.open_states(disk)?;
+        let opened: Vec<_> = self.directories.iter().zip(&states).collect();
+        let Some((first, first_state)) = opened.first() else { return Ok(()) };
+        for (group, source) in &self.sources {
+            let state = if let Some(source) = source {
+                source.build(&opened, *group, first.context(Some(&self.old)))?.0
+            } else {
+                // A lost group begins without rows, also where some of them are readable.
+                first_state.drop_group(group.0)?;
+                first_state
+            };
+            let effects = self.effects(state, *group)?;
+            offline::start_over(state, *group, self.first_entry(), effects).map_err(failed)?;
+            state.checkpoint(group.0).map_err(failed)?;
         }
         Ok(())
+    }
+
+    /// Opens the state of each directory. New checkpoints go to `disk`.
+    fn open_states(&self, disk: &Arc<dyn Disk>) -> Result<Vec<State>, StorageError> {
+        self.directories.iter().map(|directory| directory.state(Some(Arc::clone(disk)))).collect()
     }
 
     /// Returns the changes of a group's rows: the new catalog, and revisions that nobody has seen.
@@ -170,25 +174,14 @@ impl RecoveryPlan {
         disk: &Arc<dyn Disk>,
     ) -> Result<Vec<(NamespaceId, LogStart)>, RecoveryError> {
         let failed = |source| RecoveryError::Write { path: self.data_dir.clone(), source };
-        let open = self.directories.iter().map(|directory| directory.state(Some(Arc::clone(disk))));
-        let states = open.collect::<Result<Vec<_>, _>>()?;
+        let states = self.open_states(disk)?;
+        let opened: Vec<_> = self.directories.iter().zip(&states).collect();
         let mut written = Vec::new();
         let namespaces = self.catalog.namespaces.iter().filter(|(_, e)| e.mode == Mode::Eventual);
         for (name, entry) in namespaces {
             let group = storage_group_id(entry.id);
             let broken = |source| RecoveryError::Shard { namespace: name.clone(), source };
-            let mut merged: Option<(&State, OfflineShard)> = None;
-            for (directory, state) in self.directories.iter().zip(&states) {
-                // The report has named the directory in which it cannot be read.
-                let Ok(shard) = directory.shard(state, name, entry) else { continue };
-                if let Some((_, first)) = &merged {
-                    first.merge(&shard).map_err(broken)?;
-                    state.drop_group(group)?;
-                } else {
-                    merged = Some((state, shard));
-                }
-            }
-            let Some((state, shard)) = merged else { continue };
+            let Some(Merged { state, shard, .. }) = merge(&opened, name, entry)? else { continue };
             let start = shard.start_over(self.first_entry().index).map_err(broken)?;
             state.checkpoint(group).map_err(failed)?;
             written.push((entry.id, start));

@@ -1,0 +1,148 @@
+//! Makes the rows of a group agree with each other after some of them were lost.
+//!
+//! Promises: afterwards the usage of each namespace equals its data rows, every key and every place of a
+//! lock has its lease, and every lease lists and counts its dependents. A key or a place whose lease is
+//! lost is removed and noted, since nothing would ever end it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::Context;
+use super::doubts::{Certainty, Doubts};
+use super::ranges::of_kind;
+use super::rows::{GroupRows, invalid};
+use tetrarch_model::{
+    GroupTotals, LeaseId, LeaseRow, LockRow, NamespaceId, NamespaceUsage, Ownership, Row, codec,
+    rows,
+};
+use tetrarch_storage::StorageError;
+
+/// The bits of a lease's id that are its number.
+const LEASE_NUMBER: u64 = (1 << 49) - 1;
+
+struct Recount<'a> {
+    group: GroupRows<'a>,
+    owned: Ownership,
+    leases: BTreeMap<LeaseId, LeaseRow>,
+}
+
+/// Computes usage, totals and the dependents of leases from the keys, locks and leases. Returns the
+/// highest number in an ETag.
+pub(super) fn recount(
+    group: GroupRows<'_>,
+    context: Context<'_>,
+    doubts: &mut Doubts,
+) -> Result<u64, StorageError> {
+    let owned = group.decoded(rows::OWNED_KEY, Ownership::decode)?.unwrap_or_default();
+    let mut count = Recount { group, owned, leases: BTreeMap::new() };
+    group.for_each(&of_kind(rows::LEASE), &mut |key, row| {
+        let row = LeaseRow { keys: 0, ..LeaseRow::decode(&row).map_err(invalid)? };
+        count.leases.extend(rows::split_lease_key(&key).map(|id| (id, row)));
+        Ok(())
+    })?;
+    group.remove(&of_kind(rows::ATTACHED))?;
+    let highest = count.keys(context, doubts)?;
+    count.locks(doubts)?;
+    count.store_leases(doubts)?;
+    Ok(highest)
+}
+
+impl Recount<'_> {
+    /// Makes a row depend on its lease; returns whether the lease exists.
+    fn attach(&mut self, id: LeaseId, key: &[u8], ordered: bool) -> Result<bool, StorageError> {
+        if !id.is_own() && !self.owned.owns(id.slot()) {
+            // The leader asks the owner group whether such a lease is alive.
+            let at = self.group.state.applied_index(self.group.group.0);
+            let remote = LeaseRow { ttl_ms: 0, granted: at, renewed: at, remote: true, keys: 0 };
+            self.leases.entry(id).or_insert(remote);
+        }
+        let Some(lease) = self.leases.get_mut(&id) else { return Ok(false) };
+        lease.keys += 1;
+        self.group.put(&rows::attached_key(id, key), Some(codec::seal(&ordered, &[])))?;
+        Ok(true)
+    }
+
+    fn keys(&mut self, context: Context<'_>, doubts: &mut Doubts) -> Result<u64, StorageError> {
+        let (group, mut highest) = (self.group, 0);
+        let mut usage: BTreeMap<NamespaceId, NamespaceUsage> = BTreeMap::new();
+        group.for_each(&of_kind(rows::FIGURES), &mut |key, row| {
+            let counter = NamespaceUsage::decode(&row).map_err(invalid)?.counter;
+            let empty = NamespaceUsage { counter, ..NamespaceUsage::default() };
+            usage.extend(rows::split_usage_key(&key).map(|namespace| (namespace, empty)));
+            Ok(())
+        })?;
+        let ordered = context.ordered();
+        group.for_each(&of_kind(rows::DATA), &mut |row_key, row| {
+            let Some((namespace, key)) = rows::split_data_key(&row_key) else { return Ok(()) };
+            let row = Row::decode(&row).map_err(invalid)?;
+            let (usage, ordered) =
+                (usage.entry(namespace).or_default(), ordered.contains(&namespace));
+            highest = row.write_index.max(highest);
+            if ordered {
+                usage.counter = usage.counter.max(row.revision);
+            }
+            if let Some(lease) = row.lease
+                && !self.attach(lease, &row_key, ordered)?
+            {
+                doubts.set(Bytes::copy_from_slice(&row_key), Certainty::Lost);
+                return group.put(&row_key, None);
+            }
+            usage.keys += 1;
+            usage.bytes += (key.len() + row.value.len()) as u64;
+            Ok(())
+        })?;
+        for (namespace, usage) in usage {
+            let row = (usage != NamespaceUsage::default()).then(|| usage.encode());
+            group.put(&rows::usage_key(namespace), row)?;
+        }
+        Ok(highest)
+    }
+
+    fn locks(&mut self, doubts: &mut Doubts) -> Result<(), StorageError> {
+        let group = self.group;
+        group.for_each(&of_kind(rows::LOCK), &mut |key, row| {
+            let places = LockRow::decode(&row).map_err(invalid)?.queue;
+            let (before, mut queue) = (places.len(), Vec::new());
+            for place in places {
+                if self.attach(place.lease, &key, false)? {
+                    queue.push(place);
+                }
+            }
+            if queue.len() == before {
+                return Ok(());
+            }
+            doubts.doubt(Bytes::copy_from_slice(&key));
+            group.put(&key, (!queue.is_empty()).then(|| LockRow { queue }.encode()))
+        })
+    }
+
+    fn store_leases(self, doubts: &mut Doubts) -> Result<(), StorageError> {
+        let group = self.group;
+        let totals = group.decoded(rows::TOTALS_KEY, GroupTotals::decode)?.unwrap_or_default();
+        let mut totals = GroupTotals { leases: 0, once_records: 0, idempotency_bytes: 0, ..totals };
+        for (id, lease) in &self.leases {
+            // These leases end with their last dependent.
+            let is_over = lease.keys == 0 && (id.is_own() || lease.remote);
+            group.put(&rows::lease_key(*id), (!is_over).then(|| lease.encode()))?;
+            totals.leases += u64::from(!is_over);
+            if id.is_own() {
+                totals.own_newest = totals.own_newest.max(id.0 & LEASE_NUMBER);
+            }
+            if is_over {
+                doubts.set(rows::lease_key(*id), Certainty::Lost);
+            }
+        }
+        group.for_each(&of_kind(rows::LEASE_USER), &mut |key, _user| {
+            let id = key.last_chunk().map(|id| LeaseId(u64::from_be_bytes(*id)));
+            let exists = id.is_some_and(|id| self.leases.contains_key(&id));
+            if exists { Ok(()) } else { group.put(&key, None) }
+        })?;
+        group.for_each(&of_kind(rows::IDEMPOTENCY), &mut |key, row| {
+            totals.once_records += 1;
+            totals.idempotency_bytes += (key.len() + row.len()) as u64;
+            Ok(())
+        })?;
+        group.put(rows::TOTALS_KEY, (totals != GroupTotals::default()).then(|| totals.encode()))
+    }
+}

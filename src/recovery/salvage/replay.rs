@@ -1,0 +1,328 @@
+//! Decides how each entry of the log is applied to rows of which some are lost.
+//!
+//! | the outcome of a write depends on | the write | its key |
+//! |---|---|---|
+//! | known rows only, as that of a plain put or delete | is applied | is known |
+//! | a lost key or lock, as that of a patch or a condition | is left out | stays lost, or is uncertain |
+//! | an uncertain key, or a lost lease, count, epoch or idempotency record | is applied | is uncertain |
+//!
+//! Promises: a row that is called known is the one that the lost cluster had.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::Context;
+use super::doubts::Certainty::{self, Known, Lost, Uncertain};
+use super::doubts::Doubts;
+use super::ranges::{after, of_kind};
+use super::rows::{GroupRows, invalid};
+use tetrarch_model::floor::IndexOffset;
+use tetrarch_model::{
+    Action, Command, Compare, KeyExpiry, KeyOp, KeyReply, LeaseId, LeaseOp, LeaseRow, LockOp,
+    Maintenance, MetadataCache, NamespaceId, NamespaceSpec, Ownership, Precondition, Request,
+    RequestV2, ReturnRow, RowTest, ScopedIdempotencyKey, Txn, TxnOp, WriteOp, end_of_prefix,
+    records, rows,
+};
+use tetrarch_storage::StorageError;
+
+/// The replay of a group's log.
+#[derive(Debug)]
+pub(crate) struct Replay<'a> {
+    group: GroupRows<'a>,
+    context: Context<'a>,
+    pub(crate) doubts: Doubts,
+    /// The idempotency keys of the requests whose outcome is not known.
+    unsettled: BTreeSet<(NamespaceId, Bytes)>,
+    /// The highest number in an ETag, until a lost offset of the group is replaced.
+    highest: Option<u64>,
+}
+
+/// The rows that a request may change, each with what is known of the outcome.
+type Targets = BTreeMap<Bytes, Certainty>;
+
+impl<'a> Replay<'a> {
+    pub(super) fn new(
+        group: GroupRows<'a>,
+        context: Context<'a>,
+        doubts: Doubts,
+        highest: u64,
+    ) -> Self {
+        Self { group, context, doubts, unsettled: BTreeSet::new(), highest: Some(highest) }
+    }
+
+    /// Returns the command to apply in place of the one at an index; `None` to apply nothing.
+    pub(crate) fn rewrite(
+        &mut self,
+        index: u64,
+        bytes: Bytes,
+    ) -> Result<Option<Bytes>, StorageError> {
+        let command = Command::decode(&bytes).map_err(invalid)?;
+        if let Command::Maintenance(work) = &command {
+            self.note_expiry(work)?;
+        }
+        let Some(request) = command.request() else { return Ok(Some(bytes)) };
+        let owned = self.group.decoded(rows::OWNED_KEY, Ownership::decode)?.unwrap_or_default();
+        if request.epoch < owned.epoch || matches!(request.action, Action::Catalog(_)) {
+            return Ok(Some(bytes));
+        }
+        let id = request.idempotency_key.as_ref().map(|key| (key.space, key.key.clone()));
+        if id.as_ref().is_some_and(|id| self.unsettled.contains(id)) {
+            // This attempt or the first one has taken effect.
+            let targets = self.targets(&request.action, Lost)?;
+            self.note_doubts(&request.action, &targets);
+            return Ok(None);
+        }
+        let mut cache = MetadataCache::default();
+        if records::check(&mut cache, &self.group, &command).map_err(invalid)?.is_some() {
+            return Ok(Some(bytes));
+        }
+        let admission = self.admission(request).max(self.numbering(index, &command)?);
+        let targets = self.targets(&request.action, admission)?;
+        self.note_doubts(&request.action, &targets);
+        if targets.values().any(|certainty| *certainty != Known) {
+            self.unsettled.extend(id);
+        }
+        let Some(command) = without_lost(command, &targets) else { return Ok(None) };
+        self.note_outcome(index, &command, &targets)?;
+        Ok(Some(command.encode()))
+    }
+
+    /// Returns whether it is known that the group did not refuse a request for its epoch or its
+    /// idempotency key.
+    fn admission(&self, request: &Request) -> Certainty {
+        // The lost epoch of the group is not above that of the catalog.
+        let is_newest = self.context.catalog.is_some_and(|catalog| request.epoch >= catalog.epoch);
+        let is_routed = is_newest || self.doubts.is_known(rows::OWNED_KEY);
+        let is_new = request.idempotency_key.as_ref().is_none_or(|key| self.has_no_record(key));
+        if is_routed && is_new { Known } else { Uncertain }
+    }
+
+    fn has_no_record(&self, key: &ScopedIdempotencyKey) -> bool {
+        let first = records::row_key(key, None);
+        let end = end_of_prefix(&first).unwrap_or_else(|| after(&first));
+        !self.doubts.touches(&(first..end)) && !self.doubts.touches(&of_kind(rows::IDEMPOTENCY))
+    }
+
+    /// Returns whether a request gets the ETags and tokens that it got in the lost cluster. If it does
+    /// not, it gets higher ones.
+    fn numbering(&mut self, index: u64, command: &Command) -> Result<Certainty, StorageError> {
+        let Command::RequestV2(RequestV2 { floor: floor @ 1.., .. }) = command else {
+            return Ok(Known);
+        };
+        if self.doubts.is_known(rows::OFFSET_KEY) {
+            return Ok(Known);
+        }
+        if let Some(highest) = self.highest.take() {
+            let offset = IndexOffset::above(self.context.number_above(highest.max(*floor)), index);
+            self.group.put(rows::OFFSET_KEY, Some(offset.encode()))?;
+        }
+        Ok(Uncertain)
+    }
+
+    /// Returns the rows that an action may change. None is more certain than `least`.
+    fn targets(&self, action: &Action, least: Certainty) -> Result<Targets, StorageError> {
+        let mut targets = Targets::new();
+        match action {
+            Action::Key(space, op) => {
+                targets.insert(rows::data_key(space.id, &op.key), self.write(space, op));
+            }
+            Action::Many(space, ops) => {
+                let mut rest = Known;
+                for op in ops {
+                    let (key, certainty) =
+                        (rows::data_key(space.id, &op.key), self.write(space, op));
+                    targets.insert(key.clone(), certainty.max(rest));
+                    // The quota, the ids of leases and the size of the reply link it to later writes.
+                    let is_linked = space.quota.is_some() || has_ttl(op) || returns_row(op);
+                    if is_linked && (certainty != Known || !self.doubts.is_known(&key)) {
+                        rest = Uncertain;
+                    }
+                }
+            }
+            Action::Txn(space, txn) => {
+                let certainty = self.transaction(space, txn);
+                targets.extend(
+                    writes(action).map(|op| (rows::data_key(space.id, &op.key), certainty)),
+                );
+            }
+            Action::Lease(op) => {
+                let id = op.id();
+                let certainty = match (op, self.lease(id)) {
+                    // The id of a new lease is random.
+                    (LeaseOp::Grant { .. } | LeaseOp::GrantTo { .. }, Lost) => Known,
+                    (_, certainty) => certainty.min(Uncertain),
+                };
+                targets.insert(rows::lease_key(id), certainty);
+                if matches!(op, LeaseOp::Revoke { .. }) && certainty.max(least) != Known {
+                    targets.extend(self.dependents(id)?.into_iter().map(|key| (key, Uncertain)));
+                }
+            }
+            Action::Lock(space, op) => {
+                let (name, lease) = match op {
+                    LockOp::Acquire { name, lease, .. } => (name, self.lease(*lease)),
+                    LockOp::Release { name, .. } => (name, Known),
+                };
+                let key = rows::lock_key(space.id, name);
+                let certainty = self.doubts.of(&key).max(lease.min(Uncertain));
+                targets.insert(key, certainty);
+            }
+            Action::Catalog(_) => {}
+        }
+        targets.values_mut().for_each(|certainty| *certainty = least.max(*certainty));
+        Ok(targets)
+    }
+
+    fn lease(&self, id: LeaseId) -> Certainty {
+        let is_local = self.context.slots(self.group).iter().any(|slots| slots.contains(id.slot()));
+        // A group accepts the lease of another group without a row for it.
+        if is_local { self.doubts.of(&rows::lease_key(id)) } else { Known }
+    }
+
+    fn write(&self, space: &NamespaceSpec, op: &KeyOp) -> Certainty {
+        let key = self.doubts.of(&rows::data_key(space.id, &op.key));
+        let reads = op.precondition != Precondition::None || matches!(op.op, WriteOp::Patch { .. });
+        let lease = match op.op {
+            WriteOp::Put { expiry: KeyExpiry::Lease(id), .. } => self.lease(id),
+            WriteOp::Put { expiry: KeyExpiry::Ttl(_), .. } => self.doubts.of(rows::TOTALS_KEY),
+            _ => Known,
+        };
+        let is_limited = space.quota.is_some() && op.op != WriteOp::Delete;
+        let quota =
+            if is_limited && self.doubts.inexact.contains(&space.id) { Uncertain } else { Known };
+        (if reads { key } else { Known }).max(lease.min(Uncertain)).max(quota)
+    }
+
+    fn transaction(&self, space: &NamespaceSpec, txn: &Txn) -> Certainty {
+        let read = |key: &[u8]| self.doubts.of(&rows::data_key(space.id, key)).min(Uncertain);
+        let step = |step: &TxnOp| match step {
+            TxnOp::Write(op) if returns_row(op) => self.write(space, op).max(read(&op.key)),
+            TxnOp::Write(op) => self.write(space, op),
+            // Its value counts for the size of the reply.
+            TxnOp::Get { key, .. } => read(key),
+        };
+        let steps = txn.then.iter().chain(&txn.or_else).map(step);
+        let tests = txn.compare.iter().map(|compare| self.test(space, compare));
+        tests.chain(steps).max().unwrap_or(Known)
+    }
+
+    fn test(&self, space: &NamespaceSpec, compare: &Compare) -> Certainty {
+        let key = rows::data_key(space.id, &compare.key);
+        // A put over a lost key has begun to count its versions again.
+        let may_differ = match compare.test {
+            RowTest::Exists(_) | RowTest::Tag(_) | RowTest::Value(..) => false,
+            RowTest::Revision(..) => space.ordered,
+            RowTest::Created(..) | RowTest::Version(..) => true,
+        };
+        let differs = may_differ
+            && self.doubts.inexact.contains(&space.id)
+            && self.doubts.written.contains(&key);
+        self.doubts.of(&key).max(if differs { Uncertain } else { Known })
+    }
+
+    /// Notes the rows whose change is not known.
+    fn note_doubts(&mut self, action: &Action, targets: &Targets) {
+        let unknown = targets.iter().filter(|(_, certainty)| **certainty != Known);
+        for (key, _) in unknown.clone() {
+            self.doubts.doubt(key.clone());
+        }
+        if unknown.count() > 0 && writes(action).any(has_ttl) {
+            self.doubts.doubt(Bytes::from_static(rows::TOTALS_KEY));
+        }
+    }
+
+    /// Notes the rows that a command is about to replace.
+    fn note_outcome(
+        &mut self,
+        index: u64,
+        command: &Command,
+        targets: &Targets,
+    ) -> Result<(), StorageError> {
+        let mut cache = MetadataCache::default();
+        let outcome = tetrarch_model::apply(&mut cache, &self.group, index, command);
+        let outcome = outcome.map_err(invalid)?;
+        let mut changed: Vec<Bytes> = outcome.effects.into_iter().map(|it| it.key).collect();
+        let action = command.request().map(|request| &request.action);
+        if let Some(action @ (Action::Key(space, _) | Action::Many(space, _))) = action {
+            // The delete of a lost key has no effect here, but the key is known to be absent.
+            let replies = writes(action).zip(outcome.reply.key_replies());
+            let deleted = replies.filter(|(_, reply)| matches!(reply, KeyReply::Deleted { .. }));
+            changed.extend(deleted.map(|(op, _)| rows::data_key(space.id, &op.key)));
+        }
+        for key in changed {
+            let Some(certainty) = targets.get(&key) else { continue };
+            if rows::split_data_key(&key).is_some() {
+                self.doubts.written.insert(key.clone());
+            }
+            self.doubts.set(key, *certainty);
+        }
+        Ok(())
+    }
+
+    /// Notes the keys of the leases that may end here and not in the lost cluster, or the reverse.
+    fn note_expiry(&mut self, work: &Maintenance) -> Result<(), StorageError> {
+        for (id, renewed) in &work.expired_leases {
+            let key = rows::lease_key(*id);
+            let Some(lease) = self.group.decoded(&key, LeaseRow::decode)? else { continue };
+            // A lock that passes to its next holder renews a lease.
+            let locks = of_kind(rows::LOCK);
+            let may_lack_renewal = self.doubts.touches(&locks)
+                || self.doubts.marks.range(locks).next().is_some()
+                || self.doubts.is_in_lost(&key);
+            if !self.doubts.is_known(&key) || (may_lack_renewal && lease.renewed != *renewed) {
+                self.dependents(*id)?.into_iter().for_each(|key| self.doubts.doubt(key));
+                self.doubts.doubt(key);
+            }
+        }
+        Ok(())
+    }
+
+    fn dependents(&self, id: LeaseId) -> Result<Vec<Bytes>, StorageError> {
+        let ((from, to), mut found) = (rows::attached_rows(id), Vec::new());
+        self.group.for_each(&(from..to), &mut |attached, _ordered| {
+            found
+                .extend(rows::split_attached_key(&attached).map(|it| Bytes::copy_from_slice(it.1)));
+            Ok(())
+        })?;
+        Ok(found)
+    }
+}
+
+/// Returns a command without the writes that depend on a lost row; `None` if nothing is left.
+fn without_lost(mut command: Command, targets: &Targets) -> Option<Command> {
+    if targets.values().all(|certainty| *certainty != Lost) {
+        return Some(command);
+    }
+    let (Command::Request(request) | Command::RequestV2(RequestV2 { request, .. })) = &mut command
+    else {
+        return None;
+    };
+    let Action::Many(space, ops) = &mut request.action else { return None };
+    ops.retain(|op| targets.get(&rows::data_key(space.id, &op.key)) != Some(&Lost));
+    // Its record would have the reply to another request.
+    request.idempotency_key = None;
+    Some(command)
+}
+
+/// Returns the writes of an action, those of both branches of a transaction included.
+fn writes(action: &Action) -> impl Iterator<Item = &KeyOp> {
+    let (ops, txn) = match action {
+        Action::Key(_, op) => (std::slice::from_ref(op), None),
+        Action::Many(_, ops) => (&ops[..], None),
+        Action::Txn(_, txn) => (&[][..], Some(txn)),
+        Action::Catalog(_) | Action::Lease(_) | Action::Lock(..) => (&[][..], None),
+    };
+    let steps = txn.into_iter().flat_map(|txn| txn.then.iter().chain(&txn.or_else));
+    ops.iter().chain(steps.filter_map(|step| match step {
+        TxnOp::Write(op) => Some(op),
+        TxnOp::Get { .. } => None,
+    }))
+}
+
+const fn has_ttl(op: &KeyOp) -> bool {
+    matches!(op.op, WriteOp::Put { expiry: KeyExpiry::Ttl(_), .. })
+}
+
+fn returns_row(op: &KeyOp) -> bool {
+    op.return_row != ReturnRow::Nothing || matches!(op.op, WriteOp::Patch { .. })
+}
