@@ -109,6 +109,7 @@ fn shard_settings(
         is_reader: readers.contains(&me),
         limits: entry.limits,
         access_mode: match entry.active_switch() {
+            None if catalog.restores.is_closed(entry.id) => AccessMode::Closed,
             None => AccessMode::ReadWrite,
             Some(switch) if switch.is_sealed() => AccessMode::Closed,
             Some(_) => AccessMode::ReadOnly,

@@ -91,26 +91,32 @@ impl Access {
         }
     }
 
+    /// Decides about a namespace. The alias of a restore matches `*`, but is for administrators only.
+    fn allows_in(&self, namespace: &str, check: impl FnOnce(&Grant) -> bool) -> bool {
+        let is_alias = tetrarch_placement::restore::is_restore_alias(namespace);
+        self.allows(|grant| check(grant) && (!is_alias || grant.allows_cluster()))
+    }
+
     /// Returns whether the client has this right for a key.
     pub fn allows_key(&self, right: Right, namespace: &str, key: &[u8]) -> bool {
-        self.allows(|grant| grant.allows_key(right, namespace, key))
+        self.allows_in(namespace, |grant| grant.allows_key(right, namespace, key))
     }
 
     /// Returns whether the client has this right for all keys of a range.
     pub fn allows_range(&self, right: Right, namespace: &str, range: &KeyRange) -> bool {
         let (from, to) = range.bounds();
         let to = to.map(|to| &**to);
-        self.allows(|grant| grant.allows_range(right, namespace, from, to))
+        self.allows_in(namespace, |grant| grant.allows_range(right, namespace, from, to))
     }
 
     /// Returns whether the client has this right for all keys of a namespace.
     pub fn allows_namespace(&self, right: Right, namespace: &str) -> bool {
-        self.allows(|grant| grant.allows_namespace(right, namespace))
+        self.allows_in(namespace, |grant| grant.allows_namespace(right, namespace))
     }
 
     /// Returns whether the client may know that a namespace exists.
     pub fn knows_namespace(&self, namespace: &str) -> bool {
-        self.allows(|grant| grant.knows_namespace(namespace))
+        self.allows_in(namespace, |grant| grant.knows_namespace(namespace))
     }
 
     /// Returns whether the client has a right in every namespace, and so may know all their names.

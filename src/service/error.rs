@@ -339,10 +339,14 @@ impl ServiceError {
         }
     }
 
-    /// Returns whether the error says that a namespace does not exist, according to the catalog
-    /// that was used for the lookup.
+    /// Returns whether the error says that a namespace does not exist or is being restored, according
+    /// to the catalog that was used for the lookup.
     pub(super) const fn is_unknown_namespace(&self) -> bool {
-        matches!(self.kind, ErrorKind::NamespaceNotFound { .. })
+        matches!(
+            self.kind,
+            ErrorKind::NamespaceNotFound { .. }
+                | ErrorKind::Rejected { code: ErrorCode::Restoring, .. }
+        )
     }
 
     /// Returns the text of [`Self::error_code`].
@@ -371,6 +375,9 @@ impl ServiceError {
                 ..
             } => ErrorCode::RefusedNotFound,
             ErrorKind::Refused { code: RejectionCode::NotAllowed, .. } => ErrorCode::Forbidden,
+            ErrorKind::Refused { code: RejectionCode::RestoreSuperseded, .. } => {
+                ErrorCode::RestoreSuperseded
+            }
             ErrorKind::Refused { .. } => ErrorCode::Refused,
             ErrorKind::NamespaceExists { .. } => ErrorCode::NamespaceExists,
             ErrorKind::Quota { .. } => ErrorCode::QuotaExceeded,

@@ -45,6 +45,7 @@ mod replica_read;
 mod request;
 pub mod request_counts;
 mod response;
+mod restore;
 mod routing;
 mod scan;
 mod session;
@@ -94,6 +95,7 @@ pub use response::{
     NamespaceChangeResult, NamespaceRemoved, NamespaceView, ReadResult, Route, TxnResult,
     WriteResult,
 };
+pub use restore::RestoreRun;
 pub use routing::forward::ceil_ms;
 pub use routing::rpc_server::ServiceRpcServer;
 pub use scan::{
@@ -421,7 +423,7 @@ impl Coordinator {
         let map = self.routing_table().ok_or_else(no_catalog)?;
         match map.catalog.namespace(namespace) {
             Some(_) => Ok(map),
-            None => Err(ErrorKind::NamespaceNotFound { name: namespace.to_owned() }.into()),
+            None => Err(restore::missing_namespace(&map.catalog, namespace)),
         }
     }
 

@@ -20,6 +20,7 @@ use super::error::{ErrorKind, ServiceError};
 use super::keys::write::ProposalResult;
 use super::request::{Context, NamespaceChange, NamespaceRequest};
 use super::response::{NamespaceChangeResult, NamespaceRemoved, NamespaceView};
+use super::restore::{missing_namespace, restoring};
 use super::routing::epoch_fence::{groups_with_keys, holders_of};
 use super::routing::retry::{execute_with_retry, wait_until};
 use super::routing::route::{RoutingTable, Target};
@@ -37,7 +38,8 @@ struct CatalogChange {
 }
 
 impl Service {
-    /// Returns all namespaces, by name.
+    /// Returns all namespaces, by name, except those that are being restored: no backup of any release
+    /// must take them for whole.
     ///
     /// # Errors
     ///
@@ -46,7 +48,8 @@ impl Service {
         let routes = self.newest_routes(&context).await?;
         let ids: Vec<NamespaceId> = routes.catalog.namespaces.values().map(|e| e.id).collect();
         self.wait_for_usage(&ids, &context).await;
-        let namespaces = routes.catalog.namespaces.iter();
+        let all = routes.catalog.namespaces.iter();
+        let namespaces = all.filter(|(name, _)| routes.catalog.restore_of(name).is_none());
         Ok(namespaces.map(|(name, entry)| self.view(&routes, name, entry)).collect())
     }
 
@@ -61,7 +64,10 @@ impl Service {
         context: Context,
     ) -> Result<NamespaceView, ServiceError> {
         let routes = self.newest_routes(&context).await?;
-        let entry = routes.catalog.namespace(name).ok_or_else(|| not_found(name))?;
+        let entry = routes
+            .catalog
+            .namespace(name)
+            .ok_or_else(|| missing_namespace(&routes.catalog, name))?;
         self.wait_for_usage(&[entry.id], &context).await;
         Ok(self.view(&routes, name, entry))
     }
@@ -193,8 +199,8 @@ impl Service {
         Ok(NamespaceRemoved { epoch, replayed })
     }
 
-    /// Starts a mode switch, or advances one by a step; returns the epoch of the change, once the
-    /// catalog of this node has it.
+    /// Starts a mode switch or a restore, or advances one by a step; returns the epoch of the change,
+    /// once the catalog of this node has it.
     pub(super) async fn step_switch(
         &self,
         name: &str,
@@ -243,6 +249,7 @@ impl Service {
             Ok(CatalogReply::Refused { code: RejectionCode::UnknownNamespace, .. }) => {
                 ErrorKind::NamespaceNotFound { name: name.to_owned() }
             }
+            Ok(CatalogReply::Refused { code: RejectionCode::Restoring, .. }) => restoring(name),
             Ok(CatalogReply::Refused { code, reason }) => ErrorKind::Refused { code, reason },
             Err(error) => return Err(internal(group, &error.to_string())),
         };
@@ -305,8 +312,4 @@ impl Service {
             epoch: routes.catalog.epoch,
         }
     }
-}
-
-fn not_found(name: &str) -> ServiceError {
-    ErrorKind::NamespaceNotFound { name: name.to_owned() }.into()
 }

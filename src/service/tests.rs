@@ -18,6 +18,7 @@ mod memory;
 mod multi_key;
 mod namespaces;
 mod reads;
+mod restore;
 mod switch;
 mod switch_with_shards;
 mod upgrade;

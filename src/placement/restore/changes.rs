@@ -16,6 +16,12 @@ use tetrarch_model::{GroupId, NamespaceId};
 type Changed = Result<Change, CatalogRejection>;
 
 impl RestoreTarget {
+    /// Returns whether both have the same data in the same kind of namespace.
+    fn has_data_of(&self, other: &Self) -> bool {
+        let kind = |target: &Self| (target.mode, target.layout, target.data_type);
+        self.source == other.source && kind(self) == kind(other)
+    }
+
     fn settings(&self) -> NamespaceSettings {
         let Self { mode, layout, limits, quota, history_ms, data_type, .. } = *self;
         let topology = Topology::Mesh;
@@ -98,7 +104,8 @@ impl Catalog {
         let run = self.epoch + 1;
         for (name, target) in targets {
             if let Some(known) = self.restores.unfinished.get_mut(name).filter(|r| r.is_filling) {
-                known.run = run;
+                // A newer moment of the backup may have other limits.
+                (known.run, known.target) = (run, target.clone());
                 continue;
             }
             // An earlier run that has not started has written nothing.
@@ -138,7 +145,7 @@ impl Catalog {
             return refuse(RejectionCode::Switching, reason);
         }
         match self.restore_of(name) {
-            Some(known) if known.is_filling && known.target != *target => refuse(
+            Some(known) if known.is_filling && !known.target.has_data_of(target) => refuse(
                 RejectionCode::OtherRestore,
                 format!(
                     "namespace {name} has an unfinished restore of other data, from the backup {}: \

@@ -64,6 +64,8 @@ error_codes! {
     ResultsUnread = "results_unread", 408, "The client does not read the results of its batch";
     NamespaceDeleted = "namespace_deleted", 409, "The namespace was deleted meanwhile";
     NamespaceExists = "namespace_exists", 409, "There is another namespace of this name";
+    NamespaceNotEmpty = "namespace_not_empty", 409, "The namespace to restore has keys";
+    RestoreSuperseded = "restore_superseded", 409, "The restore was taken over or given up";
     LockHeld = "lock_held", 409, "Another one holds the lock";
     LockNotHeld = "lock_not_held", 409, "The client does not hold the lock";
     LeaseExists = "lease_exists", 409, "The lease exists with another time";
@@ -104,6 +106,7 @@ error_codes! {
     TooStale = "too_stale", 503, "No replica can keep the bound on staleness";
     TooManyWatches = "too_many_watches", 503, "The node serves as many watches as it can";
     Switching = "switching", 503, "The mode of the namespace is being switched";
+    Restoring = "restoring", 503, "The namespace is being restored from a backup";
     NotReady = "not_ready", 503, "The node is not ready";
     Unavailable = "unavailable", 503, "The request cannot be served now";
     Overloaded = "overloaded", 503, "The node is overloaded";

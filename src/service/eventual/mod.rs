@@ -51,6 +51,8 @@ pub struct EventualNamespace {
     shard: Shard,
     /// Whether it may have idempotency records from before a mode switch.
     was_switched: bool,
+    /// Its name, if it was restored and this node has not received all of that yet.
+    lacks_restore_of: Option<Arc<str>>,
 }
 
 impl Service {
@@ -80,7 +82,10 @@ impl Service {
         if shard.access_mode() == AccessMode::Closed {
             return Err(ErrorKind::Switching.into());
         }
+        let awaited = routes.catalog.restores.awaited_vector(entry.id, coordinator.node);
+        let lacking = awaited.filter(|vector| !shard.vector().includes(vector));
         Ok(Some(EventualNamespace {
+            lacks_restore_of: lacking.map(|_| name.into()),
             coordinator: Arc::clone(coordinator),
             id: entry.id,
             data_type,
@@ -185,6 +190,9 @@ impl EventualNamespace {
 
     /// Refuses to read a replica that has not received the namespace yet: another node has it.
     fn check_received(&self) -> Result<(), ServiceError> {
+        if let Some(name) = &self.lacks_restore_of {
+            return Err(crate::restore::restoring(name).into());
+        }
         self.shard.replica_state().check_read().map_err(keys::rejected)
     }
 

@@ -38,13 +38,14 @@ impl Service {
             check_key(&key, entry.limits)?;
             let slot = slot_of(entry.id, entry.layout, &key);
             let group = routes.group(slot);
+            let restored = |group| routes.catalog.restores.min_index(entry.id, group);
             Ok(RowRead {
                 slot,
                 key: data_key(entry.id, &key),
                 staleness: staleness_bound(read),
                 min_index: group
                     .filter(|_| !planted::active(Bug::SessionIgnored))
-                    .map_or(0, |group| context.session.of(group)),
+                    .map_or(0, |group| context.session.of(group).max(restored(group))),
             })
         };
         let result = self.read_row(&row_read_for, &context).await?;

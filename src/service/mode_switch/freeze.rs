@@ -114,7 +114,7 @@ async fn call_all_nodes(
     if missing.is_empty() { Ok(all) } else { Err(JobError::Wait(missing.join("; "))) }
 }
 
-async fn call_node(
+pub(super) async fn call_node(
     coordinator: &Coordinator,
     node: NodeId,
     request: &FreezeRequest,

@@ -22,6 +22,7 @@ mod inherited;
 mod key_reader;
 mod messages;
 mod precheck;
+mod shard_checks;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,6 +39,7 @@ use tetrarch_placement::{
 };
 
 use super::error::{ErrorCode, ErrorKind, ServiceError};
+use super::restore::missing_namespace;
 use super::{Context, Service};
 
 pub use inherited::InheritedLines;
@@ -154,7 +156,7 @@ impl Service {
     ) -> Result<SwitchView, ServiceError> {
         let routes = self.newest_routes(&context).await?;
         let entry = routes.catalog.namespace(name);
-        let entry = entry.ok_or_else(|| ErrorKind::NamespaceNotFound { name: name.to_owned() })?;
+        let entry = entry.ok_or_else(|| missing_namespace(&routes.catalog, name))?;
         let switch = entry.switch.clone().ok_or_else(|| no_switch(name))?;
         let progress = if switch.is_active() { self.ask_driver(switch.job).await } else { None };
         let keys = match switch.phase {

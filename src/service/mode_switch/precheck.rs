@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::SWITCH_NAMED_MAX;
+use crate::restore::missing_namespace;
 use crate::{Context, Service};
 use tetrarch_model::eventual::Actor;
 use tetrarch_placement::links::{connects_all, holders};
@@ -53,7 +54,7 @@ impl Service {
     ) -> Result<Precheck, ServiceError> {
         let routes = self.newest_routes(context).await?;
         let entry = routes.catalog.namespace(name);
-        let entry = entry.ok_or_else(|| ErrorKind::NamespaceNotFound { name: name.to_owned() })?;
+        let entry = entry.ok_or_else(|| missing_namespace(&routes.catalog, name))?;
         let mut precheck = Precheck::default();
         if entry.mode == to.mode || entry.active_switch().is_some() {
             // The catalog command itself returns the error for this case.

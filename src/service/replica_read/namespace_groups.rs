@@ -3,7 +3,8 @@
 //! Promises: the groups are those of one epoch of the catalog. Pure.
 
 use crate::cursor::{CursorScope, Vector};
-use crate::error::{ErrorKind, ServiceError};
+use crate::error::ServiceError;
+use crate::restore::missing_namespace;
 use crate::routing::route::eventual;
 use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_placement::{Catalog, Layout, Mode, NamespaceEntry, slot_of};
@@ -15,6 +16,8 @@ pub(crate) struct NamespaceGroups {
     pub(crate) id: NamespaceId,
     /// The groups, in the order of their ids.
     pub(crate) groups: Vec<GroupId>,
+    /// For each group, the index from which on a replica has all restored keys; empty without a restore.
+    pub(crate) restored: Vector,
     /// Whether changes are recorded, so that views and watches are possible.
     pub(crate) recorded: bool,
     /// The epoch since which all changes are recorded, if they are.
@@ -27,9 +30,7 @@ pub(crate) struct NamespaceGroups {
 impl NamespaceGroups {
     /// Returns the groups of the linearizable namespace with this name.
     pub(crate) fn of(catalog: &Catalog, name: &str) -> Result<Self, ServiceError> {
-        let entry = catalog
-            .namespace(name)
-            .ok_or_else(|| ErrorKind::NamespaceNotFound { name: name.to_owned() })?;
+        let entry = catalog.namespace(name).ok_or_else(|| missing_namespace(catalog, name))?;
         if entry.mode == Mode::Eventual {
             return Err(eventual(name).into());
         }
@@ -38,7 +39,7 @@ impl NamespaceGroups {
 
     /// Returns the groups of a linearizable namespace.
     pub(crate) fn of_entry(catalog: &Catalog, name: &str, entry: &NamespaceEntry) -> Self {
-        let groups = match entry.layout {
+        let groups: Vec<GroupId> = match entry.layout {
             Layout::Ordered => {
                 catalog.group_of(slot_of(entry.id, entry.layout, b"")).into_iter().collect()
             }
@@ -49,7 +50,10 @@ impl NamespaceGroups {
                 .map(|(id, _)| *id)
                 .collect(),
         };
+        let restored =
+            groups.iter().map(|group| (*group, catalog.restores.min_index(entry.id, *group)));
         Self {
+            restored: restored.filter(|(_, index)| *index > 0).collect(),
             name: name.to_owned(),
             id: entry.id,
             groups,

@@ -10,6 +10,7 @@ use tetrarch_placement::{Catalog, GroupEntry, Mode, NamespaceEntry, SlotTable};
 
 use crate::access::table::AccessTable;
 use crate::error::{ErrorKind, ServiceError};
+use crate::restore::missing_namespace;
 use crate::session::SessionOrigin;
 
 /// The destination of a request.
@@ -68,10 +69,8 @@ impl RoutingTable {
 
     /// Returns a linearizable namespace.
     pub(crate) fn namespace(&self, name: &str) -> Result<&NamespaceEntry, ServiceError> {
-        let entry = self
-            .catalog
-            .namespace(name)
-            .ok_or_else(|| ErrorKind::NamespaceNotFound { name: name.to_owned() })?;
+        let entry =
+            self.catalog.namespace(name).ok_or_else(|| missing_namespace(&self.catalog, name))?;
         match entry.mode {
             Mode::Linearizable => Ok(entry),
             Mode::Eventual => Err(eventual(name).into()),

@@ -298,7 +298,8 @@ impl Scan<'_> {
 
     /// Returns for each group the index that its first page must reflect.
     async fn min_indexes(&self, context: &Context) -> Result<Vector, ServiceError> {
-        let seen = |group: GroupId| context.session.of(group);
+        let restored = |group| self.namespace.restored.get(&group).copied().unwrap_or(0);
+        let seen = |group: GroupId| context.session.of(group).max(restored(group));
         let groups = self.namespace.groups.iter().copied();
         match self.request.read {
             ReadMode::Linearizable => {}
