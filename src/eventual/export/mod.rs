@@ -21,6 +21,7 @@
 //! across clusters, which the random number of their data directory ensures. Namespaces of one
 //! cluster share actors, and refuse each other's files.
 
+mod contents;
 mod format;
 mod reader;
 mod writer;
@@ -28,6 +29,7 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
+pub use contents::{ExportCheck, ExportContents};
 pub use format::{COPY_VERSION, ExportFormatError, ExportHeader, NamespaceOrigin};
 pub use reader::{ImportError, ImportErrorKind, ImportMemory, ImportSummary, take, take_within};
 pub use writer::NamespaceExport;

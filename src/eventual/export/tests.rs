@@ -112,3 +112,26 @@ fn foreign_or_newer_export_is_reported() {
     long[8] = 0xff;
     assert_eq!(read(&long, 4), Err(ExportFormatError::Broken("a section of it is too long")));
 }
+
+#[test]
+fn check_counts_operations_beyond_the_header_and_needs_the_end() {
+    let head = ExportHeader {
+        namespace: "notes".to_owned(),
+        origin: NamespaceOrigin::default(),
+        data_type: DataType::Set,
+        source: A,
+        since: Vector::default(),
+        vector: Vector([(A, 1)].into()),
+        rows: None,
+    };
+    let (mut writer, begin) = ExportWriter::begin(head);
+    let ops = writer.ops(&[encode_op(&op(1)), encode_op(&op(2))]);
+    let pieces = [begin, ops, writer.end()];
+    let check = |pieces: &[Bytes]| {
+        let mut check = super::ExportCheck::default();
+        pieces.iter().try_for_each(|piece| check.push(piece))?;
+        check.finish().map(|contents| contents.vector)
+    };
+    assert_eq!(check(&pieces), Ok(Vector([(A, 2)].into())));
+    assert_eq!(check(&pieces[..2]), Err(ExportFormatError::Cut));
+}
