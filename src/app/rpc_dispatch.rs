@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use tetrarch_consensus::rpc_server::ConsensusRpcServer;
-use tetrarch_consensus::{FORWARD, HEALTH_REPORT, MODE_SWITCH, REPLICA_READ, STATUS};
+use tetrarch_consensus::{BACKUP_READ, FORWARD, HEALTH_REPORT, MODE_SWITCH, REPLICA_READ, STATUS};
 use tetrarch_eventual::EventualRpcServer;
 use tetrarch_model::NodeId;
 use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected};
@@ -43,6 +43,8 @@ impl PeerRequestHandler for RpcDispatcher {
     async fn stream(&self, from: NodeId, channel: Channel, header: Bytes, stream: PeerStream) {
         if EventualRpcServer::takes(channel) {
             self.eventual.stream(from, channel, header, stream).await;
+        } else if channel == BACKUP_READ {
+            self.service.backup_read(&header, stream).await;
         } else {
             self.raft.stream(from, channel, header, stream).await;
         }

@@ -47,4 +47,4 @@ pub use raft::groups::{Groups, GroupsConfig};
 pub use raft::proposal_queue::Proposed;
 pub use raft::status::{GroupStatus, Role};
 pub use reads::newest_commits::ConfirmedCommit;
-pub use rpc_channels::{FORWARD, HEALTH_REPORT, MODE_SWITCH, REPLICA_READ, STATUS};
+pub use rpc_channels::{BACKUP_READ, FORWARD, HEALTH_REPORT, MODE_SWITCH, REPLICA_READ, STATUS};

@@ -54,6 +54,8 @@ pub const MODE_SWITCH: Channel = Channel(19);
 
 /// A node's report about its health (of the service).
 pub const HEALTH_REPORT: Channel = Channel(22);
+/// A stream with rows, changes or an export, which another node relays to a backup (of the service).
+pub const BACKUP_READ: Channel = Channel(24);
 
 /// The rejection of a call on a channel that the node does not know, as release 0.1.0 words it.
 pub const UNKNOWN_CHANNEL: &str = "unknown channel";

@@ -6,24 +6,19 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
-use bytes::Bytes;
-use futures_util::Stream;
 
-use tetrarch_model::GroupId;
-use tetrarch_service::GroupRows;
+use tetrarch_model::{GroupId, NodeId};
 use tetrarch_wire::{CHANGES_TYPE, CutView, GroupIndex, ROWS_TYPE};
 
 use super::admin::answer;
 use super::parse::{Query, refuse_query};
 use super::placement::group_in;
-use super::server::concurrency_limits::Permit;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
-use crate::limits::{ROW_STREAM_BYTES, ROW_STREAM_SIGN};
-use crate::parameters::query::AFTER;
+use crate::parameters::query::{AFTER, NODE};
 use crate::parameters::sets;
 
-/// Streams the rows of this node's replica of a group.
+/// Streams the rows of a group: of this node's replica, or relayed from another node.
 ///
 /// They reflect every write that was acknowledged before the request.
 #[utoipa::path(get, path = "/v1/cluster/groups/{group}/rows", operation_id = "get_group_rows",
@@ -35,18 +30,18 @@ pub(super) async fn rows(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    refuse_query(request.uri().query())?;
+    let node = Query::of(request.uri().query(), sets::GROUP_ROWS.names())?.get(&NODE)?.map(NodeId);
     let group: GroupId = group_in(request.uri().path())?;
     let permit = state.permits.rows()?;
-    let rows = state.service.group_rows(group, &request_ctx.context()).await?;
-    let mut response = Response::new(Body::from_stream(bytes_of(rows, state.clone(), permit)));
+    let rows = state.service.rows_at(node, group, permit, &request_ctx.context()).await?;
+    let mut response = Response::new(Body::from_stream(rows));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(ROWS_TYPE));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
 }
 
-/// Returns the changes of the keys of this node's replica of a group after an index.
+/// Returns the changes of the keys of a group after an index.
 ///
 /// The page may end before the newest change: its last index tells from where to go on.
 #[utoipa::path(get, path = "/v1/cluster/groups/{group}/changes", operation_id = "get_group_changes",
@@ -60,9 +55,10 @@ pub(super) async fn changes(
 ) -> Result<Response, HttpError> {
     let query = Query::of(request.uri().query(), sets::GROUP_CHANGES.names())?;
     let after = query.get(&AFTER)?.unwrap_or_default();
+    let node = query.get(&NODE)?.map(NodeId);
     let group: GroupId = group_in(request.uri().path())?;
-    let page = state.service.group_changes(group, after, &request_ctx.context()).await?;
-    let mut response = Response::new(Body::from(page.encode()));
+    let page = state.service.changes_at(node, group, after, &request_ctx.context()).await?;
+    let mut response = Response::new(Body::from(page));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(CHANGES_TYPE));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -84,33 +80,4 @@ pub(super) async fn cut(
     let groups = cut.groups.into_iter().map(|(group, index)| GroupIndex { group: group.0, index });
     let view = CutView { wall_ms: cut.wall_ms, groups: groups.collect() };
     Ok(answer(state, request_ctx, view))
-}
-
-/// The checkpoint is made after the head of the response was sent: it can take longer than a client waits.
-fn bytes_of(
-    rows: GroupRows,
-    state: ApiState,
-    permit: Permit,
-) -> impl Stream<Item = Result<Bytes, std::io::Error>> {
-    async_stream::try_stream! {
-        let tasks = &state.service.env().tasks;
-        // The permit is held until the checkpoint is made, also when the client has gone.
-        let mut opening = Box::pin(tasks.blocking(move || (rows.open(), permit)));
-        let (opened, permit) = loop {
-            match tokio::time::timeout(ROW_STREAM_SIGN, &mut opening).await {
-                Ok(opened) => break opened,
-                Err(_) => yield Bytes::from_static(&[0]),
-            }
-        };
-        let mut rows = opened.map_err(std::io::Error::other)?;
-        loop {
-            let (next, rest) = tasks.blocking(move || (rows.next(ROW_STREAM_BYTES), rows)).await;
-            rows = rest;
-            match next.map_err(std::io::Error::other)? {
-                Some(bytes) => yield bytes,
-                None => break,
-            }
-        }
-        drop(permit);
-    }
 }

@@ -55,9 +55,6 @@ pub const SCAN_STREAMS_MAX: usize = 64;
 /// checkpoint, which copies all rows of the group.
 pub const ROW_STREAMS_MAX: usize = 2;
 
-/// How often such a stream sends a byte while the checkpoint is made.
-pub const ROW_STREAM_SIGN: Duration = Duration::from_secs(10);
-
 /// Requests for the overview of the cluster that are served at the same time, streams included; one more
 /// gets 503.
 pub const OVERVIEWS_MAX: usize = 256;
@@ -67,9 +64,6 @@ pub const OVERVIEW_EVERY_MIN: Duration = Duration::from_secs(1);
 
 /// The longest time between two documents of such a stream.
 pub const OVERVIEW_EVERY_MAX: Duration = Duration::from_secs(10);
-
-/// Bytes that such a stream reads from its file at a time.
-pub const ROW_STREAM_BYTES: usize = 256 * 1024;
 
 /// Requests that wait for a lock at the same time; one more gets 503. They count as requests too,
 /// so a quarter of that limit leaves the rest free.
@@ -332,6 +326,3 @@ pub const AUDIT_TARGET_BYTES: usize = 1024;
 
 /// How long a browser remembers what a web page of another origin may send, in seconds.
 pub const CORS_PREFLIGHT_SECONDS: u32 = 600;
-
-/// How often an export sends a byte while its rows are copied: more often than an import gives up.
-pub const EXPORT_SIGN_EVERY: Duration = Duration::from_secs(25);

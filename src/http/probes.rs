@@ -37,11 +37,16 @@ pub(super) async fn livez(
     let mut response = alive();
     // A client finds out by this whether an address leads to its cluster, before it sends its token
     // there.
+    name_cluster(state, &mut response);
+    Ok(response)
+}
+
+/// Adds the id of the node's cluster to a response, if the node knows it.
+pub(super) fn name_cluster(state: &ApiState, response: &mut Response) {
     let id = state.service.catalog().map(|catalog| catalog.cluster.to_string());
     if let Some(id) = id.and_then(|id| HeaderValue::try_from(id).ok()) {
         response.headers_mut().insert(KV_CLUSTER, id);
     }
-    Ok(response)
 }
 
 /// Returns the response of a process that answers at all.

@@ -3,6 +3,11 @@
 //! Promises: the rows are those of one index, which reflects every write that was acknowledged before
 //! the request. Writes continue meanwhile. Relies on: checkpoints (`storage`).
 
+pub(crate) mod limits;
+mod relay;
+mod relay_server;
+mod streams;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -11,7 +16,7 @@ use bytes::Bytes;
 
 use tetrarch_consensus::ReadError;
 use tetrarch_model::rows::{DATA, lease_key};
-use tetrarch_model::{GroupId, Row};
+use tetrarch_model::{GroupId, NodeId, Row};
 use tetrarch_placement::RejectionCode;
 use tetrarch_storage::checkpoint::{ChangePage, KeyChange, RowStream};
 use tetrarch_storage::state::HistoryTrimmed;
@@ -45,7 +50,7 @@ impl GroupRows {
     pub fn open(self) -> Result<RowStream, ServiceError> {
         let opened = match self.coordinator.groups.checkpoint(self.group) {
             Ok(checkpoint) => RowStream::open(checkpoint),
-            Err(ReadError::NotHere) => return Err(not_here(self.group)),
+            Err(ReadError::NotHere) => return Err(not_here(self.coordinator.node, self.group)),
             Err(error) => return Err(ErrorKind::Unavailable { reason: error.to_string() }.into()),
         };
         // The rows may be newer than a revocation that this node does not know.
@@ -74,15 +79,13 @@ impl Service {
         let within = (&[DATA][..], Some(&[DATA + 1][..]));
         let read = self.coordinator.groups.changes(group, after, within, GROUP_CHANGES_BYTES);
         let read = read.map_err(|error| match error {
-            ReadError::NotHere => not_here(group),
+            ReadError::NotHere => not_here(self.node(), group),
             other => internal(group, &other.to_string()),
         })?;
         let found = read.map_err(|HistoryTrimmed { floor }| {
-            let reason = format!(
+            changes_gone(format!(
                 "the replica of group {group} has its changes only after index {floor}: read all rows again"
-            );
-            let expired = ExpiredCursor::View;
-            ServiceError::from(ErrorKind::CursorGone { expired, reason, restart: None })
+            ))
         })?;
         self.coordinator.wait_for_min_epoch(self.coordinator.min_epoch(group)).await?;
         let changes = found.changes.into_iter().map(KeyChange::from).collect();
@@ -114,12 +117,12 @@ impl Service {
     async fn wait_for_newest(&self, group: GroupId, context: &Context) -> Result<(), ServiceError> {
         let coordinator = &self.coordinator;
         if coordinator.groups.watch_leader(group).is_none() {
-            return Err(not_here(group));
+            return Err(not_here(self.node(), group));
         }
         let reader = self.query_context.reader.as_ref();
         let index = read_index(reader, group, context.deadline).await.map_err(scan_error)?;
         let failed = |error: ReadError| match error {
-            ReadError::NotHere => not_here(group),
+            ReadError::NotHere => not_here(self.node(), group),
             ReadError::TimedOut => {
                 let reason = format!("the replica of group {group} is behind: ask another node");
                 ErrorKind::Unavailable { reason }.into()
@@ -167,9 +170,13 @@ fn add_leases(groups: &dyn LocalGroups, page: &mut ChangePage) -> Result<(), Ser
     Ok(())
 }
 
-fn not_here(group: GroupId) -> ServiceError {
+fn changes_gone(reason: String) -> ServiceError {
+    ErrorKind::CursorGone { expired: ExpiredCursor::View, reason, restart: None }.into()
+}
+
+fn not_here(node: NodeId, group: GroupId) -> ServiceError {
     let reason = format!(
-        "this node has no replica of group {group}: ask one that has, as the status of the cluster says"
+        "node {node} has no replica of group {group}: ask one that has, as the status of the cluster says"
     );
     ErrorKind::Refused { code: RejectionCode::UnknownGroup, reason }.into()
 }

@@ -14,23 +14,22 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 
-use crate::limits::{BODY_DISCARD_BYTES_MAX, EXPORT_SIGN_EVERY, HTTP_BODY_STALL_MAX};
-use tetrarch_eventual::export::{ImportError, ImportErrorKind, ImportSummary, NamespaceExport};
-use tetrarch_eventual::limits::{EXPORT_STALL_MAX, SNAPSHOT_PAGE_BYTES};
-use tetrarch_service::memory::{MemoryBudget, Purpose};
+use crate::limits::{BODY_DISCARD_BYTES_MAX, HTTP_BODY_STALL_MAX};
+use tetrarch_eventual::export::{ImportError, ImportErrorKind, ImportSummary};
+use tetrarch_eventual::limits::EXPORT_STALL_MAX;
+use tetrarch_model::NodeId;
 use tetrarch_service::{ErrorCode, Outcome};
 use tetrarch_wire::{COPY_TYPE, ImportView, VectorView};
 
 use super::super::keys::envelope::json;
-use super::super::parse::{Query, content_type, namespace_path, refuse_query};
-use super::super::server::concurrency_limits::Place;
+use super::super::parse::{Query, content_type, namespace_path};
 use super::super::server::error::HttpError;
 use super::super::{ApiState, RequestContext};
 use super::EventualRequest;
-use crate::parameters::query::{NEW, SINCE_VECTOR};
+use crate::parameters::query::{NEW, NODE, SINCE_VECTOR};
 use crate::parameters::sets;
 
-/// Returns the vector of what this node has received.
+/// Returns the vector of what this node has received, or another one.
 #[utoipa::path(get, path = "/v1/ns/{ns}/vector", operation_id = "get_vector", tag = "eventual",
     responses((status = 200, description = "The vector", body = VectorView)))]
 pub(in super::super) async fn vector(
@@ -39,11 +38,13 @@ pub(in super::super) async fn vector(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (eventual, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
-    refuse_query(parts.uri.query())?;
-    let vector = eventual.namespace.vector();
+    let query = Query::of(parts.uri.query(), sets::VECTOR.eventual_names())?;
+    let (node, name) = (node_of(&query, &eventual)?, namespace_path(parts.uri.path())?);
+    let context = request_ctx.context();
+    let vector = state.service.vector_at(node, (&name, &eventual.namespace), &context).await?;
     let view = VectorView {
         data_type: eventual.namespace.data_type().name().to_owned(),
-        node: eventual.namespace.node().0,
+        node: node.0,
         vector: vector.to_string(),
     };
     Ok(eventual.read(json(StatusCode::OK, &view), &vector))
@@ -60,60 +61,29 @@ pub(in super::super) async fn export(
 ) -> Result<Response, HttpError> {
     let (eventual, parts, _) = EventualRequest::of(state, request_ctx, request).await?;
     let query = Query::of(parts.uri.query(), sets::EXPORT.eventual_names())?;
-    let since = query.get(&SINCE_VECTOR)?;
+    let (node, since) =
+        (node_of(&query, &eventual)?, query.get(&SINCE_VECTOR)?.unwrap_or_default());
     let permit = eventual.state.permits.scan(&request_ctx.access)?;
     let name = namespace_path(parts.uri.path())?;
-    let export = eventual.namespace.export(&name, since.unwrap_or_default()).await?;
-    let (vector, budget) = (export.vector().clone(), state.service.memory().clone());
-    let mut response = Response::new(Body::from_stream(bytes_of(export, budget, permit)));
+    let (namespace, context) = ((&*name, &eventual.namespace), request_ctx.context());
+    let (vector, export) =
+        state.service.export_at(node, namespace, since, permit, &context).await?;
+    let mut response = Response::new(Body::from_stream(export));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(COPY_TYPE));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(eventual.read(response, &vector))
 }
 
-fn bytes_of(
-    mut export: NamespaceExport,
-    budget: MemoryBudget,
-    permit: Place,
-) -> impl Stream<Item = Result<Bytes, std::io::Error>> {
-    async_stream::try_stream! {
-        // The rows may be copied first, and the receiver must see that this goes on.
-        let mut sent = 0;
-        let first = {
-            let mut first = std::pin::pin!(next_piece(&mut export, &budget));
-            loop {
-                match tokio::time::timeout(EXPORT_SIGN_EVERY, &mut first).await {
-                    Ok(first) => break first,
-                    Err(_elapsed) => {
-                        if let Some(sign) = NamespaceExport::START.get(sent) {
-                            sent += 1;
-                            yield Bytes::copy_from_slice(&[*sign]);
-                        }
-                    }
-                }
-            }
-        };
-        if let Some(mut first) = first? {
-            yield first.split_off(sent);
-        }
-        while let Some(bytes) = next_piece(&mut export, &budget).await? {
-            yield bytes;
-        }
-        drop(permit);
+/// Returns the node that a request is about. Only an administrator may make a node relay.
+fn node_of(query: &Query<'_>, eventual: &EventualRequest) -> Result<NodeId, HttpError> {
+    let own = eventual.state.service.node();
+    let node = query.get(&NODE)?.map_or(own, NodeId);
+    if node != own && !eventual.request_ctx.access.allows_cluster() {
+        let detail = "`node` needs the right `admin` for the whole cluster: ask that node itself";
+        return Err(HttpError::refused(ErrorCode::Forbidden, detail));
     }
-}
-
-/// Returns the next piece of an export, whose memory is reserved until it is sent.
-async fn next_piece(
-    export: &mut NamespaceExport,
-    budget: &MemoryBudget,
-) -> Result<Option<Bytes>, std::io::Error> {
-    let memory =
-        budget.reserve_for(Purpose::Scan, 2 * SNAPSHOT_PAGE_BYTES, EXPORT_SIGN_EVERY).await;
-    let mut memory = memory.map_err(std::io::Error::other)?;
-    let piece = export.next().await.map_err(std::io::Error::other)?;
-    Ok(piece.map(|piece| memory.split_exactly(piece.len()).attach(piece)))
+    Ok(node)
 }
 
 /// Imports an export from any replica of any namespace of the same type.

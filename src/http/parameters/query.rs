@@ -123,6 +123,8 @@ pub(crate) const SALT: QueryParameter<String> = text("salt")
     .pattern("^[A-Za-z0-9]+$");
 pub(crate) const AFTER: QueryParameter<u64> =
     number("after").describe("The last index that is known; 0 if omitted");
+pub(crate) const NODE: QueryParameter<u64> = number("node")
+    .describe("The node to read from; the node that gets the request relays its response.");
 pub(crate) const SERVES: QueryParameter<Mode> = custom("serves", parse_serves)
     .describe(
         "What the node must be able to serve: `linearizable` (everything, the default) or \

@@ -116,13 +116,15 @@ sets! {
     ];
     CONFLICT_TOTALS for "get_conflict_totals" => [query::PREFIX, query::PREFIX64];
     PASS for "ask_pass" => [query::FROM];
-    EXPORT for "export_copy" => [query::SINCE_VECTOR];
+    VECTOR for "get_vector" => [query::NODE];
+    EXPORT for "export_copy" => [query::SINCE_VECTOR, query::NODE];
     IMPORT for "import_copy" => [query::NEW];
     ROUTE for "get_route" => [query::NAMESPACE, query::KEY.required()];
     OVERVIEW for "get_overview" => [
         query::FOLLOW.describe("`1` for a stream of documents instead of one.").pattern("^[01]$"),
     ];
-    GROUP_CHANGES for "get_group_changes" => [query::AFTER];
+    GROUP_ROWS for "get_group_rows" => [query::NODE];
+    GROUP_CHANGES for "get_group_changes" => [query::AFTER, query::NODE];
     // The handler ignores other parameters.
     READYZ for "readyz" => [query::SERVES];
     IDEMPOTENT for

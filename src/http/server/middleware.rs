@@ -17,7 +17,9 @@ use tracing::level_filters::LevelFilter;
 use tetrarch_model::GroupId;
 use tetrarch_runtime::Moment;
 use tetrarch_service::request_counts::{CountedNamespace, RequestKind};
-use tetrarch_service::{Access, Admission, Context, IdempotencyKey, Outcome, RequestId, Session};
+use tetrarch_service::{
+    Access, Admission, Context, ErrorCode, IdempotencyKey, Outcome, RequestId, Session,
+};
 use tetrarch_tls::CertificateOwner;
 use tetrarch_wire as wire;
 
@@ -31,6 +33,7 @@ use crate::finish::finish;
 use crate::metrics::Running;
 use crate::parse::etag::demands_weak;
 use crate::parse::{namespace_text, request_id, request_timeout, special_headers, text_header};
+use crate::probes::name_cluster;
 use crate::routes::{RouteEntry, entry};
 use crate::trace::TracedRequest;
 use crate::{ApiState, ClientCertificate, cors, origin, trace};
@@ -76,6 +79,7 @@ fn timeout_and_session(
     request: &Request,
     headers: &HeaderMap,
 ) -> Result<(Duration, Session), HttpError> {
+    check_cluster(state, headers)?;
     let parsed = (request_timeout(headers)?, session(state, request, headers)?);
     if state.cors.find(headers).is_some() {
         return Ok(parsed);
@@ -83,6 +87,21 @@ fn timeout_and_session(
     let is_own = |name: &str| is_own_name(state, name);
     origin::check(request.method(), request.uri(), headers, is_own)?;
     Ok(parsed)
+}
+
+/// Refuses a request that is meant for another cluster, as its header `KV-Cluster` says.
+fn check_cluster(state: &ApiState, headers: &HeaderMap) -> Result<(), HttpError> {
+    let Some(wanted) = text_header(headers, wire::KV_CLUSTER)? else { return Ok(()) };
+    match state.service.catalog().map(|catalog| catalog.cluster.to_string()) {
+        Some(own) if own == wanted => Ok(()),
+        Some(own) => Err(HttpError::invalid(format!(
+            "KV-Cluster: this node belongs to another cluster, {own}: check the address"
+        ))),
+        None => Err(HttpError::refused(
+            ErrorCode::Unavailable,
+            "this node does not know its cluster yet: try again",
+        )),
+    }
 }
 
 /// Returns whether a host name belongs to this node.
@@ -177,6 +196,8 @@ pub(crate) struct RequestInProgress<'a> {
     audited: Option<AuditedRequest>,
     /// The chosen origin of the page that sends the request.
     cors: Option<Box<HeaderValue>>,
+    /// Whether the request names a cluster; the response then names that of this node.
+    names_cluster: bool,
     _permit: Option<RequestPermit<'a>>,
     _running: Running<'a>,
 }
@@ -203,6 +224,7 @@ impl<'a> RequestInProgress<'a> {
             Err(error) => (Some(error), Default::default()),
         };
         let demands_weak = demands_weak(headers);
+        let names_cluster = !headers.is_empty() && headers.contains_key(wire::KV_CLUSTER);
         let method = method_label(request.method());
         let audited = (state.audit.as_ref()).map(|log| {
             AuditedRequest::begin(log, &state.service, entry, request, id.clone(), method)
@@ -238,6 +260,7 @@ impl<'a> RequestInProgress<'a> {
             traced: None,
             audited,
             cors,
+            names_cluster,
             _permit: permit,
             _running: running,
         };
@@ -278,6 +301,9 @@ impl<'a> RequestInProgress<'a> {
     /// Completes the response, and counts it.
     pub(crate) fn finish(self, mut response: Response) -> Response {
         let route = self.route();
+        if self.names_cluster {
+            name_cluster(self.state, &mut response);
+        }
         let Self { state, entry, method, began, counted, id, traced, audited, cors, .. } = self;
         if let Some(audited) = audited {
             audited.answered(&response);

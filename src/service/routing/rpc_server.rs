@@ -3,14 +3,16 @@
 //! Promises: executes a request on this node or rejects it; never forwards it, so a request makes
 //! one hop at most, whatever each node knows of the others.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::Semaphore;
 use tracing::Instrument;
 
 use crate::limits::{MEMORY_UNRESERVED_BYTES, PROPOSAL_GRACE};
 use tetrarch_model::NodeId;
-use tetrarch_peer::Rejected;
+use tetrarch_peer::{PeerStream, Rejected};
 
 use super::forward::{
     ForwardError, Forwarded, GroupRequest, GroupResponse, StalenessBound, encode_response,
@@ -18,6 +20,7 @@ use super::forward::{
 use super::local::{LocalExecution, execute_local};
 use super::peer_memory::{PeerMemory, query_bytes, write_bytes};
 use super::read_index::read_as_follower;
+use crate::backup::limits::RELAYED_ROW_STREAMS_MAX;
 use crate::replica_read::messages::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::replica_read::parts::first_part;
 use crate::replica_read::serve::serve_query;
@@ -31,12 +34,14 @@ const HOPS_MAX: u8 = 1;
 #[derive(Clone, Debug)]
 pub struct ServiceRpcServer {
     service: Service,
+    /// The permits for the rows that other nodes relay to backups.
+    row_permits: Arc<Semaphore>,
 }
 
 impl ServiceRpcServer {
     /// Creates the server for the service of this node.
     pub fn new(service: Service) -> Self {
-        Self { service }
+        Self { service, row_permits: Arc::new(Semaphore::new(RELAYED_ROW_STREAMS_MAX)) }
     }
 
     /// Executes a forwarded request. Cancel-safe: a dropped proposal continues by itself.
@@ -162,6 +167,11 @@ impl ServiceRpcServer {
     /// When the request cannot be decoded.
     pub async fn mode_switch(&self, body: Bytes) -> Result<Bytes, Rejected> {
         self.service.handle_mode_switch(&body).await
+    }
+
+    /// Serves a read that another node relays to a backup. Cancel-safe.
+    pub async fn backup_read(&self, header: &Bytes, stream: PeerStream) {
+        self.service.serve_relay(header, stream, &self.row_permits).await;
     }
 
     /// Returns the encoded report of this node about its health.
