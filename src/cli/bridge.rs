@@ -23,7 +23,7 @@ use super::namespaces::ClusterArgs;
 use super::other_cluster::{self, OtherClusterArgs};
 use super::{CommandError, duration, print};
 use crate::limits::BRIDGE_PAUSE_MAX;
-use tetrarch_client::{Client, ClientError, lacks};
+use tetrarch_client::{Client, ClientError, ExpectedCluster, lacks};
 use tetrarch_local_cluster::Credentials;
 use tetrarch_runtime::{Backoff, Env};
 use tetrarch_wire::ImportView;
@@ -204,8 +204,14 @@ impl Bridge {
         side.current += 1;
         if side.current >= given {
             side.clients.truncate(given);
-            for member in side.cluster.reachable_members().await {
-                side.clients.push(connection.build(env, &side.credentials, vec![member], true)?);
+            let members = side.cluster.reachable_members().await;
+            if let Some(id) = side.cluster.learned_cluster() {
+                // Another cluster may take the address of a member between two passes.
+                let expected = ExpectedCluster::new(id).at_advertised_address();
+                for member in members {
+                    let client = connection.build(env, &side.credentials, vec![member], true)?;
+                    side.clients.push(client.expecting(expected.clone()));
+                }
             }
         }
         if side.current >= side.clients.len() {

@@ -31,7 +31,7 @@ use super::retry::{Answer, connection_error, timeout_error};
 use super::{Client, ClientError};
 use crate::limits;
 use tetrarch_model::eventual::Vector;
-use tetrarch_wire::{CLUSTER_PATH, COPY_TYPE, ImportView, VectorView};
+use tetrarch_wire::{CLUSTER_PATH, COPY_TYPE, ImportView, KV_CLUSTER, VectorView};
 
 /// The stream of an export. It is complete when it contains its end marker, which the importing
 /// node checks.
@@ -73,13 +73,30 @@ pub fn lacks(has: &str, other: &str) -> Option<bool> {
 }
 
 impl Client {
+    /// Returns a client whose vectors, exports, rows and changes are those of this node; the node that gets
+    /// the request relays them. That needs release 0.3.0, and the right `admin` for the cluster.
+    #[must_use]
+    pub fn relayed_to(self, node: u64) -> Self {
+        Self { relayed_to: Some(node), ..self }
+    }
+
+    /// Returns the query of a path that a node can relay.
+    fn relayed(&self, path: String) -> Query {
+        let mut query = Query::after(path);
+        if let Some(node) = self.relayed_to {
+            query.add("node", node.to_string());
+        }
+        query
+    }
+
     /// The version vector of a node: the writes that it has received.
     ///
     /// # Errors
     ///
     /// When no endpoint answered within the timeout, or the request was refused.
     pub async fn vector(&self, ns: &str) -> Result<VectorView, ClientError> {
-        self.call(Call::read(format!("/v1/ns/{}/vector", segment(ns)))).await?.json()
+        let query = self.relayed(format!("/v1/ns/{}/vector", segment(ns)));
+        self.call(Call::read(query.path())).await?.json()
     }
 
     /// Exports a node's writes, without those that the vector `since` covers.
@@ -88,7 +105,7 @@ impl Client {
     ///
     /// As [`Client::vector`].
     pub async fn export_copy(&self, ns: &str, since: Option<&str>) -> Result<Copy, ClientError> {
-        let mut query = Query::after(format!("/v1/ns/{}/export", segment(ns)));
+        let mut query = self.relayed(format!("/v1/ns/{}/export", segment(ns)));
         if let Some(since) = since {
             query.add("since", since);
         }
@@ -98,27 +115,28 @@ impl Client {
         Ok(Copy { response, endpoint })
     }
 
-    /// The rows of a group, for a backup. The node that answers must have a replica of the group.
+    /// The rows of a group, for a backup. A node without a replica relays them, from release 0.3.0 on.
     ///
     /// # Errors
     ///
     /// As [`Client::vector`].
     pub async fn group_rows(&self, group: u64) -> Result<Copy, ClientError> {
-        let call = Call::read(format!("{CLUSTER_PATH}/groups/{group}/rows")).stream();
+        let query = self.relayed(format!("{CLUSTER_PATH}/groups/{group}/rows"));
+        let call = Call::read(query.path()).stream();
         let Answer { stream, endpoint, status, .. } = self.call(call).await?;
         let Some(response) = stream else { return Err(ClientError::Strange { endpoint, status }) };
         Ok(Copy { response, endpoint })
     }
 
-    /// The changes of a group after an index, for a backup. The node that answers must have a replica of
-    /// the group.
+    /// The changes of a group after an index, for a backup.
     ///
     /// # Errors
     ///
     /// When the node does not answer, or no longer has all of them (`view_gone`).
     pub async fn group_changes(&self, group: u64, after: u64) -> Result<Bytes, ClientError> {
-        let path = format!("{CLUSTER_PATH}/groups/{group}/changes?after={after}");
-        Ok(self.call(Call::read(path)).await?.body)
+        let mut query = self.relayed(format!("{CLUSTER_PATH}/groups/{group}/changes"));
+        query.add("after", after.to_string());
+        Ok(self.call(Call::read(query.path())).await?.body)
     }
 
     /// Imports an export into a node; one try at one endpoint.
@@ -165,6 +183,7 @@ impl Client {
     {
         let inner = &self.inner;
         let endpoint = inner.selector.next_endpoint(inner.env.clock.now(), None);
+        self.check_cluster_at(&endpoint, limits::CLIENT_ADDRESS_CHECK).await?;
         let moved = Arc::new(AtomicU64::new(0));
         let moving = Arc::clone(&moved);
         let counted = copy.inspect(move |_| {
@@ -174,6 +193,9 @@ impl Client {
         let mut request = inner.http.request(Method::POST, url).header("content-type", COPY_TYPE);
         if let Some(authorization) = &self.authorization {
             request = request.header(reqwest::header::AUTHORIZATION, &**authorization);
+        }
+        if let Some(cluster) = &self.expected {
+            request = request.header(KV_CLUSTER, &cluster.id);
         }
         let sent = inner.http.send(request.body(reqwest::Body::wrap_stream(counted)));
         let still = async {

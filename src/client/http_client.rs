@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::Uri;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
-use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
+use hyper_rustls::{FixedServerNameResolver, HttpsConnector, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::{Builder, Client, Error as HyperError};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -276,7 +276,11 @@ impl TimedConnector {
         tcp.set_nodelay(true);
         tcp.set_local_address(source);
         tcp.set_connect_timeout(Some(Duration::from_millis(limits::CLIENT_CONNECT_MS)));
-        Self(HttpsConnector::from((tcp, Arc::new(tls.config(&[protocol])))))
+        let config = Arc::new(tls.config(&[protocol]));
+        Self(match tls.server_name().cloned().map(FixedServerNameResolver::new) {
+            Some(name) => HttpsConnector::new(tcp, config, false, Arc::new(name)),
+            None => HttpsConnector::from((tcp, config)),
+        })
     }
 }
 

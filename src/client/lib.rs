@@ -70,6 +70,7 @@ mod endpoint;
 mod endpoints;
 mod error;
 mod eventual;
+mod expected_cluster;
 mod export;
 mod http2;
 mod http_client;
@@ -108,6 +109,7 @@ pub use call::Idempotency;
 pub use encoding::{from_base64, from_text, to_base64, to_text};
 use endpoints::EndpointSelector;
 pub use error::{ClientError, InvalidToken};
+pub use expected_cluster::ExpectedCluster;
 pub use export::{Copy, lacks};
 pub use http_client::ConnectionOptions;
 use http_client::HttpClient;
@@ -195,6 +197,9 @@ pub struct Client {
     http_version: HttpVersion,
     authorization: Option<auth::Authorization>,
     on_duplicate: Option<second_write::DuplicateCallback>,
+    expected: Option<Arc<ExpectedCluster>>,
+    /// The node from which the endpoints relay.
+    relayed_to: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -203,6 +208,7 @@ struct Inner {
     http: HttpClient,
     http2: Http2,
     options: ClientOptions,
+    connections: ConnectionOptions,
     selector: EndpointSelector,
     members: members::MemberFollower,
     session: Session,
@@ -296,6 +302,7 @@ impl Client {
             http,
             http2,
             options,
+            connections: ConnectionOptions { source, tls },
             selector,
             members: members::MemberFollower::default(),
             session: Session::default(),
@@ -310,6 +317,8 @@ impl Client {
             http_version: HttpVersion::default(),
             authorization: None,
             on_duplicate: None,
+            expected: None,
+            relayed_to: None,
         })
     }
 

@@ -11,13 +11,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use reqwest::Method;
 
 use super::auth::Authorization;
 use super::call::Call;
-use super::{Answer, Client, HttpVersion, Inner, RetryPolicy};
+use super::{Answer, Client, ExpectedCluster, HttpVersion, Inner, RetryPolicy};
 use crate::limits;
-use tetrarch_wire::{CLUSTER_PATH, ClusterView, KV_CLUSTER, MEMBERS_PATH, MembersView};
+use tetrarch_wire::{CLUSTER_PATH, ClusterView, MEMBERS_PATH, MembersView};
 
 /// What the clones of a client share with the task that follows the members.
 #[derive(Debug, Default)]
@@ -28,7 +27,7 @@ pub(super) struct MemberFollower {
 }
 
 #[derive(Clone, Debug)]
-struct Credentials(Option<Authorization>);
+struct Credentials(Option<Authorization>, Option<Arc<ExpectedCluster>>);
 
 async fn follow(inner: Weak<Inner>) {
     let mut pause = limits::CLIENT_MEMBERS_FIRST;
@@ -36,11 +35,19 @@ async fn follow(inner: Weak<Inner>) {
         tokio::time::sleep(pause).await;
         let Some(inner) = inner.upgrade() else { return };
         let credentials = inner.members.credentials.lock().clone();
-        let Some(Credentials(authorization)) = credentials else { continue };
+        let Some(Credentials(authorization, expected)) = credentials else { continue };
         let (policy, http_version) = (RetryPolicy::default(), HttpVersion::Http1);
-        pause = Client { inner, policy, http_version, on_duplicate: None, authorization }
-            .refresh_members()
-            .await;
+        pause = Client {
+            inner,
+            policy,
+            http_version,
+            on_duplicate: None,
+            authorization,
+            expected,
+            relayed_to: None,
+        }
+        .refresh_members()
+        .await;
     }
 }
 
@@ -52,7 +59,8 @@ impl Client {
         if inner.options.pinned {
             return;
         }
-        *inner.members.credentials.lock() = Some(Credentials(self.authorization.clone()));
+        *inner.members.credentials.lock() =
+            Some(Credentials(self.authorization.clone(), self.expected.clone()));
         if !inner.members.is_running.swap(true, Ordering::Relaxed) {
             inner.env.tasks.spawn("members", follow(Arc::downgrade(inner)));
         }
@@ -120,7 +128,8 @@ impl Client {
     /// Returns to an endpoint that is ready again, if it still belongs to the cluster.
     async fn probe_endpoint(&self, endpoint: &str) {
         let selector = &self.inner.selector;
-        let is_ready = self.probe(endpoint, "/readyz").await.is_some_and(|a| a.status == 200);
+        let answer = self.probe(endpoint, "/readyz", limits::CLIENT_ADDRESS_CHECK).await;
+        let is_ready = answer.is_ok_and(|answer| answer.status == 200);
         if is_ready && selector.is_own_cluster(self.cluster_at(endpoint).await.as_deref()) {
             selector.set_working(endpoint, true);
         }
@@ -140,23 +149,12 @@ impl Client {
 
     /// Returns the cluster of the node at an address, which does not get the token.
     async fn cluster_at(&self, address: &str) -> Option<String> {
-        if let Some(cluster) = self.probe(address, "/livez").await?.header(KV_CLUSTER) {
-            return Some(cluster);
-        }
-        // Release 0.1.0 does not send the header, and needs no token.
-        self.probe(address, CLUSTER_PATH).await?.json::<ClusterView>().ok()?.cluster
-    }
-
-    /// Sends one request without the token.
-    async fn probe(&self, address: &str, path: &str) -> Option<Answer> {
-        let http = &self.inner.http;
-        let request = http.request(Method::GET, format!("{address}{path}"));
-        let response = http.send(request.timeout(limits::CLIENT_ADDRESS_CHECK)).await.ok()?;
-        Answer::read(response, address).await.ok()
+        self.read_cluster_at(address, limits::CLIENT_ADDRESS_CHECK).await.ok()?
     }
 
     /// Sends one request with the token, which updates no routes.
     async fn ask(&self, address: &str, path: &str) -> Option<Answer> {
+        self.check_cluster_at(address, limits::CLIENT_ADDRESS_CHECK).await.ok()?;
         let (http, call) = (&self.inner.http, Call::read(path.to_owned()));
         let request = self.request(http, address, &call, limits::CLIENT_ADDRESS_CHECK);
         Answer::read(http.send(request).await.ok()?, address).await.ok()

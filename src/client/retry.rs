@@ -25,8 +25,8 @@ use super::{Client, ClientError, LogPosition, endpoint};
 use crate::limits;
 use tetrarch_runtime::Moment;
 use tetrarch_wire::{
-    CLUSTER_PATH, IDEMPOTENCY_KEY, KV_GROUP, KV_INDEX, KV_LEADER, KV_RECEIPT, KV_REPLAYED,
-    KV_SERVED_BY, KV_SESSION, KV_TRIED_ELSEWHERE, Outcome, REQUEST_TIMEOUT,
+    CLUSTER_PATH, IDEMPOTENCY_KEY, KV_CLUSTER, KV_GROUP, KV_INDEX, KV_LEADER, KV_RECEIPT,
+    KV_REPLAYED, KV_SERVED_BY, KV_SESSION, KV_TRIED_ELSEWHERE, Outcome, REQUEST_TIMEOUT,
 };
 
 /// An HTTP response, read to its end.
@@ -319,6 +319,10 @@ impl Client {
         let share = call.try_timeout.unwrap_or_else(|| (remaining / 3).max(Duration::from_secs(1)));
         let timeout = if call.repeat == Repeat::IfSure { remaining } else { remaining.min(share) };
         let began = self.inner.env.clock.now();
+        if self.expected.is_some() {
+            // Boxed, because every call would be larger by this future.
+            Box::pin(self.check_cluster_at(endpoint, timeout)).await?;
+        }
         let http = self.http_for(endpoint, call, timeout).await?;
         let timeout = timeout.saturating_sub(self.inner.env.clock.now().since(began));
         let request = self.request(http, endpoint, call, timeout);
@@ -355,6 +359,7 @@ impl Client {
             is_after_unknown: false,
             unknown_at: Vec::new(),
         };
+        self.expected.as_ref().map_or(Ok(()), |cluster| cluster.check_answer(&answer))?;
         self.record_headers(call, &answer);
         Ok(answer)
     }
@@ -396,6 +401,9 @@ impl Client {
         }
         if let Some(authorization) = &self.authorization {
             request = request.header(header::AUTHORIZATION, &**authorization);
+        }
+        if let Some(cluster) = &self.expected {
+            request = request.header(KV_CLUSTER, &cluster.id);
         }
         if let Repeat::Keyed(key) = &call.repeat {
             request = request.header(IDEMPOTENCY_KEY, key);
@@ -457,7 +465,7 @@ async fn read_body(response: &mut reqwest::Response, status: u16) -> Result<Byte
 
 /// Classifies a transport error. A connection that was never established carried nothing; after
 /// that the outcome is unknown, unless the node reported that it did not begin the request.
-fn classify(endpoint: &str, error: &SendError) -> ClientError {
+pub(super) fn classify(endpoint: &str, error: &SendError) -> ClientError {
     if error.is_connect() && error.is_timeout() {
         ClientError::unreached(endpoint)
     } else if error.is_connect() || error.is_builder() {

@@ -13,7 +13,9 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme
 
 use super::error::TlsError;
 use super::files::Contents;
+use super::owner::node_name;
 use super::provider;
+use tetrarch_model::NodeId;
 
 /// The files of a client, in PEM format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,6 +51,8 @@ impl ClientFiles {
 pub struct ClientTls {
     config: Arc<ClientConfig>,
     has_files: bool,
+    /// The name that the server must prove; `None` for the host of its address.
+    server_name: Option<ServerName<'static>>,
 }
 
 impl ClientTls {
@@ -70,7 +74,20 @@ impl ClientTls {
             // Each connection proves both ends anew, so that exchanged files take effect.
             config.resumption = Resumption::disabled();
         }
-        Ok(Self { config: Arc::new(config), has_files })
+        Ok(Self { config: Arc::new(config), has_files, server_name: None })
+    }
+
+    /// Returns the configuration for connections to one node: its certificate must have the node's internal
+    /// name, as between nodes, and need not have the host of its address.
+    #[must_use]
+    pub fn for_node(self, node: NodeId) -> Self {
+        let name = ServerName::try_from(node_name(node)).expect("it is a valid DNS name");
+        Self { server_name: Some(name), ..self }
+    }
+
+    /// Returns the name that the server must prove; `None` for the host of its address.
+    pub fn server_name(&self) -> Option<&ServerName<'static>> {
+        self.server_name.as_ref()
     }
 
     /// Returns whether it was read from files, and is not only the system's.

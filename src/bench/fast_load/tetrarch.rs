@@ -83,9 +83,16 @@ impl TetrarchConnections {
             (client.endpoints().to_vec(), ClusterView::default())
         } else {
             let view = client.cluster().await.map_err(|error| error.to_string())?;
-            // All nodes that answer, whether or not the client has their URLs.
-            let reachable = view.nodes.iter().filter(|node| node.reachable);
-            (reachable.map(|node| format!("{scheme}://{}", node.address)).collect(), view)
+            // All nodes that answer, whether or not the client has their URLs. Behind a tunnel their
+            // addresses lead nowhere, or to another cluster.
+            let (cluster, mut urls) = (view.cluster.clone().unwrap_or_default(), Vec::new());
+            for node in view.nodes.iter().filter(|node| node.reachable) {
+                let url = format!("{scheme}://{}", node.address);
+                if client.leads_to(&url, &cluster).await {
+                    urls.push(url);
+                }
+            }
+            (if urls.is_empty() { client.endpoints().to_vec() } else { urls }, view)
         };
         if endpoints.is_empty() {
             return Err("no node is reachable".to_owned());

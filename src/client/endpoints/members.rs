@@ -85,6 +85,11 @@ impl EndpointSelector {
         due
     }
 
+    /// Returns the id of the endpoints' cluster, if it is known.
+    pub(crate) fn cluster(&self) -> Option<String> {
+        self.known.lock().cluster.clone()
+    }
+
     /// Returns whether this is the id of the endpoints' cluster.
     pub(crate) fn is_own_cluster(&self, cluster: Option<&str>) -> bool {
         cluster.is_some() && self.known.lock().cluster.as_deref() == cluster
