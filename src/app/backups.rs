@@ -11,7 +11,7 @@ use super::security;
 use crate::app::limits::BACKUP_REQUEST_MAX;
 use tetrarch_backup::{Host, Schedule, ScheduleStatus, run_schedule};
 use tetrarch_cli::config::Config;
-use tetrarch_client::{Client, ClientOptions, ConnectionOptions};
+use tetrarch_client::{Client, ClientError, ClientOptions, ConnectionOptions, ExpectedCluster};
 use tetrarch_model::GroupId;
 use tetrarch_runtime::metrics::Metrics;
 
@@ -51,16 +51,27 @@ impl Backups {
     ) -> Result<impl Future<Output = ()> + Send + 'static, AppError> {
         let mut connections = ConnectionOptions::default();
         connections.source = config.peer_source;
-        connections.tls = security::client(config)?;
+        connections.tls = security::client(config)?.map(|tls| tls.for_node(config.node));
         let scheme = if connections.tls.is_some() { "https" } else { "http" };
         let admin = node.admin_token.as_ref().map(|token| token.text().to_owned());
         let token = self.token.clone().or(admin);
         let (own, env) = (node.address.clone(), node.env.clone());
-        let client = move |address: Option<&str>| {
-            let endpoints = vec![format!("{scheme}://{}", address.unwrap_or(&own))];
-            let pinned = address.is_some();
-            let options = ClientOptions { endpoints, timeout: BACKUP_REQUEST_MAX, pinned };
-            let client = Client::with_connections(connections.clone(), options, &env)?;
+        let catalog = node.groups.catalog();
+        let cluster = move || {
+            let founded = catalog.borrow().clone().filter(|catalog| catalog.is_founded());
+            founded.map(|catalog| catalog.cluster.to_string())
+        };
+        let own_cluster = cluster.clone();
+        let client = move || {
+            let endpoint = format!("{scheme}://{own}");
+            let Some(id) = own_cluster() else {
+                let reason = "it belongs to no cluster yet".to_owned();
+                return Err(ClientError::Unreachable { endpoint, reason });
+            };
+            let endpoints = vec![endpoint];
+            let options = ClientOptions { endpoints, timeout: BACKUP_REQUEST_MAX, pinned: false };
+            let client = Client::with_connections(connections.clone(), options, &env)?
+                .expecting(ExpectedCluster::new(id).at_advertised_address());
             Ok(match &token {
                 Some(token) => client.with_token(token).expect("it was checked when it was read"),
                 None => client,
@@ -69,11 +80,6 @@ impl Backups {
         let groups = std::sync::Arc::clone(&node.groups);
         let is_chosen =
             move || groups.group(GroupId::SYSTEM).is_some_and(|group| group.is_leader());
-        let catalog = node.groups.catalog();
-        let cluster = move || {
-            let founded = catalog.borrow().clone().filter(|catalog| catalog.is_founded());
-            founded.map(|catalog| catalog.cluster.to_string())
-        };
         let host = Host {
             cluster: Box::new(cluster),
             is_chosen: Box::new(is_chosen),

@@ -10,9 +10,9 @@ use bytes::BytesMut;
 
 use tetrarch_client::ClientError;
 use tetrarch_storage::checkpoint::{ChangePage, encode_change};
-use tetrarch_wire::{ClusterView, CutView, NamespaceView};
+use tetrarch_wire::{CutView, NamespaceView};
 
-use super::create::BackupReader;
+use super::create::{BackupReader, Patience, may_pass, patiently};
 use super::error::BackupError;
 use super::limits::{CHUNK_BYTES_MAX, MOMENT_TRIES};
 use super::manifest::{GroupChanges, GroupRows};
@@ -44,7 +44,6 @@ impl BackupReader<'_> {
     /// `Gone` with the groups whose changes the cluster no longer has.
     pub(super) async fn moment(
         &mut self,
-        cluster: &ClusterView,
         from: &BTreeMap<u64, u64>,
     ) -> Result<ChangesToMoment, BackupError> {
         let (cut, namespaces) = self.cut().await?;
@@ -57,7 +56,7 @@ impl BackupReader<'_> {
                 gone.push(at.group);
                 continue;
             };
-            match self.changes(cluster, at.group, after, at.index).await {
+            match self.changes(at.group, after, at.index).await {
                 Ok(found) if found.last == found.after => {}
                 Ok(found) => changes.push(found),
                 Err(BackupError::Group { source, .. }) if is_gone(&source) => gone.push(at.group),
@@ -73,19 +72,11 @@ impl BackupReader<'_> {
 
     /// Returns one index of each group, and the namespaces of the same moment.
     async fn cut(&self) -> Result<(CutView, Vec<NamespaceView>), BackupError> {
-        let failed = |what: &str| {
-            let what = what.to_owned();
-            move |source| BackupError::Cluster { what, source }
-        };
-        let list = async || {
-            let listed = self.client().namespaces().await;
-            listed.map_err(failed("cannot list the namespaces"))
-        };
-        let mut before = list().await?;
+        let what = "cannot read the indexes of all groups at one moment";
+        let mut before = self.namespaces().await?;
         for _ in 0..MOMENT_TRIES {
-            let cut = self.client().cut().await;
-            let cut = cut.map_err(failed("cannot read the indexes of all groups at one moment"))?;
-            let after = list().await?;
+            let cut = patiently(what, self.env, || self.client().cut()).await?;
+            let after = self.namespaces().await?;
             if settings(&before) == settings(&after) {
                 return Ok((cut, after));
             }
@@ -101,17 +92,14 @@ impl BackupReader<'_> {
         groups: &[GroupRows],
         followed: &mut Vec<GroupChanges>,
     ) -> Result<(), BackupError> {
-        let cluster = self.client().cluster().await.map_err(|source| {
-            let what = "cannot read the cluster's state".to_owned();
-            BackupError::Cluster { what, source }
-        })?;
+        self.nodes.refresh().await;
         for (group, after) in indexes(groups, followed) {
-            let view = cluster.groups.iter().find(|view| view.id == group);
+            let view = self.nodes.view.groups.iter().find(|view| view.id == group);
             let until = view.map_or(after, |view| view.committed);
             if until <= after {
                 continue;
             }
-            match self.changes(&cluster, group, after, until).await {
+            match self.changes(group, after, until).await {
                 Ok(found) => followed.push(found),
                 // Its rows are read again in the end.
                 Err(BackupError::Group { source, .. }) if is_gone(&source) => {}
@@ -125,13 +113,12 @@ impl BackupReader<'_> {
     /// of a group, its rows are read again.
     pub(super) async fn first_moment(
         &mut self,
-        cluster: &ClusterView,
         groups: &mut [GroupRows],
         mut followed: Vec<GroupChanges>,
     ) -> Result<ChangesToMoment, BackupError> {
         let mut tries = 1;
         loop {
-            let gone = match self.moment(cluster, &indexes(groups, &followed)).await {
+            let gone = match self.moment(&indexes(groups, &followed)).await {
                 Err(BackupError::Gone(gone)) if tries < MOMENT_TRIES => gone,
                 Ok(mut moment) => {
                     followed.append(&mut moment.changes);
@@ -142,10 +129,7 @@ impl BackupReader<'_> {
             tries += 1;
             followed.retain(|changes| !gone.contains(&changes.group));
             for old in groups.iter_mut().filter(|group| gone.contains(&group.group)) {
-                let view = cluster.groups.iter().find(|group| group.id == old.group);
-                if let Some(group) = view {
-                    *old = self.group(cluster, group).await?;
-                }
+                *old = self.group(old.group).await?;
             }
         }
     }
@@ -153,7 +137,6 @@ impl BackupReader<'_> {
     /// Stores the changes of a group after an index, up to another one.
     async fn changes(
         &mut self,
-        cluster: &ClusterView,
         group: u64,
         after: u64,
         until: u64,
@@ -161,7 +144,7 @@ impl BackupReader<'_> {
         let mut stored = GroupChanges { group, after, last: after, chunks: Vec::new() };
         let mut content = BytesMut::new();
         while stored.last < until {
-            let page = self.page(cluster, group, stored.last).await?;
+            let page = self.page(group, stored.last).await?;
             if page.group != group || page.last <= stored.last {
                 return Err(BackupError::Rows { group, source: None });
             }
@@ -189,27 +172,30 @@ impl BackupReader<'_> {
     }
 
     /// Returns a page of changes from any replica that has them.
-    async fn page(
-        &mut self,
-        cluster: &ClusterView,
-        group: u64,
-        after: u64,
-    ) -> Result<ChangePage, BackupError> {
-        let mut last = None;
-        for client in self.replicas(cluster, group) {
-            match client.group_changes(group, after).await {
-                Ok(bytes) => {
-                    self.received(&bytes, &format!("the changes of group {group}")).await;
-                    return ChangePage::decode(bytes)
-                        .map_err(|source| BackupError::Rows { group, source: Some(source) });
-                }
-                // If one replica has lost them, reading all rows again helps, whatever another one says.
-                Err(error) => last = last.filter(is_gone).or(Some(error)),
+    async fn page(&mut self, group: u64, after: u64) -> Result<ChangePage, BackupError> {
+        let mut patience = Patience::default();
+        loop {
+            let mut errors = Vec::new();
+            for route in self.nodes.replicas(group).await {
+                let error = match route.client.group_changes(group, after).await {
+                    Ok(bytes) => {
+                        self.received(&bytes, &format!("the changes of group {group}")).await;
+                        return ChangePage::decode(bytes)
+                            .map_err(|source| BackupError::Rows { group, source: Some(source) });
+                    }
+                    Err(error) => error,
+                };
+                self.nodes.note_failure(&route, Some(&error));
+                errors.push(error);
             }
-        }
-        match last {
-            Some(source) => Err(BackupError::Group { group, source }),
-            None => Err(BackupError::Rows { group, source: None }),
+            // If one replica has lost them, reading all rows again helps, whatever another one says.
+            if let Some(gone) = errors.iter().position(is_gone) {
+                return Err(BackupError::Group { group, source: errors.swap_remove(gone) });
+            }
+            if !errors.iter().any(may_pass) || !patience.pause(self.env).await {
+                return Err(self.nodes.unreadable(group, errors));
+            }
+            self.nodes.start_over().await;
         }
     }
 }

@@ -4,14 +4,19 @@
 //! acknowledged before the group was read; on request all groups have their keys of one moment
 //! (`changes`). Writes continue meanwhile. Memory holds a few chunks. What an
 //! earlier backup has stored is not stored again, and a backup that was cut off can be repeated quickly.
+//! One endpoint is enough, all data is of one cluster (`nodes`), and nodes may restart meanwhile.
 
 mod chunker;
+mod download;
 mod exports;
+mod nodes;
+mod patience;
 mod reader;
+mod rows;
 
 use std::fmt;
 
-use tetrarch_client::{Client, ClientError};
+use tetrarch_client::Client;
 use tetrarch_runtime::Env;
 
 use super::access::SavedAccess;
@@ -20,6 +25,7 @@ use super::id::new_id;
 use super::limits::FOLLOW_EVERY;
 use super::manifest::{FORMAT, Manifest};
 use super::repository::Repository;
+pub(crate) use patience::{Patience, may_pass, patiently};
 pub(crate) use reader::{BackupReader, is_recorded};
 
 /// The group whose rows describe the cluster itself: a restored cluster is a new one.
@@ -39,16 +45,16 @@ pub enum CutPolicy {
 /// Where a backup comes from.
 #[derive(Clone)]
 pub struct Source<'a> {
-    /// A client of the cluster.
+    /// A client of the cluster. Unless it is pinned, the backup also uses the addresses that nodes advertise.
     pub client: Client,
-    /// Returns a client that asks only the node at an address, `host:port`.
-    pub node: &'a (dyn Fn(&str) -> Result<Client, ClientError> + Sync),
     /// The most bytes that are read in a second.
     pub bytes_per_second: Option<u64>,
     /// Whether all groups have their keys of one moment.
     pub cut_policy: CutPolicy,
     /// Called with the bytes read so far, and with what is read.
     pub progress: &'a (dyn Fn(u64, &str) + Sync),
+    /// Called with what the user must know: writes that the backup may lack, and reads that are repeated.
+    pub warn: &'a (dyn Fn(&str) + Sync),
 }
 
 impl fmt::Debug for Source<'_> {
@@ -67,22 +73,16 @@ pub async fn create(
     source: Source<'_>,
     env: &Env,
 ) -> Result<Manifest, BackupError> {
-    let failed = |what: &str| {
-        let what = what.to_owned();
-        move |source| BackupError::Cluster { what, source }
-    };
     let began_ms = Some(env.clock.wall_ms());
-    let cluster =
-        source.client.cluster().await.map_err(failed("cannot read the cluster's state"))?;
-    let namespaces = source.client.namespaces().await;
-    let mut namespaces = namespaces.map_err(failed("cannot list the namespaces"))?;
     let policy = source.cut_policy;
-    let mut reader = BackupReader::new(repository, source, env);
+    let mut reader = BackupReader::open(repository, source, env).await?;
+    let cluster = reader.nodes.view.clone();
+    let mut namespaces = reader.namespaces().await?;
     reader.skip_unrecorded(&namespaces);
     let (mut groups, mut followed) = (Vec::new(), Vec::new());
     let mut followed_at = env.clock.now();
     for group in cluster.groups.iter().filter(|group| group.id != SYSTEM_GROUP) {
-        groups.push(reader.group(&cluster, group).await?);
+        groups.push(reader.group(group.id).await?);
         if policy != CutPolicy::No && env.clock.now().since(followed_at) >= FOLLOW_EVERY {
             reader.follow(&groups, &mut followed).await?;
             followed_at = env.clock.now();
@@ -90,7 +90,7 @@ pub async fn create(
     }
     let moment = match policy {
         CutPolicy::No => None,
-        _ => match reader.first_moment(&cluster, &mut groups, followed).await {
+        _ => match reader.first_moment(&mut groups, followed).await {
             Err(BackupError::Gone(_) | BackupError::Changing)
                 if policy == CutPolicy::IfPossible =>
             {
@@ -103,13 +103,14 @@ pub async fn create(
         namespaces.clone_from(&moment.namespaces);
     }
     let mut eventual = Vec::new();
+    reader.nodes.refresh().await;
     for namespace in namespaces.iter().filter(|namespace| namespace.mode == "eventual") {
-        eventual.extend(reader.eventual(&cluster, &namespace.name).await?);
+        eventual.extend(reader.eventual(namespace).await?);
     }
     let late_leases = reader.late_leases().await?;
     reader.finish_uploads().await?;
     // A namespace whose rows were deleted meanwhile must not look whole.
-    let now = reader.client().namespaces().await.map_err(failed("cannot list the namespaces"))?;
+    let now = reader.namespaces().await?;
     if let Some(switched) = namespaces
         .iter()
         .find(|old| now.iter().any(|new| new.name == old.name && new.mode != old.mode))

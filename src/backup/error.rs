@@ -201,11 +201,6 @@ pub enum BackupError {
          which stay deleted: delete the namespace first, or restore it under another name with --ns NAME=NEW"
     )]
     Seen(String),
-    /// A node did not get the writes of the others in time.
-    #[error(
-        "no node has all writes of the eventual namespace {0}: see `tetrarch ns convergence {0}`"
-    )]
-    NotConverged(String),
     /// The mode of a namespace changed while the backup was made.
     #[error("the mode of namespace {0} was switched meanwhile: run the command again")]
     Switched(String),

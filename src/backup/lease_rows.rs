@@ -5,23 +5,23 @@
 
 use bytes::Bytes;
 
-use tetrarch_model::rows::LEASE;
-use tetrarch_model::{CodecError, LeaseRow, StoredClock};
+use tetrarch_model::rows::{lease_key, split_lease_key};
+use tetrarch_model::{CodecError, LeaseId, LeaseRow, StoredClock};
 use tetrarch_runtime::limits::LEASE_TTL_MIN;
 
 /// Collects the leases of a group, of which there are at most `LEASES_MAX`, and its lease clock, which
 /// follows them in the rows.
 #[derive(Debug, Default)]
 pub(super) struct LeaseRows {
-    leases: Vec<(Bytes, LeaseRow)>,
+    leases: Vec<(LeaseId, LeaseRow)>,
     clock: StoredClock,
 }
 
 impl LeaseRows {
     /// Adds a row of a lease or of the lease clock; ignores a row of another kind.
     pub(super) fn add(&mut self, key: &[u8], value: &Bytes) -> Result<(), CodecError> {
-        if key.first() == Some(&LEASE) {
-            self.leases.push((Bytes::copy_from_slice(key), LeaseRow::decode(value)?));
+        if let Some(id) = split_lease_key(key) {
+            self.leases.push((id, LeaseRow::decode(value)?));
         }
         self.clock.add_row(key, value)
     }
@@ -30,12 +30,12 @@ impl LeaseRows {
     pub(super) fn into_rows(self) -> impl Iterator<Item = (Bytes, Bytes)> {
         let Self { leases, clock } = self;
         let least_ms = u64::try_from(LEASE_TTL_MIN.as_millis()).unwrap_or(u64::MAX);
-        leases.into_iter().map(move |(key, mut lease)| {
+        leases.into_iter().map(move |(id, mut lease)| {
             if !lease.remote && lease.renewed == lease.granted {
                 lease.ttl_ms =
                     lease.ttl_ms.saturating_sub(clock.age_ms(lease.renewed)).max(least_ms);
             }
-            (key, lease.encode())
+            (lease_key(id), lease.encode())
         })
     }
 }
@@ -43,8 +43,8 @@ impl LeaseRows {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tetrarch_model::rows::{LEASE_CLOCK_KEY, lease_key, lease_mark_key};
-    use tetrarch_model::{ClockReading, LeaseId, codec};
+    use tetrarch_model::rows::{LEASE_CLOCK_KEY, lease_mark_key};
+    use tetrarch_model::{ClockReading, codec};
 
     #[test]
     fn backup_stores_the_remaining_time_of_a_ttl() {

@@ -52,11 +52,23 @@ pub const IMPORT_TRIES: u32 = 5;
 /// Pause between these tries.
 pub const IMPORT_PAUSE: Duration = Duration::from_secs(1);
 
-/// Longest time until one node has all writes of an eventual namespace that other nodes had.
-pub const EVENTUAL_WAIT_MAX: Duration = Duration::from_secs(30);
+/// How long a backup repeats a read that no node answers: enough for the restart of a node.
+pub const NODE_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// How often the node is asked meanwhile.
-pub const EVENTUAL_WAIT_TICK: Duration = Duration::from_millis(200);
+/// Pause between these tries.
+pub const NODE_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Most times in a row that the rows of a group or an export may break off no farther than before.
+pub const STREAM_BREAKS_MAX: u32 = 8;
+
+/// How often a backup reads on while the store takes no chunk: a node ends a response after 30 s without.
+pub const READ_AHEAD_EVERY: Duration = Duration::from_secs(10);
+
+/// Bytes that it reads each time: enough to make room in the buffers of a TCP connection.
+pub const READ_AHEAD_BYTES: usize = 2 * 1024 * 1024;
+
+/// Most bytes that it holds in this way.
+pub const READ_AHEAD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The level of compression (zstd): higher ones take much longer for little.
 pub const COMPRESSION_LEVEL: i32 = 3;

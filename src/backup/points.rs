@@ -216,17 +216,11 @@ impl Archive {
         source: Source<'_>,
         env: &Env,
     ) -> Result<(Self, Archived), BackupError> {
-        let failed = |what: &str| {
-            let what = what.to_owned();
-            move |source| BackupError::Cluster { what, source }
-        };
-        let client = source.client.clone();
-        let cluster = client.cluster().await.map_err(failed("cannot read the cluster's state"))?;
-        if cluster.cluster != self.cluster {
+        let mut reader = BackupReader::open(repository, source, env).await?;
+        if reader.nodes.view.cluster != self.cluster {
             return Err(BackupError::Gone(Vec::new()));
         }
-        let mut reader = BackupReader::new(repository, source, env);
-        let moment = reader.moment(&cluster, &self.indexes).await?;
+        let moment = reader.moment(&self.indexes).await?;
         let namespaces = moment.namespaces;
         // After a point from a clock that was ahead, all further points would be dated in the future.
         let is_of_future = self.last_ms() > present_end_ms(moment.wall_ms);

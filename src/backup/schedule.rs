@@ -42,8 +42,8 @@ pub struct Schedule {
     pub keep: Option<usize>,
 }
 
-/// Returns a client for an address.
-type NewClient = Box<dyn Fn(Option<&str>) -> Result<Client, ClientError> + Send + Sync>;
+/// Returns a client of the node.
+type NewClient = Box<dyn Fn() -> Result<Client, ClientError> + Send + Sync>;
 
 /// What a schedule asks its node.
 pub struct Host {
@@ -51,7 +51,7 @@ pub struct Host {
     pub cluster: Box<dyn Fn() -> Option<String> + Send + Sync>,
     /// Returns whether this node makes the backups.
     pub is_chosen: Box<dyn Fn() -> bool + Send + Sync>,
-    /// Returns a client that asks only the node at an address, or with `None` one of the whole cluster.
+    /// Returns a client of the node, which is bound to the node's cluster.
     pub client: NewClient,
 }
 
@@ -259,16 +259,16 @@ impl Schedule {
 
     /// Makes a backup; returns `None` if the node stops, or another one makes them now.
     async fn create(&self, host: &Host, env: &Env) -> Result<Option<Manifest>, BackupError> {
-        let client = (host.client)(None).map_err(|source| {
+        let client = (host.client)().map_err(|source| {
             let what = "cannot create a client for the backup".to_owned();
             BackupError::Cluster { what, source }
         })?;
         let source = Source {
             client,
-            node: &|address| (host.client)(Some(address)),
             bytes_per_second: None,
             cut_policy: CutPolicy::IfPossible,
             progress: &|_bytes, _what| {},
+            warn: &|warning| tracing::warn!(warning, "a scheduled backup has a problem"),
         };
         let repository = Repository::open_to_change(&self.place, Change::Add, env).await?;
         let no_longer_chosen = async {

@@ -102,13 +102,12 @@ async fn step(
     progress: &mut Progress,
     env: &Env,
 ) -> Result<Archived, BackupError> {
-    let node = |address: &str| args.cluster.connection.node(env, address);
     let source = Source {
         client: progress.client.clone(),
-        node: &node,
         bytes_per_second: None,
         cut_policy: CutPolicy::Required,
         progress: &|_bytes, _what| {},
+        warn: &super::connection::print_warning,
     };
     let now = env.clock.now();
     let is_old = progress.backup_due.is_some_and(|due| now >= due);

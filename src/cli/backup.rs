@@ -72,13 +72,12 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
             let place = Place::parse(&place).map_err(usage_error)?;
             let repository = open_to_change(&place, Change::Add, env).await?;
             let progress = Progress::new();
-            let node = |address: &str| cluster.connection.node(env, address);
             let source = Source {
                 client,
-                node: &node,
                 bytes_per_second: limit,
                 cut_policy: if one_moment { CutPolicy::Required } else { CutPolicy::No },
                 progress: &|bytes, what| progress.set(bytes, what),
+                warn: &|text| progress.0.suspend(|| super::connection::print_warning(text)),
             };
             let manifest = tetrarch_backup::create(&repository, source, env).await;
             repository.close().await;

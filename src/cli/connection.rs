@@ -121,17 +121,6 @@ impl ConnectionArgs {
         self.build(env, &self.credentials()?, vec![endpoint.to_owned()], true)
     }
 
-    /// Creates a client that sends requests only to the node with this address.
-    pub(super) fn node(&self, env: &Env, address: &str) -> Result<Client, ClientError> {
-        let uses_tls =
-            |client: Client| client.endpoints().iter().any(|url| url.starts_with("https://"));
-        let is_tls = self.client(env).map_or(true, uses_tls);
-        let scheme = if is_tls { "https" } else { "http" };
-        let endpoint = format!("{scheme}://{address}");
-        // The files were read for the client of the cluster, so this fails only for the address.
-        self.client_at(env, &endpoint).map_err(|_error| ClientError::Endpoint { endpoint })
-    }
-
     /// Creates a client with the timeout of the command.
     pub(super) fn build(
         &self,

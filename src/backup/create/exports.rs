@@ -1,74 +1,263 @@
-//! Reads the exports of eventual namespaces.
+//! Reads an eventual namespace from as many nodes as it takes to have the writes of all.
+//!
+//! A write is acknowledged as soon as one node has it, and a link may carry it much later, or never. So the
+//! backup takes the export of the node with the most writes, and from other nodes what that lacks.
+//!
+//! Promises: each export is whole, and begins where those before it end. The user is told of each node
+//! that may have writes which the exports lack.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use bytes::BytesMut;
+use futures_util::future::join_all;
 
-use tetrarch_client::{Client, lacks};
-use tetrarch_wire::ClusterView;
+use tetrarch_client::ClientError;
+use tetrarch_eventual::export::{ExportCheck, ExportContents};
+use tetrarch_model::eventual::Vector;
+use tetrarch_wire::NamespaceView;
 
+use super::download::Download;
+use super::nodes::Route;
+use super::patience::{Patience, may_pass};
 use super::reader::BackupReader;
 use crate::error::BackupError;
-use crate::limits::{CHUNK_BYTES_MAX, EVENTUAL_WAIT_MAX, EVENTUAL_WAIT_TICK};
-use crate::manifest::EventualExport;
+use crate::limits::CHUNK_BYTES_MAX;
+use crate::manifest::{Chunk, EventualExport};
 
-impl BackupReader<'_> {
-    /// Returns a client of a node that has all writes of an eventual namespace which the nodes that answer
-    /// have now. A write is acknowledged as soon as one node has it.
-    async fn complete_node(
-        &self,
-        cluster: &ClusterView,
-        namespace: &str,
-    ) -> Result<Client, BackupError> {
-        let (mut nodes, mut wanted) = (Vec::new(), Vec::new());
-        for node in &cluster.nodes {
-            let Ok(client) = (self.source().node)(&node.address) else { continue };
-            if let Ok(found) = client.vector(namespace).await {
-                nodes.push(client);
-                wanted.push(found.vector);
-            }
-        }
-        let Some(node) = nodes.into_iter().next() else {
-            return Ok(self.source().client.clone());
-        };
-        let began = self.env.clock.now();
-        while self.env.clock.now().since(began) < EVENTUAL_WAIT_MAX {
-            if let Ok(own) = node.vector(namespace).await
-                && wanted.iter().all(|other| lacks(&own.vector, other) == Some(false))
-            {
-                return Ok(node);
-            }
-            tokio::time::sleep(EVENTUAL_WAIT_TICK).await;
-        }
-        Err(BackupError::NotConverged(namespace.to_owned()))
+/// The exports of a namespace so far.
+#[derive(Debug, Default)]
+struct Merge {
+    exports: Vec<EventualExport>,
+    /// The writes that the exports have.
+    has: Vector,
+    /// The writes that each node had at its first answer.
+    wanted: BTreeMap<u64, Vector>,
+    /// The last error of a node.
+    failure: Option<ClientError>,
+    patience: Patience,
+    /// Whether exports have broken off too often.
+    is_given_up: bool,
+}
+
+impl Merge {
+    fn is_complete(&self) -> bool {
+        !self.exports.is_empty() && self.wanted.values().all(|vector| self.has.includes(vector))
     }
 
-    /// Stores the export of an eventual namespace; `None` if it was deleted meanwhile.
+    /// Returns how many of the wanted writes that the exports lack a node with this vector has.
+    fn gain(&self, vector: &Vector) -> u64 {
+        let wanted = |actor| self.wanted.values().map(|of| of.of(actor)).max().unwrap_or(0);
+        let gain = |(actor, counter): (&_, &u64)| {
+            wanted(*actor).min(*counter).saturating_sub(self.has.of(*actor))
+        };
+        vector.0.iter().map(gain).sum()
+    }
+}
+
+impl BackupReader<'_> {
+    /// Stores the exports of an eventual namespace; none if it was deleted meanwhile.
     pub(super) async fn eventual(
         &mut self,
-        cluster: &ClusterView,
-        namespace: &str,
-    ) -> Result<Option<EventualExport>, BackupError> {
-        let failed = |source| {
-            let what = format!("cannot export the namespace {namespace}");
-            BackupError::Cluster { what, source }
-        };
-        let node = self.complete_node(cluster, namespace).await?;
-        let mut export = match node.export_copy(namespace, None).await {
-            Ok(export) => export,
-            Err(error) if error.code() == Some("namespace_not_found") => return Ok(None),
-            Err(error) => return Err(failed(error)),
-        };
-        let (mut parts, mut content) = (Vec::new(), BytesMut::new());
-        while let Some(bytes) = export.next().await.map_err(failed)? {
-            self.received(&bytes, namespace).await;
-            content.extend_from_slice(&bytes);
-            if content.len() >= CHUNK_BYTES_MAX {
-                let full = content.split().freeze();
-                parts.push(self.store(full).await?);
+        namespace: &NamespaceView,
+    ) -> Result<Vec<EventualExport>, BackupError> {
+        let (name, mut merge) = (&namespace.name, Merge::default());
+        loop {
+            let vectors = self.vectors(name, &mut merge).await;
+            self.export_from(vectors, namespace, &mut merge).await?;
+            if merge.is_complete() {
+                break;
+            }
+            match self.namespaces().await?.iter().find(|now| now.id == namespace.id) {
+                None => return Ok(Vec::new()),
+                Some(now) if now.mode != namespace.mode => {
+                    return Err(BackupError::Switched(name.clone()));
+                }
+                Some(_) => {}
+            }
+            // A node may have an older catalog than the one that has listed the namespace.
+            let is_final = merge.failure.as_ref().is_some_and(|error| {
+                !may_pass(error) && error.code() != Some("namespace_not_found")
+            });
+            if is_final || merge.is_given_up || !merge.patience.pause(self.env).await {
+                break;
+            }
+            self.nodes.start_over().await;
+        }
+        if merge.exports.is_empty() {
+            let what = format!("cannot export the namespace {name}{}", self.nodes.advice());
+            let source = merge.failure.unwrap_or(ClientError::TimeUp);
+            return Err(BackupError::Cluster { what, source });
+        }
+        self.warn_of_missing_writes(name, &merge);
+        Ok(merge.exports)
+    }
+
+    fn warn_of_missing_writes(&self, name: &str, merge: &Merge) {
+        let advice = self.nodes.advice();
+        for node in self.nodes.members().map(|node| node.id) {
+            match merge.wanted.get(&node).map(|vector| merge.has.missing(vector)) {
+                Some(0) => {}
+                Some(writes) => self.warn(&format!(
+                    "the backup lacks {writes} writes of the eventual namespace {name}, which node \
+                     {node} has and did not send{advice}: make another backup"
+                )),
+                None => self.warn(&format!(
+                    "the backup may lack writes of the eventual namespace {name} that only node \
+                     {node} has, which does not answer{advice}: make another backup when it does"
+                )),
             }
         }
+    }
+
+    /// Returns the vectors of the nodes that answer.
+    async fn vectors(&mut self, name: &str, merge: &mut Merge) -> BTreeMap<u64, Vector> {
+        let members: Vec<u64> = self.nodes.members().map(|node| node.id).collect();
+        let mut reads = Vec::new();
+        for node in &members {
+            reads.push(first_vectors(self.nodes.routes(&[*node]).await, name));
+        }
+        let mut answers: Vec<_> = join_all(reads).await.into_iter().flatten().collect();
+        if answers.iter().filter(|(_, answer)| answer.is_ok()).count() < members.len() {
+            for route in self.nodes.unrelayed() {
+                answers.extend(first_vectors(vec![route], name).await);
+            }
+        }
+        let (mut vectors, mut has_failed) = (BTreeMap::new(), false);
+        for (route, answer) in answers {
+            match answer {
+                Ok((node, vector)) => {
+                    merge.wanted.entry(node).or_insert_with(|| vector.clone());
+                    vectors.insert(node, vector);
+                }
+                Err(error) => {
+                    self.nodes.note_failure(&route, Some(&error));
+                    (merge.failure, has_failed) = (Some(error), true);
+                }
+            }
+        }
+        if has_failed {
+            // The next namespace does not wait for a node that has stopped.
+            self.nodes.refresh().await;
+        }
+        vectors
+    }
+
+    /// Adds exports of these nodes until no node has more to give; each is asked once.
+    async fn export_from(
+        &mut self,
+        mut vectors: BTreeMap<u64, Vector>,
+        namespace: &NamespaceView,
+        merge: &mut Merge,
+    ) -> Result<(), BackupError> {
+        while let Some((gain, Reverse(node))) =
+            vectors.iter().map(|(node, vector)| (merge.gain(vector), Reverse(*node))).max()
+            && (gain > 0 || merge.exports.is_empty())
+            && let Some(vector) = vectors.remove(&node)
+        {
+            let mut routes = self.nodes.routes(&[node]).await;
+            routes.extend(self.nodes.unrelayed());
+            for route in routes {
+                if let Err(error) = self.add_export(&route, namespace, merge).await? {
+                    self.nodes.note_failure(&route, Some(&error));
+                    merge.failure = Some(error);
+                }
+                if merge.is_given_up || (!merge.exports.is_empty() && merge.gain(&vector) == 0) {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds what a node has and the exports lack. The inner error is that of the node.
+    async fn add_export(
+        &mut self,
+        route: &Route,
+        namespace: &NamespaceView,
+        merge: &mut Merge,
+    ) -> Result<Result<(), ClientError>, BackupError> {
+        let name = &namespace.name;
+        let since = (!merge.has.0.is_empty()).then(|| merge.has.to_string());
+        let mut download = match route.client.export_copy(name, since.as_deref()).await {
+            Ok(export) => Download::new(export.into_stream()),
+            Err(error) => return Ok(Err(error)),
+        };
+        let endpoint = route.client.endpoints().join(", ");
+        let (parts, contents) = match self.store_export(&mut download, name).await? {
+            Ok(stored) => stored,
+            Err(reason) => {
+                merge.is_given_up = !merge.patience.allows_break(download.bytes);
+                self.warn(&format!("an export of the namespace {name} broke off: {reason}"));
+                self.finish_uploads().await?;
+                return Ok(Err(ClientError::CutOff { endpoint, reason }));
+            }
+        };
+        let cluster = tetrarch_model::ClusterId(contents.origin.cluster).to_string();
+        if Some(cluster) != self.nodes.view.cluster || contents.origin.namespace.0 != namespace.id {
+            let reason = format!("it has another namespace with the name {name}");
+            return Ok(Err(ClientError::NoAnswer { endpoint, reason }));
+        }
+        if merge.exports.is_empty() || !merge.has.includes(&contents.vector) {
+            merge.has.join(&contents.vector);
+            merge.exports.push(EventualExport { namespace: name.clone(), parts });
+        }
+        Ok(Ok(()))
+    }
+
+    /// Stores an export. The inner error says why it did not arrive whole.
+    async fn store_export(
+        &mut self,
+        download: &mut Download,
+        name: &str,
+    ) -> Result<Result<(Vec<Chunk>, ExportContents), String>, BackupError> {
+        let (mut parts, mut content) = (Vec::new(), BytesMut::new());
+        let mut check = ExportCheck::default();
+        loop {
+            let bytes = match download.next().await {
+                Ok(Some(bytes)) => bytes,
+                Ok(None) => break,
+                Err(error) => return Ok(Err(error.to_string())),
+            };
+            self.received(&bytes, name).await;
+            if let Err(error) = check.push(&bytes) {
+                return Ok(Err(error.to_string()));
+            }
+            content.extend_from_slice(&bytes);
+            // At fixed offsets, so that an export that is read again has the same chunks.
+            while content.len() >= CHUNK_BYTES_MAX {
+                let full = content.split_to(CHUNK_BYTES_MAX).freeze();
+                parts.push(download.during(self.store(full)).await?);
+            }
+        }
+        let contents = match check.finish() {
+            Ok(contents) => contents,
+            Err(error) => return Ok(Err(error.to_string())),
+        };
         if !content.is_empty() {
             parts.push(self.store(content.freeze()).await?);
         }
-        Ok(Some(EventualExport { namespace: namespace.to_owned(), parts }))
+        Ok(Ok((parts, contents)))
     }
+}
+
+/// Asks for a vector on one route after the other, up to the first answer. Returns the result of each.
+async fn first_vectors(
+    routes: Vec<Route>,
+    name: &str,
+) -> Vec<(Route, Result<(u64, Vector), ClientError>)> {
+    let mut answers = Vec::new();
+    for route in routes {
+        let answer = route.client.vector(name).await.and_then(|view| {
+            let endpoint = route.client.endpoints().join(", ");
+            let unknown = |_| ClientError::Strange { endpoint, status: 200 };
+            Ok((view.node, view.vector.parse().map_err(unknown)?))
+        });
+        let is_answered = answer.is_ok();
+        answers.push((route, answer));
+        if is_answered {
+            break;
+        }
+    }
+    answers
 }

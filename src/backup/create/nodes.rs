@@ -1,0 +1,177 @@
+//! The ways from a backup to the nodes of its cluster: their own addresses, and relays by the endpoint.
+//!
+//! Promises: all clients are bound to the cluster that has answered first. Removed nodes are never asked,
+//! and with a pinned client no advertised address is. An address that has failed is checked again only
+//! when a read has no other way.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+
+use tetrarch_client::{Client, ClientError, ExpectedCluster};
+use tetrarch_wire::{ClusterStatus, ClusterView, NodeView};
+
+use crate::error::BackupError;
+
+/// The first release whose nodes relay, and name their cluster in responses: major and minor version.
+const RELAYING_RELEASE: (u64, u64) = (0, 3);
+
+/// The format of the catalog from which on all nodes do so.
+const RELAYING_FORMAT: u64 = 3;
+
+/// A way to read from a node.
+#[derive(Clone, Debug)]
+pub(crate) struct Route {
+    pub(crate) client: Client,
+    /// The node; `None` for whichever node is behind an endpoint.
+    pub(crate) node: Option<u64>,
+    is_direct: bool,
+}
+
+/// The nodes of the cluster, and what is known of the ways to them.
+#[derive(Debug)]
+pub(crate) struct Nodes {
+    /// The client of the endpoints.
+    pub(crate) client: Client,
+    /// The state of the cluster, as it was last read.
+    pub(crate) view: ClusterView,
+    /// Whether the nodes read from each other for a client.
+    relays: bool,
+    /// The clients of the nodes whose advertised address works; `None` while a check is due.
+    direct: Option<BTreeMap<u64, Client>>,
+    /// The nodes that have failed, which are asked last.
+    failed: BTreeSet<u64>,
+}
+
+impl Nodes {
+    /// Reads the state of the cluster, and binds the client to that cluster.
+    pub(crate) async fn open(client: Client) -> Result<Self, BackupError> {
+        let failed = |source| {
+            let what = "cannot read the cluster's state".to_owned();
+            BackupError::Cluster { what, source }
+        };
+        let status = client.cluster_status().await.map_err(failed)?;
+        let Some(id) = status.view.cluster.clone() else {
+            let endpoint = client.endpoints().join(", ");
+            let reason = "it belongs to no cluster yet".to_owned();
+            return Err(failed(ClientError::Unreachable { endpoint, reason }));
+        };
+        let relays = relays(&status);
+        let known = client.expected_cluster().cloned();
+        let mut expected = known.unwrap_or_else(|| ExpectedCluster::new(id));
+        expected.is_named_in_responses = relays;
+        let (client, view) = (client.expecting(expected), status.view);
+        Ok(Self { client, view, relays, direct: None, failed: BTreeSet::new() })
+    }
+
+    /// Reads the state of the cluster again, if it answers: nodes stop, and replicas move.
+    pub(crate) async fn refresh(&mut self) {
+        if let Ok(status) = self.client.cluster_status().await {
+            self.relays |= relays(&status);
+            self.view = status.view;
+        }
+    }
+
+    /// Forgets all failures, after a read has failed on all its routes.
+    pub(crate) async fn start_over(&mut self) {
+        self.refresh().await;
+        self.direct = None;
+        self.failed.clear();
+    }
+
+    /// Records that a route has failed.
+    pub(crate) fn note_failure(&mut self, route: &Route, error: Option<&ClientError>) {
+        let Some(node) = route.node else { return };
+        self.failed.insert(node);
+        let is_silent =
+            matches!(error, Some(ClientError::Unreachable { .. } | ClientError::NoAnswer { .. }));
+        if let Some(direct) = self.direct.as_mut().filter(|_| route.is_direct && is_silent) {
+            direct.remove(&node);
+        }
+    }
+
+    /// Returns the nodes that are not removed.
+    pub(crate) fn members(&self) -> impl Iterator<Item = &NodeView> {
+        self.view.nodes.iter().filter(|node| node.state != "removed")
+    }
+
+    /// Returns the routes to the replicas of a group, in the order in which to try them.
+    pub(crate) async fn replicas(&mut self, group: u64) -> Vec<Route> {
+        let view = self.view.groups.iter().find(|known| known.id == group);
+        let leader = view.and_then(|group| group.leader);
+        let mut voters = view.map(|group| group.voters.clone()).unwrap_or_default();
+        voters.sort_by_key(|node| (self.failed.contains(node), Some(*node) != leader));
+        let mut routes = self.routes(&voters).await;
+        if routes.is_empty() && self.relays {
+            routes.push(Route { client: self.client.clone(), node: None, is_direct: false });
+        }
+        routes.extend(self.unrelayed());
+        routes
+    }
+
+    /// Returns the routes to these nodes, in their order.
+    pub(crate) async fn routes(&mut self, nodes: &[u64]) -> Vec<Route> {
+        if self.direct.is_none() {
+            let mut checks = Vec::new();
+            for node in self.members() {
+                checks.push(checked(&self.client, node));
+            }
+            self.direct = Some(join_all(checks).await.into_iter().flatten().collect());
+        }
+        let mut routes = Vec::new();
+        for id in nodes {
+            let Some(member) = self.members().find(|member| member.id == *id) else { continue };
+            let node = Some(*id);
+            if let Some(client) = self.direct.as_ref().and_then(|direct| direct.get(id)) {
+                routes.push(Route { client: client.clone(), node, is_direct: true });
+            }
+            if self.relays && member.reachable {
+                let client = self.client.clone().relayed_to(*id);
+                routes.push(Route { client, node, is_direct: false });
+            }
+        }
+        routes
+    }
+
+    /// Returns a route for each endpoint of a cluster that does not relay: the client uses them in turn.
+    pub(crate) fn unrelayed(&self) -> Vec<Route> {
+        let count = if self.relays { 0 } else { self.client.endpoints().len() };
+        vec![Route { client: self.client.clone(), node: None, is_direct: false }; count]
+    }
+
+    /// Returns the error of a group whose routes have all failed.
+    pub(crate) fn unreadable(&self, group: u64, errors: Vec<ClientError>) -> BackupError {
+        let source = errors.into_iter().next().unwrap_or(ClientError::TimeUp);
+        match self.advice() {
+            "" => BackupError::Group { group, source },
+            advice => {
+                BackupError::Cluster { what: format!("cannot read group {group}{advice}"), source }
+            }
+        }
+    }
+
+    /// Returns what to add to a message about a node that cannot be read.
+    pub(crate) fn advice(&self) -> &'static str {
+        if self.relays {
+            ""
+        } else {
+            " (until an upgrade to release 0.3.0 is finalized, a backup must reach each node at its \
+             advertised address, or as an endpoint)"
+        }
+    }
+}
+
+async fn checked(client: &Client, node: &NodeView) -> Option<(u64, Client)> {
+    Some((node.id, client.at_node(node.id, &node.address).await?))
+}
+
+/// Returns whether all nodes relay.
+fn relays(status: &ClusterStatus) -> bool {
+    let release = || {
+        let own = status.view.nodes.iter().find(|node| node.id == status.view.answered_by)?;
+        let mut numbers = own.version.as_deref()?.split('.').map(str::parse::<u64>);
+        Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+    };
+    release().is_some_and(|release| release >= RELAYING_RELEASE)
+        && status.upgrade.as_ref().is_none_or(|upgrade| upgrade.format >= RELAYING_FORMAT)
+}

@@ -1,0 +1,122 @@
+//! Reads the rows of a group into chunks.
+//!
+//! Promises: the rows come from one whole stream of one replica. After a stream has broken off, the group
+//! is read again from its beginning, first at another replica.
+
+use tetrarch_model::rows::LEASE;
+use tetrarch_runtime::causes;
+use tetrarch_storage::checkpoint::{RowPart, RowReader, RowTotals};
+
+use super::chunker::Chunker;
+use super::download::Download;
+use super::patience::{Patience, may_pass};
+use super::reader::BackupReader;
+use crate::error::BackupError;
+use crate::lease_rows::LeaseRows;
+use crate::manifest::GroupRows;
+
+impl BackupReader<'_> {
+    /// Stores the rows of a group.
+    pub(crate) async fn group(&mut self, group: u64) -> Result<GroupRows, BackupError> {
+        let mut patience = Patience::default();
+        loop {
+            let (mut errors, mut has_broken) = (Vec::new(), false);
+            for route in self.nodes.replicas(group).await {
+                let mut download = match route.client.group_rows(group).await {
+                    Ok(rows) => Download::new(rows.into_stream()),
+                    Err(error) => {
+                        self.nodes.note_failure(&route, Some(&error));
+                        errors.push(error);
+                        continue;
+                    }
+                };
+                let error = match self.store_rows(group, &mut download).await {
+                    Err(error @ (BackupError::Group { .. } | BackupError::Rows { .. })) => error,
+                    stored => return stored,
+                };
+                if !patience.allows_break(download.bytes) {
+                    return Err(error);
+                }
+                drop(download);
+                has_broken = true;
+                self.nodes.note_failure(&route, None);
+                let cause = std::error::Error::source(&error);
+                let cause = cause.map_or_else(|| "their end is missing".to_owned(), causes);
+                self.warn(&format!(
+                    "the rows of group {group} broke off, and are read again: {cause}"
+                ));
+                // The next stream does not wait for the chunks of this one.
+                self.finish_uploads().await?;
+            }
+            if !(has_broken || errors.iter().any(may_pass)) || !patience.pause(self.env).await {
+                return Err(self.nodes.unreadable(group, errors));
+            }
+            self.nodes.start_over().await;
+        }
+    }
+
+    /// Stores the rows of one stream.
+    async fn store_rows(
+        &mut self,
+        group: u64,
+        download: &mut Download,
+    ) -> Result<GroupRows, BackupError> {
+        let what = format!("group {group}");
+        let lost = |source| BackupError::Rows { group, source };
+        let mut reader = RowReader::default();
+        let mut stored = GroupRows {
+            group,
+            applied: 0,
+            rows: 0,
+            digest: 0,
+            keys: Vec::new(),
+            leases: Vec::new(),
+        };
+        let (mut keys, mut leases) = (Chunker::default(), Chunker::default());
+        let (mut kept, mut lease_rows) = (RowTotals::default(), LeaseRows::default());
+        let mut is_whole = false;
+        while !is_whole {
+            let read = download.next().await;
+            let read = read.map_err(|source| BackupError::Group { group, source })?;
+            let bytes = read.ok_or_else(|| lost(None))?;
+            self.received(&bytes, &what).await;
+            reader.push(&bytes);
+            while let Some(part) = reader.part().map_err(|error| lost(Some(error)))? {
+                match part {
+                    RowPart::Head { applied, .. } => stored.applied = applied,
+                    RowPart::Rows(rows) => {
+                        for (key, value) in rows {
+                            let noted =
+                                lease_rows.add(&key, &value).and_then(|()| self.note(&key, &value));
+                            let is_kept =
+                                noted.map_err(|source| BackupError::Row { group, source })?;
+                            if !is_kept || key.first() == Some(&LEASE) {
+                                continue;
+                            }
+                            kept.add(&key, &value);
+                            if let Some(chunk) = keys.add(&key, &value) {
+                                stored.keys.push(download.during(self.store(chunk)).await?);
+                            }
+                        }
+                    }
+                    RowPart::End(_) => is_whole = true,
+                }
+            }
+        }
+        // The node frees its permit, and the connection can be used again. The rows are whole in any case.
+        drop(download.next().await);
+        for (key, value) in lease_rows.into_rows() {
+            kept.add(&key, &value);
+            if let Some(chunk) = leases.add(&key, &value) {
+                stored.leases.push(self.store(chunk).await?);
+            }
+        }
+        for (chunker, chunks) in [(keys, &mut stored.keys), (leases, &mut stored.leases)] {
+            if let Some(chunk) = chunker.rest() {
+                chunks.push(self.store(chunk).await?);
+            }
+        }
+        (stored.rows, stored.digest) = (kept.rows, kept.digest);
+        Ok(stored)
+    }
+}
