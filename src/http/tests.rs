@@ -17,6 +17,7 @@ mod access_changes;
 mod clients;
 mod cors;
 mod keys;
+mod last_backup;
 mod memory;
 mod namespaces;
 mod parameters;

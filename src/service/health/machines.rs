@@ -117,11 +117,21 @@ fn certificate(facts: &Facts, node: NodeId, machine: &MachineReport) -> Option<P
 /// words of an object store may name accounts.
 pub const BACKUP_LATE: &str = "backup_late";
 
-/// Returns the schedule of backups that the nodes follow, with the newest backup that any of them knows.
+/// Returns the schedule of backups that the nodes follow, with the newest backup and the failure that any of
+/// them knows.
 pub(crate) fn schedule(facts: &Facts) -> Option<BackupReport> {
     let all = facts.reports.values().filter_map(|report| report.machine.backups.as_ref());
     let newest = all.max_by_key(|backups| backups.last_success_ms)?;
-    Some(newest.clone())
+    let failure = failed_node(facts).map(|(_, failure)| failure.clone());
+    Some(BackupReport { failure, ..newest.clone() })
+}
+
+/// Returns a node at which the schedule has failed, and why.
+fn failed_node(facts: &Facts) -> Option<(NodeId, &String)> {
+    let mut reports = facts.reports.iter();
+    reports.find_map(|(node, report)| {
+        Some((*node, report.machine.backups.as_ref()?.failure.as_ref()?))
+    })
 }
 
 fn backup(facts: &Facts) -> Option<Problem> {
@@ -153,7 +163,17 @@ fn backup(facts: &Facts) -> Option<Problem> {
         return Some(problem(Severity::Notice, "no_backups", title, None, effect, remedy));
     };
     let every = Duration::from_secs(schedule.every_s);
-    let last = schedule.last_success_ms?;
+    let remedy = match (failed_node(facts), &schedule.place) {
+        (Some((node, _)), place) => format!("Look at the log of node {node}, and at {place}."),
+        (None, place) => format!(
+            "Look at the log of the node that leads group 0, which makes the backups in {place}."
+        ),
+    };
+    let Some(last) = schedule.last_success_ms else {
+        let effect = schedule.failure.map(|_| "The cluster makes no backups.".to_owned())?;
+        let title = "The place of the backups cannot be used";
+        return Some(problem(Severity::Warning, BACKUP_LATE, title, None, effect, remedy));
+    };
     // Before the first backup, the time counts since the start of the nodes.
     let uptimes = facts.view.nodes.iter().filter_map(|node| node.answered.as_ref());
     let uptime = uptimes.map(|(uptime, _)| *uptime).max().unwrap_or_default();
@@ -162,10 +182,6 @@ fn backup(facts: &Facts) -> Option<Problem> {
     if !is_late && schedule.failure.is_none() {
         return None;
     }
-    let remedy = format!(
-        "Look at the log of the node that leads group 0, which makes the backups in {}.",
-        schedule.place
-    );
     if is_late && facts.last_backup.as_ref().is_some_and(|other| other.at_ms > last + ms(every)) {
         let effect = "Only backups that clients make are up to date.".to_owned();
         let title = "Scheduled backups are late";

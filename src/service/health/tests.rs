@@ -346,6 +346,21 @@ fn disks_logs_and_certificates_are_checked() {
 }
 
 #[test]
+fn a_backup_failure_of_any_node_is_reported() {
+    for (node, last_success_ms) in [(1, Some(NOW)), (3, Some(NOW)), (2, None)] {
+        let mut facts = healthy();
+        for (id, report) in &mut facts.reports {
+            let backups = report.machine.backups.as_mut().unwrap();
+            backups.last_success_ms = last_success_ms;
+            backups.failure = (id.0 == node).then(|| "it hangs".to_owned());
+        }
+        let found = only(&facts);
+        assert_eq!((found.code, found.severity), (BACKUP_LATE, Severity::Warning));
+        assert!(found.remedy.contains(&format!("node {node}")), "{}", found.remedy);
+    }
+}
+
+#[test]
 fn a_recorded_backup_becomes_late_without_a_schedule() {
     let with = |age: u64, every_s| {
         let mut facts = healthy();
