@@ -31,6 +31,7 @@ mod partial_files;
 mod place;
 mod points;
 mod prune;
+mod record;
 mod repository;
 mod restore;
 mod retention;
@@ -48,6 +49,7 @@ pub use manifest::{Chunk, EventualExport, GroupChanges, GroupRows, LateLease, Ma
 pub use place::{Bucket, Place, Protocol};
 pub use points::{Archive, Archived};
 pub use prune::{Planned, PruneError, PrunePlan, Pruned};
+pub use record::{NotRecorded, record_backup};
 pub use repository::{Change, Repository, sha256_hex};
 pub use restore::{Counts, Selection, restore, verify};
 pub use retention::{KeptFor, Removal};

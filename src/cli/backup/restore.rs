@@ -1,11 +1,13 @@
 //! `tetrarch backup restore`: writes a backup into a cluster.
 
+mod access;
 mod report;
 
 use std::ffi::OsString;
 
 use clap::Args;
 
+use self::access::{AccessArgs, AccessRestore};
 use super::{Progress, existing, failed, warn_about};
 use crate::namespaces::ClusterArgs;
 use crate::{CommandError, print};
@@ -30,6 +32,8 @@ pub(crate) struct RestoreArgs {
     /// The cluster whose backups are used, if the place has several: its id, or the beginning of it.
     #[arg(long = "cluster", value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     source_cluster: Option<String>,
+    #[command(flatten)]
+    access: AccessArgs,
     /// The place of the backups: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
     /// az://CONTAINER/PREFIX.
     place: OsString,
@@ -38,7 +42,8 @@ pub(crate) struct RestoreArgs {
 }
 
 pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError> {
-    let RestoreArgs { cluster, namespaces, at, one_moment, source_cluster, place, id } = args;
+    let RestoreArgs { cluster, namespaces, at, one_moment, source_cluster, access, place, id } =
+        args;
     let selection = selection(&namespaces)?;
     let (_, repository) = existing(&place).await?;
     let client = cluster.connection.client(env)?;
@@ -46,6 +51,11 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
     let wanted = Wanted { id, cluster: source_cluster, until_ms: at, one_moment, now_ms };
     let choice = repository.choose(&wanted, &selection, &[]).await.map_err(failed)?;
     warn_about(&choice);
+    let saved = choice.lead().access.as_ref();
+    let mut users = AccessRestore::prepare(access, saved, &selection, &client).await?;
+    if access.users_only {
+        return users.finish_alone(&client, &choice.lead().id, cluster.json).await;
+    }
     let progress = Progress::new();
     let on_progress = |bytes, what: &str| progress.set(bytes, what);
     let restored = async {
@@ -63,10 +73,12 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
     let restored = restored.await;
     progress.end();
     let restored = restored.map_err(failed)?;
+    users.finish(&client).await?;
     if cluster.json {
-        print::json(&report::json(&choice, restored));
+        print::json(&users.added_to(report::json(&choice, restored)));
     } else {
         print::lines(report::text(&choice, restored));
+        users.print();
     }
     Ok(())
 }

@@ -1,0 +1,190 @@
+//! The part of `tetrarch backup restore` about access: users, roles, and who can read the result.
+//!
+//! Promises: the command says whether the cluster is open to everybody. If the cluster of the backup was not, it
+//! says so before it writes; with `--users` it then writes nothing.
+
+use clap::Args;
+use serde_json::{Value, json};
+
+use crate::backup::failed;
+use crate::{CommandError, print};
+use tetrarch_backup::{AccessPlan, BackupError, SavedAccess, Selection};
+use tetrarch_client::Client;
+use tetrarch_runtime::causes;
+
+/// How an operator protects a cluster.
+const REQUIRE: &str = "run `tetrarch auth require --out admin.token`";
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(super) struct AccessArgs {
+    /// Also creates the users and roles of the backup that the cluster lacks. Tokens are not in a backup.
+    #[arg(long)]
+    users: bool,
+    /// Creates these users and roles, and restores no namespace.
+    #[arg(long, conflicts_with = "users")]
+    pub(super) users_only: bool,
+}
+
+/// The access to the cluster of a restore, and what the restore does about it.
+#[derive(Debug)]
+pub(super) struct AccessRestore {
+    /// Whether the cluster serves requests without a token.
+    is_open: bool,
+    /// Whether the cluster of the backup required tokens; `None` if the backup does not say.
+    was_required: Option<bool>,
+    /// The number of users in the backup.
+    saved_users: usize,
+    /// `None` unless users are restored.
+    plan: Option<AccessPlan>,
+}
+
+impl AccessRestore {
+    /// Looks at the cluster, and warns if protected data is about to become readable. Writes nothing.
+    pub(super) async fn prepare(
+        args: AccessArgs,
+        saved: Option<&SavedAccess>,
+        selection: &Selection,
+        client: &Client,
+    ) -> Result<Self, CommandError> {
+        let wants_users = args.users || args.users_only;
+        let present = match SavedAccess::read(client).await {
+            // The administrator of a namespace may restore it, and may not list users.
+            Err(BackupError::Cluster { source, .. })
+                if source.code() == Some("forbidden") && !wants_users =>
+            {
+                SavedAccess { required: true, ..SavedAccess::default() }
+            }
+            read => read.map_err(failed)?.unwrap_or_default(),
+        };
+        let plan = match (wants_users, saved) {
+            (false, _) => None,
+            (true, Some(saved)) => Some(
+                AccessPlan::new(saved, &present, selection)
+                    .map_err(|error| CommandError::failed(causes(&error)))?,
+            ),
+            (true, None) => {
+                return Err(CommandError::failed(
+                    "the backup has no users and roles, since an older release has made it: restore it \
+                     without --users, and create them with `tetrarch auth`"
+                        .to_owned(),
+                ));
+            }
+        };
+        let restore = Self {
+            is_open: !present.required,
+            was_required: saved.map(|saved| saved.required),
+            saved_users: saved.map_or(0, |saved| saved.users.len()),
+            plan,
+        };
+        if restore.is_open && restore.was_required == Some(true) && !args.users_only {
+            let danger =
+                "the cluster of the backup required tokens, and this cluster is OPEN TO EVERYBODY";
+            if args.users {
+                return Err(CommandError::failed(format!(
+                    "{danger}, so nothing was restored: {REQUIRE}, and repeat the command with \
+                     --token-file admin.token"
+                )));
+            }
+            print::note(format!(
+                "WARNING: {danger}: every client can read and change the restored keys. To prevent that, \
+                 {REQUIRE} now"
+            ));
+        }
+        Ok(restore)
+    }
+
+    /// Creates the users and roles, if the command asks for them. Call it after the namespaces are restored: a
+    /// restore that is refused must give nobody a right.
+    pub(super) async fn finish(&mut self, client: &Client) -> Result<(), CommandError> {
+        if let Some(plan) = &self.plan {
+            plan.apply(client).await.map_err(|error| {
+                CommandError::failed(format!(
+                    "{}; only users and roles are missing: repeat the command with --users-only in place \
+                     of --users",
+                    causes(&error)
+                ))
+            })?;
+            for left in &plan.left_out {
+                let (kind, name, reason) = (left.kind, &left.name, &left.reason);
+                print::note(format!("warning: {kind} {name} is not restored: {reason}"));
+            }
+        }
+        // A restore can take hours. If the cluster does not answer, the earlier answer is the best one.
+        if let Ok(present) = client.auth_self().await {
+            self.is_open = present.user.is_none();
+        }
+        Ok(())
+    }
+
+    /// Creates the users and roles of the backup with this id, and prints that as the command's only result.
+    pub(super) async fn finish_alone(
+        mut self,
+        client: &Client,
+        id: &str,
+        as_json: bool,
+    ) -> Result<(), CommandError> {
+        self.finish(client).await?;
+        if as_json {
+            print::json(&self.added_to(json!({ "id": id })));
+        } else {
+            self.print();
+        }
+        Ok(())
+    }
+
+    /// Returns who can use the cluster, and what the operator has to do.
+    fn advice(&self) -> String {
+        let state = match (self.is_open, self.was_required) {
+            (false, _) => "the cluster requires tokens".to_owned(),
+            (true, Some(true)) => format!(
+                "the cluster is OPEN TO EVERYBODY, although that of the backup required tokens: {REQUIRE}"
+            ),
+            (true, Some(false)) => format!(
+                "the cluster is open to everybody, as that of the backup was; to protect it, {REQUIRE}"
+            ),
+            (true, None) => format!(
+                "the cluster is open to everybody, and the backup does not say whether its cluster was; \
+                 to protect it, {REQUIRE}"
+            ),
+        };
+        let users = match (&self.plan, self.saved_users) {
+            (Some(_), _) => {
+                ". Users are as of the backup, without tokens: delete those who have left, because \
+                 their certificates may be valid (`tetrarch auth show`), and run `tetrarch auth \
+                 create-token USER` for the others"
+            }
+            (None, 0) => "",
+            (None, _) => {
+                ". The users and roles of the backup were not restored: to create those that are \
+                 missing, repeat the command with --users-only"
+            }
+        };
+        format!("{state}{users}")
+    }
+
+    /// Prints the result as text.
+    pub(super) fn print(&self) {
+        if let Some(AccessPlan { users, roles, left_out }) = &self.plan {
+            let (users, roles, left_out) = (users.len(), roles.len(), left_out.len());
+            print::line(format!("{users} users and {roles} roles created, {left_out} left out"));
+        }
+        print::line(self.advice());
+    }
+
+    /// Adds the result to a JSON object, as its member `access`.
+    pub(super) fn added_to(&self, mut report: Value) -> Value {
+        let plan = self.plan.as_ref().map(|AccessPlan { users, roles, left_out }| {
+            let users: Vec<_> = users.iter().map(|user| &user.user).collect();
+            let roles: Vec<_> = roles.iter().map(|role| &role.role).collect();
+            json!({ "users": users, "roles": roles, "left_out": left_out })
+        });
+        let access = json!({
+            "open": self.is_open, "backup_required_tokens": self.was_required, "restored": plan,
+            "advice": self.advice(),
+        });
+        if let Some(members) = report.as_object_mut() {
+            members.insert("access".to_owned(), access);
+        }
+        report
+    }
+}
