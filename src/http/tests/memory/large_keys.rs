@@ -54,7 +54,7 @@ async fn writes_that_return_a_large_set_stay_within_the_budget() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_set_without_memory_is_not_read_but_listed_and_deleted() {
+async fn a_set_without_memory_is_not_read_but_listed_and_reduced() {
     let (api, budget, _) = node_with_large_set().await;
     budget.set_limit(3 * MIB);
     assert_overloaded(&api.request("GET", SET, "").await);
@@ -66,9 +66,17 @@ async fn a_set_without_memory_is_not_read_but_listed_and_deleted() {
     assert_eq!(items(&api, "delimiter=r").await[1], json!({"prefix": "lar"}));
     let count = api.request("GET", &format!("{ALL}?fields=count"), "").await;
     assert_eq!(lines(&count)[0]["count"], 3);
-    let deleted =
-        api.with("DELETE", &format!("{ALL}?prefix=l"), &[("kv-confirm", "prefix")], "").await;
-    assert_eq!(lines(&deleted)[0]["deleted"], 1);
+
+    // A delete names all elements, and must fit into a log entry.
+    let (prefix, confirm) = (format!("{ALL}?prefix=l"), [("kv-confirm", "prefix")]);
+    assert_eq!(api.with("DELETE", &prefix, &confirm, "").await.status, 413);
+    assert_eq!(api.request("DELETE", SET, "").await.status, 413);
+    let elements: Vec<String> = (1..2_000).map(|number| format!("{number:01000}")).collect();
+    for part in elements.chunks(250) {
+        let removed = api.with("PATCH", SET, &OP, json!({"set_remove": part}).to_string()).await;
+        assert!(matches!(removed.status, 200 | 204), "{}", removed.status);
+    }
+    assert_eq!(lines(&api.with("DELETE", &prefix, &confirm, "").await)[0]["deleted"], 1);
 }
 
 #[tokio::test(start_paused = true)]
