@@ -20,6 +20,7 @@ mod access;
 mod alerts;
 mod any_node;
 mod backup_faults;
+mod backup_model;
 mod backup_schedule;
 mod backups;
 mod bridge;
