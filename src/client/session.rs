@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::Client;
 use super::encoding::{from_base64, to_base64};
 use tetrarch_model::eventual::Vector;
 use tetrarch_runtime::limits::{SESSION_SPACES_MAX, SESSION_TEXT_BYTES_MAX};
@@ -44,6 +45,14 @@ impl Session {
         }
         let joined = token.as_deref().and_then(|known| join(known, seen));
         *token = Some(joined.unwrap_or_else(|| seen.to_owned()));
+    }
+}
+
+impl Client {
+    /// Begins a new session: later reads may be older than what the client has seen. A cluster refuses the
+    /// old session after a recovery, and so does a namespace after its restore.
+    pub fn reset_session(&self) {
+        *self.inner.session.token.lock() = None;
     }
 }
 
