@@ -15,7 +15,7 @@ use tetrarch_wire::{CutView, NamespaceView};
 use super::create::{BackupReader, Patience, may_pass, patiently};
 use super::error::BackupError;
 use super::limits::{CHUNK_BYTES_MAX, MOMENT_TRIES};
-use super::manifest::{GroupChanges, GroupRows};
+use super::manifest::{GroupChanges, GroupRows, HighestRevision};
 
 /// The code of the error for changes that no replica has any more.
 const GONE: &str = "view_gone";
@@ -141,8 +141,9 @@ impl BackupReader<'_> {
         after: u64,
         until: u64,
     ) -> Result<GroupChanges, BackupError> {
-        let mut stored = GroupChanges { group, after, last: after, chunks: Vec::new() };
-        let mut content = BytesMut::new();
+        let mut stored =
+            GroupChanges { group, after, last: after, highest_revision: None, chunks: Vec::new() };
+        let (mut content, mut highest) = (BytesMut::new(), HighestRevision::default());
         while stored.last < until {
             let page = self.page(group, stored.last).await?;
             if page.group != group || page.last <= stored.last {
@@ -155,7 +156,8 @@ impl BackupReader<'_> {
                     continue;
                 }
                 if let Some(value) = &change.value {
-                    let noted = self.note(&change.key, value);
+                    let noted =
+                        self.note(&change.key, value).and(highest.add_change(&change.key, value));
                     noted.map_err(|source| BackupError::Row { group, source })?;
                 }
                 encode_change(&mut content, &change);
@@ -168,7 +170,7 @@ impl BackupReader<'_> {
         if !content.is_empty() {
             stored.chunks.push(self.store(content.freeze()).await?);
         }
-        Ok(stored)
+        Ok(GroupChanges { highest_revision: highest.at(stored.last), ..stored })
     }
 
     /// Returns a page of changes from any replica that has them.

@@ -1,5 +1,7 @@
 //! The manifest of a backup: what it has, and in which chunks.
 
+mod highest_revision;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -8,6 +10,8 @@ use tetrarch_wire::NamespaceView;
 
 use super::access::SavedAccess;
 use super::changes::settings;
+
+pub(crate) use highest_revision::HighestRevision;
 
 /// The format of manifests and chunks that this release writes.
 pub(super) const FORMAT: u32 = 1;
@@ -55,6 +59,9 @@ pub struct GroupChanges {
     pub after: u64,
     /// The index of the last entry that is included.
     pub last: u64,
+    /// The highest revision or fencing token, if the group has had a restored namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub highest_revision: Option<u64>,
     /// The chunks with the changes, in their order.
     pub chunks: Vec<Chunk>,
 }
@@ -110,6 +117,9 @@ pub struct GroupRows {
     pub group: u64,
     /// The index that the rows reflect.
     pub applied: u64,
+    /// The highest revision or fencing token, if the group has had a restored namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub highest_revision: Option<u64>,
     /// The number of keys and leases.
     pub rows: u64,
     /// The sum of the rows' hashes.

@@ -13,7 +13,7 @@ use super::patience::{Patience, may_pass};
 use super::reader::BackupReader;
 use crate::error::BackupError;
 use crate::lease_rows::LeaseRows;
-use crate::manifest::GroupRows;
+use crate::manifest::{GroupRows, HighestRevision};
 
 impl BackupReader<'_> {
     /// Stores the rows of a group.
@@ -67,6 +67,7 @@ impl BackupReader<'_> {
         let mut stored = GroupRows {
             group,
             applied: 0,
+            highest_revision: None,
             rows: 0,
             digest: 0,
             keys: Vec::new(),
@@ -74,7 +75,7 @@ impl BackupReader<'_> {
         };
         let (mut keys, mut leases) = (Chunker::default(), Chunker::default());
         let (mut kept, mut lease_rows) = (RowTotals::default(), LeaseRows::default());
-        let mut is_whole = false;
+        let (mut highest, mut is_whole) = (HighestRevision::default(), false);
         while !is_whole {
             let read = download.next().await;
             let read = read.map_err(|source| BackupError::Group { group, source })?;
@@ -86,8 +87,10 @@ impl BackupReader<'_> {
                     RowPart::Head { applied, .. } => stored.applied = applied,
                     RowPart::Rows(rows) => {
                         for (key, value) in rows {
-                            let noted =
-                                lease_rows.add(&key, &value).and_then(|()| self.note(&key, &value));
+                            let noted = lease_rows
+                                .add(&key, &value)
+                                .and_then(|()| highest.add_row(&key, &value))
+                                .and_then(|()| self.note(&key, &value));
                             let is_kept =
                                 noted.map_err(|source| BackupError::Row { group, source })?;
                             if !is_kept || key.first() == Some(&LEASE) {
@@ -116,6 +119,7 @@ impl BackupReader<'_> {
                 chunks.push(self.store(chunk).await?);
             }
         }
+        stored.highest_revision = highest.at(stored.applied);
         (stored.rows, stored.digest) = (kept.rows, kept.digest);
         Ok(stored)
     }

@@ -39,7 +39,15 @@ fn id(minute: u64) -> String {
 
 fn plain(minute: u64, namespaces: Vec<NamespaceView>) -> Manifest {
     let (keys, leases) = (Vec::new(), Vec::new());
-    let group = GroupRows { group: 1, applied: minute, rows: 0, digest: 0, keys, leases };
+    let group = GroupRows {
+        group: 1,
+        applied: minute,
+        highest_revision: None,
+        rows: 0,
+        digest: 0,
+        keys,
+        leases,
+    };
     let manifest = serde_json::json!({
         "format": FORMAT, "id": id(minute), "release": "0", "cluster": "aa", "namespaces": [],
         "groups": [group], "eventual": [], "late_leases": [], "began_ms": minute * MINUTE - 1_000,
@@ -53,7 +61,8 @@ fn one_moment(minute: u64) -> Manifest {
 
 /// Returns a point of the backup of minute 10 that follows the change of another minute.
 fn point(after: u64, minute: u64, namespaces: &[NamespaceView]) -> Point {
-    let changes = GroupChanges { group: 1, after, last: minute, chunks: Vec::new() };
+    let changes =
+        GroupChanges { group: 1, after, last: minute, highest_revision: None, chunks: Vec::new() };
     let point = serde_json::json!({
         "format": FORMAT, "backup": id(10), "moment_ms": minute * MINUTE, "follows_ms": after * MINUTE,
         "namespaces": namespaces, "changes": [changes], "late_leases": [],
