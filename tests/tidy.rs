@@ -20,8 +20,8 @@ const BANNED: &[(&str, &[&str])] = &[
     ("sled", &["src/storage/engine"]),
     // The tests of the client use a server with scripted responses.
     ("axum", &["src/http", "src/peer", "src/app", "src/client/tests.rs"]),
-    // The client interprets status codes.
-    ("StatusCode", &["src/http", "src/peer", "src/app", "src/client"]),
+    // The clients of the cluster and of object stores interpret status codes.
+    ("StatusCode", &["src/http", "src/peer", "src/app", "src/client", "src/backup/http"]),
 ];
 
 /// Words that are forbidden in some layers and allowed elsewhere.
