@@ -198,10 +198,15 @@ async fn backup_survives_a_slow_store_and_fails_cleanly() {
     let cluster = filled().await;
     let server = S3Server::start().await;
     let (broken, dir) = server.place("broken");
-    let mut chunks = 0;
+    let (mut chunks, stored) = (0, dir.join("chunks"));
     server.set_faults(move |method, path| {
         chunks += u64::from(*method == Method::PUT && path.contains("/chunks/"));
-        if chunks > 1 { Fault::Deny } else { Fault::None }
+        match chunks {
+            0 | 1 => Fault::None,
+            // A denial ends the backup at once, so it waits until the first chunk is stored.
+            _ if files(&stored) == 0 => Fault::Refuse,
+            _ => Fault::Deny,
+        }
     });
     let failed = create(&cluster, &server.variables, &broken).await;
     assert!(server.faults() > 0 && !failed.success, "{failed:?}");
