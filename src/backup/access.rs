@@ -11,10 +11,14 @@ mod tests;
 use serde::{Deserialize, Serialize};
 
 use tetrarch_client::{Client, ClientError};
+use tetrarch_runtime::Env;
 use tetrarch_wire::{AuthRole, AuthUser, AuthView, RoleChange, UserChange};
 
+use super::create::patiently;
 use super::error::BackupError;
 pub use plan::{AccessPlan, LeftOut};
+
+const NOT_READ: &str = "cannot read the cluster's users and roles";
 
 /// Who could do what in the cluster of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,15 +62,25 @@ impl SavedAccess {
     ///
     /// When the cluster does not answer, or the client is no administrator.
     pub async fn read(client: &Client) -> Result<Option<Self>, BackupError> {
+        let read = Self::request(client).await;
+        read.map_err(|source| BackupError::Cluster { what: NOT_READ.to_owned(), source })
+    }
+
+    /// Does what [`Self::read`] does, and waits for a node that restarts.
+    pub(super) async fn read_patiently(
+        client: &Client,
+        env: &Env,
+    ) -> Result<Option<Self>, BackupError> {
+        patiently(NOT_READ, env, || Self::request(client)).await
+    }
+
+    async fn request(client: &Client) -> Result<Option<Self>, ClientError> {
         match client.auth().await {
             Ok(AuthView { required, users, roles, .. }) => {
                 Ok(Some(Self { required, users, roles }))
             }
             Err(error) if error.code() == Some("not_found") => Ok(None),
-            Err(source) => {
-                let what = "cannot read the cluster's users and roles".to_owned();
-                Err(BackupError::Cluster { what, source })
-            }
+            Err(error) => Err(error),
         }
     }
 }

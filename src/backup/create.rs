@@ -131,7 +131,7 @@ pub async fn create(
         groups,
         eventual,
         late_leases,
-        access: SavedAccess::read(reader.client()).await?,
+        access: SavedAccess::read_patiently(reader.client(), env).await?,
         began_ms,
         moment_ms: moment.as_ref().map(|moment| moment.wall_ms),
         changes: moment.map(|moment| moment.changes).unwrap_or_default(),

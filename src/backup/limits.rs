@@ -185,3 +185,7 @@ pub const ARCHIVE_LOCKED_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// How long a restored key lives, in milliseconds, if its lease had ended before it could be read.
 pub const UNKNOWN_TTL_MS: u64 = 60 * 60 * 1_000;
+
+/// The shortest interval that an archive announces to its cluster, which warns after twice that time. An archive
+/// stores no moment while it makes its daily backup.
+pub const ARCHIVE_EXPECTED_EVERY_MIN: Duration = Duration::from_secs(30 * 60);

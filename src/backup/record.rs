@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tetrarch_client::{Client, ClientError};
+use tetrarch_client::{Client, ClientError, ExpectedCluster};
 use tetrarch_wire::{BackupMade, public_place};
 
 use super::place::Place;
@@ -48,6 +48,7 @@ pub async fn record_backup(
         place: public_place(&place.to_string()),
         every_s: every.map(|every| every.as_secs().max(1)),
     };
+    let client = client.clone().expecting(ExpectedCluster::new(&made.cluster));
     match client.record_backup(&made).await {
         Ok(_) => Ok(()),
         Err(error) if error.code() == Some("not_found") => Err(NotRecorded::OldRelease),

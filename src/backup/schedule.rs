@@ -25,6 +25,7 @@ use super::limits::{SCHEDULE_CHECK_EVERY, SCHEDULE_CHOSEN_CHECK_EVERY, SCHEDULE_
 use super::manifest::Manifest;
 use super::place::Place;
 use super::prune::Pruned;
+use super::record::{NotRecorded, record_backup};
 use super::repository::{Change, Repository};
 use newest::Known;
 use tetrarch_client::{Client, ClientError};
@@ -226,12 +227,24 @@ impl Schedule {
         tracing::info!(id = made.id, bytes = made.bytes(), "made a scheduled backup");
         known.add_own(&made.id);
         status.found(time_of(&made.id).unwrap_or(now));
+        self.record(cluster, host).await;
         let Some(keep) = self.keep else { return Ok(()) };
         let pruned = self.prune(cluster, keep, env).await;
         let failure = pruned.as_ref().err().filter(|error| !error.is_locked());
         status.last_check.lock().prune_failure =
             failure.map(|error| format!("old backups were not removed: {}", causes(error)));
         pruned
+    }
+
+    /// Records a backup in the cluster, which then knows of it also while the place does not answer.
+    async fn record(&self, cluster: &str, host: &Host) {
+        let recorded = match (host.client)() {
+            Ok(client) => record_backup(&client, Some(cluster), &self.place, None).await,
+            Err(error) => Err(NotRecorded::Failed(error)),
+        };
+        if let Err(error) = recorded {
+            tracing::warn!(error = causes(&error), "a scheduled backup was not recorded");
+        }
     }
 
     async fn prune(&self, cluster: &str, keep: usize, env: &Env) -> Result<(), BackupError> {

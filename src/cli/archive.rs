@@ -14,9 +14,9 @@ use serde_json::json;
 use super::backup::{failed, usage_error};
 use super::namespaces::ClusterArgs;
 use super::{CommandError, print};
-use tetrarch_backup::limits::ARCHIVE_LOCKED_PAUSE_MAX;
+use tetrarch_backup::limits::{ARCHIVE_EXPECTED_EVERY_MIN, ARCHIVE_LOCKED_PAUSE_MAX};
 use tetrarch_backup::{
-    Archive, Archived, BackupError, Change, CutPolicy, Place, Repository, Source,
+    Archive, Archived, BackupError, Change, CutPolicy, Place, Repository, Source, record_backup,
 };
 use tetrarch_client::Client;
 use tetrarch_runtime::{Env, Moment, causes};
@@ -43,12 +43,14 @@ struct Progress {
     last: Option<Archive>,
     /// When the next backup is due.
     backup_due: Option<Moment>,
+    /// Whether the cluster did not record the last step, which the user was told.
+    has_warned: bool,
 }
 
 pub(super) async fn run(args: ArchiveArgs, env: &Env) -> Result<(), CommandError> {
     let place = Place::parse(&args.place).map_err(usage_error)?;
     let client = args.cluster.connection.client(env)?;
-    let mut progress = Progress { client, last: None, backup_due: None };
+    let mut progress = Progress { client, last: None, backup_due: None, has_warned: false };
     let mut has_worked = false;
     let mut stop = std::pin::pin!(super::stopped());
     loop {
@@ -70,6 +72,10 @@ pub(super) async fn run(args: ArchiveArgs, env: &Env) -> Result<(), CommandError
                     None => return Ok(()),
                     Some(Ok(archived)) => {
                         print_archived(&args, &archived);
+                        tokio::select! {
+                            () = record(&args, &place, &mut progress) => {}
+                            () = &mut stop => return Ok(()),
+                        }
                         None
                     }
                     Some(Err(error)) => Some(error),
@@ -125,6 +131,17 @@ async fn step(
     }
     progress.last = Some(archive);
     Ok(archived)
+}
+
+/// Tells the cluster that the archive is up to date, also if nothing has changed.
+async fn record(args: &ArchiveArgs, place: &Place, progress: &mut Progress) {
+    let cluster = progress.last.as_ref().and_then(Archive::cluster);
+    let every = args.every.max(ARCHIVE_EXPECTED_EVERY_MIN);
+    let recorded = record_backup(&progress.client, cluster, place, Some(every)).await;
+    if let Some(error) = recorded.as_ref().err().filter(|_| !progress.has_warned) {
+        print::note(format!("warning: {}", causes(error)));
+    }
+    progress.has_warned = recorded.is_err();
 }
 
 fn print_archived(args: &ArchiveArgs, archived: &Archived) {

@@ -17,9 +17,9 @@ use serde_json::json;
 use super::archive::ArchiveArgs;
 use super::namespaces::ClusterArgs;
 use super::{CommandError, advice, print};
-use crate::units::{MIB, size_in};
+use crate::units::{MIB, MS, duration_in, size_in};
 use tetrarch_backup::{
-    BackupError, Change, Choice, CutPolicy, Manifest, Place, Repository, Source,
+    BackupError, Change, Choice, CutPolicy, Manifest, Place, Repository, Source, record_backup,
 };
 use tetrarch_runtime::{Env, causes};
 
@@ -37,6 +37,9 @@ pub(super) enum BackupCommand {
         /// All groups have their keys of one moment. Without it, each group has its own moment.
         #[arg(long)]
         one_moment: bool,
+        /// The time from one backup to the next. The cluster warns after twice this time [default: 24h].
+        #[arg(long, value_name = "TIME", value_parser = duration_in(MS, 1_000..=366 * 86_400_000))]
+        expect_every: Option<Duration>,
         /// The place of the backups: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
         /// az://CONTAINER/PREFIX.
         place: OsString,
@@ -67,13 +70,13 @@ pub(super) struct StoredArgs {
 
 pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), CommandError> {
     match command {
-        BackupCommand::Create { cluster, limit, one_moment, place } => {
+        BackupCommand::Create { cluster, limit, one_moment, expect_every, place } => {
             let client = cluster.connection.client(env)?;
             let place = Place::parse(&place).map_err(usage_error)?;
             let repository = open_to_change(&place, Change::Add, env).await?;
             let progress = Progress::new();
             let source = Source {
-                client,
+                client: client.clone(),
                 bytes_per_second: limit,
                 cut_policy: if one_moment { CutPolicy::Required } else { CutPolicy::No },
                 progress: &|bytes, what| progress.set(bytes, what),
@@ -83,6 +86,10 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
             repository.close().await;
             progress.end();
             let manifest = manifest.map_err(failed)?;
+            let id = manifest.cluster.as_deref();
+            if let Err(error) = record_backup(&client, id, &place, expect_every).await {
+                print::note(format!("warning: {}", causes(&error)));
+            }
             if cluster.json {
                 print::json(&summary(&manifest, manifest.moment_ms));
             } else {
