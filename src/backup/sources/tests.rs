@@ -1,5 +1,15 @@
 //! Tests of the sources of a restore, and of idle archives, in a directory.
 
+use std::fmt;
+
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{
+    CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
+    PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+};
 use tempfile::TempDir;
 use tetrarch_runtime::Env;
 
@@ -208,4 +218,70 @@ async fn an_archive_continues_only_its_own_cluster() {
     for cluster in [Some("a"), None] {
         assert_eq!(Archive::newest(&repository, cluster, NOW).await.unwrap(), None);
     }
+}
+
+/// A store whose credentials lack the right to delete.
+#[derive(Debug)]
+struct AppendOnly(LocalFileSystem);
+
+impl fmt::Display for AppendOnly {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("append-only")
+    }
+}
+
+#[async_trait::async_trait]
+impl ObjectStore for AppendOnly {
+    async fn put_opts(&self, at: &Path, body: PutPayload, how: PutOptions) -> Result<PutResult> {
+        self.0.put_opts(at, body, how).await
+    }
+
+    async fn put_multipart_opts(
+        &self,
+        at: &Path,
+        how: PutMultipartOptions,
+    ) -> Result<Box<dyn MultipartUpload>> {
+        self.0.put_multipart_opts(at, how).await
+    }
+
+    async fn get_opts(&self, at: &Path, how: GetOptions) -> Result<GetResult> {
+        self.0.get_opts(at, how).await
+    }
+
+    fn delete_stream(
+        &self,
+        names: BoxStream<'static, Result<Path>>,
+    ) -> BoxStream<'static, Result<Path>> {
+        let refused =
+            |_| Err(object_store::Error::Generic { store: "test", source: "refused".into() });
+        names.map(refused).boxed()
+    }
+
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.0.list(prefix)
+    }
+
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
+        self.0.list_with_delimiter(prefix).await
+    }
+
+    async fn copy_opts(&self, from: &Path, to: &Path, how: CopyOptions) -> Result<()> {
+        self.0.copy_opts(from, to, how).await
+    }
+}
+
+#[tokio::test]
+async fn an_idle_archive_goes_on_if_removals_are_refused() {
+    let (root, repository) = place().await;
+    repository.put_manifest(&one_moment(10)).await.unwrap();
+    let store = AppendOnly(LocalFileSystem::new_with_prefix(root.path()).unwrap());
+    let place = Place::Directory(root.path().to_owned());
+    let append_only = Repository::with_store(&place, std::sync::Arc::new(store));
+    let mut running = archive(&append_only).await;
+    for minute in 11..=23 {
+        running.add_idle(&append_only, minute * MINUTE).await.unwrap();
+    }
+    assert_eq!(points(&repository).await, [11, 12, 17, 22]);
+    running.add_idle(&repository, 24 * MINUTE).await.unwrap();
+    assert_eq!(points(&repository).await, [24]);
 }
