@@ -85,6 +85,7 @@ mod members;
 mod mode_switch;
 mod namespaces;
 mod patch;
+mod restores;
 mod retry;
 mod retry_state;
 mod row;

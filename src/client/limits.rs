@@ -102,3 +102,7 @@ pub const CLIENT_COPY_SILENCE_MAX: Duration = Duration::from_secs(40);
 /// The longest value, with its escapes, that a request carries as JSON text. A longer one is sent as
 /// base64, in which the longest value is about as long.
 pub const CLIENT_VALUE_TEXT_BYTES_MAX: usize = 1_400_000;
+
+/// Shortest timeout of a request that begins, advances or finishes a restore: it may wait some seconds
+/// for a node that does not answer.
+pub const CLIENT_RESTORE_STEP_MAX: Duration = Duration::from_secs(45);

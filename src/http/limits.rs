@@ -27,6 +27,9 @@ pub const BACKUP_EVERY_S_MAX: u64 = 366 * 86_400;
 /// Longest JSON body of an administrative request.
 pub const ADMIN_BODY_BYTES_MAX: usize = 64 * 1024;
 
+/// Longest body that lists the namespaces of a restore, in bytes: room for all that a cluster can have.
+pub const RESTORE_BODY_BYTES_MAX: usize = 6 * 1024 * 1024;
+
 /// Bytes of a refused body that are still read and dropped: a client not far over the limit can
 /// finish sending, and then reads why it was refused.
 pub const BODY_DISCARD_BYTES_MAX: usize = 8 * 1024 * 1024;

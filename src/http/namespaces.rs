@@ -156,7 +156,9 @@ fn namespace_response<T: serde::Serialize>(
     response
 }
 
-fn parse_create(requested: wire::NamespaceCreate) -> Result<NamespaceRequest, HttpError> {
+pub(super) fn parse_create(
+    requested: wire::NamespaceCreate,
+) -> Result<NamespaceRequest, HttpError> {
     let wire::NamespaceCreate { name, mode, data_type, topology, layout, limits, quota, history } =
         requested;
     let mode = match mode.as_deref() {

@@ -13,7 +13,7 @@ use tetrarch_service::ErrorCode;
 use tetrarch_wire::{
     AUTH_PATH, CLUSTER_PATH, CUT_PATH, DIGEST_PATH, FINALIZE_PATH, LAST_BACKUP_PATH, LEASES_PATH,
     LIMITS_PATH, MEMBERS_PATH, MOVE_PATH, NAMESPACES_PATH, NODES_PATH, OPENAPI_PATH, OVERVIEW_PATH,
-    REMOVE_PATH, REPLACE_PATH, ROUTE_PATH, SETTINGS_PATH,
+    REMOVE_PATH, REPLACE_PATH, RESTORES_PATH, ROUTE_PATH, SETTINGS_PATH,
 };
 
 use tetrarch_placement::Right;
@@ -27,7 +27,7 @@ use super::server::concurrency_limits::LimitClass;
 use super::server::error::{HttpError, rendered};
 use super::{
     ApiState, RequestContext, admin, auth, batch, group_rows, last_backup, leases, limits_endpoint,
-    locks, openapi, overview, placement, probes, scan, trace, txn, ui, watch,
+    locks, openapi, overview, placement, probes, restores, scan, trace, txn, ui, watch,
 };
 
 /// The route of a key in the path.
@@ -166,6 +166,12 @@ table! {
         delete mode_switch::cancel => Need::Namespace(Right::Admin);
     "/v1/namespaces/{ns}/switch/check", Request:
         post mode_switch::check => Need::Namespace(Right::Admin);
+    "/v1/namespaces/{ns}/restore", Request: delete restores::abort => Need::Cluster;
+    RESTORES_PATH, Request:
+        get restores::list => Need::User,
+        post restores::begin => Need::Cluster;
+    "/v1/restores/{run}", Request: patch restores::advance => Need::Cluster;
+    "/v1/restores/{run}/finish", Request: post restores::finish => Need::Cluster;
     LEASES_PATH, Request: post leases::grant => Need::Lease;
     "/v1/leases/{id}", Request:
         get leases::get => Need::Body,

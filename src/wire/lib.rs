@@ -26,6 +26,7 @@ mod ops;
 mod overview;
 mod placement;
 mod readiness;
+mod restores;
 mod scans;
 mod trace;
 
@@ -70,6 +71,10 @@ pub use placement::{
     PlacementView, RemoveRequest, ReplicaReason, SettingsChange, SettingsView, UpgradeView,
 };
 pub use readiness::{Readiness, Serves};
+pub use restores::{
+    RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreProgress, RestoreRun,
+    RestoreSource, RestoreTarget, RestoresView, UnfinishedRestore,
+};
 pub use scans::{
     PrefixDeleted, ScanEnd, ScanItem, ScanName, ScanPage, StreamError, WatchEvent, WatchPoll,
     WatchRow,

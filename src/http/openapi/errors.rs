@@ -10,7 +10,8 @@ const EVERY: &[Code] =
 /// Errors of requests that a group executes.
 const GROUP: &[Code] = &[Code::Internal, Code::Undetermined];
 /// Errors of requests to a namespace.
-const NAMESPACE: &[Code] = &[Code::NamespaceNotFound, Code::ModeUnsupported, Code::Switching];
+const NAMESPACE: &[Code] =
+    &[Code::NamespaceNotFound, Code::ModeUnsupported, Code::Switching, Code::Restoring];
 /// Errors of requests with a key.
 const KEY: &[Code] = &[Code::KeyTooLong];
 /// Errors of requests with a body.
@@ -62,6 +63,8 @@ const IMPORT: &[Code] = &[
     Code::UnsupportedMediaType,
     Code::CopyDamaged,
 ];
+/// Errors of the requests of a restore.
+const RESTORE: &[Code] = &[Code::RestoreSuperseded];
 /// Errors of changes to the catalog.
 const CATALOG: &[Code] = &[Code::RefusedInvalid, Code::Refused];
 
@@ -183,14 +186,14 @@ fn of_cluster(operation: &str) -> Option<Vec<&'static [Code]>> {
 /// Returns the errors of the operations that manage namespaces.
 fn of_namespaces(operation: &str) -> Option<Vec<&'static [Code]>> {
     let errors: &[&'static [Code]] = match operation {
-        "list_namespaces" => &[EVERY],
+        "list_namespaces" | "list_restores" => &[EVERY],
         "create_namespace" => &[
             EVERY,
             GROUP,
             BODY,
             IDEMPOTENCY,
             CATALOG,
-            &[Code::NamespaceExists, Code::NamespaceDeleted],
+            &[Code::NamespaceExists, Code::NamespaceDeleted, Code::Restoring],
         ],
         "get_namespace" => &[EVERY, NAMESPACE],
         "change_namespace" => {
@@ -206,6 +209,10 @@ fn of_namespaces(operation: &str) -> Option<Vec<&'static [Code]>> {
             CATALOG,
             &[Code::NoSwitch, Code::SwitchBlocked],
         ],
+        "begin_restore" => &[EVERY, GROUP, BODY, CATALOG, RESTORE, &[Code::NamespaceNotEmpty]],
+        "advance_restore" => &[EVERY, GROUP, BODY, CATALOG, RESTORE],
+        "finish_restore" => &[EVERY, GROUP, BODY, IDEMPOTENCY, CATALOG, RESTORE],
+        "abort_restore" => &[EVERY, GROUP, IDEMPOTENCY, CATALOG, &[Code::RefusedNotFound]],
         "check_switch" => &[EVERY, GROUP, NAMESPACE, BODY],
         "get_switch" => &[EVERY, GROUP, NAMESPACE, &[Code::NoSwitch]],
         "cancel_switch" => &[EVERY, GROUP, NAMESPACE, IDEMPOTENCY, CATALOG, &[Code::NoSwitch]],

@@ -31,6 +31,7 @@ pub(super) const ALL: &[Parameter] = &[
     path("receipt", "The write's `KV-Receipt`.")
         .pattern("^[0-9]{1,20}-[0-9a-f]{8}-[0-9]{1,10}[.][0-9]{1,20}$"),
     path("group", "The group's id").integer(),
+    path("run", "The number of a restore's run.").integer(),
     path("user", "The user's name.").pattern(USER_OR_ROLE_PATTERN),
     path("role", "The role's name.").pattern(USER_OR_ROLE_PATTERN),
     path("token", "The token's id.").pattern("^[0-9a-f]{12}$"),

@@ -129,6 +129,7 @@ sets! {
     READYZ for "readyz" => [query::SERVES];
     IDEMPOTENT for
         "txn", "batch", "acquire_lock", "grant_lease", "end_lease", "create_namespace",
-        "change_namespace", "delete_namespace", "begin_switch", "cancel_switch"
+        "change_namespace", "delete_namespace", "begin_switch", "cancel_switch", "finish_restore",
+        "abort_restore"
         => [headers::IDEMPOTENCY_KEY];
 }

@@ -1,0 +1,82 @@
+//! The requests with which `tetrarch backup restore` closes, fills and opens namespaces.
+
+use reqwest::Method;
+
+use super::call::{Call, Idempotency, Repeat};
+use super::encoding::segment;
+use super::{Client, ClientError};
+use crate::limits::CLIENT_RESTORE_STEP_MAX;
+use tetrarch_wire::{
+    NAMESPACES_PATH, RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreRun,
+    RestoresView,
+};
+
+impl Client {
+    /// The namespaces whose restore is not finished. A node of release 0.2.0 has none, and does not
+    /// support them.
+    ///
+    /// # Errors
+    ///
+    /// When no endpoint answered.
+    pub async fn restores(&self) -> Result<RestoresView, ClientError> {
+        match self.call(Call::read(RESTORES_PATH.to_owned())).await {
+            Err(error) if error.code() == Some("not_found") => Ok(RestoresView::default()),
+            answer => answer?.json(),
+        }
+    }
+
+    /// Closes namespaces for other clients, and begins a run that fills them or continues to.
+    ///
+    /// # Errors
+    ///
+    /// 409 when one has keys, or an unfinished restore from another source.
+    pub async fn begin_restore(&self, begin: &RestoreBegin) -> Result<RestoreRun, ClientError> {
+        // A second execution takes over from the first.
+        let call = self.restore_call(Method::POST, RESTORES_PATH.to_owned(), Repeat::Free);
+        self.call(call.json(begin)).await?.json()
+    }
+
+    /// Records what a run has written.
+    ///
+    /// # Errors
+    ///
+    /// 409 when another run has taken over; 503 while too few nodes have an eventual namespace.
+    pub async fn advance_restore(
+        &self,
+        run: u64,
+        advance: &RestoreAdvance,
+    ) -> Result<(), ClientError> {
+        let call = self.restore_call(Method::PATCH, format!("{RESTORES_PATH}/{run}"), Repeat::Free);
+        self.call(call.json(advance)).await.map(drop)
+    }
+
+    /// Opens all namespaces of a run for other clients.
+    ///
+    /// # Errors
+    ///
+    /// 409 when one is not complete, or another run has taken it over.
+    pub async fn finish_restore(&self, run: u64, finish: RestoreFinish) -> Result<(), ClientError> {
+        let repeat = Idempotency::Generated.repeat(&self.inner.env);
+        let mut call =
+            self.restore_call(Method::POST, format!("{RESTORES_PATH}/{run}/finish"), repeat);
+        call.needs_body = false;
+        self.call(call.json(&finish)).await.map(drop)
+    }
+
+    /// Gives up the restore of a namespace, and deletes what it has written.
+    ///
+    /// # Errors
+    ///
+    /// 404 when the namespace has no unfinished restore.
+    pub async fn abort_restore(&self, name: &str) -> Result<(), ClientError> {
+        let path = format!("{NAMESPACES_PATH}/{}/restore", segment(name));
+        let repeat = Idempotency::Generated.repeat(&self.inner.env);
+        self.call(Call::new(Method::DELETE, path, repeat)).await.map(drop)
+    }
+
+    /// Returns a call that may have to wait for a node that does not answer.
+    fn restore_call(&self, method: Method, path: String, repeat: Repeat) -> Call<'static> {
+        let timeout = Some(self.inner.options.timeout.max(CLIENT_RESTORE_STEP_MAX));
+        Call { timeout, ..Call::new(method, path, repeat) }
+    }
+}

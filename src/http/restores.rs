@@ -1,0 +1,171 @@
+//! Restores of namespaces: list, begin, record progress, finish, abort.
+
+use std::collections::BTreeMap;
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+
+use crate::limits::{ADMIN_BODY_BYTES_MAX, RESTORE_BODY_BYTES_MAX};
+use tetrarch_placement::restore::{
+    RestoreProgress, RestoreSource, RestoreTarget, RestoredCopies, restore_alias,
+};
+use tetrarch_service::NamespaceRequest;
+use tetrarch_wire as wire;
+
+use super::keys::envelope::json;
+use super::namespaces::{name_without_query, parse_create};
+use super::parse::refuse_query;
+use super::server::body::read_json_and_bytes;
+use super::server::error::HttpError;
+use super::{ApiState, RequestContext, idempotency};
+
+/// Lists the namespaces whose restore is not finished.
+#[utoipa::path(get, path = "/v1/restores", operation_id = "list_restores", tag = "namespaces",
+    responses((status = 200, description = "The unfinished restores", body = wire::RestoresView)))]
+pub(super) async fn list(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (parts, _) = request.into_parts();
+    refuse_query(parts.uri.query())?;
+    let catalog = state.service.restores(&request_ctx.context()).await?;
+    let all = catalog.restores.unfinished.iter();
+    let known = all.filter(|(name, _)| request_ctx.access.knows_namespace(name));
+    let unfinished = known.map(|(name, restore)| {
+        let RestoreSource { cluster, backup, moment_ms, namespace, steps } =
+            restore.target.source.clone();
+        wire::UnfinishedRestore {
+            source: wire::RestoreSource { backup, namespace, steps, cluster, moment_ms },
+            progress: progress_view(name, &restore.progress),
+            filling: restore.is_filling,
+        }
+    });
+    let supported = catalog.allows_commands_2();
+    Ok(json(StatusCode::OK, &wire::RestoresView { supported, unfinished: unfinished.collect() }))
+}
+
+/// Closes namespaces for clients, and begins a run that fills them or continues to.
+#[utoipa::path(post, path = "/v1/restores", operation_id = "begin_restore", tag = "namespaces",
+    request_body = wire::RestoreBegin,
+    responses((status = 200, description = "The run may write", body = wire::RestoreRun)))]
+pub(super) async fn begin(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (parts, body) = request.into_parts();
+    refuse_query(parts.uri.query())?;
+    let (begin, _): (wire::RestoreBegin, _) =
+        read_json_and_bytes(&parts.headers, body, RESTORE_BODY_BYTES_MAX, request_ctx, state)
+            .await?;
+    let targets = by_name(begin.namespaces.into_iter().map(parse_target))?;
+    let context = request_ctx.context();
+    let begun = state.service.begin_restore(targets, begin.revisions_above, &context).await?;
+    let namespaces = begun.progress.iter().map(|(name, one)| progress_view(name, one)).collect();
+    let prefix = restore_alias(begun.run, "");
+    Ok(json(
+        StatusCode::OK,
+        &wire::RestoreRun { run: begun.run, prefix, floor: begun.floor, namespaces },
+    ))
+}
+
+/// Records what a run has written.
+#[utoipa::path(patch, path = "/v1/restores/{run}", operation_id = "advance_restore",
+    tag = "namespaces", request_body = wire::RestoreAdvance,
+    responses((status = 204, description = "A later run continues from there")))]
+pub(super) async fn advance(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (mut parts, body) = request.into_parts();
+    let run = parse_run(&name_without_query(&mut parts).await?)?;
+    let (advance, _): (wire::RestoreAdvance, _) =
+        read_json_and_bytes(&parts.headers, body, RESTORE_BODY_BYTES_MAX, request_ctx, state)
+            .await?;
+    let progress = by_name(advance.namespaces.into_iter().map(parse_progress))?;
+    state.service.advance_restore(run, progress, &request_ctx.context()).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Opens all namespaces of a run for clients.
+#[utoipa::path(post, path = "/v1/restores/{run}/finish", operation_id = "finish_restore",
+    tag = "namespaces", request_body = wire::RestoreFinish,
+    responses((status = 204, description = "Clients can use the namespaces")))]
+pub(super) async fn finish(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (mut parts, body) = request.into_parts();
+    let run = parse_run(&name_without_query(&mut parts).await?)?;
+    let (finish, body): (wire::RestoreFinish, _) =
+        read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
+    state.service.finish_restore(run, finish.namespaces, &context).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Gives up the restore of a namespace, and deletes what it has written.
+#[utoipa::path(delete, path = "/v1/namespaces/{ns}/restore", operation_id = "abort_restore",
+    tag = "namespaces",
+    responses((status = 204, description = "The name is as before the restore")))]
+pub(super) async fn abort(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (mut parts, _) = request.into_parts();
+    let name = name_without_query(&mut parts).await?;
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &[])?);
+    state.service.abort_restore(&name, &context).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+fn parse_run(text: &str) -> Result<u64, HttpError> {
+    text.parse().map_err(|_not_a_number| HttpError::invalid("the run of a restore is a number"))
+}
+
+/// Collects what a body says of each namespace. Refuses a name that occurs twice.
+fn by_name<T>(
+    items: impl Iterator<Item = Result<(String, T), HttpError>>,
+) -> Result<BTreeMap<String, T>, HttpError> {
+    let mut all = BTreeMap::new();
+    for item in items {
+        let (name, value) = item?;
+        if all.insert(name, value).is_some() {
+            return Err(HttpError::invalid("a namespace is given twice"));
+        }
+    }
+    Ok(all)
+}
+
+fn parse_target(target: wire::RestoreTarget) -> Result<(String, RestoreTarget), HttpError> {
+    if target.namespace.topology.is_some() {
+        return Err(HttpError::invalid("a restore takes no topology: set it afterwards"));
+    }
+    let NamespaceRequest { name, mode, layout, limits, quota, history, data_type, .. } =
+        parse_create(target.namespace)?;
+    let wire::RestoreSource { backup, namespace, steps, cluster, moment_ms } = target.source;
+    let source = RestoreSource { cluster, backup, moment_ms, namespace, steps };
+    let history_ms = tetrarch_service::ceil_ms(history);
+    Ok((name, RestoreTarget { source, mode, layout, limits, quota, history_ms, data_type }))
+}
+
+fn parse_progress(one: wire::RestoreProgress) -> Result<(String, RestoreProgress), HttpError> {
+    let wire::RestoreProgress { name, steps, keys, changes, vectors } = one;
+    let mut copies = RestoredCopies::default();
+    for text in vectors.iter().flatten() {
+        let vector = text.parse().map_err(|error| HttpError::invalid(format!("vectors: {error}")));
+        copies.vector.join(&vector?);
+    }
+    let copies = vectors.map(|_| copies);
+    Ok((name, RestoreProgress { steps, keys, changes, copies }))
+}
+
+fn progress_view(name: &str, progress: &RestoreProgress) -> wire::RestoreProgress {
+    let RestoreProgress { steps, keys, changes, .. } = *progress;
+    wire::RestoreProgress { name: name.to_owned(), steps, keys, changes, vectors: None }
+}

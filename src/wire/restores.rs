@@ -1,0 +1,123 @@
+//! The bodies of the requests with which a restore closes, fills and opens namespaces.
+
+use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
+
+use super::NamespaceCreate;
+
+/// The path of restores.
+pub const RESTORES_PATH: &str = "/v1/restores";
+
+/// The data that a namespace is restored from. The cluster only compares and shows it.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RestoreSource {
+    /// The id of the backup.
+    pub backup: String,
+    /// The name of the namespace in the backup.
+    pub namespace: String,
+    /// The number of steps in which it is written.
+    pub steps: u64,
+    /// The id of the cluster that the backup is of.
+    #[serde(default)]
+    pub cluster: Option<String>,
+    /// The moment, in milliseconds since 1970.
+    #[serde(default)]
+    pub moment_ms: Option<u64>,
+}
+
+/// A namespace to restore.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RestoreTarget {
+    /// Its name, and the settings that it has in the end; no topology.
+    pub namespace: NamespaceCreate,
+    /// Where its data comes from.
+    pub source: RestoreSource,
+}
+
+/// The body of `POST /v1/restores`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RestoreBegin {
+    /// The namespaces.
+    pub namespaces: Vec<RestoreTarget>,
+    /// The highest revision of the backups: those of the namespaces will be above it.
+    #[serde(default)]
+    pub revisions_above: u64,
+}
+
+/// How far the restore of a namespace is.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RestoreProgress {
+    /// The namespace.
+    pub name: String,
+    /// The number of first steps that are complete.
+    pub steps: u64,
+    /// The keys that these steps have written.
+    #[serde(default)]
+    pub keys: u64,
+    /// The later changes that these steps have written.
+    #[serde(default)]
+    pub changes: u64,
+    /// With the last step of an eventual namespace: the vectors that its imports have returned.
+    #[serde(default)]
+    pub vectors: Option<Vec<String>>,
+}
+
+/// The response to `POST /v1/restores`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RestoreRun {
+    /// The number of the run.
+    pub run: u64,
+    /// What precedes the name of a namespace in the requests of this run.
+    pub prefix: String,
+    /// The number above which the revisions of its namespaces begin; the highest one, if they differ.
+    #[serde(default)]
+    pub floor: u64,
+    /// What earlier runs have written.
+    pub namespaces: Vec<RestoreProgress>,
+}
+
+/// The body of `PATCH /v1/restores/{run}`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RestoreAdvance {
+    /// The namespaces that have advanced.
+    pub namespaces: Vec<RestoreProgress>,
+}
+
+/// The body of `POST /v1/restores/{run}/finish`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RestoreFinish {
+    /// The number of namespaces with which the run began.
+    pub namespaces: u64,
+}
+
+/// A namespace whose restore is not finished.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct UnfinishedRestore {
+    /// Where its data comes from.
+    pub source: RestoreSource,
+    /// Its name, and what is written.
+    pub progress: RestoreProgress,
+    /// Whether it may have a part of the keys. If not, a restore from any source can take it over.
+    pub filling: bool,
+}
+
+/// The response to `GET /v1/restores`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RestoresView {
+    /// Whether the cluster can close namespaces for a restore: not before an upgrade from 0.2.0 is
+    /// finalized.
+    pub supported: bool,
+    /// The unfinished restores, by name.
+    pub unfinished: Vec<UnfinishedRestore>,
+}
