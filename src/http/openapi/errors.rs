@@ -75,9 +75,18 @@ pub(super) fn of(operation: &str) -> Option<Vec<&'static [Code]>> {
         "put_key" => {
             &[EVERY, GROUP, NAMESPACE, KEY, BODY, CONDITION, IDEMPOTENCY, GROW, EVENTUAL_WRITE]
         }
-        "delete_key" => {
-            &[EVERY, GROUP, NAMESPACE, KEY, READ, CONDITION, IDEMPOTENCY, GROW, EVENTUAL_WRITE]
-        }
+        "delete_key" => &[
+            EVERY,
+            GROUP,
+            NAMESPACE,
+            KEY,
+            READ,
+            CONDITION,
+            IDEMPOTENCY,
+            GROW,
+            EVENTUAL_WRITE,
+            &[Code::TooLarge],
+        ],
         "patch_key" => &[
             EVERY,
             GROUP,
@@ -114,9 +123,13 @@ pub(super) fn of(operation: &str) -> Option<Vec<&'static [Code]>> {
             EVENTUAL_READ,
             &[Code::InvalidCursor, Code::NotAcceptable, Code::ViewGone],
         ],
-        "delete_prefix" => {
-            &[EVERY, GROUP, NAMESPACE, EVENTUAL_WRITE, &[Code::ViewGone, Code::ConfirmationMissing]]
-        }
+        "delete_prefix" => &[
+            EVERY,
+            GROUP,
+            NAMESPACE,
+            EVENTUAL_WRITE,
+            &[Code::ViewGone, Code::ConfirmationMissing, Code::TooLarge],
+        ],
         "watch" => &[EVERY, GROUP, NAMESPACE, WATCH],
         "batch" => &[EVERY, NAMESPACE, &[Code::UnsupportedMediaType, Code::Undetermined]],
         "get_limits" | "openapi" | "root" | "ui" => &[EVERY],
