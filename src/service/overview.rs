@@ -253,6 +253,7 @@ impl Service {
                 keys,
                 bytes,
                 quota: entry.quota,
+                restored_from: catalog.restore_of(name).map(|one| one.target.source.backup.clone()),
             }
         });
         facts.collect()

@@ -109,6 +109,8 @@ pub struct NamespaceFacts {
     pub bytes: Option<u64>,
     /// The bytes above which writes are refused.
     pub quota: Option<u64>,
+    /// The id of the backup from which it is being restored.
+    pub restored_from: Option<String>,
 }
 
 /// Everything from which problems follow.

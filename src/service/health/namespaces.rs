@@ -1,4 +1,4 @@
-//! Problems of namespaces: quotas, and eventual ones whose copies differ.
+//! Problems of namespaces: quotas, unfinished restores, and eventual ones whose copies differ.
 
 use tetrarch_model::NodeId;
 
@@ -10,7 +10,12 @@ use crate::limits::{HEALTH_EVENTUAL_LAG, HEALTH_QUOTA_PERCENT};
 pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
     let of_one = |namespace| {
         let states = eventual(facts, namespace);
-        [quota(namespace), diverged(namespace, &states), lagging(facts, namespace, &states)]
+        [
+            restoring(namespace),
+            quota(namespace),
+            diverged(namespace, &states),
+            lagging(facts, namespace, &states),
+        ]
     };
     facts.namespaces.iter().flat_map(of_one).flatten().collect()
 }
@@ -26,6 +31,24 @@ pub(crate) fn eventual(facts: &Facts, namespace: &NamespaceFacts) -> Vec<(NodeId
 
 fn subject(namespace: &NamespaceFacts) -> Subject {
     Subject { namespace: Some(namespace.name.clone()), ..Subject::default() }
+}
+
+fn restoring(namespace: &NamespaceFacts) -> Option<Problem> {
+    let (name, backup) = (&namespace.name, namespace.restored_from.as_ref()?);
+    Some(Problem {
+        code: "restore_unfinished",
+        severity: Severity::Warning,
+        subject: subject(namespace),
+        title: format!("The restore of namespace {name} is not finished"),
+        since_ms: None,
+        effect: "Requests to the namespace are refused with 503, and backups leave it out."
+            .to_owned(),
+        remedy: format!(
+            "If `tetrarch backup restore` does not run any more, run it again: it continues with the \
+             backup {backup}. To give up, run `tetrarch ns abort-restore {name}`."
+        ),
+        command: None,
+    })
 }
 
 fn quota(namespace: &NamespaceFacts) -> Option<Problem> {

@@ -88,6 +88,7 @@ fn healthy() -> Facts {
         reports: (1..=3).map(report).collect(),
         clock_leads: (1..=3).map(|id| (NodeId(id), 0)).collect(),
         namespaces: vec![NamespaceFacts {
+            restored_from: None,
             id: NamespaceId(1),
             name: "orders".to_owned(),
             mode: Mode::Linearizable,
