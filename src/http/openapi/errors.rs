@@ -49,6 +49,8 @@ const EVENTUAL_WRITE: &[Code] = &[
     Code::PatchInvalid,
     Code::SessionBehind,
     Code::Unacknowledged,
+    // Also for a delete, if the set or map is very large.
+    Code::TooLarge,
 ];
 /// Errors of requests that only eventual namespaces support.
 const EVENTUAL_READ: &[Code] = &[Code::SessionBehind];
@@ -75,18 +77,9 @@ pub(super) fn of(operation: &str) -> Option<Vec<&'static [Code]>> {
         "put_key" => {
             &[EVERY, GROUP, NAMESPACE, KEY, BODY, CONDITION, IDEMPOTENCY, GROW, EVENTUAL_WRITE]
         }
-        "delete_key" => &[
-            EVERY,
-            GROUP,
-            NAMESPACE,
-            KEY,
-            READ,
-            CONDITION,
-            IDEMPOTENCY,
-            GROW,
-            EVENTUAL_WRITE,
-            &[Code::TooLarge],
-        ],
+        "delete_key" => {
+            &[EVERY, GROUP, NAMESPACE, KEY, READ, CONDITION, IDEMPOTENCY, GROW, EVENTUAL_WRITE]
+        }
         "patch_key" => &[
             EVERY,
             GROUP,
@@ -123,13 +116,9 @@ pub(super) fn of(operation: &str) -> Option<Vec<&'static [Code]>> {
             EVENTUAL_READ,
             &[Code::InvalidCursor, Code::NotAcceptable, Code::ViewGone],
         ],
-        "delete_prefix" => &[
-            EVERY,
-            GROUP,
-            NAMESPACE,
-            EVENTUAL_WRITE,
-            &[Code::ViewGone, Code::ConfirmationMissing, Code::TooLarge],
-        ],
+        "delete_prefix" => {
+            &[EVERY, GROUP, NAMESPACE, EVENTUAL_WRITE, &[Code::ViewGone, Code::ConfirmationMissing]]
+        }
         "watch" => &[EVERY, GROUP, NAMESPACE, WATCH],
         "batch" => &[EVERY, NAMESPACE, &[Code::UnsupportedMediaType, Code::Undetermined]],
         "get_limits" | "openapi" | "root" | "ui" => &[EVERY],
