@@ -48,6 +48,18 @@ struct Progress {
 }
 
 pub(super) async fn run(args: ArchiveArgs, env: &Env) -> Result<(), CommandError> {
+    // A place that hangs while it is locked or released must not keep the command from stopping.
+    let stop_is_late = async {
+        super::stopped().await;
+        tokio::time::sleep(tetrarch_backup::limits::LOCK_RELEASE_WAIT_MAX).await;
+    };
+    tokio::select! {
+        ended = Box::pin(run_steps(args, env)) => ended,
+        () = stop_is_late => Ok(()),
+    }
+}
+
+async fn run_steps(args: ArchiveArgs, env: &Env) -> Result<(), CommandError> {
     let place = Place::parse(&args.place).map_err(usage_error)?;
     let client = args.cluster.connection.client(env)?;
     let mut progress = Progress { client, last: None, backup_due: None, has_warned: false };
@@ -67,7 +79,7 @@ pub(super) async fn run(args: ArchiveArgs, env: &Env) -> Result<(), CommandError
         let error = match (repository, stored) {
             (Err(error), _) => Some(error),
             (Ok(repository), stored) => {
-                repository.close().await;
+                super::backup::close(repository).await;
                 match stored {
                     None => return Ok(()),
                     Some(Ok(archived)) => {

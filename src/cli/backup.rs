@@ -83,7 +83,7 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
                 warn: &|text| progress.0.suspend(|| super::connection::print_warning(text)),
             };
             let manifest = tetrarch_backup::create(&repository, source, env).await;
-            repository.close().await;
+            close(repository).await;
             progress.end();
             let manifest = manifest.map_err(failed)?;
             let id = manifest.cluster.as_deref();
@@ -126,6 +126,13 @@ async fn existing(place: &OsString) -> Result<(Place, Repository), CommandError>
         return Err(missing());
     }
     Ok((place, repository))
+}
+
+/// Ends a change, and warns if its lock stays.
+pub(super) async fn close(repository: Repository) {
+    if let Some(warning) = repository.close().await {
+        print::note(format!("warning: {}", causes(&warning)));
+    }
 }
 
 async fn open_to_change(

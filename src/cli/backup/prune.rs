@@ -51,7 +51,7 @@ pub(super) async fn run(args: PruneArgs, env: &Env) -> Result<(), CommandError> 
             Ok(plan) => repository.carry_out(&plan).await.map(|pruned| (pruned, plan)),
             Err(error) => Err(error),
         };
-        repository.close().await;
+        super::close(repository).await;
         done.map_err(failed)?
     };
     if stored.json {
