@@ -103,6 +103,7 @@ part_scripts() {
   step "anomalies" tests/anomalies.sh
   step "import with a crash" tests/demo_import.sh
   step "a million keys" tests/million.sh
+  step "backup and restore of a million keys" tests/backup_figures.sh
   step "fuzzing of the API" tests/fuzz_api.sh 120 "$seed"
   step "simulated and real delay" tests/outside_delay.py --binary "$TETRARCH_BINARY"
   step "cost of eventual namespaces" tests/eventual_figures.sh
