@@ -102,6 +102,9 @@ impl Nodes {
         let mut voters = view.map(|group| group.voters.clone()).unwrap_or_default();
         voters.sort_by_key(|node| (self.failed.contains(node), Some(*node) != leader));
         let mut routes = self.routes(&voters).await;
+        // A relay costs a hop, unless the endpoint has a replica itself.
+        let endpoint = Some(self.view.answered_by).filter(|node| !self.failed.contains(node));
+        routes.sort_by_key(|route| (!route.is_direct, !route.is_direct && route.node != endpoint));
         if routes.is_empty() && self.relays {
             routes.push(Route { client: self.client.clone(), node: None, is_direct: false });
         }

@@ -1,0 +1,172 @@
+//! A backup needs one endpoint, takes nothing of another cluster, and survives lost nodes and connections.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use reqwest::Method;
+use serde_json::json;
+use tempfile::TempDir;
+use tetrarch::client::{Client, ClientOptions, ReadMode};
+use tetrarch::model::NodeId;
+use tetrarch::runtime::Env;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::support::cluster::{Cluster, Shape};
+use super::support::command::{ProgramOutput, tetrarch};
+use super::support::node::Node;
+use super::support::ports;
+use super::support::wait::wait_until;
+use super::tls;
+
+fn client(url: String) -> Client {
+    let (endpoints, timeout) = (vec![url], Duration::from_secs(60));
+    Client::new(ClientOptions { endpoints, timeout, pinned: true }, &Env::system()).unwrap()
+}
+
+fn directory() -> (TempDir, String) {
+    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let place = dir.path().join("backups").display().to_string();
+    (dir, place)
+}
+
+/// Runs a command that may use only this endpoint, and must succeed.
+async fn run(endpoint: &str, args: &[&str]) -> ProgramOutput {
+    let connection = ["--endpoint", endpoint, "--endpoints-only", "--timeout", "30s"];
+    let ran = tetrarch(&[args, &connection].concat()).await;
+    assert!(ran.success, "{args:?}: {ran:?}");
+    ran
+}
+
+async fn value(client: &Client, ns: &str, key: &str) -> Option<Vec<u8>> {
+    let found = client.get(ns, key.as_bytes(), ReadMode::Usual).await.unwrap();
+    found.map(|found| found.value.to_vec())
+}
+
+/// Starts a TCP proxy. For each connection, `route` returns the address to which it leads, and the bytes of
+/// responses after which it is cut.
+async fn proxy(mut route: impl FnMut() -> (String, u64) + Send + 'static) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let (target, bytes) = route();
+            tokio::spawn(async move {
+                let (from_node, mut to_node) = TcpStream::connect(target).await?.into_split();
+                let (mut from_client, mut to_client) = client.into_split();
+                let mut from_node = from_node.take(bytes);
+                tokio::select! {
+                    _ = tokio::io::copy(&mut from_client, &mut to_node) => Ok(()),
+                    _ = tokio::io::copy(&mut from_node, &mut to_client) => to_client.shutdown().await,
+                }
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_endpoint_gives_all_groups_and_the_writes_of_all_nodes() {
+    let mut cluster = Cluster::start(&Shape { founders: 5, ..Shape::steady() }).await;
+    let (at, nodes) = (cluster.url(1), cluster.ids());
+    let pairs = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (from, to)));
+    let links: Vec<_> = pairs
+        .filter(|(from, to)| from != to)
+        .map(|(from, to)| json!({"from": from, "to": to, "mode": "manual"}))
+        .collect();
+    let settings =
+        json!({"name": "shops", "mode": "eventual", "type": "lww", "topology": {"links": links}});
+    let first = client(at.clone());
+    first.create_namespace(&serde_json::from_value(settings).unwrap()).await.unwrap();
+    for node in &nodes {
+        let key = format!("sale/{node}");
+        client(cluster.url(*node)).put("shops", key.as_bytes(), "1".into()).await.unwrap();
+    }
+    for n in 0..20 {
+        first.put("default", format!("k/{n}").as_bytes(), "v".into()).await.unwrap();
+    }
+    // Each node answers for each group, whether or not it has a replica.
+    for (node, group) in nodes.iter().flat_map(|node| (1..=3).map(move |group| (*node, group))) {
+        let client = client(cluster.url(node));
+        client.group_changes(group, u64::MAX >> 1).await.unwrap();
+        let mut rows = client.group_rows(group).await.unwrap();
+        while rows.next().await.unwrap().is_some() {}
+    }
+
+    let (_dir, place) = directory();
+    let made = run(&at, &["backup", "create", "--one-moment", &place]).await;
+    assert!(!made.stderr.contains("lack"), "{made:?}");
+    let target = Cluster::start(&Shape::one_node()).await;
+    run(&target.url(1), &["backup", "restore", &place]).await;
+    let restored = client(target.url(1));
+    for node in &nodes {
+        assert!(value(&restored, "shops", &format!("sale/{node}")).await.is_some(), "{node}");
+    }
+    for n in 0..20 {
+        assert!(value(&restored, "default", &format!("k/{n}")).await.is_some(), "{n}");
+    }
+
+    cluster.terminate(5).await;
+    let made = run(&at, &["backup", "create", &place]).await;
+    let warning = "may lack writes of the eventual namespace shops that only node 5 has";
+    assert!(made.stderr.contains(warning), "{made:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn broken_streams_are_read_again_and_never_from_another_cluster() {
+    let shape = Shape { groups: Some(1), ..Shape::one_node() };
+    let (ours, theirs) = tokio::join!(Cluster::start(&shape), Cluster::start(&shape));
+    for (cluster, byte) in [(&ours, b'a'), (&theirs, b'b')] {
+        run(&cluster.url(1), &["ns", "create", "notes", "--mode", "eventual", "--type", "lww"]).await;
+        for ns in ["default", "notes"] {
+            client(cluster.url(1)).put(ns, b"k", vec![byte; 300_000].into()).await.unwrap();
+        }
+    }
+    // The first connection breaks within the rows, the second one leads to the other cluster and breaks
+    // soon, and the third one breaks within the export.
+    let (right, wrong) = (ours.node(1).address(), theirs.node(1).address());
+    let connections = Arc::new(AtomicU64::new(0));
+    let counter = Arc::clone(&connections);
+    let balancer = proxy(move || match counter.fetch_add(1, Ordering::SeqCst) {
+        0 => (right.clone(), 100_000),
+        1 => (wrong.clone(), 300),
+        2 => (right.clone(), 450_000),
+        _ => (right.clone(), u64::MAX),
+    });
+    let (_dir, place) = directory();
+    let made = run(&balancer.await, &["backup", "create", &place]).await;
+    for broken in ["the rows of group 1 broke off", "an export of the namespace notes broke off"] {
+        assert!(made.stderr.contains(broken), "{made:?}");
+    }
+    let names = ["--ns", "default=rows", "--ns", "notes=export"];
+    run(&theirs.url(1), &[&["backup", "restore", &place][..], &names].concat()).await;
+    for ns in ["rows", "export"] {
+        assert!(value(&client(theirs.url(1)), ns, "k").await == Some(vec![b'a'; 300_000]), "{ns}");
+    }
+
+    // A load balancer may also choose for each request.
+    let id = async |cluster: &Cluster| client(cluster.url(1)).cluster().await.unwrap().cluster;
+    let url = format!("{}/v1/cluster/groups/1/rows", theirs.url(1));
+    let request = theirs.api.request(Method::GET, &url).header("kv-cluster", id(&ours).await.unwrap());
+    let refused = theirs.api.send(request).await.unwrap();
+    assert_eq!((refused.status, refused.header("kv-cluster")), (400, id(&theirs).await.as_deref()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scheduled_backup_needs_only_the_internal_name_in_a_certificate() {
+    let (dir, place) = directory();
+    let authority = tls::authority(&dir.path().join("certs"));
+    let files = authority.create_node(NodeId(1), &["kv.example".to_owned()], tls::DAY).unwrap();
+    let (port, mut flags) = (ports::free(1)[0], tls::flags(&files, "required"));
+    let founders = format!("1=127.0.0.1:{port}");
+    let more = ["--founders", &founders, "--groups", "1", "--backup-to", &place];
+    flags.extend(more.into_iter().chain(["--backup-every", "1s"]).map(str::to_owned));
+    let mut node = Node::new(1, port, &dir.path().join("data"), dir.path(), &flags);
+    node.start();
+    wait_until("a backup is made", async || match node.count_in_log("made a scheduled backup") {
+        0 => Err(node.tail()),
+        _ => Ok(()),
+    })
+    .await;
+}
