@@ -38,6 +38,12 @@ impl NewStart {
         Some(IndexOffset::above(self.above(known), self.index))
     }
 
+    /// Returns the new number of the newest single-key lease, for a group that needs an offset. These numbers
+    /// follow a sixteenth of the floor, far above the new log index.
+    pub(super) fn newest_key_lease(self, stored: u64, floor: Option<u64>) -> u64 {
+        self.above((stored << 4).max(floor.unwrap_or(0))) >> 4
+    }
+
     fn above(self, known: u64) -> u64 {
         // The highest floor leaves room for this margin at every recovery.
         floor_above(known, self.wall_ms).unwrap_or(known + UNSEEN_ENTRIES_MAX)
@@ -75,6 +81,18 @@ mod tests {
     fn a_wrong_clock_takes_no_number_back() {
         for number in first_numbers(start(0)) {
             assert!(number > FLOOR + 900 + UNSEEN_ENTRIES_MAX, "{number}");
+        }
+    }
+
+    #[test]
+    fn ids_of_single_key_leases_do_not_come_again() {
+        let given = (FLOOR >> 4) + 1_000_000;
+        // A surviving group, and a lost one.
+        for stored in [(FLOOR >> 4) + 900, 0] {
+            for wall_ms in [RESTORED_MS + 60_000, 0] {
+                let newest = start(wall_ms).newest_key_lease(stored, Some(FLOOR));
+                assert!((given..1 << 49).contains(&newest), "{newest}");
+            }
         }
     }
 

@@ -19,7 +19,9 @@ use tetrarch_consensus::raft::offline::{self, EntryId};
 use tetrarch_eventual::{LogStart, begin_log, storage_group_id};
 use tetrarch_model::floor::IndexOffset;
 use tetrarch_model::recovery::first_index_after;
-use tetrarch_model::{CATALOG_KEY, CodecError, Effect, GroupId, NamespaceId, NamespaceUsage, rows};
+use tetrarch_model::{
+    CATALOG_KEY, CodecError, Effect, GroupId, GroupTotals, NamespaceId, NamespaceUsage, rows,
+};
 use tetrarch_placement::{Layout, Mode, slot_of};
 use tetrarch_runtime::DirectoryLock;
 use tetrarch_runtime::metrics::Metrics;
@@ -148,6 +150,12 @@ impl RecoveryPlan {
         if let Some(offset) = start.offset(stored, read.index, highest) {
             effects
                 .push(Effect::plain(Bytes::from_static(rows::OFFSET_KEY), Some(offset.encode())));
+            let row = state.get(group.0, rows::TOTALS_KEY)?.value;
+            let totals = row.as_ref().map(GroupTotals::decode).transpose().map_err(damaged)?;
+            let mut totals = totals.unwrap_or_default();
+            totals.own_newest = start.newest_key_lease(totals.own_newest, highest);
+            effects
+                .push(Effect::plain(Bytes::from_static(rows::TOTALS_KEY), Some(totals.encode())));
         }
         for entry in self.catalog.namespaces.values() {
             let slot = slot_of(entry.id, entry.layout, b"");
