@@ -143,22 +143,32 @@ impl<'a> Candidates<'a> {
     }
 
     /// Fails if a backup with an earlier date has later entries of a log than the lead, which has these indexes.
-    /// The date of the lead may once have been in the future.
+    /// The date of the lead may once have been in the future. If the lead is later in another group, the two
+    /// backups were made at the same time: release 0.2.0 does not say when a backup began.
     pub(super) fn check_date(
         &self,
         lead: State<'_>,
         indexes: &BTreeMap<u64, u64>,
     ) -> Result<(), ChoiceError> {
-        let is_later = |(group, index)| indexes.get(group).is_some_and(|own| index > own);
-        let later = self
-            .usable()
-            .filter(|one| one.end_ms() < lead.start_ms() && one.indexes.iter().any(is_later));
+        let later = self.usable().filter(|one| {
+            one.end_ms() < lead.start_ms()
+                && is_ahead(&one.indexes, indexes)
+                && !is_ahead(indexes, &one.indexes)
+        });
         match later.max_by_key(|one| one.indexes.values().copied().map(u128::from).sum::<u128>()) {
             Some(later) => {
                 Err(ChoiceError::Misdated { id: lead.backup.id.clone(), later: later.id.clone() })
             }
             None => Ok(()),
         }
+    }
+
+    /// Returns the newest point of the other backups: the lead may seem newer only because the clock of the
+    /// machine that made it was ahead of the nodes. `None` if the lead does not say when it began.
+    pub(super) fn other_point(&self, lead: State<'_>) -> Option<State<'a>> {
+        lead.backup.moment_ms.or(lead.backup.began_ms)?;
+        let others = self.leads(self.until_ms()).filter(|state| state.backup.id != lead.backup.id);
+        others.filter(|state| state.point_ms.is_some()).max_by_key(State::start_ms)
     }
 
     /// Returns the newest backup with a namespace whose changes no point has. The lead has that namespace.
@@ -241,6 +251,11 @@ impl<'a> Candidates<'a> {
             (None, None) => ChoiceError::Missing(self.wanted.id.clone()),
         }
     }
+}
+
+/// Returns whether some indexes have a later entry of any group than other ones.
+pub(super) fn is_ahead(own: &BTreeMap<u64, u64>, other: &BTreeMap<u64, u64>) -> bool {
+    own.iter().any(|(group, index)| other.get(group).is_some_and(|other| index > other))
 }
 
 /// Returns what orders backups from the oldest to the newest.

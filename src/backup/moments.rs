@@ -80,6 +80,27 @@ impl Repository {
         Ok(false)
     }
 
+    /// Returns the indexes of the groups in the last point with changes up to a time; none if a point is lost.
+    pub(super) async fn last_changed(
+        &self,
+        id: &str,
+        mut until_ms: u64,
+    ) -> Result<BTreeMap<u64, u64>, BackupError> {
+        let points = self.points(id).await?;
+        while let Some((moment, name)) = points.range(..=until_ms).next_back() {
+            let point: Point = match self.record(name).await {
+                Err(error) if is_lost(&error) => break,
+                point => point?,
+            };
+            if !point.changes.is_empty() {
+                return Ok(point.changes.iter().map(|one| (one.group, one.last)).collect());
+            }
+            let Some(before) = moment.checked_sub(1) else { break };
+            until_ms = point.follows_ms.map_or(before, |follows| follows.min(before));
+        }
+        Ok(BTreeMap::new())
+    }
+
     /// Returns a backup as of its last moment that is not later than a time, or else as it was made.
     ///
     /// # Errors

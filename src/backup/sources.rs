@@ -9,7 +9,7 @@ mod tests;
 use tetrarch_runtime::causes;
 use tetrarch_wire::NamespaceView;
 
-use super::choice::{Candidates, ChoiceError, State, Stored, Wanted};
+use super::choice::{Candidates, ChoiceError, State, Stored, Wanted, is_ahead};
 use super::create::is_recorded;
 use super::error::BackupError;
 use super::id::{time_of, time_text};
@@ -163,12 +163,22 @@ impl Repository {
             Wanted { cluster: cluster.or_else(|| wanted.cluster.clone()), ..wanted.clone() };
         let candidates = Candidates::new(&all, &wanted)?;
         let led = begun.iter().filter(|one| is_in_points(&one.namespace));
-        let lead = match led.map(Begun::state).max_by_key(State::start_ms) {
+        let mut lead = match led.map(Begun::state).max_by_key(State::start_ms) {
             Some(lead) => lead,
             None => candidates.lead()?,
         };
         let mut choice = self.choice_of(lead, &wanted).await?;
         if begun.is_empty() {
+            if let Some(other @ State { backup, point_ms: Some(point_ms) }) =
+                candidates.other_point(lead)
+                && is_ahead(
+                    &self.last_changed(&backup.id, point_ms).await?,
+                    &choice.lead().indexes(),
+                )
+            {
+                lead = other;
+                choice = self.choice_of(lead, &wanted).await?;
+            }
             candidates.check_date(lead, &choice.lead().indexes())?;
         }
         let mut namespaces = choice.lead().namespaces.clone();

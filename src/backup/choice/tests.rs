@@ -115,6 +115,13 @@ fn a_wrong_date_is_found_after_its_time_has_come() {
     assert_eq!(check(&[with(7, 10), with(7, 20)]), Ok(()));
     let misdated = ChoiceError::Misdated { id: "b0020".to_owned(), later: "b0010".to_owned() };
     assert_eq!(check(&[with(8, 5), with(9, 10), with(7, 20)]), Err(misdated));
+    // A quick backup of release 0.2.0 was made while a slow one went from the first group to the second.
+    let old = |first, second, minute| Stored {
+        indexes: [(1, first), (2, second)].into(),
+        began_ms: None,
+        ..plain(minute)
+    };
+    assert_eq!(check(&[old(8, 8, 10), old(7, 9, 20)]), Ok(()));
 }
 
 #[test]

@@ -129,6 +129,23 @@ async fn namespaces_without_points_come_from_the_newest_backup() {
 }
 
 #[tokio::test]
+async fn a_backup_of_a_clock_that_is_ahead_hides_no_later_point() {
+    let (_root, repository) = place().await;
+    repository.put_manifest(&one_moment(10)).await.unwrap();
+    repository.put_point(&point(10, 18, &three())).await.unwrap();
+    // It was made in minute 20.
+    let ahead = Manifest { groups: plain(20, three()).groups, ..plain(24, three()) };
+    repository.put_manifest(&ahead).await.unwrap();
+    assert_eq!(choose(&repository, None).await.lead().id, id(24));
+
+    repository.put_point(&point(18, 21, &three())).await.unwrap();
+    let expected = [("carts", 24), ("default", 21), ("quiet", 24)];
+    assert_eq!(minutes(&choose(&repository, None).await), expected);
+    archive(&repository).await.add_idle(&repository, 22 * MINUTE).await.unwrap();
+    assert_eq!(minutes(&choose(&repository, None).await)[1], ("default", 22));
+}
+
+#[tokio::test]
 async fn deleted_and_switched_namespaces_do_not_come_back() {
     let (_root, repository) = place().await;
     repository.put_manifest(&one_moment(10)).await.unwrap();
