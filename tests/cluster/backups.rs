@@ -1,5 +1,7 @@
 //! Backups: made under load, checked, and restored into a cluster of another size.
 
+mod access;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
