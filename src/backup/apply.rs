@@ -1,91 +1,95 @@
-//! Writes the changes of a backup into a cluster, after the keys that they change.
+//! Turns the chunks of a backup into the operations that write their keys and changes.
 //!
-//! Promises: the changes of a group are written in their order, so that each key has its last value of the
-//! moment. Groups do not wait for each other.
+//! Promises: the operations of one chunk have each key once, with its last value in that chunk.
 
 use std::collections::BTreeMap;
 
 use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
 
 use tetrarch_client::BatchOp;
-use tetrarch_model::{LeaseId, LeaseRow, Row, rows};
+use tetrarch_model::{LeaseId, LeaseRow, NamespaceId, Row, rows};
 use tetrarch_storage::checkpoint::{KeyChange, decode_changes};
 use tetrarch_wire::Op;
 
 use super::error::BackupError;
-use super::limits::{RESTORE_PARALLEL_MAX, UNKNOWN_TTL_MS};
+use super::limits::UNKNOWN_TTL_MS;
 use super::manifest::{Chunk, GroupChanges};
 use super::repository::Repository;
-use super::restore::{Counts, Ops, Restorer, damaged, put};
+use super::restore::leases::LeaseTimes;
+use super::restore::{damaged, read_rows};
 
-impl Restorer<'_> {
-    /// Writes the changes of all groups.
-    pub(super) async fn changes(
-        &self,
-        all: &[GroupChanges],
-        progress: &dyn Fn(u64, &str),
-        counts: &mut Counts,
-    ) -> Result<(), BackupError> {
-        // A group can have changes for several moments, which follow each other.
-        let mut groups: BTreeMap<u64, Vec<&Chunk>> = BTreeMap::new();
-        for changes in all {
-            groups.entry(changes.group).or_default().extend(&changes.chunks);
-        }
-        let mut written = stream::iter(groups.into_values())
-            .map(|chunks| self.group_changes(chunks))
-            .buffer_unordered(RESTORE_PARALLEL_MAX);
-        while let Some((changes, bytes)) = written.try_next().await? {
-            counts.changes += changes;
-            counts.bytes += bytes;
-            progress(counts.bytes, "changes");
-        }
-        Ok(())
-    }
+/// Operations by the id that their namespace has in the backup.
+pub(super) type Ops = BTreeMap<NamespaceId, Vec<BatchOp>>;
 
-    /// Writes the changes of one group; returns their number and the length of their chunks.
-    async fn group_changes(&self, chunks: Vec<&Chunk>) -> Result<(u64, u64), BackupError> {
-        let (mut written, mut bytes) = (0, 0);
-        for chunk in chunks {
-            // A batch may execute its operations in any order: only the last one of each key counts.
-            let mut last: BTreeMap<Bytes, Option<Bytes>> = BTreeMap::new();
-            for KeyChange { key, value, .. } in read_changes(self.repository, chunk).await? {
-                last.insert(key, value);
-            }
-            let mut ops: Ops<'_> = BTreeMap::new();
-            for (row_key, value) in &last {
-                let Some((namespace, key)) = rows::split_data_key(row_key) else { continue };
-                let Some(target) = self.names.get(&namespace) else { continue };
-                let op = self.op(key, value.as_ref());
-                let op = op.map_err(|reason| damaged(chunk, &reason))?;
-                ops.entry(target).or_default().push(op);
-            }
-            written += self.write(ops).await?;
-            bytes += chunk.bytes;
+/// Returns the operations that write the keys of a chunk, for the wanted namespaces.
+pub(super) async fn key_ops(
+    repository: &Repository,
+    chunk: &Chunk,
+    leases: &LeaseTimes,
+    is_wanted: impl Fn(NamespaceId) -> bool,
+) -> Result<Ops, BackupError> {
+    let mut ops = Ops::new();
+    for (row_key, value) in read_rows(repository, chunk).await? {
+        let found = rows::split_data_key(&row_key).filter(|(namespace, _)| is_wanted(*namespace));
+        let Some((namespace, key)) = found else { continue };
+        let row = Row::decode(&value).map_err(|error| damaged(chunk, &error.to_string()))?;
+        let ttl_ms = row.lease.map(|lease| leases.get(lease)).transpose()?;
+        // Without its lease the key was deleted while the backup was made.
+        if ttl_ms != Some(None) {
+            ops.entry(namespace).or_default().push(put(key, &row, ttl_ms.flatten()));
         }
-        Ok((written, bytes))
     }
+    Ok(ops)
+}
 
-    fn op(&self, key: &[u8], value: Option<&Bytes>) -> Result<BatchOp, String> {
-        if let Some(value) = value {
-            let row = Row::decode(value).map_err(|error| error.to_string())?;
-            let ttl_ms = row.lease.map(|lease| {
-                let known = self.leases.get(&lease).copied();
-                // The key was written again, or deleted, before its lease was read.
-                known.or_else(|| lease.is_own().then_some(UNKNOWN_TTL_MS))
-            });
-            match ttl_ms {
-                None => return Ok(put(key, &row, None)),
-                Some(Some(ttl_ms)) => return Ok(put(key, &row, Some(ttl_ms))),
-                // The lease ended before it was read, and with it all its keys.
-                Some(None) => {}
-            }
-        }
-        let op = Op { delete64: Some(URL_SAFE_NO_PAD.encode(key)), ..Op::default() };
-        Ok(BatchOp { op, ..BatchOp::default() })
+/// Returns the operations that make the changes of a chunk, for the wanted namespaces.
+pub(super) async fn change_ops(
+    repository: &Repository,
+    chunk: &Chunk,
+    leases: &LeaseTimes,
+    is_wanted: impl Fn(NamespaceId) -> bool,
+) -> Result<Ops, BackupError> {
+    // A batch may execute its operations in any order: only the last one of each key counts.
+    let mut last: BTreeMap<Bytes, Option<Bytes>> = BTreeMap::new();
+    for KeyChange { key, value, .. } in read_changes(repository, chunk).await? {
+        last.insert(key, value);
     }
+    let mut ops = Ops::new();
+    for (row_key, value) in &last {
+        let found = rows::split_data_key(row_key).filter(|(namespace, _)| is_wanted(*namespace));
+        let Some((namespace, key)) = found else { continue };
+        let row = value.as_ref().map(Row::decode).transpose();
+        let row = row.map_err(|error| damaged(chunk, &error.to_string()))?;
+        ops.entry(namespace).or_default().push(change(key, row.as_ref(), leases)?);
+    }
+    Ok(ops)
+}
+
+fn change(key: &[u8], row: Option<&Row>, leases: &LeaseTimes) -> Result<BatchOp, BackupError> {
+    if let Some(row) = row {
+        let Some(lease) = row.lease else { return Ok(put(key, row, None)) };
+        // A key with a lease of its own was written again, or deleted, before that lease was read.
+        // Another unknown lease ended before it was read, and with it all its keys.
+        let ttl_ms = leases.get(lease)?.or_else(|| lease.is_own().then_some(UNKNOWN_TTL_MS));
+        if ttl_ms.is_some() {
+            return Ok(put(key, row, ttl_ms));
+        }
+    }
+    let op = Op { delete64: Some(URL_SAFE_NO_PAD.encode(key)), ..Op::default() };
+    Ok(BatchOp { op, ..BatchOp::default() })
+}
+
+fn put(key: &[u8], row: &Row, ttl_ms: Option<u64>) -> BatchOp {
+    let op = Op {
+        put64: Some(URL_SAFE_NO_PAD.encode(key)),
+        value64: Some(STANDARD.encode(&row.value)),
+        content_type: row.content_type.clone(),
+        ttl: ttl_ms.map(|ms| format!("{ms}ms")),
+        ..Op::default()
+    };
+    BatchOp { op, ..BatchOp::default() }
 }
 
 /// Reads all changes, and checks their hashes and their indexes; returns their number.

@@ -100,7 +100,10 @@ pub async fn create(
         },
     };
     if let Some(moment) = &moment {
+        // A namespace without history whose restore has ended meanwhile has only a part of its keys here.
+        let known: Vec<u64> = namespaces.iter().map(|namespace| namespace.id).collect();
         namespaces.clone_from(&moment.namespaces);
+        namespaces.retain(|namespace| is_recorded(namespace) || known.contains(&namespace.id));
     }
     let mut eventual = Vec::new();
     reader.nodes.refresh().await;

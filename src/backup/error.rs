@@ -186,10 +186,43 @@ pub enum BackupError {
     NoNamespace(String),
     /// The target has keys, which a restore must not change.
     #[error(
-        "the namespace {0} of the cluster has keys already: give the restored one another name (--ns NAME=OTHER), or \
-         delete {0} first"
+        "the namespace {name} of the cluster has keys already: give the restored one another name (--ns NAME=OTHER), or \
+         first run `{command}`",
+        name = .0,
+        command = emptying_command(.0)
     )]
     NotEmpty(String),
+    /// The target has a part of other data.
+    #[error(
+        "the namespace {namespace} has an unfinished restore of other data, from the backup {backup}: continue \
+         it with the command that began it, or give it up with `tetrarch ns abort-restore {namespace}`"
+    )]
+    OtherSource {
+        /// The namespace in the cluster.
+        namespace: String,
+        /// The backup that it is being restored from.
+        backup: String,
+    },
+    /// A restore has failed after it had closed its namespaces.
+    #[error(
+        "the restore is not finished, and its namespaces answer 503: run the same command again to continue, \
+         or give up with `tetrarch ns abort-restore NAME`"
+    )]
+    Interrupted(#[source] Box<Self>),
+    /// A restore may not write any more.
+    #[error(
+        "another process has taken this restore over, or it was given up: `tetrarch ns list` shows the state"
+    )]
+    Superseded,
+    /// Clients have written into a namespace that the cluster could not close.
+    #[error(
+        "{0} keys of the backup were not restored, since clients had created them meanwhile: stop the \
+         clients, delete all keys of the restored namespaces, and run the command again"
+    )]
+    Skipped(u64),
+    /// The leases of a large backup cannot be stored.
+    #[error("cannot use a temporary file: set TMPDIR to a directory with free space")]
+    TemporaryFile(#[source] std::io::Error),
     /// The target is a namespace of another kind.
     #[error(
         "namespace {0} exists with another mode, type or layout: restore it under another name (--ns {0}=NEW)"
@@ -217,6 +250,14 @@ pub enum BackupError {
         /// The reason of the cluster.
         reason: String,
     },
+}
+
+/// Returns the command that removes all keys of a namespace. `default` cannot be deleted.
+fn emptying_command(namespace: &str) -> String {
+    match namespace {
+        "default" => "tetrarch kv delete --ns default --prefix '' --yes".to_owned(),
+        other => format!("tetrarch ns delete {other} --yes"),
+    }
 }
 
 /// Returns what to do about a place that cannot be used.

@@ -31,7 +31,16 @@ pub const STORE_TIME_WANTED: Duration = Duration::from_secs(10);
 pub const READ_PARALLEL_MAX: usize = 8;
 
 /// Chunks that a restore writes into the cluster at the same time.
-pub const RESTORE_PARALLEL_MAX: usize = 4;
+pub const RESTORE_PARALLEL_MAX: usize = 8;
+
+/// Time after which a restore records its progress in the cluster.
+pub const RESTORE_RECORD_EVERY: Duration = Duration::from_secs(2);
+
+/// Chunks after which it does so earlier.
+pub const RESTORE_RECORD_STEPS: u64 = 64;
+
+/// Leases of a backup that a restore keeps in memory; the others are in a temporary file.
+pub const RESTORE_LEASES_IN_MEMORY_MAX: usize = 262_144;
 
 /// How often a backup of one moment reads the changes of the groups that it has read. Nodes keep changes for 5
 /// minutes, unless a namespace says otherwise.

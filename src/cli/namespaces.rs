@@ -10,7 +10,9 @@ use super::{CommandError, ConnectionArgs, print};
 use crate::units::duration_for_node;
 use tetrarch_runtime::Env;
 use tetrarch_units::parse_size;
-use tetrarch_wire::{NamespaceChange, NamespaceCreate, NamespaceLimits, NamespaceView, Topology};
+use tetrarch_wire::{
+    NamespaceChange, NamespaceCreate, NamespaceLimits, NamespaceView, Topology, UnfinishedRestore,
+};
 
 /// The connection and the output format of a command.
 #[derive(Debug, Args)]
@@ -99,6 +101,13 @@ pub(super) enum NsCommand {
     Copy(super::namespace_export::CopyCommand),
     /// Switches the mode of a namespace to linearizable or eventual.
     Switch(super::mode_switch::SwitchArgs),
+    /// Gives up an unfinished `backup restore` of a namespace, and deletes what it has written.
+    AbortRestore {
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        #[command(flatten)]
+        name: NameArgs,
+    },
     /// Deletes a namespace with all its keys.
     Delete {
         #[command(flatten)]
@@ -120,10 +129,7 @@ impl NamespaceSettingsArgs {
 
 pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandError> {
     match command {
-        NsCommand::List { cluster } => {
-            let namespaces = cluster.connection.client(env)?.namespaces().await;
-            show(&namespaces.map_err(|error| CommandError::read(&error))?, cluster.json);
-        }
+        NsCommand::List { cluster } => list(&cluster, env).await?,
         NsCommand::Get { cluster, name } => {
             let namespace = cluster.connection.client(env)?.namespace(name.get()).await;
             show(&[namespace.map_err(|error| CommandError::read(&error))?], cluster.json);
@@ -158,6 +164,9 @@ pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandErro
         NsCommand::Loss(command) => super::eventual::losses(command, env).await?,
         NsCommand::Copy(command) => super::namespace_export::run(command, env).await?,
         NsCommand::Switch(args) => super::mode_switch::run(args, env).await?,
+        NsCommand::AbortRestore { cluster, name } => {
+            abort_restore(&cluster, name.get(), env).await?
+        }
         NsCommand::Delete { cluster, yes, name } => {
             let name = name.get();
             if !yes {
@@ -171,6 +180,44 @@ pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandErro
                 print::line(format!("{name} is deleted; its rows are being purged"));
             }
         }
+    }
+    Ok(())
+}
+
+/// Prints all namespaces, and then those whose restore is not finished.
+async fn list(cluster: &ClusterArgs, env: &Env) -> Result<(), CommandError> {
+    let client = cluster.connection.client(env)?;
+    // In this order, a restore that ends meanwhile is in both lists, and not in none.
+    let restores = client.restores().await.map_err(|error| CommandError::read(&error))?;
+    let namespaces = client.namespaces().await.map_err(|error| CommandError::read(&error))?;
+    show(&namespaces, cluster.json);
+    for UnfinishedRestore { source, progress, .. } in &restores.unfinished {
+        let name = &progress.name;
+        if namespaces.iter().any(|namespace| namespace.name == *name) {
+            continue;
+        }
+        if cluster.json {
+            print::json(&json!({
+                "name": name, "state": "restoring", "source": source, "progress": progress,
+            }));
+        } else {
+            print::line(format!(
+                "{name} answers 503: its restore from the backup {} is not finished ({} of {} steps). If it \
+                 has stopped, run `backup restore` again, or give up with `ns abort-restore {name}`",
+                source.backup, progress.steps, source.steps
+            ));
+        }
+    }
+    Ok(())
+}
+
+async fn abort_restore(cluster: &ClusterArgs, name: &str, env: &Env) -> Result<(), CommandError> {
+    let done = cluster.connection.client(env)?.abort_restore(name).await;
+    done.map_err(|error| CommandError::write(&error))?;
+    if cluster.json {
+        print::json(&json!({"name": name, "state": "aborted"}));
+    } else {
+        print::line(format!("the restore of {name} is given up; its rows are being purged"));
     }
     Ok(())
 }

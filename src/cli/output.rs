@@ -48,6 +48,7 @@ const PURPOSES: &[(&str, Purpose)] = &[
     ("ns set", Purpose::Change),
     ("ns delete", Purpose::Change),
     ("ns switch", Purpose::Change),
+    ("ns abort-restore", Purpose::Change),
     ("ns conflicts", Purpose::Stream),
     ("ns convergence", Purpose::Read),
     ("ns receipt", Purpose::Read),

@@ -56,6 +56,7 @@ mod released_client;
 mod released_data;
 mod replace;
 mod replay;
+mod restores;
 mod s3_server;
 mod security_cost;
 mod stop;

@@ -11,7 +11,7 @@ use self::access::{AccessArgs, AccessRestore};
 use super::{Progress, existing, failed, warn_about};
 use crate::namespaces::ClusterArgs;
 use crate::{CommandError, print};
-use tetrarch_backup::{Counts, Part, Selection, Wanted, restore};
+use tetrarch_backup::{Selection, Wanted, restore, restore_warning, unfinished};
 use tetrarch_runtime::Env;
 
 #[derive(Debug, Args)]
@@ -49,35 +49,30 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
     let client = cluster.connection.client(env)?;
     let now_ms = env.clock.wall_ms();
     let wanted = Wanted { id, cluster: source_cluster, until_ms: at, one_moment, now_ms };
-    let choice = repository.choose(&wanted, &selection, &[]).await.map_err(failed)?;
+    let begun = unfinished(&client).await.map_err(failed)?;
+    let choice = repository.choose(&wanted, &selection, &begun).await.map_err(failed)?;
     warn_about(&choice);
     let saved = choice.lead().access.as_ref();
     let mut users = AccessRestore::prepare(access, saved, &selection, &client).await?;
     if access.users_only {
         return users.finish_alone(&client, &choice.lead().id, cluster.json).await;
     }
+    if let Some(warning) = restore_warning(&client).await.map_err(failed)? {
+        print::note(format!("warning: {warning}"));
+    }
     let progress = Progress::new();
     let on_progress = |bytes, what: &str| progress.set(bytes, what);
-    let restored = async {
-        let mut all = Counts::default();
-        for Part { manifest, selection } in choice.parts() {
-            let part =
-                restore(&repository, manifest, &client, &selection, &on_progress, env).await?;
-            all.namespaces += part.namespaces;
-            all.keys += part.keys;
-            all.changes += part.changes;
-            all.bytes += part.bytes;
-        }
-        Ok(all)
-    };
-    let restored = restored.await;
+    let restored = restore(&repository, &choice.parts(), &client, &on_progress, env).await;
     progress.end();
     let restored = restored.map_err(failed)?;
+    if let Some(warning) = &restored.warning {
+        print::note(format!("warning: {warning}"));
+    }
     users.finish(&client).await?;
     if cluster.json {
-        print::json(&users.added_to(report::json(&choice, restored)));
+        print::json(&users.added_to(report::json(&choice, &restored)));
     } else {
-        print::lines(report::text(&choice, restored));
+        print::lines(report::text(&choice, &restored));
         users.print();
     }
     Ok(())

@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use tetrarch_backup::{Choice, Counts, NamespaceSource, time_text};
+use tetrarch_backup::{Choice, Counts, NamespaceSource, Restored, time_text};
 
 /// Returns the result as JSON.
-pub(super) fn json(choice: &Choice, restored: Counts) -> Value {
+pub(super) fn json(choice: &Choice, restored: &Restored) -> Value {
     let source = |source: &NamespaceSource| {
         json!({
             "namespace": source.name, "target": source.target, "backup": source.backup,
@@ -15,14 +15,15 @@ pub(super) fn json(choice: &Choice, restored: Counts) -> Value {
     };
     let sources: Vec<Value> = choice.namespaces.iter().map(source).collect();
     json!({
-        "id": choice.lead().id, "moment": choice.moment_ms.map(time_text), "restored": restored,
+        "id": choice.lead().id, "moment": choice.moment_ms.map(time_text), "restored": restored.counts,
+        "continued": restored.continued, "clients_kept_out": restored.is_protected,
         "cluster": choice.lead().cluster, "sources": sources,
         "one_moment": choice.is_one_moment(), "warnings": choice.warnings,
     })
 }
 
 /// Returns the result as lines of text.
-pub(super) fn text(choice: &Choice, restored: Counts) -> String {
+pub(super) fn text(choice: &Choice, restored: &Restored) -> String {
     let sources = &choice.namespaces;
     // One time or one backup is named only if it is true of all namespaces.
     let state = match sources.first() {
@@ -34,7 +35,7 @@ pub(super) fn text(choice: &Choice, restored: Counts) -> String {
         }
         _ => String::new(),
     };
-    let Counts { namespaces, keys, changes, .. } = restored;
+    let Counts { namespaces, keys, changes, .. } = restored.counts;
     let mut lines =
         vec![format!("{namespaces} namespaces restored{state}: {keys} keys, {changes} changes")];
     lines.extend(sources.iter().map(line));
@@ -43,6 +44,12 @@ pub(super) fn text(choice: &Choice, restored: Counts) -> String {
             true => "the linearizable namespaces are of one moment".to_owned(),
             false => "the linearizable namespaces are not of one moment".to_owned(),
         });
+    }
+    if !restored.continued.is_empty() {
+        lines.push(format!(
+            "an interrupted restore was continued: {}",
+            restored.continued.join(", ")
+        ));
     }
     lines.join("\n")
 }

@@ -1,0 +1,155 @@
+//! The namespaces of a restore: their names in the cluster, and whether they may be written.
+//!
+//! Promises: finding them changes nothing. The cluster checks again when it closes them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tetrarch_client::{Client, ScanRequest};
+use tetrarch_wire::{
+    NamespaceChange, NamespaceCreate, NamespaceView, RestoreProgress, RestoreSource, RestoreTarget,
+    RestoresView,
+};
+
+use super::{Part, failed, steps};
+use crate::error::BackupError;
+
+/// The namespace that every cluster has, and that cannot be deleted.
+const DEFAULT_NAMESPACE: &str = "default";
+
+/// A namespace to restore.
+pub(super) struct Target<'a> {
+    /// The namespace in the backup.
+    pub(super) namespace: &'a NamespaceView,
+    pub(super) source: RestoreSource,
+    /// Its name in the cluster, and what is written.
+    pub(super) progress: RestoreProgress,
+    /// The name under which the restore writes.
+    pub(super) alias: String,
+    /// Whether the cluster has it already, without keys.
+    exists: bool,
+    /// Whether an earlier run has begun to write it.
+    pub(super) is_continued: bool,
+}
+
+/// Returns the namespaces to restore, for each part. None of them may have other keys in the cluster.
+pub(super) async fn find<'a>(
+    parts: &[Part<'a>],
+    client: &Client,
+    known: &RestoresView,
+) -> Result<Vec<Vec<Target<'a>>>, BackupError> {
+    let mut all = parts.iter().map(selected).collect::<Result<Vec<_>, _>>()?;
+    let mut names = BTreeSet::new();
+    if let Some(twice) = all.iter().flatten().find(|target| !names.insert(target.alias.as_str())) {
+        return Err(BackupError::SameTarget(twice.alias.clone()));
+    }
+    let existing = client.namespaces().await;
+    let existing = existing.map_err(failed("cannot list the namespaces".to_owned()))?;
+    let existing: BTreeMap<_, _> = existing.iter().map(|one| (&one.name, one)).collect();
+    let filling = known.unfinished.iter().filter(|one| one.filling);
+    let filling: BTreeMap<_, _> = filling.map(|one| (&one.progress.name, &one.source)).collect();
+    for target in all.iter_mut().flatten() {
+        if let Some(source) = filling.get(&target.progress.name) {
+            if **source != target.source {
+                let (namespace, backup) = (target.progress.name.clone(), source.backup.clone());
+                return Err(BackupError::OtherSource { namespace, backup });
+            }
+            target.is_continued = true;
+        } else if let Some(found) = existing.get(&target.progress.name) {
+            target.check_existing(found, client, known.supported).await?;
+            target.exists = true;
+        }
+    }
+    Ok(all)
+}
+
+fn selected<'a>(Part { manifest, selection }: &Part<'a>) -> Result<Vec<Target<'a>>, BackupError> {
+    let known = |name: &String| manifest.namespaces.iter().any(|known| known.name == *name);
+    if let Some(missing) = selection.keys().find(|name| !known(name)) {
+        return Err(BackupError::NoNamespace(missing.clone()));
+    }
+    let chunks = steps::count(manifest);
+    let target = |namespace: &'a NamespaceView| {
+        let own = selection.is_empty().then_some(&namespace.name);
+        let name = selection.get(&namespace.name).or(own)?;
+        let source = RestoreSource {
+            backup: manifest.id.clone(),
+            namespace: namespace.name.clone(),
+            steps: if namespace.mode == "eventual" { 1 } else { chunks },
+            cluster: manifest.cluster.clone(),
+            moment_ms: manifest.moment_ms,
+        };
+        let progress = RestoreProgress { name: name.clone(), ..RestoreProgress::default() };
+        let alias = name.clone();
+        Some(Target { namespace, source, progress, alias, exists: false, is_continued: false })
+    };
+    Ok(manifest.namespaces.iter().filter_map(target).collect())
+}
+
+impl Target<'_> {
+    pub(super) fn is_eventual(&self) -> bool {
+        self.namespace.mode == "eventual"
+    }
+
+    /// Checks that the namespace of this name in the cluster has no keys, and is of the same kind.
+    async fn check_existing(
+        &self,
+        found: &NamespaceView,
+        client: &Client,
+        can_replace: bool,
+    ) -> Result<(), BackupError> {
+        let name = &found.name;
+        let first = ScanRequest { limit: Some(1), keys_only: true, ..ScanRequest::default() };
+        let page = client.scan_page(name, &first, None).await;
+        if !page.map_err(failed(format!("cannot look at the namespace {name}")))?.items.is_empty() {
+            return Err(BackupError::NotEmpty(name.clone()));
+        }
+        let kind = |namespace: &NamespaceView| {
+            (namespace.mode.clone(), namespace.data_type.clone(), namespace.layout.clone())
+        };
+        // Nobody has chosen the kind of a new cluster's `default`.
+        if kind(found) != kind(self.namespace) && !(can_replace && name == DEFAULT_NAMESPACE) {
+            return Err(BackupError::OtherKind(name.clone()));
+        }
+        Ok(())
+    }
+
+    /// Returns the namespace as the request that begins a run has it.
+    pub(super) fn request(&self) -> RestoreTarget {
+        let (limits, quota) = (Some(self.namespace.limits), self.namespace.quota);
+        let namespace = NamespaceCreate { limits, quota, ..self.unlimited() };
+        RestoreTarget { namespace, source: self.source.clone() }
+    }
+
+    /// Returns the settings without limits: some keys may be larger than what was allowed later.
+    fn unlimited(&self) -> NamespaceCreate {
+        let namespace = self.namespace;
+        NamespaceCreate {
+            name: self.progress.name.clone(),
+            mode: Some(namespace.mode.clone()),
+            data_type: namespace.data_type.clone(),
+            // It names nodes of the old cluster.
+            topology: None,
+            layout: (!self.is_eventual()).then(|| namespace.layout.clone()),
+            limits: None,
+            quota: None,
+            history: (!self.is_eventual()).then(|| namespace.history.clone()),
+        }
+    }
+
+    /// Creates the namespace in a cluster that cannot close it, unless it is there.
+    pub(super) async fn create(&self, client: &Client) -> Result<(), BackupError> {
+        if self.exists {
+            return Ok(());
+        }
+        let what = format!("cannot create the namespace {}", self.progress.name);
+        client.create_namespace(&self.unlimited()).await.map(drop).map_err(failed(what))
+    }
+
+    /// Gives the namespace its settings in such a cluster, after its keys.
+    pub(super) async fn apply_settings(&self, client: &Client) -> Result<(), BackupError> {
+        let NamespaceCreate { name, limits, quota, history, .. } = self.request().namespace;
+        let change = NamespaceChange { limits, quota: Some(quota), history, topology: None };
+        let what = format!("cannot change the settings of the namespace {name}");
+        client.change_namespace(&name, &change).await.map(drop).map_err(failed(what))
+    }
+}

@@ -1,0 +1,321 @@
+//! Writes the steps of a restore into a cluster, and records there how far it is.
+//!
+//! Promises: a step is recorded only when it and all steps before it are acknowledged. The recorded counts
+//! are those of the recorded steps, so a step that is written twice counts once.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use tetrarch_client::{BatchOp, Client, ClientError, Idempotency};
+use tetrarch_model::NamespaceId;
+use tetrarch_runtime::Env;
+use tetrarch_wire::{ImportView, RestoreAdvance};
+
+use super::failed;
+use super::leases::LeaseTimes;
+use super::steps::{self, Step};
+use super::targets::Target;
+use crate::apply::{change_ops, key_ops};
+use crate::error::BackupError;
+use crate::limits::{
+    IMPORT_PAUSE, IMPORT_TRIES, RESTORE_PARALLEL_MAX, RESTORE_RECORD_EVERY, RESTORE_RECORD_STEPS,
+    WRITE_PAUSE, WRITE_TRIES,
+};
+use crate::manifest::{Chunk, Manifest};
+use crate::repository::Repository;
+
+/// Writes the parts of a restore, one after the other.
+pub(super) struct Writer<'a> {
+    requests: Requests<'a>,
+    progress: &'a dyn Fn(u64, &str),
+    /// The bytes of the chunks that are done.
+    pub(super) bytes: u64,
+    /// The keys that a client had created first.
+    skipped: u64,
+}
+
+/// Sends the requests of a restore.
+#[derive(Clone, Copy)]
+struct Requests<'a> {
+    repository: &'a Repository,
+    client: &'a Client,
+    /// `None` if the cluster cannot keep its clients out.
+    run: Option<u64>,
+    env: &'a Env,
+}
+
+/// For each linearizable namespace of a backup: where it is written, and its first missing step.
+type Destinations = BTreeMap<NamespaceId, (String, u64)>;
+
+/// What a step has done.
+#[derive(Default)]
+struct Written {
+    /// The number of operations in each namespace.
+    ops: BTreeMap<NamespaceId, u64>,
+    skipped: u64,
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn new(
+        repository: &'a Repository,
+        client: &'a Client,
+        run: Option<u64>,
+        progress: &'a dyn Fn(u64, &str),
+        env: &'a Env,
+    ) -> Self {
+        Self { requests: Requests { repository, client, run, env }, progress, bytes: 0, skipped: 0 }
+    }
+
+    /// Writes what the targets lack of a backup.
+    pub(super) async fn write_part(
+        &mut self,
+        manifest: &Manifest,
+        targets: &mut [Target<'_>],
+    ) -> Result<(), BackupError> {
+        let (eventual, linearizable): (Vec<_>, Vec<_>) =
+            targets.iter_mut().partition(|target| target.is_eventual());
+        self.write_steps(manifest, linearizable).await?;
+        for target in eventual {
+            self.import(manifest, target).await?;
+        }
+        Ok(())
+    }
+
+    async fn write_steps(
+        &mut self,
+        manifest: &Manifest,
+        mut targets: Vec<&mut Target<'_>>,
+    ) -> Result<(), BackupError> {
+        let Some(first) = targets.iter().map(|target| target.progress.steps).min() else {
+            return Ok(());
+        };
+        let requests = self.requests;
+        let mut destinations = Destinations::new();
+        for Target { namespace, alias, progress, .. } in targets.iter().map(|target| &**target) {
+            destinations.insert(NamespaceId(namespace.id), (alias.clone(), progress.steps));
+        }
+        let leases = LeaseTimes::read(requests.repository, manifest).await?;
+        let (mut next, mut recorded) = (first, (first, requests.env.clock.now()));
+        // The steps that are done while an earlier one is not.
+        let mut early = BTreeMap::new();
+        for round in steps::rounds(manifest) {
+            let (done, missing) = round.split_at(round.partition_point(|step| step.number < first));
+            self.bytes += done.iter().map(|step| step.chunk.bytes).sum::<u64>();
+            let last = missing.last().map_or(0, |step| step.number);
+            let mut running = stream::iter(missing)
+                .map(|step| requests.step(*step, &destinations, &leases))
+                .buffer_unordered(RESTORE_PARALLEL_MAX);
+            while let Some((step, written)) = running.try_next().await? {
+                self.bytes += step.chunk.bytes;
+                self.skipped += written.skipped;
+                early.insert(step.number, (step, written));
+                while let Some((step, written)) = early.remove(&next) {
+                    targets.iter_mut().for_each(|target| count(target, step, &written));
+                    next += 1;
+                }
+                let (steps, at) = recorded;
+                let is_due = requests.env.clock.now().since(at) >= RESTORE_RECORD_EVERY;
+                let has_all_keys = !step.has_changes && next > last;
+                if next >= steps + RESTORE_RECORD_STEPS
+                    || ((is_due || has_all_keys) && next > steps)
+                {
+                    requests.record(&targets).await?;
+                    recorded = (next, requests.env.clock.now());
+                }
+                (self.progress)(self.bytes, if step.has_changes { "changes" } else { "keys" });
+            }
+        }
+        requests.record(&targets).await
+    }
+
+    /// Imports the exports of an eventual namespace, in their order.
+    async fn import(
+        &mut self,
+        manifest: &Manifest,
+        target: &mut Target<'_>,
+    ) -> Result<(), BackupError> {
+        let (requests, name) = (self.requests, &target.namespace.name);
+        let is_done = target.progress.steps == target.source.steps;
+        let exports = manifest.eventual.iter().filter(|export| export.namespace == *name);
+        let mut vectors = Vec::new();
+        for export in exports {
+            if !is_done {
+                let import = requests.import(&export.parts, &target.alias, vectors.is_empty());
+                vectors.push(import.await?.vector);
+            }
+            self.bytes += export.parts.iter().map(|part| part.bytes).sum::<u64>();
+            (self.progress)(self.bytes, &target.progress.name);
+        }
+        if is_done {
+            return Ok(());
+        }
+        (target.progress.steps, target.progress.vectors) = (target.source.steps, Some(vectors));
+        requests.record(&[target]).await
+    }
+
+    /// Ends a restore into a cluster that cannot keep its clients out.
+    pub(super) async fn finish_unprotected(
+        &self,
+        targets: &[Vec<Target<'_>>],
+    ) -> Result<(), BackupError> {
+        for target in targets.iter().flatten() {
+            target.apply_settings(self.requests.client).await?;
+        }
+        if self.skipped > 0 { Err(BackupError::Skipped(self.skipped)) } else { Ok(()) }
+    }
+}
+
+/// Adds a complete step to the progress of a namespace, unless an earlier run has.
+fn count(target: &mut Target<'_>, step: Step<'_>, written: &Written) {
+    let progress = &mut target.progress;
+    if progress.steps == step.number {
+        let counter = if step.has_changes { &mut progress.changes } else { &mut progress.keys };
+        *counter += written.ops.get(&NamespaceId(target.namespace.id)).copied().unwrap_or(0);
+        progress.steps += 1;
+    }
+}
+
+impl Requests<'_> {
+    /// Records the progress of namespaces in the cluster.
+    async fn record(&self, targets: &[&mut Target<'_>]) -> Result<(), BackupError> {
+        let Some(run) = self.run else { return Ok(()) };
+        let namespaces = targets.iter().map(|target| target.progress.clone()).collect();
+        let (advance, mut tries) = (RestoreAdvance { namespaces }, 1);
+        loop {
+            match self.client.advance_restore(run, &advance).await {
+                Err(error) if is_transient(&error) && tries < WRITE_TRIES => tries += 1,
+                done => return done.map_err(failed("cannot record the progress".to_owned())),
+            }
+            tokio::time::sleep(WRITE_PAUSE).await;
+        }
+    }
+
+    /// Writes a chunk into the namespaces that lack it.
+    async fn step<'s>(
+        &self,
+        step: Step<'s>,
+        destinations: &Destinations,
+        leases: &LeaseTimes,
+    ) -> Result<(Step<'s>, Written), BackupError> {
+        let alias = |namespace: NamespaceId| {
+            let found = destinations.get(&namespace).filter(|(_, first)| *first <= step.number);
+            found.map(|(alias, _)| alias)
+        };
+        let is_wanted = |namespace| alias(namespace).is_some();
+        let all = if step.has_changes {
+            change_ops(self.repository, step.chunk, leases, is_wanted).await?
+        } else {
+            key_ops(self.repository, step.chunk, leases, is_wanted).await?
+        };
+        let mut written = Written::default();
+        for (namespace, mut ops) in all {
+            let Some(alias) = alias(namespace) else { continue };
+            if self.run.is_none() && !step.has_changes {
+                // A key that a client has written meanwhile stays.
+                for op in &mut ops {
+                    op.if_none_match = Some("*".to_owned());
+                }
+            }
+            written.skipped += self.write(alias, &ops).await?;
+            written.ops.insert(namespace, u64::try_from(ops.len()).unwrap_or(u64::MAX));
+        }
+        Ok((step, written))
+    }
+
+    /// Executes operations on different keys; returns the number of those whose condition failed.
+    async fn write(&self, namespace: &str, ops: &[BatchOp]) -> Result<u64, BackupError> {
+        // All tries have one key: a late one must not undo what is written after it.
+        let key = format!("restore-{:016x}{:016x}", self.env.rng.next(), self.env.rng.next());
+        let mut tries = 1;
+        loop {
+            match self.try_write(namespace, ops, &key).await {
+                Err((true, _)) if tries < WRITE_TRIES => tries += 1,
+                done => return done.map_err(|(_, error)| error),
+            }
+            tokio::time::sleep(WRITE_PAUSE).await;
+        }
+    }
+
+    /// Executes operations once. The error says whether another try may help.
+    async fn try_write(
+        &self,
+        namespace: &str,
+        ops: &[BatchOp],
+        key: &str,
+    ) -> Result<u64, (bool, BackupError)> {
+        let (sent, key) = (stream::iter(ops.to_vec()), Idempotency::Key(key.to_owned()));
+        let mut results = std::pin::pin!(self.client.batch_with(namespace, sent, key));
+        let mut skipped = 0;
+        while let Some(result) = results.next().await {
+            let result = result.map_err(|source| {
+                let what = format!("cannot write into the namespace {namespace}");
+                (is_transient(&source), BackupError::Cluster { what, source })
+            })?;
+            let op = ops.get(usize::try_from(result.n).unwrap_or(0).saturating_sub(1));
+            let is_gone = result.code.as_deref() == Some("namespace_not_found");
+            match result.status {
+                ..400 => {}
+                404 if is_gone && self.run.is_some() => {
+                    return Err((false, BackupError::Superseded));
+                }
+                // It was created and deleted before the moment.
+                404 if !is_gone && op.is_some_and(|op| op.op.delete64.is_some()) => {}
+                412 if op.is_some_and(|op| op.if_none_match.is_some()) => skipped += 1,
+                status => {
+                    let key = op.and_then(|op| op.op.put64.as_ref().or(op.op.delete64.as_ref()));
+                    let key = URL_SAFE_NO_PAD.decode(key.map_or("", |key| key)).unwrap_or_default();
+                    let error = BackupError::Refused {
+                        namespace: namespace.to_owned(),
+                        key: String::from_utf8_lossy(&key).into_owned(),
+                        reason: result.detail.unwrap_or_default(),
+                    };
+                    return Err((status >= 500, error));
+                }
+            }
+        }
+        Ok(skipped)
+    }
+
+    /// Imports an export of an eventual namespace.
+    async fn import(
+        &self,
+        parts: &[Chunk],
+        target: &str,
+        is_first: bool,
+    ) -> Result<ImportView, BackupError> {
+        let mut tries = 1;
+        loop {
+            let (repository, parts) = (self.repository.clone(), parts.to_vec());
+            let content = stream::iter(parts).then(move |part| {
+                let repository = repository.clone();
+                async move { repository.chunk(&part).await }
+            });
+            // A closed namespace is a new one: it knows only what an earlier run has imported.
+            let must_be_new = is_first && tries == 1 && self.run.is_none();
+            // The export may be of another namespace of this cluster.
+            let source = match self.client.import_copy_as_new(target, content).await {
+                Ok(summary) if summary.known > 0 && must_be_new => {
+                    return Err(BackupError::Seen(target.to_owned()));
+                }
+                Ok(summary) => return Ok(summary),
+                Err(source) => source,
+            };
+            // The node may not have received the export before this one from another node yet.
+            let is_early = !is_first && source.code() == Some("copy_gap");
+            // An import may be repeated: what is there already changes nothing.
+            if !(is_transient(&source) || is_early) || tries == IMPORT_TRIES {
+                return Err(failed(format!("cannot import the namespace {target}"))(source));
+            }
+            tries += 1;
+            tokio::time::sleep(IMPORT_PAUSE).await;
+        }
+    }
+}
+
+/// Returns whether the same request may succeed later.
+fn is_transient(error: &ClientError) -> bool {
+    matches!(error.code(), None | Some("overloaded" | "unavailable" | "undetermined"))
+}

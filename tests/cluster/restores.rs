@@ -1,0 +1,218 @@
+//! A restore is whole or invisible: clients stay out until it is complete, and the same command continues it.
+
+use std::ffi::OsStr;
+use std::time::Duration;
+
+use reqwest::Method;
+use serde_json::Value;
+use tempfile::TempDir;
+use tetrarch::client::{Client, ClientOptions, ReadMode};
+use tetrarch::runtime::Env;
+use tetrarch_backup::{BackupError, Place, Repository, Restored, Selection, Wanted};
+use tokio::sync::Notify;
+
+use super::support::cluster::{Cluster, Shape};
+use super::support::command::tetrarch;
+use super::support::node::binary;
+use super::support::wait::wait_until;
+
+const KEYS: u64 = 24;
+
+fn client(url: &str) -> Client {
+    let (endpoints, timeout) = (vec![url.to_owned()], Duration::from_secs(30));
+    Client::new(ClientOptions { endpoints, timeout, pinned: true }, &Env::system()).unwrap()
+}
+
+/// Runs a command at a node; returns whether it succeeded, and all that it printed.
+async fn try_run(at: &str, args: &[&str]) -> (bool, String) {
+    let ran = tetrarch(&[args, &["--endpoint", at]].concat()).await;
+    (ran.success, ran.stdout + &ran.stderr)
+}
+
+async fn run(at: &str, args: &[&str]) -> String {
+    let (success, said) = try_run(at, args).await;
+    assert!(success, "{args:?}: {said}");
+    said
+}
+
+async fn write_all(client: &Client, value: &str) {
+    for key in 0..KEYS {
+        client.put("default", format!("k{key}").as_bytes(), value.to_owned().into()).await.unwrap();
+    }
+}
+
+async fn value_of(client: &Client, namespace: &str, key: &str) -> Option<String> {
+    let found = client.get(namespace, key.as_bytes(), ReadMode::Linearizable).await.unwrap();
+    found.map(|found| String::from_utf8(found.value.to_vec()).unwrap())
+}
+
+/// Returns the status and the body of a response.
+async fn ask(cluster: &Cluster, method: Method, url: &str, body: &str) -> (u16, String) {
+    let request = cluster.api.request(method, url).body(body.to_owned());
+    let answer = cluster.api.send(request).await.unwrap();
+    (answer.status, answer.text())
+}
+
+/// Starts a cluster with keys in `default`, and a counter at 5 in the eventual namespace `visits`.
+async fn filled() -> Cluster {
+    let cluster = Cluster::start(&Shape { groups: Some(4), ..Shape::one_node() }).await;
+    let at = cluster.url(1);
+    run(&at, &["ns", "create", "visits", "--mode", "eventual", "--type", "counter"]).await;
+    let batch = format!("{at}/v1/ns/visits/batch");
+    assert_eq!(ask(&cluster, Method::POST, &batch, r#"{"patch":"home","add":5}"#).await.0, 200);
+    write_all(&client(&at), "first").await;
+    cluster
+}
+
+/// Restores all namespaces as the command does, and calls `progress` with what has been written.
+async fn restore(dir: &str, at: &str, progress: &dyn Fn(&str)) -> Result<Restored, BackupError> {
+    let (client, env) = (client(at), Env::system());
+    let repository = Repository::open(&Place::parse(OsStr::new(dir)).unwrap()).unwrap();
+    let now_ms = env.clock.wall_ms();
+    let wanted = Wanted { id: None, cluster: None, until_ms: None, one_moment: false, now_ms };
+    let begun = tetrarch_backup::unfinished(&client).await.unwrap();
+    let choice = repository.choose(&wanted, &Selection::new(), &begun).await.unwrap();
+    let progress = |_bytes, what: &str| progress(what);
+    tetrarch_backup::restore(&repository, &choice.parts(), &client, &progress, &env).await
+}
+
+/// Ends a restore without another request, once it has written something of this kind. Returns the kinds
+/// that it has read or written.
+async fn interrupt(dir: &str, at: &str, kind: &str) -> Vec<String> {
+    let (reached, seen) = (Notify::new(), std::sync::Mutex::new(Vec::new()));
+    let progress = |what: &str| {
+        seen.lock().unwrap().push(what.to_owned());
+        if what == kind {
+            reached.notify_one();
+        }
+    };
+    tokio::select! {
+        biased;
+        () = reached.notified() => {}
+        ended = restore(dir, at, &progress) => panic!("it ended before {kind}: {ended:?}"),
+    }
+    seen.into_inner().unwrap()
+}
+
+/// Checks that a node refuses every kind of request to both namespaces.
+async fn is_closed(cluster: &Cluster, at: &str) {
+    let requests = [
+        (Method::GET, "ns/NS/keys/k1", ""),
+        (Method::GET, "ns/NS/keys/k1?read=stale", ""),
+        (Method::PUT, "ns/NS/keys/k1", "1"),
+        (Method::DELETE, "ns/NS/keys/k1", ""),
+        (Method::GET, "ns/NS/keys", ""),
+        (Method::GET, "ns/NS/watch", ""),
+        (Method::GET, "ns/NS/locks/leader", ""),
+        (Method::POST, "ns/NS/locks/leader", r#"{"ttl":"10s"}"#),
+        (Method::POST, "ns/NS/txn", r#"{"then":[{"put":"k1","value":"1"}]}"#),
+        (Method::POST, "ns/NS/batch", r#"{"put":"k1","value":"1"}"#),
+        (Method::POST, "ns/NS/export", ""),
+        (Method::POST, "ns/NS/import", ""),
+        (Method::GET, "namespaces/NS", ""),
+        (Method::PATCH, "namespaces/NS", r#"{"limits":{"key_bytes":9}}"#),
+        (Method::POST, "namespaces/NS/switch", r#"{"to":"eventual","type":"lww"}"#),
+    ];
+    for namespace in ["default", "visits"] {
+        for (method, path, body) in &requests {
+            let url = format!("{at}/v1/{}", path.replace("NS", namespace));
+            let (status, text) = ask(cluster, method.clone(), &url, body).await;
+            let is_refused = text.contains("\"restoring\"") && text.contains("not_applied");
+            assert!(status == 503 && is_refused, "{method} {url}: {status} {text}");
+        }
+    }
+}
+
+/// Archives the cluster until the place has the keys with the value `second`.
+async fn archive(at: &str, dir: &str) {
+    let mut archive = binary();
+    archive.args(["backup", "archive", "--every", "200ms", "--endpoint", at, dir]);
+    let mut archive = tokio::process::Command::from(archive).kill_on_drop(true).spawn().unwrap();
+    let newest_moment = async |after_ms: u64| {
+        let repository = Repository::open(&Place::parse(OsStr::new(dir)).unwrap()).unwrap();
+        let now_ms = Env::system().clock.wall_ms();
+        let wanted = Wanted { id: None, cluster: None, until_ms: None, one_moment: true, now_ms };
+        match repository.choose(&wanted, &Selection::new(), &[]).await {
+            Ok(choice) if choice.moment_ms > Some(after_ms) => Ok(()),
+            other => Err(format!("{:?}", other.map(|choice| choice.moment_ms))),
+        }
+    };
+    wait_until("the archive has a backup", async || newest_moment(0).await).await;
+    let client = client(at);
+    write_all(&client, "second").await;
+    let written_ms = Env::system().clock.wall_ms();
+    wait_until("the archive has the changes", async || {
+        client.put("default", b"k0", "second".into()).await.unwrap();
+        newest_moment(written_ms).await
+    })
+    .await;
+    archive.kill().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interrupted_restore_is_invisible_and_is_continued() {
+    let location = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let dir = location.path().display().to_string();
+    let old = filled().await;
+    archive(&old.url(1), &dir).await;
+    let mut new = Cluster::start(&Shape { groups: Some(3), ..Shape::steady() }).await;
+    let (one, two) = (new.url(1), new.url(2));
+    interrupt(&dir, &one, "changes").await;
+    is_closed(&new, &one).await;
+    assert!(run(&two, &["ns", "list"]).await.contains("default answers 503"));
+    let overview = format!("{one}/v1/overview");
+    wait_until("the restore is a problem", async || {
+        let (_, text) = ask(&new, Method::GET, &overview, "").await;
+        if text.contains("restore_unfinished") { Ok(()) } else { Err(text) }
+    })
+    .await;
+    assert!(client(&two).namespaces().await.unwrap().is_empty(), "backups leave both out");
+
+    // The place gets a newer backup, which must not be mixed in.
+    write_all(&client(&old.url(1)), "third").await;
+    let newer = run(&old.url(1), &["backup", "create", "--json", &dir]).await;
+    let newer: Value = serde_json::from_str(newer.lines().next().unwrap()).unwrap();
+    let id = newer["id"].as_str().unwrap();
+    let (success, said) = try_run(&two, &["backup", "restore", &dir, id]).await;
+    assert!(!success && said.contains("abort-restore"), "{said}");
+
+    let seen = interrupt(&dir, &two, "visits").await;
+    assert!(seen.iter().all(|what| what == "changes" || what == "visits"), "{seen:?}");
+    let said = run(&one, &["backup", "restore", "--json", &dir]).await;
+    let result: Value = serde_json::from_str(said.lines().next().unwrap()).unwrap();
+    assert_eq!(result["restored"]["keys"], KEYS, "{said}");
+    assert_eq!(result["continued"], serde_json::json!(["default", "visits"]));
+    new.kill(1);
+    let client = client(&two);
+    assert_eq!(value_of(&client, "visits", "home").await.as_deref(), Some("5"));
+    for key in 0..KEYS {
+        assert_eq!(value_of(&client, "default", &format!("k{key}")).await.unwrap(), "second");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_can_be_given_up_and_its_advice_works() {
+    let location = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let dir = location.path().display().to_string();
+    let cluster = filled().await;
+    let at = cluster.url(1);
+    run(&at, &["backup", "create", &dir]).await;
+    for _namespace in ["default", "visits"] {
+        let (success, said) = try_run(&at, &["backup", "restore", &dir]).await;
+        let advice = said.split('`').find_map(|part| part.strip_prefix("tetrarch "));
+        let advice = advice.filter(|_| !success).unwrap_or_else(|| panic!("{said}"));
+        let words: Vec<&str> = advice.split(' ').map(|word| word.trim_matches('\'')).collect();
+        run(&at, &words).await;
+    }
+    interrupt(&dir, &at, "keys").await;
+    run(&at, &["ns", "abort-restore", "default"]).await;
+    run(&at, &["ns", "abort-restore", "visits"]).await;
+    let client = client(&at);
+    assert_eq!(client.namespaces().await.unwrap().len(), 1);
+    for key in 0..KEYS {
+        assert_eq!(value_of(&client, "default", &format!("k{key}")).await, None);
+    }
+    let restored = restore(&dir, &at, &|_| {}).await.unwrap();
+    assert_eq!((restored.counts.keys, restored.continued.len()), (KEYS, 0));
+    assert_eq!(value_of(&client, "visits", "home").await.as_deref(), Some("5"));
+}
