@@ -118,7 +118,8 @@ async fn broken_streams_are_read_again_and_never_from_another_cluster() {
     let shape = Shape { groups: Some(1), ..Shape::one_node() };
     let (ours, theirs) = tokio::join!(Cluster::start(&shape), Cluster::start(&shape));
     for (cluster, byte) in [(&ours, b'a'), (&theirs, b'b')] {
-        run(&cluster.url(1), &["ns", "create", "notes", "--mode", "eventual", "--type", "lww"]).await;
+        run(&cluster.url(1), &["ns", "create", "notes", "--mode", "eventual", "--type", "lww"])
+            .await;
         for ns in ["default", "notes"] {
             client(cluster.url(1)).put(ns, b"k", vec![byte; 300_000].into()).await.unwrap();
         }
@@ -148,7 +149,8 @@ async fn broken_streams_are_read_again_and_never_from_another_cluster() {
     // A load balancer may also choose for each request.
     let id = async |cluster: &Cluster| client(cluster.url(1)).cluster().await.unwrap().cluster;
     let url = format!("{}/v1/cluster/groups/1/rows", theirs.url(1));
-    let request = theirs.api.request(Method::GET, &url).header("kv-cluster", id(&ours).await.unwrap());
+    let request =
+        theirs.api.request(Method::GET, &url).header("kv-cluster", id(&ours).await.unwrap());
     let refused = theirs.api.send(request).await.unwrap();
     assert_eq!((refused.status, refused.header("kv-cluster")), (400, id(&theirs).await.as_deref()));
 }

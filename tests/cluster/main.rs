@@ -21,6 +21,7 @@ mod alerts;
 mod any_node;
 mod backup_faults;
 mod backup_model;
+mod backup_reach;
 mod backup_schedule;
 mod backups;
 mod bridge;

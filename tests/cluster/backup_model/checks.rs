@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tetrarch::client::{Client, Item, ScanRequest};
-use tetrarch_backup::{Archived, Manifest, Repository, Selection, restore, verify};
+use tetrarch_backup::{Archived, Manifest, Part, Repository, Selection, restore, verify};
 use tetrarch_runtime::Env;
 
 /// The keys of a cluster after some number of writes.
@@ -149,7 +149,8 @@ impl Expected {
         let name = format!("restored-{}", self.restored.len());
         let selection = Selection::from([("default".to_owned(), name.clone())]);
         let (target, env) = (&self.target, Env::system());
-        restore(repository, manifest, target, &selection, &|_bytes, _what| {}, &env).await.unwrap();
+        let parts = [Part { manifest, selection }];
+        restore(repository, &parts, target, &|_bytes, _what| {}, &env).await.unwrap();
         let page = target.scan_page(&name, &ScanRequest::default(), None).await.unwrap();
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
         let pair = |item: &Item| {
