@@ -1,0 +1,64 @@
+//! A backup that release 0.2.0 has made verifies and restores.
+//!
+//! `tests/released/backups/` has the backup, and beside it what the released cluster answered for each
+//! `NAMESPACE KEY`: status, SHA-256, media type and ETag, or status and value in an eventual namespace.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::support::cluster::{Cluster, Shape};
+use crate::support::command::{tetrarch, tool};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_backup_verifies_and_restores() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/backups");
+    let dir = TempDir::with_prefix("tetrarch-released-").unwrap();
+    let place = dir.path().join("place");
+    fs::create_dir(&place).unwrap();
+    let tar = dir.path().join("backup.tar");
+    let packed = fs::File::open(folder.join("0.2.0.tar.zst")).unwrap();
+    fs::write(&tar, zstd::decode_all(packed).unwrap()).unwrap();
+    let (tar, place) = (tar.to_str().unwrap(), place.to_str().unwrap());
+    tool("tar", &["-xf", tar, "-C", place]).unwrap();
+
+    let verified = tetrarch(&["backup", "verify", place]).await;
+    assert!(verified.success, "{}{}", verified.stdout, verified.stderr);
+    let cluster = Cluster::start(&Shape { groups: Some(2), ..Shape::one_node() }).await;
+    let url = cluster.url(1);
+    let restored = tetrarch(&["backup", "restore", "--endpoint", &url, place]).await;
+    assert!(restored.success, "{}{}", restored.stdout, restored.stderr);
+
+    let expected = fs::read(folder.join("0.2.0.json")).unwrap();
+    let expected: BTreeMap<String, Value> = serde_json::from_slice(&expected).unwrap();
+    let (mut counts, mut sums) = (BTreeMap::<&str, u64>::new(), Vec::new());
+    for (at, (name, was)) in expected.iter().enumerate() {
+        let (namespace, key) = name.split_once(' ').unwrap();
+        let key = utf8_percent_encode(key, NON_ALPHANUMERIC);
+        let answer = cluster.api.get_path(&url, &format!("/v1/ns/{namespace}/keys/{key}")).await;
+        let answer = answer.unwrap();
+        assert_eq!(was[0], answer.status, "{name}: {}", answer.text());
+        if namespace.starts_with("e-") {
+            assert_eq!(was[1], answer.text(), "{name}");
+        } else if answer.status == 200 {
+            assert_eq!(was[2], json!(answer.header("content-type")), "{name}");
+            assert_ne!(was[3], answer.etag().unwrap(), "{name}: an old ETag never matches");
+            let file = dir.path().join(at.to_string());
+            fs::write(&file, &answer.body).unwrap();
+            sums.push(format!("{}  {}\n", was[1].as_str().unwrap(), file.display()));
+            *counts.entry(namespace).or_default() += 1;
+        }
+    }
+    let list = dir.path().join("sums");
+    fs::write(&list, sums.concat()).unwrap();
+    tool("sha256sum", &["--check", "--quiet", list.to_str().unwrap()]).unwrap();
+    assert_eq!(counts.len(), 3);
+    for (namespace, count) in counts {
+        let counted = tetrarch(&["kv", "count", "--ns", namespace, "--endpoint", &url]).await;
+        assert_eq!(counted.stdout.trim(), count.to_string(), "{namespace}");
+    }
+}
