@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 pub use error::{ChoiceError, ClusterSummary};
 
-use super::limits::{AT_AFTER_END_MAX_MS, CLOCK_ERROR_S};
+use super::limits::CLOCK_ERROR_S;
 
 /// What the user asks for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -132,14 +132,7 @@ impl<'a> Candidates<'a> {
         {
             return Err(ChoiceError::damaged(damaged.backup, lead.map(|lead| lead.backup)));
         }
-        let Some(lead) = lead else { return Err(self.why_none()) };
-        let end_ms = self.leads(u64::MAX).map(|state| state.end_ms()).max().unwrap_or(0);
-        match self.wanted.until_ms {
-            Some(until_ms) if until_ms.saturating_sub(end_ms) > AT_AFTER_END_MAX_MS => {
-                Err(ChoiceError::AfterEnd { until_ms, end_ms })
-            }
-            _ => Ok(lead),
-        }
+        lead.ok_or_else(|| self.why_none())
     }
 
     /// Fails if a backup with an earlier date has later entries of a log than the lead, which has these indexes.

@@ -183,9 +183,6 @@ pub const SCHEDULE_CHOSEN_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// How far the clocks of nodes may be apart, in seconds, before a backup counts as one of the future.
 pub const CLOCK_ERROR_S: i64 = 300;
 
-/// Longest time by which the wanted time of a restore may be after the newest data, in milliseconds.
-pub const AT_AFTER_END_MAX_MS: u64 = 60 * 60 * 1_000;
-
 /// Longest time by which a namespace may be older than the time of a restore without a warning, in milliseconds.
 pub const AT_GAP_QUIET_MAX_MS: u64 = 5 * 60 * 1_000;
 

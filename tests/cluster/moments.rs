@@ -330,9 +330,9 @@ async fn restore_takes_the_newest_sources_of_the_chosen_cluster() {
     let asked = tetrarch(&restore).await;
     assert!(!asked.success && asked.stderr.contains(&format!("{id}: 2 backups")), "{asked:?}");
     let restore = [&restore[..], &["--cluster", &id[..8]]].concat();
-    let late = tetrarch(&[&restore[..], &["--at", "2999-01-01T00:00:00Z"]].concat()).await;
-    assert!(!late.success && late.stderr.contains("the backups end at"), "{late:?}");
-    let said: serde_json::Value = serde_json::from_str(&run(&restore).await.stdout).unwrap();
+    let late = run(&[&restore[..], &["--at", "2999-01-01T00:00:00Z"]].concat()).await;
+    let said: serde_json::Value = serde_json::from_str(&late.stdout).unwrap();
+    assert!(said["warnings"].to_string().contains("default lacks the writes between"), "{said}");
     assert_eq!(said["sources"][0]["backup"], plain, "{said}");
     assert_eq!(said["sources"][1]["until"], said["moment"], "{said}");
     assert_eq!(said["one_moment"], true, "{said}");

@@ -67,18 +67,6 @@ pub enum ChoiceError {
         /// The time of the first backup, in milliseconds since 1970.
         first_ms: u64,
     },
-    /// The wanted time is long after the newest data.
-    #[error(
-        "the backups end at {end}, long before {}: to restore that older state, give --at {end}",
-        time_text(*until_ms),
-        end = time_text(*end_ms)
-    )]
-    AfterEnd {
-        /// The wanted time, in milliseconds since 1970.
-        until_ms: u64,
-        /// The time of the newest data.
-        end_ms: u64,
-    },
     /// A backup that may have the newest data cannot be read.
     #[error("the backup {id} may have the newest data, and cannot be read: {reason}{}", instead(other.as_deref()))]
     Damaged {

@@ -60,13 +60,10 @@ fn a_slow_backup_is_as_old_as_its_beginning() {
 }
 
 #[test]
-fn a_time_outside_of_the_backups_is_refused() {
+fn only_a_time_before_the_backups_is_refused() {
     let all = [archive(10, &[11, 12])];
     assert_eq!(lead(&all, &at(9)), Err(ChoiceError::BeforeFirst { first_ms: 10 * MINUTE }));
-    assert_eq!(lead(&all, &at(72)), Ok(("b0010".to_owned(), 12)));
-    let late = ChoiceError::AfterEnd { until_ms: 73 * MINUTE, end_ms: 12 * MINUTE };
-    assert!(late.to_string().ends_with("give --at 1970-01-01T00:12:00Z"), "{late}");
-    assert_eq!(lead(&all, &at(73)), Err(late));
+    assert_eq!(lead(&all, &at(73)), Ok(("b0010".to_owned(), 12)));
 }
 
 #[test]
@@ -226,10 +223,6 @@ fn each_namespace_comes_from_its_newest_source() {
             continue;
         };
         let found = choose(&all, &wanted, &last.namespaces);
-        if until_ms.is_some_and(|ms| ms > own[own.len() - 1].time_ms + AT_AFTER_END_MAX_MS) {
-            assert!(matches!(found, Err(ChoiceError::AfterEnd { .. })), "seed {seed}: {found:?}");
-            continue;
-        }
         let source = |id| past().find(|event| !event.is_point && event.namespaces.contains(id));
         let sources = last.namespaces.iter().map(|id| source(id).unwrap().backup);
         let used: Vec<usize> = [last.backup].into_iter().chain(sources).collect();
