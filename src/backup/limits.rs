@@ -31,7 +31,7 @@ pub const STORE_TIME_WANTED: Duration = Duration::from_secs(10);
 pub const READ_PARALLEL_MAX: usize = 8;
 
 /// Chunks that a restore writes into the cluster at the same time.
-pub const RESTORE_PARALLEL_MAX: usize = 8;
+pub const RESTORE_PARALLEL_MAX: usize = 4;
 
 /// Time after which a restore records its progress in the cluster.
 pub const RESTORE_RECORD_EVERY: Duration = Duration::from_secs(2);
