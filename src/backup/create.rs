@@ -9,6 +9,7 @@
 mod chunker;
 mod download;
 mod exports;
+mod namespaces;
 mod nodes;
 mod patience;
 mod reader;
@@ -77,8 +78,8 @@ pub async fn create(
     let policy = source.cut_policy;
     let mut reader = BackupReader::open(repository, source, env).await?;
     let cluster = reader.nodes.view.clone();
-    let mut namespaces = reader.namespaces().await?;
-    reader.skip_unrecorded(&namespaces);
+    let first = reader.namespaces().await?;
+    reader.skip_unrecorded(&first);
     let (mut groups, mut followed) = (Vec::new(), Vec::new());
     let mut followed_at = env.clock.now();
     for group in cluster.groups.iter().filter(|group| group.id != SYSTEM_GROUP) {
@@ -99,12 +100,10 @@ pub async fn create(
             moment => Some(moment?),
         },
     };
-    if let Some(moment) = &moment {
-        // A namespace without history whose restore has ended meanwhile has only a part of its keys here.
-        let known: Vec<u64> = namespaces.iter().map(|namespace| namespace.id).collect();
-        namespaces.clone_from(&moment.namespaces);
-        namespaces.retain(|namespace| is_recorded(namespace) || known.contains(&namespace.id));
-    }
+    let mut namespaces = match &moment {
+        Some(moment) => namespaces::of_moment(&first, &moment.namespaces)?,
+        None => first.clone(),
+    };
     let mut eventual = Vec::new();
     reader.nodes.refresh().await;
     for namespace in namespaces.iter().filter(|namespace| namespace.mode == "eventual") {
@@ -114,17 +113,17 @@ pub async fn create(
     reader.finish_uploads().await?;
     // A namespace whose rows were deleted meanwhile must not look whole.
     let now = reader.namespaces().await?;
-    if let Some(switched) = namespaces
-        .iter()
-        .find(|old| now.iter().any(|new| new.name == old.name && new.mode != old.mode))
-    {
-        return Err(BackupError::Switched(switched.name.clone()));
-    }
+    namespaces::check_modes(&namespaces, &now)?;
     // At its moment, a namespace was there, and all groups had been read. An eventual one is read later.
     namespaces.retain(|old| match old.mode.as_str() {
         "eventual" => eventual.iter().any(|export| export.namespace == old.name),
         _ => moment.is_some() || now.iter().any(|new| new.id == old.id),
     });
+    for name in namespaces::left_out(&first, &now, &namespaces) {
+        reader.warn(&format!(
+            "the backup lacks the namespace {name}, which was replaced meanwhile: make another backup"
+        ));
+    }
     let manifest = Manifest {
         format: FORMAT,
         id: new_id(env),
