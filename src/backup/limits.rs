@@ -55,7 +55,7 @@ pub const WRITE_TRIES: u32 = 10;
 /// Pause between these tries.
 pub const WRITE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Most tries to import an eventual namespace.
+/// Tries to import an eventual namespace, however long they take. More follow for [`NODE_WAIT_MAX`].
 pub const IMPORT_TRIES: u32 = 5;
 
 /// Pause between these tries.

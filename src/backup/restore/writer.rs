@@ -19,6 +19,7 @@ use super::leases::LeaseTimes;
 use super::steps::{self, Step};
 use super::targets::Target;
 use crate::apply::{change_ops, key_ops};
+use crate::create::Patience;
 use crate::error::BackupError;
 use crate::limits::{
     IMPORT_PAUSE, IMPORT_TRIES, RESTORE_PARALLEL_MAX, RESTORE_RECORD_EVERY, RESTORE_RECORD_STEPS,
@@ -272,7 +273,7 @@ impl Requests<'_> {
                         key: String::from_utf8_lossy(&key).into_owned(),
                         reason: result.detail.unwrap_or_default(),
                     };
-                    return Err((status >= 500, error));
+                    return Err((is_transient_status(status), error));
                 }
             }
         }
@@ -286,7 +287,7 @@ impl Requests<'_> {
         target: &str,
         is_first: bool,
     ) -> Result<ImportView, BackupError> {
-        let mut tries = 1;
+        let (mut tries, mut patience) = (1, Patience::default());
         loop {
             let (repository, parts) = (self.repository.clone(), parts.to_vec());
             let content = stream::iter(parts).then(move |part| {
@@ -306,16 +307,75 @@ impl Requests<'_> {
             // The node may not have received the export before this one from another node yet.
             let is_early = !is_first && source.code() == Some("copy_gap");
             // An import may be repeated: what is there already changes nothing.
-            if !(is_transient(&source) || is_early) || tries == IMPORT_TRIES {
+            if !(is_transient(&source) || is_early)
+                || !pause_import(tries, &mut patience, self.env).await
+            {
                 return Err(failed(format!("cannot import the namespace {target}"))(source));
             }
             tries += 1;
-            tokio::time::sleep(IMPORT_PAUSE).await;
         }
     }
 }
 
+/// Pauses after a failed import; returns `false` if there is no further try. The client does not repeat
+/// an import, so its tries fail at once while a node restarts.
+async fn pause_import(tries: u32, patience: &mut Patience, env: &Env) -> bool {
+    if tries >= IMPORT_TRIES {
+        return patience.pause(env).await;
+    }
+    tokio::time::sleep(IMPORT_PAUSE).await;
+    true
+}
+
 /// Returns whether the same request may succeed later.
 fn is_transient(error: &ClientError) -> bool {
-    matches!(error.code(), None | Some("overloaded" | "unavailable" | "undetermined"))
+    match error {
+        ClientError::Unsure { last } => is_transient(last),
+        ClientError::Refused { problem, .. } => is_transient_status(problem.status),
+        other => other.code().is_none(),
+    }
+}
+
+/// 408: the body was too slow for one try. 501 and 507, a used-up quota, do not pass.
+const fn is_transient_status(status: u16) -> bool {
+    matches!(status, 408 | 429 | 500 | 502..=504)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::NODE_WAIT_MAX;
+
+    #[test]
+    fn errors_of_a_slow_link_or_a_starting_node_are_transient() {
+        let refused = |status: u16, code: &str| {
+            let problem = serde_json::json!({ "type": "", "title": "", "status": status,
+                "detail": "", "code": code, "outcome": "not_applied", "request_id": "" });
+            let problem = serde_json::from_value(problem).unwrap();
+            ClientError::Refused { problem, place: tetrarch_client::LogPosition::default() }
+        };
+        for (status, code, expected) in [
+            (408, "request_timeout", true),
+            (503, "not_ready", true),
+            (503, "session_behind", true),
+            (504, "undetermined", true),
+            (404, "namespace_not_found", false),
+            (409, "restore_superseded", false),
+            (507, "quota_exceeded", false),
+        ] {
+            assert_eq!(is_transient(&refused(status, code)), expected, "{code}");
+            let unsure = ClientError::Unsure { last: Box::new(refused(status, code)) };
+            assert_eq!(is_transient(&unsure), expected, "{code}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_import_is_repeated_for_as_long_as_a_node_may_restart() {
+        let (env, mut patience, mut tries) = (Env::tokio(), Patience::default(), 1);
+        let began = env.clock.now();
+        while pause_import(tries, &mut patience, &env).await {
+            tries += 1;
+        }
+        assert!((NODE_WAIT_MAX..2 * NODE_WAIT_MAX).contains(&env.clock.now().since(began)));
+    }
 }
