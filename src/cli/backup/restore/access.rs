@@ -36,6 +36,8 @@ pub(super) struct AccessRestore {
     saved_users: usize,
     /// `None` unless users are restored.
     plan: Option<AccessPlan>,
+    /// What the plan is made from.
+    wanted: Option<(SavedAccess, Selection)>,
 }
 
 impl AccessRestore {
@@ -75,6 +77,7 @@ impl AccessRestore {
             was_required: saved.map(|saved| saved.required),
             saved_users: saved.map_or(0, |saved| saved.users.len()),
             plan,
+            wanted: saved.filter(|_| wants_users).map(|saved| (saved.clone(), selection.clone())),
         };
         if restore.is_open && restore.was_required == Some(true) && !args.users_only {
             let danger =
@@ -96,14 +99,12 @@ impl AccessRestore {
     /// Creates the users and roles, if the command asks for them. Call it after the namespaces are restored: a
     /// restore that is refused must give nobody a right.
     pub(super) async fn finish(&mut self, client: &Client) -> Result<(), CommandError> {
-        if let Some(plan) = &self.plan {
-            plan.apply(client).await.map_err(|error| {
-                CommandError::failed(format!(
-                    "{}; only users and roles are missing: repeat the command with --users-only in place \
-                     of --users",
-                    causes(&error)
-                ))
-            })?;
+        if let Some((saved, selection)) = &self.wanted {
+            // The first plan would replace the users and roles that were created during the restore.
+            let present = SavedAccess::read(client).await.map_err(|error| missing(&error))?;
+            let plan = AccessPlan::new(saved, &present.unwrap_or_default(), selection);
+            let plan = self.plan.insert(plan.map_err(|error| missing(&error))?);
+            plan.apply(client).await.map_err(|error| missing(&error))?;
             for left in &plan.left_out {
                 let (kind, name, reason) = (left.kind, &left.name, &left.reason);
                 print::note(format!("warning: {kind} {name} is not restored: {reason}"));
@@ -186,5 +187,61 @@ impl AccessRestore {
             members.insert("access".to_owned(), access);
         }
         report
+    }
+}
+
+/// Returns the error of a command that has restored its namespaces, but not all users and roles.
+fn missing(error: &(dyn std::error::Error + 'static)) -> CommandError {
+    CommandError::failed(format!(
+        "{}; only users and roles are missing: repeat the command with --users-only in place of --users",
+        causes(error)
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+    use std::time::Duration;
+
+    use super::*;
+    use tetrarch_client::ClientOptions;
+    use tetrarch_runtime::Env;
+    use tetrarch_wire::{AuthUser, AuthView};
+
+    /// Returns a client of a server that has these users, and refuses every other request.
+    #[expect(clippy::disallowed_methods, reason = "a blocking test server on a real socket")]
+    fn cluster_with(users: Vec<AuthUser>) -> Client {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoints = vec![format!("http://{}", listener.local_addr().unwrap())];
+        let view = json!(AuthView { required: true, users, ..AuthView::default() }).to_string();
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+                let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+                let is_list = head.first().is_some_and(|line| line.starts_with("GET /v1/auth "));
+                let (status, body) = if is_list { (200, &*view) } else { (400, "") };
+                let length = body.len();
+                let head =
+                    format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {length}");
+                drop(write!(&stream, "{head}\r\n\r\n{body}"));
+            }
+        });
+        let options = ClientOptions { endpoints, timeout: Duration::from_secs(30), pinned: true };
+        Client::new(options, &Env::system()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_user_who_was_created_during_the_restore_keeps_the_roles() {
+        let ann = |role: &str| AuthUser { user: "ann".to_owned(), roles: vec![role.to_owned()] };
+        let saved = SavedAccess { required: true, users: vec![ann("admin")], roles: Vec::new() };
+        let (before, after) = (cluster_with(Vec::new()), cluster_with(vec![ann("reader")]));
+        let (args, all) = (AccessArgs { users: true, users_only: false }, Selection::new());
+        let mut restore = AccessRestore::prepare(args, Some(&saved), &all, &before).await.unwrap();
+        assert_eq!(restore.plan.as_ref().unwrap().users, saved.users);
+        restore.finish(&after).await.unwrap();
+        let plan = restore.plan.unwrap();
+        assert!(plan.users.is_empty());
+        assert_eq!(plan.left_out.iter().map(|left| &*left.name).collect::<Vec<_>>(), ["ann"]);
     }
 }
