@@ -165,7 +165,7 @@ pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandErro
         NsCommand::Copy(command) => super::namespace_export::run(command, env).await?,
         NsCommand::Switch(args) => super::mode_switch::run(args, env).await?,
         NsCommand::AbortRestore { cluster, name } => {
-            abort_restore(&cluster, name.get(), env).await?
+            abort_restore(&cluster, name.get(), env).await?;
         }
         NsCommand::Delete { cluster, yes, name } => {
             let name = name.get();
