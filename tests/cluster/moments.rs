@@ -271,8 +271,15 @@ async fn eventual_namespace_is_restored_under_a_new_name() {
         ask(&cluster, 1, Method::DELETE, &format!("old/keys/{n}"), "").await;
         ask(&cluster, 1, Method::DELETE, &format!("old/keys/new{n}"), "").await;
     }
-    let again = tetrarch(&restore).await;
-    assert!(!again.success && again.stderr.contains("stay deleted"), "{}", again.stderr);
+    // A restore replaces the empty namespace, so the deletes do not win over the same writes.
+    cluster.wait_converged("old").await;
+    run(&restore).await;
+    for n in 0..30 {
+        assert_eq!(
+            ask(&cluster, 1, Method::GET, &format!("old/keys/{n}"), "").await,
+            format!("v{n}")
+        );
+    }
 }
 
 /// Returns the last moment of each backup in a place.

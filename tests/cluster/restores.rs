@@ -42,7 +42,7 @@ async fn write_all(client: &Client, value: &str) {
 }
 
 async fn value_of(client: &Client, namespace: &str, key: &str) -> Option<String> {
-    let found = client.get(namespace, key.as_bytes(), ReadMode::Linearizable).await.unwrap();
+    let found = client.get(namespace, key.as_bytes(), ReadMode::Usual).await.unwrap();
     found.map(|found| String::from_utf8(found.value.to_vec()).unwrap())
 }
 

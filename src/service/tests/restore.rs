@@ -52,7 +52,7 @@ async fn add(service: &Service, name: &str) -> Result<(), ServiceError> {
 async fn has_counter(service: &Service) -> Result<bool, ServiceError> {
     let context = within(service, 5_000);
     let namespace = service.eventual("visits", &context).await?.expect("it is eventual");
-    let request = crate::eventual::EventualScanRequest::default();
+    let request = EventualScanRequest::default();
     Ok(!namespace.scan(&request, 1, None, &context).await?.items.is_empty())
 }
 
