@@ -124,6 +124,14 @@ pub async fn create(
             "the backup lacks the namespace {name}, which was replaced meanwhile: make another backup"
         ));
     }
+    // This request only serves a warning, so its failure must not cost the backup.
+    for restore in reader.client().restores().await.unwrap_or_default().unfinished {
+        reader.warn(&format!(
+            "the backup lacks the namespace {}, whose restore is unfinished: continue or abort \
+             the restore, and make another backup",
+            restore.progress.name
+        ));
+    }
     let manifest = Manifest {
         format: FORMAT,
         id: new_id(env),

@@ -205,6 +205,9 @@ async fn restore_can_be_given_up_and_its_advice_works() {
         run(&at, &words).await;
     }
     interrupt(&dir, &at, "keys").await;
+    let other = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let said = run(&at, &["backup", "create", &other.path().display().to_string()]).await;
+    assert!(said.contains("lacks the namespace default, whose restore is unfinished"), "{said}");
     run(&at, &["ns", "abort-restore", "default"]).await;
     run(&at, &["ns", "abort-restore", "visits"]).await;
     let client = client(&at);
