@@ -124,14 +124,7 @@ pub async fn create(
             "the backup lacks the namespace {name}, which was replaced meanwhile: make another backup"
         ));
     }
-    // This request only serves a warning, so its failure must not cost the backup.
-    for restore in reader.client().restores().await.unwrap_or_default().unfinished {
-        reader.warn(&format!(
-            "the backup lacks the namespace {}, whose restore is unfinished: continue or abort \
-             the restore, and make another backup",
-            restore.progress.name
-        ));
-    }
+    warn_of_unfinished_restores(&reader).await;
     let manifest = Manifest {
         format: FORMAT,
         id: new_id(env),
@@ -148,4 +141,16 @@ pub async fn create(
     };
     repository.put_manifest(&manifest).await?;
     Ok(manifest)
+}
+
+/// Names the namespaces that the backup lacks because a restore has closed them.
+async fn warn_of_unfinished_restores(reader: &BackupReader<'_>) {
+    // This request only serves a warning, so its failure must not cost the backup.
+    for restore in reader.client().restores().await.unwrap_or_default().unfinished {
+        reader.warn(&format!(
+            "the backup lacks the namespace {}, whose restore is unfinished: continue or abort \
+             the restore, and make another backup",
+            restore.progress.name
+        ));
+    }
 }

@@ -195,7 +195,8 @@ pub enum BackupError {
     /// The target has a part of other data.
     #[error(
         "the namespace {namespace} has an unfinished restore of other data, from the backup {backup}: continue \
-         it with the command that began it, or give it up with `tetrarch ns abort-restore {namespace}`"
+         it with the command that began it, if `backup list` still shows that backup; else give it up with \
+         `tetrarch ns abort-restore {namespace}`, and restore again"
     )]
     OtherSource {
         /// The namespace in the cluster.
@@ -205,10 +206,16 @@ pub enum BackupError {
     },
     /// A restore has failed after it had closed its namespaces.
     #[error(
-        "the restore is not finished, and its namespaces answer 503: run the same command again to continue, \
-         or give up with `tetrarch ns abort-restore NAME`"
+        "the restore is not finished, and its namespaces answer 503: run the same command again to continue \
+         (over a slow link with a longer --timeout), or give up with `tetrarch ns abort-restore NAME`"
     )]
     Interrupted(#[source] Box<Self>),
+    /// A restore has failed in a cluster that cannot close namespaces.
+    #[error(
+        "the restore is not finished, and this cluster serves the keys that were written: delete each restored \
+         namespace, or its keys with `tetrarch kv delete --prefix '' --yes --ns NAME`, and run the command again"
+    )]
+    Partial(#[source] Box<Self>),
     /// A restore may not write any more.
     #[error(
         "another process has taken this restore over, or it was given up: `tetrarch ns list` shows the state"

@@ -207,7 +207,11 @@ pub async fn restore(
         let finished = client.finish_restore(run, RestoreFinish { namespaces }).await;
         finished.map_err(failed("cannot open the restored namespaces".to_owned()))
     };
-    written.await.map_err(|error| if run.is_some() { interrupted(error) } else { error })?;
+    written.await.map_err(|error| match error {
+        _ if run.is_some() => interrupted(error),
+        BackupError::Skipped(_) | BackupError::Seen(_) => error,
+        _ => BackupError::Partial(Box::new(error)),
+    })?;
     restored.counts = Counts { namespaces, bytes: writer.bytes, ..Counts::default() };
     for target in targets.into_iter().flatten() {
         restored.counts.keys += target.progress.keys;

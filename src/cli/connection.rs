@@ -22,6 +22,10 @@ use tetrarch_runtime::{Env, SecretFile, causes};
 /// The default timeout of a request.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The default timeout of a request with megabytes. On a slow link a shorter one would end each try
+/// before its body has arrived, and the repetitions would add to the load.
+const BULK_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The endpoints and the timeout.
 #[derive(Clone, Debug, Args)]
 pub(super) struct ConnectionArgs {
@@ -36,9 +40,12 @@ pub(super) struct ConnectionArgs {
     #[command(flatten)]
     pub(super) credentials: CredentialArgs,
     /// The timeout of a request with all its retries: `500ms`, `5s` or seconds [default: 5s, but 1s
-    /// when no node listens].
+    /// when no node listens; 60s for a restore].
     #[arg(long, value_parser = super::duration)]
     timeout: Option<Duration>,
+    /// Whether the command sends megabytes in a request.
+    #[arg(skip)]
+    pub(super) is_bulk: bool,
 }
 
 /// The files for TLS, and the file with the token.
@@ -129,7 +136,8 @@ impl ConnectionArgs {
         endpoints: Vec<String>,
         pinned: bool,
     ) -> Result<Client, CommandError> {
-        let options = ClientOptions { endpoints, timeout: self.timeout.unwrap_or(TIMEOUT), pinned };
+        let timeout = self.timeout.unwrap_or(if self.is_bulk { BULK_TIMEOUT } else { TIMEOUT });
+        let options = ClientOptions { endpoints, timeout, pinned };
         let refused_for = self.timeout.is_none().then_some(limits::COMMAND_REFUSED_MAX);
         let policy = RetryPolicy { refused_for, notify: Some(print_cause) };
         let client = credentials.client(options, env);

@@ -252,7 +252,7 @@ impl Requests<'_> {
         let mut skipped = 0;
         while let Some(result) = results.next().await {
             let result = result.map_err(|source| {
-                let what = format!("cannot write into the namespace {namespace}");
+                let what = format!("cannot write into the namespace {}", name_of(namespace));
                 (is_transient(&source), BackupError::Cluster { what, source })
             })?;
             let op = ops.get(usize::try_from(result.n).unwrap_or(0).saturating_sub(1));
@@ -269,7 +269,7 @@ impl Requests<'_> {
                     let key = op.and_then(|op| op.op.put64.as_ref().or(op.op.delete64.as_ref()));
                     let key = URL_SAFE_NO_PAD.decode(key.map_or("", |key| key)).unwrap_or_default();
                     let error = BackupError::Refused {
-                        namespace: namespace.to_owned(),
+                        namespace: name_of(namespace).to_owned(),
                         key: String::from_utf8_lossy(&key).into_owned(),
                         reason: result.detail.unwrap_or_default(),
                     };
@@ -310,11 +310,17 @@ impl Requests<'_> {
             if !(is_transient(&source) || is_early)
                 || !pause_import(tries, &mut patience, self.env).await
             {
-                return Err(failed(format!("cannot import the namespace {target}"))(source));
+                let what = format!("cannot import the namespace {}", name_of(target));
+                return Err(failed(what)(source));
             }
             tries += 1;
         }
     }
+}
+
+/// Returns the name of a namespace without the `~RUN.` by which a restore addresses it.
+fn name_of(alias: &str) -> &str {
+    alias.strip_prefix('~').and_then(|rest| rest.split_once('.')).map_or(alias, |(_, name)| name)
 }
 
 /// Pauses after a failed import; returns `false` if there is no further try. The client does not repeat

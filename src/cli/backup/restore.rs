@@ -42,10 +42,11 @@ pub(crate) struct RestoreArgs {
 }
 
 pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError> {
-    let RestoreArgs { cluster, namespaces, at, one_moment, source_cluster, access, place, id } =
+    let RestoreArgs { mut cluster, namespaces, at, one_moment, source_cluster, access, place, id } =
         args;
     let selection = selection(&namespaces)?;
     let (_, repository) = existing(&place).await?;
+    cluster.connection.is_bulk = true;
     let client = cluster.connection.client(env)?;
     let now_ms = env.clock.wall_ms();
     let wanted = Wanted { id, cluster: source_cluster, until_ms: at, one_moment, now_ms };
