@@ -205,7 +205,7 @@ impl Model {
     }
 
     /// Counts the fault of a command that has ended. Without one, the command must have succeeded.
-    fn ended(&mut self, store: &FaultyStore, fault: Fault, error: Option<String>) {
+    fn ended(&mut self, store: &FaultyStore, fault: Fault, error: Option<&str>) {
         if store.has_struck() {
             self.count(fault.kind());
         } else {
@@ -244,7 +244,8 @@ impl Model {
         if let Some(Ok(Archived::Changes(_))) = stored {
             self.count("point");
         }
-        self.ended(&store, fault, stored.and_then(Result::err).map(|error| format!("{error:?}")));
+        let error = stored.and_then(Result::err).map(|error| format!("{error:?}"));
+        self.ended(&store, fault, error.as_deref());
     }
 
     /// Prunes as the schedule of a cluster does, or as the command does.
@@ -270,7 +271,8 @@ impl Model {
                 self.count("prune beside another cluster");
             }
         }
-        self.ended(&store, fault, ended.and_then(Result::err).map(|error| format!("{error:?}")));
+        let error = ended.and_then(Result::err).map(|error| format!("{error:?}"));
+        self.ended(&store, fault, error.as_deref());
     }
 
     /// Damages or deletes a chunk of the backup with the newest date.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::*;
-use crate::eventual::EventualWrite;
+use crate::eventual::{EventualScanRequest, EventualWrite};
 use tetrarch_model::eventual::{Actor, DataType, KeyChange, Vector};
 use tetrarch_peer::MemoryNetwork;
 use tetrarch_placement::restore::{
