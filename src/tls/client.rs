@@ -13,7 +13,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme
 
 use super::error::TlsError;
 use super::files::Contents;
-use super::owner::node_name;
+use super::node_name::node_name;
 use super::provider;
 use tetrarch_model::NodeId;
 

@@ -32,6 +32,7 @@ mod files;
 pub mod limits;
 #[cfg(feature = "node")]
 mod node;
+mod node_name;
 #[cfg(feature = "node")]
 mod owner;
 mod refusal;
@@ -54,8 +55,9 @@ pub use end::CertificateEnd;
 pub use error::TlsError;
 #[cfg(feature = "node")]
 pub use node::{NodeFiles, NodeTls};
+pub use node_name::node_name;
 #[cfg(feature = "node")]
-pub use owner::{CertificateOwner, node_name};
+pub use owner::CertificateOwner;
 pub use refusal::refusal_reason;
 
 #[allow(deprecated, reason = "the other provider does not build with cargo and gcc alone")]

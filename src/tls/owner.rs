@@ -11,15 +11,8 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
+use super::node_name::NODE_DOMAIN;
 use tetrarch_model::NodeId;
-
-/// The domain of the names of nodes.
-const NODE_DOMAIN: &str = "tetrarch.internal";
-
-/// Returns the DNS name in the certificate of a node that proves which node it is.
-pub fn node_name(node: NodeId) -> String {
-    format!("node-{}.{NODE_DOMAIN}", node.0)
-}
 
 /// The nodes or the user that a certificate is for.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,0 +1,11 @@
+//! The internal DNS name of a node, which nodes and clients verify.
+
+use tetrarch_model::NodeId;
+
+/// The domain of the names of nodes.
+pub(super) const NODE_DOMAIN: &str = "tetrarch.internal";
+
+/// Returns the DNS name in the certificate of a node that proves which node it is.
+pub fn node_name(node: NodeId) -> String {
+    format!("node-{}.{NODE_DOMAIN}", node.0)
+}
