@@ -11,7 +11,7 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
-use super::node_name::NODE_DOMAIN;
+use super::node_name::{NODE_DOMAIN, node_name};
 use tetrarch_model::NodeId;
 
 /// The nodes or the user that a certificate is for.
