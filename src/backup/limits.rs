@@ -33,6 +33,9 @@ pub const READ_PARALLEL_MAX: usize = 8;
 /// Chunks that a restore writes into the cluster at the same time.
 pub const RESTORE_PARALLEL_MAX: usize = 4;
 
+/// Operations that a restore sends in one try.
+pub const RESTORE_BATCH_OPS_MAX: usize = 1_024;
+
 /// Time after which a restore records its progress in the cluster.
 pub const RESTORE_RECORD_EVERY: Duration = Duration::from_secs(2);
 
