@@ -35,7 +35,7 @@ use super::manifest::{Chunk, Manifest};
 use super::repository::Repository;
 use super::sources::{Part, Unfinished};
 use targets::Target;
-use writer::Writer;
+use writer::{Stop, Writer};
 
 /// What was read or written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
@@ -187,7 +187,7 @@ pub async fn restore(
     if namespaces == 0 {
         return Ok(restored);
     }
-    let run = if known.supported {
+    let mut run = if known.supported {
         let (run, floor) = begin(parts, &mut targets, client).await?;
         let warning = |part: &Part<'_>| part.manifest.floor_warning(floor, env.clock.wall_ms());
         restored.warning = parts.iter().find_map(warning);
@@ -200,15 +200,17 @@ pub async fn restore(
     };
     let mut writer = Writer::new(repository, client, run, progress, env);
     let written = async {
-        for (part, targets) in parts.iter().zip(&mut targets) {
-            writer.write_part(part.manifest, targets).await?;
+        // Each run completes at least one round.
+        while writer.write_parts(parts, &mut targets).await? == Stop::NewRunNeeded {
+            run = Some(begin(parts, &mut targets, client).await?.0);
+            writer = Writer::new(repository, client, run, progress, env);
         }
         let Some(run) = run else { return writer.finish_unprotected(&targets).await };
         let finished = client.finish_restore(run, RestoreFinish { namespaces }).await;
         finished.map_err(failed("cannot open the restored namespaces".to_owned()))
     };
     written.await.map_err(|error| match error {
-        _ if run.is_some() => interrupted(error),
+        _ if known.supported => interrupted(error),
         BackupError::Skipped(_) | BackupError::Seen(_) => error,
         _ => BackupError::Partial(Box::new(error)),
     })?;
@@ -239,7 +241,7 @@ async fn begin(
         begun.namespaces.into_iter().map(|one| (one.name.clone(), one)).collect();
     for target in targets.iter_mut().flatten() {
         target.progress = known.remove(&target.progress.name).ok_or(BackupError::Superseded)?;
-        target.alias.insert_str(0, &begun.prefix);
+        target.alias = format!("{}{}", begun.prefix, target.progress.name);
     }
     Ok((begun.run, begun.floor))
 }

@@ -1,8 +1,11 @@
 //! A restore is whole or invisible: clients stay out until it is complete, and the same command continues it.
 
 use std::ffi::OsStr;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use axum::body::Bytes;
+use axum::http::{HeaderMap, StatusCode, Uri};
 use reqwest::Method;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -79,7 +82,7 @@ async fn restore(dir: &str, at: &str, progress: &dyn Fn(&str)) -> Result<Restore
 /// Ends a restore without another request, once it has written something of this kind. Returns the kinds
 /// that it has read or written.
 async fn interrupt(dir: &str, at: &str, kind: &str) -> Vec<String> {
-    let (reached, seen) = (Notify::new(), std::sync::Mutex::new(Vec::new()));
+    let (reached, seen) = (Notify::new(), Mutex::new(Vec::new()));
     let progress = |what: &str| {
         seen.lock().unwrap().push(what.to_owned());
         if what == kind {
@@ -218,4 +221,55 @@ async fn restore_can_be_given_up_and_its_advice_works() {
     let restored = restore(&dir, &at, &|_| {}).await.unwrap();
     assert_eq!((restored.counts.keys, restored.continued.len()), (KEYS, 0));
     assert_eq!(value_of(&client, "visits", "home").await.as_deref(), Some("5"));
+}
+
+/// What a proxy has done with the first batch of a restore.
+#[derive(Default)]
+struct LateBatch {
+    held: Option<reqwest::Request>,
+    is_delivered: bool,
+}
+
+/// Starts a proxy that answers the first batch with 504, and delivers it just before the restore finishes.
+async fn delaying_proxy(node: String, late: Arc<Mutex<LateBatch>>) -> String {
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let forward = async move |method: Method, uri: Uri, headers: HeaderMap, body: Bytes| {
+        let request = http.request(method, format!("{node}{uri}")).headers(headers).body(body);
+        let request = request.build().unwrap();
+        if uri.path().ends_with("/batch") && late.lock().unwrap().held.is_none() {
+            late.lock().unwrap().held = Some(request);
+            return (StatusCode::GATEWAY_TIMEOUT, HeaderMap::new(), Bytes::new());
+        }
+        if uri.path().ends_with("/finish") {
+            let held = late.lock().unwrap().held.as_ref().unwrap().try_clone().unwrap();
+            http.execute(held).await.unwrap().bytes().await.unwrap();
+            late.lock().unwrap().is_delivered = true;
+        }
+        let response = http.execute(request).await.unwrap();
+        let (status, mut headers) = (response.status(), response.headers().clone());
+        headers.remove("transfer-encoding");
+        (status, headers, response.bytes().await.unwrap())
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(forward)).into_future());
+    url
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_batch_of_a_restore_undoes_no_later_change() {
+    let location = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let dir = location.path().display().to_string();
+    archive(&filled().await.url(1), &dir).await;
+    let new = Cluster::start(&Shape::one_node()).await;
+    let late = Arc::<Mutex<LateBatch>>::default();
+    let proxy = delaying_proxy(new.url(1), Arc::clone(&late)).await;
+    let restored = restore(&dir, &proxy, &|_| {}).await.unwrap();
+    assert!(late.lock().unwrap().is_delivered);
+    assert_eq!((restored.counts.keys, restored.continued.len()), (KEYS, 0));
+    let client = client(&new.url(1));
+    assert_eq!(value_of(&client, "visits", "home").await.as_deref(), Some("5"));
+    for key in 0..KEYS {
+        assert_eq!(value_of(&client, "default", &format!("k{key}")).await.unwrap(), "second");
+    }
 }

@@ -1,7 +1,10 @@
 //! Writes the steps of a restore into a cluster, and records there how far it is.
 //!
 //! Promises: a step is recorded only when it and all steps before it are acknowledged. The recorded counts
-//! are those of the recorded steps, so a step that is written twice counts once.
+//! are those of the recorded steps, so a step that is written twice counts once. A write that may still
+//! arrive never undoes a later one: the run ends with the round of that write, and the caller begins another,
+//! which makes the groups refuse it. Idempotency keys would cost a log entry and a record for each key, so only
+//! a cluster without runs gets them.
 
 use std::collections::BTreeMap;
 
@@ -14,16 +17,16 @@ use tetrarch_model::NamespaceId;
 use tetrarch_runtime::Env;
 use tetrarch_wire::{ImportView, RestoreAdvance};
 
-use super::failed;
 use super::leases::LeaseTimes;
 use super::steps::{self, Step};
 use super::targets::Target;
+use super::{Part, failed};
 use crate::apply::{change_ops, key_ops};
 use crate::create::Patience;
 use crate::error::BackupError;
 use crate::limits::{
-    IMPORT_PAUSE, IMPORT_TRIES, RESTORE_PARALLEL_MAX, RESTORE_RECORD_EVERY, RESTORE_RECORD_STEPS,
-    WRITE_PAUSE, WRITE_TRIES,
+    IMPORT_PAUSE, IMPORT_TRIES, RESTORE_BATCH_OPS_MAX, RESTORE_PARALLEL_MAX, RESTORE_RECORD_EVERY,
+    RESTORE_RECORD_STEPS, WRITE_PAUSE, WRITE_TRIES,
 };
 use crate::manifest::{Chunk, Manifest};
 use crate::repository::Repository;
@@ -57,6 +60,17 @@ struct Written {
     /// The number of operations in each namespace.
     ops: BTreeMap<NamespaceId, u64>,
     skipped: u64,
+    /// Whether a try has failed. Its writes may still arrive.
+    has_failed_try: bool,
+}
+
+/// Where a run has stopped writing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stop {
+    /// Everything is written.
+    Complete,
+    /// A round had a failed try. A new run must write the rest, also if nothing is left.
+    NewRunNeeded,
 }
 
 impl<'a> Writer<'a> {
@@ -70,28 +84,32 @@ impl<'a> Writer<'a> {
         Self { requests: Requests { repository, client, run, env }, progress, bytes: 0, skipped: 0 }
     }
 
-    /// Writes what the targets lack of a backup.
-    pub(super) async fn write_part(
+    /// Writes what the targets lack of their backups.
+    pub(super) async fn write_parts(
         &mut self,
-        manifest: &Manifest,
-        targets: &mut [Target<'_>],
-    ) -> Result<(), BackupError> {
-        let (eventual, linearizable): (Vec<_>, Vec<_>) =
-            targets.iter_mut().partition(|target| target.is_eventual());
-        self.write_steps(manifest, linearizable).await?;
-        for target in eventual {
-            self.import(manifest, target).await?;
+        parts: &[Part<'_>],
+        targets: &mut [Vec<Target<'_>>],
+    ) -> Result<Stop, BackupError> {
+        for (Part { manifest, .. }, targets) in parts.iter().zip(targets) {
+            let (eventual, linearizable): (Vec<_>, Vec<_>) =
+                targets.iter_mut().partition(|target| target.is_eventual());
+            if self.write_steps(manifest, linearizable).await? == Stop::NewRunNeeded {
+                return Ok(Stop::NewRunNeeded);
+            }
+            for target in eventual {
+                self.import(manifest, target).await?;
+            }
         }
-        Ok(())
+        Ok(Stop::Complete)
     }
 
     async fn write_steps(
         &mut self,
         manifest: &Manifest,
         mut targets: Vec<&mut Target<'_>>,
-    ) -> Result<(), BackupError> {
+    ) -> Result<Stop, BackupError> {
         let Some(first) = targets.iter().map(|target| target.progress.steps).min() else {
-            return Ok(());
+            return Ok(Stop::Complete);
         };
         let requests = self.requests;
         let mut destinations = Destinations::new();
@@ -102,6 +120,7 @@ impl<'a> Writer<'a> {
         let (mut next, mut recorded) = (first, (first, requests.env.clock.now()));
         // The steps that are done while an earlier one is not.
         let mut early = BTreeMap::new();
+        let mut stop = Stop::Complete;
         for round in steps::rounds(manifest) {
             let (done, missing) = round.split_at(round.partition_point(|step| step.number < first));
             self.bytes += done.iter().map(|step| step.chunk.bytes).sum::<u64>();
@@ -112,6 +131,9 @@ impl<'a> Writer<'a> {
             while let Some((step, written)) = running.try_next().await? {
                 self.bytes += step.chunk.bytes;
                 self.skipped += written.skipped;
+                if written.has_failed_try && requests.run.is_some() {
+                    stop = Stop::NewRunNeeded;
+                }
                 early.insert(step.number, (step, written));
                 while let Some((step, written)) = early.remove(&next) {
                     targets.iter_mut().for_each(|target| count(target, step, &written));
@@ -128,8 +150,11 @@ impl<'a> Writer<'a> {
                 }
                 (self.progress)(self.bytes, if step.has_changes { "changes" } else { "keys" });
             }
+            if stop == Stop::NewRunNeeded {
+                break;
+            }
         }
-        requests.record(&targets).await
+        requests.record(&targets).await.map(|()| stop)
     }
 
     /// Imports the exports of an eventual namespace, in their order.
@@ -220,19 +245,42 @@ impl Requests<'_> {
                     op.if_none_match = Some("*".to_owned());
                 }
             }
-            written.skipped += self.write(alias, &ops).await?;
             written.ops.insert(namespace, u64::try_from(ops.len()).unwrap_or(u64::MAX));
+            if self.run.is_some() {
+                written.has_failed_try |= self.write_in_run(alias, &ops).await?;
+            } else {
+                written.skipped += self.write_with_key(alias, &ops).await?;
+            }
         }
         Ok((step, written))
     }
 
+    /// Executes operations on different keys; returns whether a try has failed. Each failure halves the
+    /// requests, since the link may be too slow for them.
+    async fn write_in_run(&self, namespace: &str, ops: &[BatchOp]) -> Result<bool, BackupError> {
+        let (mut open, mut ops_max, mut tries) = (ops, RESTORE_BATCH_OPS_MAX, 1);
+        let mut has_failed_try = false;
+        while !open.is_empty() {
+            let (sent, rest) = open.split_at(ops_max.min(open.len()));
+            match self.try_write(namespace, sent, Idempotency::Off).await {
+                Ok(_) => (open, tries) = (rest, 1),
+                Err((true, _)) if tries < WRITE_TRIES => {
+                    (ops_max, tries, has_failed_try) = (sent.len().div_ceil(2), tries + 1, true);
+                    tokio::time::sleep(WRITE_PAUSE).await;
+                }
+                Err((_, error)) => return Err(error),
+            }
+        }
+        Ok(has_failed_try)
+    }
+
     /// Executes operations on different keys; returns the number of those whose condition failed.
-    async fn write(&self, namespace: &str, ops: &[BatchOp]) -> Result<u64, BackupError> {
+    async fn write_with_key(&self, namespace: &str, ops: &[BatchOp]) -> Result<u64, BackupError> {
         // All tries have one key: a late one must not undo what is written after it.
         let key = format!("restore-{:016x}{:016x}", self.env.rng.next(), self.env.rng.next());
         let mut tries = 1;
         loop {
-            match self.try_write(namespace, ops, &key).await {
+            match self.try_write(namespace, ops, Idempotency::Key(key.clone())).await {
                 Err((true, _)) if tries < WRITE_TRIES => tries += 1,
                 done => return done.map_err(|(_, error)| error),
             }
@@ -245,10 +293,10 @@ impl Requests<'_> {
         &self,
         namespace: &str,
         ops: &[BatchOp],
-        key: &str,
+        idempotency: Idempotency,
     ) -> Result<u64, (bool, BackupError)> {
-        let (sent, key) = (stream::iter(ops.to_vec()), Idempotency::Key(key.to_owned()));
-        let mut results = std::pin::pin!(self.client.batch_with(namespace, sent, key));
+        let sent = stream::iter(ops.to_vec());
+        let mut results = std::pin::pin!(self.client.batch_with(namespace, sent, idempotency));
         let mut skipped = 0;
         while let Some(result) = results.next().await {
             let result = result.map_err(|source| {
