@@ -22,6 +22,7 @@ use tetrarch_runtime::Env;
 
 use super::access::SavedAccess;
 use super::error::BackupError;
+use super::gaps::Gap;
 use super::id::new_id;
 use super::limits::FOLLOW_EVERY;
 use super::manifest::{FORMAT, Manifest};
@@ -120,11 +121,10 @@ pub async fn create(
         _ => moment.is_some() || now.iter().any(|new| new.id == old.id),
     });
     for name in namespaces::left_out(&first, &now, &namespaces) {
-        reader.warn(&format!(
-            "the backup lacks the namespace {name}, which was replaced meanwhile: make another backup"
-        ));
+        let gap = Gap::of_namespace(name, "which was replaced meanwhile");
+        reader.add_gap(gap, ": make another backup");
     }
-    warn_of_unfinished_restores(&reader).await;
+    note_unfinished_restores(&mut reader).await;
     let manifest = Manifest {
         format: FORMAT,
         id: new_id(env),
@@ -135,6 +135,7 @@ pub async fn create(
         eventual,
         late_leases,
         access: SavedAccess::read_patiently(reader.client(), env).await?,
+        gaps: reader.gaps,
         began_ms,
         moment_ms: moment.as_ref().map(|moment| moment.wall_ms),
         changes: moment.map(|moment| moment.changes).unwrap_or_default(),
@@ -143,14 +144,11 @@ pub async fn create(
     Ok(manifest)
 }
 
-/// Names the namespaces that the backup lacks because a restore has closed them.
-async fn warn_of_unfinished_restores(reader: &BackupReader<'_>) {
-    // This request only serves a warning, so its failure must not cost the backup.
-    for restore in reader.client().restores().await.unwrap_or_default().unfinished {
-        reader.warn(&format!(
-            "the backup lacks the namespace {}, whose restore is unfinished: continue or abort \
-             the restore, and make another backup",
-            restore.progress.name
-        ));
+/// Notes the namespaces that the backup lacks because a restore has closed them.
+async fn note_unfinished_restores(reader: &mut BackupReader<'_>) {
+    let what = "cannot list the unfinished restores";
+    let restores = patiently(what, reader.env, || reader.client().restores()).await;
+    for gap in Gap::of_restores(restores) {
+        reader.add_gap(gap, ": continue or abort the restore, and make another backup");
     }
 }

@@ -19,6 +19,7 @@ mod changes;
 mod choice;
 mod create;
 mod error;
+mod gaps;
 mod http;
 mod id;
 mod lease_rows;
@@ -39,11 +40,13 @@ mod schedule;
 mod sources;
 mod survey;
 mod uploads;
+mod waits;
 
 pub use access::{AccessError, AccessPlan, LeftOut, SavedAccess};
 pub use choice::{ChoiceError, ClusterSummary, Wanted};
 pub use create::{CutPolicy, Source, create};
 pub use error::BackupError;
+pub use gaps::Gap;
 pub use id::{parse_time, time_text};
 pub use manifest::{Chunk, EventualExport, GroupChanges, GroupRows, LateLease, Manifest};
 pub use place::{Bucket, Place, Protocol};
@@ -55,3 +58,4 @@ pub use restore::{Counts, Restored, Selection, restore, restore_warning, unfinis
 pub use retention::{KeptFor, Removal};
 pub use schedule::{Host, Schedule, ScheduleStatus, run_schedule};
 pub use sources::{Choice, NamespaceSource, Part, Unfinished};
+pub use waits::Waits;

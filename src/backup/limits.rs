@@ -198,3 +198,12 @@ pub const UNKNOWN_TTL_MS: u64 = 60 * 60 * 1_000;
 /// The shortest interval that an archive announces to its cluster, which warns after twice that time. An archive
 /// stores no moment while it makes its daily backup.
 pub const ARCHIVE_EXPECTED_EVERY_MIN: Duration = Duration::from_secs(30 * 60);
+
+/// Time after which an archive checks again that its backup has all chunks.
+pub const ARCHIVE_CHECK_EVERY: Duration = Duration::from_secs(10 * 60);
+
+/// Steps after which it does so earlier.
+pub const ARCHIVE_CHECK_STEPS: u32 = 60;
+
+/// Time after which a command says that it waits for a call on a directory.
+pub const DIRECTORY_WAIT_QUIET_MAX: Duration = Duration::from_secs(5);

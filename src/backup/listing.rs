@@ -30,8 +30,9 @@ impl Repository {
     pub(super) async fn objects(&self, folder: &Path) -> Result<Vec<Object>, BackupError> {
         let listed = match &self.place {
             Place::Directory(directory) => {
-                let (directory, folder) = (directory.clone(), folder.to_string());
-                on_disk(move || files(&directory, &folder, names::is_object)).await.map(|files| {
+                let (directory, name) = (directory.clone(), folder.to_string());
+                let found = on_disk(move || files(&directory, &name, names::is_object));
+                self.waits.during("list", folder, found).await.map(|files| {
                     let object = |(name, is_linked)| Object { name: Path::from(name), is_linked };
                     files.into_iter().map(object).collect()
                 })

@@ -10,6 +10,7 @@ use tetrarch_wire::NamespaceView;
 
 use super::access::SavedAccess;
 use super::changes::settings;
+use super::gaps::Gap;
 
 pub(crate) use highest_revision::HighestRevision;
 
@@ -48,6 +49,9 @@ pub struct Manifest {
     /// The users and roles; `None` if an older release has made the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<SavedAccess>,
+    /// What the backup is known to lack.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<Gap>,
 }
 
 /// The changes of one group between two indexes.
@@ -187,6 +191,11 @@ impl Manifest {
         self.late_leases.extend(point.late_leases);
         self.moment_ms = Some(point.moment_ms);
         Ok(())
+    }
+
+    /// Returns a warning for each gap.
+    pub fn warnings(&self) -> Vec<String> {
+        self.gaps.iter().map(|gap| gap.warning(&self.id)).collect()
     }
 
     /// Returns the length of all content in bytes, before compression.

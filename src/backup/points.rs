@@ -7,8 +7,11 @@
 //!
 //! Promises: each point is one moment of all groups, as the backup itself. A restore never skips a point: if one
 //! is missing or damaged, the restore fails. Relies on: the histories of the nodes. If the cluster no longer has
-//! a change that is needed, or the backup was removed, the next moment is a new backup. An archive continues
-//! only a backup of its own cluster. While nothing changes it keeps one idle point (`moments`) up to date.
+//! a change that is needed, or the backup was removed or has lost a part (`parts`), the next moment is a new
+//! backup. An archive continues only a backup of its own cluster. While nothing changes it keeps one idle point
+//! (`moments`) up to date.
+
+mod parts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +27,8 @@ use super::id::{is_of_future, time_of};
 use super::limits::AT_GAP_QUIET_MAX_MS;
 use super::listing::is_lost;
 use super::manifest::{FORMAT, Manifest, Point};
-use super::repository::Repository;
+use super::repository::{Repository, damaged};
+use parts::Parts;
 use tetrarch_runtime::{Env, causes};
 
 /// What an archive has stored last.
@@ -40,6 +44,7 @@ pub struct Archive {
     indexes: BTreeMap<u64, u64>,
     namespaces: Vec<NamespaceView>,
     access: Option<SavedAccess>,
+    parts: Parts,
 }
 
 /// What a step of an archive has stored.
@@ -57,8 +62,10 @@ impl Archive {
     /// Returns the state of a backup that was brought to its last change; `None` if it is not of one moment.
     fn of(backup: Manifest, idle: Vec<u64>) -> Option<Self> {
         let (moment_ms, indexes) = (backup.moment_ms?, backup.indexes());
+        let mut parts = Parts::default();
+        parts.add_chunks(backup.chunks());
         let Manifest { cluster, id, namespaces, access, .. } = backup;
-        Some(Self { cluster, backup: id, moment_ms, idle, indexes, namespaces, access })
+        Some(Self { cluster, backup: id, moment_ms, idle, indexes, namespaces, access, parts })
     }
 
     /// Returns the id of the cluster.
@@ -97,12 +104,17 @@ impl Archive {
         })?;
         let now_ms = env.clock.wall_ms();
         // A restore leaves out a backup of the future, with all its points.
-        let last = last
+        let mut last = last
             .filter(|last| last.cluster == cluster.cluster && !is_of_future(&last.backup, now_ms));
-        let known = match last {
-            Some(last) if last.is_newest(repository).await? => Some(last),
-            // Another process has added a point, or the backup was removed.
-            _ => Self::newest(repository, cluster.cluster.as_deref(), now_ms).await?,
+        let is_current = match &mut last {
+            Some(last) => last.is_current(repository, now_ms).await?,
+            None => false,
+        };
+        let known = match is_current {
+            true => last,
+            false => {
+                Self::newest(repository, cluster.cluster.as_deref(), now_ms, source.warn).await?
+            }
         };
         if let Some(known) = known {
             match known.add_point(repository, source.clone(), env).await {
@@ -113,11 +125,20 @@ impl Archive {
         Self::begin(repository, source, env).await
     }
 
-    /// Returns whether the backup is still there, and no point was added since.
-    async fn is_newest(&self, repository: &Repository) -> Result<bool, BackupError> {
+    /// Returns whether the backup is still there with its parts, and no other process has added a point.
+    pub(super) async fn is_current(
+        &mut self,
+        repository: &Repository,
+        now_ms: u64,
+    ) -> Result<bool, BackupError> {
         let is_there = repository.ids().await?.contains(&self.backup);
-        let last = repository.last_point(&self.backup).await?;
-        Ok(is_there && last.unwrap_or(self.moment_ms) == self.last_ms())
+        let points = repository.points(&self.backup).await?;
+        let last = points.keys().next_back().copied().unwrap_or(self.moment_ms);
+        if !is_there || last != self.last_ms() || !self.parts.has_points(&points) {
+            return Ok(false);
+        }
+        Ok(!self.parts.is_check_due(now_ms)
+            || self.parts.lost_chunk(repository, now_ms).await?.is_none())
     }
 
     /// Makes a new backup, from which the next steps go on.
@@ -137,11 +158,13 @@ impl Archive {
         Ok((archive, Archived::Backup(id)))
     }
 
-    /// Returns the newest backup of one moment of a cluster; `None` if a restore would not take it.
+    /// Returns the newest backup of one moment of a cluster; `None` if a restore would not take it, or
+    /// would miss a part of it.
     pub(super) async fn newest(
         repository: &Repository,
         cluster: Option<&str>,
         now_ms: u64,
+        warn: &(dyn Fn(&str) + Sync),
     ) -> Result<Option<Self>, BackupError> {
         let mut all = repository.stored().await?;
         all.retain(|one| {
@@ -154,10 +177,22 @@ impl Archive {
         let read = async {
             let mut backup = repository.backup(Some(&lead.backup.id)).await?;
             let idle = repository.advance(&mut backup, u64::MAX).await?;
-            Ok(Self::of(backup, idle))
+            let Some(mut archive) = Self::of(backup, idle) else { return Ok(None) };
+            let points = repository.points(&archive.backup).await?.into_keys();
+            archive.parts.add_points(points.filter(|moment| *moment <= archive.moment_ms));
+            match archive.parts.lost_chunk(repository, now_ms).await? {
+                Some(chunk) => Err(damaged(&chunk, "it is missing")),
+                None => Ok(Some(archive)),
+            }
         };
         match read.await {
-            Err(error) if is_lost(&error) => Ok(None),
+            Err(error) if is_lost(&error) => {
+                let (id, error) = (&lead.backup.id, causes(&error));
+                warn(&format!(
+                    "the backup {id} has lost a part, so the archive makes a new one: {error}"
+                ));
+                Ok(None)
+            }
             read => read,
         }
     }
@@ -247,7 +282,9 @@ impl Archive {
         };
         repository.put_point(&point).await?;
         let chunks = point.changes.iter().flat_map(|changes| &changes.chunks);
-        let bytes = chunks.map(|chunk| chunk.bytes).sum();
+        let bytes = chunks.clone().map(|chunk| chunk.bytes).sum();
+        self.parts.add_chunks(chunks);
+        self.parts.add_points([point.moment_ms]);
         self.moment_ms = point.moment_ms;
         self.idle.clear();
         self.indexes.extend(point.changes.iter().map(|changes| (changes.group, changes.last)));

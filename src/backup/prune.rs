@@ -14,6 +14,7 @@ use super::names::{BACKUPS, POINTS, backup_id};
 use super::place::Place;
 use super::repository::Repository;
 use super::retention::{KeptFor, Removal};
+use super::sources::Unfinished;
 use super::survey::{Condition, Stored, Survey};
 
 /// Why a clean-up was refused or not completed.
@@ -87,6 +88,15 @@ impl PrunePlan {
     /// Returns all backups of the place, the oldest first.
     pub fn backups(&self) -> &[Planned] {
         &self.backups
+    }
+
+    /// Keeps the backups that unfinished restores read.
+    pub(super) fn keep_sources(&mut self, restores: &[Unfinished]) {
+        for backup in &mut self.backups {
+            if restores.iter().any(|restore| restore.backup == backup.id) {
+                backup.reason.get_or_insert(KeptFor::Restore);
+            }
+        }
     }
 
     /// Returns the numbers of the backups and chunks that go.
@@ -233,7 +243,8 @@ impl Repository {
         let Place::Directory(directory) = &self.place else { return Ok(()) };
         let folder = directory.join(BACKUPS);
         #[allow(clippy::disallowed_methods, reason = "backups are no files of the node")]
-        let synced = on_disk(move || std::fs::File::open(folder)?.sync_all()).await;
+        let synced = on_disk(move || std::fs::File::open(folder)?.sync_all());
+        let synced = self.waits.during("sync", &BACKUPS, synced).await;
         synced.map_err(|source| self.error("sync", &Path::from(BACKUPS), source))
     }
 
@@ -242,7 +253,8 @@ impl Repository {
         let Place::Directory(directory) = &self.place else { return };
         let ids: BTreeSet<&str> = points.iter().filter_map(backup_id).collect();
         for folder in ids.into_iter().map(|id| directory.join(POINTS).join(id)) {
-            on_disk(move || std::fs::remove_dir(folder)).await.ok();
+            let removed = on_disk(move || std::fs::remove_dir(folder));
+            self.waits.during("remove", &"a folder of points", removed).await.ok();
         }
     }
 }

@@ -27,6 +27,7 @@ use super::listing::on_disk;
 use super::manifest::{Chunk, FORMAT, Manifest};
 use super::names::{BACKUPS, CHUNKS};
 use super::place::Place;
+use super::waits::Waits;
 use super::{buckets, partial_files};
 use tetrarch_runtime::{DirectoryLock, Env};
 
@@ -38,6 +39,7 @@ const HASH_DIGITS: usize = 16;
 pub struct Repository {
     pub(super) store: Arc<dyn ObjectStore>,
     pub(super) place: Place,
+    pub(super) waits: Waits,
     lock: Lock,
 }
 
@@ -81,7 +83,13 @@ impl Repository {
     /// Uses a given store for a place, and takes no lock. Tests pass a store that fails.
     #[doc(hidden)]
     pub fn with_store(place: &Place, store: Arc<dyn ObjectStore>) -> Self {
-        Self { store, place: place.clone(), lock: Lock::None }
+        Self { store, place: place.clone(), waits: Waits::default(), lock: Lock::None }
+    }
+
+    /// Reports the further calls that take long.
+    #[must_use]
+    pub fn reporting(self, waits: Waits) -> Self {
+        Self { waits, ..self }
     }
 
     /// Opens a place to add or remove backups. Creates a directory if necessary, for its owner only.
@@ -124,11 +132,12 @@ impl Repository {
     pub async fn close(self) -> Option<BackupError> {
         let Lock::Bucket(lock) = &self.lock else {
             // At a node, this call comes after those of a change that was given up.
+            let waits = self.waits.clone();
             let released = on_disk(move || {
                 drop(self);
                 Ok(())
             });
-            released.await.ok();
+            waits.during("release", &"its lock", released).await.ok();
             return None;
         };
         let reason = lock.release().await.err()?;
@@ -156,7 +165,7 @@ impl Repository {
         });
         let mut removed = self.store.delete_stream(names.boxed());
         let (mut count, mut refused) = (0, None);
-        while let Some(ended) = removed.next().await {
+        while let Some(ended) = self.waits.during("remove", &"objects", removed.next()).await {
             match ended {
                 // A retry does not find what the first try has removed.
                 Ok(_) | Err(object_store::Error::NotFound { .. }) => count += 1,
@@ -182,7 +191,7 @@ impl Repository {
         }
         let compressed = zstd::bulk::compress(&content, COMPRESSION_LEVEL)
             .map_err(|error| damaged(&name, &error.to_string()))?;
-        self.upload(&name, compressed.into()).await
+        self.waits.during("write", &name, self.upload(&name, compressed.into())).await
     }
 
     /// Returns the content of a chunk.
@@ -218,7 +227,7 @@ impl Repository {
         let name =
             Path::from(format!("{name}-{}.json", hash.get(..HASH_DIGITS).unwrap_or_default()));
         self.check_lock()?;
-        let put = self.store.put(&name, text.into()).await;
+        let put = self.waits.during("write", &name, self.store.put(&name, text.into())).await;
         put.map(drop).map_err(|source| self.error("write", &name, source))
     }
 
@@ -252,9 +261,9 @@ impl Repository {
 
     async fn read(&self, name: &Path) -> Result<Bytes, BackupError> {
         let failed = |source| self.error("read", name, source);
-        let found = self.store.get(name).await.map_err(failed)?;
+        let found = self.waits.during("read", name, self.store.get(name)).await.map_err(failed)?;
         if usize::try_from(found.meta.size).is_ok_and(|size| size <= OBJECT_BYTES_MAX) {
-            return found.bytes().await.map_err(failed);
+            return self.waits.during("read", name, found.bytes()).await.map_err(failed);
         }
         Err(damaged(name, "it is too long"))
     }

@@ -1,12 +1,14 @@
 //! Decides which backups a clean-up removes.
 //!
 //! Promises: unless the order names it, a backup goes only if a backup of the same cluster stays that has all
-//! groups as late, and that was read back. No order removes the last backup of a place that can be restored.
+//! groups as late, and that was read back. For each gap of the newest backup, the last one without it stays.
+//! No order removes the last backup of a place that can be restored.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use super::error::BackupError;
+use super::gaps::Gap;
 use super::id::is_of_future;
 use super::limits::CLOCK_ERROR_S;
 use super::prune::PruneError;
@@ -49,6 +51,10 @@ pub enum KeptFor {
     UnknownCluster,
     /// The order is about other backups.
     NotSelected,
+    /// It is the last one with data that the newest backup is known to lack.
+    FillsGap,
+    /// An unfinished restore reads it.
+    Restore,
 }
 
 impl fmt::Display for KeptFor {
@@ -62,6 +68,8 @@ impl fmt::Display for KeptFor {
             Self::Link => "it is behind a symbolic link",
             Self::UnknownCluster => "its cluster is not known",
             Self::NotSelected => "it is not selected",
+            Self::FillsGap => "it is the last one with data that the newest backup may lack",
+            Self::Restore => "an unfinished restore reads it",
         })
     }
 }
@@ -176,16 +184,24 @@ fn by_date<'a>(
     let archived = points.filter(|(moment, _)| *moment <= latest_ms).max().map(|(_, id)| id);
     let mut counted: Vec<&Stored> = Vec::new();
     let mut decisions = Vec::new();
+    // The gaps of the newest backup that no backup so far fills.
+    let mut gaps: Vec<&Gap> = Vec::new();
     for &backup in backups.iter().rev() {
         let is_whole = backup.condition == Condition::Whole && !unreadable.contains(&*backup.id);
+        let open_gaps = gaps.len();
+        gaps.retain(|gap| !(is_whole && backup.fills(gap)));
+        let fills = (gaps.len() < open_gaps).then_some(KeptFor::FillsGap);
         let kept = match counted.first() {
             _ if backup.manifest.is_linked => Some(KeptFor::Link),
             _ if is_of_future(&backup.id, now_ms) => Some(KeptFor::FutureDate),
             Some(newest) if counted.len() >= keep => {
                 let later = (!newest.covers(backup)).then_some(KeptFor::LaterWrites);
-                (archived == Some(&backup.id)).then_some(KeptFor::Archive).or(later)
+                (archived == Some(&backup.id)).then_some(KeptFor::Archive).or(later).or(fills)
             }
             _ if is_whole => {
+                if counted.is_empty() {
+                    gaps.extend(&backup.gaps);
+                }
                 counted.push(backup);
                 Some(KeptFor::Newest)
             }

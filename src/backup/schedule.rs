@@ -24,9 +24,11 @@ use super::id::time_of;
 use super::limits::{SCHEDULE_CHECK_EVERY, SCHEDULE_CHOSEN_CHECK_EVERY, SCHEDULE_RETRY};
 use super::manifest::Manifest;
 use super::place::Place;
-use super::prune::Pruned;
+use super::prune::{Planned, Pruned};
 use super::record::{NotRecorded, record_backup};
 use super::repository::{Change, Repository};
+use super::restore::unfinished;
+use super::retention::{KeptFor, Removal};
 use newest::Known;
 use tetrarch_client::{Client, ClientError};
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
@@ -54,6 +56,15 @@ pub struct Host {
     pub is_chosen: Box<dyn Fn() -> bool + Send + Sync>,
     /// Returns a client of the node, which is bound to the node's cluster.
     pub client: NewClient,
+}
+
+impl Host {
+    fn new_client(&self) -> Result<Client, BackupError> {
+        (self.client)().map_err(|source| {
+            let what = "cannot create a client for the backup".to_owned();
+            BackupError::Cluster { what, source }
+        })
+    }
 }
 
 impl fmt::Debug for Host {
@@ -229,7 +240,7 @@ impl Schedule {
         status.found(time_of(&made.id).unwrap_or(now));
         self.record(cluster, host).await;
         let Some(keep) = self.keep else { return Ok(()) };
-        let pruned = self.prune(cluster, keep, env).await;
+        let pruned = self.prune(cluster, keep, host, env).await;
         let failure = pruned.as_ref().err().filter(|error| !error.is_locked());
         status.last_check.lock().prune_failure =
             failure.map(|error| format!("old backups were not removed: {}", causes(error)));
@@ -247,9 +258,29 @@ impl Schedule {
         }
     }
 
-    async fn prune(&self, cluster: &str, keep: usize, env: &Env) -> Result<(), BackupError> {
+    /// Removes old backups of the cluster, but none that an unfinished restore into the cluster reads.
+    async fn prune(
+        &self,
+        cluster: &str,
+        keep: usize,
+        host: &Host,
+        env: &Env,
+    ) -> Result<(), BackupError> {
+        let client = host.new_client()?;
+        let removal = Removal::Superseded { keep, cluster: Some(cluster.to_owned()) };
         let repository = Repository::open_to_change(&self.place, Change::Remove, env).await?;
-        let pruned = repository.prune_cluster(cluster, keep, env.clock.wall_ms()).await;
+        let pruned = async {
+            let mut plan = repository.plan_prune(&removal, env.clock.wall_ms()).await?;
+            // After the plan, which takes long: a restore may have begun meanwhile.
+            plan.keep_sources(&unfinished(&client).await?);
+            for Planned { id, reason, .. } in plan.backups() {
+                if let Some(reason @ (KeptFor::FillsGap | KeptFor::Restore)) = reason {
+                    tracing::info!(id, %reason, "an old backup stays");
+                }
+            }
+            repository.carry_out(&plan).await
+        }
+        .await;
         close(repository).await;
         let Pruned { backups, chunks } = pruned?;
         tracing::info!(backups, chunks, "checked for old backups, and removed them");
@@ -272,12 +303,8 @@ impl Schedule {
 
     /// Makes a backup; returns `None` if the node stops, or another one makes them now.
     async fn create(&self, host: &Host, env: &Env) -> Result<Option<Manifest>, BackupError> {
-        let client = (host.client)().map_err(|source| {
-            let what = "cannot create a client for the backup".to_owned();
-            BackupError::Cluster { what, source }
-        })?;
         let source = Source {
-            client,
+            client: host.new_client()?,
             bytes_per_second: None,
             cut_policy: CutPolicy::IfPossible,
             progress: &|_bytes, _what| {},

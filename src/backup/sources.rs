@@ -12,6 +12,7 @@ use tetrarch_wire::NamespaceView;
 use super::choice::{Candidates, ChoiceError, State, Stored, Wanted, is_ahead};
 use super::create::is_recorded;
 use super::error::BackupError;
+use super::gaps::Gap;
 use super::id::{time_of, time_text};
 use super::limits::AT_GAP_QUIET_MAX_MS;
 use super::listing::is_lost;
@@ -360,6 +361,7 @@ fn warnings(choice: &Choice, candidates: &Candidates<'_>, wanted: &Wanted) -> Ve
     for Stored { id, damage, .. } in candidates.damaged() {
         warnings.push(format!("the backup {id} is left out: {}", damage.as_deref().unwrap_or("")));
     }
+    warnings.extend(gap_warnings(choice));
     let newest_ms = choice.namespaces.iter().map(|source| source.until_ms).max();
     let Some(time_ms) = wanted.until_ms.or(choice.moment_ms).or(newest_ms) else { return warnings };
     for NamespaceSource { name, until_ms, is_eventual, .. } in &choice.namespaces {
@@ -369,6 +371,24 @@ fn warnings(choice: &Choice, candidates: &Candidates<'_>, wanted: &Wanted) -> Ve
         } else if *is_eventual && wanted.until_ms.is_some() && *until_ms > time_ms {
             warnings.push(format!("namespace {name} may have writes after {time}, up to {own}"));
         }
+    }
+    warnings
+}
+
+/// Returns what the sources lack of the chosen namespaces, and the namespaces that the lead lacks.
+fn gap_warnings(choice: &Choice) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (index, backup) in choice.manifests.iter().enumerate() {
+        let is_named = |gap: &Gap, name: &str| gap.namespace.as_deref() == Some(name);
+        let matters = |gap: &&Gap| match gap.node {
+            Some(_) => choice
+                .namespaces
+                .iter()
+                .any(|one| one.manifest == index && is_named(gap, &one.name)),
+            // A later point may have the namespace.
+            None => index == 0 && !backup.namespaces.iter().any(|one| is_named(gap, &one.name)),
+        };
+        warnings.extend(backup.gaps.iter().filter(matters).map(|gap| gap.warning(&backup.id)));
     }
     warnings
 }

@@ -7,6 +7,7 @@ use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore};
 
 use super::error::BackupError;
+use super::gaps::Gap;
 use super::limits::{OBJECT_BYTES_MAX, READ_PARALLEL_MAX};
 use super::listing::{Object, is_absent, is_lost};
 use super::manifest::{Chunk, Manifest, Point};
@@ -37,6 +38,9 @@ pub(super) struct Stored {
     pub last: BTreeMap<u64, u64>,
     /// The moment of the last point.
     pub last_point_ms: Option<u64>,
+    /// The names of the namespaces in the manifest.
+    pub namespaces: BTreeSet<String>,
+    pub gaps: Vec<Gap>,
 }
 
 /// Whether a backup can be restored.
@@ -58,6 +62,13 @@ impl Stored {
             own.iter().any(|(group, index)| other.get(group).is_some_and(|other| other > index))
         };
         !is_behind(&self.first, &other.first) && !is_behind(&self.last, &other.last)
+    }
+
+    /// Returns whether this backup has the namespace of another backup's gap, without that gap.
+    pub(super) fn fills(&self, gap: &Gap) -> bool {
+        let is_same = |own: &Gap| own.namespace == gap.namespace && own.node == gap.node;
+        gap.namespace.as_ref().is_none_or(|name| self.namespaces.contains(name))
+            && !self.gaps.iter().any(is_same)
     }
 
     fn add_chunks<'a>(&mut self, chunks: impl Iterator<Item = &'a Chunk>) {
@@ -88,6 +99,8 @@ impl Repository {
                 chunks: BTreeMap::new(),
                 first: BTreeMap::new(),
                 last: BTreeMap::new(),
+                namespaces: BTreeSet::new(),
+                gaps: Vec::new(),
                 last_point_ms: own.last().and_then(|point| point_moment(&point.name)),
             };
             match self.manifest(&backup.manifest.name).await {
@@ -115,6 +128,8 @@ impl Repository {
         points: Vec<Object>,
     ) -> Result<(), BackupError> {
         backup.cluster.clone_from(&manifest.cluster);
+        backup.namespaces = manifest.namespaces.iter().map(|one| one.name.clone()).collect();
+        backup.gaps.clone_from(&manifest.gaps);
         backup.first = manifest.indexes();
         backup.last = manifest.indexes();
         let read = |point: Object| async move { (self.record::<Point>(&point.name).await, point) };
@@ -147,11 +162,13 @@ impl Repository {
     /// Returns what is left of a damaged manifest or point.
     async fn damaged_text(&self, name: &Path) -> Result<String, BackupError> {
         let failed = |source| self.error("read", name, source);
-        let found = self.store.get_opts(name, GetOptions::default()).await.map_err(failed)?;
+        let found = self.store.get_opts(name, GetOptions::default());
+        let found = self.waits.during("read", name, found).await.map_err(failed)?;
         if !usize::try_from(found.meta.size).is_ok_and(|size| size <= OBJECT_BYTES_MAX) {
             return Ok(String::new());
         }
-        Ok(String::from_utf8_lossy(&found.bytes().await.map_err(failed)?).into_owned())
+        let bytes = self.waits.during("read", name, found.bytes()).await.map_err(failed)?;
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     /// Returns whether a backup can be restored, or else none of some others can. Reads only the chunks that one

@@ -11,7 +11,7 @@ use clap::Args;
 use indicatif::HumanBytes;
 use serde_json::json;
 
-use super::backup::{failed, usage_error};
+use super::backup::{failed, open_to_change, usage_error};
 use super::namespaces::ClusterArgs;
 use super::{CommandError, print};
 use tetrarch_backup::limits::{ARCHIVE_EXPECTED_EVERY_MIN, ARCHIVE_LOCKED_PAUSE_MAX};
@@ -67,7 +67,7 @@ async fn run_steps(args: ArchiveArgs, env: &Env) -> Result<(), CommandError> {
     let mut stop = std::pin::pin!(super::stopped());
     loop {
         let mut next = env.clock.now() + args.every;
-        let repository = Repository::open_to_change(&place, Change::Remove, env).await;
+        let repository = open_to_change(&place, Change::Remove, env).await;
         let stored = match &repository {
             Err(_) => None,
             Ok(repository) => tokio::select! {

@@ -15,11 +15,13 @@ use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use super::archive::ArchiveArgs;
+use super::connection::print_warning;
 use super::namespaces::ClusterArgs;
 use super::{CommandError, advice, print};
 use crate::units::{MIB, MS, duration_in, size_in};
 use tetrarch_backup::{
-    BackupError, Change, Choice, CutPolicy, Manifest, Place, Repository, Source, record_backup,
+    BackupError, Change, Choice, CutPolicy, Manifest, Place, Repository, Source, Waits,
+    record_backup,
 };
 use tetrarch_runtime::{Env, causes};
 
@@ -69,18 +71,31 @@ pub(super) struct StoredArgs {
 }
 
 pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), CommandError> {
+    // Ctrl-C and SIGTERM end a process by default, but not the first process of a container.
+    let needs_handler = std::process::id() == 1 && !matches!(command, BackupCommand::Archive(_));
+    tokio::select! {
+        biased;
+        () = super::stopped(), if needs_handler => {
+            let text = "the command was stopped before its end: run it again".to_owned();
+            Err(CommandError { code: CommandError::UNKNOWN, text })
+        }
+        ended = Box::pin(run_to_end(command, env)) => ended,
+    }
+}
+
+async fn run_to_end(command: BackupCommand, env: &Env) -> Result<(), CommandError> {
     match command {
         BackupCommand::Create { cluster, limit, one_moment, expect_every, place } => {
             let client = cluster.connection.client(env)?;
             let place = Place::parse(&place).map_err(usage_error)?;
-            let repository = open_to_change(&place, Change::Add, env).await?;
+            let repository = open_to_change(&place, Change::Add, env).await.map_err(failed)?;
             let progress = Progress::new();
             let source = Source {
                 client: client.clone(),
                 bytes_per_second: limit,
                 cut_policy: if one_moment { CutPolicy::Required } else { CutPolicy::No },
                 progress: &|bytes, what| progress.set(bytes, what),
-                warn: &|text| progress.0.suspend(|| super::connection::print_warning(text)),
+                warn: &|text| progress.0.suspend(|| print_warning(text)),
             };
             let manifest = tetrarch_backup::create(&repository, source, env).await;
             close(repository).await;
@@ -103,7 +118,7 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
             }
         }
         BackupCommand::Archive(args) => super::archive::run(args, env).await?,
-        BackupCommand::List(args) => list::run(args).await?,
+        BackupCommand::List(args) => list::run(args, env).await?,
         BackupCommand::Verify(args) => verify::run(args, env).await?,
         BackupCommand::Prune(args) => prune::run(args, env).await?,
         BackupCommand::Restore(args) => restore::run(args, env).await?,
@@ -112,16 +127,19 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
 }
 
 /// Opens a place that must have backups: a misspelt name must not create a directory.
-async fn existing(place: &OsString) -> Result<(Place, Repository), CommandError> {
+async fn existing(place: &OsString, env: &Env) -> Result<(Place, Repository), CommandError> {
     let place = Place::parse(place).map_err(usage_error)?;
     let missing = || {
         let text = format!("{place} has no backups: name the place of `backup create`");
         CommandError::usage(text)
     };
-    let repository = match &place {
-        Place::Directory(directory) if !directory.join("backups").is_dir() => return Err(missing()),
-        _ => Repository::open(&place).map_err(failed)?,
-    };
+    let (waits, own) = (Waits::new(&place, print_warning), place.clone());
+    let opened = env.tasks.blocking(move || match &own {
+        Place::Directory(directory) if !directory.join("backups").is_dir() => None,
+        _ => Some(Repository::open(&own)),
+    });
+    let opened = waits.during("open", &"it", opened).await.ok_or_else(missing)?;
+    let repository = opened.map_err(failed)?.reporting(waits);
     if matches!(place, Place::Bucket(_)) && repository.is_empty().await.map_err(failed)? {
         return Err(missing());
     }
@@ -135,12 +153,15 @@ pub(super) async fn close(repository: Repository) {
     }
 }
 
-async fn open_to_change(
+/// Opens a place for a change, and warns of each call on it that takes long.
+pub(super) async fn open_to_change(
     place: &Place,
     change: Change,
     env: &Env,
-) -> Result<Repository, CommandError> {
-    Repository::open_to_change(place, change, env).await.map_err(failed)
+) -> Result<Repository, BackupError> {
+    let waits = Waits::new(place, print_warning);
+    let opened = waits.during("lock", &"it", Repository::open_to_change(place, change, env)).await;
+    Ok(opened?.reporting(waits))
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "it is the argument of `map_err`")]
@@ -169,6 +190,7 @@ fn summary(backup: &Manifest, last: Option<u64>) -> serde_json::Value {
         "namespaces": names, "rows": rows(backup), "bytes": backup.bytes(),
         "moment": backup.moment_ms.map(tetrarch_backup::time_text),
         "last_moment": last.map(tetrarch_backup::time_text),
+        "warnings": backup.warnings(),
     })
 }
 

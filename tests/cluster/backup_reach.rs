@@ -111,6 +111,17 @@ async fn one_endpoint_gives_all_groups_and_the_writes_of_all_nodes() {
     let made = run(&at, &["backup", "create", &place]).await;
     let warning = "may lack writes of the eventual namespace shops that only node 5 has";
     assert!(made.stderr.contains(warning), "{made:?}");
+    for command in ["list", "verify"] {
+        let read = tetrarch(&["backup", command, &place]).await;
+        assert!(read.success && read.stderr.contains(warning), "{read:?}");
+    }
+    let again = run(&target.url(1), &["backup", "restore", "--ns", "shops=again", &place]).await;
+    assert!(again.stderr.contains(warning), "{again:?}");
+    let pruned = tetrarch(&["backup", "prune", "--keep", "1", &place]).await;
+    assert!(
+        pruned.stdout.starts_with("0 backups") && pruned.stderr.contains("may lack"),
+        "{pruned:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

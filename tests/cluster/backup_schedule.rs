@@ -3,12 +3,19 @@
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
 
-use serde_json::Value;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
 use tempfile::TempDir;
+use tetrarch::client::{Client, ClientOptions};
+use tetrarch::runtime::Env;
+use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::support::cluster::{Cluster, Shape};
 use super::support::command::tetrarch;
+use super::support::node::binary;
 use super::support::wait::wait_until;
 
 const MADE: &str = "made a scheduled backup";
@@ -147,4 +154,93 @@ async fn new_cluster_neither_counts_nor_removes_older_backups() {
     .await;
     let ids = backups(dir).await;
     assert!(ids.len() == 2 && ids.iter().any(|id| id == made.stdout.trim()), "{ids:?}");
+}
+
+/// Waits until node 1 has made a backup, recorded it, and removed old ones.
+async fn wait_pruned(cluster: &Cluster) {
+    wait_until("the node has cleaned up", async || {
+        let is_done = cluster.node(1).count_in_log("checked for old backups") > 0;
+        if is_done { Ok(()) } else { Err(cluster.node(1).tail()) }
+    })
+    .await;
+}
+
+/// Restarts node 1 with other flags.
+async fn restart_with(cluster: &mut Cluster, flags: &[&str]) {
+    cluster.kill(1);
+    cluster.node_mut(1).set_flags(flags.iter().map(|flag| (*flag).to_owned()).collect());
+    cluster.restart(1);
+    cluster.wait_ready(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_knows_a_scheduled_backup_without_the_place() {
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let dir: &'static str = root.path().display().to_string().leak();
+    let flags = vec!["--backup-to", dir, "--backup-every", "24h", "--backup-keep", "1"];
+    let mut cluster = Cluster::start(&Shape { groups: Some(1), flags, ..Shape::one_node() }).await;
+    wait_pruned(&cluster).await;
+    restart_with(&mut cluster, &[]).await;
+    wait_metric(&cluster, &[1], newest(root.path())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scheduled_prune_keeps_the_source_of_an_unfinished_restore() {
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let dir = root.path().display().to_string();
+    let mut cluster = Cluster::start(&Shape { groups: Some(1), ..Shape::one_node() }).await;
+    let at = cluster.url(1);
+    let create = async || tetrarch(&["backup", "create", "--endpoint", &at, &dir]).await.stdout;
+    let (source, other) = (create().await.trim().to_owned(), create().await.trim().to_owned());
+    assert_eq!(backups(&dir).await, [source.clone(), other.clone()]);
+    let target = json!({
+        "namespace": { "name": "copy" },
+        "source": { "backup": source, "namespace": "default", "steps": 1 },
+    });
+    let begin = serde_json::from_value(json!({ "namespaces": [target] })).unwrap();
+    let options =
+        ClientOptions { endpoints: vec![at], timeout: Duration::from_secs(30), pinned: true };
+    Client::new(options, &Env::system()).unwrap().begin_restore(&begin).await.unwrap();
+
+    let flags = ["--backup-to", &dir, "--backup-every", "1s", "--backup-keep", "1"];
+    restart_with(&mut cluster, &flags).await;
+    wait_pruned(&cluster).await;
+    cluster.kill(1);
+    let ids = backups(&dir).await;
+    assert!(ids.contains(&source) && !ids.contains(&other), "{ids:?}");
+    let listed = tetrarch(&["backup", "list", &dir]).await;
+    assert!(listed.stderr.contains("lacks the namespace copy, whose restore"), "{listed:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_say_that_a_directory_hangs_and_end_on_a_signal() {
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    // Opening a pipe blocks until it has another end.
+    let (lock, pipe) = (root.path().join("LOCK"), root.path().join("pipe"));
+    assert!(std::process::Command::new("mkfifo").args([&lock, &pipe]).status().unwrap().success());
+    let manifest = "backups/2026-01-01T000000.000Z-00ff-0123456789abcdef.json";
+    std::fs::create_dir(root.path().join("backups")).unwrap();
+    std::os::unix::fs::symlink(pipe, root.path().join(manifest)).unwrap();
+    let hangs = async |args: &[&str], waits_to: &str| {
+        let mut command = tokio::process::Command::from(binary());
+        command.arg("backup").args(args).arg(root.path()).stderr(Stdio::piped());
+        let mut child = command.kill_on_drop(true).spawn().unwrap();
+        let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
+        let said = tokio::time::timeout(Duration::from_secs(60), lines.next_line()).await;
+        let said = said.unwrap().unwrap().unwrap();
+        assert!(
+            said.contains(&format!("does not answer, and the command waits to {waits_to}")),
+            "{said}"
+        );
+        let pid = Pid::from_raw(child.id().unwrap().try_into().unwrap()).unwrap();
+        kill_process(pid, Signal::TERM).unwrap();
+        let ended = tokio::time::timeout(Duration::from_secs(60), child.wait()).await;
+        assert!(!ended.unwrap().unwrap().success());
+    };
+    let read = format!("read {manifest}");
+    tokio::join!(
+        hangs(&["prune", "--keep", "1"], "lock it"),
+        hangs(&["list"], &read),
+        hangs(&["verify"], &read),
+    );
 }

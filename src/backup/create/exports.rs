@@ -22,6 +22,7 @@ use super::nodes::Route;
 use super::patience::{Patience, may_pass};
 use super::reader::BackupReader;
 use crate::error::BackupError;
+use crate::gaps::Gap;
 use crate::limits::CHUNK_BYTES_MAX;
 use crate::manifest::{Chunk, EventualExport};
 
@@ -89,23 +90,31 @@ impl BackupReader<'_> {
             let source = merge.failure.unwrap_or(ClientError::TimeUp);
             return Err(BackupError::Cluster { what, source });
         }
-        self.warn_of_missing_writes(name, &merge);
+        self.note_missing_writes(name, &merge);
         Ok(merge.exports)
     }
 
-    fn warn_of_missing_writes(&self, name: &str, merge: &Merge) {
-        let advice = self.nodes.advice();
-        for node in self.nodes.members().map(|node| node.id) {
+    fn note_missing_writes(&mut self, name: &str, merge: &Merge) {
+        let advice = format!("{}: make another backup", self.nodes.advice());
+        let members: Vec<u64> = self.nodes.members().map(|node| node.id).collect();
+        for node in members {
+            let gap = |text| Gap { namespace: Some(name.to_owned()), node: Some(node), text };
             match merge.wanted.get(&node).map(|vector| merge.has.missing(vector)) {
                 Some(0) => {}
-                Some(writes) => self.warn(&format!(
-                    "the backup lacks {writes} writes of the eventual namespace {name}, which node \
-                     {node} has and did not send{advice}: make another backup"
-                )),
-                None => self.warn(&format!(
-                    "the backup may lack writes of the eventual namespace {name} that only node \
-                     {node} has, which does not answer{advice}: make another backup when it does"
-                )),
+                Some(writes) => {
+                    let text = format!(
+                        "lacks {writes} writes of the eventual namespace {name}, which node {node} \
+                         has and did not send"
+                    );
+                    self.add_gap(gap(text), &advice);
+                }
+                None => {
+                    let text = format!(
+                        "may lack writes of the eventual namespace {name} that only node {node} \
+                         has, which did not answer"
+                    );
+                    self.add_gap(gap(text), &format!("{advice} when it does"));
+                }
             }
         }
     }

@@ -16,6 +16,7 @@ use super::Source;
 use super::nodes::Nodes;
 use super::patience::patiently;
 use crate::error::BackupError;
+use crate::gaps::Gap;
 use crate::manifest::{Chunk, LateLease};
 use crate::repository::Repository;
 use crate::uploads::Uploads;
@@ -62,6 +63,8 @@ pub(crate) struct BackupReader<'a> {
     known: BTreeSet<LeaseId>,
     /// The namespaces whose changes the nodes do not record.
     unrecorded: BTreeSet<u64>,
+    /// What the backup is known to lack.
+    pub(super) gaps: Vec<Gap>,
 }
 
 impl<'a> BackupReader<'a> {
@@ -80,6 +83,7 @@ impl<'a> BackupReader<'a> {
             used: BTreeSet::new(),
             known: BTreeSet::new(),
             unrecorded: BTreeSet::new(),
+            gaps: Vec::new(),
         })
     }
 
@@ -91,6 +95,12 @@ impl<'a> BackupReader<'a> {
     /// Tells the user of something that does not end the backup.
     pub(super) fn warn(&self, text: &str) {
         (self.limiter.source.warn)(text);
+    }
+
+    /// Tells the user what the backup lacks and what to do, and keeps the gap for the manifest.
+    pub(super) fn add_gap(&mut self, gap: Gap, advice: &str) {
+        self.warn(&format!("the backup {}{advice}", gap.text));
+        self.gaps.push(gap);
     }
 
     /// Ignores the changes of namespaces without history from now on: not all of them are recorded.

@@ -54,6 +54,24 @@ impl Fixture {
 
     /// Adds a backup with a chunk that all have, and one of its own.
     async fn add(&self, day: u64, cluster: Option<&str>, index: u64) {
+        self.repository.put_manifest(&self.manifest(day, cluster, index).await).await.unwrap();
+    }
+
+    /// Adds a backup of cluster `a` that may lack the eventual writes of some nodes.
+    async fn add_without(&self, day: u64, nodes: &[u64]) {
+        let mut manifest = self.manifest(day, Some("a"), day).await;
+        let carts = json!({
+            "name": "carts", "id": 2, "mode": "eventual", "layout": "spread", "history": "0s",
+            "groups": 1, "limits": { "key_bytes": 10, "value_bytes": 10 },
+        });
+        manifest.namespaces.push(serde_json::from_value(carts).unwrap());
+        let gap = |node| json!({ "namespace": "carts", "node": node, "text": "" });
+        manifest.gaps = serde_json::from_value(nodes.iter().map(gap).collect()).unwrap();
+        self.repository.put_manifest(&manifest).await.unwrap();
+    }
+
+    /// Stores the chunks of a backup, and returns its manifest.
+    async fn manifest(&self, day: u64, cluster: Option<&str>, index: u64) -> Manifest {
         let keys = [self.put("shared".to_owned()).await, self.put(id(day)).await];
         let manifest = json!({
             "format": 1, "id": id(day), "release": "0", "cluster": cluster, "namespaces": [],
@@ -62,8 +80,7 @@ impl Fixture {
             ],
             "eventual": [], "late_leases": [], "moment_ms": 1,
         });
-        let manifest: Manifest = serde_json::from_value(manifest).unwrap();
-        self.repository.put_manifest(&manifest).await.unwrap();
+        serde_json::from_value(manifest).unwrap()
     }
 
     /// Adds a point with one change after an index; returns its chunk.
@@ -263,4 +280,19 @@ async fn a_backup_that_appears_meanwhile_keeps_its_chunks() {
     let stopped = place.repository.carry_out(&plan).await.unwrap_err();
     assert!(matches!(stopped, BackupError::Prune(PruneError::Added(_))), "{stopped}");
     place.repository.chunk(&unused).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_last_backup_with_the_writes_of_a_silent_node_stays() {
+    let place = Fixture::with(&[(1, "a")]).await;
+    for (day, nodes) in [(2, &[][..]), (3, &[]), (4, &[5]), (5, &[4, 5]), (6, &[4, 5])] {
+        place.add_without(day, nodes).await;
+    }
+    let plan = place.repository.plan_prune(&keep(1), NOW_MS).await.unwrap();
+    assert_eq!(plan.backups()[2].reason, Some(KeptFor::FillsGap));
+    place.prune(&keep(1)).await.unwrap();
+    assert_eq!(place.days().await, [3, 4, 6]);
+    place.add_without(7, &[]).await;
+    place.prune(&keep(1)).await.unwrap();
+    assert_eq!(place.days().await, [7]);
 }

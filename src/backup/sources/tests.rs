@@ -14,7 +14,9 @@ use tempfile::TempDir;
 use tetrarch_runtime::Env;
 
 use super::*;
+use crate::limits::ARCHIVE_CHECK_STEPS;
 use crate::manifest::{FORMAT, GroupChanges, GroupRows, Point};
+use crate::repository::{chunk_name, chunk_of};
 use crate::{Archive, Change, Place};
 
 const MINUTE: u64 = 60_000;
@@ -94,7 +96,7 @@ fn minutes(choice: &Choice) -> Vec<(&str, u64)> {
 }
 
 async fn archive(repository: &Repository) -> Archive {
-    Archive::newest(repository, Some("aa"), NOW).await.unwrap().unwrap()
+    Archive::newest(repository, Some("aa"), NOW, &|_| {}).await.unwrap().unwrap()
 }
 
 async fn points(repository: &Repository) -> Vec<u64> {
@@ -218,7 +220,7 @@ async fn a_missing_point_is_found_whatever_groups_it_changed() {
     repository.put_point(&after_lost).await.unwrap();
     let error = repository.choose(&wanted(None), &Selection::new(), &[]).await.unwrap_err();
     assert!(error.to_string().contains("does not continue the point before it"), "{error}");
-    assert_eq!(Archive::newest(&repository, Some("aa"), NOW).await.unwrap(), None);
+    assert_eq!(Archive::newest(&repository, Some("aa"), NOW, &|_| {}).await.unwrap(), None);
 }
 
 #[tokio::test]
@@ -233,8 +235,62 @@ async fn an_archive_continues_only_its_own_cluster() {
     archive(&repository).await.add_idle(&repository, 40 * MINUTE).await.unwrap();
     assert_eq!(points(&repository).await, [40]);
     for cluster in [Some("a"), None] {
-        assert_eq!(Archive::newest(&repository, cluster, NOW).await.unwrap(), None);
+        assert_eq!(Archive::newest(&repository, cluster, NOW, &|_| {}).await.unwrap(), None);
     }
+}
+
+/// Stores the backup of minute 10 with two points that have a chunk each; returns the names of all three chunks.
+async fn archive_with_chunks(repository: &Repository) -> Vec<Path> {
+    let chunks = ["rows", "early", "late"].map(|content| (chunk_of(content.as_bytes()), content));
+    for (chunk, content) in &chunks {
+        repository.put_chunk(chunk, (*content).into()).await.unwrap();
+    }
+    let mut backup = one_moment(10);
+    backup.groups[0].keys.push(chunks[0].0.clone());
+    repository.put_manifest(&backup).await.unwrap();
+    for (after, (chunk, _)) in [10, 20].into_iter().zip(&chunks[1..]) {
+        let mut point = point(after, after + 10, &three());
+        point.changes[0].chunks.push(chunk.clone());
+        repository.put_point(&point).await.unwrap();
+    }
+    chunks.iter().map(|(chunk, _)| chunk_name(chunk)).collect()
+}
+
+#[tokio::test]
+async fn an_archive_does_not_continue_a_backup_that_lost_a_part() {
+    for lost in 0..4 {
+        let (_root, repository) = place().await;
+        let mut parts = archive_with_chunks(&repository).await;
+        parts.extend(repository.points(&id(10)).await.unwrap().remove(&(20 * MINUTE)));
+        let mut running = archive(&repository).await;
+        let later = NOW + 10 * MINUTE;
+        assert!(running.clone().is_current(&repository, later).await.unwrap());
+        repository.remove(vec![parts[lost].clone()]).await.unwrap();
+
+        assert!(!running.clone().is_current(&repository, later).await.unwrap(), "{lost}");
+        let mut steps = 0;
+        while running.is_current(&repository, NOW).await.unwrap() {
+            steps += 1;
+            assert!(steps < ARCHIVE_CHECK_STEPS, "{lost}");
+        }
+        let said = parking_lot::Mutex::new(String::new());
+        let warn = |text: &str| said.lock().push_str(text);
+        assert_eq!(Archive::newest(&repository, Some("aa"), NOW, &warn).await.unwrap(), None);
+        assert!(said.lock().contains("has lost a part"), "{lost}");
+    }
+}
+
+#[tokio::test]
+async fn a_restore_warns_of_the_gaps_of_what_it_takes() {
+    let (_root, repository) = place().await;
+    let silent = Gap { node: Some(5), ..Gap::of_namespace("carts", "in part") };
+    let gaps = vec![silent, Gap::of_namespace("orders", "which is closed")];
+    let backup = Manifest { gaps, ..plain(20, three()) };
+    repository.put_manifest(&backup).await.unwrap();
+    assert_eq!(choose(&repository, None).await.warnings, backup.warnings());
+    let only = Selection::from([("default".to_owned(), "new".to_owned())]);
+    let choice = repository.choose(&wanted(None), &only, &[]).await.unwrap();
+    assert_eq!(choice.warnings, backup.warnings()[1..]);
 }
 
 /// A store whose credentials lack the right to delete.

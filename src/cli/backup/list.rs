@@ -9,10 +9,13 @@ use serde_json::json;
 use super::{StoredArgs, existing, failed, rows, summary};
 use crate::{CommandError, print};
 use tetrarch_backup::{Manifest, Repository};
-use tetrarch_runtime::causes;
+use tetrarch_runtime::{Env, causes};
 
-pub(super) async fn run(StoredArgs { json, place }: StoredArgs) -> Result<(), CommandError> {
-    let repository = existing(&place).await?.1;
+pub(super) async fn run(
+    StoredArgs { json, place }: StoredArgs,
+    env: &Env,
+) -> Result<(), CommandError> {
+    let repository = existing(&place, env).await?.1;
     let backups = repository.backups().await.map_err(failed)?;
     let damaged = backups.iter().filter(|(_, backup)| backup.is_err()).count();
     let readable = backups.iter().filter_map(|(_, backup)| backup.as_ref().ok());
@@ -45,6 +48,9 @@ pub(super) async fn run(StoredArgs { json, place }: StoredArgs) -> Result<(), Co
         table.add_row([id.clone(), namespaces, rows(backup).to_string(), size, moments, cluster]);
     }
     print::lines(table);
+    for warning in backups.iter().flat_map(|(_, backup)| backup).flat_map(Manifest::warnings) {
+        print::note(format!("warning: {warning}"));
+    }
     if clusters.len() > 1 {
         let count = clusters.len();
         print::note(format!(

@@ -41,12 +41,12 @@ pub(super) async fn run(args: PruneArgs, env: &Env) -> Result<(), CommandError> 
         (None, Some(cluster)) => Removal::Cluster(cluster),
         (None, None) => Removal::Backups(remove),
     };
-    let (place, reader) = existing(&stored.place).await?;
+    let (place, reader) = existing(&stored.place, env).await?;
     let (pruned, plan) = if dry_run {
         let plan = reader.plan_prune(&removal, env.clock.wall_ms()).await.map_err(failed)?;
         (plan.totals(), plan)
     } else {
-        let repository = open_to_change(&place, Change::Remove, env).await?;
+        let repository = open_to_change(&place, Change::Remove, env).await.map_err(failed)?;
         let done = match repository.plan_prune(&removal, env.clock.wall_ms()).await {
             Ok(plan) => repository.carry_out(&plan).await.map(|pruned| (pruned, plan)),
             Err(error) => Err(error),

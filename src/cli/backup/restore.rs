@@ -45,7 +45,7 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
     let RestoreArgs { mut cluster, namespaces, at, one_moment, source_cluster, access, place, id } =
         args;
     let selection = selection(&namespaces)?;
-    let (_, repository) = existing(&place).await?;
+    let (_, repository) = existing(&place, env).await?;
     cluster.connection.is_bulk = true;
     let client = cluster.connection.client(env)?;
     let now_ms = env.clock.wall_ms();

@@ -27,11 +27,13 @@ struct Verified {
     id: String,
     cluster: Option<String>,
     read: Counts,
+    /// What it is known to lack.
+    warnings: Vec<String>,
 }
 
 pub(super) async fn run(args: VerifyArgs, env: &Env) -> Result<(), CommandError> {
     let VerifyArgs { stored, cluster, id } = args;
-    let repository = existing(&stored.place).await?.1;
+    let repository = existing(&stored.place, env).await?.1;
     let is_chosen = cluster.is_some();
     let wanted = Wanted { id, cluster, now_ms: env.clock.wall_ms(), ..Wanted::default() };
     let (mut whole, mut failures) = (Vec::new(), Vec::new());
@@ -49,14 +51,13 @@ pub(super) async fn run(args: VerifyArgs, env: &Env) -> Result<(), CommandError>
         Err(error) => return Err(failed(error)),
     };
     if !stored.json {
-        for Verified { id, cluster, read } in &whole {
+        for Verified { id, cluster, read, .. } in &whole {
             let cluster = cluster.as_ref().filter(|_| is_shared);
             let cluster = cluster.map(|id| format!(", of the cluster {id}")).unwrap_or_default();
             print::line(format!("{id} is whole: {} keys{cluster}", read.keys));
         }
     } else if let Some(newest) = whole.first() {
-        let entry =
-            |one: &Verified| json!({ "id": one.id, "cluster": one.cluster, "verified": one.read });
+        let entry = |one: &Verified| json!({ "id": one.id, "cluster": one.cluster, "verified": one.read, "warnings": one.warnings });
         let backups: Vec<Value> = whole.iter().map(entry).collect();
         print::json(&json!({ "id": newest.id, "verified": newest.read, "backups": backups }));
     }
@@ -80,6 +81,7 @@ async fn verify(
             id: backup.id.clone(),
             cluster: backup.cluster.clone(),
             read: read?,
+            warnings: backup.warnings(),
         });
     }
     Ok(())
