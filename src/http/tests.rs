@@ -22,6 +22,7 @@ mod memory;
 mod namespaces;
 mod parameters;
 mod proxies;
+mod restore_alias;
 mod revocation;
 mod sessions;
 pub(crate) mod sockets;
