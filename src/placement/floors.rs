@@ -1,13 +1,17 @@
-//! The [floors](tetrarch_model::floor) of restored namespaces.
+//! The [floors](tetrarch_model::floor) of restored and recovered namespaces.
 //!
 //! Promises: a namespace gets its floor in the change that assigns its id, so no node knows the one
 //! without the other. A mode switch passes the floor on to the new id. The floor goes with the namespace.
+//! In a recovered cluster every namespace has a floor, also one that is created later.
 
 use serde::{Deserialize, Serialize};
 
 use super::catalog::Catalog;
 use tetrarch_model::NamespaceId;
 use tetrarch_model::floor::{FLOOR_MAX, FLOOR_MIN};
+
+/// The id under which a recovered catalog has the floor of new namespaces. No namespace gets this id.
+const NEW_NAMESPACES: NamespaceId = NamespaceId(u64::MAX);
 
 /// What separates a restored namespace from its past.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,8 +25,25 @@ pub struct Floor {
 impl Catalog {
     /// Gives a floor to a namespace that the present change creates. Needs catalog format 3.
     pub fn set_floor(&mut self, namespace: NamespaceId, number: u64) {
+        let number = number.max(self.floors.get(&NEW_NAMESPACES).map_or(0, |floor| floor.number));
         let floor = Floor { number: number.clamp(FLOOR_MIN, FLOOR_MAX), epoch: self.epoch + 1 };
         self.floors.insert(namespace, floor);
+    }
+
+    /// Raises the floors of all present and future namespaces of a recovered catalog. The lost cluster may
+    /// have restored any name without the knowledge of this catalog.
+    pub fn raise_floors(&mut self, number: u64) {
+        let number = number.clamp(FLOOR_MIN, FLOOR_MAX);
+        let ids: Vec<NamespaceId> = self.entries().map(|entry| entry.id).collect();
+        for id in ids.into_iter().chain([NEW_NAMESPACES]) {
+            let floor = self.floors.entry(id).or_insert(Floor { number, epoch: self.epoch });
+            floor.number = floor.number.max(number);
+        }
+    }
+
+    /// Gives a new namespace the floor of the last recovery, if there was one.
+    pub(super) fn inherit_recovery_floor(&mut self, namespace: NamespaceId) {
+        self.inherit_floor(NEW_NAMESPACES, namespace);
     }
 
     /// Gives the target of a mode switch the floor of its source, if that has one.

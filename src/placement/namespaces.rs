@@ -127,6 +127,7 @@ impl Catalog {
             switch: None,
         };
         self.namespaces.insert(name.to_owned(), entry);
+        self.inherit_recovery_floor(id);
         self.next_namespace = self.next_namespace.max(NamespaceId(id.0 + 1));
         Ok(Change::Made)
     }

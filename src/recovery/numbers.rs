@@ -1,11 +1,25 @@
 //! The numbers with which a recovered group goes on: revisions, fencing tokens and those in ETags.
 //!
-//! Promises: they are above all that the lost nodes can have given out. Without a
-//! [floor](tetrarch_model::floor) they follow the new log index. With one they follow the clock, as at a
-//! restore: the jump of the index would take them days ahead of it, and so above a later restore.
+//! Promises: they are above all that the lost nodes can have given out. They follow the clock, as at a
+//! restore, and every namespace gets a [floor](tetrarch_model::floor): the directories may be older than a
+//! restore, and need not have any trace of it. They do not add the jump of the log index, which would take
+//! them days ahead of the clock, and so above a later restore.
 
-use tetrarch_model::floor::{IndexOffset, floor_above};
+use tetrarch_model::floor::{FLOOR_MIN, IndexOffset, floor_above};
 use tetrarch_model::recovery::UNSEEN_ENTRIES_MAX;
+
+/// How far the numbers that a recovery has chosen itself may be ahead of its clock: a second.
+const OWN_LEAD_MAX: u64 = 1_000_000;
+
+/// Returns a number above those that the lost cluster can have given out after `known`.
+pub(super) fn number_above(known: u64, wall_ms: u64) -> u64 {
+    let lead = known.checked_sub(wall_ms.saturating_mul(1_000));
+    if known >= FLOOR_MIN && lead.is_some_and(|lead| lead < OWN_LEAD_MAX) {
+        return known + 1;
+    }
+    // The highest floor leaves room for this margin at every recovery.
+    floor_above(known, wall_ms).unwrap_or(known + UNSEEN_ENTRIES_MAX)
+}
 
 /// The start of the new cluster.
 #[derive(Clone, Copy, Debug)]
@@ -18,35 +32,24 @@ pub(super) struct NewStart {
 
 impl NewStart {
     /// Returns the new counter of an ordered namespace.
-    pub(super) fn counter(self, counter: u64, floor: Option<u64>) -> u64 {
-        match floor {
-            Some(floor) => self.above(counter.max(floor)),
-            // A batch takes many revisions in one entry, so the counter may be above the index.
-            None => self.index.max(counter + UNSEEN_ENTRIES_MAX),
-        }
+    pub(super) fn counter(self, counter: u64, floor: u64) -> u64 {
+        number_above(counter.max(floor), self.wall_ms)
     }
 
-    /// Returns the new offset of a group that had `stored` at the index `applied`; `None` if it needs none.
-    /// `floor` is the highest one in the catalog.
+    /// Returns the new offset of a group that had `stored` at the index `applied`.
     pub(super) fn offset(
         self,
         stored: Option<IndexOffset>,
         applied: u64,
-        floor: Option<u64>,
-    ) -> Option<IndexOffset> {
-        let known = stored.map(|offset| offset.number(applied)).max(floor)?;
-        Some(IndexOffset::above(self.above(known), self.index))
+        floor: u64,
+    ) -> IndexOffset {
+        let known = stored.map_or(0, |offset| offset.number(applied)).max(floor);
+        IndexOffset::above(number_above(known, self.wall_ms), self.index)
     }
 
-    /// Returns the new number of the newest single-key lease, for a group that needs an offset. These numbers
-    /// follow a sixteenth of the floor, far above the new log index.
-    pub(super) fn newest_key_lease(self, stored: u64, floor: Option<u64>) -> u64 {
-        self.above((stored << 4).max(floor.unwrap_or(0))) >> 4
-    }
-
-    fn above(self, known: u64) -> u64 {
-        // The highest floor leaves room for this margin at every recovery.
-        floor_above(known, self.wall_ms).unwrap_or(known + UNSEEN_ENTRIES_MAX)
+    /// Returns the new number of the newest single-key lease. These numbers follow a sixteenth of the floor.
+    pub(super) fn newest_key_lease(self, stored: u64, floor: u64) -> u64 {
+        number_above((stored << 4).max(floor), self.wall_ms) >> 4
     }
 }
 
@@ -64,8 +67,8 @@ mod tests {
 
     /// Returns the first numbers of a surviving group, of a lost one, and of their ordered namespaces.
     fn first_numbers(start: NewStart) -> [u64; 4] {
-        let number = |stored| start.offset(stored, 900, Some(FLOOR)).unwrap().number(start.index);
-        let counter = |counter| start.counter(counter, Some(FLOOR)) + 1;
+        let number = |stored| start.offset(stored, 900, FLOOR).number(start.index);
+        let counter = |counter| start.counter(counter, FLOOR) + 1;
         [number(Some(IndexOffset::above(FLOOR, 5))), number(None), counter(FLOOR + 900), counter(0)]
     }
 
@@ -90,17 +93,17 @@ mod tests {
         // A surviving group, and a lost one.
         for stored in [(FLOOR >> 4) + 900, 0] {
             for wall_ms in [RESTORED_MS + 60_000, 0] {
-                let newest = start(wall_ms).newest_key_lease(stored, Some(FLOOR));
+                let newest = start(wall_ms).newest_key_lease(stored, FLOOR);
                 assert!((given..1 << 49).contains(&newest), "{newest}");
             }
         }
     }
 
     #[test]
-    fn without_a_floor_numbers_follow_the_index() {
-        let start = start(RESTORED_MS);
-        assert_eq!(start.offset(None, 900, None), None);
-        assert_eq!(start.counter(900, None), start.index);
-        assert!(start.counter(3 * start.index, None) > 3 * start.index + 1_000_000);
+    fn a_number_of_this_recovery_is_not_taken_for_a_wrong_clock() {
+        // The plan has chosen the floor, and the salvage has counted on, in the same millisecond.
+        for number in first_numbers(start(RESTORED_MS)) {
+            assert!((FLOOR + 1..FLOOR + 1_000).contains(&number), "{number}");
+        }
     }
 }

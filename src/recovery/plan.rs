@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 
 use super::directory::{NodeDirectory, stored_catalog};
 use super::loss::{GroupLoss, Missing, RecoveryReport, SourceReport};
+use super::numbers::number_above;
 use super::source::Source;
-use super::survivor::{Survivor, UnknownNamespaces, best, eventual_loss, group_loss};
+use super::survivor::{Findings, Survivor, UnknownNamespaces, best, eventual_loss, group_loss};
 use super::{AccessReport, Damage, RecoveryError, write};
 use tetrarch_consensus::membership::identity::BootstrapRecord;
 use tetrarch_consensus::membership::rollback_detector::noted_lsns;
@@ -86,17 +87,20 @@ impl RecoveryPlan {
         let origin = log_origin(replicas, old.recoveries() + skipped)?;
         let node = node.or_else(|| survivors.first().map(|survivor| survivor.node));
         let only = only_node(&old, node.ok_or(RecoveryError::NoCatalog)?, env);
-        let mut unknown = UnknownNamespaces::new();
+        let mut found =
+            Findings { unknown: UnknownNamespaces::new(), highest: highest_floor(&old) };
         let (mut sources, mut groups) = (BTreeMap::new(), Vec::new());
         for group in old.groups.keys() {
             let source = Source::choose(&survivors, *group);
-            groups.push(group_loss(&old, &survivors, *group, source.as_ref(), &mut unknown)?);
+            groups.push(group_loss(&old, &survivors, *group, source.as_ref(), &mut found)?);
             sources.insert(*group, source);
         }
+        let Findings { unknown, highest } = found;
         let (cluster, ids) = (ClusterId(env.rng.next()), unknown.keys().copied().collect());
-        let catalog = old
+        let mut catalog = old
             .recovered(cluster, origin.recoveries, only.clone(), &ids)
             .map_err(RecoveryError::Catalog)?;
+        catalog.raise_floors(number_above(highest, env.clock.wall_ms()));
         let mut namespaces = Vec::new();
         for (name, entry) in catalog.namespaces.iter().filter(|(_, e)| e.mode == Mode::Eventual) {
             namespaces.push(eventual_loss(&old, &survivors, name, entry, &mut damage)?);
@@ -125,6 +129,11 @@ impl RecoveryPlan {
     pub fn report(&self) -> &RecoveryReport {
         &self.report
     }
+}
+
+/// Returns the highest floor in a catalog; 0 if it has none.
+pub(super) fn highest_floor(catalog: &Catalog) -> u64 {
+    catalog.floors.values().map(|floor| floor.number).max().unwrap_or(0)
 }
 
 /// Returns the catalog of the lost cluster.

@@ -16,6 +16,7 @@ use super::{Damage, LostKeys, RecoveryError, shards};
 use tetrarch_consensus::raft::offline::{EntryId, LastVote, OfflineReplica};
 use tetrarch_eventual::{not_received, storage_group_id};
 use tetrarch_model::eventual::{Dot, Vector};
+use tetrarch_model::floor::IndexOffset;
 use tetrarch_model::{GroupId, NamespaceId, NamespaceUsage, NodeId, rows};
 use tetrarch_placement::{Catalog, NamespaceEntry};
 use tetrarch_runtime::causes;
@@ -23,6 +24,13 @@ use tetrarch_storage::{State, StorageError};
 
 /// Namespaces without an entry in the catalog, with the number of their keys.
 pub(super) type UnknownNamespaces = BTreeMap<NamespaceId, u64>;
+
+/// What the rows of the groups tell, which the catalog may not know.
+pub(super) struct Findings {
+    pub(super) unknown: UnknownNamespaces,
+    /// The highest revision or fencing token above a floor.
+    pub(super) highest: u64,
+}
 
 /// A directory with what it knows of the groups.
 pub(super) struct Survivor<'a> {
@@ -105,7 +113,7 @@ pub(super) fn group_loss(
     survivors: &[Survivor<'_>],
     group: GroupId,
     source: Option<&Source>,
-    unknown: &mut UnknownNamespaces,
+    findings: &mut Findings,
 ) -> Result<GroupLoss, RecoveryError> {
     let found = source.and_then(|source| {
         let newest = survivors.get(source.log)?;
@@ -145,7 +153,7 @@ pub(super) fn group_loss(
     };
     let context = newest.directory.context(Some(catalog));
     let (state, doubts) = source.build(&opened(survivors), group, context)?;
-    let keys = count_keys(catalog, state, group, unknown)?;
+    let keys = count_keys(catalog, state, group, findings)?;
     let (node, kept_to) = (Some(source.base.node.0), last);
     let loss =
         GroupLoss { group: group.0, missing, complete_to, kept_to, node, keys, reason, lost: None };
@@ -164,13 +172,17 @@ fn role(node: NodeId, vote: Option<LastVote>) -> String {
     }
 }
 
-/// Counts the keys of a group, and adds the namespaces that the catalog does not have.
+/// Counts the keys of a group, and adds to the findings.
 fn count_keys(
     catalog: &Catalog,
     state: &State,
     group: GroupId,
-    unknown: &mut UnknownNamespaces,
+    Findings { unknown, highest }: &mut Findings,
 ) -> Result<u64, RecoveryError> {
+    let read = state.get(group.0, rows::OFFSET_KEY)?;
+    let offset = read.value.as_ref().map(IndexOffset::decode).transpose();
+    let offset = offset.map_err(|error| StorageError::Index { reason: error.to_string() })?;
+    *highest = offset.map_or(0, |offset| offset.number(read.index)).max(*highest);
     let (from, to) = rows::kind_rows(rows::FIGURES);
     let (from, to) = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
     let (figures, _index) = state.scan(group.0, from, to, usize::MAX)?;
@@ -181,6 +193,7 @@ fn count_keys(
             reason: format!("the usage of namespace {namespace} cannot be decoded: {error}"),
         })?;
         all += usage.keys;
+        *highest = usage.counter.max(*highest);
         let is_known = catalog.entries().any(|entry| entry.id == namespace)
             || catalog.deleted_namespaces.contains_key(&namespace);
         if !is_known {

@@ -11,8 +11,7 @@ use bytes::Bytes;
 
 use super::RecoveryError;
 use super::numbers::NewStart;
-use super::plan::LogOrigin;
-use super::plan::RecoveryPlan;
+use super::plan::{LogOrigin, RecoveryPlan, highest_floor};
 use super::shards::{Merged, merge};
 use tetrarch_consensus::membership::identity::{BootstrapRecord, FoundingMember, Identity};
 use tetrarch_consensus::raft::offline::{self, EntryId};
@@ -138,7 +137,7 @@ impl RecoveryPlan {
     fn effects(&self, state: &State, group: GroupId) -> Result<Vec<Effect>, StorageError> {
         let start = NewStart { index: self.first_entry().index, wall_ms: self.env.clock.wall_ms() };
         let damaged = |error: CodecError| StorageError::Index { reason: error.to_string() };
-        let floors = &self.catalog.floors;
+        let floor = highest_floor(&self.catalog);
         let mut effects = Vec::new();
         if group == GroupId::SYSTEM {
             let key = Bytes::from_static(CATALOG_KEY);
@@ -146,17 +145,13 @@ impl RecoveryPlan {
         }
         let read = state.get(group.0, rows::OFFSET_KEY)?;
         let stored = read.value.as_ref().map(IndexOffset::decode).transpose().map_err(damaged)?;
-        let highest = floors.values().map(|floor| floor.number).max();
-        if let Some(offset) = start.offset(stored, read.index, highest) {
-            effects
-                .push(Effect::plain(Bytes::from_static(rows::OFFSET_KEY), Some(offset.encode())));
-            let row = state.get(group.0, rows::TOTALS_KEY)?.value;
-            let totals = row.as_ref().map(GroupTotals::decode).transpose().map_err(damaged)?;
-            let mut totals = totals.unwrap_or_default();
-            totals.own_newest = start.newest_key_lease(totals.own_newest, highest);
-            effects
-                .push(Effect::plain(Bytes::from_static(rows::TOTALS_KEY), Some(totals.encode())));
-        }
+        let offset = start.offset(stored, read.index, floor);
+        effects.push(Effect::plain(Bytes::from_static(rows::OFFSET_KEY), Some(offset.encode())));
+        let row = state.get(group.0, rows::TOTALS_KEY)?.value;
+        let totals = row.as_ref().map(GroupTotals::decode).transpose().map_err(damaged)?;
+        let mut totals = totals.unwrap_or_default();
+        totals.own_newest = start.newest_key_lease(totals.own_newest, floor);
+        effects.push(Effect::plain(Bytes::from_static(rows::TOTALS_KEY), Some(totals.encode())));
         for entry in self.catalog.namespaces.values() {
             let slot = slot_of(entry.id, entry.layout, b"");
             if entry.layout != Layout::Ordered
@@ -169,7 +164,6 @@ impl RecoveryPlan {
             let stored = state.get(group.0, &key)?.value;
             let usage = stored.map(|row| NamespaceUsage::decode(&row)).transpose();
             let mut usage = usage.map_err(damaged)?.unwrap_or_default();
-            let floor = floors.get(&entry.id).map(|floor| floor.number);
             usage.counter = start.counter(usage.counter, floor);
             effects.push(Effect::plain(key, Some(usage.encode())));
         }

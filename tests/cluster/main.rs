@@ -54,6 +54,7 @@ mod probes;
 mod proxies;
 mod quiet;
 mod recovery;
+mod recovery_floors;
 mod released_backup;
 mod released_client;
 mod released_data;

@@ -25,7 +25,8 @@ use self::doubts::Certainty;
 use self::ranges::{KeyRange, of_kind};
 use self::recount::recount;
 use self::rows::invalid;
-use tetrarch_model::floor::{FLOOR_MIN, floor_above};
+use crate::numbers::number_above;
+use tetrarch_model::floor::{FLOOR_MIN, IndexOffset};
 use tetrarch_model::recovery::UNSEEN_ENTRIES_MAX;
 use tetrarch_model::rows::{self as keys, DATA, LEASE, LEASE_USER, LOCK};
 use tetrarch_model::{
@@ -60,8 +61,11 @@ impl Context<'_> {
 
     /// Returns a number above those that the lost cluster can have given out after `known`.
     fn number_above(self, known: u64) -> u64 {
-        let floor = floor_above(known, self.wall_ms).filter(|_| known >= FLOOR_MIN);
-        floor.unwrap_or(known + UNSEEN_ENTRIES_MAX)
+        if known < FLOOR_MIN {
+            known + UNSEEN_ENTRIES_MAX
+        } else {
+            number_above(known, self.wall_ms)
+        }
     }
 }
 
@@ -224,9 +228,15 @@ pub(crate) fn finish(
     for namespace in context.ordered().intersection(&doubts.inexact) {
         renumber(group, context, doubts, *namespace)?;
     }
-    recount(group, context, doubts)?;
+    let highest = recount(group, context, doubts)?;
+    let applied = group.state.applied_index(group.group.0);
+    let offset = group.decoded(keys::OFFSET_KEY, IndexOffset::decode)?.unwrap_or_default();
+    if highest >= FLOOR_MIN && offset.number(applied) < highest {
+        // The offset is lost, and only the keys tell how far the group has counted.
+        group.put(keys::OFFSET_KEY, Some(IndexOffset::above(highest, applied).encode()))?;
+    }
     // The history lacks the changes that were not applied.
-    group.state.trim_history(group.group.0, group.state.applied_index(group.group.0));
+    group.state.trim_history(group.group.0, applied);
     Ok(())
 }
 

@@ -1,5 +1,7 @@
 //! Applies random logs to whole and to damaged rows, and compares the results.
 
+mod floors;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
