@@ -9,11 +9,15 @@
 //!
 //! Promises: entries of two logs are joined only at an entry that is committed or that both have.
 
+use std::collections::BTreeMap;
+
 use super::RecoveryError;
 use super::directory::NodeDirectory;
+use super::salvage::ranges::{self, KeyRange};
 use super::salvage::{self, Context, Doubts, GroupRows};
 use super::survivor::{Survivor, best};
 use tetrarch_consensus::raft::offline::{OfflineError, OfflineReplica, apply_log_to, entry_at};
+use tetrarch_model::rows::OFFSET_KEY;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_storage::State;
 
@@ -71,15 +75,33 @@ impl Source {
     ) -> Result<(&'a State, Doubts), RecoveryError> {
         let failed = |source| RecoveryError::Replica { group: group.0, source };
         let get = |at: usize| *opened.get(at).expect("every directory is opened");
-        let apply = |part: &Part| {
-            let (directory, state) = get(part.at);
-            let next = part.reaches_log.then(|| get(self.log).0);
-            let rows = GroupRows { state, group };
-            replay(rows, context, (directory, part.own_to), next).map(|doubts| (rows, doubts))
+        let lacks_offset = |part: &Part| {
+            get(part.at).0.lost(group.0).iter().any(|range| range.contains(OFFSET_KEY))
         };
-        let (rows, mut doubts) = apply(&self.base).map_err(failed)?;
-        for part in &self.others {
-            let (other, its) = apply(part).map_err(failed)?;
+        // The replicas that have the offset come first, and tell it to the others.
+        let mut parts: Vec<_> = [&self.base].into_iter().chain(&self.others).enumerate().collect();
+        parts.sort_by_key(|(_, part)| lacks_offset(part));
+        let (mut replayed, mut constant) = (BTreeMap::new(), None::<(u64, _)>);
+        for (position, part) in parts {
+            let (directory, state) = get(part.at);
+            let (rows, mut lost) = (GroupRows { state, group }, directory.lost(group.0).to_vec());
+            let before = state.get(group.0, OFFSET_KEY)?;
+            if let Some((_, offset)) = constant.clone().filter(|(from, _)| *from <= before.index) {
+                rows.put(OFFSET_KEY, offset)?;
+                lost = ranges::without(&lost, &[OFFSET_KEY.into()..ranges::after(OFFSET_KEY)]);
+            }
+            let next = part.reaches_log.then(|| get(self.log).0);
+            let doubts =
+                replay(rows, context, &lost, (directory, part.own_to), next).map_err(failed)?;
+            // An offset only grows: it was the same at every index in between.
+            let is_same = state.get(group.0, OFFSET_KEY)?.value == before.value;
+            if is_same && part.reaches_log && !lacks_offset(part) && constant.is_none() {
+                constant = Some((before.index, before.value));
+            }
+            replayed.insert(position, (rows, doubts));
+        }
+        let (rows, mut doubts) = replayed.remove(&0).expect("the base is replayed");
+        for (part, (other, its)) in self.others.iter().zip(replayed.into_values()) {
             match part.reaches_log {
                 true => salvage::take_known((rows, &mut doubts), (other, &its))?,
                 false => salvage::take_older((rows, &mut doubts), (other, &its), part.node)?,
@@ -120,13 +142,13 @@ impl Part {
 fn replay(
     rows: GroupRows<'_>,
     context: Context<'_>,
+    lost: &[KeyRange],
     (directory, own_to): (&NodeDirectory, u64),
     next: Option<&NodeDirectory>,
 ) -> Result<Doubts, OfflineError> {
     let GroupRows { state, group } = rows;
     let mut logs = [(directory, own_to)].into_iter().chain(next.map(|next| (next, u64::MAX)));
-    let lost = directory.lost(group.0);
-    if lost.is_empty() {
+    if directory.lost(group.0).is_empty() {
         logs.try_for_each(|(of, last)| apply_log_to(&of.log, state, group, last, None))?;
         return Ok(Doubts::default());
     }

@@ -39,7 +39,7 @@ async fn numbers_stay_above_a_restore_that_the_directory_lacks() {
     let (at, dir) = (cluster.url(1), cluster.node(1).data_dir.clone());
     let [old, new, place] = ["old", "new", "place"].map(|name| dir.with_extension(name));
     let place = place.to_str().unwrap();
-    run(&["ns", "create", "queue", "--layout", "ordered", "--endpoint", &at]).await;
+    run(&["ns", "create", "queue", "--ordered", "--endpoint", &at]).await;
     cluster.kill_all();
     copy(&dir, &old);
     cluster.restart(1);

@@ -35,7 +35,7 @@ impl GroupRows<'_> {
     }
 
     /// Changes a row, and leaves the applied index.
-    pub(super) fn put(self, key: &[u8], row: Option<Bytes>) -> Result<(), StorageError> {
+    pub(crate) fn put(self, key: &[u8], row: Option<Bytes>) -> Result<(), StorageError> {
         let index = self.state.applied_index(self.group.0) + 1;
         self.state.apply(self.group.0, |applying| {
             applying.put_effects(index, vec![Effect::plain(Bytes::copy_from_slice(key), row)]);
