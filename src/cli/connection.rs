@@ -128,6 +128,11 @@ impl ConnectionArgs {
         self.build(env, &self.credentials()?, vec![endpoint.to_owned()], true)
     }
 
+    /// Returns the timeout of a request.
+    pub(super) fn timeout(&self) -> Duration {
+        self.timeout.unwrap_or(if self.is_bulk { BULK_TIMEOUT } else { TIMEOUT })
+    }
+
     /// Creates a client with the timeout of the command.
     pub(super) fn build(
         &self,
@@ -136,8 +141,7 @@ impl ConnectionArgs {
         endpoints: Vec<String>,
         pinned: bool,
     ) -> Result<Client, CommandError> {
-        let timeout = self.timeout.unwrap_or(if self.is_bulk { BULK_TIMEOUT } else { TIMEOUT });
-        let options = ClientOptions { endpoints, timeout, pinned };
+        let options = ClientOptions { endpoints, timeout: self.timeout(), pinned };
         let refused_for = self.timeout.is_none().then_some(limits::COMMAND_REFUSED_MAX);
         let policy = RetryPolicy { refused_for, notify: Some(print_cause) };
         let client = credentials.client(options, env);

@@ -9,6 +9,7 @@ use clap::Args;
 
 use self::access::{AccessArgs, AccessRestore};
 use super::{Progress, existing, failed, warn_about};
+use crate::connection::ConnectionArgs;
 use crate::namespaces::ClusterArgs;
 use crate::{CommandError, print};
 use tetrarch_backup::{Selection, Wanted, restore, restore_warning, unfinished};
@@ -41,13 +42,22 @@ pub(crate) struct RestoreArgs {
     id: Option<String>,
 }
 
+impl RestoreArgs {
+    /// Returns the connection, whose requests have megabytes.
+    fn connection(&self) -> ConnectionArgs {
+        let mut connection = self.cluster.connection.clone();
+        connection.is_bulk = true;
+        connection
+    }
+}
+
 pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError> {
-    let RestoreArgs { mut cluster, namespaces, at, one_moment, source_cluster, access, place, id } =
+    let connection = args.connection();
+    let RestoreArgs { cluster, namespaces, at, one_moment, source_cluster, access, place, id } =
         args;
     let selection = selection(&namespaces)?;
     let (_, repository) = existing(&place, env).await?;
-    cluster.connection.is_bulk = true;
-    let client = cluster.connection.client(env)?;
+    let client = connection.client(env)?;
     let now_ms = env.clock.wall_ms();
     let wanted = Wanted { id, cluster: source_cluster, until_ms: at, one_moment, now_ms };
     let begun = unfinished(&client).await.map_err(failed)?;
@@ -92,4 +102,25 @@ fn selection(namespaces: &[String]) -> Result<Selection, CommandError> {
         }
     }
     Ok(selection)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches};
+
+    use super::*;
+
+    fn parse(line: &str) -> RestoreArgs {
+        let command = RestoreArgs::augment_args(Command::new("restore"));
+        RestoreArgs::from_arg_matches(&command.try_get_matches_from(line.split(' ')).unwrap())
+            .unwrap()
+    }
+
+    #[test]
+    fn a_restore_waits_a_minute_unless_the_user_gives_a_timeout() {
+        let plain = parse("restore place");
+        assert_eq!(plain.connection().timeout().as_secs(), 60);
+        assert_eq!(plain.cluster.connection.timeout().as_secs(), 5, "as for other commands");
+        assert_eq!(parse("restore --timeout 2s place").connection().timeout().as_secs(), 2);
+    }
 }
