@@ -130,6 +130,7 @@ pub async fn create(
         id: new_id(env),
         release: env!("CARGO_PKG_VERSION").to_owned(),
         cluster: cluster.cluster,
+        keys: Some(reader.keys_of(&namespaces)),
         namespaces,
         groups,
         eventual,

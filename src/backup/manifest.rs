@@ -49,6 +49,10 @@ pub struct Manifest {
     /// The users and roles; `None` if an older release has made the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<SavedAccess>,
+    /// The number of keys that its linearizable namespaces had when their rows were read; `None` if an older
+    /// release has made the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<u64>,
     /// What the backup is known to lack.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gaps: Vec<Gap>,

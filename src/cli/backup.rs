@@ -2,6 +2,7 @@
 //!
 //! Promises: results go to standard output, and progress to standard error.
 
+mod contents;
 mod list;
 mod prune;
 mod restore;
@@ -14,6 +15,7 @@ use clap::{Args, Subcommand};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::json;
 
+use self::contents::Contents;
 use super::archive::ArchiveArgs;
 use super::connection::print_warning;
 use super::namespaces::ClusterArgs;
@@ -110,8 +112,8 @@ async fn run_to_end(command: BackupCommand, env: &Env) -> Result<(), CommandErro
             } else {
                 print::line(&manifest.id);
                 print::note(format!(
-                    "{} keys and leases, {}; to check it: tetrarch backup verify {}",
-                    rows(&manifest),
+                    "{}, {} in all; to check it: tetrarch backup verify {}",
+                    Contents::of_backup(&manifest),
                     HumanBytes(manifest.bytes()),
                     place
                 ));
@@ -188,6 +190,7 @@ fn summary(backup: &Manifest, last: Option<u64>) -> serde_json::Value {
     json!({
         "id": backup.id, "cluster": backup.cluster, "release": backup.release,
         "namespaces": names, "rows": rows(backup), "bytes": backup.bytes(),
+        "contents": Contents::of_backup(backup),
         "moment": backup.moment_ms.map(tetrarch_backup::time_text),
         "last_moment": last.map(tetrarch_backup::time_text),
         "warnings": backup.warnings(),

@@ -19,6 +19,7 @@ mod support;
 mod access;
 mod alerts;
 mod any_node;
+mod backup_contents;
 mod backup_faults;
 mod backup_model;
 mod backup_reach;

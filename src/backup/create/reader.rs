@@ -1,6 +1,6 @@
 //! What all reads of a backup share: the nodes, the uploads, the rate, and the leases that were seen.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -63,6 +63,8 @@ pub(crate) struct BackupReader<'a> {
     known: BTreeSet<LeaseId>,
     /// The namespaces whose changes the nodes do not record.
     unrecorded: BTreeSet<u64>,
+    /// The number of stored keys, by group and namespace.
+    pub(super) key_counts: BTreeMap<u64, BTreeMap<u64, u64>>,
     /// What the backup is known to lack.
     pub(super) gaps: Vec<Gap>,
 }
@@ -83,6 +85,7 @@ impl<'a> BackupReader<'a> {
             used: BTreeSet::new(),
             known: BTreeSet::new(),
             unrecorded: BTreeSet::new(),
+            key_counts: BTreeMap::new(),
             gaps: Vec::new(),
         })
     }

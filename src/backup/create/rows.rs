@@ -3,9 +3,12 @@
 //! Promises: the rows come from one whole stream of one replica. After a stream has broken off, the group
 //! is read again from its beginning, first at another replica.
 
-use tetrarch_model::rows::LEASE;
+use std::collections::BTreeMap;
+
+use tetrarch_model::rows::{LEASE, split_data_key};
 use tetrarch_runtime::causes;
 use tetrarch_storage::checkpoint::{RowPart, RowReader, RowTotals};
+use tetrarch_wire::NamespaceView;
 
 use super::chunker::Chunker;
 use super::download::Download;
@@ -55,6 +58,22 @@ impl BackupReader<'_> {
         }
     }
 
+    /// Returns the number of stored keys of these namespaces. The groups also have rows of others: of those that
+    /// are being restored, deleted or switched.
+    pub(super) fn keys_of(&self, namespaces: &[NamespaceView]) -> u64 {
+        let of_group = |counts: &BTreeMap<u64, u64>| -> u64 {
+            namespaces.iter().filter_map(|namespace| counts.get(&namespace.id)).sum()
+        };
+        self.key_counts.values().map(of_group).sum()
+    }
+
+    /// Counts a stored row of a group.
+    fn count(&mut self, group: u64, row_key: &[u8]) {
+        if let Some((namespace, _)) = split_data_key(row_key) {
+            *self.key_counts.entry(group).or_default().entry(namespace.0).or_default() += 1;
+        }
+    }
+
     /// Stores the rows of one stream.
     async fn store_rows(
         &mut self,
@@ -64,6 +83,7 @@ impl BackupReader<'_> {
         let what = format!("group {group}");
         let lost = |source| BackupError::Rows { group, source };
         let mut reader = RowReader::default();
+        self.key_counts.remove(&group);
         let mut stored = GroupRows {
             group,
             applied: 0,
@@ -97,6 +117,7 @@ impl BackupReader<'_> {
                                 continue;
                             }
                             kept.add(&key, &value);
+                            self.count(group, &key);
                             if let Some(chunk) = keys.add(&key, &value) {
                                 stored.keys.push(download.during(self.store(chunk)).await?);
                             }

@@ -6,7 +6,7 @@ use comfy_table::Table;
 use indicatif::HumanBytes;
 use serde_json::json;
 
-use super::{StoredArgs, existing, failed, rows, summary};
+use super::{Contents, StoredArgs, existing, failed, summary};
 use crate::{CommandError, print};
 use tetrarch_backup::{Manifest, Repository};
 use tetrarch_runtime::{Env, causes};
@@ -35,7 +35,7 @@ pub(super) async fn run(
     }
     let mut table = Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
-    table.set_header(["BACKUP", "NAMESPACES", "KEYS AND LEASES", "SIZE", "MOMENTS", "CLUSTER"]);
+    table.set_header(["BACKUP", "NAMESPACES", "CONTENTS", "SIZE", "MOMENTS", "CLUSTER"]);
     for (id, backup) in &backups {
         let Ok(backup) = backup else {
             table.add_row([id.as_str(), "damaged"]);
@@ -45,7 +45,8 @@ pub(super) async fn run(
         let namespaces = backup.namespaces.len().to_string();
         let moments = moments(&repository, backup).await?;
         let cluster = backup.cluster.clone().unwrap_or_else(|| "unknown".to_owned());
-        table.add_row([id.clone(), namespaces, rows(backup).to_string(), size, moments, cluster]);
+        let contents = Contents::of_backup(backup).to_string();
+        table.add_row([id.clone(), namespaces, contents, size, moments, cluster]);
     }
     print::lines(table);
     for warning in backups.iter().flat_map(|(_, backup)| backup).flat_map(Manifest::warnings) {

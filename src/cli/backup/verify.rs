@@ -6,7 +6,7 @@
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{Progress, StoredArgs, existing, failed, warn_about};
+use super::{Contents, Progress, StoredArgs, existing, failed, warn_about};
 use crate::{CommandError, print};
 use tetrarch_backup::{BackupError, ChoiceError, Counts, Repository, Selection, Wanted};
 use tetrarch_runtime::{Env, causes};
@@ -27,6 +27,7 @@ struct Verified {
     id: String,
     cluster: Option<String>,
     read: Counts,
+    contents: Contents,
     /// What it is known to lack.
     warnings: Vec<String>,
 }
@@ -51,13 +52,16 @@ pub(super) async fn run(args: VerifyArgs, env: &Env) -> Result<(), CommandError>
         Err(error) => return Err(failed(error)),
     };
     if !stored.json {
-        for Verified { id, cluster, read, .. } in &whole {
+        for Verified { id, cluster, contents, .. } in &whole {
             let cluster = cluster.as_ref().filter(|_| is_shared);
             let cluster = cluster.map(|id| format!(", of the cluster {id}")).unwrap_or_default();
-            print::line(format!("{id} is whole: {} keys{cluster}", read.keys));
+            print::line(format!("{id} is whole: {contents}{cluster}"));
         }
     } else if let Some(newest) = whole.first() {
-        let entry = |one: &Verified| json!({ "id": one.id, "cluster": one.cluster, "verified": one.read, "warnings": one.warnings });
+        let entry = |one: &Verified| {
+            json!({ "id": one.id, "cluster": one.cluster, "verified": one.read,
+                "contents": one.contents, "warnings": one.warnings })
+        };
         let backups: Vec<Value> = whole.iter().map(entry).collect();
         print::json(&json!({ "id": newest.id, "verified": newest.read, "backups": backups }));
     }
@@ -77,10 +81,12 @@ async fn verify(
         let on_progress = |bytes, what: &str| progress.set(bytes, what);
         let read = tetrarch_backup::verify(repository, backup, &on_progress).await;
         progress.end();
+        let read = read?;
         whole.push(Verified {
             id: backup.id.clone(),
             cluster: backup.cluster.clone(),
-            read: read?,
+            read,
+            contents: Contents::of_verified(backup, read.keys),
             warnings: backup.warnings(),
         });
     }

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use crate::backup::Contents;
 use tetrarch_backup::{Choice, Counts, NamespaceSource, Restored, time_text};
 
 /// Returns the result as JSON.
@@ -19,6 +20,7 @@ pub(super) fn json(choice: &Choice, restored: &Restored) -> Value {
         "continued": restored.continued, "clients_kept_out": restored.is_protected,
         "cluster": choice.lead().cluster, "sources": sources,
         "one_moment": choice.is_one_moment(), "warnings": choice.warnings,
+        "contents": Contents::of_restore(&choice.parts(), restored.counts.keys),
     })
 }
 
@@ -36,8 +38,9 @@ pub(super) fn text(choice: &Choice, restored: &Restored) -> String {
         _ => String::new(),
     };
     let Counts { namespaces, keys, changes, .. } = restored.counts;
+    let contents = Contents::of_restore(&choice.parts(), keys);
     let mut lines =
-        vec![format!("{namespaces} namespaces restored{state}: {keys} keys, {changes} changes")];
+        vec![format!("{namespaces} namespaces restored{state}: {contents}, {changes} changes")];
     lines.extend(sources.iter().map(line));
     if sources.iter().any(|source| !source.is_eventual) {
         lines.push(match choice.is_one_moment() {
