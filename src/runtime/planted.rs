@@ -95,6 +95,15 @@ pub enum Bug {
     LearnerCounted,
     /// A node deletes its replica when a move is planned instead of when it is done.
     ReplicaDroppedEarly,
+    /// A voter that suspects its leader takes over without asking the other voters.
+    TakeoverWithoutPoll,
+    /// The voter with the shortest log campaigns in a takeover.
+    ShorterLogCampaigns,
+    /// A forwarded request goes on waiting for its node although another leader is known.
+    ForwardNeverReleased,
+    /// The age of a commit report counts from the last answer of a quorum to the leader, and not
+    /// from the start of a check of its leadership.
+    AgeTrustsLeaderLease,
 }
 
 #[cfg(not(feature = "planted-bugs"))]
@@ -151,7 +160,7 @@ mod switches {
 
     const SETTING: &str = "TETRARCH_PLANTED_BUG";
 
-    const NAMES: [(&str, Bug); 40] = [
+    const NAMES: [(&str, Bug); 44] = [
         ("stale-read", Bug::StaleRead),
         ("read-index-without-quorum", Bug::ReadIndexWithoutQuorum),
         ("lease-read-ungated", Bug::LeaseReadUngated),
@@ -192,6 +201,10 @@ mod switches {
         ("voter-forgotten", Bug::VoterForgotten),
         ("learner-counted", Bug::LearnerCounted),
         ("replica-dropped-early", Bug::ReplicaDroppedEarly),
+        ("takeover-without-poll", Bug::TakeoverWithoutPoll),
+        ("shorter-log-campaigns", Bug::ShorterLogCampaigns),
+        ("forward-never-released", Bug::ForwardNeverReleased),
+        ("age-trusts-leader-lease", Bug::AgeTrustsLeaderLease),
     ];
 
     type Chosen = Result<Vec<(&'static str, Bug)>, String>;
