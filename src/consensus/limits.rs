@@ -219,6 +219,13 @@ pub const COMMIT_REPORTS_INTERVAL: Duration = Duration::from_millis(500);
 /// reports. A leader that a quorum confirmed before the oldest reading sends no new reports.
 pub const CLOCK_READINGS_MAX: usize = 64;
 
+/// The age up to which the confirmation of a leader serves further commit reports. It bounds the
+/// number of leadership checks, however many nodes ask.
+pub const CONFIRMATION_REUSE_MAX: Duration = Duration::from_millis(100);
+
+/// How long commit reports wait for new confirmations of their leaders before they use older ones.
+pub const CONFIRMATION_WAIT_MAX: Duration = Duration::from_millis(250);
+
 /// Commit reports kept for a replica that has not reached them.
 pub const COMMIT_REPORTS_KEPT_MAX: usize = 16;
 

@@ -32,6 +32,8 @@ pub struct ConsensusMetrics {
     pub leader_changes: Counter,
     /// Leaderships transferred to the preferred node.
     pub hand_overs: Counter,
+    /// Elections that this node began because a quorum had lost the leader.
+    pub takeovers: Counter,
     /// 1 while this node leads no group because its disk is in trouble.
     pub disk_in_trouble: Gauge,
     /// Checkpoints sent to followers.
@@ -83,6 +85,11 @@ impl ConsensusMetrics {
             hand_overs: r.add(
                 "hand_overs",
                 "Leaderships transferred to the preferred node",
+                Counter::default(),
+            ),
+            takeovers: r.add(
+                "takeovers",
+                "Elections that this node began because a quorum had lost the leader",
                 Counter::default(),
             ),
             disk_in_trouble: r.add(

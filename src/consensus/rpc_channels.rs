@@ -42,6 +42,8 @@ pub const MEMBER_LIST: Channel = Channel(20);
 pub const WRITE_HOLD: Channel = Channel(21);
 /// The catalog format that a founding member knew; see `membership::founding_format`.
 pub const FOUNDING_FORMAT: Channel = Channel(23);
+/// A poll of the voters of groups whose leader may be lost; see `takeover`.
+pub const TAKEOVER: Channel = Channel(25);
 /// A client's request, forwarded to the leader (of the service).
 pub const FORWARD: Channel = Channel(16);
 /// A node's own view of the cluster (of the service).
