@@ -8,15 +8,17 @@
 //! timer. Relies on `send_queue` for the results of calls, and on `streams` for the windows.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::frame::{Frame, FrameReader, Kind, ReadHalf, WriteHalf};
+use super::round_trip::{RoundTrips, UNTIMED};
 use super::send_queue::{NotQueued, SendQueues};
 use super::serve::RequestServer;
 use super::streams::{NotOpened, Streams};
@@ -28,6 +30,9 @@ use tetrarch_runtime::{Env, Moment};
 /// Payloads of at least this length are written from where they are instead of being copied.
 const COPY_BYTES_MAX: usize = 32 * 1024;
 
+/// The id of the `Pong` with which a node announces that it stops.
+const STOPS: u64 = u64::MAX;
+
 /// One end of a connection.
 #[derive(Debug)]
 pub(super) struct Connection {
@@ -37,6 +42,12 @@ pub(super) struct Connection {
     pub(super) streams: Streams,
     pub(super) metrics: PeerMetrics,
     pub(super) since: Moment,
+    /// Grows with every write.
+    pub(super) writes: Arc<AtomicU64>,
+    round_trips: Mutex<RoundTrips>,
+    /// Whether a ping was sent since the last tick of the keepalive.
+    has_pinged: AtomicBool,
+    peer_stops: AtomicBool,
     silence: Duration,
     ping_every: Duration,
     close: CancellationToken,
@@ -56,6 +67,10 @@ impl Connection {
             since: env.clock.now(),
             env,
             metrics,
+            writes: Arc::default(),
+            round_trips: Mutex::default(),
+            has_pinged: AtomicBool::new(false),
+            peer_stops: AtomicBool::new(false),
             silence: options.silence_max,
             ping_every: options.ping_every,
             close: CancellationToken::new(),
@@ -76,7 +91,9 @@ impl Connection {
         server: Option<RequestServer>,
     ) -> String {
         let sends_pings = server.is_none();
-        let reads = reader.reads();
+        let (reads, seen) = (reader.reads(), Mutex::default());
+        let keep_alive =
+            || if sends_pings { self.ping_if_due() } else { self.pong_if_due(&reads, &seen) };
         // When the node stops, this future is dropped at any await.
         let _ends = ConnectionCloser(self);
         let reason = tokio::select! {
@@ -85,7 +102,7 @@ impl Connection {
             () = self.env.tasks.stopping() => "the node stops".to_owned(),
             reason = self.read(reader, server) => reason,
             reason = self.write(writer) => reason,
-            () = silence(&reads, self.ping_every, self.silence, || self.ping(sends_pings)) => {
+            () = silence(&reads, self.ping_every, self.silence, keep_alive) => {
                 silence_reason(self.silence)
             }
         };
@@ -128,7 +145,10 @@ impl Connection {
             (Kind::StreamCredit, _) => self.streams.credit(frame.id, frame.arg)?,
             (Kind::StreamEnd, _) => self.streams.end(frame.id),
             (Kind::StreamStop, _) => self.streams.stop(frame.id),
-            (Kind::Pong, None) => {}
+            (Kind::Pong, None) if frame.id == STOPS => {
+                self.peer_stops.store(true, Ordering::Relaxed);
+            }
+            (Kind::Pong, None) => self.round_trips.lock().pong(frame.id, self.env.clock.now()),
             (_, Some(server)) => return server.serve(self, frame).await,
             (kind, None) => {
                 return Err(format!("the peer sent {kind:?}, but only replies are expected"));
@@ -144,6 +164,7 @@ impl Connection {
             if let Err(error) = self.write_batch(&mut writer, &mut batch, &mut out).await {
                 return format!("write failed: {error}");
             }
+            self.writes.fetch_add(1, Ordering::Relaxed);
             // Lets other ready tasks run first, which may add to the next batch. Under load this
             // saves most writes, and an idle connection loses nothing.
             tokio::task::yield_now().await;
@@ -176,10 +197,43 @@ impl Connection {
         writer.flush().await
     }
 
-    fn ping(&self, sends_pings: bool) {
-        if sends_pings {
-            self.queues.push_unbounded(Frame::bare(Kind::Ping, Priority::Control, 0));
+    /// Sends a ping, from the end that made the connection.
+    pub(super) fn ping(&self) {
+        self.has_pinged.store(true, Ordering::Relaxed);
+        let id = self.round_trips.lock().ping(self.env.clock.now());
+        self.queues.push_unbounded(Frame::bare(Kind::Ping, Priority::Control, id));
+    }
+
+    fn ping_if_due(&self) {
+        if !self.has_pinged.load(Ordering::Relaxed) {
+            self.ping();
         }
+        self.has_pinged.store(false, Ordering::Relaxed);
+    }
+
+    /// Sends a `Pong` if bytes have arrived and none were sent since the reads and writes in `seen`: the
+    /// pings of the peer wait behind its data.
+    fn pong_if_due(&self, reads: &AtomicU64, seen: &Mutex<(u64, u64)>) {
+        let now = (reads.load(Ordering::Relaxed), self.writes.load(Ordering::Relaxed));
+        let before = std::mem::replace(&mut *seen.lock(), now);
+        if now.0 != before.0 && now.1 == before.1 && self.queues.queued_bytes() == 0 {
+            self.queues.push_unbounded(Frame::bare(Kind::Pong, Priority::Control, UNTIMED));
+        }
+    }
+
+    /// Returns the median round-trip time of the latest pings.
+    pub(super) fn round_trip(&self) -> Option<Duration> {
+        self.round_trips.lock().median()
+    }
+
+    /// Tells the peer that this node stops, from the end that accepted the connection.
+    pub(super) fn announce_stop(&self) {
+        self.queues.push_unbounded(Frame::bare(Kind::Pong, Priority::Control, STOPS));
+    }
+
+    /// Returns whether the peer has announced that it stops.
+    pub(super) fn peer_stops(&self) -> bool {
+        self.peer_stops.load(Ordering::Relaxed)
     }
 
     /// Sends a request and waits for the reply.

@@ -241,6 +241,18 @@ pub(super) async fn connect(
     options: &PeerOptions,
     renews: Option<CertificateEnd>,
 ) -> Result<UpgradedConnection, ConnectError> {
+    Ok(connect_to_process(env, policy, to, kind, options, renews).await?.0)
+}
+
+/// Connects like [`connect`]; also returns the id of the process that has answered.
+pub(super) async fn connect_to_process(
+    env: &Env,
+    policy: &Arc<dyn HandshakePolicy>,
+    to: NodeId,
+    kind: ConnectionKind,
+    options: &PeerOptions,
+    renews: Option<CertificateEnd>,
+) -> Result<(UpgradedConnection, u64), ConnectError> {
     if let Some(faults) = &options.faults {
         faults.whole(to).await;
     }
@@ -270,7 +282,7 @@ pub(super) async fn connect(
         return Err(ConnectError::NotAdmitted(rejection));
     }
     options.dialer.record_handshake(to, position);
-    Ok(upgraded)
+    Ok((upgraded, theirs.process_id))
 }
 
 /// Does the handshake on a connection that another node made. The caller limits the time.

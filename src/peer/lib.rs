@@ -22,6 +22,7 @@
 mod bulk;
 mod connection;
 mod dial;
+mod failure_detector;
 mod fault_injection;
 pub mod frame;
 pub mod handshake;
@@ -32,11 +33,13 @@ pub mod metrics;
 mod options;
 mod pool;
 mod renewal;
+mod round_trip;
 mod secret;
 mod security;
 mod send_queue;
 mod serve;
 mod streams;
+mod suspicion;
 
 #[cfg(test)]
 mod tests;
@@ -50,7 +53,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use tetrarch_model::NodeId;
 use tetrarch_runtime::Moment;
@@ -66,6 +69,7 @@ pub use options::PeerOptions;
 pub use pool::TcpPeerPool;
 pub use secret::{ClusterSecret, SecretError};
 pub use security::PeerSecurity;
+pub use suspicion::{Suspects, Suspicion};
 
 /// The part of the receiving node to which a message is addressed. The modules above assign the
 /// numbers.
@@ -164,8 +168,8 @@ pub trait Transport: Send + Sync + Debug {
     /// Sends a request and waits for its reply, for at most `timeout`.
     ///
     /// The peer stops working on the request after the same time. While the first connection to the
-    /// node is being made, the call waits for it, for at most `PEER_CONNECT_WAIT_MAX`. Otherwise it
-    /// fails at once if there is no connection.
+    /// node is being made, the call waits for it, for at most `PEER_CONNECT_WAIT_MAX`, unless
+    /// the node is suspected. Otherwise it fails at once if there is no connection.
     async fn call(
         &self,
         to: NodeId,
@@ -208,6 +212,21 @@ pub trait Transport: Send + Sync + Debug {
     fn lost_since(&self, _to: NodeId) -> Option<Moment> {
         None
     }
+
+    /// Returns a receiver of the nodes that seem to have failed. A suspicion may be wrong.
+    fn suspects(&self) -> watch::Receiver<Suspects> {
+        suspicion::nobody()
+    }
+
+    /// Returns why a node seems to have failed; `None` if it does not.
+    fn suspicion(&self, node: NodeId) -> Option<Suspicion> {
+        self.suspects().borrow().get(&node).copied()
+    }
+
+    /// Returns the round-trip time to a node, as the median of the latest pings; `None` before the first.
+    fn round_trip(&self, _to: NodeId) -> Option<Duration> {
+        None
+    }
 }
 
 /// A node's own transport: the node sets which nodes exist, and how to handle their messages.
@@ -227,6 +246,9 @@ pub trait PeerPool: Transport {
     /// Closes the connections with a node in both directions, so that the next handshake checks it
     /// again.
     fn disconnect(&self, node: NodeId);
+
+    /// Tells the connected nodes that this one is about to stop, so that they report no failure.
+    fn announce_stop(&self) {}
 }
 
 /// Handles messages from other nodes.

@@ -41,6 +41,31 @@ pub const PEER_PING_EVERY: Duration = Duration::from_millis(500);
 /// answered.
 pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(3);
 
+/// Pings whose median is the round-trip time of a connection.
+pub const PEER_ROUND_TRIP_SAMPLES: usize = 5;
+
+/// Interval at which a node looks for bytes from each other one.
+pub const SUSPICION_TICK: Duration = Duration::from_millis(50);
+
+/// Time without any byte from a node after which it is suspected, unless the heartbeat is set longer.
+pub const SUSPICION_SILENCE: Duration = Duration::from_millis(700);
+
+/// Time without any byte from or to a node after which it is pinged. It determines the cost of an idle
+/// cluster: about four pings a second for each pair of nodes.
+pub const SUSPICION_PING_AFTER: Duration = Duration::from_millis(200);
+
+/// Interval of the pings to a node that does not answer.
+pub const SUSPICION_PING_EVERY: Duration = Duration::from_millis(100);
+
+/// Round trips that are added to [`SUSPICION_SILENCE`]: enough to replace a broken connection.
+pub const SUSPICION_ROUND_TRIPS: u32 = 4;
+
+/// Longest round trip that counts for the limit of silence.
+pub const SUSPICION_ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+
+/// Time for which the limit of silence is doubled after a false suspicion.
+pub const SUSPICION_DOUBLED_FOR: Duration = Duration::from_secs(60);
+
 /// Time limit for connecting: TCP, HTTP upgrade and handshake together.
 pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 

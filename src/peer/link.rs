@@ -1,6 +1,7 @@
 //! The connection from this node to another one: made on first use, and again when it breaks.
 //!
-//! Promises: at most one attempt to connect runs at a time. Pauses between attempts grow from
+//! Promises: at most one attempt to connect runs at a time. The first one after a connection has ended
+//! starts at once, since its result tells whether the node is dead. Pauses between attempts grow from
 //! `PEER_BACKOFF_MIN` to `PEER_BACKOFF_MAX` with jitter, so that nodes that lost the same peer do
 //! not all return at once. Attempts continue as long as the node's address is known. Relies on
 //! `handshake` to connect, on `connection` to transfer frames, and on `renewal` for new certificates.
@@ -12,7 +13,9 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::connection::Connection;
-use super::handshake::{self, ConnectError, ConnectionKind};
+use super::failure_detector::FailureDetector;
+use super::handshake::{self, ConnectError, ConnectionKind, UpgradedConnection};
+use super::suspicion::Observations;
 use super::{HandshakePolicy, PeerError, PeerMetrics, PeerOptions, renewal};
 use crate::limits::{
     PEER_BACKOFF_MAX, PEER_BACKOFF_MIN, PEER_CONNECT_TIMEOUT, PEER_CONNECT_WAIT_MAX,
@@ -58,6 +61,7 @@ pub(super) struct Shared {
     pub(super) policy: Arc<dyn HandshakePolicy>,
     pub(super) metrics: PeerMetrics,
     pub(super) options: PeerOptions,
+    pub(super) detector: Arc<FailureDetector>,
 }
 
 /// The connection from this node to another one.
@@ -103,12 +107,13 @@ impl PeerLink {
             idle
         });
         if started {
+            self.shared.detector.observe(self.node, &self.shared.env.tasks);
             let link = Arc::clone(self);
             self.shared.env.tasks.spawn("peer-link", async move { link.keep_connected().await });
         }
     }
 
-    /// Returns the connection; waits a moment if it is being made.
+    /// Returns the connection; waits a moment if it is being made, unless the node is suspected.
     pub(super) async fn connection(
         self: &Arc<Self>,
         timeout: Duration,
@@ -121,9 +126,9 @@ impl PeerLink {
         // `wait_for` returns a read lock, which would deadlock with the next writer if it were
         // held.
         let settled = async { drop(status.wait_for(|s| s.phase != Phase::Connecting).await) };
+        let is_suspected = self.shared.detector.suspicion(self.node).is_some();
         let wait_max = timeout.min(PEER_CONNECT_WAIT_MAX);
-        let waited = tokio::time::timeout(wait_max, settled).await;
-        if waited.is_err() {
+        if !is_suspected && tokio::time::timeout(wait_max, settled).await.is_err() {
             return Err(PeerError::not_sent("the connection is not established yet"));
         }
         self.current().ok_or_else(|| {
@@ -141,18 +146,32 @@ impl PeerLink {
 
     async fn keep_connected(self: &Arc<Self>) {
         let mut backoff = Backoff::new(PEER_BACKOFF_MIN, PEER_BACKOFF_MAX);
+        let Shared { env, detector, .. } = &*self.shared;
         loop {
             self.status.send_modify(|s| s.phase = Phase::Connecting);
+            let began = env.clock.now();
             let error = match self.attempt().await {
                 Ok(reason) => {
                     backoff.reset();
+                    // A peer that closes every connection at once is not dialled without a pause.
+                    if env.clock.now().since(began) >= PEER_BACKOFF_MIN {
+                        self.down(Phase::Connecting, reason);
+                        continue;
+                    }
                     reason
                 }
                 Err(ConnectError::NoAddress) => {
+                    detector.ignore(self.node);
                     self.down(Phase::Idle, ConnectError::NoAddress.to_string());
                     return;
                 }
                 Err(error) => {
+                    match error {
+                        ConnectError::TimedOut => {
+                            detector.record(self.node, Observations::timed_out);
+                        }
+                        _ => detector.record(self.node, Observations::refused),
+                    }
                     let text = error.to_string();
                     // Logged once, and again when the reason changes.
                     let is_new = self.status.borrow().last_error.as_ref() != Some(&text);
@@ -172,12 +191,18 @@ impl PeerLink {
     /// Connects and transfers frames until the connection ends; returns the reason.
     async fn attempt(self: &Arc<Self>) -> Result<String, ConnectError> {
         let Shared { env, policy, options, .. } = &*self.shared;
-        let connect =
-            handshake::connect(env, policy, self.node, ConnectionKind::Frames, options, None);
-        let upgraded = tokio::time::timeout(PEER_CONNECT_TIMEOUT, connect)
+        let connect = handshake::connect_to_process(
+            env,
+            policy,
+            self.node,
+            ConnectionKind::Frames,
+            options,
+            None,
+        );
+        let (upgraded, process) = tokio::time::timeout(PEER_CONNECT_TIMEOUT, connect)
             .await
             .unwrap_or(Err(ConnectError::TimedOut))?;
-        let (mut connection, mut end) = (self.up(), upgraded.end);
+        let (mut connection, mut end) = (self.up(&upgraded, Some(process)), upgraded.end);
         tracing::info!(peer = %self.node, "connected to a peer");
         let run = |connection: &Arc<Connection>, upgraded| {
             Box::pin(renewal::run_until_end(Arc::clone(connection), upgraded, None))
@@ -190,17 +215,20 @@ impl PeerLink {
                 reason = &mut running => return Ok(reason),
             };
             env.tasks.spawn("peer-drain", renewal::drain(connection, running));
-            (connection, end) = (self.up(), renewed.end);
+            (connection, end) = (self.up(&renewed, None), renewed.end);
             running = run(&connection, renewed);
             tracing::info!(peer = %self.node, "connected to a peer with renewed certificates");
         }
     }
 
     /// Creates the connection that calls use from now on.
-    fn up(&self) -> Arc<Connection> {
-        let Shared { env, metrics, options, .. } = &*self.shared;
+    fn up(&self, upgraded: &UpgradedConnection, process: Option<u64>) -> Arc<Connection> {
+        let Shared { env, metrics, options, detector, .. } = &*self.shared;
         let connection = Connection::new(self.node, env.clone(), options, metrics.clone());
         *self.current.write() = Some(Arc::clone(&connection));
+        // Measures the round trip before anything else is sent.
+        connection.ping();
+        detector.connected(&connection, upgraded.reader.reads(), process);
         metrics.set_connected(self.node, true);
         metrics.count_connection(self.node);
         self.status.send_modify(|s| {
@@ -214,9 +242,11 @@ impl PeerLink {
     }
 
     fn down(&self, phase: Phase, error: String) {
-        let was_up = self.current.write().take().is_some();
+        let ended = self.current.write().take();
+        let was_up = ended.is_some();
         let now = self.shared.env.clock.now();
-        if was_up {
+        if let Some(ended) = ended {
+            self.shared.detector.record(self.node, |seen| seen.disconnected(ended.peer_stops()));
             self.shared.metrics.set_connected(self.node, false);
             tracing::warn!(peer = %self.node, error, "connection to a peer ended");
         } else {

@@ -15,6 +15,7 @@
 
 mod link;
 mod pool;
+mod suspects;
 mod transport;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,6 +92,7 @@ struct Inner {
     delay: (Duration, Duration),
     slow: BTreeMap<(NodeId, NodeId), (Duration, Duration)>,
     lost_per_million: u64,
+    suspicions: suspects::Suspicions,
 }
 
 /// The outcome of sending a message.
@@ -130,13 +132,20 @@ impl MemoryNetwork {
         let node = policy.hello().node;
         self.detach(node);
         self.inner.lock().members.insert(node, MemoryNode { handler, policy, env: env.clone() });
-        MemoryTransport::new(self.clone(), node, env)
+        self.inner.lock().suspicions.gone.remove(&node);
+        let transport = MemoryTransport::new(self.clone(), node, env);
+        self.update_suspects();
+        transport
     }
 
     /// Removes a node: its connections break at once.
     pub fn detach(&self, node: NodeId) {
-        self.inner.lock().members.remove(&node);
+        let left = self.inner.lock().members.remove(&node);
         self.break_all(|(from, to)| from == node || to == node);
+        if left.is_some() {
+            self.inner.lock().suspicions.gone.insert(node);
+            self.update_suspects();
+        }
     }
 
     /// Cuts the link from one node to another. The opposite direction works until the nodes notice
@@ -146,12 +155,14 @@ impl MemoryNetwork {
         for pair in [(from, to), (to, from)] {
             self.break_after_silence(pair);
         }
+        self.update_suspects();
     }
 
     /// Undoes [`Self::cut`].
     pub fn heal(&self, from: NodeId, to: NodeId) {
         self.inner.lock().cut.remove(&(from, to));
         self.healed.notify_waiters();
+        self.update_suspects();
     }
 
     /// Removes all cuts, slow links and losses.
@@ -162,6 +173,7 @@ impl MemoryNetwork {
         inner.lost_per_million = 0;
         drop(inner);
         self.healed.notify_waiters();
+        self.update_suspects();
     }
 
     /// Sets the range of delays in one direction; `None` restores the default.

@@ -8,7 +8,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-use super::Priority;
+use super::{Priority, Suspicion};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
 
@@ -23,12 +23,20 @@ struct QueueLabels {
     lane: &'static str,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct SuspicionLabels {
+    peer: u64,
+    reason: &'static str,
+}
+
 /// Metrics of all connections of a node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct PeerMetrics {
     connected: Family<PeerLabel, Gauge>,
     queue_bytes: Family<QueueLabels, Gauge>,
     reconnects: Family<PeerLabel, Counter>,
+    suspected: Family<PeerLabel, Gauge>,
+    suspicions: Family<SuspicionLabels, Counter>,
     /// Frames written to all peers.
     pub(super) frames_sent: Counter,
     /// Frames read from all peers.
@@ -60,6 +68,16 @@ impl PeerMetrics {
                     Family::default(),
                 ),
                 reconnects: r.add("reconnects", "Connections made to the peer", Family::default()),
+                suspected: r.add(
+                    "suspected",
+                    "1 while the peer seems to be down",
+                    Family::default(),
+                ),
+                suspicions: r.add(
+                    "suspicions",
+                    "Times that the peer was found dead or silent",
+                    Family::default(),
+                ),
                 frames_sent: r.add("frames_sent", "Frames written", Counter::default()),
                 frames_received: r.add("frames_received", "Frames read", Counter::default()),
                 bytes_sent: r.add("bytes_sent", "Bytes written", Counter::default()),
@@ -85,6 +103,15 @@ impl PeerMetrics {
 
     pub(super) fn count_connection(&self, peer: NodeId) {
         self.reconnects.get_or_create(&PeerLabel { peer: peer.0 }).inc();
+    }
+
+    pub(super) fn set_suspected(&self, peer: NodeId, suspected: bool) {
+        self.suspected.get_or_create(&PeerLabel { peer: peer.0 }).set(i64::from(suspected));
+    }
+
+    pub(super) fn count_suspicion(&self, peer: NodeId, suspicion: Suspicion) {
+        let labels = SuspicionLabels { peer: peer.0, reason: suspicion.name() };
+        self.suspicions.get_or_create(&labels).inc();
     }
 
     /// Returns the gauges of one peer's queues, both directions together.

@@ -8,7 +8,7 @@ use super::send_queue::SendQueueLimits;
 use super::{Dialer, NetworkFaults, PeerSecurity};
 use crate::limits::{
     PEER_CALLS_RUNNING_MAX, PEER_PING_EVERY, PEER_QUEUE_BYTES_MAX, PEER_QUEUE_FRAMES_MAX,
-    PEER_SILENCE_MAX,
+    PEER_SILENCE_MAX, SUSPICION_SILENCE,
 };
 
 /// Settings and limits of the connections; tests use lower limits. The defaults are those of
@@ -25,6 +25,8 @@ pub struct PeerOptions {
     pub ping_every: Duration,
     /// Time without any received byte after which a connection is considered dead.
     pub silence_max: Duration,
+    /// Time without any byte from a node after which it is suspected, apart from its round trips.
+    pub suspicion_silence: Duration,
     /// The local address from which this node connects to others; `None` leaves the choice to the
     /// system.
     pub source: Option<IpAddr>,
@@ -44,6 +46,7 @@ impl Default for PeerOptions {
             calls_running: PEER_CALLS_RUNNING_MAX,
             ping_every: PEER_PING_EVERY,
             silence_max: PEER_SILENCE_MAX,
+            suspicion_silence: SUSPICION_SILENCE,
             source: None,
             dialer: Arc::default(),
             security: PeerSecurity::default(),

@@ -20,6 +20,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::connection::Connection;
+use super::failure_detector::FailureDetector;
 use super::handshake::{
     self, ConnectError, ConnectionKind, PURPOSE, RENEWS, UPGRADE, UpgradedConnection,
 };
@@ -28,7 +29,7 @@ use super::security::{PeerIdentity, PeerRecognizer};
 use super::serve::RequestServer;
 use super::{
     Channel, HandshakePolicy, LinkStatus, PeerError, PeerMetrics, PeerOptions, PeerPool,
-    PeerRequestHandler, PeerStream, Priority, Transport, bulk, renewal,
+    PeerRequestHandler, PeerStream, Priority, Suspects, Suspicion, Transport, bulk, renewal,
 };
 use crate::limits::{PEER_BULK_RECEIVES_MAX, PEER_CONNECT_TIMEOUT, PEER_HANDSHAKES_MAX};
 use tetrarch_model::NodeId;
@@ -100,9 +101,10 @@ impl TcpPeerPool {
         metrics: PeerMetrics,
         options: PeerOptions,
     ) -> Self {
+        let detector = FailureDetector::new(options.suspicion_silence, metrics.clone());
         Self {
             inner: Arc::new(Inner {
-                shared: Arc::new(Shared { env, policy, metrics, options }),
+                shared: Arc::new(Shared { env, policy, metrics, options, detector }),
                 handler: OnceLock::new(),
                 links: RwLock::default(),
                 served: Mutex::default(),
@@ -253,8 +255,11 @@ impl TcpPeerPool {
         handshake: OwnedSemaphorePermit,
     ) {
         drop(handshake);
-        let Shared { env, policy, metrics, options } = &*self.inner.shared;
+        let Shared { env, policy, metrics, options, detector } = &*self.inner.shared;
         if kind == ConnectionKind::Bulk {
+            if is_trusted {
+                detector.receives_bulk(node, upgraded.reader.reads());
+            }
             let permit = Arc::clone(&self.inner.bulk_receives).try_acquire_owned().ok();
             if permit.is_none() {
                 metrics.overloaded.inc();
@@ -295,6 +300,7 @@ impl TcpPeerPool {
             is_trusted.then(|| Arc::clone(policy)),
             options.calls_running,
         );
+        let _accepted = is_trusted.then(|| detector.accepted(&connection, upgraded.reader.reads()));
         let reason = renewal::run_until_end(Arc::clone(&connection), upgraded, Some(server)).await;
         tracing::info!(peer = %node, reason, "connection from a peer ended");
         let mut served = self.inner.served.lock();
@@ -387,6 +393,18 @@ impl Transport for TcpPeerPool {
     fn lost_since(&self, to: NodeId) -> Option<Moment> {
         self.inner.links.read().get(&to)?.status().lost_since
     }
+
+    fn suspects(&self) -> watch::Receiver<Suspects> {
+        self.inner.shared.detector.suspects().subscribe()
+    }
+
+    fn suspicion(&self, node: NodeId) -> Option<Suspicion> {
+        self.inner.shared.detector.suspicion(node)
+    }
+
+    fn round_trip(&self, to: NodeId) -> Option<Duration> {
+        self.inner.shared.detector.round_trip(to)
+    }
 }
 
 impl PeerPool for TcpPeerPool {
@@ -404,5 +422,9 @@ impl PeerPool for TcpPeerPool {
 
     fn disconnect(&self, node: NodeId) {
         Self::disconnect(self, node);
+    }
+
+    fn announce_stop(&self) {
+        self.inner.served.lock().values().for_each(|served| served.connection.announce_stop());
     }
 }

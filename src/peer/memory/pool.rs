@@ -12,11 +12,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
+use tokio::sync::watch;
 
 use super::{MemoryNetwork, MemoryTransport};
 use crate::{
     Channel, HandshakePolicy, PeerError, PeerPool, PeerRequestHandler, PeerStream, Priority,
-    Transport,
+    Suspects, Transport,
 };
 use tetrarch_model::NodeId;
 use tetrarch_runtime::{Env, Moment};
@@ -92,5 +93,13 @@ impl Transport for MemoryPeerPool {
 
     fn connected_since(&self, to: NodeId) -> Option<Moment> {
         self.transport.connected_since(to)
+    }
+
+    fn suspects(&self) -> watch::Receiver<Suspects> {
+        self.transport.suspects()
+    }
+
+    fn round_trip(&self, to: NodeId) -> Option<Duration> {
+        self.transport.round_trip(to)
     }
 }

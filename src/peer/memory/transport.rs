@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::link::carry;
@@ -20,7 +20,7 @@ use super::{MemoryConnection, MemoryNetwork, MemoryNode};
 use crate::limits::{
     PEER_BULK_ANSWER_MAX, PEER_BULK_QUEUE, PEER_FRAME_BYTES_MAX, PEER_STREAM_QUEUE,
 };
-use crate::{Channel, PeerError, PeerStream, Priority, Rejected, Transport};
+use crate::{Channel, PeerError, PeerStream, Priority, Rejected, Suspects, Transport};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::{Env, Moment};
 
@@ -30,11 +30,12 @@ pub struct MemoryTransport {
     network: MemoryNetwork,
     node: NodeId,
     env: Env,
+    suspects: watch::Receiver<Suspects>,
 }
 
 impl MemoryTransport {
-    pub(super) const fn new(network: MemoryNetwork, node: NodeId, env: Env) -> Self {
-        Self { network, node, env }
+    pub(super) fn new(network: MemoryNetwork, node: NodeId, env: Env) -> Self {
+        Self { suspects: network.suspects_of(node), network, node, env }
     }
 
     /// Returns the connection to a node. A node that was stopped sends nothing, even if a later run
@@ -180,6 +181,16 @@ impl Transport for MemoryTransport {
     /// Connects if that is possible, since no background task does it here.
     fn connected_since(&self, to: NodeId) -> Option<Moment> {
         Some(self.connect(to).ok()?.0.since)
+    }
+
+    fn suspects(&self) -> watch::Receiver<Suspects> {
+        let mut suspects = self.suspects.clone();
+        suspects.mark_unchanged();
+        suspects
+    }
+
+    fn round_trip(&self, to: NodeId) -> Option<Duration> {
+        self.network.round_trip(self.node, to)
     }
 }
 
