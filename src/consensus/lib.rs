@@ -21,7 +21,6 @@
 
 pub mod error;
 mod group_collector;
-pub mod instants;
 pub mod limits;
 pub mod maintenance;
 pub mod membership;

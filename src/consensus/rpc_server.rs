@@ -185,7 +185,7 @@ impl PeerRequestHandler for ConsensusRpcServer {
             COMMIT_REPORTS => {
                 let groups = self.groups()?;
                 groups.fitness().record_request(groups.env().clock.now(), from, &body);
-                Ok(commit_reports::answer(groups))
+                Ok(commit_reports::answer(groups).await)
             }
             BOOTSTRAP => self.bootstrap.receive(&body),
             FOUNDING_FORMAT => self.bootstrap.founding_format().answer(&body),

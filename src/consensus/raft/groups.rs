@@ -23,7 +23,6 @@ use super::state_machine::{CatalogSender, StateMachine};
 use super::status::GroupStatus;
 use super::types::Fatal;
 use crate::error::{ProposeError, ReadError};
-use crate::instants::Instants;
 use crate::limits::LEADER_CONFIRMED_LATELY;
 use crate::maintenance::lease_table::LeaseTable;
 use crate::membership::leader_balancer::fitness::Fitness;
@@ -34,6 +33,7 @@ use crate::membership::rollback_detector::RollbackDetector;
 use crate::metrics::ConsensusMetrics;
 use crate::quiesce::service::QuiesceService;
 use crate::reads::check_leader::LeadershipChecker;
+use crate::reads::confirmations::Confirmations;
 use crate::reads::newest_commits::NewestCommits;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
@@ -109,7 +109,7 @@ pub struct Groups {
     leadership_checker: OnceLock<Arc<LeadershipChecker>>,
     lease_notify: Arc<Notify>,
     quiesce: Option<Arc<QuiesceService>>,
-    instants: Instants,
+    pub(crate) confirmations: Confirmations,
     pub(crate) newest_commits: NewestCommits,
     fitness: Fitness,
     /// The newest epoch to which the replicas here correspond.
@@ -141,7 +141,7 @@ impl Groups {
             leases: RwLock::default(),
             leadership_checker: OnceLock::new(),
             lease_notify: Arc::default(),
-            instants: Instants::default(),
+            confirmations: Confirmations::default(),
             newest_commits: NewestCommits::default(),
             fitness: Fitness::default(),
             reconciled_epoch: AtomicU64::new(0),
@@ -235,11 +235,6 @@ impl Groups {
     /// The quiesce service; `None` if groups never quiesce.
     pub(crate) fn quiesce(&self) -> Option<&Arc<QuiesceService>> {
         self.quiesce.as_ref()
-    }
-
-    /// Converts openraft's instants into moments of the node's clock.
-    pub(crate) fn instants(&self) -> &Instants {
-        &self.instants
     }
 
     pub(crate) fn timing(&self) -> RaftTiming {

@@ -46,6 +46,8 @@ pub(crate) struct LeadershipClaim {
     pub(crate) group: GroupId,
     pub(crate) leader: LeaderId,
     pub(crate) membership: Arc<StoredMembership>,
+    /// Whether a read waits for the check, and not a commit report.
+    pub(crate) is_for_read: bool,
 }
 
 /// The result of a leadership check.
@@ -216,12 +218,12 @@ impl CheckTask {
         let mut reads = 0;
         let others = std::iter::from_fn(|| waiting.try_recv().ok());
         for (claim, answer) in first.into_iter().chain(others) {
-            reads += 1;
+            reads += u64::from(claim.is_for_read);
             let key = (claim.group, claim.leader);
             let check = round.entry(key).or_insert_with(|| PendingCheck::new(claim.clone()));
             check.join(claim, answer);
         }
-        self.metrics.barrier_rounds.inc();
+        self.metrics.barrier_rounds.inc_by(reads.min(1));
         self.metrics.barrier_reads.inc_by(reads);
         let mut requests: BTreeMap<NodeId, Vec<ClaimKey>> = BTreeMap::new();
         for (key, check) in &mut round {

@@ -2,6 +2,7 @@
 
 pub mod check_leader;
 pub mod commit_reports;
+pub(crate) mod confirmations;
 pub(crate) mod history;
 pub mod newest_commits;
 pub mod read_barrier;

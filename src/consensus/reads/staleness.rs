@@ -6,8 +6,8 @@
 //! could not have existed then. Once this replica has applied `c`, a read here is no older than
 //! `now - (t0 - a)`.
 //!
-//! Promises: the bound holds, with the exception in docs/decisions/reads.md; it assumes only that the
-//! clocks of two nodes run at the same rate. Relies on: `commit_reports`, which sends the requests.
+//! Promises: the bound holds; it assumes only that the clocks of two nodes run at the same rate.
+//! Relies on: `commit_reports`, which sends the requests, and `confirmations`.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -59,7 +59,8 @@ impl Group {
     pub async fn read_index(&self, deadline: Moment) -> Result<ReadIndex, ReadError> {
         self.reads.fetch_add(1, Ordering::Relaxed);
         loop {
-            if let Some(claim) = self.claim()
+            if !read_barrier::is_planted()
+                && let Some(claim) = self.claim()
                 && let Some(confirmed) = self.confirmed_index(claim, deadline).await?
             {
                 return Ok(confirmed);
@@ -77,9 +78,18 @@ impl Group {
         claim: LeadershipClaim,
         deadline: Moment,
     ) -> Result<Option<ReadIndex>, ReadError> {
-        // Both indexes are read before the peers are asked. If the peers confirm the leadership,
-        // every write acknowledged by now is applied by now, and a follower can have shown only
-        // entries whose commit index this leader has sent to it by now.
+        // The index is read before the peers are asked.
+        let index = self.unconfirmed_index()?;
+        let remaining = deadline.since(self.env.clock.now());
+        let check = tokio::time::timeout(remaining, self.leadership_checker.check(claim)).await;
+        let check = check.map_err(|_elapsed| ReadError::TimedOut)??;
+        Ok((check == LeadershipCheck::Confirmed).then_some(index))
+    }
+
+    /// Returns the index that a read must reflect if this replica leads: every write that it has
+    /// acknowledged is applied, and a follower can have shown only entries whose commit index it has
+    /// sent.
+    pub(crate) fn unconfirmed_index(&self) -> Result<ReadIndex, ReadError> {
         let applied = self.state.applied_index(self.id.0);
         let ignores_sent = planted::active(Bug::BarrierIgnoresTold);
         let sent_commit = if ignores_sent { 0 } else { self.sent_commit.index() };
@@ -87,14 +97,15 @@ impl Group {
         if self.closing.load(Ordering::Acquire) {
             return Err(ReadError::NotHere);
         }
-        let remaining = deadline.since(self.env.clock.now());
-        let check = tokio::time::timeout(remaining, self.leadership_checker.check(claim)).await;
-        match check.map_err(|_elapsed| ReadError::TimedOut)?? {
-            LeadershipCheck::Confirmed => {
-                Ok(Some(ReadIndex { index: applied.max(sent_commit), applied }))
-            }
-            LeadershipCheck::Unconfirmed => Ok(None),
-        }
+        Ok(ReadIndex { index: applied.max(sent_commit), applied })
+    }
+
+    /// Asks the peers to confirm the leadership for a commit report.
+    pub(crate) async fn check_for_report(
+        &self,
+        claim: LeadershipClaim,
+    ) -> Result<LeadershipCheck, ReadError> {
+        self.leadership_checker.check(LeadershipClaim { is_for_read: false, ..claim }).await
     }
 
     /// Waits until this replica has applied an index that is committed.
@@ -112,10 +123,7 @@ impl Group {
 
     /// Returns a claim to leadership if this replica believes that it leads and has applied an
     /// entry of its own term.
-    fn claim(&self) -> Option<LeadershipClaim> {
-        if read_barrier::is_planted() {
-            return None;
-        }
+    pub(crate) fn claim(&self) -> Option<LeadershipClaim> {
         let (leader, membership) = {
             let metrics = self.raft.server_metrics();
             let metrics = metrics.borrow_watched();
@@ -126,7 +134,7 @@ impl Group {
         };
         let applied = self.raft.data_metrics().borrow_watched().last_applied;
         let own = applied.is_some_and(|id| id.leader_id == leader);
-        let claim = LeadershipClaim { group: self.id, leader, membership };
+        let claim = LeadershipClaim { group: self.id, leader, membership, is_for_read: true };
         (own && self.vote_tracker.is_for(leader)).then_some(claim)
     }
 }

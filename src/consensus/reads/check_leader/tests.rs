@@ -33,7 +33,7 @@ fn claim(index: u64, configs: Vec<BTreeSet<u64>>) -> LeadershipClaim {
     let membership = Membership::new_with_defaults(configs, BTreeSet::from([9]));
     let at = LogId::new(leader, index);
     let membership = Arc::new(StoredMembership::new(Some(at), membership));
-    LeadershipClaim { group: GroupId(4), leader, membership }
+    LeadershipClaim { group: GroupId(4), leader, membership, is_for_read: true }
 }
 
 /// A transport to nodes that never answer.
