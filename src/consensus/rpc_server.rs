@@ -123,7 +123,7 @@ impl ConsensusRpcServer {
         let id: GroupId = codec::decode("stream header", header).map_err(unreadable)?;
         let group = self.group(id)?;
         let log = self.groups()?.log().clone();
-        let PeerStream { send, recv } = stream;
+        let PeerStream { send, recv, .. } = stream;
         let results = group.raft().stream_append(requests(recv));
         let mut results = std::pin::pin!(results);
         while let Some(result) = results.next().await {
