@@ -9,4 +9,5 @@ mod one_end;
 mod renewal;
 mod security;
 mod support;
+mod suspicion;
 mod wire;

@@ -71,6 +71,7 @@ async fn no_call_fails_when_certificates_are_renewed() {
     let shift = |hours: i64| [&a, &b].map(|member| member.clock.shift(hours * HOUR_MS));
     let connections = || peers.watch(B).borrow().connections;
     let echo = || peers.call(B, ECHO, Priority::Data, Bytes::from_static(b"x"), TIME);
+    let suspects = peers.suspects();
     let held = peers.call(B, HOLD, Priority::Data, Bytes::from_static(b"held"), 3 * TIME);
     let renew = async {
         eventually("B has the call", || b.node.handler.started.load(Ordering::SeqCst) == 1).await;
@@ -97,4 +98,5 @@ async fn no_call_fails_when_certificates_are_renewed() {
     assert_eq!(echo().await.unwrap(), "x");
     let status = peers.watch(B).borrow().clone();
     assert_eq!((status.connections, status.last_error), (2, None));
+    assert!(!suspects.has_changed().unwrap(), "a renewal is no failure");
 }
