@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   catalog + facts --> repairs: off nodes that leave or are lost, more copies, fewer copies
-//!                   --> zones:   copies apart
-//!                   --> balance: replicas by number and bytes, then leaders by load
+//!                   --> zones:   as few voters as possible in one region and zone
+//!                   --> balance: replicas by number and bytes, then leaders by load and number
 //! ```
 //!
 //! One function, [`plan`], serves growing, shrinking, replacing and balancing. The driver executes
@@ -11,8 +11,8 @@
 //!
 //! Promises: the result depends on the arguments alone. With unchanged facts the plans come to rest:
 //! each balancing step lowers one sum over all nodes by more than a minimum, so no step is undone by
-//! a later one. No plan leaves a group with fewer live copies than it has. Each action can be
-//! repeated after a crash of the driver.
+//! a later one. No plan leaves a group with fewer live copies than it has. A group that cannot
+//! change delays no other. Each action can be repeated after a crash of the driver.
 //!
 //! Relies on true facts. A node without facts counts as silent, and gets nothing.
 
@@ -20,9 +20,11 @@ pub mod estimate;
 pub mod explain;
 pub mod facts;
 mod leaders;
+mod progress;
 mod replicas;
 #[cfg(test)]
 mod tests;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,8 +35,13 @@ use crate::limits::{
     CHANGES_MAX, FREE_SPACE_PART, NODE_STABLE_MS, REPLACE_NODES_MIN, SYSTEM_REPLICAS_MAX,
 };
 use tetrarch_model::{GroupId, NodeId};
+use zones::Zones;
 
 pub use facts::{ClusterFacts, GroupFacts, NodeFacts};
+
+/// The load of one small write, in microseconds of processor time at the leader. It is an estimate,
+/// and serves as the unit in which loads are compared.
+pub const WRITE_COST_US: u64 = 40;
 
 /// A step that the driver should take.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +53,7 @@ pub enum Action {
         /// The change.
         change: ReplicaChange,
     },
-    /// Undo the planned change of a group: the node that it adds is gone.
+    /// Undo the planned change of a group, unless its new voters are committed.
     Cancel {
         /// The group.
         group: GroupId,
@@ -86,6 +93,12 @@ pub fn plan(catalog: &Catalog, facts: &ClusterFacts) -> Vec<Action> {
     actions
 }
 
+/// Returns how many voters a group should have with the nodes that stay and are not lost.
+pub fn copies_wanted(catalog: &Catalog, facts: &ClusterFacts, group: GroupId) -> usize {
+    let held = || catalog.groups.get(&group).map_or(0, |entry| entry.replicas.len());
+    Planner::new(catalog, facts).map_or_else(held, |planner| planner.copies_wanted(group))
+}
+
 /// The catalog with the facts, prepared for decisions.
 #[derive(Debug)]
 struct Planner<'a> {
@@ -103,11 +116,13 @@ struct Planner<'a> {
     shares: BTreeMap<NodeId, Share>,
     /// The bytes that weigh as much as a replica itself.
     byte_scale: u64,
-    /// Whether the homes are in more than one zone.
-    has_zones: bool,
+    zones: Zones<'a>,
 }
 
-/// The weight of an empty replica, and of the leadership of an idle group.
+/// The fewest voters with which a group survives the loss of one.
+const TOLERANT_VOTERS_MIN: usize = 3;
+
+/// The weight of an empty replica.
 const UNIT: u64 = 1_000;
 
 /// The replicas of a node, by number and by size. Both are balanced, so that neither many small groups
@@ -126,7 +141,7 @@ const HYSTERESIS: u64 = UNIT / 2;
 /// Groups of fewer bytes than this on average are balanced by number alone.
 const BYTE_SCALE_MIN: u64 = 64 * 1024 * 1024;
 
-/// The most that size or load adds to the weight of one group.
+/// The most that its size adds to the weight of one group.
 const WEIGHT_MAX: u64 = 8 * UNIT;
 
 /// Returns the weight that a value adds, relative to the value that weighs one unit.
@@ -167,9 +182,8 @@ impl<'a> Planner<'a> {
             lost,
             shares: BTreeMap::new(),
             byte_scale,
-            has_zones: false,
+            zones: Zones::new(catalog),
         };
-        planner.has_zones = planner.zones(&planner.eligible).1 > 1;
         planner.shares = planner.eligible.iter().map(|node| (*node, Share::default())).collect();
         for (group, entry) in &catalog.groups {
             for node in planner.replicas_after(*group, entry) {
@@ -205,56 +219,44 @@ impl<'a> Planner<'a> {
         self.shares.get(&node).map_or(u64::MAX, |held| held.count + held.size)
     }
 
+    /// Returns the setting for the number of copies.
+    fn copies_max(&self) -> usize {
+        usize::try_from(self.catalog.replicas).unwrap_or(usize::MAX)
+    }
+
     /// Returns how many replicas a group should have.
     fn copies_wanted(&self, group: GroupId) -> usize {
         let eligible = self.eligible.len();
-        if group == GroupId::SYSTEM {
-            // A fourth voter would make every change wait for one more node, and no more nodes
-            // could fail.
-            let odd =
-                if eligible > 2 && eligible.is_multiple_of(2) { eligible - 1 } else { eligible };
-            return odd.min(SYSTEM_REPLICAS_MAX);
+        if group != GroupId::SYSTEM {
+            return eligible.min(self.copies_max());
         }
-        eligible.min(usize::try_from(self.catalog.replicas).unwrap_or(usize::MAX))
+        // A fourth voter would make every change wait for one more node, and no more nodes could
+        // fail.
+        if eligible < SYSTEM_REPLICAS_MAX || self.are_few_system_voters_safer() {
+            return eligible.min(TOLERANT_VOTERS_MIN);
+        }
+        SYSTEM_REPLICAS_MAX
+    }
+
+    /// Returns whether the system group survives the loss of a zone with three voters but not with
+    /// five, as in three zones of which two have one node. With five copies the data groups survive
+    /// two nodes and not that zone, and the system group must do the same.
+    fn are_few_system_voters_safer(&self) -> bool {
+        let system = self.catalog.groups.get(&GroupId::SYSTEM);
+        let is_usable = |node: &NodeId| {
+            system.is_some_and(|entry| entry.replicas.contains(node))
+                || self.facts.nodes.get(node).is_some_and(|node| node.stable_ms > 0)
+        };
+        let usable = self.eligible.iter().copied().filter(is_usable).collect();
+        let survived = |voters| self.zones.levels_survived(&usable, voters);
+        self.copies_max() < SYSTEM_REPLICAS_MAX
+            && survived(TOLERANT_VOTERS_MIN) > survived(SYSTEM_REPLICAS_MAX)
     }
 
     /// Returns whether a node has room for a replica of a group.
     fn has_room(&self, node: NodeId, group: GroupId) -> bool {
         let free = self.facts.nodes.get(&node).map_or(0, |node| node.free_bytes);
         self.facts.bytes(group) < free / FREE_SPACE_PART
-    }
-
-    /// Returns how far apart these nodes are: in how many regions and in how many zones.
-    fn spread(&self, nodes: &BTreeSet<NodeId>) -> (usize, usize) {
-        if self.has_zones { self.zones(nodes) } else { (1, 1) }
-    }
-
-    fn zones(&self, nodes: &BTreeSet<NodeId>) -> (usize, usize) {
-        let zones: BTreeSet<&str> = nodes.iter().map(|node| self.catalog.zone(*node)).collect();
-        let regions: BTreeSet<&str> =
-            zones.iter().map(|zone| zone.split('/').next().unwrap_or_default()).collect();
-        (regions.len(), zones.len())
-    }
-
-    /// Returns the planned changes that should be undone: the new node was silent for too long or
-    /// leaves, or the removed copy is needed again since others are silent.
-    fn cancellations(&mut self) -> Vec<Action> {
-        let is_wrong = |group: &GroupId, change: &ReplicaChange| match change.add {
-            Some(node) => !self.eligible.contains(&node) || self.facts.is_gone(node),
-            None => {
-                let entry = self.catalog.groups.get(group);
-                entry.is_some_and(|entry| self.costs_live_copy(*group, entry, *change))
-            }
-        };
-        let running = self.changes.iter().filter(|(_, change)| !change.is_cancelled);
-        let gone = running.filter(|(group, change)| is_wrong(group, change));
-        let gone: Vec<GroupId> = gone.map(|(group, _)| *group).collect();
-        for group in &gone {
-            if let Some(change) = self.changes.get_mut(group) {
-                change.is_cancelled = true;
-            }
-        }
-        gone.into_iter().map(|group| Action::Cancel { group }).collect()
     }
 
     /// Returns the nodes that leave and hold nothing more. One that answers must first have handed
@@ -278,20 +280,23 @@ impl<'a> Planner<'a> {
     fn changes(&mut self) -> Vec<Action> {
         let mut actions = Vec::new();
         let catalog = self.catalog;
+        let mut places = CHANGES_MAX.saturating_sub(self.places_taken());
         let mut needs_repair = false;
         for (group, entry) in &catalog.groups {
+            if places == 0 {
+                break;
+            }
             if self.changes.contains_key(group) {
                 continue;
             }
             let Some(change) = self.repair(*group, entry) else { continue };
             needs_repair = true;
-            if self.changes.len() >= CHANGES_MAX {
-                break;
-            }
+            places -= 1;
             self.begin(*group, change, &mut actions);
         }
-        while !needs_repair && self.changes.len() < CHANGES_MAX {
+        while !needs_repair && places > 0 {
             let Some((group, change)) = self.separate().or_else(|| self.balance()) else { break };
+            places -= 1;
             self.begin(group, change, &mut actions);
         }
         actions

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::facts::ClusterFacts;
+use super::progress::awaited_nodes;
 use super::{Action, plan};
 use crate::catalog::Catalog;
 use crate::command::{CatalogCommand, CatalogReply, PlacementCommand};
@@ -22,14 +23,20 @@ pub struct WorkLeft {
     pub leaders: u64,
 }
 
-/// Returns what is left to move if nothing else happens: executes all plans on a copy of the catalog.
-pub fn work_left(catalog: &Catalog, facts: &ClusterFacts) -> WorkLeft {
-    let (mut catalog, mut left) = (catalog.clone(), WorkLeft::default());
+/// Returns the facts of the moment at which all nodes that answer have done so for long enough.
+pub(super) fn when_stable(facts: &ClusterFacts) -> ClusterFacts {
     let mut facts = facts.clone();
     for node in facts.nodes.values_mut().filter(|node| node.stable_ms > 0) {
-        // It will have answered for long enough in a moment.
         node.stable_ms = node.stable_ms.max(NODE_STABLE_MS);
     }
+    facts
+}
+
+/// Returns what is left to move if nothing else happens: executes all plans on a copy of the catalog.
+/// A planned change that waits for a silent node counts, but what would follow it does not.
+pub fn work_left(catalog: &Catalog, facts: &ClusterFacts) -> WorkLeft {
+    let (mut catalog, mut left) = (catalog.clone(), WorkLeft::default());
+    let facts = when_stable(facts);
     for _ in 0..ROUNDS_MAX {
         let actions = plan(&catalog, &facts);
         let is_at_rest = actions.is_empty();
@@ -39,15 +46,23 @@ pub fn work_left(catalog: &Catalog, facts: &ClusterFacts) -> WorkLeft {
             }
             catalog.apply(&CatalogCommand::Placement(action.command()));
         }
-        let planned: Vec<_> = catalog.placement.iter().flat_map(|p| p.changes.clone()).collect();
-        if planned.is_empty() && is_at_rest {
-            break;
-        }
-        for (group, change) in planned {
+        let planned = catalog.placement.iter().flat_map(|p| p.changes.clone());
+        let (ready, stalled): (Vec<_>, Vec<_>) = planned.partition(|(group, change)| {
+            let is_silent = |node| facts.silent_ms(node) > 0;
+            let entry = catalog.groups.get(group);
+            entry.is_some_and(|entry| awaited_nodes(entry, *change, is_silent).is_none())
+        });
+        let is_last = ready.is_empty() && is_at_rest;
+        for (group, change) in if is_last { &stalled } else { &ready } {
             left.changes += 1;
             if change.add.is_some() && !change.is_cancelled {
-                left.bytes += facts.bytes(group);
+                left.bytes += facts.bytes(*group);
             }
+        }
+        if is_last {
+            break;
+        }
+        for (group, change) in ready {
             let finish = PlacementCommand::FinishChange { group, change };
             let reply = catalog.apply(&CatalogCommand::Placement(finish));
             debug_assert!(!matches!(reply, CatalogReply::Refused { .. }), "{reply:?}");

@@ -3,18 +3,28 @@
 //! A node leads what prefers it. Leaderships move along a path of nodes: a node that leads too much
 //! gives a group to a neighbour, which may give another one on. So every node gets its share, also
 //! one that has no group in common with the node that leads too much.
+//!
+//! Load comes first, and the number of groups second. Promises: a move for load lowers the sum of the
+//! squares of the nodes' loads, and a move for number does not raise it, so the moves come to an end.
+//! A move for load needs a margin, so that loads that vary a little do not move a group back.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{Action, HYSTERESIS, Planner, UNIT, scaled};
+use super::{Action, Planner, WRITE_COST_US};
 use crate::catalog::GroupEntry;
 use tetrarch_model::zone::{WRITERS, is_in_zone};
 use tetrarch_model::{GroupId, NodeId};
 
-/// Below this average load, in microseconds of processor time a second, groups are balanced by
-/// number alone.
-const LOAD_SCALE_MIN: u64 = 20_000;
+/// Below this load, that of 100 writes a second, a group counts as idle.
+const IDLE_LOAD: u64 = 100 * WRITE_COST_US;
+
+/// From this load on a group moves for its load. It is far above [`IDLE_LOAD`], so that a group does
+/// not move away as a busy one and back as an idle one.
+const BUSY_LOAD: u64 = 3 * IDLE_LOAD;
+
+/// A node that takes load ends with at most this percentage of the load that the giving node had.
+const RELIEF_PERCENT: u128 = 75;
 
 /// Below this number of writes in 1,000 seconds it does not matter where they come from.
 const WRITES_MIN: u64 = 10_000;
@@ -25,10 +35,46 @@ const LEADERS_MAX: usize = 64;
 /// The preferred leaders, while they are being balanced.
 struct Leaderships<'a> {
     planner: &'a Planner<'a>,
-    load_scale: u64,
     preferred: BTreeMap<GroupId, NodeId>,
-    /// The weight of the groups that each node should lead.
-    weights: BTreeMap<NodeId, u64>,
+    /// What each node should lead.
+    led: BTreeMap<NodeId, Led>,
+}
+
+/// The groups that a node leads.
+#[derive(Clone, Copy, Debug, Default)]
+struct Led {
+    load: u128,
+    groups: u128,
+}
+
+/// What a move evens out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Goal {
+    Load,
+    Number,
+}
+
+impl Led {
+    /// Returns the key by which nodes are compared.
+    const fn key(self, goal: Goal) -> (u128, u128) {
+        match goal {
+            Goal::Load => (self.load, self.groups),
+            Goal::Number => (self.groups, self.load),
+        }
+    }
+
+    /// Returns whether a node has so much less than another one that it may take a group from it.
+    const fn is_below(self, other: Self, goal: Goal) -> bool {
+        match goal {
+            Goal::Load => other.is_relieved_by(self.load + BUSY_LOAD as u128),
+            Goal::Number => self.groups + 1 < other.groups,
+        }
+    }
+
+    /// Returns whether a load is clearly less than that of this node.
+    const fn is_relieved_by(self, load: u128) -> bool {
+        100 * load <= RELIEF_PERCENT * self.load
+    }
 }
 
 impl Planner<'_> {
@@ -36,7 +82,9 @@ impl Planner<'_> {
     pub(super) fn leaders(&self) -> Option<Action> {
         let mut leaderships = Leaderships::new(self);
         leaderships.correct();
-        while leaderships.moved().len() < LEADERS_MAX && leaderships.balance() {}
+        while leaderships.moved().len() < LEADERS_MAX
+            && (leaderships.balance(Goal::Load) || leaderships.balance(Goal::Number))
+        {}
         let leaders = leaderships.moved();
         (!leaders.is_empty()).then_some(Action::Prefer { leaders })
     }
@@ -79,46 +127,35 @@ impl Planner<'_> {
 
 impl<'a> Leaderships<'a> {
     fn new(planner: &'a Planner<'a>) -> Self {
-        let groups = planner.catalog.groups.iter();
-        let data: Vec<_> = groups.filter(|(group, _)| **group != GroupId::SYSTEM).collect();
-        let load: u64 = data.iter().map(|(group, _)| planner.facts.load(**group)).sum();
-        let count = u64::try_from(data.len()).unwrap_or(u64::MAX).max(1);
-        let preferred: BTreeMap<_, _> =
-            data.into_iter().map(|(group, entry)| (*group, entry.preferred)).collect();
-        let mut leaderships = Self {
-            planner,
-            load_scale: (load / count).max(LOAD_SCALE_MIN),
-            weights: planner.eligible.iter().map(|node| (*node, 0)).collect(),
-            preferred,
-        };
-        for (group, node) in leaderships.preferred.clone() {
-            leaderships.add(node, leaderships.weight(group));
+        let led = planner.eligible.iter().map(|node| (*node, Led::default())).collect();
+        let mut leaderships = Self { planner, preferred: BTreeMap::new(), led };
+        for (group, entry) in &planner.catalog.groups {
+            if *group != GroupId::SYSTEM {
+                leaderships.set(*group, entry.preferred);
+            }
         }
         leaderships
     }
 
-    fn weight(&self, group: GroupId) -> u64 {
-        UNIT + scaled(self.planner.facts.load(group), self.load_scale)
+    fn load(&self, group: GroupId) -> u128 {
+        let load = self.planner.facts.load(group);
+        if load < IDLE_LOAD { 0 } else { u128::from(load) }
     }
 
-    fn add(&mut self, node: NodeId, weight: u64) {
-        if let Some(led) = self.weights.get_mut(&node) {
-            *led += weight;
-        }
-    }
-
-    fn led(&self, node: NodeId) -> u64 {
-        self.weights.get(&node).copied().unwrap_or(0)
+    fn led(&self, node: NodeId) -> Led {
+        self.led.get(&node).copied().unwrap_or_default()
     }
 
     fn set(&mut self, group: GroupId, to: NodeId) {
-        let weight = self.weight(group);
+        let load = self.load(group);
         if let Some(from) = self.preferred.insert(group, to)
-            && let Some(led) = self.weights.get_mut(&from)
+            && let Some(led) = self.led.get_mut(&from)
         {
-            *led = led.saturating_sub(weight);
+            *led = Led { load: led.load - load, groups: led.groups - 1 };
         }
-        self.add(to, weight);
+        if let Some(led) = self.led.get_mut(&to) {
+            *led = Led { load: led.load + load, groups: led.groups + 1 };
+        }
     }
 
     /// Gives groups whose leader leaves, or is outside the leader zone, to another node.
@@ -130,26 +167,29 @@ impl<'a> Leaderships<'a> {
                 continue;
             }
             let fit = candidates.into_iter().filter(|node| self.planner.targets.contains(node));
-            if let Some(to) = fit.min_by_key(|node| (self.led(*node), *node)) {
+            let goal = if self.load(*group) > 0 { Goal::Load } else { Goal::Number };
+            if let Some(to) = fit.min_by_key(|node| (self.led(*node).key(goal), *node)) {
                 self.set(*group, to);
             }
         }
     }
 
     /// Moves leaderships along one path; returns whether there was one.
-    fn balance(&mut self) -> bool {
-        let mut nodes: Vec<NodeId> = self.weights.keys().copied().collect();
-        nodes.sort_by_key(|node| (Reverse(self.led(*node)), *node));
-        let Some(path) = nodes.into_iter().find_map(|from| self.path(from)) else { return false };
+    fn balance(&mut self, goal: Goal) -> bool {
+        let mut nodes: Vec<NodeId> = self.led.keys().copied().collect();
+        nodes.sort_by_key(|node| (Reverse(self.led(*node).key(goal)), *node));
+        let Some(path) = nodes.into_iter().find_map(|from| self.path(from, goal)) else {
+            return false;
+        };
         for (group, to) in path {
             self.set(group, to);
         }
         true
     }
 
-    /// Returns the shortest path of moves that takes load from a node and evens out the cluster.
-    fn path(&self, from: NodeId) -> Option<Vec<(GroupId, NodeId)>> {
-        let is_below = |to: NodeId| self.led(from) > self.led(to) + UNIT + HYSTERESIS;
+    /// Returns the shortest path of moves that takes a group from a node and evens out the cluster.
+    fn path(&self, from: NodeId, goal: Goal) -> Option<Vec<(GroupId, NodeId)>> {
+        let is_below = |to: NodeId| self.led(to).is_below(self.led(from), goal);
         if !self.planner.targets.iter().any(|to| is_below(*to)) {
             return None;
         }
@@ -157,7 +197,7 @@ impl<'a> Leaderships<'a> {
         let mut seen = BTreeSet::from([from]);
         let mut next = VecDeque::from([from]);
         while let Some(node) = next.pop_front() {
-            for (group, to) in self.moves_from(node) {
+            for (group, to) in self.moves_from(node, goal) {
                 if !seen.insert(to) {
                     continue;
                 }
@@ -167,7 +207,7 @@ impl<'a> Leaderships<'a> {
                     continue;
                 }
                 let path = path_to(&found, from, to);
-                if self.gain(from, &path) >= GAIN_MIN {
+                if self.is_improvement(from, &path, goal) {
                     return Some(path);
                 }
             }
@@ -176,10 +216,11 @@ impl<'a> Leaderships<'a> {
     }
 
     /// Returns the leaderships that a node can give away now, the lightest first.
-    fn moves_from(&self, node: NodeId) -> Vec<(GroupId, NodeId)> {
+    fn moves_from(&self, node: NodeId, goal: Goal) -> Vec<(GroupId, NodeId)> {
         let led = self.preferred.iter().filter(|(_, leader)| **leader == node);
         let mut moves: Vec<(GroupId, NodeId)> = led
             .filter(|(group, _)| !self.planner.changes.contains_key(group))
+            .filter(|(group, _)| goal == Goal::Number || self.load(**group) >= BUSY_LOAD.into())
             .flat_map(|(group, _)| {
                 let entry = self.planner.catalog.groups.get(group);
                 let candidates = entry.map(|entry| self.planner.candidates(*group, entry));
@@ -187,25 +228,27 @@ impl<'a> Leaderships<'a> {
             })
             .filter(|(_, to)| *to != node && self.planner.targets.contains(to))
             .collect();
-        moves.sort_by_key(|(group, to)| (self.led(*to), self.weight(*group), *group, *to));
+        moves.sort_by_key(|(group, to)| (self.led(*to).key(goal), self.load(*group), *group, *to));
         moves
     }
 
-    /// Returns by how much a path lowers the sum of the squares of what the nodes lead.
-    fn gain(&self, from: NodeId, path: &[(GroupId, NodeId)]) -> i128 {
-        let mut after: BTreeMap<NodeId, i128> = BTreeMap::new();
-        let mut source = from;
-        for (group, to) in path {
-            let weight = i128::from(self.weight(*group));
-            *after.entry(source).or_default() -= weight;
-            *after.entry(*to).or_default() += weight;
-            source = *to;
+    /// Returns whether the loads after a path allow it.
+    fn is_improvement(&self, from: NodeId, path: &[(GroupId, NodeId)], goal: Goal) -> bool {
+        let loads = || path.iter().map(|(group, _)| self.load(*group));
+        let nodes = std::iter::once(from).chain(path.iter().map(|(_, to)| *to));
+        let moved = std::iter::once(0).chain(loads()).zip(loads().chain([0]));
+        let (mut before, mut after, mut is_relief) = (0_u128, 0_u128, true);
+        for (node, (taken, given)) in nodes.zip(moved) {
+            let old = self.led(node).load;
+            let new = old + taken - given;
+            before = before.saturating_add(old.saturating_mul(old));
+            after = after.saturating_add(new.saturating_mul(new));
+            is_relief &= new <= old || self.led(from).is_relieved_by(new);
         }
-        let lowered = after.into_iter().map(|(node, change)| {
-            let led = i128::from(self.led(node));
-            led * led - (led + change) * (led + change)
-        });
-        lowered.sum()
+        match goal {
+            Goal::Load => is_relief && after < before,
+            Goal::Number => after <= before,
+        }
     }
 
     /// Returns the groups whose preferred leader is another than in the catalog.
@@ -218,10 +261,6 @@ impl<'a> Leaderships<'a> {
         all.map(|(group, node)| (*group, *node)).collect()
     }
 }
-
-/// The least gain for which leaderships move: that of an idle group between two nodes that differ by
-/// its weight and [`HYSTERESIS`].
-const GAIN_MIN: i128 = 2 * UNIT as i128 * HYSTERESIS as i128;
 
 /// Returns the moves from `from` to `to`, in order.
 fn path_to(

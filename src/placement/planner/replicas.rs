@@ -3,15 +3,19 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{HYSTERESIS, Planner, UNIT};
+use super::{HYSTERESIS, Planner, TOLERANT_VOTERS_MIN, UNIT};
 use crate::catalog::{GroupEntry, NodeState};
 use crate::placement_state::ReplicaChange;
 use tetrarch_model::{GroupId, NodeId};
 
 impl Planner<'_> {
-    /// Returns the change that a group needs: a replica on a node that leaves or is lost moves, a
-    /// missing one is added, one too many is removed.
+    /// Returns the change that a group needs and that can proceed: a replica on a node that leaves or
+    /// is lost moves, a missing one is added, one too many is removed.
     pub(super) fn repair(&self, group: GroupId, entry: &GroupEntry) -> Option<ReplicaChange> {
+        let is_possible = |change: &ReplicaChange| {
+            self.can_proceed(entry, *change)
+                && (change.add.is_some() || !self.costs_live_copy(group, entry, *change))
+        };
         let wanted = self.copies_wanted(group);
         // A copy on a lost node is missing now, one on a node that leaves only later.
         let mut away: Vec<NodeId> =
@@ -19,28 +23,30 @@ impl Planner<'_> {
         away.sort_by_key(|node| (!self.lost.contains(node), *node));
         for from in away {
             if let Some(to) = self.successor(group, entry, from) {
-                return Some(ReplicaChange::new(Some(to), Some(from)));
+                return Some(ReplicaChange::new(Some(to), Some(from))).filter(is_possible);
             }
             let removal = ReplicaChange::new(None, Some(from));
-            if entry.replicas.len() > wanted && !self.costs_live_copy(group, entry, removal) {
+            if entry.replicas.len() > wanted && is_possible(&removal) {
                 return Some(removal);
             }
         }
         let held = entry.replicas.len();
         if held < wanted {
             let add = self.target(group, &entry.replicas, None)?;
-            return Some(ReplicaChange::new(Some(add), None));
+            return Some(ReplicaChange::new(Some(add), None)).filter(is_possible);
         }
         let max = match group {
             GroupId::SYSTEM => wanted,
             // While nodes are silent, fewer homes must not cost copies.
-            _ => usize::try_from(self.catalog.replicas).unwrap_or(usize::MAX),
+            _ => self.copies_max(),
         };
-        (held > max).then(|| ReplicaChange::new(None, self.surplus(&entry.replicas)))
+        (held > max)
+            .then(|| ReplicaChange::new(None, self.surplus(&entry.replicas)))
+            .filter(is_possible)
     }
 
     /// Returns whether a removal would leave a group with too few live copies, because others are
-    /// silent.
+    /// silent. That nodes are lost is no reason to give up a live copy.
     pub(super) fn costs_live_copy(
         &self,
         group: GroupId,
@@ -50,7 +56,9 @@ impl Planner<'_> {
         let is_live = |node: &NodeId| self.facts.silent_ms(*node) == 0;
         let live =
             removal.voters_after(&entry.replicas).iter().filter(|node| is_live(node)).count();
-        removal.remove.is_some_and(|node| is_live(&node)) && live < self.copies_wanted(group)
+        let kept = if group == GroupId::SYSTEM { TOLERANT_VOTERS_MIN } else { self.copies_max() };
+        let needed = kept.min(self.eligible.len() + self.lost.len()).max(self.copies_wanted(group));
+        removal.remove.is_some_and(|node| is_live(&node)) && live < needed
     }
 
     /// Returns the node that takes a replica over: the one that was named as the replacement, or
@@ -82,7 +90,7 @@ impl Planner<'_> {
         fit.filter(|node| self.has_room(*node, group)).min_by_key(|node| {
             let mut after = rest.clone();
             after.insert(*node);
-            (Reverse(self.spread(&after)), self.weight_of(*node), *node)
+            (self.zones.concentration(&after), self.weight_of(*node), *node)
         })
     }
 
@@ -92,26 +100,30 @@ impl Planner<'_> {
         replicas.iter().copied().max_by_key(|node| {
             let rest = replicas.iter().copied().filter(|other| other != node).collect();
             let silent = self.facts.silent_ms(*node) > 0;
-            (silent, self.spread(&rest), self.weight_of(*node), *node)
+            (silent, Reverse(self.zones.concentration(&rest)), self.weight_of(*node), *node)
         })
     }
 
-    /// Returns a move that puts the copies of a group into more regions or zones.
+    /// Returns a move that puts the copies of some group further apart.
     pub(super) fn separate(&self) -> Option<(GroupId, ReplicaChange)> {
-        if !self.has_zones {
+        self.idle_groups().find_map(|(group, entry)| Some((group, self.separation(group, entry)?)))
+    }
+
+    /// Returns the move that lowers the concentration of a group's voters most, if one does.
+    pub(super) fn separation(&self, group: GroupId, entry: &GroupEntry) -> Option<ReplicaChange> {
+        if self.zones.is_single() {
             return None;
         }
-        self.idle_groups().find_map(|(group, entry)| {
-            let now: BTreeSet<NodeId> = entry.replicas.iter().copied().collect();
-            let moves = entry.replicas.iter().filter_map(|from| {
-                let to = self.target(group, &entry.replicas, Some(*from))?;
-                Some((self.spread(&replaced(&now, *from, to)), *from, to))
-            });
-            let (spread, from, to) =
-                moves.max_by_key(|(spread, from, _)| (*spread, self.weight_of(*from), *from))?;
-            let change = ReplicaChange::new(Some(to), Some(from));
-            (spread > self.spread(&now)).then_some((group, change))
-        })
+        let now: BTreeSet<NodeId> = entry.replicas.iter().copied().collect();
+        let moves = entry.replicas.iter().filter_map(|from| {
+            let to = self.target(group, &entry.replicas, Some(*from))?;
+            let after = self.zones.concentration(&replaced(&now, *from, to));
+            Some((Reverse(after), !self.answers(*from), self.weight_of(*from), *from, to))
+        });
+        let (Reverse(after), _, _, from, to) = moves.max()?;
+        let change = ReplicaChange::new(Some(to), Some(from));
+        (after < self.zones.concentration(&now) && self.can_proceed(entry, change))
+            .then_some(change)
     }
 
     /// Returns the move of one replica that evens out the nodes most, among those from the node that
@@ -166,12 +178,13 @@ impl Planner<'_> {
             .collect();
         // Moving the preferred replica would also move the leadership.
         fit.sort_by_key(|(distance, group, entry)| (*distance, entry.preferred == from, *group));
-        let keeps_zone_spread = |entry: &GroupEntry| {
+        let is_possible = |entry: &GroupEntry| {
             let now = entry.replicas.iter().copied().collect();
-            self.spread(&replaced(&now, from, to)) >= self.spread(&now)
+            self.zones.concentration(&replaced(&now, from, to)) <= self.zones.concentration(&now)
+                && self.can_proceed(entry, ReplicaChange::new(Some(to), Some(from)))
         };
         let mut fit = fit.into_iter();
-        fit.find(|(_, group, entry)| self.has_room(to, *group) && keeps_zone_spread(entry))
+        fit.find(|(_, group, entry)| self.has_room(to, *group) && is_possible(entry))
             .map(|(_, group, _)| group)
     }
 

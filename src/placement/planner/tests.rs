@@ -1,25 +1,36 @@
 //! Tests of the plans: whatever joins, leaves, dies and returns, they come to rest with every rule
 //! kept.
 
-use proptest::prelude::*;
+mod load;
+mod optimum;
+mod random;
+mod stalls;
+mod zones;
 
 use super::estimate::work_left;
-use super::explain::explain;
+use super::explain::{explain_with_leader as explain, obstacles};
 use super::*;
+use crate::limits::NODE_GONE_MS;
 use crate::{CATALOG_FORMAT, CatalogCommand, CatalogReply, NodeAttributes, NodeState};
 use tetrarch_model::{ClusterId, Incarnation};
 
 const GIB: u64 = 1024 * 1024 * 1024;
 
+/// A silence after which a node is lost.
+const LOST_MS: u64 = 60 * 60_000;
+
 /// A cluster without processes: changes happen at once.
 struct Cluster {
     catalog: Catalog,
     facts: ClusterFacts,
+    /// The groups whose planned change has committed its voters, and cannot be undone.
+    committed: BTreeSet<GroupId>,
 }
 
 impl Cluster {
     fn new(nodes: u64, groups: u64, replicas: u64) -> Self {
-        let mut cluster = Self { catalog: Catalog::unfounded(), facts: ClusterFacts::default() };
+        let (catalog, facts) = (Catalog::unfounded(), ClusterFacts::default());
+        let mut cluster = Self { catalog, facts, committed: BTreeSet::new() };
         let founders = (1..=nodes).map(|n| (NodeId(n), format!("h:{n}"), Incarnation(n)));
         let (id, nodes) = (ClusterId(1), founders.collect::<Vec<_>>());
         for (node, _, _) in &nodes {
@@ -28,6 +39,15 @@ impl Cluster {
         let format = CATALOG_FORMAT;
         let found = CatalogCommand::FoundInFormat { format, cluster: id, nodes, groups, replicas };
         cluster.apply(&found);
+        cluster
+    }
+
+    /// Founds a cluster with one node for each of the zones, which spaces separate.
+    fn in_zones(zones: &str, groups: u64, replicas: u64) -> Self {
+        let mut cluster = Self::new(zones.split(' ').count() as u64, groups, replicas);
+        for (node, zone) in (1..).zip(zones.split(' ')) {
+            cluster.zone(node, zone);
+        }
         cluster
     }
 
@@ -69,67 +89,114 @@ impl Cluster {
         self.apply_placement(PlacementCommand::DescribeNode { node: NodeId(node), attributes });
     }
 
-    /// Returns how many live nodes hold each group.
-    fn live_copies(&self) -> BTreeMap<GroupId, usize> {
-        let is_live = |node: &&NodeId| self.facts.silent_ms(**node) == 0;
-        let groups = self.catalog.groups.iter();
-        groups.map(|(g, entry)| (*g, entry.replicas.iter().filter(is_live).count())).collect()
+    fn set_leader_zone(&mut self, zone: &str) {
+        self.apply_placement(PlacementCommand::Configure {
+            replicas: None,
+            replace_after_ms: None,
+            leader_zone: Some(Some(zone.to_owned())),
+            copy_bytes_per_s: None,
+        });
     }
 
-    /// Executes plans until nothing more is planned; returns the number of changes.
+    fn is_live(&self, node: NodeId) -> bool {
+        self.facts.silent_ms(node) == 0
+    }
+
+    fn voters(&self, group: GroupId) -> BTreeSet<NodeId> {
+        self.catalog.groups[&group].replicas.iter().copied().collect()
+    }
+
+    fn live_copies(&self, group: GroupId) -> usize {
+        self.voters(group).into_iter().filter(|node| self.is_live(*node)).count()
+    }
+
+    fn is_majority_live(&self, voters: &BTreeSet<NodeId>) -> bool {
+        2 * voters.iter().filter(|node| self.is_live(**node)).count() > voters.len()
+    }
+
+    fn planned(&self) -> BTreeMap<GroupId, ReplicaChange> {
+        self.catalog.placement.as_ref().unwrap().changes.clone()
+    }
+
+    /// Returns what `explain` says happens next to a group that its preferred node leads.
+    fn next(&self, group: GroupId) -> String {
+        let leader = self.catalog.groups[&group].preferred;
+        explain(&self.catalog, &self.facts, group, Some(leader)).unwrap().next
+    }
+
+    /// Records one plan in the catalog; returns whether it had an action.
+    fn record_plan(&mut self) -> bool {
+        let actions = plan(&self.catalog, &self.facts);
+        for action in &actions {
+            // A crashed driver repeats what it has done.
+            self.apply_placement(action.clone().command());
+            self.apply_placement(action.clone().command());
+            if let Action::Change { change, .. } = action {
+                assert!(!change.add.is_some_and(|node| self.catalog.is_reader(node)), "{action:?}");
+            }
+        }
+        if actions.iter().any(|action| matches!(action, Action::Change { .. })) {
+            let copies = |(group, change): &(GroupId, ReplicaChange)| {
+                !change.is_cancelled && !self.committed.contains(group)
+            };
+            assert!(self.finishable().into_iter().filter(copies).count() <= CHANGES_MAX);
+        }
+        !actions.is_empty()
+    }
+
+    /// Executes plans until nothing more is planned or can end; returns the number of changes.
     fn settle(&mut self) -> u64 {
         let mut changes = 0;
         for _ in 0..10_000 {
-            let actions = plan(&self.catalog, &self.facts);
-            for action in &actions {
-                // A crashed driver repeats what it has done.
-                self.apply_placement(action.clone().command());
-                self.apply_placement(action.clone().command());
-            }
-            let planned = &self.catalog.placement.as_ref().unwrap().changes;
-            assert!(planned.len() <= CHANGES_MAX);
-            if actions.is_empty() && planned.is_empty() {
-                return changes;
-            }
-            let finished = self.finishable().into_iter().next();
-            if finished.is_none() {
-                // The planned changes wait for nodes that do not answer.
-                for facts in self.facts.nodes.values_mut().filter(|facts| facts.silent_ms > 0) {
-                    facts.silent_ms += 1_000;
-                }
-            }
-            if let Some((group, change)) = finished {
-                let before = self.live_copies();
-                self.apply_placement(PlacementCommand::FinishChange { group, change });
+            let has_acted = self.record_plan();
+            if let Some((group, change)) = self.finishable().into_iter().next() {
+                self.finish(group, change);
                 changes += 1;
-                let after = self.live_copies();
-                assert!(
-                    after[&group] >= before[&group].min(self.copies(group)),
-                    "group {group} lost a copy: {change:?}"
-                );
+            } else if !has_acted && !self.prolong_silences() {
+                return changes;
             }
         }
         panic!("the plans do not come to rest: {:?}", plan(&self.catalog, &self.facts));
     }
 
-    /// Returns the planned changes that can end: a silent node does not catch up.
-    fn finishable(&self) -> Vec<(GroupId, ReplicaChange)> {
-        let is_live = |node: NodeId| self.facts.silent_ms(node) == 0;
-        let planned = self.catalog.placement.as_ref().unwrap().changes.iter();
-        let ready = planned.filter(|(_, c)| c.is_cancelled || c.add.is_none_or(is_live));
-        ready.map(|(group, change)| (*group, *change)).collect()
+    /// Lets time pass until all silent nodes count as gone; returns whether one did not yet.
+    fn prolong_silences(&mut self) -> bool {
+        let nodes = self.facts.nodes.values_mut();
+        let recent: Vec<_> = nodes.filter(|n| (1..NODE_GONE_MS).contains(&n.silent_ms)).collect();
+        let has_recent = !recent.is_empty();
+        for node in recent {
+            node.silent_ms += NODE_GONE_MS / 3;
+        }
+        has_recent
     }
 
-    /// Returns how many copies a group needs with the nodes that are not lost.
-    fn copies(&self, group: GroupId) -> usize {
-        let lost = |node: &NodeId| self.facts.silent_ms(*node) > 15 * 60_000;
-        let staying = self.catalog.staying_voters();
-        let are_many = staying.len() >= 4;
-        let eligible = staying.iter().filter(|node| !are_many || !lost(node)).count();
-        match group.0 {
-            0 => [0, 1, 2, 3, 3, 5][eligible.min(5)],
-            _ => eligible.min(usize::try_from(self.catalog.replicas).unwrap()),
+    /// Returns the planned changes that can end: a silent node neither catches up nor votes.
+    fn finishable(&self) -> Vec<(GroupId, ReplicaChange)> {
+        let can_end = |(group, change): &(GroupId, ReplicaChange)| {
+            let made = ReplicaChange::new(change.add, change.remove);
+            let after = made.voters_after(&self.catalog.groups[group].replicas);
+            if self.committed.contains(group) {
+                return self.is_majority_live(&after);
+            }
+            let can_commit =
+                change.add.is_none_or(|node| self.is_live(node)) && self.is_majority_live(&after);
+            self.is_majority_live(&self.voters(*group)) && (change.is_cancelled || can_commit)
+        };
+        self.planned().into_iter().filter(can_end).collect()
+    }
+
+    /// Ends a change as the leader of its group does.
+    fn finish(&mut self, group: GroupId, mut change: ReplicaChange) {
+        let is_committed = self.committed.remove(&group);
+        if is_committed {
+            change.is_cancelled = false;
+            self.catalog.placement.as_mut().unwrap().changes.insert(group, change);
         }
+        let before = self.live_copies(group);
+        self.apply_placement(PlacementCommand::FinishChange { group, change });
+        let copies = if group.0 == 0 { 3 } else { usize::try_from(self.catalog.replicas).unwrap() };
+        let needed = before.min(copies).min(self.catalog.staying_voters().len());
+        assert!(is_committed || self.live_copies(group) >= needed, "group {group}: {change:?}");
     }
 
     fn count(&self, of: impl Fn(&GroupEntry, NodeId) -> bool) -> Vec<usize> {
@@ -221,12 +288,7 @@ fn replicas_and_leaders_respect_zones() {
         let zones: BTreeSet<_> = entry.replicas.iter().map(|n| cluster.catalog.zone(*n)).collect();
         assert_eq!(zones.len(), 3, "group {group}");
     }
-    cluster.apply_placement(PlacementCommand::Configure {
-        replicas: None,
-        replace_after_ms: None,
-        leader_zone: Some(Some("south".to_owned())),
-        copy_bytes_per_s: None,
-    });
+    cluster.set_leader_zone("south");
     cluster.settle();
     for entry in cluster.catalog.groups.values().skip(1) {
         assert_eq!(cluster.catalog.zone(entry.preferred), "south/1");
@@ -239,12 +301,7 @@ fn leaders_follow_writers_with_hysteresis() {
     for (node, zone) in [(1, "a"), (2, "b"), (3, "c")] {
         cluster.zone(node, zone);
     }
-    cluster.apply_placement(PlacementCommand::Configure {
-        replicas: None,
-        replace_after_ms: None,
-        leader_zone: Some(Some(tetrarch_model::zone::WRITERS.to_owned())),
-        copy_bytes_per_s: None,
-    });
+    cluster.set_leader_zone(tetrarch_model::zone::WRITERS);
     cluster.settle();
     assert_eq!(cluster.led(), [2; 3], "without writes the groups are spread");
     let write = |cluster: &mut Cluster, writes: [u64; 3]| {
@@ -265,7 +322,7 @@ fn silent_node_is_replaced_if_enough_nodes_remain() {
         cluster.settle();
         cluster.set_silent(2, 60_000);
         assert_eq!(cluster.settle(), 0, "it may come back");
-        cluster.set_silent(2, 60 * 60_000);
+        cluster.set_silent(2, LOST_MS);
         cluster.settle();
         assert_eq!(cluster.catalog.groups_on(NodeId(2)).next().is_none(), is_replaced);
         cluster.set_live(2);
@@ -306,8 +363,10 @@ fn full_disk_gets_no_replica_and_is_explained() {
     cluster.settle();
     assert_eq!(cluster.catalog.groups[&GroupId(1)].replicas.len(), 2);
     assert_eq!(cluster.catalog.groups[&GroupId(2)].replicas.len(), 3);
-    let explained = explain(&cluster.catalog, &cluster.facts, GroupId(1)).unwrap();
-    assert!(explained.next.contains("too little free disk space"), "{explained:?}");
+    assert_eq!(
+        cluster.next(GroupId(1)),
+        "it lacks a copy, since node 3 has too little free disk space"
+    );
 }
 
 #[test]
@@ -320,138 +379,4 @@ fn named_replacement_gets_the_missing_replicas() {
     cluster.settle();
     assert_eq!(cluster.catalog.nodes[&NodeId(2)].state, NodeState::Removed);
     assert_eq!(cluster.held(), [12; 3]);
-}
-
-/// Something that happens to a cluster.
-#[derive(Clone, Debug)]
-enum Event {
-    Join,
-    Remove(usize),
-    Die(usize),
-    Return(usize),
-    Lost(usize),
-    Zone(usize, u8),
-    Reader(usize, bool),
-    Copies(u64),
-    Grow(u64, u64),
-    /// Some of the planned changes are finished before the next event.
-    Finish(usize),
-}
-
-fn event() -> impl Strategy<Value = Event> {
-    let node = || 0usize..12;
-    prop_oneof![
-        3 => Just(Event::Join),
-        2 => node().prop_map(Event::Remove),
-        2 => node().prop_map(Event::Die),
-        2 => node().prop_map(Event::Return),
-        1 => node().prop_map(Event::Lost),
-        1 => (node(), 0u8..4).prop_map(|(node, zone)| Event::Zone(node, zone)),
-        1 => (node(), any::<bool>()).prop_map(|(node, reads)| Event::Reader(node, reads)),
-        1 => (1u64..=7).prop_map(Event::Copies),
-        2 => (1u64..20, 0u64..40).prop_map(|(group, gib)| Event::Grow(group, gib * GIB / 4)),
-        4 => (1usize..6).prop_map(Event::Finish),
-    ]
-}
-
-impl Cluster {
-    fn apply_event(&mut self, event: &Event) {
-        let nodes: Vec<NodeId> = self.catalog.present_nodes().map(|(node, _)| node).collect();
-        let pick = |at: usize| nodes[at % nodes.len()];
-        match event {
-            Event::Join if nodes.len() < 12 => {
-                let next = self.catalog.nodes.keys().last().unwrap().0 + 1;
-                self.join(next);
-            }
-            Event::Remove(at) => {
-                // Too few nodes may be left.
-                let command = PlacementCommand::RemoveNode { node: pick(*at) };
-                self.catalog.apply(&CatalogCommand::Placement(command));
-            }
-            Event::Die(at) => self.set_silent(pick(*at).0, 1_000),
-            Event::Return(at) => self.set_live(pick(*at).0),
-            Event::Lost(at) => self.set_silent(pick(*at).0, 60 * 60_000),
-            Event::Zone(at, zone) => self.zone(pick(*at).0, &format!("z{}/{zone}", zone % 2)),
-            Event::Reader(at, is_reader) => {
-                let attributes = NodeAttributes { zone: String::new(), is_reader: *is_reader };
-                let command = PlacementCommand::DescribeNode { node: pick(*at), attributes };
-                self.catalog.apply(&CatalogCommand::Placement(command));
-            }
-            Event::Copies(replicas) => self.apply_placement(PlacementCommand::Configure {
-                replicas: Some(*replicas),
-                replace_after_ms: None,
-                leader_zone: None,
-                copy_bytes_per_s: None,
-            }),
-            Event::Grow(group, bytes) => {
-                let facts = GroupFacts { bytes: *bytes, load: *bytes / GIB * 100_000 };
-                self.facts.groups.insert(GroupId(*group), facts);
-            }
-            Event::Finish(count) => {
-                for action in plan(&self.catalog, &self.facts) {
-                    self.apply_placement(action.command());
-                }
-                for (group, change) in self.finishable().into_iter().take(*count) {
-                    self.apply_placement(PlacementCommand::FinishChange { group, change });
-                }
-            }
-            Event::Join => {}
-        }
-        assert_eq!(self.catalog.check(), Ok(()), "after {event:?}");
-    }
-}
-
-fn check_convergence(founders: u64, groups: u64, events: &[Event]) -> Result<(), TestCaseError> {
-    let mut cluster = Cluster::new(founders, groups, founders.min(3));
-    for event in events {
-        cluster.apply_event(event);
-    }
-    cluster.settle();
-    // Every node answers again: now nothing excuses a missing copy.
-    let present: Vec<NodeId> = cluster.catalog.present_nodes().map(|(node, _)| node).collect();
-    for node in present {
-        cluster.set_live(node.0);
-    }
-    cluster.settle();
-    let eligible = cluster.catalog.staying_voters();
-    prop_assume!(!eligible.is_empty());
-    let wanted = usize::try_from(cluster.catalog.replicas).unwrap().min(eligible.len());
-    for (group, entry) in &cluster.catalog.groups {
-        if group.0 != 0 {
-            prop_assert_eq!(entry.replicas.len(), wanted, "copies of group {}", group);
-        }
-        prop_assert!(entry.replicas.iter().all(|node| eligible.contains(node)));
-        prop_assert!(entry.replicas.contains(&entry.preferred));
-    }
-    let is_even = cluster.facts.groups.values().all(|facts| facts.bytes == 0);
-    if is_even && eligible.iter().all(|node| cluster.catalog.zone(*node).is_empty()) {
-        prop_assert!(difference(&cluster.held()) <= 1, "{:?}", cluster.held());
-        prop_assert!(difference(&cluster.led()) <= 1, "{:?}", cluster.led());
-    }
-    Ok(())
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
-
-    #[test]
-    fn plans_converge_after_random_events(
-        founders in 1u64..6,
-        groups in 1u64..20,
-        events in prop::collection::vec(event(), 0..40),
-    ) {
-        check_convergence(founders, groups, &events)?;
-    }
-}
-
-proptest! {
-    #[test]
-    #[ignore = "long: checks the plans after 256 sequences of events"]
-    fn plans_converge_after_many_random_events(
-        founders in 1u64..6,
-        groups in 1u64..20,
-        events in prop::collection::vec(event(), 0..40),
-    ) {
-        check_convergence(founders, groups, &events)?;
-    }
 }
