@@ -81,7 +81,7 @@ impl Node {
         let metrics = Metrics::default();
         platform.register(&metrics);
         let backups = Backups::load(config, &metrics)?;
-        let (root, certificate) = (platform.index_root.clone(), platform.certificate.clone());
+        let (root, certificate) = (platform.index_root.clone(), platform.security.tls.clone());
         let (Platform { address, admin_token, build_peer_pool, .. }, node_storage) =
             NodeStorage::open(config, platform, env, &metrics).await?;
         let rollback_detector = Arc::new(RollbackDetector::open(node_storage.log.clone()));

@@ -23,7 +23,6 @@ use tetrarch_runtime::{DirectoryLock, Env};
 use tetrarch_storage::Disk;
 use tetrarch_storage::disk::RealDisk;
 use tetrarch_storage::state::StateOptions;
-use tetrarch_tls::NodeTls;
 
 /// Builds a node's peer transport from its handshake policy, and returns the HTTP routes that the
 /// transport needs.
@@ -47,8 +46,8 @@ pub struct Platform {
     pub address: String,
     /// The token of the administrator, if the settings have one.
     pub admin_token: Option<AdminToken>,
-    /// The node's certificate, if it uses TLS.
-    pub certificate: Option<NodeTls>,
+    /// The node's certificate and cluster secret, if it has them.
+    pub security: PeerSecurity,
     /// Builds the peer transport.
     pub build_peer_pool: BuildPeerPool,
 }
@@ -66,7 +65,7 @@ impl fmt::Debug for Platform {
 impl Platform {
     /// Registers the metrics of the platform.
     pub(super) fn register(&self, metrics: &Metrics) {
-        if let Some(certificate) = &self.certificate {
+        if let Some(certificate) = &self.security.tls {
             certificate.register(metrics);
         }
     }
@@ -87,7 +86,6 @@ impl Platform {
         super::security::restrict_data(&root);
         let disk = Arc::new(RealDisk::new(&root).map_err(directory)?);
         let fault_routes = faults.as_ref().map(NetworkFaults::routes).unwrap_or_default();
-        let certificate = security.tls.clone();
         let options =
             PeerOptions { source: config.peer_source, security, faults, ..PeerOptions::default() };
         Ok(Self {
@@ -97,7 +95,7 @@ impl Platform {
             lock: Some(lock),
             address: config.advertised(listen),
             admin_token,
-            certificate,
+            security: options.security.clone(),
             build_peer_pool: Box::new(move |env, policy, metrics| {
                 let peers = TcpPeerPool::with_options(env, policy, metrics, options);
                 let pool = peers.clone();

@@ -19,14 +19,41 @@ pub fn assign(nodes: &[NodeId], groups: u64, replicas: u64) -> BTreeMap<GroupId,
     let mut nodes = nodes.to_vec();
     nodes.sort_unstable();
     nodes.dedup();
+    assign_in_order(&nodes, groups, replicas)
+}
+
+/// Returns the nodes in an order in which consecutive ones are in different regions, and those of a region
+/// in different zones, as far as their numbers allow. Nodes without a zone keep their order.
+pub(super) fn alternate_zones(nodes: &[(NodeId, &str)]) -> Vec<NodeId> {
+    if nodes.iter().all(|(_, zone)| zone.is_empty()) {
+        return nodes.iter().map(|(node, _)| *node).collect();
+    }
+    let mut parts: BTreeMap<&str, Vec<(NodeId, &str)>> = BTreeMap::new();
+    for (node, zone) in nodes {
+        let (widest, rest) = zone.split_once('/').unwrap_or((zone, ""));
+        parts.entry(widest).or_default().push((*node, rest));
+    }
+    let mut parts: Vec<Vec<NodeId>> = parts.values().map(|part| alternate_zones(part)).collect();
+    parts.sort_unstable();
+    let round =
+        |at: usize| parts.iter().filter_map(move |part: &Vec<NodeId>| part.get(at).copied());
+    (0..nodes.len()).flat_map(round).collect()
+}
+
+/// Returns the entries as [`assign`] does, for distinct nodes in this order.
+pub(super) fn assign_in_order(
+    nodes: &[NodeId],
+    groups: u64,
+    replicas: u64,
+) -> BTreeMap<GroupId, GroupEntry> {
     assert!(!nodes.is_empty(), "groups need at least one node to be held by");
     assert!(replicas > 0, "a group needs at least one replica");
     let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
 
-    let system = entry(GroupId::SYSTEM, &nodes, nodes.len(), Vec::new());
+    let system = entry(GroupId::SYSTEM, nodes, nodes.len(), Vec::new());
     let data = ranges(groups)
         .into_iter()
-        .map(|(group, range)| (group, entry(group, &nodes, wanted, vec![range])));
+        .map(|(group, range)| (group, entry(group, nodes, wanted, vec![range])));
     std::iter::once((GroupId::SYSTEM, system)).chain(data).collect()
 }
 

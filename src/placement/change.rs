@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use super::assign::assign;
 use super::catalog::{Catalog, DEFAULT_NAMESPACE, NamespaceEntry, NodeEntry, NodeState};
 use super::command::{CatalogCommand, CatalogReply, RejectionCode};
+use super::joining::check_zone;
 use super::namespaces::{NamespaceSettings, NamespaceSettingsChange};
 use crate::limits::{ADDRESS_BYTES_MAX, NODES_KNOWN_MAX, NODES_MAX};
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot};
@@ -48,7 +49,17 @@ impl Catalog {
             CatalogCommand::FoundInFormat { format, cluster, nodes, groups, replicas } => {
                 let founded = self.found(*cluster, nodes, *groups, *replicas);
                 if matches!(founded, Ok(Change::Made)) {
-                    self.finalize(*format);
+                    self.set_first_format(*format);
+                }
+                founded
+            }
+            CatalogCommand::FoundInZones { format, cluster, nodes, groups, replicas, zones } => {
+                let checked = zones.values().try_for_each(|zone| check_zone(zone));
+                let founded =
+                    checked.and_then(|()| self.found(*cluster, nodes, *groups, *replicas));
+                if matches!(founded, Ok(Change::Made)) {
+                    self.set_first_format(*format);
+                    self.set_first_zones(zones, *groups);
                 }
                 founded
             }
@@ -59,6 +70,10 @@ impl Catalog {
             CatalogCommand::AddNode { node, address, incarnation } => {
                 self.add_node(*node, address, *incarnation)
             }
+            CatalogCommand::Join { node, address, incarnation, attributes } => {
+                self.join(*node, address, *incarnation, attributes)
+            }
+            CatalogCommand::ActivateReader { node } => self.activate_reader(*node),
             CatalogCommand::SetAddress { node, incarnation, address } => {
                 self.set_address(*node, *incarnation, address)
             }
@@ -159,6 +174,9 @@ impl Catalog {
             | CatalogCommand::Restore(_)
             | CatalogCommand::Authorized { .. }
             | CatalogCommand::Finalize { .. }
+            | CatalogCommand::Join { .. }
+            | CatalogCommand::ActivateReader { .. }
+            | CatalogCommand::FoundInZones { .. }
             | CatalogCommand::FoundInFormat { .. } => Ok(Change::None),
         }
     }
@@ -207,7 +225,7 @@ impl Catalog {
         Ok(Change::Made)
     }
 
-    fn add_node(
+    pub(super) fn add_node(
         &mut self,
         node: NodeId,
         address: &str,

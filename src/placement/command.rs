@@ -4,6 +4,8 @@
 //! the opaque bytes of [`Command::Catalog`](tetrarch_model::Command::Catalog) and
 //! [`Reply::Catalog`](tetrarch_model::Reply::Catalog). New variants go to the end.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -163,6 +165,39 @@ pub enum CatalogCommand {
     },
     /// Begins, advances or ends a restore. The catalog must have format 3.
     Restore(RestoreCommand),
+    /// Bootstraps the cluster as [`CatalogCommand::FoundInFormat`] does, with the zones of the founding
+    /// nodes. Each of them must know format 3.
+    FoundInZones {
+        /// The format.
+        format: u64,
+        /// The id of the new cluster.
+        cluster: ClusterId,
+        /// The founding nodes.
+        nodes: Vec<(NodeId, String, Incarnation)>,
+        /// The number of groups that share the slots.
+        groups: u64,
+        /// The number of replicas of each group, if there are enough nodes.
+        replicas: u64,
+        /// The zones of the nodes that have one.
+        zones: BTreeMap<NodeId, String>,
+    },
+    /// Adds a node as [`CatalogCommand::AddNode`] does, with its zone and role. The catalog must have
+    /// format 3.
+    Join {
+        /// An id that was never used.
+        node: NodeId,
+        /// Its `host:port`.
+        address: String,
+        /// Its data directory.
+        incarnation: Incarnation,
+        /// Its zone and role.
+        attributes: NodeAttributes,
+    },
+    /// Records that a joining reader has all its copies. The catalog must have format 3.
+    ActivateReader {
+        /// The reader.
+        node: NodeId,
+    },
 }
 
 /// A change that moves replicas. The catalog must have format 2.
@@ -336,7 +371,9 @@ impl CatalogCommand {
     /// Returns the format that the command gives the catalog.
     fn new_format(&self) -> Option<u64> {
         match self {
-            Self::Finalize { format } | Self::FoundInFormat { format, .. } => Some(*format),
+            Self::Finalize { format }
+            | Self::FoundInFormat { format, .. }
+            | Self::FoundInZones { format, .. } => Some(*format),
             Self::Authorized { command, .. } => command.new_format(),
             _ => None,
         }

@@ -20,6 +20,7 @@ pub mod catalog;
 pub mod change;
 pub mod command;
 mod floors;
+mod joining;
 pub mod limits;
 pub mod links;
 pub mod mode_switch;
@@ -31,6 +32,7 @@ mod recovery;
 mod replica_changes;
 pub mod restore;
 pub mod slots;
+mod tolerance;
 pub mod topology;
 
 pub use access::{
@@ -54,4 +56,5 @@ pub use rebalance::{
 pub use recovery::OnlyNode;
 pub use replica_changes::NOT_FINALIZED;
 pub use slots::{SlotTable, ranges, slot_of};
+pub use tolerance::{FaultTolerance, GroupVoters, ZoneTolerance};
 pub use topology::{LinkMode, SiteLink, Topology};

@@ -100,20 +100,12 @@ impl Catalog {
         if self.state_of(node)? == NodeState::Removed {
             return removed_node(node);
         }
-        if attributes.is_reader {
+        // A reader keeps its copies, so from format 3 on only the last voter is refused.
+        let has_other_voter = || self.staying_voters().iter().any(|voter| *voter != node);
+        if attributes.is_reader && !(self.allows_commands_2() && has_other_voter()) {
             self.check_enough_stay(node)?;
         }
-        let Some(placement) = &mut self.placement else { return Ok(Change::None) };
-        let known = placement.nodes.get(&node).cloned().unwrap_or_default();
-        if known == *attributes {
-            return Ok(Change::None);
-        }
-        if *attributes == NodeAttributes::default() {
-            placement.nodes.remove(&node);
-        } else {
-            placement.nodes.insert(node, attributes.clone());
-        }
-        Ok(Change::Made)
+        Ok(self.set_attributes(node, attributes))
     }
 
     /// Returns the nodes that have voters and will keep them.

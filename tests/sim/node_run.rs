@@ -168,7 +168,7 @@ fn platform(world: &Arc<World>, node_run: &NodeRun) -> Platform {
         lock: None,
         address: address(node_run.id),
         admin_token: None,
-        certificate: None,
+        security: tetrarch::peer::PeerSecurity::default(),
         build_peer_pool: Box::new(move |env, policy, _metrics| {
             (Arc::new(MemoryPeerPool::new(network, env, policy)), axum::Router::new())
         }),

@@ -1,0 +1,133 @@
+//! How many nodes and which zones the cluster can lose at this moment.
+//!
+//! A loss is tolerated if every group, the system group too, keeps a majority of its voters. During a
+//! joint membership change a group needs a majority of both sets of voters.
+//!
+//! Promises: the result depends on the arguments alone. Relies on the caller to know which voters answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::catalog::{Catalog, NodeState};
+use tetrarch_model::zone::is_in_zone;
+use tetrarch_model::{GroupId, NodeId};
+
+/// The voters of a group at this moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupVoters {
+    /// The group.
+    pub group: GroupId,
+    /// All nodes with a vote; during a joint change those of both sets.
+    pub voters: BTreeSet<NodeId>,
+    /// The nodes whose replicas answer.
+    pub answering: BTreeSet<NodeId>,
+}
+
+/// What the cluster can lose, in addition to the nodes that do not answer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FaultTolerance {
+    /// How many nodes can fail, whichever they are; `None` if a group has no majority.
+    pub nodes: Option<u64>,
+    /// The nodes whose failure alone costs a group its majority.
+    pub critical_nodes: BTreeSet<NodeId>,
+    /// Each zone with a voter, and each wider zone around one: `north/a` and `north`.
+    pub zones: BTreeMap<String, ZoneTolerance>,
+}
+
+/// What the loss of a zone means.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ZoneTolerance {
+    /// Whether every group keeps a majority without the zone.
+    pub can_be_lost: bool,
+    /// The groups that have no majority without the zone, even if all other nodes answer.
+    pub majority_of: Vec<GroupId>,
+    /// Whether all voters of the cluster are in the zone.
+    pub has_all_voters: bool,
+}
+
+/// Returns how many of the counted voters a set has beyond its majority; `None` if they are too few.
+fn spare(set: &BTreeSet<NodeId>, counts: impl Fn(NodeId) -> bool) -> Option<usize> {
+    set.iter().filter(|node| counts(**node)).count().checked_sub(set.len() / 2 + 1)
+}
+
+/// Returns a zone and the wider zones around it.
+fn with_outer_zones(zone: &str) -> impl Iterator<Item = &str> {
+    let outer = zone.match_indices('/').filter_map(|(at, _)| zone.get(..at));
+    outer.chain((!zone.is_empty()).then_some(zone))
+}
+
+impl Catalog {
+    /// Returns what the cluster can lose if its groups have these voters.
+    pub fn fault_tolerance(&self, groups: &[GroupVoters]) -> FaultTolerance {
+        let sets: Vec<(&GroupVoters, Vec<BTreeSet<NodeId>>)> =
+            groups.iter().map(|group| (group, self.voter_sets(group))).collect();
+        let (mut spares, mut critical_nodes) = (Vec::new(), BTreeSet::new());
+        for (group, sets) in &sets {
+            for set in sets {
+                let spare = spare(set, |node| group.answering.contains(&node));
+                if spare == Some(0) {
+                    critical_nodes.extend(set.intersection(&group.answering));
+                }
+                spares.push(spare);
+            }
+        }
+        let voters: BTreeSet<NodeId> = groups.iter().flat_map(|g| &g.voters).copied().collect();
+        let names: BTreeSet<&str> =
+            voters.iter().flat_map(|node| with_outer_zones(self.zone(*node))).collect();
+        let of_zone = |name: &str| {
+            let outside = voters.iter().filter(|node| !is_in_zone(self.zone(**node), name));
+            let outside: BTreeSet<NodeId> = outside.copied().collect();
+            let has_all_voters = outside.is_empty();
+            let mut zone = ZoneTolerance { can_be_lost: true, majority_of: vec![], has_all_voters };
+            for (group, sets) in &sets {
+                let is_outside = |node| outside.contains(&node);
+                let is_left = |node| is_outside(node) && group.answering.contains(&node);
+                zone.can_be_lost &= sets.iter().all(|set| spare(set, is_left).is_some());
+                if sets.iter().any(|set| spare(set, is_outside).is_none()) {
+                    zone.majority_of.push(group.group);
+                }
+            }
+            (name.to_owned(), zone)
+        };
+        FaultTolerance {
+            // `None` is the least.
+            nodes: spares.into_iter().min().flatten().map(super::catalog::wide),
+            critical_nodes,
+            zones: names.into_iter().map(of_zone).collect(),
+        }
+    }
+
+    /// Returns what the cluster can lose if its groups have the voters that the catalog records.
+    pub fn recorded_fault_tolerance(&self, answering: &BTreeSet<NodeId>) -> FaultTolerance {
+        let groups = self.groups.iter().map(|(group, entry)| GroupVoters {
+            group: *group,
+            voters: entry.replicas.iter().copied().collect(),
+            answering: answering.clone(),
+        });
+        self.fault_tolerance(&groups.collect::<Vec<_>>())
+    }
+
+    /// Returns the sets of voters of which a group needs a majority each.
+    ///
+    /// Replicas report only the union of the sets. While it has all nodes of the group's planned change,
+    /// the group is between the voters before and after that change, and both sets count.
+    fn voter_sets(&self, group: &GroupVoters) -> Vec<BTreeSet<NodeId>> {
+        let voters = &group.voters;
+        let planned = self.change_of(group.group).map(|change| (change.add, change.remove));
+        // A catalog of format 1 has replacements in the place of planned changes.
+        let replacements = voters.iter().filter_map(|node| match self.nodes.get(node)?.state {
+            NodeState::Replaced { by } if self.placement.is_none() => Some((Some(by), Some(*node))),
+            _ => None,
+        });
+        let is_joint = |(add, remove): &(Option<NodeId>, Option<NodeId>)| {
+            add.iter().chain(remove).all(|node| voters.contains(node))
+        };
+        let without = |node| voters.iter().copied().filter(|voter| Some(*voter) != node).collect();
+        match planned.into_iter().chain(replacements).find(is_joint) {
+            Some((add, remove)) => vec![without(add), without(remove)],
+            None => vec![voters.clone()],
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
