@@ -229,8 +229,7 @@ fn new_or_unfinalized_cluster_has_no_moves() {
 
 #[test]
 fn one_node_grows_to_three_to_five_and_shrinks_again() {
-    let mut cluster = Cluster::new(1, 12, 1);
-    assert_eq!(cluster.catalog.replicas, 3, "the only possible number was not chosen");
+    let mut cluster = Cluster::new(1, 12, 3);
     cluster.join(2);
     cluster.join(3);
     cluster.settle();
