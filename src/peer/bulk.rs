@@ -6,7 +6,8 @@
 //! Promises: neither end holds more than a few chunks in memory. An interrupted body ends with an
 //! error at the receiver, and is never mistaken for a complete one. A transfer without progress for
 //! `PEER_BULK_STALL_MAX` is aborted. A receiver that is gone is detected after `silence_max`,
-//! however long a working one may take. Relies on both ends having admitted each other.
+//! however long a working one may take. No byte of the body is read or sent before the receiver has
+//! accepted the transfer. Relies on both ends having admitted each other.
 
 use std::io;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use super::serve::refused;
 use super::{Channel, PeerError, PeerOptions, PeerRequestHandler, Priority, Rejected};
 use crate::limits::{
     PEER_BULK_ANSWER_MAX, PEER_BULK_CHUNK_BYTES, PEER_BULK_QUEUE, PEER_BULK_STALL_MAX,
-    PEER_FRAME_BYTES_MAX,
+    PEER_FRAME_BYTES_MAX, PEER_PING_EVERY, PEER_WRITE_BATCH_BYTES,
 };
 use tetrarch_model::NodeId;
 
@@ -66,6 +67,12 @@ async fn exchange(
     body: BoxStream<'static, io::Result<Bytes>>,
 ) -> Result<Bytes, PeerError> {
     let UpgradedConnection { mut reader, mut writer, .. } = upgraded;
+    write(&mut writer, &open).await.map_err(PeerError::unknown)?;
+    // A rejected transfer is tried again and again, and its bodies would fill a slow link.
+    match reader.next().await {
+        Ok(Some(frame)) if frame.kind == Kind::Pong => {}
+        answer => return answered(answer),
+    }
     let answer = last_frame(&mut reader);
     tokio::pin!(answer);
     let sent = tokio::select! {
@@ -73,7 +80,7 @@ async fn exchange(
         // A reply may come before the end of the body: the receiver may reject it without reading
         // on.
         answer = &mut answer => return answered(answer),
-        sent = send_body(&mut writer, open, body) => sent,
+        sent = send_body(&mut writer, body) => sent,
     };
     // A receiver that replied early closes the connection, so a reply may follow a failed write.
     let wait_max = if sent.is_ok() { PEER_BULK_ANSWER_MAX } else { DRAIN };
@@ -112,10 +119,8 @@ fn answered(answer: Result<Option<Frame>, FrameError>) -> Result<Bytes, PeerErro
 
 async fn send_body(
     writer: &mut WriteHalf,
-    open: Frame,
     mut body: BoxStream<'static, io::Result<Bytes>>,
 ) -> Result<(), String> {
-    write(writer, &open).await?;
     while let Some(piece) = body.next().await {
         let mut piece = piece.map_err(|error| format!("cannot read the body to send: {error}"))?;
         while !piece.is_empty() {
@@ -129,11 +134,13 @@ async fn send_body(
 async fn write(writer: &mut WriteHalf, frame: &Frame) -> Result<(), String> {
     let mut header = BytesMut::with_capacity(HEADER_BYTES);
     frame.put_header(&mut header);
-    let written = async {
-        writer.write_all(&header).await?;
-        writer.write_all(&frame.payload).await?;
-        writer.flush().await
-    };
+    for piece in std::iter::once(&*header).chain(frame.payload.chunks(PEER_WRITE_BATCH_BYTES)) {
+        before_stall(writer.write_all(piece)).await?;
+    }
+    before_stall(writer.flush()).await
+}
+
+async fn before_stall(written: impl Future<Output = io::Result<()>>) -> Result<(), String> {
     match timeout(PEER_BULK_STALL_MAX, written).await {
         Ok(result) => result.map_err(|error| format!("write failed: {error}")),
         Err(_) => Err(format!("the peer received nothing for {PEER_BULK_STALL_MAX:?}")),
@@ -192,6 +199,8 @@ async fn send_keepalives(
     every: Duration,
 ) -> Result<(), String> {
     let keepalive = Frame::bare(Kind::Pong, Priority::Control, 0);
+    // The first one accepts the transfer.
+    write(writer, &keepalive).await?;
     // Stops only between two keepalives: half a frame would corrupt the reply after it.
     while done.run_until_cancelled(sleep(every)).await.is_some() {
         write(writer, &keepalive).await?;
@@ -253,10 +262,15 @@ fn broken_body(reason: String) -> (io::Result<Bytes>, Option<String>) {
 }
 
 async fn next(reader: &mut FrameReader<ReadHalf>) -> Result<Frame, String> {
-    match timeout(PEER_BULK_STALL_MAX, reader.next()).await {
-        Ok(Ok(Some(frame))) => Ok(frame),
-        Ok(Ok(None)) => Err("the connection ended within a bulk transfer".to_owned()),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("the peer sent nothing for {PEER_BULK_STALL_MAX:?}")),
+    let reads = reader.reads();
+    tokio::select! {
+        biased;
+        frame = reader.next() => frame
+            .map_err(|error| error.to_string())?
+            .ok_or_else(|| "the connection ended within a bulk transfer".to_owned()),
+        // A slow link may need longer than this for a whole chunk.
+        () = silence(&reads, PEER_PING_EVERY, PEER_BULK_STALL_MAX, || {}) => {
+            Err(format!("the peer sent nothing for {PEER_BULK_STALL_MAX:?}"))
+        }
     }
 }

@@ -4,8 +4,8 @@
 //! makes requests and the other replies, which is in `serve`.
 //!
 //! Promises: when `run` returns, the connection is closed, every call has its result and every
-//! stream has ended. A write contains all that is queued at that moment; it never waits for a
-//! timer. Relies on `send_queue` for the results of calls, and on `streams` for the windows.
+//! stream has ended. A write contains what is queued at that moment, as much as the link carries in a
+//! moment; it never waits for a timer. Relies on `send_queue` for the results of calls, and on `streams` for the windows.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,12 +18,13 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::frame::{Frame, FrameReader, Kind, ReadHalf, WriteHalf};
+use super::lanes::{BatchSize, is_short};
 use super::round_trip::{RoundTrips, UNTIMED};
 use super::send_queue::{NotQueued, SendQueues};
 use super::serve::RequestServer;
 use super::streams::{NotOpened, Streams};
 use super::{Channel, PeerError, PeerMetrics, PeerOptions, PeerStream, Priority, streams};
-use crate::limits::{PEER_FRAME_BYTES_MAX, PEER_WRITE_BATCH_BYTES};
+use crate::limits::PEER_FRAME_BYTES_MAX;
 use tetrarch_model::NodeId;
 use tetrarch_runtime::{Env, Moment};
 
@@ -32,6 +33,10 @@ const COPY_BYTES_MAX: usize = 32 * 1024;
 
 /// The id of the `Pong` with which a node announces that it stops.
 const STOPS: u64 = u64::MAX;
+
+/// The id of the `StreamCredit` by which a node says that it joins parts. No stream has it, and so nodes of
+/// older releases ignore the frame.
+const JOINS_PARTS: u64 = 0;
 
 /// One end of a connection.
 #[derive(Debug)]
@@ -86,10 +91,12 @@ impl Connection {
     /// requests; it is `None` at the end that made the connection.
     pub(super) async fn run(
         self: &Arc<Self>,
-        reader: FrameReader<ReadHalf>,
+        mut reader: FrameReader<ReadHalf>,
         writer: WriteHalf,
         server: Option<RequestServer>,
     ) -> String {
+        reader.join_parts(self.queues.backlog.clone());
+        self.queues.push_unbounded(Frame::bare(Kind::StreamCredit, Priority::Control, JOINS_PARTS));
         let sends_pings = server.is_none();
         let (reads, seen) = (reader.reads(), Mutex::default());
         let keep_alive =
@@ -142,9 +149,13 @@ impl Connection {
                 self.queues.answer(frame.id, Err(PeerError::Refused { reason }));
             }
             (Kind::StreamData, _) => self.streams.data(frame.id, frame.payload)?,
+            (Kind::StreamCredit, _) if frame.id == JOINS_PARTS => self.queues.allow_parts(),
             (Kind::StreamCredit, _) => self.streams.credit(frame.id, frame.arg)?,
             (Kind::StreamEnd, _) => self.streams.end(frame.id),
-            (Kind::StreamStop, _) => self.streams.stop(frame.id),
+            (Kind::StreamStop, _) => {
+                self.streams.stop(frame.id);
+                self.queues.drop_messages(frame.id);
+            }
             (Kind::Pong, None) if frame.id == STOPS => {
                 self.peer_stops.store(true, Ordering::Relaxed);
             }
@@ -160,11 +171,17 @@ impl Connection {
     async fn write(&self, mut writer: WriteHalf) -> String {
         let mut batch = Vec::new();
         let mut out = BytesMut::with_capacity(COPY_BYTES_MAX);
-        while self.queues.take(&mut batch, PEER_WRITE_BATCH_BYTES).await {
+        let mut size = BatchSize::default();
+        while self.queues.take(&mut batch, size.bytes()).await {
+            let bytes = batch.iter().map(Frame::wire_bytes).sum();
+            let began = (!is_short(bytes)).then(tokio::time::Instant::now);
             if let Err(error) = self.write_batch(&mut writer, &mut batch, &mut out).await {
                 return format!("write failed: {error}");
             }
             self.writes.fetch_add(1, Ordering::Relaxed);
+            if let Some(began) = began {
+                size.record(bytes, began.elapsed());
+            }
             // Lets other ready tasks run first, which may add to the next batch. Under load this
             // saves most writes, and an idle connection loses nothing.
             tokio::task::yield_now().await;
@@ -274,12 +291,14 @@ impl Connection {
     ) -> Result<PeerStream, PeerError> {
         check_length(&header)?;
         let id = self.queues.next_id();
-        let stream = streams::start(self, id, channel, priority).map_err(|e| match e {
-            NotOpened::TooMany => PeerError::not_sent("too many open streams"),
-            NotOpened::Closed => {
-                not_queued(NotQueued::Closed(self.queues.closed().unwrap_or_default()))
-            }
-        })?;
+        let stream = streams::start(self, id, channel, priority, streams::End::Opener).map_err(
+            |e| match e {
+                NotOpened::TooMany => PeerError::not_sent("too many open streams"),
+                NotOpened::Closed => {
+                    not_queued(NotQueued::Closed(self.queues.closed().unwrap_or_default()))
+                }
+            },
+        )?;
         // The stream's task cannot send before this frame: it has nothing to send until this
         // function returns.
         let open = Frame { kind: Kind::StreamOpen, channel, priority, id, arg: 0, payload: header };

@@ -86,6 +86,7 @@ impl Dialer {
         // If none of them answers, the next attempt begins with the addresses that were left out.
         self.next.lock().insert(to, first + order.len());
         let stream = race(order, source, self.send_buffer_bytes).await?;
+        crate::limit_unsent_bytes(&stream);
         let address = stream.peer_addr()?;
         let position = known.iter().position(|known| *known == address).unwrap_or(first);
         // Unless the handshake confirms the node, the next attempt begins with another address.

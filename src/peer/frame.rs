@@ -1,7 +1,7 @@
 //! Frames, the unit of the peer protocol: a header of 20 bytes and a payload.
 //!
 //! Promises: no input causes a panic, or makes the reader hold more than one frame of
-//! `PEER_FRAME_BYTES_MAX` besides its buffer. Frames have no checksum of their own: TCP has one,
+//! `PEER_FRAME_BYTES_MAX` besides its buffer, and one for each lane where it joins parts. Frames have no checksum of their own: TCP has one,
 //! and durable data gets a checksum where it is stored. Relies on the bytes arriving in order.
 
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
-use super::{Channel, Priority};
+use super::lanes::LANES;
+use super::{Backlog, Channel, Priority};
 use crate::limits::PEER_FRAME_BYTES_MAX;
 
 /// The version of the frame format, which every frame contains.
@@ -58,10 +59,13 @@ pub enum Kind {
     BulkData = 14,
     /// The bulk transfer is complete.
     BulkEnd = 15,
+    /// The next bytes of the payload of a later frame with this id; the argument is the number of bytes
+    /// that remain, including these. With the argument 0, that frame will not be sent.
+    Part = 16,
 }
 
 impl Kind {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::Hello,
         Self::Refusal,
         Self::Call,
@@ -77,6 +81,7 @@ impl Kind {
         Self::BulkOpen,
         Self::BulkData,
         Self::BulkEnd,
+        Self::Part,
     ];
 
     fn from_byte(byte: u8) -> Option<Self> {
@@ -117,6 +122,9 @@ pub enum FrameError {
     /// A payload longer than the limit.
     #[error("a frame of {0} bytes exceeds the limit of {PEER_FRAME_BYTES_MAX} bytes")]
     TooLong(u32),
+    /// Parts that add up to no frame.
+    #[error("the parts of a frame do not fit together")]
+    Parts,
     /// The connection ended inside a frame.
     #[error("the connection ended within a frame")]
     Cut,
@@ -139,6 +147,12 @@ impl Frame {
     /// Returns the length of the frame on the wire.
     pub fn wire_bytes(&self) -> usize {
         HEADER_BYTES.saturating_add(self.payload.len())
+    }
+
+    /// Removes the first bytes of the payload, and returns them as a part.
+    pub(super) fn split_part(&mut self, bytes: usize) -> Self {
+        let arg = u32::try_from(self.payload.len()).expect("the bound on frames fits 32 bits");
+        Self { arg, ..Self::with(Kind::Part, self.priority, self.id, self.payload.split_to(bytes)) }
     }
 
     /// Writes the header.
@@ -209,6 +223,17 @@ pub struct FrameReader<R> {
     io: R,
     buffer: BytesMut,
     reads: Arc<AtomicU64>,
+    /// Set if the reader joins parts, whose arrival it records there.
+    backlog: Option<Backlog>,
+    begun: Vec<Begun>,
+}
+
+/// A frame of which only parts have arrived.
+#[derive(Debug)]
+struct Begun {
+    id: u64,
+    payload: BytesMut,
+    missing: usize,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
@@ -216,7 +241,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub fn new(io: R, already_read: &[u8]) -> Self {
         let mut buffer = BytesMut::with_capacity(READ_BYTES);
         buffer.extend_from_slice(already_read);
-        Self { io, buffer, reads: Arc::default() }
+        Self { io, buffer, reads: Arc::default(), backlog: None, begun: Vec::new() }
+    }
+
+    /// Makes the reader join parts, and return only whole frames.
+    pub(super) fn join_parts(&mut self, backlog: Backlog) {
+        self.backlog = Some(backlog);
     }
 
     /// Returns a counter that grows with every successful read, so that a long frame counts as a
@@ -227,14 +257,52 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     /// Returns the next frame; `None` when the stream ended between two frames. Not cancel safe.
     pub async fn next(&mut self) -> Result<Option<Frame>, FrameError> {
-        while self.buffer.len() < HEADER_BYTES {
-            if self.fill().await? == 0 {
-                return if self.buffer.is_empty() { Ok(None) } else { Err(FrameError::Cut) };
+        loop {
+            while self.buffer.len() < HEADER_BYTES {
+                if self.fill().await? == 0 {
+                    return if self.buffer.is_empty() { Ok(None) } else { Err(FrameError::Cut) };
+                }
             }
+            let (mut frame, length) = parse_header(&self.buffer.split_to(HEADER_BYTES))?;
+            if frame.kind == Kind::Part && self.backlog.is_some() {
+                self.part(&frame, length).await?;
+                continue;
+            }
+            // Frames without a payload may come between the parts, and their ids may mean something else.
+            frame.payload = match (length > 0).then(|| self.take_begun(frame.id)).flatten() {
+                None => self.payload(length).await?,
+                Some(Begun { mut payload, missing, .. }) if missing == length => {
+                    self.extend(&mut payload, length).await?;
+                    payload.freeze()
+                }
+                Some(_) => return Err(FrameError::Parts),
+            };
+            return Ok(Some(frame));
         }
-        let (mut frame, length) = parse_header(&self.buffer.split_to(HEADER_BYTES))?;
-        frame.payload = self.payload(length).await?;
-        Ok(Some(frame))
+    }
+
+    fn take_begun(&mut self, id: u64) -> Option<Begun> {
+        let position = self.begun.iter().position(|begun| begun.id == id)?;
+        Some(self.begun.swap_remove(position))
+    }
+
+    /// Reads a part into the memory of its frame.
+    async fn part(&mut self, part: &Frame, length: usize) -> Result<(), FrameError> {
+        let (id, missing, begun) = (part.id, part.arg as usize, self.take_begun(part.id));
+        if missing == 0 && length == 0 {
+            return Ok(());
+        }
+        let fits = begun.as_ref().is_none_or(|begun| begun.missing == missing);
+        if !fits || length >= missing || missing > PEER_FRAME_BYTES_MAX || self.begun.len() >= LANES
+        {
+            return Err(FrameError::Parts);
+        }
+        let mut payload =
+            begun.map_or_else(|| BytesMut::with_capacity(missing), |begun| begun.payload);
+        self.extend(&mut payload, length).await?;
+        self.begun.push(Begun { id, payload, missing: missing - length });
+        self.backlog.iter().for_each(Backlog::record_progress);
+        Ok(())
     }
 
     /// Reads a payload into memory of its own: a slice of the read buffer would keep the whole
@@ -246,16 +314,22 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Ok(payload);
         }
         let mut payload = BytesMut::with_capacity(length);
-        payload.extend_from_slice(&self.buffer);
-        self.buffer.clear();
-        while payload.len() < length {
-            let missing = length.saturating_sub(payload.len());
-            if (&mut self.io).take(missing as u64).read_buf(&mut payload).await? == 0 {
+        self.extend(&mut payload, length).await?;
+        Ok(payload.freeze())
+    }
+
+    /// Appends the next bytes to a payload.
+    async fn extend(&mut self, payload: &mut BytesMut, length: usize) -> Result<(), FrameError> {
+        let end = payload.len() + length;
+        payload.put((&mut self.buffer).take(length));
+        while payload.len() < end {
+            let missing = end.saturating_sub(payload.len());
+            if AsyncReadExt::take(&mut self.io, missing as u64).read_buf(payload).await? == 0 {
                 return Err(FrameError::Cut);
             }
             self.reads.fetch_add(1, Ordering::Relaxed);
         }
-        Ok(payload.freeze())
+        Ok(())
     }
 
     /// Reads and discards everything up to the end of the stream.
@@ -346,6 +420,28 @@ mod tests {
                 bytes[2..6].copy_from_slice(&[0, 0, FORMAT, 3]);
             }
             block_on(read_all(&bytes, 0));
+        }
+    }
+
+    #[test]
+    fn parts_that_add_up_to_no_frame_are_refused() {
+        let frame = |kind, id, arg, bytes| Frame {
+            arg,
+            ..Frame::with(kind, Priority::Data, id, Bytes::from(vec![1; bytes]))
+        };
+        let part = |id, arg| frame(Kind::Part, id, arg, 4);
+        for frames in [
+            vec![part(1, 4)],
+            vec![part(1, u32::MAX)],
+            vec![part(1, 10), part(1, 10)],
+            vec![part(1, 10), frame(Kind::Call, 1, 0, 7)],
+            (0..=LANES as u64).map(|id| part(id, 10)).collect(),
+        ] {
+            let mut encoded = BytesMut::new();
+            frames.iter().for_each(|frame| frame.put(&mut encoded));
+            let mut reader = FrameReader::new(&*encoded, &[]);
+            reader.join_parts(Backlog::default());
+            assert!(matches!(block_on(reader.next()), Err(FrameError::Parts)), "{frames:?}");
         }
     }
 

@@ -163,6 +163,7 @@ impl UpgradedConnection {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::warn!(%error, "cannot set TCP_NODELAY");
         }
+        crate::limit_unsent_bytes(&stream);
         let (read, write) = stream.into_split();
         let reader = FrameReader::new(Box::new(read) as ReadHalf, already_read);
         Self { reader, writer: Box::new(write), end: None }

@@ -12,13 +12,15 @@
 //! ```
 //!
 //! Promises: a message is delivered at most once, since the transport never retries. Messages of
-//! one stream arrive in order. Control messages are sent before data. Every queue is bounded, and a
+//! one stream arrive in order. Control messages are sent before data, and calls do not wait behind
+//! streams. Every queue is bounded, and a
 //! message that does not fit is rejected at once. Separate calls may arrive in another order than
 //! they were made.
 //!
 //! Relies on hyper's HTTP/1.1 upgrade, on tokio, and on `runtime` for time, randomness and tasks.
 //! `docs/peer-protocol.md` describes the bytes on the wire.
 
+mod backlog;
 mod bulk;
 mod connection;
 mod dial;
@@ -26,6 +28,7 @@ mod failure_detector;
 mod fault_injection;
 pub mod frame;
 pub mod handshake;
+mod lanes;
 pub mod limits;
 mod link;
 pub mod memory;
@@ -58,6 +61,7 @@ use tokio::sync::{mpsc, watch};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::Moment;
 
+pub use backlog::{Backlog, limit_unsent_bytes};
 pub use dial::{Dialer, Resolver};
 pub use fault_injection::{LAB_PATH, NetworkFaults};
 pub use handshake::PEER_PATH;
@@ -152,7 +156,8 @@ impl Rejected {
 ///
 /// * Messages arrive in the order sent, each at most once, without gaps until the stream ends.
 /// * Dropping `send` ends the peer's `recv` once it has received what was sent before.
-/// * Dropping `recv` makes the peer's `send` fail.
+/// * Dropping `recv` makes the peer's `send` fail. At the node that opened the stream it ends both
+///   directions: messages that have not left that node yet are dropped.
 /// * When the connection breaks, `recv` ends and `send` fails; messages in flight may be lost.
 #[derive(Debug)]
 pub struct PeerStream {
@@ -160,6 +165,8 @@ pub struct PeerStream {
     pub send: mpsc::Sender<Bytes>,
     /// Receives from the peer.
     pub recv: mpsc::Receiver<Bytes>,
+    /// Tells a slow connection from a peer that does not answer.
+    pub backlog: Backlog,
 }
 
 /// Sends messages to other nodes.
@@ -226,6 +233,13 @@ pub trait Transport: Send + Sync + Debug {
     /// Returns the round-trip time to a node, as the median of the latest pings; `None` before the first.
     fn round_trip(&self, _to: NodeId) -> Option<Duration> {
         None
+    }
+
+    /// Returns the time limit of work that takes `base` between near nodes, and needs some round trips to
+    /// the most distant of these nodes.
+    fn time_limit(&self, nodes: &[NodeId], base: Duration, round_trips: u32) -> Duration {
+        let longest = nodes.iter().filter_map(|node| self.round_trip(*node)).max();
+        base + longest.unwrap_or_default().min(limits::PEER_ROUND_TRIP_COUNTED_MAX) * round_trips
     }
 }
 

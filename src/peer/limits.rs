@@ -6,16 +6,29 @@ use std::time::Duration;
 /// are sent in chunks.
 pub const PEER_FRAME_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Most bytes queued per priority and connection. A gigabit link carries 125 MB per second. A queue
+/// Most bytes queued on a connection, for each of control frames, calls and streams.
+/// A gigabit link carries 125 MB per second. A queue
 /// that does not drain in a fraction of that means overload, and the caller must get an error.
 pub const PEER_QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Most frames queued per priority and connection: limits the memory of tiny messages.
 pub const PEER_QUEUE_FRAMES_MAX: usize = 16 * 1024;
 
-/// Bytes written to the socket at once. A control message that arrives meanwhile waits for at most
-/// so much data.
+/// Bytes written to the socket at once on a fast link. A control message that arrives meanwhile waits
+/// for them.
 pub const PEER_WRITE_BATCH_BYTES: usize = 256 * 1024;
+
+/// Bytes written to the socket at once on a slow link: 16 ms at 8 Mbit/s.
+pub const PEER_WRITE_BATCH_BYTES_MIN: usize = 16 * 1024;
+
+/// Time for one write to the socket beyond which the following ones are shorter.
+pub const PEER_WRITE_SLOW: Duration = Duration::from_millis(20);
+
+/// Unsent bytes in a socket from which on the kernel accepts no more. No message can overtake them.
+pub const PEER_SOCKET_UNSENT_BYTES: u32 = 32 * 1024;
+
+/// Longest round trip by which time limits grow, so that an overloaded link does not lift them.
+pub const PEER_ROUND_TRIP_COUNTED_MAX: Duration = Duration::from_secs(1);
 
 /// Most calls of one connection that run at the same time; more are rejected as overload.
 pub const PEER_CALLS_RUNNING_MAX: usize = 4 * 1024;

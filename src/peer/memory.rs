@@ -8,11 +8,12 @@
 //! the nodes notice. They notice after `PEER_SILENCE_MAX`. Then the connections of the pair break
 //! in both directions, and waiting messages are lost. Order within a stream is kept. A lost message
 //! breaks its connection, as when TCP gives up: no message is missing on a connection that is up.
-//! Bandwidth and the limits of queues are not simulated.
+//! A link may have a limited bandwidth; the limits of queues are not simulated.
 //!
 //! Relies on tokio's clock, which tests may pause. All delays come from one seeded source, in the
 //! order in which tasks run.
 
+mod bandwidth;
 mod link;
 mod pool;
 mod suspects;
@@ -92,6 +93,7 @@ struct Inner {
     delay: (Duration, Duration),
     slow: BTreeMap<(NodeId, NodeId), (Duration, Duration)>,
     lost_per_million: u64,
+    links: bandwidth::Links,
     suspicions: suspects::Suspicions,
 }
 
@@ -165,11 +167,12 @@ impl MemoryNetwork {
         self.update_suspects();
     }
 
-    /// Removes all cuts, slow links and losses.
+    /// Removes all cuts, slow links, limits of bandwidth and losses.
     pub fn heal_all(&self) {
         let mut inner = self.inner.lock();
         inner.cut.clear();
         inner.slow.clear();
+        inner.links.remove_limits();
         inner.lost_per_million = 0;
         drop(inner);
         self.healed.notify_waiters();

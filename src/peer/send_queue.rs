@@ -1,15 +1,15 @@
 //! The frames that one end of a connection has yet to write, and the calls that wait for a reply.
 //!
 //! Whether a call was certainly not sent or perhaps sent must never be a guess. So one lock
-//! protects both the queues and the waiting calls, and ids are assigned in the order of the queue.
-//! A call was passed to the socket if its id is at most the last one that the writer took from its
-//! queue.
+//! protects both the queues and the waiting calls, and the writer marks a call when it takes its
+//! first byte.
 //!
 //! # Invariants
 //!
-//! * Every queue is bounded in bytes and frames. Frames whose number is limited by other means
-//!   (replies to pings, credits, ends of streams) may exceed the bound and are counted.
-//! * Control frames are taken before data; the order within a queue is kept.
+//! * Control frames, calls and streams each have a bound in bytes and frames, so that the backlog of
+//!   streams rejects no call. Frames whose number is limited by other means (replies to pings, credits,
+//!   ends of streams) may exceed the bound and are counted. So may the only short message of a stream.
+//! * Control frames are taken before data, in their order; `lanes` orders the data.
 //! * After `close` no frame is taken, and every waiting call has its result.
 
 use std::collections::{HashMap, VecDeque};
@@ -19,8 +19,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::frame::{Frame, Kind};
+use super::lanes::{Lanes, Queued, is_of_stream, is_short};
 use super::metrics::QueueGauges;
-use super::{PeerError, Priority};
+use super::{Backlog, PeerError, Priority};
 
 /// The result of a call.
 pub(super) type CallResult = Result<Bytes, PeerError>;
@@ -34,34 +35,34 @@ pub(super) enum NotQueued {
 
 #[derive(Debug)]
 struct PendingReply {
-    priority: Priority,
+    /// Whether the writer has taken the call.
+    is_taken: bool,
     answer: oneshot::Sender<CallResult>,
 }
 
 #[derive(Debug, Default)]
-struct Queue {
-    frames: VecDeque<Frame>,
-    bytes: usize,
-    /// The last call id that the writer took; ids increase along the queue.
-    taken: u64,
-}
-
-#[derive(Debug, Default)]
 struct Inner {
-    control: Queue,
-    data: Queue,
+    control: VecDeque<Frame>,
+    control_size: Queued,
+    data: Lanes,
+    /// Whether the peer joins the parts of a frame.
+    splits: bool,
     waiting: HashMap<u64, PendingReply>,
     last_id: u64,
     closed: Option<String>,
 }
 
 impl Inner {
-    fn queue(&mut self, priority: Priority) -> &mut Queue {
-        match priority {
-            Priority::Control => &mut self.control,
-            Priority::Data => &mut self.data,
-        }
+    fn is_empty(&self) -> bool {
+        self.control.is_empty() && self.data.bytes() == 0
     }
+}
+
+/// Marks a call as taken. Returns `false` if its caller stopped waiting while it was queued, and got
+/// `NotSent`.
+fn begin(waiting: &mut HashMap<u64, PendingReply>, frame: &Frame) -> bool {
+    frame.kind != Kind::Call
+        || waiting.get_mut(&frame.id).map(|call| call.is_taken = true).is_some()
 }
 
 /// The limits of one queue.
@@ -71,12 +72,13 @@ pub(super) struct SendQueueLimits {
     pub(super) frames: usize,
 }
 
-/// The two queues of one end of a connection.
+/// The queues of one end of a connection.
 #[derive(Debug)]
 pub(super) struct SendQueues {
     inner: Mutex<Inner>,
     bounds: SendQueueLimits,
     gauges: QueueGauges,
+    pub(super) backlog: Backlog,
     /// Notifies the writer of new frames.
     work: Notify,
     /// Notifies tasks that wait for space in a queue.
@@ -85,7 +87,13 @@ pub(super) struct SendQueues {
 
 impl SendQueues {
     pub(super) fn new(bounds: SendQueueLimits, gauges: QueueGauges) -> Self {
-        Self { inner: Mutex::default(), bounds, gauges, work: Notify::new(), room: Notify::new() }
+        let (work, room) = (Notify::new(), Notify::new());
+        Self { inner: Mutex::default(), bounds, gauges, backlog: Backlog::default(), work, room }
+    }
+
+    /// Writes long frames in parts from now on.
+    pub(super) fn allow_parts(&self) {
+        self.inner.lock().splits = true;
     }
 
     /// Queues a call under a new id.
@@ -95,11 +103,11 @@ impl SendQueues {
     ) -> Result<(u64, oneshot::Receiver<CallResult>), NotQueued> {
         let (answer, answered) = oneshot::channel();
         let mut inner = self.inner.lock();
-        self.room_for(&mut inner, &frame)?;
+        self.room_for(&inner, &frame)?;
         inner.last_id += 1;
         let id = inner.last_id;
         frame.id = id;
-        inner.waiting.insert(id, PendingReply { priority: frame.priority, answer });
+        inner.waiting.insert(id, PendingReply { is_taken: false, answer });
         self.put(inner, frame);
         Ok((id, answered))
     }
@@ -113,8 +121,8 @@ impl SendQueues {
 
     /// Queues a frame if there is space.
     pub(super) fn push(&self, frame: Frame) -> Result<(), NotQueued> {
-        let mut inner = self.inner.lock();
-        self.room_for(&mut inner, &frame)?;
+        let inner = self.inner.lock();
+        self.room_for(&inner, &frame)?;
         self.put(inner, frame);
         Ok(())
     }
@@ -127,8 +135,8 @@ impl SendQueues {
             // Register before checking, or space freed in between would not be noticed.
             room.as_mut().enable();
             {
-                let mut inner = self.inner.lock();
-                match self.room_for(&mut inner, &frame) {
+                let inner = self.inner.lock();
+                match self.room_for(&inner, &frame) {
                     Ok(()) => {
                         self.put(inner, frame);
                         return true;
@@ -150,27 +158,59 @@ impl SendQueues {
         }
     }
 
-    fn room_for(&self, inner: &mut Inner, frame: &Frame) -> Result<(), NotQueued> {
+    /// Drops the queued messages of a stream that nobody reads.
+    pub(super) fn drop_messages(&self, id: u64) {
+        let mut inner = self.inner.lock();
+        let before = inner.data.streams.bytes;
+        let is_begun = inner.data.drop_messages(id);
+        let dropped = before - inner.data.streams.bytes;
+        self.gauges.remove(Priority::Data, dropped);
+        self.backlog.remove(dropped);
+        if is_begun {
+            self.put(inner, Frame::bare(Kind::Part, Priority::Control, id));
+        } else {
+            drop(inner);
+        }
+        self.room.notify_waiters();
+    }
+
+    fn room_for(&self, inner: &Inner, frame: &Frame) -> Result<(), NotQueued> {
         if let Some(reason) = &inner.closed {
             return Err(NotQueued::Closed(reason.clone()));
         }
-        let bounds = self.bounds;
-        let queue = inner.queue(frame.priority);
+        let queue = match frame.priority {
+            Priority::Control => inner.control_size,
+            Priority::Data if is_of_stream(frame) => inner.data.streams,
+            Priority::Data => inner.data.calls,
+        };
+        let is_only_of_stream = || {
+            is_of_stream(frame) && is_short(frame.payload.len()) && !inner.data.has_stream(frame.id)
+        };
         // An empty queue accepts any frame. Otherwise a frame longer than the limit could never be
         // sent.
-        let full = queue.frames.len() >= bounds.frames
-            || (!queue.frames.is_empty()
-                && queue.bytes.saturating_add(frame.wire_bytes()) > bounds.bytes);
+        let full = queue.frames >= self.bounds.frames
+            || (queue.frames > 0
+                && queue.bytes.saturating_add(frame.wire_bytes()) > self.bounds.bytes
+                && !is_only_of_stream());
         if full { Err(NotQueued::Full) } else { Ok(()) }
     }
 
     fn put(&self, mut inner: parking_lot::MutexGuard<'_, Inner>, frame: Frame) {
         let bytes = frame.wire_bytes();
         let priority = frame.priority;
-        let wake = inner.control.frames.is_empty() && inner.data.frames.is_empty();
-        let queue = inner.queue(priority);
-        queue.bytes += bytes;
-        queue.frames.push_back(frame);
+        let wake = inner.is_empty();
+        match priority {
+            Priority::Control => {
+                inner.control_size.add(&frame);
+                inner.control.push_back(frame);
+            }
+            Priority::Data => {
+                if is_of_stream(&frame) {
+                    self.backlog.add(bytes);
+                }
+                inner.data.push(frame);
+            }
+        }
         drop(inner);
         self.gauges.add(priority, bytes);
         if wake {
@@ -199,27 +239,32 @@ impl SendQueues {
         if inner.closed.is_some() {
             return true;
         }
+        let Inner { control, control_size, data, splits, waiting, .. } = inner;
+        let before = (control_size.bytes, data.bytes(), data.streams.bytes);
         let mut total = 0usize;
-        for priority in [Priority::Control, Priority::Data] {
-            let before = inner.queue(priority).bytes;
-            while total < bytes_max {
-                let queue = inner.queue(priority);
-                let Some(frame) = queue.frames.pop_front() else { break };
-                queue.bytes -= frame.wire_bytes();
-                if frame.kind == Kind::Call {
-                    queue.taken = frame.id;
-                    // Its caller stopped waiting while it was queued, and got `NotSent`.
-                    if !inner.waiting.contains_key(&frame.id) {
+        while total < bytes_max {
+            let frame = match control.pop_front() {
+                Some(frame) => {
+                    control_size.remove(&frame);
+                    if !begin(waiting, &frame) {
                         continue;
                     }
+                    Some(frame)
                 }
-                total += frame.wire_bytes();
-                batch.push(frame);
-            }
-            self.gauges.remove(priority, before - inner.queue(priority).bytes);
+                None => data.pop(bytes_max, *splits, |frame| begin(waiting, frame)),
+            };
+            let Some(frame) = frame else { break };
+            total += frame.wire_bytes();
+            batch.push(frame);
+        }
+        self.gauges.remove(Priority::Control, before.0 - control_size.bytes);
+        self.gauges.remove(Priority::Data, before.1 - data.bytes());
+        self.backlog.remove(before.2 - data.streams.bytes);
+        if (1..before.2).contains(&data.streams.bytes) {
+            self.backlog.record_progress();
         }
         // Frames beyond the batch must be fetched without another notification.
-        if !inner.control.frames.is_empty() || !inner.data.frames.is_empty() {
+        if !inner.is_empty() {
             self.work.notify_one();
         }
         drop(guard);
@@ -239,11 +284,7 @@ impl SendQueues {
 
     /// Removes a call whose time is over; returns whether it had been passed to the socket.
     pub(super) fn cancel_call(&self, id: u64) -> bool {
-        let mut inner = self.inner.lock();
-        match inner.waiting.remove(&id) {
-            Some(waiting) => id <= inner.queue(waiting.priority).taken,
-            None => true,
-        }
+        self.inner.lock().waiting.remove(&id).is_none_or(|waiting| waiting.is_taken)
     }
 
     /// Closes the queues and completes all waiting calls. Only the first reason is kept.
@@ -267,21 +308,15 @@ impl SendQueues {
         }
         inner.closed = Some(reason.to_owned());
         let waiting = std::mem::take(&mut inner.waiting);
-        let results: Vec<_> = waiting
-            .into_iter()
-            .map(|(id, w)| {
-                let is_taken = id <= inner.queue(w.priority).taken;
-                let error =
-                    if is_taken { PeerError::unknown(reason) } else { PeerError::not_sent(reason) };
-                (w.answer, error)
-            })
-            .collect();
-        for priority in [Priority::Control, Priority::Data] {
-            let queue = std::mem::take(inner.queue(priority));
-            self.gauges.remove(priority, queue.bytes);
-        }
+        inner.control.clear();
+        self.gauges.remove(Priority::Control, std::mem::take(&mut inner.control_size).bytes);
+        let data = std::mem::take(&mut inner.data);
+        self.gauges.remove(Priority::Data, data.bytes());
+        self.backlog.remove(data.streams.bytes);
         drop(inner);
-        for (answer, error) in results {
+        for PendingReply { is_taken, answer } in waiting.into_values() {
+            let error =
+                if is_taken { PeerError::unknown(reason) } else { PeerError::not_sent(reason) };
             // A caller that stopped waiting does not need the result.
             drop(answer.send(Err(error)));
         }
@@ -297,6 +332,6 @@ impl SendQueues {
     /// Returns the number of queued bytes, both priorities together.
     pub(super) fn queued_bytes(&self) -> usize {
         let inner = self.inner.lock();
-        inner.control.bytes + inner.data.bytes
+        inner.control_size.bytes + inner.data.bytes()
     }
 }

@@ -110,7 +110,9 @@ impl RequestServer {
     }
 
     fn serve_stream(&self, connection: &Arc<Connection>, frame: Frame) {
-        let Ok(stream) = streams::start(connection, frame.id, frame.channel, frame.priority) else {
+        let end = streams::End::Server;
+        let Ok(stream) = streams::start(connection, frame.id, frame.channel, frame.priority, end)
+        else {
             connection.metrics.overloaded.inc();
             for kind in [Kind::StreamStop, Kind::StreamEnd] {
                 connection.queues.push_unbounded(Frame::bare(kind, frame.priority, frame.id));

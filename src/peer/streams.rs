@@ -12,6 +12,8 @@
 //! * Credit is returned in quarters of the window. With all messages taken, at least three quarters
 //!   are free, which is more than any message uses. So no sender can wait for credit that never
 //!   comes.
+//! * The queued messages of a stream are dropped when the peer reads no more, and when the node that
+//!   opened the stream does.
 //! * A peer that exceeds the window, or returns more credit than it was sent, violates the
 //!   protocol, and the connection is closed.
 
@@ -137,12 +139,20 @@ impl Streams {
     }
 }
 
-/// Creates this end of a stream and starts its tasks. `first` is queued before any data.
+/// One of the two ends of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    Opener,
+    Server,
+}
+
+/// Creates this end of a stream and starts its tasks.
 pub(super) fn start(
     connection: &Arc<Connection>,
     id: u64,
     channel: Channel,
     priority: Priority,
+    end: End,
 ) -> Result<PeerStream, NotOpened> {
     let (send, outbound) = mpsc::channel(PEER_STREAM_QUEUE);
     let (deliver, recv) = mpsc::channel(PEER_STREAM_QUEUE);
@@ -155,10 +165,15 @@ pub(super) fn start(
     )?;
     let task = StreamTask { connection: Arc::clone(connection), id, channel, priority };
     connection.env.tasks.spawn("peer-stream", async move {
-        tokio::join!(task.outward(outbound, &window, &stopped), task.inward(arrived, deliver));
+        let abandoned = (end == End::Opener).then_some(&stopped);
+        let inward = task.inward(arrived, deliver, abandoned);
+        tokio::join!(task.outward(outbound, &window, &stopped), inward);
+        if stopped.is_cancelled() {
+            task.connection.queues.drop_messages(task.id);
+        }
         task.connection.streams.remove(task.id);
     });
-    Ok(PeerStream { send, recv })
+    Ok(PeerStream { send, recv, backlog: connection.queues.backlog.clone() })
 }
 
 struct StreamTask {
@@ -202,7 +217,13 @@ impl StreamTask {
         self.connection.queues.push_unbounded(self.frame(Kind::StreamEnd, Bytes::new()));
     }
 
-    async fn inward(&self, mut arrived: mpsc::Receiver<Bytes>, deliver: mpsc::Sender<Bytes>) {
+    /// Delivers the peer's messages; cancels `abandoned` if their reader leaves before their end.
+    async fn inward(
+        &self,
+        mut arrived: mpsc::Receiver<Bytes>,
+        deliver: mpsc::Sender<Bytes>,
+        abandoned: Option<&CancellationToken>,
+    ) {
         let mut owed = 0;
         loop {
             let message = tokio::select! {
@@ -223,6 +244,7 @@ impl StreamTask {
                 self.connection.queues.push_unbounded(credit);
             }
         }
+        abandoned.inspect(|abandoned| abandoned.cancel());
         self.connection.queues.push_unbounded(self.frame(Kind::StreamStop, Bytes::new()));
     }
 }

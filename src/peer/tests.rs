@@ -8,6 +8,7 @@ mod in_memory;
 mod one_end;
 mod renewal;
 mod security;
+mod slow_link;
 mod support;
 mod suspicion;
 mod wire;

@@ -10,11 +10,19 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::MemoryNetwork;
+use super::bandwidth::Traffic;
 use crate::limits::PEER_FRAME_BYTES_MAX;
 use tetrarch_model::NodeId;
 
 /// Most messages in flight in one direction of a stream.
 const IN_FLIGHT_MAX: usize = 64;
+
+/// Which end of a stream sends in this direction. The token says that the opener reads no more.
+#[derive(Debug)]
+pub(super) enum Sender {
+    Opener(CancellationToken),
+    Server(CancellationToken),
+}
 
 /// Transfers messages until an end is dropped or the connection breaks.
 pub(super) async fn carry(
@@ -23,13 +31,27 @@ pub(super) async fn carry(
     broken: CancellationToken,
     entered: mpsc::Receiver<Bytes>,
     remaining: mpsc::Sender<Bytes>,
+    sender: Sender,
 ) {
     let (in_flight, arriving) = mpsc::channel(IN_FLIGHT_MAX);
     let both = async {
-        tokio::join!(
-            depart(&network, (from, to), &broken, entered, in_flight),
-            arrive(arriving, remaining)
-        );
+        let departed = depart(&network, (from, to), &broken, entered, in_flight);
+        let departed = async {
+            match &sender {
+                Sender::Opener(abandoned) => drop(abandoned.run_until_cancelled(departed).await),
+                Sender::Server(_) => departed.await,
+            }
+        };
+        let arrived = async {
+            arrive(arriving, &remaining).await;
+            if let Sender::Server(abandoned) = &sender
+                && remaining.is_closed()
+            {
+                abandoned.cancel();
+            }
+            drop(remaining);
+        };
+        tokio::join!(departed, arrived);
     };
     broken.run_until_cancelled(both).await;
 }
@@ -53,6 +75,11 @@ async fn depart(
             tracing::error!(bytes = message.len(), "stream message is too long");
             return;
         }
+        tokio::select! {
+            biased;
+            () = network.transmit((from, to), Traffic::Stream, message.len()) => {}
+            () = in_flight.closed() => return,
+        }
         let Some(time) = network.depart((from, to), broken).await else {
             // After a lost message neither the following ones nor the end of the stream may arrive.
             broken.cancelled().await;
@@ -64,7 +91,7 @@ async fn depart(
     }
 }
 
-async fn arrive(mut arriving: mpsc::Receiver<(Instant, Bytes)>, remaining: mpsc::Sender<Bytes>) {
+async fn arrive(mut arriving: mpsc::Receiver<(Instant, Bytes)>, remaining: &mpsc::Sender<Bytes>) {
     loop {
         let message = tokio::select! {
             biased;

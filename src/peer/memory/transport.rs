@@ -14,8 +14,10 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
-use super::link::carry;
+use super::bandwidth::Traffic;
+use super::link::{Sender, carry};
 use super::{MemoryConnection, MemoryNetwork, MemoryNode};
 use crate::limits::{
     PEER_BULK_ANSWER_MAX, PEER_BULK_QUEUE, PEER_FRAME_BYTES_MAX, PEER_STREAM_QUEUE,
@@ -50,7 +52,7 @@ impl MemoryTransport {
     /// Sends a request and its reply; never resolves when either is lost.
     async fn exchange(
         &self,
-        to: NodeId,
+        (to, bytes): (NodeId, usize),
         serve: impl Future<Output = Result<Bytes, Rejected>> + Send + 'static,
         connection: &MemoryConnection,
         theirs: &MemoryNode,
@@ -60,9 +62,18 @@ impl MemoryTransport {
         // This runs on the other node's tasks: it continues when the caller stops waiting, and ends
         // with that node.
         theirs.env.tasks.spawn("memory-call", async move {
+            let request = network.transmit((node, to), Traffic::Call, bytes);
+            if broken.run_until_cancelled(request).await.is_none() {
+                return;
+            }
             let Some(there) = network.depart((node, to), &broken).await else { return };
             sleep(there).await;
             let result = serve.await;
+            let reply =
+                network.transmit((to, node), Traffic::Call, result.as_ref().map_or(0, Bytes::len));
+            if broken.run_until_cancelled(reply).await.is_none() {
+                return;
+            }
             if let Some(back) = network.depart((to, node), &broken).await {
                 sleep(back).await;
                 // A caller that stopped waiting does not need the reply.
@@ -99,7 +110,7 @@ impl Transport for MemoryTransport {
     ) -> Result<Bytes, PeerError> {
         check_length(&body)?;
         let (connection, theirs) = self.connect(to)?;
-        let (handler, from) = (Arc::clone(&theirs.handler), self.node);
+        let (handler, from, bytes) = (Arc::clone(&theirs.handler), self.node, body.len());
         let serve = async move {
             match timeout(time, handler.call(from, channel, body)).await {
                 Ok(result) => result,
@@ -109,7 +120,7 @@ impl Transport for MemoryTransport {
         };
         tokio::select! {
             biased;
-            result = self.exchange(to, serve, &connection, &theirs) => call_result(result),
+            result = self.exchange((to, bytes), serve, &connection, &theirs) => call_result(result),
             () = connection.broken.cancelled() => Err(PeerError::unknown("the connection broke")),
             () = sleep(time) => Err(PeerError::unknown(format!("no answer within {time:?}"))),
         }
@@ -128,11 +139,15 @@ impl Transport for MemoryTransport {
         let (deliver, recv) = mpsc::channel(PEER_STREAM_QUEUE);
         let (their_send, inbound) = mpsc::channel(PEER_STREAM_QUEUE);
         let (their_deliver, their_recv) = mpsc::channel(PEER_STREAM_QUEUE);
-        let stream = PeerStream { send: their_send, recv: their_recv };
+        let (backlog, abandoned) =
+            (self.network.backlog((self.node, to)), CancellationToken::new());
+        let stream = PeerStream { send: their_send, recv: their_recv, backlog: backlog.clone() };
+        let (opener, server) = (Sender::Opener(abandoned.clone()), Sender::Server(abandoned));
         let (network, from, MemoryConnection { broken, .. }) =
             (self.network.clone(), self.node, connection);
-        let outward = carry(network.clone(), (from, to), broken.clone(), outbound, their_deliver);
-        let inward = carry(network.clone(), (to, from), broken.clone(), inbound, deliver);
+        let outward =
+            carry(network.clone(), (from, to), broken.clone(), outbound, their_deliver, opener);
+        let inward = carry(network.clone(), (to, from), broken.clone(), inbound, deliver, server);
         self.env.tasks.spawn("memory-stream", outward);
         theirs.env.tasks.spawn("memory-stream", inward);
         theirs.env.tasks.spawn("memory-inbox-stream", async move {
@@ -141,7 +156,7 @@ impl Transport for MemoryTransport {
                 theirs.handler.stream(from, channel, header, stream).await;
             }
         });
-        Ok(PeerStream { send, recv })
+        Ok(PeerStream { send, recv, backlog })
     }
 
     async fn send_bulk(
@@ -156,7 +171,7 @@ impl Transport for MemoryTransport {
         let (deliver, received) = mpsc::channel(PEER_BULK_QUEUE);
         let (handler, from) = (Arc::clone(&theirs.handler), self.node);
         let serve = async move { handler.bulk(from, channel, header, received).await };
-        let answer = self.exchange(to, serve, &connection, &theirs);
+        let answer = self.exchange((to, 0), serve, &connection, &theirs);
         tokio::pin!(answer);
         let send = send_body(&self.network, (from, to), body, deliver, &connection);
         tokio::select! {
@@ -204,6 +219,7 @@ async fn send_body(
     let deliver_body = async {
         while let Some(chunk) = body.next().await {
             let chunk = chunk.map_err(|e| format!("cannot read the body to send: {e}"))?;
+            network.transmit((from, to), Traffic::Bulk, chunk.len()).await;
             let departed = network.depart((from, to), &connection.broken).await;
             let Some(time) = departed else { return std::future::pending().await };
             sleep(time).await;

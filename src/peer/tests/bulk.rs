@@ -10,10 +10,10 @@ use tokio::io::{DuplexStream, duplex, split};
 use tokio::sync::Semaphore;
 
 use super::support::{A, HOLD, TestHandler};
-use crate::frame::{FrameReader, Kind};
+use crate::frame::{Frame, FrameReader, Kind};
 use crate::handshake::UpgradedConnection;
 use crate::limits::{PEER_BULK_ANSWER_MAX, PEER_SILENCE_MAX};
-use crate::{PeerError, PeerOptions, bulk};
+use crate::{PeerError, PeerOptions, Priority, bulk};
 
 fn upgraded(pipe: DuplexStream) -> UpgradedConnection {
     let (read, write) = split(pipe);
@@ -35,6 +35,7 @@ async fn silent_bulk_receiver_times_out() {
     let send = bulk::send(upgraded(ours), &options, HOLD, Bytes::new(), body());
     // Simulates a loss of power: the receiver has read everything, and the socket is never closed.
     let receive = async {
+        theirs.send(&Frame::bare(Kind::Pong, Priority::Control, 0)).await.unwrap();
         while theirs.reader.next().await.unwrap().unwrap().kind != Kind::BulkEnd {}
         std::future::pending::<()>().await;
     };
@@ -45,6 +46,16 @@ async fn silent_bulk_receiver_times_out() {
         }
         () = receive => {}
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_bulk_transfer_reads_nothing_of_its_body() {
+    let (ours, theirs) = duplex(64 * 1024);
+    let (options, handler) = (PeerOptions::default(), Arc::new(TestHandler::default()));
+    let body = stream::poll_fn(|_| panic!("the body was read")).boxed();
+    let send = bulk::send(upgraded(ours), &options, HOLD, Bytes::new(), body);
+    let (sent, _) = tokio::join!(send, bulk::receive(upgraded(theirs), &options, A, handler, None));
+    assert!(matches!(sent, Err(PeerError::Refused { .. })), "{sent:?}");
 }
 
 #[tokio::test(start_paused = true)]

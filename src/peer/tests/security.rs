@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::support::{A, B, ECHO, Node, TIME, node, nodes_with, settled};
+use super::support::{A, B, ECHO, Node, TIME, ends, node, nodes_with, settled};
 use crate::frame::{Frame, Kind};
 use crate::handshake::{ConnectionKind, connect};
 use crate::secret::{End, ProofSubject};
@@ -154,7 +154,7 @@ async fn only_proven_peer_can_stop_a_node() {
         let rejection = HandshakeRejection::Removed.encode();
         upgraded.send(&Frame::with(Kind::Refusal, Priority::Control, 0, rejection)).await.unwrap();
         // Node A closes the connection once it has handled the refusal.
-        assert!(matches!(upgraded.reader.next().await, Ok(None) | Err(_)));
+        assert!(ends(&mut upgraded).await);
         assert_eq!(!a.policy.rejections.lock().is_empty(), counts);
     }
 }

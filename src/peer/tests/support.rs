@@ -19,6 +19,8 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{Notify, mpsc};
 use tokio_rustls::TlsAcceptor;
 
+use crate::frame::Kind;
+use crate::handshake::UpgradedConnection;
 use crate::handshake::hello::PROTOCOL;
 use crate::{
     Channel, Dialer, HandshakePolicy, HandshakeRejection, Hello, MemoryNetwork, PEER_PATH,
@@ -53,6 +55,16 @@ pub(super) async fn eventually(what: &str, holds: impl Fn() -> bool) {
         }
     });
     assert!(waited.await.is_ok(), "never came true: {what}");
+}
+
+/// Returns whether a connection ends without another frame than the first, which says that parts are joined.
+pub(super) async fn ends(connection: &mut UpgradedConnection) -> bool {
+    match connection.reader.next().await {
+        Ok(Some(first)) if first.kind == Kind::StreamCredit => {
+            !matches!(connection.reader.next().await, Ok(Some(_)))
+        }
+        first => !matches!(first, Ok(Some(_))),
+    }
 }
 
 /// A request handler that records what it received.

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::support::{A, B, ECHO, HOLD, TIME, TestPolicy, eventually, node, nodes, settled};
+use super::support::{A, B, ECHO, HOLD, TIME, TestPolicy, ends, eventually, node, nodes, settled};
 use crate::frame::{Frame, Kind};
 use crate::handshake::{ConnectError, ConnectionKind, connect};
 use crate::{HandshakePolicy, PeerError, PeerOptions, Priority, Transport};
@@ -34,8 +34,7 @@ async fn invalid_frames_end_only_their_connection() {
                 .await
                 .unwrap();
         upgraded.writer.write_all(&bytes).await.unwrap();
-        let end = upgraded.reader.next().await;
-        assert!(matches!(end, Ok(None) | Err(_)), "{end:?}");
+        assert!(ends(&mut upgraded).await);
     }
     assert!(a.peers.call(B, ECHO, Priority::Data, Bytes::new(), TIME).await.is_ok());
     assert_eq!(a.peers.statuses()[0].1.connections, 1, "A's own connection was not touched");
@@ -109,7 +108,7 @@ async fn newer_connection_replaces_older_one() {
             .unwrap();
     settled(&a.peers, B).await;
     a.peers.call(B, ECHO, Priority::Data, Bytes::new(), TIME).await.unwrap();
-    assert!(matches!(older.reader.next().await, Ok(None) | Err(_)));
+    assert!(ends(&mut older).await);
     assert!(a.peers.is_connected(B) && !b.peers.is_connected(A));
 }
 

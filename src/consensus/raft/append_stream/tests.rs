@@ -15,7 +15,7 @@ use super::*;
 use crate::rpc_channels;
 use crate::testing::test_node;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::MemoryNetwork;
+use tetrarch_peer::{Backlog, MemoryNetwork};
 use tetrarch_runtime::Env;
 
 const MOMENT: Duration = Duration::from_millis(1);
@@ -55,7 +55,11 @@ impl Open {
             input.recv().await.map(|request| (request, input))
         }));
         let network = Box::leak(Box::new(Network::new(factory, NodeId(2), false)));
-        let flow = AppendStream::new(network, PeerStream { send, recv }, input);
+        let flow = AppendStream::new(
+            network,
+            PeerStream { send, recv, backlog: Backlog::default() },
+            input,
+        );
         let results = stream::unfold(Some(flow), AppendStream::next).boxed();
         Self { requests, results, received, answers }
     }
@@ -176,6 +180,14 @@ async fn result_after_a_slow_one_renews_the_lease() {
     open.received().unwrap();
     open.answer(1);
     assert_eq!(open.result(MOMENT).await, Some(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_follower_on_an_idle_connection_ends_the_stream() {
+    let mut open = Open::new(factory());
+    open.request(0, 1, 0);
+    let ended = timeout(STREAM_ANSWER_MAX + MOMENT, open.results.next()).await.unwrap();
+    assert!(ended.unwrap().unwrap_err().to_string().contains("no answer"));
 }
 
 #[tokio::test(start_paused = true)]
