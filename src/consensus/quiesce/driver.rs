@@ -46,6 +46,18 @@ pub fn answer(groups: &Groups, from: NodeId, body: &Bytes) -> Result<Bytes, Reje
     Ok(messages::encode_refused(&refused))
 }
 
+/// Returns whether a quiesced follower refuses the pre-vote of a candidate, because it still hears
+/// from the node of its leader. The lease with which openraft would refuse it is long over.
+pub fn refuses_pre_vote(groups: &Groups, group: GroupId, candidate: NodeId) -> bool {
+    let leader = groups.quiesce().and_then(|quiesce| quiesce.rules.lock().trusted_leader(group));
+    leader.is_some_and(|leader| {
+        let transport = groups.transport();
+        leader != candidate
+            && transport.is_connected(leader)
+            && transport.suspicion(leader).is_none()
+    })
+}
+
 /// Quiesces idle groups, for ever.
 pub async fn run(groups: Arc<Groups>) {
     let Some(quiesce) = groups.quiesce().cloned() else { return };

@@ -28,6 +28,7 @@ struct FollowerEntry {
 #[derive(Debug)]
 struct LeaderNode {
     run: u64,
+    /// When its last heartbeat came, plus the time for which this process was paused since.
     last_heartbeat: Moment,
     disconnected: Option<Moment>,
 }
@@ -39,9 +40,7 @@ pub(super) struct QuiescedFollowers {
     timing: QuiesceTiming,
     quiesced: ByGroup<FollowerEntry>,
     leader_nodes: BTreeMap<NodeId, LeaderNode>,
-    /// The last update, and the last one that came much too late.
     last_update: Option<Moment>,
-    paused_at: Moment,
 }
 
 impl QuiescedFollowers {
@@ -52,7 +51,6 @@ impl QuiescedFollowers {
             quiesced: ByGroup::new(),
             leader_nodes: BTreeMap::new(),
             last_update: None,
-            paused_at: Moment::default(),
         }
     }
 
@@ -137,18 +135,22 @@ impl QuiescedFollowers {
 
     /// Returns whether a leader's node counts as lost.
     fn is_lost(&self, now: Moment, leader_node: &LeaderNode) -> bool {
-        let silent = now.since(leader_node.last_heartbeat.max(self.paused_at));
-        let disconnected =
-            leader_node.disconnected.map(|since| now.since(since.max(self.paused_at)));
+        let silent = now.since(leader_node.last_heartbeat);
+        let disconnected = leader_node.disconnected.map(|since| now.since(since));
         silent >= self.timing.heartbeat * QUIESCE_LOST_BEATS
             || disconnected.is_some_and(|gone| gone >= self.timing.heartbeat)
     }
 
     pub(super) fn update(&mut self, now: Moment, replicas: &dyn Replicas) -> Vec<QuiesceAction> {
         // A process that was paused has not read the messages that it received: it reads them
-        // first, and then decides whether a node is lost.
-        if self.last_update.is_some_and(|last| now.since(last) >= self.timing.heartbeat * 3) {
-            self.paused_at = now;
+        // first, and then decides whether a node is lost. A pause counts as one interval, so a
+        // process that is paused again and again still decides.
+        let gap = self.last_update.map(|last| now.since(last));
+        if let Some(gap) = gap.filter(|gap| *gap >= self.timing.heartbeat * 3) {
+            let paused = gap.saturating_sub(self.timing.heartbeat);
+            for leader_node in self.leader_nodes.values_mut() {
+                leader_node.last_heartbeat = now.min(leader_node.last_heartbeat + paused);
+            }
         }
         self.last_update = Some(now);
         let lost: Vec<NodeId> = self
@@ -202,6 +204,11 @@ impl QuiescedFollowers {
         let under: std::collections::BTreeSet<NodeId> =
             self.quiesced.values().map(|quiesced| quiesced.leader_node).collect();
         under.into_iter().collect()
+    }
+
+    pub(super) fn trusted_leader(&self, group: GroupId) -> Option<NodeId> {
+        let quiesced = self.quiesced.get(&group)?;
+        quiesced.wake_at.is_none().then_some(quiesced.leader_node)
     }
 
     pub(super) fn is_quiesced(&self, group: GroupId) -> bool {

@@ -206,6 +206,11 @@ impl QuiesceRules {
         self.followers.leader_nodes()
     }
 
+    /// Returns the leader's node of a quiesced follower, while that node goes on to name the group.
+    pub fn trusted_leader(&self, group: GroupId) -> Option<NodeId> {
+        self.followers.trusted_leader(group)
+    }
+
     /// Returns when all other replicas of a quiesced group last agreed that this node leads it.
     pub fn confirmed(&self, group: GroupId) -> Option<(LeaderTerm, Moment)> {
         self.leaders.confirmed(group)

@@ -327,6 +327,24 @@ fn paused_node_reads_messages_before_unquiescing() {
 }
 
 #[test]
+fn throttled_node_counts_the_time_that_it_has_run() {
+    for (is_disconnected, pauses) in [(false, QUIESCE_LOST_BEATS + 1), (true, 2)] {
+        let mut world = World::new(&[NodeId(1)]);
+        world.beats(6);
+        let now = world.now;
+        assert_eq!(world.node(2).rules.trusted_leader(GroupId(1)), Some(NodeId(1)));
+        if is_disconnected {
+            world.node(2).rules.on_disconnect(now, NodeId(1));
+        }
+        for pause in 1..=pauses {
+            world.node(2).update(now + BEAT * 4 * pause);
+        }
+        assert_eq!(world.ticking(2), [1]);
+        assert_eq!(world.node(2).rules.trusted_leader(GroupId(1)), None);
+    }
+}
+
+#[test]
 fn single_replica_quiesces_without_agreement() {
     struct Alone(QuiesceView);
     impl Replicas for Alone {
