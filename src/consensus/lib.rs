@@ -12,7 +12,7 @@
 //! `membership::leader_balancer` which node should lead them, and `membership::replica_moves` moves
 //! replicas between nodes. `maintenance` is the background work of a leader: it ends leases,
 //! deletes old idempotency records, purges deleted namespaces and truncates the log. `quiesce`
-//! stops the heartbeats of idle groups.
+//! stops the heartbeats of idle groups. `takeover` replaces the leaders of a lost node.
 //!
 //! Promises: no acknowledged write is lost while a majority of each group keeps its disks; a failed
 //! flush stops the node. Relies on: `storage` for durable logs and state, `peer` for the transport,
@@ -32,6 +32,7 @@ pub mod refusals;
 pub mod rpc_channels;
 pub mod rpc_server;
 pub mod sent_commit;
+pub mod takeover;
 #[cfg(test)]
 mod testing;
 pub mod wanted_commit;

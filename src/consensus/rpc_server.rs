@@ -25,9 +25,10 @@ use super::reads::commit_reports;
 use super::rpc_channels::{
     self, BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, FOUNDING_FORMAT, MEMBER_LIST, NAMESPACE_USAGE,
     NODE_REPORT, PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE, RAFT_CALL, RAFT_STREAM, REMOTE_LEASES,
-    REPLICA_CHANGE, REPLICA_MOVE, REPLICA_READY, RaftCall, SNAPSHOT, UNKNOWN_CHANNEL, WRITE_HOLD,
+    REPLICA_CHANGE, REPLICA_MOVE, REPLICA_READY, RaftCall, SNAPSHOT, TAKEOVER, UNKNOWN_CHANNEL,
+    WRITE_HOLD,
 };
-use super::{maintenance, quiesce};
+use super::{maintenance, quiesce, takeover};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected};
 use tetrarch_runtime::planted::{self, Bug};
@@ -62,7 +63,7 @@ impl ConsensusRpcServer {
         found.ok_or_else(|| Rejected::new(format!("group {id} is not here")))
     }
 
-    async fn raft_call(&self, body: &Bytes) -> Result<Bytes, Rejected> {
+    async fn raft_call(&self, from: NodeId, body: &Bytes) -> Result<Bytes, Rejected> {
         let (call, id, payload) =
             rpc_channels::decode_call(body).ok_or_else(|| Rejected::new("malformed raft call"))?;
         let group = self.group(id)?;
@@ -80,6 +81,9 @@ impl ConsensusRpcServer {
                 codec::encode(&raft.vote(request).await.map_err(failed)?)
             }
             RaftCall::PreVote => {
+                if quiesce::driver::refuses_pre_vote(self.groups()?, id, from) {
+                    return Err(Rejected::new("the leader of this quiesced group is well"));
+                }
                 let request = codec::decode("pre-vote request", &payload).map_err(unreadable)?;
                 codec::encode(&raft.pre_vote(request).await.map_err(failed)?)
             }
@@ -180,7 +184,7 @@ fn failed(error: impl std::error::Error) -> Rejected {
 impl PeerRequestHandler for ConsensusRpcServer {
     async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
         match channel {
-            RAFT_CALL => self.raft_call(&body).await,
+            RAFT_CALL => self.raft_call(from, &body).await,
             CHECK_LEADER => check_leader(self.groups()?, &body),
             COMMIT_REPORTS => {
                 let groups = self.groups()?;
@@ -199,6 +203,7 @@ impl PeerRequestHandler for ConsensusRpcServer {
             PURGED_NAMESPACES => Ok(maintenance::namespace_purge::answer(self.groups()?)),
             REMOTE_LEASES => maintenance::remote_leases::answer(self.groups()?, &body).await,
             NAMESPACE_USAGE => maintenance::usage_reports::answer(self.groups()?, &body),
+            TAKEOVER => takeover::answer(self.groups()?, &body),
             QUIESCE => quiesce::driver::answer(self.groups()?, from, &body),
             Channel(other) => {
                 tracing::warn!(%from, channel = other, "a call on an unknown channel");

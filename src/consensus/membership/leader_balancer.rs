@@ -90,7 +90,9 @@ fn led(groups: &Groups, failed: &LeadingSince, led_since: &LeadingSince) -> Vec<
     away.filter_map(|group| {
         let preferred = catalog.groups.get(&group.id())?.preferred;
         let state = catalog.nodes.get(&preferred)?.state;
-        if !groups.fitness().is_fit(now, preferred) {
+        if !groups.fitness().is_fit(now, preferred)
+            || groups.transport().suspicion(preferred).is_some()
+        {
             return None;
         }
         // The replica there is being removed, and the planned change decides who leads next.
@@ -107,6 +109,7 @@ fn led(groups: &Groups, failed: &LeadingSince, led_since: &LeadingSince) -> Vec<
         let since = groups.transport().connected_since(preferred);
         let fit_since =
             since.max(failed.get(&group.id()).copied()).max(led_since.get(&group.id()).copied());
+        let fit_since = fit_since.max(groups.takeovers.stable_from(preferred));
         let stable = fit_since.map_or(0, |since| now.since(since).as_millis());
         Some(MisplacedLeader {
             group: group.id(),

@@ -15,6 +15,7 @@ use openraft::LinearizerOption;
 
 use crate::limits::QUIESCE_RENEW_MAX;
 use crate::raft::types::Raft;
+use crate::takeover::first_quorum::FirstQuorum;
 use tetrarch_model::GroupId;
 
 /// The quiesce state of a replica.
@@ -29,6 +30,7 @@ pub struct QuiesceState {
     is_ticking: AtomicBool,
     activity_count: AtomicU64,
     renewing: tokio::sync::Mutex<()>,
+    first_quorum: FirstQuorum,
 }
 
 impl QuiesceState {
@@ -43,6 +45,7 @@ impl QuiesceState {
             is_ticking: AtomicBool::new(true),
             activity_count: AtomicU64::new(0),
             renewing: tokio::sync::Mutex::default(),
+            first_quorum: FirstQuorum::default(),
         }
     }
 
@@ -88,12 +91,19 @@ impl QuiesceState {
     }
 
     /// Records that the group is in use and waits until its leader is active, which it is at once
-    /// unless it is quiesced. Call this before every request that openraft rejects without a lease.
+    /// unless it is quiesced or new. Call this before every request that openraft rejects without a
+    /// lease.
     pub async fn ensure_awake(&self) {
         self.activity_count.fetch_add(1, Ordering::SeqCst);
         if self.is_quiet.load(Ordering::SeqCst) {
             self.renew_lease().await;
         }
+        self.wait_for_first_quorum().await;
+    }
+
+    /// Waits while this replica is about to lead.
+    pub async fn wait_for_first_quorum(&self) {
+        self.first_quorum.wait(&self.raft).await;
     }
 
     async fn renew_lease(&self) {

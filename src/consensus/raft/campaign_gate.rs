@@ -38,8 +38,12 @@ impl CampaignGate {
         self.apply(raft);
     }
 
+    /// Returns whether both conditions are met.
+    pub(crate) fn may_campaign(&self) -> bool {
+        self.counts() && self.is_disk_well.load(Ordering::Acquire)
+    }
+
     fn apply(&self, raft: &Raft) {
-        let may_campaign = self.counts() && self.is_disk_well.load(Ordering::Acquire);
-        raft.runtime_config().elect(may_campaign);
+        raft.runtime_config().elect(self.may_campaign());
     }
 }

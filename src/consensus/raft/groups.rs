@@ -35,6 +35,7 @@ use crate::quiesce::service::QuiesceService;
 use crate::reads::check_leader::LeadershipChecker;
 use crate::reads::confirmations::Confirmations;
 use crate::reads::newest_commits::NewestCommits;
+use crate::takeover::Takeovers;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_placement::Catalog;
@@ -111,6 +112,7 @@ pub struct Groups {
     quiesce: Option<Arc<QuiesceService>>,
     pub(crate) confirmations: Confirmations,
     pub(crate) newest_commits: NewestCommits,
+    pub(crate) takeovers: Takeovers,
     fitness: Fitness,
     /// The newest epoch to which the replicas here correspond.
     reconciled_epoch: AtomicU64,
@@ -143,6 +145,7 @@ impl Groups {
             lease_notify: Arc::default(),
             confirmations: Confirmations::default(),
             newest_commits: NewestCommits::default(),
+            takeovers: Takeovers::default(),
             fitness: Fitness::default(),
             reconciled_epoch: AtomicU64::new(0),
             placement_view: PlacementView::default(),
@@ -226,10 +229,11 @@ impl Groups {
         self.reconciled_epoch.fetch_max(epoch, Ordering::AcqRel);
     }
 
-    /// Returns whether another node is connected and its disk is not known to be in trouble.
+    /// Returns whether another node is connected, not suspected, and not known to have disk trouble.
     pub fn may_lead(&self, node: NodeId) -> bool {
-        let now = self.config.env.clock.now();
-        self.config.transport.is_connected(node) && self.fitness.is_fit(now, node)
+        let (now, transport) = (self.config.env.clock.now(), &self.config.transport);
+        let answers = transport.is_connected(node) && transport.suspicion(node).is_none();
+        answers && self.fitness.is_fit(now, node)
     }
 
     /// The quiesce service; `None` if groups never quiesce.

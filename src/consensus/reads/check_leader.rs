@@ -268,8 +268,8 @@ impl CheckTask {
         let rollback_detector = Arc::clone(&self.rollback_detector);
         Box::pin(async move {
             let body = codec::encode(&keys);
-            let call =
-                transport.call(peer, CHECK_LEADER, Priority::Control, body, CHECK_LEADER_WAIT_MAX);
+            let timeout = CHECK_LEADER_WAIT_MAX + transport.round_trip(peer).unwrap_or_default();
+            let call = transport.call(peer, CHECK_LEADER, Priority::Control, body, timeout);
             let votes = call.await.ok().and_then(|answer| {
                 let (lsn, payload) = rpc_channels::decode_reply(&answer)?;
                 rollback_detector.record_flushed(peer, lsn);

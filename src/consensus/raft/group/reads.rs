@@ -65,6 +65,11 @@ impl Group {
             {
                 return Ok(confirmed);
             }
+            let remaining = deadline.since(self.env.clock.now());
+            let elected = self.quiesce_state.wait_for_first_quorum();
+            tokio::time::timeout(remaining, elected)
+                .await
+                .map_err(|_elapsed| ReadError::TimedOut)?;
             let index = self.barrier.wait(&self.env, deadline).await?;
             if read_barrier::is_planted() {
                 return Ok(ReadIndex { index, applied: index });

@@ -1,0 +1,181 @@
+//! The task that turns suspicions into polls, and polls into elections.
+//!
+//! Promises: while no node is suspected and no connection is new, it sends nothing and looks at no
+//! group. Relies on: `doubts` for the time of each poll, `choice` for every decision.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ServerState;
+
+use super::campaign;
+use super::choice::{Choice, choose};
+use super::doubts::{Doubt, Doubts};
+use super::limits::{DOUBT_BEATS, TAKEOVER_TICK};
+use super::messages::Request;
+use super::poll::{self, LocalReplica, PollResult, Poller};
+use crate::raft::groups::Groups;
+use tetrarch_model::{GroupId, NodeId};
+use tetrarch_peer::{Suspects, Suspicion};
+use tetrarch_runtime::Moment;
+use tetrarch_runtime::planted::{self, Bug};
+
+/// Takes over the groups of lost nodes, for ever.
+pub async fn run(groups: Arc<Groups>) {
+    let mut suspects = groups.transport().suspects();
+    let mut driver = Driver {
+        groups: Arc::clone(&groups),
+        doubts: Doubts::default(),
+        poller: Poller::default(),
+        suspects: Suspects::new(),
+        connections: BTreeMap::new(),
+    };
+    loop {
+        let current = suspects.borrow_and_update().clone();
+        driver.observe(current);
+        driver.poll_due().await;
+        let now = groups.env().clock.now();
+        let pause = driver.doubts.next_due().map_or(TAKEOVER_TICK, |due| due.since(now));
+        tokio::select! {
+            biased;
+            Ok(()) = suspects.changed() => {}
+            () = groups.takeovers.has_prompts.notified() => {}
+            () = tokio::time::sleep(pause.min(TAKEOVER_TICK)) => {}
+        }
+    }
+}
+
+struct Driver {
+    groups: Arc<Groups>,
+    doubts: Doubts,
+    poller: Poller,
+    suspects: Suspects,
+    /// When the last connection to each member was made.
+    connections: BTreeMap<NodeId, Moment>,
+}
+
+impl Driver {
+    /// Raises the doubts that follow from suspicions, new connections and prompts.
+    fn observe(&mut self, suspects: Suspects) {
+        let groups = Arc::clone(&self.groups);
+        let now = groups.env().clock.now();
+        let silent = suspects.iter().filter(|(_, suspicion)| **suspicion == Suspicion::Silent);
+        groups.takeovers.silences.lock().record(now, &silent.map(|(node, _)| *node).collect());
+        let mut doubted = self.reconnected();
+        if suspects != self.suspects || !doubted.is_empty() {
+            self.doubts.restart();
+        }
+        doubted.extend(suspects.keys());
+        self.suspects = suspects;
+        let prompted = std::mem::take(&mut *groups.takeovers.prompted.lock());
+        if doubted.is_empty() && prompted.is_empty() {
+            return;
+        }
+        let until = now + groups.heartbeat() * DOUBT_BEATS;
+        for replica in groups.all().into_iter().map(LocalReplica::of) {
+            let id = replica.group.id();
+            let is_doubted = prompted.contains(&id) || doubted.contains(&replica.voted_for());
+            if is_doubted && self.takes_part(&replica) {
+                self.doubts.raise(id, replica.vote.leader_id, until);
+            }
+        }
+        for id in prompted {
+            self.doubts.prompt(id);
+        }
+    }
+
+    /// Returns the members to which the connection is new. They may have restarted before any
+    /// suspicion was seen.
+    fn reconnected(&mut self) -> BTreeSet<NodeId> {
+        let members = self.groups.peer_verifier().other_members();
+        self.connections.retain(|node, _| members.contains(node));
+        let is_new = |node: &NodeId| {
+            let Some(since) = self.groups.transport().connected_since(*node) else { return false };
+            self.connections.insert(*node, since).is_some_and(|known| known != since)
+        };
+        members.into_iter().filter(is_new).collect()
+    }
+
+    /// Returns whether a replica is a voter that does not lead, in a group that has had an election.
+    fn takes_part(&self, replica: &LocalReplica) -> bool {
+        let is_forgotten =
+            planted::active(Bug::QuietForgotten) && !replica.group.quiesce_state().is_ticking();
+        replica.role != ServerState::Leader
+            && replica.vote.leader_id.term > 0
+            && replica.is_voter(self.groups.node())
+            && !is_forgotten
+    }
+
+    /// Returns the replica of a doubt, unless the doubt is settled: the replica has a new leader.
+    fn unsettled(&self, id: GroupId, doubt: &Doubt) -> Option<LocalReplica> {
+        let replica = LocalReplica::of(self.groups.group(id)?);
+        let has_new_leader = replica.vote.committed && replica.vote.leader_id != doubt.vote;
+        (self.takes_part(&replica) && !has_new_leader).then_some(replica)
+    }
+
+    /// Polls the groups that are due, and acts on the answers.
+    async fn poll_due(&mut self) {
+        let (mut due, mut replicas) = (Vec::new(), Vec::new());
+        for (id, doubt) in self.doubts.due(self.groups.env().clock.now()) {
+            match self.unsettled(id, &doubt) {
+                Some(replica) => {
+                    due.push((id, doubt));
+                    replicas.push(replica);
+                }
+                None => self.doubts.remove(id),
+            }
+        }
+        if !due.is_empty() {
+            let result = self.poller.poll(&self.groups, &replicas).await;
+            self.act(due, result);
+        }
+    }
+
+    fn act(&mut self, due: Vec<(GroupId, Doubt)>, result: PollResult) {
+        let PollResult { mut answers, round_trips } = result;
+        let (node, now) = (self.groups.node(), self.groups.env().clock.now());
+        let mut chosen: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
+        for (id, doubt) in due {
+            self.doubts.postpone(id, now + round_trips);
+            // The own answer is the newest: this node may have been paused since it asked.
+            let Some(replica) = self.unsettled(id, &doubt) else { continue };
+            let (own, mut answers) =
+                (replica.state(&self.groups), answers.remove(&id).unwrap_or_default());
+            answers.insert(node, Some(own));
+            let choice = if planted::active(Bug::TakeoverWithoutPoll) && own.suspects {
+                Choice::Candidate(node)
+            } else {
+                choose(id, node, replica.voters(), &answers)
+            };
+            match choice {
+                Choice::LeaderIsWell => self.doubts.remove(id),
+                Choice::Candidate(candidate) if candidate == node => {
+                    chosen.entry(node).or_default().push(id);
+                    let time = doubt.pause() + round_trips;
+                    campaign::start(&self.groups, replica.group, replica.vote, time);
+                }
+                Choice::Candidate(other) if !doubt.is_prompted => {
+                    chosen.entry(other).or_default().push(id);
+                }
+                Choice::Candidate(_) | Choice::Wait => {}
+            }
+        }
+        if let Some(own) = chosen.remove(&node) {
+            tracing::info!(groups = own.len(), "a quorum has lost its leader: taking over");
+        }
+        for (other, ids) in chosen {
+            self.prompt(other, ids, round_trips);
+        }
+    }
+
+    /// Tells a node that its replicas were chosen. It may be waiting for its next poll, or doubt
+    /// nothing.
+    fn prompt(&self, node: NodeId, ids: Vec<GroupId>, round_trips: Duration) {
+        let groups = Arc::clone(&self.groups);
+        self.groups.env().tasks.spawn("takeover prompt", async move {
+            // The next poll prompts again.
+            drop(poll::call(&groups, node, &Request::Prompt(ids), round_trips).await);
+        });
+    }
+}

@@ -1,0 +1,225 @@
+//! Asks the voters of groups for the states of their replicas, and answers such requests.
+//!
+//! Promises: a poll sends one message per node, whatever the number of groups, and the answer comes from
+//! memory. A poll waits for no node that is suspected. A node that does not know the channel counts as
+//! one that has not answered, and is asked once per connection.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
+
+use super::campaign::Campaign;
+use super::choice::{Answers, is_quorum};
+use super::limits::{POLL_LINGER_MAX, POLL_WAIT_MAX, TAKEOVER_ROUND_TRIPS};
+use super::messages::{Activity, Eligibility, ReplicaState, Request};
+use crate::raft::codec;
+use crate::raft::group::Group;
+use crate::raft::groups::Groups;
+use crate::raft::types::{StoredMembership, Vote};
+use crate::rpc_channels::{TAKEOVER, UNKNOWN_CHANNEL};
+use tetrarch_model::{GroupId, NodeId};
+use tetrarch_peer::{PeerError, Priority, Rejected, Suspicion};
+use tetrarch_runtime::Moment;
+
+/// Answers the request of another node.
+///
+/// # Errors
+///
+/// When the request cannot be decoded.
+pub(crate) fn answer(groups: &Groups, body: &[u8]) -> Result<Bytes, Rejected> {
+    let request = codec::decode("takeover request", body);
+    let states: Vec<Option<ReplicaState>> =
+        match request.map_err(|error| Rejected::new(error.to_string()))? {
+            Request::Poll(ids) => {
+                let state = |id| Some(LocalReplica::of(groups.group(id)?).state(groups));
+                ids.into_iter().map(state).collect()
+            }
+            Request::Prompt(ids) => {
+                let here = ids.into_iter().filter(|id| groups.group(*id).is_some());
+                groups.takeovers.prompted.lock().extend(here);
+                groups.takeovers.has_prompts.notify_one();
+                Vec::new()
+            }
+        };
+    Ok(codec::encode(&states))
+}
+
+/// A replica on this node, as openraft has last reported it.
+#[derive(Debug)]
+pub(super) struct LocalReplica {
+    pub(super) group: Arc<Group>,
+    /// The vote that is on the disk.
+    pub(super) vote: Vote,
+    pub(super) role: ServerState,
+    membership: Arc<StoredMembership>,
+}
+
+impl LocalReplica {
+    pub(super) fn of(group: Arc<Group>) -> Self {
+        let metrics = group.raft().server_metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = Arc::clone(&metrics.membership_config);
+        Self { group, vote: metrics.vote, role: metrics.state, membership }
+    }
+
+    /// Returns the voters; two sets during a joint change.
+    pub(super) fn voters(&self) -> &[BTreeSet<u64>] {
+        self.membership.membership().get_joint_config()
+    }
+
+    pub(super) fn is_voter(&self, node: NodeId) -> bool {
+        self.voters().iter().any(|set| set.contains(&node.0))
+    }
+
+    /// Returns the node of the vote.
+    pub(super) const fn voted_for(&self) -> NodeId {
+        NodeId(self.vote.leader_id.node_id)
+    }
+
+    /// Returns the answer of the replica to a poll.
+    pub(super) fn state(&self, groups: &Groups) -> ReplicaState {
+        let (node, stored) = (groups.node(), self.vote.leader_id);
+        let vote = self.group.vote_tracker().latest_vote().map_or(stored, |vote| vote.max(stored));
+        let activity = match (self.role, groups.takeovers.campaigns.of(self.group.id())) {
+            (ServerState::Leader, _) => Activity::Leads,
+            (_, Some(Campaign::Running)) => Activity::Campaigns,
+            _ if vote != stored && vote.node_id == node.0 => Activity::Campaigns,
+            (ServerState::Candidate, Some(Campaign::Ended(term))) if term == vote.term => {
+                Activity::Overdue
+            }
+            (ServerState::Candidate, _) => Activity::Campaigns,
+            _ => Activity::Follows,
+        };
+        ReplicaState {
+            vote,
+            suspects: groups.transport().suspicion(NodeId(vote.node_id)).is_some(),
+            last_log: self.group.raft().data_metrics().borrow_watched().last_log,
+            activity,
+            eligibility: self.eligibility(groups),
+        }
+    }
+
+    fn eligibility(&self, groups: &Groups) -> Eligibility {
+        let (node, gate) = (groups.node(), self.group.campaign_gate());
+        // openraft lets a leader that has restarted campaign only by its timer.
+        let has_led = self.vote.committed && self.voted_for() == node;
+        if !gate.counts() {
+            return Eligibility::Nothing;
+        }
+        if has_led || !gate.may_campaign() || !self.is_voter(node) {
+            return Eligibility::Vote;
+        }
+        let catalog = groups.catalog().borrow().clone();
+        let preferred = catalog.and_then(|all| Some(all.groups.get(&self.group.id())?.preferred));
+        if preferred == Some(node) { Eligibility::Preferred } else { Eligibility::Campaign }
+    }
+}
+
+/// The result of a poll.
+#[derive(Debug)]
+pub(super) struct PollResult {
+    /// The answers of the other nodes, by group.
+    pub(super) answers: BTreeMap<GroupId, Answers>,
+    /// The time that is added to pauses for the slowest link to the polled nodes.
+    pub(super) round_trips: Duration,
+}
+
+/// Makes the polls of a node.
+#[derive(Debug, Default)]
+pub(super) struct Poller {
+    /// The nodes that do not know the channel, each with the start of the connection.
+    older: BTreeMap<NodeId, Option<Moment>>,
+}
+
+impl Poller {
+    /// Polls the other voters and the leaders of these replicas.
+    pub(super) async fn poll(&mut self, groups: &Groups, replicas: &[LocalReplica]) -> PollResult {
+        let transport = groups.transport();
+        self.older.retain(|node, since| transport.connected_since(*node) == *since);
+        let mut requests: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
+        for replica in replicas {
+            let voters = replica.voters().iter().flatten().copied().map(NodeId);
+            for node in voters.chain([replica.voted_for()]).collect::<BTreeSet<_>>() {
+                requests.entry(node).or_default().push(replica.group.id());
+            }
+        }
+        requests.retain(|node, _| !self.older.contains_key(node) && may_answer(groups, *node));
+        let slowest = requests.keys().filter_map(|node| transport.round_trip(*node)).max();
+        let round_trips = slowest.unwrap_or_default() * TAKEOVER_ROUND_TRIPS;
+        let ask = |(node, ids): (NodeId, Vec<GroupId>)| async move {
+            let reply = call(groups, node, &Request::Poll(ids.clone()), round_trips).await;
+            (node, ids, reply)
+        };
+        let mut calls: FuturesUnordered<_> = requests.into_iter().map(ask).collect();
+        let mut answers: BTreeMap<GroupId, Answers> = BTreeMap::new();
+        let mut linger = pin!(tokio::time::sleep(POLL_LINGER_MAX + round_trips));
+        loop {
+            let has_quorum = |replica: &LocalReplica| {
+                let others = answers.get(&replica.group.id());
+                is_quorum(replica.voters(), |node| {
+                    node == groups.node() || others.is_some_and(|all| all.contains_key(&node))
+                })
+            };
+            let has_quorums = replicas.iter().all(has_quorum);
+            let next = tokio::select! {
+                biased;
+                next = calls.next() => next,
+                () = &mut linger, if has_quorums => None,
+            };
+            let Some((node, ids, reply)) = next else { return PollResult { answers, round_trips } };
+            for (id, state) in ids.into_iter().zip(self.states(groups, node, reply)) {
+                answers.entry(id).or_default().insert(node, state);
+            }
+        }
+    }
+
+    /// Returns the states in a reply; none if the call has failed.
+    fn states(
+        &mut self,
+        groups: &Groups,
+        node: NodeId,
+        reply: Result<Bytes, PeerError>,
+    ) -> Vec<Option<ReplicaState>> {
+        match reply {
+            Ok(bytes) => codec::decode("reply to a poll", &bytes).unwrap_or_else(|error| {
+                tracing::warn!(%node, %error, "cannot decode the reply to a poll");
+                Vec::new()
+            }),
+            Err(error) => {
+                tracing::debug!(%node, %error, "a node has not answered a poll");
+                if matches!(error, PeerError::Refused { reason } if reason == UNKNOWN_CHANNEL) {
+                    self.older.insert(node, groups.transport().connected_since(node));
+                }
+                Vec::new()
+            }
+        }
+    }
+}
+
+/// Returns whether another node is worth asking. A new process may answer for one that is dead.
+fn may_answer(groups: &Groups, node: NodeId) -> bool {
+    node != groups.node()
+        && match groups.transport().suspicion(node) {
+            None => true,
+            Some(Suspicion::Silent) => false,
+            Some(_) => groups.transport().is_connected(node),
+        }
+}
+
+/// Sends a request to another node.
+pub(super) async fn call(
+    groups: &Groups,
+    node: NodeId,
+    request: &Request,
+    round_trips: Duration,
+) -> Result<Bytes, PeerError> {
+    let (body, timeout) = (codec::encode(request), POLL_WAIT_MAX + round_trips);
+    groups.transport().call(node, TAKEOVER, Priority::Control, body, timeout).await
+}
