@@ -38,6 +38,7 @@ use tetrarch_consensus::membership::{leader_balancer, learners, local_replicas, 
 use tetrarch_consensus::quiesce;
 use tetrarch_consensus::raft::check_quorum;
 use tetrarch_consensus::reads::commit_reports;
+use tetrarch_consensus::takeover;
 use tetrarch_http as http;
 use tetrarch_peer::NetworkFaults;
 use tetrarch_runtime::descriptors::Descriptors;
@@ -187,6 +188,7 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     tasks.spawn("local replicas", local_replicas::run(Arc::clone(groups)));
     tasks.spawn("leader balancer", leader_balancer::run(Arc::clone(groups)));
     tasks.spawn("commit reports", commit_reports::run(Arc::clone(groups)));
+    tasks.spawn("takeover", takeover::run(Arc::clone(groups)));
     tasks.spawn("check quorum", check_quorum::run(Arc::clone(groups)));
     tasks.spawn("log gc", log_gc::run(Arc::clone(groups), config.log.checkpoint_after_bytes));
     let lease_owners = Arc::new(RemoteLeaseOwners::new(Arc::clone(groups)));

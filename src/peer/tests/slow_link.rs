@@ -71,7 +71,8 @@ async fn calls_and_short_messages_do_not_wait_behind_a_backlog() {
     sleep(SECOND).await;
     let (backlog, progress) = (&streams[0].backlog, streams[0].backlog.progress());
     assert!((PEER_QUEUE_BYTES_MAX - 2 * LONG..=PEER_QUEUE_BYTES_MAX).contains(&backlog.bytes()));
-    for (priority, bytes) in [(Priority::Control, 100), (Priority::Data, 100), (Priority::Data, 40_000)]
+    for (priority, bytes) in
+        [(Priority::Control, 100), (Priority::Data, 100), (Priority::Data, 40_000)]
     {
         let (body, limit) = (Bytes::from(vec![1; bytes]), SECOND / 4);
         assert_eq!(connection.call(ECHO, priority, body.clone(), limit).await.unwrap(), body);
@@ -135,7 +136,8 @@ async fn peer_of_an_older_release_gets_whole_frames() {
 #[tokio::test(start_paused = true)]
 async fn simulated_link_shares_its_bandwidth() {
     let (network, handler) = (MemoryNetwork::new(1), Arc::new(TestHandler::default()));
-    let attach = |node| network.attach(Env::tokio(), Arc::new(AcceptAllPeers { node }), handler.clone());
+    let attach =
+        |node| network.attach(Env::tokio(), Arc::new(AcceptAllPeers { node }), handler.clone());
     let (a, _b) = (attach(A), attach(B));
     network.set_bandwidth(A, B, Some(BYTES_PER_S as u64));
     let (began, long) = (Instant::now(), Bytes::from(vec![7; LONG]));
@@ -147,7 +149,8 @@ async fn simulated_link_shares_its_bandwidth() {
         sleep(SECOND).await;
         a.call(B, ECHO, Priority::Control, Bytes::from("vote"), SECOND / 10).await.unwrap();
     };
-    let (sent, streamed, ()) = tokio::join!(a.send_bulk(B, ECHO, Bytes::new(), body), streamed, urgent);
+    let (sent, streamed, ()) =
+        tokio::join!(a.send_bulk(B, ECHO, Bytes::new(), body), streamed, urgent);
     assert!(sent.is_ok() && streamed == long);
     assert!((1_990..2_050).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
     assert_eq!(network.bytes_sent(A, B), 2 * LONG as u64 + 4);
