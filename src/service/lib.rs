@@ -119,6 +119,7 @@ use overview::OverviewCache;
 use request_counts::{CountedNamespace, RequestCounts};
 use routing::catalog_refresh::CatalogRefresher;
 use routing::current_table::CurrentTable;
+use routing::leaders::Leaders;
 use routing::ownership_cache::OwnershipCache;
 use routing::read_index::ReadIndexBatcher;
 use routing::route::{RoutingTable, Target};
@@ -173,6 +174,7 @@ struct Coordinator {
     groups: Arc<dyn LocalGroups>,
     shards: Arc<dyn LocalShards>,
     transport: Arc<dyn Transport>,
+    leaders: Arc<Leaders>,
     memory: MemoryBudget,
     metrics: ServiceMetrics,
     health: HealthCheck,
@@ -209,11 +211,13 @@ impl Service {
     pub fn new(parts: ServiceParts) -> Self {
         let started = parts.env.clock.now();
         let ServiceParts { env, node, local_groups, eventual, transport, metrics, .. } = parts;
+        let leaders = Leaders::new(&env, &local_groups, &transport);
         let reader = Arc::new(replica_read::RoutedReplicaReader {
             env: env.clone(),
             node,
             local_groups: Arc::clone(&local_groups),
             transport: Arc::clone(&transport),
+            leaders: Arc::clone(&leaders),
         });
         let newest =
             Arc::new(CatalogRefresher::new(env.clone(), Arc::clone(&local_groups), reader.clone()));
@@ -232,6 +236,7 @@ impl Service {
             groups: local_groups,
             shards: eventual,
             transport,
+            leaders,
             memory,
             metrics,
             health: parts.health,

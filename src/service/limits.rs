@@ -50,8 +50,21 @@ pub const CHANGES_PART_BYTES: usize = 4 * 1024 * 1024;
 /// The first pause of a request that waits for a leader; changes that this node sees end it early.
 pub const RETRY_PAUSE_FIRST: Duration = Duration::from_millis(50);
 
-/// The longest such pause: the delay after which a node without a replica finds a new leader.
+/// The longest such pause.
 pub const RETRY_PAUSE_MAX: Duration = Duration::from_millis(400);
+
+/// The interval at which a node without a replica looks for the successor of a suspected leader.
+pub const LEADER_SEARCH_EVERY: Duration = Duration::from_millis(50);
+
+/// The age of a forwarded request from which it follows leaders and suspicions. Most are answered sooner.
+pub const FORWARD_WATCH_AFTER: Duration = Duration::from_millis(10);
+
+/// The time that a node which is not suspected has for its answer once another one leads, in addition to
+/// two round trips.
+pub const DEPOSED_WAIT_MAX: Duration = Duration::from_millis(50);
+
+/// The same for a write without an idempotency key, whose outcome is unknown afterwards.
+pub const DEPOSED_WRITE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The longest attempt of a forwarded read before the next node is tried.
 pub const READ_ATTEMPT_MAX: Duration = Duration::from_secs(1);

@@ -43,6 +43,8 @@ pub enum LinkState {
     Closed,
     /// The message arrives and is executed; the response is lost.
     NoResponse,
+    /// The message does not arrive, and the call lasts until its timeout.
+    Hangs,
 }
 
 mod eventual;
@@ -101,6 +103,7 @@ pub struct World {
     applied: watch::Sender<u64>,
     /// The newest index.
     newest: watch::Sender<u64>,
+    suspects: watch::Sender<tetrarch_peer::Suspects>,
 }
 
 impl World {
@@ -140,6 +143,7 @@ impl World {
             catalog: watch::Sender::new(Some(Arc::new(catalog))),
             applied: watch::Sender::new(0),
             newest: watch::Sender::new(1),
+            suspects: watch::Sender::default(),
         });
         world.own(1, 0, Slot::COUNT - 1);
         world

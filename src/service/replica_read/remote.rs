@@ -1,7 +1,7 @@
 //! Executes a query on some replica of its group.
 //!
-//! Promises: the local replica is tried first, then those of connected nodes. The history counts as
-//! trimmed only when every reachable replica has responded so and the others had a moment to
+//! Promises: the local replica is tried first, then those of connected nodes, and suspected nodes last.
+//! The history counts as trimmed only when every reachable replica has responded so and the others had a moment to
 //! return. Replicas that did not respond are tried again until the deadline. Relies on
 //! `serve_query` on both nodes; queries have no effect, so repeating them is harmless.
 
@@ -14,9 +14,10 @@ use crate::limits::{
     FORWARD_MARGIN, REPLICA_READ_ATTEMPT_MAX, REPLICA_READ_RETRY, REPLICA_READ_TRIMMED_WAIT_MAX,
 };
 use crate::local_groups::LocalGroups;
+use crate::routing::leaders::{Leaders, RemoteAttempt};
 use tetrarch_consensus::rpc_channels::REPLICA_READ;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{Priority, Transport};
+use tetrarch_peer::Transport;
 use tetrarch_runtime::{Env, Moment};
 
 use super::messages::{ReplicaQuery, ReplicaRejection, ReplicaRequest, ReplicaResponse};
@@ -31,6 +32,7 @@ pub(crate) struct RoutedReplicaReader {
     pub(crate) node: NodeId,
     pub(crate) local_groups: Arc<dyn LocalGroups>,
     pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) leaders: Arc<Leaders>,
 }
 
 /// The result of one pass over the replicas in which none executed the query.
@@ -48,7 +50,7 @@ impl RoutedReplicaReader {
         let Some(entry) = catalog.groups.get(&group) else { return Vec::new() };
         let mut order: Vec<NodeId> = Vec::new();
         if matches!(query, ReplicaQuery::ReadIndex) {
-            order.extend(hint.or_else(|| self.local_groups.leader(group)));
+            order.extend(hint.into_iter().chain(self.leaders.known(group)));
             order.push(entry.preferred);
         } else if self.local_groups.hosts(group) {
             order.push(self.node);
@@ -64,6 +66,7 @@ impl RoutedReplicaReader {
             seen.push(*node);
             new
         });
+        order.sort_by_key(|node| self.leaders.is_suspected(*node));
         order
     }
 
@@ -92,11 +95,9 @@ impl RoutedReplicaReader {
         let inside = timeout.saturating_sub(FORWARD_MARGIN.min(timeout / 4));
         let timeout_ms = u64::try_from(inside.as_millis()).unwrap_or(u64::MAX);
         let request = ReplicaRequest { group, timeout_ms, query };
-        match self
-            .transport
-            .call(node, REPLICA_READ, Priority::Data, request.encode(), timeout)
-            .await
-        {
+        let leader = self.leaders.known(group);
+        let attempt = RemoteAttempt { node, group, leader, is_repeatable: true, timeout };
+        match self.leaders.call(attempt, REPLICA_READ, request.encode()).await {
             Ok(bytes) => ReplicaResponse::decode(&bytes).unwrap_or_else(|error| {
                 ReplicaResponse::Rejected(ReplicaRejection::Failed(error.to_string()))
             }),
@@ -146,7 +147,7 @@ impl ReplicaReader for RoutedReplicaReader {
         // The oldest first retained index - 1 in a response, and when the first such response came.
         let mut gone: Option<(u64, Moment)> = None;
         loop {
-            let mut pass = ReplicaPass::default();
+            let (mut pass, leader) = (ReplicaPass::default(), self.leaders.known(group));
             for node in self.order(group, &query, hint) {
                 let remaining = self.remaining_time(deadline);
                 if remaining.is_zero() {
@@ -155,7 +156,12 @@ impl ReplicaReader for RoutedReplicaReader {
                 let timeout = remaining.min(REPLICA_READ_ATTEMPT_MAX + waits);
                 match self.attempt(node, group, &query, timeout).await {
                     ReplicaResponse::Rejected(rejection) => pass.note(node, rejection),
-                    response => return Ok(response),
+                    response => {
+                        if matches!(query, ReplicaQuery::ReadIndex) {
+                            self.leaders.remember(group, node);
+                        }
+                        return Ok(response);
+                    }
                 }
             }
             let out_of_time =
@@ -176,7 +182,9 @@ impl ReplicaReader for RoutedReplicaReader {
             }
             // A leader that a replica has named is tried at once.
             if pass.hint.is_none() || pass.hint == hint {
-                tokio::time::sleep(REPLICA_READ_RETRY.min(self.remaining_time(deadline))).await;
+                let pause = REPLICA_READ_RETRY.min(self.remaining_time(deadline));
+                let changed = self.leaders.changed(group, leader);
+                drop(tokio::time::timeout(self.leaders.pause(group, pause), changed).await);
             }
             hint = pass.hint;
         }

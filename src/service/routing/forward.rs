@@ -13,9 +13,11 @@ use serde::{Deserialize, Serialize};
 use tetrarch_consensus::rpc_channels::FORWARD;
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{GroupId, LeaseId, NodeId, Slot};
-use tetrarch_peer::{PeerError, Priority};
+use tetrarch_peer::PeerError;
 
+use super::leaders::RemoteAttempt;
 use crate::Coordinator;
+use crate::limits::{FORWARD_MARGIN, READ_INDEX_WAIT_MAX};
 use crate::metrics::ForwardOutcome;
 
 /// A request that a replica executes.
@@ -207,6 +209,18 @@ pub fn ceil_ms(time: Duration) -> u64 {
 }
 
 impl Forwarded {
+    /// Creates a request for the read index of a group.
+    pub(crate) fn read_index(group: GroupId) -> Self {
+        Self {
+            group,
+            epoch: 0,
+            remaining: READ_INDEX_WAIT_MAX.saturating_sub(FORWARD_MARGIN),
+            hops: 1,
+            request_id: String::new(),
+            request: GroupRequest::ReadIndex,
+        }
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         let (request, tail) = self.request.split();
         let header = RequestHeader {
@@ -334,11 +348,11 @@ impl Coordinator {
     /// Forwards an encoded [`Forwarded`] to another node, once.
     pub(crate) async fn forward(
         &self,
-        node: NodeId,
+        attempt: RemoteAttempt,
         body: Bytes,
-        timeout: Duration,
     ) -> Result<GroupResponse, ForwardError> {
-        let call = self.transport.call(node, FORWARD, Priority::Data, body, timeout).await;
+        let node = attempt.node;
+        let call = self.leaders.call(attempt, FORWARD, body).await;
         let outcome = match &call {
             Ok(_) => ForwardOutcome::Answered,
             Err(PeerError::NotSent { .. } | PeerError::Refused { .. }) => ForwardOutcome::NotSent,

@@ -1,9 +1,11 @@
 //! Brings a request to the replica that executes it: route, retry, forward.
 
+mod attempt;
 pub(crate) mod catalog_refresh;
 pub(crate) mod current_table;
 pub(crate) mod epoch_fence;
 pub(crate) mod forward;
+pub(crate) mod leaders;
 pub(crate) mod local;
 pub(crate) mod ownership_cache;
 mod peer_memory;

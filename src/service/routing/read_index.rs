@@ -14,8 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::limits::{
-    FOLLOWER_LAG_WAIT_MAX, FORWARD_MARGIN, READ_INDEX_QUEUE_MAX, READ_INDEX_ROUNDS_MAX,
-    READ_INDEX_WAIT_MAX,
+    FOLLOWER_LAG_WAIT_MAX, READ_INDEX_QUEUE_MAX, READ_INDEX_ROUNDS_MAX, READ_INDEX_WAIT_MAX,
 };
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::Catalog;
@@ -23,6 +22,7 @@ use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
 
 use super::forward::{Forwarded, GroupRequest, GroupResponse, RowRead};
+use super::leaders::RemoteAttempt;
 use super::local::LocalExecution;
 use crate::{Context, Coordinator};
 
@@ -103,8 +103,11 @@ impl Coordinator {
     ) -> Option<NodeId> {
         let zone = catalog.zone(self.node);
         let is_read = matches!(request, GroupRequest::Read(_)) && self.reads_by_followers();
-        let is_near =
-            |node: &NodeId| catalog.zone(*node) == zone && self.transport.is_connected(*node);
+        let is_near = |node: &NodeId| {
+            catalog.zone(*node) == zone
+                && self.transport.is_connected(*node)
+                && !self.leaders.is_suspected(*node)
+        };
         let replicas = catalog.groups.get(&group).filter(|_| is_read && !zone.is_empty())?;
         replicas.replicas.iter().copied().find(is_near)
     }
@@ -144,15 +147,10 @@ async fn run_rounds(coordinator: Arc<Coordinator>, group: GroupId) {
 
 async fn run_round(coordinator: &Coordinator, group: GroupId) -> Option<u64> {
     let leader = coordinator.groups.leader(group)?;
-    let forwarded = Forwarded {
-        group,
-        epoch: 0,
-        remaining: READ_INDEX_WAIT_MAX.saturating_sub(FORWARD_MARGIN),
-        hops: 1,
-        request_id: "".into(),
-        request: GroupRequest::ReadIndex,
-    };
-    match coordinator.forward(leader, forwarded.encode(), READ_INDEX_WAIT_MAX).await {
+    let timeout = READ_INDEX_WAIT_MAX;
+    let attempt =
+        RemoteAttempt { node: leader, group, leader: Some(leader), is_repeatable: true, timeout };
+    match coordinator.forward(attempt, Forwarded::read_index(group).encode()).await {
         Ok(GroupResponse::ReadIndex { index }) => Some(index),
         Ok(_) | Err(_) => None,
     }

@@ -10,9 +10,9 @@
 //! a second effect; a request that surely had no effect is repeated until the deadline. When the
 //! local catalog turns out to be too old, the node waits for a newer one and routes and encodes the
 //! request again; only the newest catalog decides that a namespace does not exist. A waiting
-//! request continues on a change of the leader or the catalog, and on a timer with growing
-//! intervals for changes that this node cannot see. Relies on `execute_local` on this node and on
-//! `rpc_server` on the other one, which never forwards a request.
+//! request continues on a change of the leader, the suspected nodes or the catalog, and on a timer for
+//! changes that this node cannot see. Relies on `attempt`, and on `rpc_server` on the other node, which
+//! never forwards a request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,20 +21,15 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::limits::{
-    FORWARD_MARGIN, IDEMPOTENCY_ATTEMPT_MAX, READ_ATTEMPT_MAX, RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX,
-};
+use crate::limits::{RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX};
 use tetrarch_model::{GroupId, NodeId, Reply};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::Backoff;
 
-use super::forward::{
-    ForwardError, Forwarded, GroupRequest, GroupResponse, StalenessBound, describe,
-};
-use super::local::{LocalExecution, execute_local};
+use super::attempt::{Attempt, AttemptResult};
+use super::forward::{ForwardError, GroupRequest, GroupResponse, StalenessBound, describe};
 use super::route::{ReplicaRotation, RoutingTable, Target};
 use crate::error::{ErrorKind, ServiceError};
-use crate::keys::idempotency::large_replies;
 use crate::keys::idempotency::repeats::Version1Write;
 use crate::{Context, Coordinator};
 
@@ -73,16 +68,6 @@ pub(crate) type Routed = (Arc<RoutingTable>, RoutedRequest);
 /// Routes a request by a catalog; called again for each newer one.
 pub(crate) type RequestRouter<'a> =
     &'a (dyn Fn(&RoutingTable) -> Result<RoutedRequest, ServiceError> + Send + Sync);
-
-/// The result of one attempt.
-enum AttemptResult {
-    Done(GroupResponse, Option<Reply>),
-    /// The request surely had no effect, or is harmless to repeat: try the next node, or the next
-    /// round.
-    Next(ForwardError),
-    /// No other node would respond differently: the error is final.
-    Final(ErrorKind),
-}
 
 /// The state of one request between its attempts.
 struct RetryLoop<'a> {
@@ -235,12 +220,11 @@ impl RetryLoop<'_> {
             self.begin_round(&routed.request, group).await?;
         }
         // A fresh round has just looked the leader up.
-        let leader = match self.rotation.is_fresh() {
-            true => self.leader_seen,
-            false => self.coordinator.groups.leader(group),
-        };
-        let Some(node) = self.rotation.next(self.likely_node(routes, routed, group, leader), entry)
-        else {
+        let leaders = &self.coordinator.leaders;
+        let leader = if self.rotation.is_fresh() { self.leader_seen } else { leaders.known(group) };
+        let likely = self.likely_node(routes, routed, group, leader);
+        let is_suspected = |node| node != self.coordinator.node && leaders.is_suspected(node);
+        let Some(node) = self.rotation.next(likely, entry, is_suspected) else {
             self.end_round(routed, group)?;
             self.wait(Some(group)).await?;
             self.rotation = ReplicaRotation::default();
@@ -251,25 +235,34 @@ impl RetryLoop<'_> {
             return Err(self.deadline_error(Some(group)));
         }
         self.coordinator.check_admission_by(routes, &self.context.admission)?;
-        let rejection = match self.attempt(node, group, routed, remaining).await {
+        let attempt = Attempt { node, group, epoch: self.epoch_seen, leader, remaining };
+        let rejection = match attempt.run(self.coordinator, self.context, routed).await {
             AttemptResult::Done(response, reply) => {
+                if leader != Some(node) && self.shows_leader(&routed.request, node) {
+                    leaders.remember(group, node);
+                }
                 return Ok(Some(GroupResult { group, node, response, reply }));
             }
             AttemptResult::Final(kind) => {
-                let leader = self.coordinator.groups.leader(group);
-                let node = self.likely_node(routes, routed, group, leader);
+                let node = self.likely_node(routes, routed, group, leaders.known(group));
                 return Err(ServiceError::from(kind).with_group(group, node));
             }
             AttemptResult::Next(rejection) => rejection,
         };
         // Other replicas would reject the request too: the catalog of this node is too old.
         let newer = matches!(rejection, ForwardError::NotOwner { .. });
-        self.record_rejection(node, rejection);
+        self.record_rejection(group, node, rejection);
         if newer {
             self.wait(Some(group)).await?;
             self.rotation = ReplicaRotation::default();
         }
         Ok(None)
+    }
+
+    /// Returns whether the node that has executed the request leads. Followers serve reads too.
+    fn shows_leader(&self, request: &GroupRequest, node: NodeId) -> bool {
+        let is_read = matches!(request, GroupRequest::Read(_));
+        !request.is_local() && (!is_read || self.rotation.hint() == Some(node))
     }
 
     /// Returns the node that is most likely to execute the request, as far as this node knows.
@@ -301,11 +294,11 @@ impl RetryLoop<'_> {
         request: &GroupRequest,
         group: GroupId,
     ) -> Result<(), ServiceError> {
-        self.leader_seen = self.coordinator.groups.leader(group);
+        self.leader_seen = self.coordinator.leaders.known(group);
         let hosts = || self.coordinator.groups.watch_leader(group).is_some();
         if self.leader_seen.is_none() && !request.is_local() && hosts() {
             self.wait(Some(group)).await?;
-            self.leader_seen = self.coordinator.groups.leader(group);
+            self.leader_seen = self.coordinator.leaders.known(group);
         }
         Ok(())
     }
@@ -323,76 +316,7 @@ impl RetryLoop<'_> {
         Err(error.with_group(group, self.coordinator.groups.leader(group)))
     }
 
-    async fn attempt(
-        &self,
-        node: NodeId,
-        group: GroupId,
-        routed: &RoutedRequest,
-        remaining: Duration,
-    ) -> AttemptResult {
-        let mut timeout = remaining;
-        if !routed.request.is_write() && !matches!(routed.request, GroupRequest::LockWait(_)) {
-            // A leader that hangs must not use up the time in which another node could serve the
-            // read.
-            timeout = timeout.min(READ_ATTEMPT_MAX);
-        } else if routed.repeatable {
-            timeout = timeout.min(IDEMPOTENCY_ATTEMPT_MAX);
-        }
-        let (coordinator, epoch) = (self.coordinator, self.epoch_seen);
-        if node == coordinator.node {
-            // The local node detects its own failures; but the wait for a proposal that may be
-            // repeated is limited too.
-            let deadline = match routed.repeatable {
-                true => coordinator.env.clock.now() + timeout,
-                false => self.context.deadline,
-            };
-            let execution = LocalExecution { coordinator, group, epoch, deadline };
-            return self.classify(routed, execute_local(execution, &routed.request).await);
-        }
-        let forwarded = Forwarded {
-            group,
-            epoch,
-            remaining: timeout.saturating_sub(FORWARD_MARGIN.min(timeout / 4)),
-            hops: 1,
-            request_id: self.context.request_id.to_string(),
-            request: routed.request.clone(),
-        }
-        .encode();
-        self.classify(routed, coordinator.forward(node, forwarded, timeout).await)
-    }
-
-    /// Classifies a response: done, final, or to be retried.
-    fn classify(
-        &self,
-        routed: &RoutedRequest,
-        result: Result<GroupResponse, ForwardError>,
-    ) -> AttemptResult {
-        match result {
-            Ok(GroupResponse::Applied { index, reply }) => match Reply::decode(&reply) {
-                Ok(Reply::NotOwner { epoch }) => {
-                    AttemptResult::Next(ForwardError::NotOwner { epoch })
-                }
-                Ok(decoded) => {
-                    AttemptResult::Done(GroupResponse::Applied { index, reply }, Some(decoded))
-                }
-                Err(error) => {
-                    AttemptResult::Final(ErrorKind::Internal { reason: error.to_string() })
-                }
-            },
-            Ok(response) => AttemptResult::Done(response, None),
-            Err(ForwardError::Unknown { reason })
-                if routed.request.is_write() && !routed.repeatable =>
-            {
-                AttemptResult::Final(ErrorKind::OutcomeUnknown { reason })
-            }
-            Err(ForwardError::Internal { reason }) => {
-                AttemptResult::Final(large_replies::internal_error(reason))
-            }
-            Err(rejection) => AttemptResult::Next(rejection),
-        }
-    }
-
-    fn record_rejection(&mut self, node: NodeId, rejection: ForwardError) {
+    fn record_rejection(&mut self, group: GroupId, node: NodeId, rejection: ForwardError) {
         tracing::debug!(%node, decline = ?rejection, "declined");
         let hint = match &rejection {
             ForwardError::NotLeader { leader } => *leader,
@@ -401,9 +325,20 @@ impl RetryLoop<'_> {
         if let ForwardError::Unknown { reason } = &rejection {
             self.uncertain = Some(reason.clone());
         }
+        let (here, leaders) = (self.coordinator.node, &self.coordinator.leaders);
+        if matches!(
+            rejection,
+            ForwardError::NotLeader { .. } | ForwardError::NotHere | ForwardError::Stopped { .. }
+        ) {
+            leaders.forget(group, node);
+        }
+        // The failure of a suspected node explains less than the answer of another one.
+        let has_answered = |other: &NodeId| *other != here && !leaders.is_suspected(*other);
+        let is_expected =
+            leaders.is_suspected(node) && self.rotation.tried().iter().any(has_answered);
         self.rotation.record_rejection(node, hint);
         // If the leader is overloaded, the rejections of the other nodes explain nothing.
-        if self.last != Some(ForwardError::Overloaded) {
+        if self.last != Some(ForwardError::Overloaded) && !is_expected {
             self.last = Some(rejection);
         }
     }
@@ -430,10 +365,12 @@ impl RetryLoop<'_> {
             return Err(self.deadline_error(group));
         }
         self.coordinator.metrics.waited();
-        let leader_seen = self.leader_seen;
+        let (leaders, leader_seen) = (&self.coordinator.leaders, self.leader_seen);
+        let usual = self.backoff.pause().min(remaining);
+        let pause = group.map_or(usual, |group| leaders.pause(group, usual));
         let leader = async {
-            match group.and_then(|group| self.coordinator.groups.watch_leader(group)) {
-                Some(watch) => wait_until(watch, |leader| *leader != leader_seen).await,
+            match group {
+                Some(group) => leaders.changed(group, leader_seen).await,
                 None => std::future::pending().await,
             }
         };
@@ -447,7 +384,7 @@ impl RetryLoop<'_> {
                 let reason = "the node is stopping".to_owned();
                 return Err(ErrorKind::Unavailable { reason }.into());
             }
-            () = tokio::time::sleep(self.backoff.pause().min(remaining)) => self.backoff.grow(),
+            () = tokio::time::sleep(pause) => self.backoff.grow(),
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Finds the group of a request, and the next node to try. Pure.
 //!
-//! Promises: a round tries every node at most once, the likeliest first. Relies on the catalog
-//! only; an outdated catalog leads to a node that rejects the request, never to a wrong effect.
+//! Promises: a round tries every node at most once, the likeliest first and suspected ones last. Relies on
+//! the catalog only; an outdated catalog leads to a node that rejects the request, never to a wrong effect.
 
 use std::sync::Arc;
 
@@ -97,13 +97,29 @@ pub(crate) struct ReplicaRotation {
 impl ReplicaRotation {
     /// Returns the likeliest node that was not tried in this round: the leader that the last
     /// rejection named, the leader that this node knows, the preferred leader, then any other
-    /// replica.
-    pub(crate) fn next(&self, known: Option<NodeId>, entry: &GroupEntry) -> Option<NodeId> {
-        [self.hint, known, Some(entry.preferred)]
+    /// replica. Suspected nodes come after all others.
+    pub(crate) fn next(
+        &self,
+        known: Option<NodeId>,
+        entry: &GroupEntry,
+        is_suspected: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let mut untried = [self.hint, known, Some(entry.preferred)]
             .into_iter()
             .flatten()
             .chain(entry.replicas.iter().copied())
-            .find(|node| !self.tried.contains(node))
+            .filter(|node| !self.tried.contains(node));
+        untried.clone().find(|node| !is_suspected(*node)).or_else(|| untried.next())
+    }
+
+    /// Returns the leader that the last rejection named.
+    pub(crate) const fn hint(&self) -> Option<NodeId> {
+        self.hint
+    }
+
+    /// Returns the nodes that were tried in this round.
+    pub(crate) fn tried(&self) -> &[NodeId] {
+        &self.tried
     }
 
     /// Records that the node rejected the request, with the leader that it named, if any.
@@ -134,7 +150,7 @@ mod tests {
 
     fn order(mut rotation: ReplicaRotation, known: Option<u64>, entry: &GroupEntry) -> Vec<u64> {
         let mut order = Vec::new();
-        while let Some(node) = rotation.next(known.map(NodeId), entry) {
+        while let Some(node) = rotation.next(known.map(NodeId), entry, |node| node == NodeId(7)) {
             order.push(node.0);
             rotation.record_rejection(node, None);
         }
@@ -149,14 +165,19 @@ mod tests {
     }
 
     #[test]
+    fn rotation_tries_a_suspected_node_last() {
+        assert_eq!(order(ReplicaRotation::default(), Some(7), &entry(&[7, 2, 3], 7)), [2, 3, 7]);
+    }
+
+    #[test]
     fn rotation_follows_hints_without_repeats() {
         let entry = entry(&[1, 2, 3], 2);
         let mut rotation = ReplicaRotation::default();
         rotation.record_rejection(NodeId(2), Some(NodeId(9)));
-        assert_eq!(rotation.next(Some(NodeId(1)), &entry), Some(NodeId(9)));
+        assert_eq!(rotation.next(Some(NodeId(1)), &entry, |_| false), Some(NodeId(9)));
         rotation.record_rejection(NodeId(9), Some(NodeId(2)));
         assert_eq!(
-            rotation.next(Some(NodeId(1)), &entry),
+            rotation.next(Some(NodeId(1)), &entry, |_| false),
             Some(NodeId(1)),
             "node 2 was tried before"
         );

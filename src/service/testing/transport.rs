@@ -6,12 +6,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
+use tokio::sync::watch;
 
 use super::{LinkState, World};
 use crate::ServiceRpcServer;
 use tetrarch_consensus::{FORWARD, HEALTH_REPORT, MODE_SWITCH, REPLICA_READ};
 use tetrarch_model::NodeId;
-use tetrarch_peer::{Channel, PeerError, PeerStream, Priority, Transport};
+use tetrarch_peer::{Channel, PeerError, PeerStream, Priority, Suspects, Suspicion, Transport};
 use tetrarch_runtime::Moment;
 
 #[derive(Debug)]
@@ -25,6 +26,14 @@ impl World {
     pub fn set_round_trip(&self, time: Duration) {
         self.state.lock().round_trip = time;
     }
+
+    /// Sets the suspicion that all other nodes have of a node.
+    pub fn suspect(&self, node: u64, suspicion: Option<Suspicion>) {
+        self.suspects.send_modify(|suspects| {
+            suspects.remove(&NodeId(node));
+            suspects.extend(suspicion.map(|suspicion| (NodeId(node), suspicion)));
+        });
+    }
 }
 
 #[async_trait]
@@ -35,7 +44,7 @@ impl Transport for FakeTransport {
         channel: Channel,
         _: Priority,
         body: Bytes,
-        _: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, PeerError> {
         let round_trip = self.world.state.lock().round_trip;
         if !round_trip.is_zero() {
@@ -50,6 +59,10 @@ impl Transport for FakeTransport {
             let link = state.links.get(&to).copied().unwrap_or(LinkState::Open);
             (state.services.get(&to).cloned(), link)
         };
+        if link == LinkState::Hangs {
+            tokio::time::sleep(timeout).await;
+            return Err(PeerError::Unknown { reason: "no answer".into() });
+        }
         let closed = || PeerError::NotSent { reason: "no connection".into() };
         let service = service.filter(|_| link != LinkState::Closed).ok_or_else(closed)?;
         let rpc_server = ServiceRpcServer::new(service);
@@ -68,7 +81,7 @@ impl Transport for FakeTransport {
             LinkState::NoResponse => {
                 Err(PeerError::Unknown { reason: "the connection broke".into() })
             }
-            LinkState::Open | LinkState::Closed => Ok(answer),
+            LinkState::Open | LinkState::Closed | LinkState::Hangs => Ok(answer),
         }
     }
 
@@ -98,5 +111,9 @@ impl Transport for FakeTransport {
 
     fn connected_since(&self, _: NodeId) -> Option<Moment> {
         None
+    }
+
+    fn suspects(&self) -> watch::Receiver<Suspects> {
+        self.world.suspects.subscribe()
     }
 }

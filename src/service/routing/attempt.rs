@@ -1,0 +1,104 @@
+//! One attempt to execute a request, on this node or on another one, and what its result means.
+//!
+//! Promises: a write with an unknown outcome ends its request, unless it has an idempotency key. Relies
+//! on `leaders` to end an attempt at a node that has failed.
+
+use std::time::Duration;
+
+use tetrarch_model::{GroupId, NodeId, Reply};
+
+use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse};
+use super::leaders::RemoteAttempt;
+use super::local::{LocalExecution, execute_local};
+use super::retry::RoutedRequest;
+use crate::error::ErrorKind;
+use crate::keys::idempotency::large_replies;
+use crate::limits::{FORWARD_MARGIN, IDEMPOTENCY_ATTEMPT_MAX, READ_ATTEMPT_MAX};
+use crate::{Context, Coordinator};
+
+/// The result of one attempt.
+pub(super) enum AttemptResult {
+    Done(GroupResponse, Option<Reply>),
+    /// The request surely had no effect, or is harmless to repeat: try the next node, or the next
+    /// round.
+    Next(ForwardError),
+    /// No other node would respond differently: the error is final.
+    Final(ErrorKind),
+}
+
+/// Where a request is tried.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Attempt {
+    pub(super) node: NodeId,
+    pub(super) group: GroupId,
+    /// The epoch of the catalog that routed the request.
+    pub(super) epoch: u64,
+    /// The known leader when the node was chosen.
+    pub(super) leader: Option<NodeId>,
+    /// The time until the deadline.
+    pub(super) remaining: Duration,
+}
+
+impl Attempt {
+    /// Executes the request once. Cancel-safe as `execute_local` is.
+    pub(super) async fn run(
+        self,
+        coordinator: &Coordinator,
+        context: &Context,
+        routed: &RoutedRequest,
+    ) -> AttemptResult {
+        let Self { node, group, epoch, leader, remaining: mut timeout } = self;
+        if !routed.request.is_write() && !matches!(routed.request, GroupRequest::LockWait(_)) {
+            // A leader that hangs must not use up the time in which another node could serve the
+            // read.
+            timeout = timeout.min(READ_ATTEMPT_MAX);
+        } else if routed.repeatable {
+            timeout = timeout.min(IDEMPOTENCY_ATTEMPT_MAX);
+        }
+        if node == coordinator.node {
+            // The local node detects its own failures; but the wait for a proposal that may be
+            // repeated is limited too.
+            let deadline = match routed.repeatable {
+                true => coordinator.env.clock.now() + timeout,
+                false => context.deadline,
+            };
+            let execution = LocalExecution { coordinator, group, epoch, deadline };
+            return classify(routed, execute_local(execution, &routed.request).await);
+        }
+        let forwarded = Forwarded {
+            group,
+            epoch,
+            remaining: timeout.saturating_sub(FORWARD_MARGIN.min(timeout / 4)),
+            hops: 1,
+            request_id: context.request_id.to_string(),
+            request: routed.request.clone(),
+        }
+        .encode();
+        let is_repeatable = routed.repeatable || !routed.request.is_write();
+        let attempt = RemoteAttempt { node, group, leader, is_repeatable, timeout };
+        classify(routed, coordinator.forward(attempt, forwarded).await)
+    }
+}
+
+/// Classifies a response: done, final, or to be retried.
+fn classify(routed: &RoutedRequest, result: Result<GroupResponse, ForwardError>) -> AttemptResult {
+    match result {
+        Ok(GroupResponse::Applied { index, reply }) => match Reply::decode(&reply) {
+            Ok(Reply::NotOwner { epoch }) => AttemptResult::Next(ForwardError::NotOwner { epoch }),
+            Ok(decoded) => {
+                AttemptResult::Done(GroupResponse::Applied { index, reply }, Some(decoded))
+            }
+            Err(error) => AttemptResult::Final(ErrorKind::Internal { reason: error.to_string() }),
+        },
+        Ok(response) => AttemptResult::Done(response, None),
+        Err(ForwardError::Unknown { reason })
+            if routed.request.is_write() && !routed.repeatable =>
+        {
+            AttemptResult::Final(ErrorKind::OutcomeUnknown { reason })
+        }
+        Err(ForwardError::Internal { reason }) => {
+            AttemptResult::Final(large_replies::internal_error(reason))
+        }
+        Err(rejection) => AttemptResult::Next(rejection),
+    }
+}

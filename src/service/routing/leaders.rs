@@ -1,0 +1,239 @@
+//! Knows who leads each group, and ends calls to nodes that will not answer.
+//!
+//! A node with a replica learns the leader from that replica. A node without one remembers the node
+//! that last did what only a leader can do.
+//!
+//! Promises: a wrong leader or a false suspicion costs time, never a wrong answer: a call that is ended
+//! here has an unknown outcome. A write that cannot be repeated is ended only when another leader is
+//! known. Relies on the transport for suspicions.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use parking_lot::RwLock;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use tetrarch_consensus::rpc_channels::FORWARD;
+use tetrarch_model::{GroupId, NodeId};
+use tetrarch_peer::{Channel, PeerError, Priority, Suspicion, Transport};
+use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_runtime::{Env, Moment};
+
+use super::forward::{Forwarded, decode_response};
+use super::retry::wait_until;
+use crate::limits::{
+    DEPOSED_WAIT_MAX, DEPOSED_WRITE_WAIT_MAX, FORWARD_WATCH_AFTER, LEADER_SEARCH_EVERY,
+    READ_INDEX_WAIT_MAX,
+};
+use crate::local_groups::LocalGroups;
+
+/// One call to another node on behalf of a group.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RemoteAttempt {
+    pub(crate) node: NodeId,
+    pub(crate) group: GroupId,
+    /// The known leader when the node was chosen.
+    pub(crate) leader: Option<NodeId>,
+    /// Whether the request may be sent again although it may have been executed.
+    pub(crate) is_repeatable: bool,
+    pub(crate) timeout: Duration,
+}
+
+/// What a node knows of the leaders of all groups.
+#[derive(Debug)]
+pub(crate) struct Leaders {
+    env: Env,
+    groups: Arc<dyn LocalGroups>,
+    transport: Arc<dyn Transport>,
+    /// The groups without a replica here.
+    remembered: RwLock<BTreeMap<GroupId, Remembered>>,
+}
+
+#[derive(Debug, Default)]
+struct Remembered {
+    leader: watch::Sender<Option<NodeId>>,
+    /// When the replicas were last asked who leads.
+    asked_at: Option<Moment>,
+}
+
+impl Leaders {
+    pub(crate) fn new(
+        env: &Env,
+        groups: &Arc<dyn LocalGroups>,
+        transport: &Arc<dyn Transport>,
+    ) -> Arc<Self> {
+        let (groups, transport) = (Arc::clone(groups), Arc::clone(transport));
+        Arc::new(Self { env: env.clone(), groups, transport, remembered: RwLock::default() })
+    }
+
+    /// Returns the leader of a group, as far as this node knows.
+    pub(crate) fn known(&self, group: GroupId) -> Option<NodeId> {
+        let remembered = || self.remembered(group).filter(|_| !self.groups.hosts(group));
+        self.groups.leader(group).or_else(remembered)
+    }
+
+    pub(crate) fn is_suspected(&self, node: NodeId) -> bool {
+        self.transport.suspicion(node).is_some()
+    }
+
+    /// Records that a node has done what only the leader can do.
+    pub(crate) fn remember(&self, group: GroupId, leader: NodeId) {
+        if !self.groups.hosts(group) && self.remembered(group) != Some(leader) {
+            self.remembered.write().entry(group).or_default().leader.send_replace(Some(leader));
+        }
+    }
+
+    /// Records that a node does not lead, or cannot be reached.
+    pub(crate) fn forget(&self, group: GroupId, node: NodeId) {
+        if let Some(Remembered { leader, .. }) = self.remembered.read().get(&group) {
+            leader.send_if_modified(|leader| leader.take_if(|leader| *leader == node).is_some());
+        }
+    }
+
+    /// Returns the pause before the replicas are tried again: a short one if only a request can find
+    /// the successor of a failed leader, otherwise the usual one.
+    pub(crate) fn pause(&self, group: GroupId, usual: Duration) -> Duration {
+        let is_suspected = |node: NodeId| self.is_suspected(node);
+        let is_searching = !self.groups.hosts(group)
+            && self.remembered(group).is_none_or(is_suspected)
+            && self.replicas(group).into_iter().any(is_suspected);
+        if is_searching { usual.min(LEADER_SEARCH_EVERY) } else { usual }
+    }
+
+    /// Waits until the known leader is not `seen`, or the suspected nodes change. Cancel-safe.
+    pub(crate) async fn changed(&self, group: GroupId, seen: Option<NodeId>) {
+        let hosts = self.groups.hosts(group);
+        let is_new = |leader: &Option<NodeId>| *leader != seen && (hosts || leader.is_some());
+        let mut suspects = self.transport.suspects();
+        tokio::select! {
+            biased;
+            () = wait_until(self.watch(group), is_new) => {}
+            Ok(()) = suspects.changed() => {}
+        }
+    }
+
+    /// Calls another node, and waits as long as its answer can be expected. Cancel-safe.
+    pub(crate) async fn call(
+        &self,
+        attempt: RemoteAttempt,
+        channel: Channel,
+        body: Bytes,
+    ) -> Result<Bytes, PeerError> {
+        // A write to this node would only become uncertain. Its first byte ends the suspicion.
+        if self.transport.suspicion(attempt.node) == Some(Suspicion::Silent) {
+            return Err(PeerError::not_sent("the node does not answer"));
+        }
+        let released = async {
+            sleep(FORWARD_WATCH_AFTER).await;
+            // Boxed, because every request would be larger by this future, and few get here.
+            self.released(attempt).boxed().await
+        };
+        let RemoteAttempt { node, timeout, .. } = attempt;
+        tokio::select! {
+            biased;
+            result = self.transport.call(node, channel, Priority::Data, body, timeout) => result,
+            reason = released => Err(PeerError::Unknown { reason: reason.to_owned() }),
+        }
+    }
+
+    /// Waits until the attempt is to be ended; returns the reason.
+    async fn released(&self, attempt: RemoteAttempt) -> &'static str {
+        if planted::active(Bug::ForwardNeverReleased) {
+            return pending().await;
+        }
+        tokio::select! {
+            biased;
+            () = self.failed(attempt) => "the node has stopped answering",
+            () = self.deposed(attempt) => "the node has not answered, and another one leads the group",
+        }
+    }
+
+    /// Waits until the node is suspected and, for a request that cannot be repeated, another one leads.
+    async fn failed(&self, RemoteAttempt { node, group, is_repeatable, .. }: RemoteAttempt) {
+        let is_successor = |leader: &Option<NodeId>| {
+            leader.is_some_and(|leader| leader != node && !self.is_suspected(leader))
+        };
+        loop {
+            wait_until(self.transport.suspects(), |suspects| suspects.contains_key(&node)).await;
+            if is_repeatable {
+                return;
+            }
+            tokio::select! {
+                biased;
+                () = wait_until(self.transport.suspects(), |all| !all.contains_key(&node)) => {}
+                () = wait_until(self.watch(group), is_successor) => return,
+                () = self.search(group) => {}
+            }
+        }
+    }
+
+    /// Waits until another leader has been known for a while. A node that has handed its leadership
+    /// over still answers, and says for certain what became of the request.
+    async fn deposed(&self, attempt: RemoteAttempt) {
+        let RemoteAttempt { node, group, leader: seen, is_repeatable, .. } = attempt;
+        let is_other =
+            |leader: &Option<NodeId>| *leader != seen && leader.is_some_and(|it| it != node);
+        let wait = if is_repeatable { DEPOSED_WAIT_MAX } else { DEPOSED_WRITE_WAIT_MAX };
+        loop {
+            wait_until(self.watch(group), is_other).await;
+            sleep(wait + 2 * self.transport.round_trip(node).unwrap_or_default()).await;
+            if is_other(&self.known(group)) {
+                return;
+            }
+        }
+    }
+
+    /// Asks the replicas again and again who leads, if there is no replica here. All requests of a group
+    /// share the questions. Never returns.
+    async fn search(&self, group: GroupId) {
+        loop {
+            let pause = sleep(LEADER_SEARCH_EVERY);
+            if !self.groups.hosts(group) && self.begins_question(group) {
+                let mut replicas = self.replicas(group);
+                replicas.retain(|node| !self.is_suspected(*node));
+                join_all(replicas.into_iter().map(|node| self.ask(group, node))).await;
+            }
+            pause.await;
+        }
+    }
+
+    async fn ask(&self, group: GroupId, node: NodeId) {
+        let body = Forwarded::read_index(group).encode();
+        let call = self.transport.call(node, FORWARD, Priority::Data, body, READ_INDEX_WAIT_MAX);
+        if call.await.is_ok_and(|answer| matches!(decode_response(&answer), Ok(Ok(_)))) {
+            self.remember(group, node);
+        }
+    }
+
+    fn begins_question(&self, group: GroupId) -> bool {
+        let (now, mut remembered) = (self.env.clock.now(), self.remembered.write());
+        let asked_at = &mut remembered.entry(group).or_default().asked_at;
+        // Half of the interval, so that a timer that is early by this clock does not skip a question.
+        let is_due = asked_at.is_none_or(|at| now.since(at) >= LEADER_SEARCH_EVERY / 2);
+        if is_due {
+            *asked_at = Some(now);
+        }
+        is_due
+    }
+
+    fn remembered(&self, group: GroupId) -> Option<NodeId> {
+        *self.remembered.read().get(&group)?.leader.borrow()
+    }
+
+    fn watch(&self, group: GroupId) -> watch::Receiver<Option<NodeId>> {
+        let remembered = || self.remembered.write().entry(group).or_default().leader.subscribe();
+        self.groups.watch_leader(group).unwrap_or_else(remembered)
+    }
+
+    fn replicas(&self, group: GroupId) -> Vec<NodeId> {
+        let catalog = self.groups.catalog().borrow().clone();
+        let replicas = catalog.and_then(|it| Some(it.groups.get(&group)?.replicas.clone()));
+        replicas.unwrap_or_default()
+    }
+}
