@@ -3,7 +3,13 @@
 //! The founding replicas of a group initialize it with the same members: the preferred one at once,
 //! the others only if the preferred one does not. The leader of a group that owns no slots yet
 //! proposes the catalog's ranges as its first command. A replica that the catalog no longer places
-//! here is stopped and deleted.
+//! here is stopped and deleted, and so is what an earlier run has left of one.
+//!
+//! Promises: no replica is deleted because of a catalog that is older than the start of the node. After
+//! a crash the node may have an older catalog than the one by which it has received a replica.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,11 +48,14 @@ pub async fn run(groups: Arc<Groups>) {
     let mut catalog = groups.catalog();
     let started = groups.env().clock.now();
     let mut owned = BTreeSet::new();
+    let mut may_delete = false;
     loop {
+        // Before the catalog is read, so that it holds for that catalog.
+        may_delete = may_delete || has_catalog_since(&groups, started);
         let current = catalog.borrow_and_update().clone();
         let mut pause = HOSTING_TICK;
         if let Some(current) = current {
-            match reconcile(&groups, &current, started, &mut owned).await {
+            match reconcile(&groups, &current, started, may_delete, &mut owned).await {
                 // Only a change of the catalog can require another action.
                 Ok(true) => pause = HOSTING_REST,
                 Ok(false) => {}
@@ -63,12 +72,19 @@ pub async fn run(groups: Arc<Groups>) {
     }
 }
 
+/// Returns whether the catalog here has every change that was committed before a moment.
+fn has_catalog_since(groups: &Groups, moment: Moment) -> bool {
+    let elapsed = groups.env().clock.now().since(moment);
+    groups.staleness(GroupId::SYSTEM).is_some_and(|staleness| staleness <= elapsed)
+}
+
 /// Applies the catalog's placement to this node, as far as it is possible now; returns whether it
 /// is complete.
 async fn reconcile(
     groups: &Groups,
     catalog: &Catalog,
     started: Moment,
+    may_delete: bool,
     owned: &mut BTreeSet<GroupId>,
 ) -> Result<bool, OpenError> {
     let node = groups.node();
@@ -80,10 +96,15 @@ async fn reconcile(
         if !is_system && (!catalog.assigns_replica(*id, node) || is_dropped) {
             if groups.group(*id).is_some() {
                 is_settled = false;
-                if is_removed_from_group(groups, catalog, *id) || is_dropped {
+                if may_delete && is_removed_from_group(groups, catalog, *id) || is_dropped {
                     discard(groups, *id).await;
                 } else {
                     is_reconciled = false;
+                }
+            } else if catalog.placement.is_some() && has_stored_data(groups, *id) {
+                is_settled = false;
+                if may_delete {
+                    discard(groups, *id).await;
                 }
             }
             continue;
@@ -129,6 +150,15 @@ fn is_removed_from_group(groups: &Groups, catalog: &Catalog, id: GroupId) -> boo
         (is_recorded || !group.status().learners.contains(&groups.node()))
             && (!group.is_leader() || is_cut_off())
     })
+}
+
+/// Returns whether the log or the state has anything of a group, except its vote.
+fn has_stored_data(groups: &Groups, id: GroupId) -> bool {
+    let log = groups.log().state(id.0);
+    log.last_index.is_some()
+        || log.purged.is_some()
+        || log.committed.is_some()
+        || groups.state().applied(id.0).is_some()
 }
 
 async fn discard(groups: &Groups, id: GroupId) {

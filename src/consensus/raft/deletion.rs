@@ -3,7 +3,8 @@
 //! Promises: nothing is applied to the state once it is deleted, and after a crash at any moment the
 //! replica can be opened again, with its old state or without any. Relies on the log to make durable,
 //! with the deletion, what the system group had committed before: otherwise a restarted node could open
-//! an empty replica that still votes.
+//! an empty replica that still votes. Relies on `membership::local_replicas` to repeat a deletion that
+//! was interrupted.
 
 use std::io;
 
