@@ -11,11 +11,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use super::dead_nodes;
 use super::members::Changes;
-use super::plan::Plan;
+use super::plan::{Mix, Plan};
 use super::run::{Outcome, run};
 
 const SEED: &str = "TETRARCH_SIM_SEED";
+const DEAD_NODES: &str = "TETRARCH_SIM_DEAD_NODES";
 const FAULTS: &str = "TETRARCH_SIM_FAULTS";
 /// The variable that names the file for the trace.
 pub const TRACE: &str = "TETRARCH_SIM_TRACE";
@@ -32,6 +34,8 @@ const CHECK: Duration = Duration::from_secs(1);
 pub struct RunSpec {
     /// The seed.
     pub seed: u64,
+    /// The kind of the run.
+    pub mix: Mix,
     /// The selected faults of the plan; `None`: all.
     pub faults: Option<Vec<usize>>,
     /// The file for the trace.
@@ -43,16 +47,27 @@ pub struct RunSpec {
 impl RunSpec {
     /// Returns the specification of the whole run of a seed.
     pub fn of(seed: u64) -> Self {
-        Self { seed, faults: None, trace: None, bug: None }
+        Self { seed, mix: Mix::Faults, faults: None, trace: None, bug: None }
     }
 
     /// Returns the plan of the run.
     pub fn plan(&self) -> Plan {
-        let plan = Plan::of(self.seed);
+        let plan = match self.mix {
+            Mix::Faults => Plan::of(self.seed),
+            Mix::DeadNodes => dead_nodes::draw::plan(self.seed),
+        };
         match &self.faults {
             Some(numbers) => plan.only(numbers),
             None => plan,
         }
+    }
+
+    /// Returns the command that repeats the run.
+    pub fn command_line(&self) -> String {
+        let mix = if self.mix == Mix::DeadNodes { " --dead-nodes" } else { "" };
+        let faults = self.faults.as_ref().map(|faults| format!(" --faults {}", listed(faults)));
+        let (seed, faults) = (self.seed, faults.unwrap_or_default());
+        format!("cargo run --release --example sim --{mix} --seed {seed}{faults} --trace trace.txt")
     }
 }
 
@@ -60,7 +75,12 @@ impl RunSpec {
 pub fn spec_from_env() -> Option<RunSpec> {
     let seed = std::env::var(SEED).ok()?.parse().ok()?;
     let faults = std::env::var(FAULTS).ok().map(|text| numbers(&text));
-    Some(RunSpec { seed, faults, trace: std::env::var(TRACE).ok(), bug: None })
+    let mix = if std::env::var_os(DEAD_NODES).is_some() { Mix::DeadNodes } else { Mix::Faults };
+    Some(RunSpec { seed, mix, faults, trace: std::env::var(TRACE).ok(), bug: None })
+}
+
+fn listed(numbers: &[usize]) -> String {
+    numbers.iter().map(usize::to_string).collect::<Vec<_>>().join(",")
 }
 
 /// Parses numbers separated by commas.
@@ -81,7 +101,7 @@ pub fn execute(spec: &RunSpec) -> Outcome {
     show_logs();
     let outcome = run(spec.plan(), spec.trace.as_deref());
     println!(
-        "\n{MARK}{:016x} {} {} {} {} {} {} {} {}",
+        "\n{MARK}{:016x} {} {} {} {} {} {} {} {} {} {}",
         outcome.hash,
         outcome.lines,
         outcome.applied,
@@ -90,6 +110,8 @@ pub fn execute(spec: &RunSpec) -> Outcome {
         outcome.changes.joined,
         outcome.changes.removed,
         outcome.changes.planned,
+        outcome.changes.commands_beside_dead,
+        outcome.changes.waits,
         outcome.violation.clone().unwrap_or_default().replace('\n', " ")
     );
     outcome
@@ -100,8 +122,10 @@ pub fn execute(spec: &RunSpec) -> Outcome {
 pub fn run_in_child(spec: &RunSpec, mut command: Command, entropy: Option<&Path>) -> Outcome {
     command.env(SEED, spec.seed.to_string());
     if let Some(faults) = &spec.faults {
-        let text: Vec<String> = faults.iter().map(usize::to_string).collect();
-        command.env(FAULTS, text.join(","));
+        command.env(FAULTS, listed(faults));
+    }
+    if spec.mix == Mix::DeadNodes {
+        command.env(DEAD_NODES, "1");
     }
     if let Some(trace) = &spec.trace {
         command.env(TRACE, trace);
@@ -180,11 +204,17 @@ fn text(stream: Option<impl Read>) -> String {
 }
 
 fn parse_outcome(line: &str) -> Option<Outcome> {
-    let mut words = line.splitn(9, ' ');
+    let mut words = line.splitn(11, ' ');
     let hash = u64::from_str_radix(words.next()?, 16).ok()?;
     let mut number = || words.next()?.parse::<u64>().ok();
     let (lines, applied, sent, lasted) = (number()?, number()?, number()?, number()?);
-    let changes = Changes { joined: number()?, removed: number()?, planned: number()? };
+    let changes = Changes {
+        joined: number()?,
+        removed: number()?,
+        planned: number()?,
+        commands_beside_dead: number()?,
+        waits: number()?,
+    };
     let violation = words.next().filter(|text| !text.is_empty()).map(str::to_owned);
     let lasted = Duration::from_millis(lasted);
     Some(Outcome { violation, hash, lines, applied, sent, changes, lasted })

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::oracle::{Counter, List, Pair, Register, Write};
-use super::request::{RequestOutcome, Response, send};
+use super::request::{RequestOutcome, Response, get, send};
 use super::world::World;
 
 const NAMESPACE: &str = "/v1/ns/default";
@@ -352,11 +352,6 @@ impl Client {
         drop(oracle);
         self.report(tag, verdict);
     }
-}
-
-fn get(uri: &str) -> Request<Body> {
-    let request = Request::builder().method("GET").uri(uri).header("request-timeout", "3s");
-    request.body(Body::empty()).expect("the request is well formed")
 }
 
 fn txn(body: &str) -> Request<Body> {

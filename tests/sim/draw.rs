@@ -137,7 +137,7 @@ pub fn draw_membership_faults(plan: &mut Plan, rng: &mut fastrand::Rng) {
         add(at, lasts, kind);
         at += Duration::from_millis(rng.u64(1..2 * apart));
     }
-    plan.zones = *pick(rng, &[0, 0, 0, 2, 3]);
+    plan.zones = (0..*pick(rng, &[0, 0, 0, 2, 3])).collect();
     if rng.u8(0..4) == 0 {
         let lasts = REPLACE_AFTER + SILENT_MORE;
         let at = Duration::from_millis(rng.u64(100..6_000));

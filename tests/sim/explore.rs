@@ -6,6 +6,7 @@
 //! cargo run --release --example sim -- --seed 17            one seed, prints its fault plan
 //! cargo run --release --example sim -- --seed 17 --faults 2,5 --trace trace.txt
 //! cargo run --release --example sim -- --seed 17 --shrink   finds the faults that are needed
+//! cargo run --release --example sim -- --dead-nodes …       commands of an operator while nodes are dead
 //! ```
 //!
 //! Exits with 1 if a run violated a guarantee. `TETRARCH_SIM_LOG=info` prints the nodes' logs of a
@@ -29,6 +30,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use simulation::child::{self, RunSpec};
+use simulation::plan::Mix;
 use simulation::run::Outcome;
 use simulation::shrink::shrink;
 use simulation::sweep::Sweep;
@@ -38,6 +40,9 @@ const SHRINK_TRIES: usize = 60;
 
 #[derive(Debug, Parser)]
 struct Args {
+    /// Change the members while nodes are dead, instead of the usual faults.
+    #[arg(long)]
+    dead_nodes: bool,
     /// Run seeds for this many hours.
     #[arg(long)]
     hours: Option<f64>,
@@ -84,6 +89,9 @@ fn main() -> ExitCode {
         println!("without a C compiler (cc): runs are seeded, but not repeated exactly");
     }
     sweep.jobs = args.jobs.unwrap_or(sweep.jobs).max(1);
+    if args.dead_nodes {
+        sweep.mix = Mix::DeadNodes;
+    }
     match args.seed {
         Some(seed) => code(one(&sweep, seed, &args)),
         None => code(many(&sweep, &args)),
@@ -96,7 +104,7 @@ fn code(passed: bool) -> ExitCode {
 
 fn one(sweep: &Sweep, seed: u64, args: &Args) -> bool {
     let faults = args.faults.as_deref().map(child::numbers);
-    let spec = RunSpec { faults, trace: args.trace.clone(), ..RunSpec::of(seed) };
+    let spec = RunSpec { faults, trace: args.trace.clone(), ..sweep.spec(seed) };
     println!("{}", spec.plan());
     if std::env::var("TETRARCH_SIM_LOG").is_ok() {
         return child::execute(&spec).violation.is_none();
@@ -124,8 +132,10 @@ fn many(sweep: &Sweep, args: &Args) -> bool {
             show(seed, outcome);
         });
     println!(
-        "{} seeds, {} requests done, {}, {:.0?} in the clusters, {:.0?} here, {} failed",
+        "{} seeds, {} of them with a command beside a dead node, {} requests done, {}, {:.0?} in the \
+         clusters, {:.0?} here, {} failed",
         total.seeds,
+        total.seeds_beside_dead,
         total.done,
         total.changes,
         total.lasted,
@@ -155,12 +165,8 @@ fn show(seed: u64, outcome: &Outcome) {
 
 fn explain(sweep: &Sweep, seed: u64, outcome: &Outcome) {
     let (faults, smallest) = shrink(sweep, seed, outcome, SHRINK_TRIES);
-    let spec = RunSpec { faults: Some(faults.clone()), ..RunSpec::of(seed) };
-    let numbers: Vec<String> = faults.iter().map(usize::to_string).collect();
+    let spec = RunSpec { faults: Some(faults), ..sweep.spec(seed) };
     println!("\nwith fewer faults: {}", smallest.violation.as_deref().unwrap_or_default());
     println!("{}", spec.plan());
-    println!(
-        "repeat with: cargo run --release --example sim -- --seed {seed} --faults {} --trace trace.txt",
-        numbers.join(",")
-    );
+    println!("repeat with: {}", spec.command_line());
 }

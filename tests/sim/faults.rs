@@ -1,6 +1,7 @@
 //! Begins and ends each fault of a plan at its time.
 //!
-//! Promises: when `run` returns, no fault is in force and every node has been started.
+//! Promises: when `run` returns, no fault is in force and every node has been started that is not
+//! dead for good.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -82,7 +83,9 @@ async fn inject(world: &Arc<World>, fault: &Fault) {
         }
         FaultKind::TransferLeader(group, to) => transfer_leader(world, *group, *to).await,
         FaultKind::WallJump(id, ms) => world.wall_offset(*id).store(*ms, Ordering::Relaxed),
-        FaultKind::Crash(..) | FaultKind::CrashAll(..) => crash(world, fault).await,
+        FaultKind::Crash(..) | FaultKind::CrashAll(..) | FaultKind::Death(..) => {
+            crash(world, fault).await;
+        }
         FaultKind::SlowSync(..) | FaultKind::FailSync(..) | FaultKind::FullDisk(..) => {
             disk(world, fault).await;
         }
@@ -90,7 +93,9 @@ async fn inject(world: &Arc<World>, fault: &Fault) {
         FaultKind::Leave(..)
         | FaultKind::Replace(..)
         | FaultKind::Move(..)
-        | FaultKind::Replicas(..) => {
+        | FaultKind::Replicas(..)
+        | FaultKind::CancelRemoval(..)
+        | FaultKind::LeaderZone(..) => {
             membership_faults::inject(world, fault).await;
         }
     }
@@ -111,6 +116,10 @@ async fn crash(world: &Arc<World>, fault: &Fault) {
                 sleep(Duration::from_millis(50)).await;
             }
             world.start_node(id);
+        }
+        FaultKind::Death(target) => {
+            let Some(id) = world.resolve(*target) else { return };
+            world.kill_for_good(id);
         }
         FaultKind::CrashAll(crash_kind) => {
             for id in world.used() {

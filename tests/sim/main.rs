@@ -26,7 +26,7 @@ use std::process::Command;
 
 use simulation::child::{self, RunSpec};
 use simulation::entropy;
-use simulation::plan::{FaultKind, Plan};
+use simulation::plan::{FaultKind, Mix, Plan};
 use simulation::shrink::shrink;
 use simulation::sweep::{Sweep, Total};
 use tetrarch_testkit::{number, prerequisite, seed};
@@ -39,6 +39,12 @@ const MEMBERSHIP_SEEDS: [u64; 2] = [2, 4];
 
 /// Seeds that have shown a fault. After a change of the code they may have another course.
 const REGRESSION_SEEDS: [u64; 7] = [13, 100, 339, 478, 496, 618, 2787];
+
+/// Seeds in which commands are accepted while nodes are dead.
+const DEAD_NODES_SEEDS: [u64; 3] = [1, 2, 3];
+
+/// The number of such seeds of the long sweep.
+const DEAD_NODES_SEEDS_LONG: u64 = 12;
 
 fn command() -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
@@ -60,8 +66,8 @@ fn seeds(count: u64) -> impl Iterator<Item = u64> {
 }
 
 /// Runs seeds; fails with the relevant faults of the first one that violates a guarantee.
-fn check_seeds(seeds: impl Iterator<Item = u64> + Send) -> Total {
-    let sweep = Sweep::new(command);
+fn check_seeds(mix: Mix, seeds: impl Iterator<Item = u64> + Send) -> Total {
+    let sweep = Sweep { mix, ..Sweep::new(command) };
     let total = sweep.run(seeds, None, 1, |seed, outcome| {
         let verdict = outcome.violation.as_deref().unwrap_or("passed");
         println!(
@@ -73,13 +79,13 @@ fn check_seeds(seeds: impl Iterator<Item = u64> + Send) -> Total {
     println!("{seeds} seeds, {} requests done, {changes}, {:.0?}", total.done, total.lasted);
     if let Some((seed, outcome)) = total.failed.first() {
         let (faults, smallest) = shrink(&sweep, *seed, outcome, 20);
-        let plan = RunSpec { faults: Some(faults.clone()), ..RunSpec::of(*seed) }.plan();
+        let spec = RunSpec { faults: Some(faults), ..sweep.spec(*seed) };
         panic!(
-            "seed {seed} violates a guarantee: {}\nwith fewer faults: {}\n{plan}\nrepeat with: cargo \
-             run --release --example sim -- --seed {seed} --faults {} --trace trace.txt",
+            "seed {seed} violates a guarantee: {}\nwith fewer faults: {}\n{}\nrepeat with: {}",
             outcome.violation.as_deref().unwrap_or_default(),
             smallest.violation.as_deref().unwrap_or_default(),
-            faults.iter().map(usize::to_string).collect::<Vec<_>>().join(",")
+            spec.plan(),
+            spec.command_line()
         );
     }
     total
@@ -90,22 +96,45 @@ fn one_seed_with_a_join_keeps_all_guarantees() {
     let has_join = |seed: &u64| {
         Plan::of(*seed).faults.iter().any(|fault| matches!(fault.kind, FaultKind::Join(_)))
     };
-    let total = check_seeds(seeds(u64::MAX).filter(has_join).take(1));
+    let total = check_seeds(Mix::Faults, seeds(u64::MAX).filter(has_join).take(1));
     assert!(total.changes.joined > 0, "no node has joined: {}", total.changes);
 }
 
 #[test]
 #[ignore = "long: runs random faults with many seeds, `TETRARCH_SIM_SEEDS` of them"]
 fn many_seeds_keep_all_guarantees() {
-    check_seeds(seeds(number("TETRARCH_SIM_SEEDS", SEEDS_LONG)));
+    check_seeds(Mix::Faults, seeds(number("TETRARCH_SIM_SEEDS", SEEDS_LONG)));
 }
 
 #[test]
 #[ignore = "long: runs the seeds that have shown a fault, and some that change the members"]
 fn known_seeds_keep_all_guarantees() {
-    let changes = check_seeds(REGRESSION_SEEDS.into_iter().chain(MEMBERSHIP_SEEDS)).changes;
+    let changes =
+        check_seeds(Mix::Faults, REGRESSION_SEEDS.into_iter().chain(MEMBERSHIP_SEEDS)).changes;
     let has_changed = changes.joined > 0 && changes.removed > 0 && changes.planned > 0;
     assert!(has_changed, "the faults changed no membership: {changes}");
+}
+
+#[test]
+fn commands_beside_dead_nodes_end_or_name_what_they_wait_for() {
+    let total = check_seeds(Mix::DeadNodes, DEAD_NODES_SEEDS.into_iter());
+    assert_eq!(total.seeds_beside_dead, total.seeds, "a seed had no command beside a dead node");
+    let changes = total.changes;
+    assert!(changes.removed > 0 && changes.waits > 0, "too little has happened: {changes}");
+}
+
+#[test]
+#[ignore = "long: runs seeds until `TETRARCH_SIM_SEEDS` had a command beside a dead node"]
+fn many_seeds_with_dead_nodes_keep_all_guarantees() {
+    let wanted = number("TETRARCH_SIM_SEEDS", DEAD_NODES_SEEDS_LONG);
+    let (mut run, mut counted) = (0, 0);
+    while counted < wanted {
+        assert!(run < 4 * wanted + 8, "only {counted} of {run} seeds count");
+        let next = seeds(run + wanted - counted).skip(usize::try_from(run).unwrap());
+        let total = check_seeds(Mix::DeadNodes, next);
+        run += total.seeds;
+        counted += total.seeds_beside_dead;
+    }
 }
 
 #[test]

@@ -21,6 +21,10 @@ pub struct Changes {
     pub removed: u64,
     /// Planned changes of replicas.
     pub planned: u64,
+    /// Commands of the operator that were accepted while a member was dead.
+    pub commands_beside_dead: u64,
+    /// Times that the cluster came to rest with work that needs a dead node.
+    pub waits: u64,
 }
 
 impl AddAssign for Changes {
@@ -28,13 +32,19 @@ impl AddAssign for Changes {
         self.joined += other.joined;
         self.removed += other.removed;
         self.planned += other.planned;
+        self.commands_beside_dead += other.commands_beside_dead;
+        self.waits += other.waits;
     }
 }
 
 impl fmt::Display for Changes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { joined, removed, planned } = self;
-        write!(f, "{joined} nodes joined, {removed} removed, {planned} changes of replicas")
+        let Self { joined, removed, planned, commands_beside_dead, waits } = self;
+        write!(
+            f,
+            "{joined} nodes joined, {removed} removed, {planned} changes of replicas, \
+             {commands_beside_dead} commands beside a dead node, {waits} waits for one"
+        )
     }
 }
 
@@ -50,6 +60,10 @@ pub struct Members {
     changes: BTreeMap<GroupId, ReplicaChange>,
     /// The changes of replicas that were planned.
     pub planned: Vec<(GroupId, ReplicaChange)>,
+    /// See [`Changes::commands_beside_dead`].
+    pub commands_beside_dead: u64,
+    /// See [`Changes::waits`].
+    pub waits: u64,
 }
 
 impl Members {
@@ -97,6 +111,8 @@ impl Members {
             joined: (self.known - self.founders) as u64,
             removed: self.removed.len() as u64,
             planned: self.planned.len() as u64,
+            commands_beside_dead: self.commands_beside_dead,
+            waits: self.waits,
         }
     }
 }

@@ -9,11 +9,12 @@ use serde_json::{Value, json};
 use tetrarch::model::{GroupId, NodeId};
 use tokio::time::{Instant, sleep};
 
-use super::plan::{Fault, FaultKind};
+use super::plan::{Fault, FaultKind, Target};
 use super::request::{RequestOutcome, patch, post, send};
 use super::world::World;
 
 const REMOVE: &str = "/v1/cluster/remove";
+const CANCEL_REMOVAL: &str = "/v1/cluster/cancel-removal";
 const REPLACE: &str = "/v1/cluster/replace";
 const MOVE: &str = "/v1/cluster/move";
 const SETTINGS: &str = "/v1/cluster/settings";
@@ -39,6 +40,13 @@ pub async fn inject(world: &World, fault: &Fault) {
         }
         FaultKind::Replicas(copies) => {
             request(world, SETTINGS, &json!({ "replicas": copies }), fault.lasts).await;
+        }
+        FaultKind::CancelRemoval(target) => {
+            let Some(node) = world.resolve(*target) else { return };
+            request(world, CANCEL_REMOVAL, &json!({ "node": node }), fault.lasts).await;
+        }
+        FaultKind::LeaderZone(zone) => {
+            request(world, SETTINGS, &json!({ "leader_zone": zone }), fault.lasts).await;
         }
         _ => {}
     }
@@ -68,7 +76,11 @@ async fn request(world: &World, path: &str, body: &Value, lasts: Duration) {
             let change = if path == SETTINGS { patch(path, &text) } else { post(path, &text) };
             let outcome = send(world, node, change).await;
             world.trace.log(&format!("node {node} is asked for {path} {text}: {outcome:?}"));
-            if matches!(outcome, RequestOutcome::Applied(_)) || outcome.is_refusal() {
+            let is_accepted = matches!(outcome, RequestOutcome::Applied(_));
+            if is_accepted && world.resolve(Target::Down(0)).is_some() {
+                world.member_history().commands_beside_dead += 1;
+            }
+            if is_accepted || outcome.is_refusal() {
                 return;
             }
         }

@@ -13,12 +13,23 @@ use std::time::Duration;
 
 use super::draw::{draw_faults, draw_membership_faults};
 
+/// The kind of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mix {
+    /// Faults of all kinds, which all end.
+    Faults,
+    /// Commands of an operator while nodes are dead, some of them for good.
+    DeadNodes,
+}
+
 /// The plan of a simulation.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The seed of all random choices.
     pub seed: u64,
-    /// The number of founding nodes: 3 or 5.
+    /// The kind of the run.
+    pub mix: Mix,
+    /// The number of founding nodes.
     pub nodes: u64,
     /// The number of data groups.
     pub groups: u64,
@@ -26,8 +37,8 @@ pub struct Plan {
     pub replicas: u64,
     /// The time after which a silent node is replaced; `None` leaves the default.
     pub replace_after: Option<Duration>,
-    /// The number of zones of the nodes; 0 if they name none.
-    pub zones: u64,
+    /// The zones of the nodes from id 0 on, repeated as often as needed; empty if they name none.
+    pub zones: Vec<u64>,
     /// The time between two heartbeats.
     pub heartbeat: Duration,
     /// The time after which an unused group quiesces.
@@ -42,6 +53,10 @@ pub struct Plan {
     pub memtable_bytes: usize,
     /// The range of the delay of a message.
     pub delay: (Duration, Duration),
+    /// The bytes that each link carries in a second; `None` for no limit.
+    pub bandwidth: Option<u64>,
+    /// Whether a client writes to an eventual namespace.
+    pub has_eventual_namespace: bool,
     /// The range of the duration of a sync.
     pub sync: (Duration, Duration),
     /// The number of clients.
@@ -76,6 +91,14 @@ pub enum Target {
     Node(u64),
     /// The node that leads this group at that time.
     LeaderOf(u64),
+    /// One of the members at that time, chosen by this number.
+    Member(usize),
+    /// One of the members that do not run.
+    Down(usize),
+    /// One of the members that are being removed or replaced.
+    Leaving(usize),
+    /// One of the running members without which the system group keeps its majority.
+    Spare(usize),
 }
 
 /// How a node is stopped.
@@ -106,6 +129,8 @@ pub enum FaultKind {
     Loss(u64),
     /// The node is stopped, and starts again at the end.
     Crash(Target, CrashKind),
+    /// The node is killed for good, unless it is the last one.
+    Death(Target),
     /// All nodes are stopped at once, and start again at the end.
     CrashAll(CrashKind),
     /// The node's syncs take this long.
@@ -131,6 +156,10 @@ pub enum FaultKind {
     Move(u64, usize, usize),
     /// Each group should have so many replicas.
     Replicas(u64),
+    /// The removal or replacement of the node is cancelled.
+    CancelRemoval(Target),
+    /// Groups should be led in this zone.
+    LeaderZone(String),
 }
 
 impl fmt::Display for Fault {
@@ -153,11 +182,12 @@ impl Plan {
         let lasts = Duration::from_secs(rng.u64(8..=16));
         let mut plan = Self {
             seed,
+            mix: Mix::Faults,
             nodes,
             groups,
             replicas,
             replace_after: None,
-            zones: 0,
+            zones: Vec::new(),
             heartbeat: ms(*pick(&mut rng, &[60, 100, 150, 300])),
             quiesce: None,
             segment_bytes: *pick(&mut rng, &[64 << 10, 128 << 10, 512 << 10]),
@@ -165,6 +195,8 @@ impl Plan {
             keep_entries: *pick(&mut rng, &[0, 4, 20, 200]),
             memtable_bytes: *pick(&mut rng, &[4 << 10, 32 << 10, 1 << 20]),
             delay: (ms(0), ms(slowest)),
+            bandwidth: None,
+            has_eventual_namespace: false,
             sync: (ms(0), ms(sync_slowest)),
             clients: rng.u64(3..=8),
             think: ms(*pick(&mut rng, &[20, 60, 150])),
@@ -192,7 +224,8 @@ impl Plan {
 
     /// Returns the zone of a node.
     pub fn zone(&self, node: u64) -> String {
-        if self.zones == 0 { String::new() } else { format!("zone-{}", node % self.zones) }
+        let zone = self.zones.iter().cycle().nth(usize::try_from(node).unwrap());
+        zone.map(|zone| format!("zone-{zone}")).unwrap_or_default()
     }
 
     /// Returns whether a node holds learners only.
@@ -219,7 +252,7 @@ impl fmt::Display for Plan {
             f,
             "seed {}: {} nodes, {} groups of {}, heartbeat {:?}, quiet after {:?}, segments of {}, checkpoints \
              after {}, {} entries kept, memtables of {}, messages {:?}, syncs {:?}, {} clients, {} keys of \
-             a kind, {} zones, silent nodes replaced after {:?}, {:?}",
+             a kind, zones {:?}, silent nodes replaced after {:?}, bandwidth {:?}, eventual writes: {}, {:?}",
             self.seed,
             self.nodes,
             self.groups,
@@ -236,6 +269,8 @@ impl fmt::Display for Plan {
             self.keys,
             self.zones,
             self.replace_after,
+            self.bandwidth,
+            self.has_eventual_namespace,
             self.lasts,
         )?;
         for fault in &self.faults {

@@ -76,6 +76,12 @@ impl RequestOutcome {
     }
 }
 
+/// Returns a request that reads.
+pub fn get(uri: &str) -> Request<Body> {
+    let request = Request::builder().method("GET").uri(uri).header("request-timeout", "3s");
+    request.body(Body::empty()).expect("the request is well formed")
+}
+
 /// Returns a request with a JSON body.
 pub fn post(path: &str, body: &str) -> Request<Body> {
     json("POST", path, body)

@@ -1,10 +1,12 @@
 //! Checks that a cluster without faults has come to rest: every planned change is done, every group
-//! has the replicas that it should have, and nothing more is planned.
+//! has the replicas that it should have, no node keeps anything of another group, and nothing more is
+//! planned.
 //!
 //! Promises: the rules are written down here a second time, except the one that nothing more is
 //! planned, for which the planner itself is asked.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use tetrarch::app::Node;
@@ -13,6 +15,7 @@ use tetrarch::placement::limits::{REPLACE_NODES_MIN, SYSTEM_REPLICAS_MAX};
 use tetrarch::placement::{
     Action, Catalog, CatalogCommand, ClusterFacts, NodeFacts, NodeState, plan,
 };
+use tetrarch::storage::Disk;
 
 use super::world::World;
 
@@ -23,11 +26,7 @@ const LONG_MS: u64 = 24 * 60 * 60 * 1000;
 /// as silent for ever.
 pub fn work_left(world: &World) -> Option<String> {
     let Some(catalog) = world.catalog() else { return Some("no node has a catalog".to_owned()) };
-    let running: BTreeMap<NodeId, Arc<Node>> = world
-        .node_runs()
-        .into_iter()
-        .filter_map(|node_run| Some((NodeId(node_run.id), node_run.up()?)))
-        .collect();
+    let running = running_nodes(world);
     match &catalog.placement {
         Some(placement) if !placement.changes.is_empty() => {
             return Some(format!("changes are planned: {:?}", placement.changes));
@@ -52,7 +51,20 @@ pub fn work_left(world: &World) -> Option<String> {
             }
         }
     }
-    node_work_left(&catalog, &running).or_else(|| group_work_left(world, &catalog, &running))
+    let voter_nodes = voter_nodes(&catalog, &running);
+    let of_group = |group: &GroupId| {
+        copies_left(world, &catalog, *group, &voter_nodes)
+            .or_else(|| group_work_left(world, &catalog, &running, *group))
+    };
+    node_work_left(&catalog, &running)
+        .or_else(|| replica_work_left(world, &catalog, &running))
+        .or_else(|| catalog.groups.keys().find_map(of_group))
+}
+
+/// Returns the nodes that run.
+pub fn running_nodes(world: &World) -> BTreeMap<NodeId, Arc<Node>> {
+    let runs = world.node_runs().into_iter();
+    runs.filter_map(|node_run| Some((NodeId(node_run.id), node_run.up()?))).collect()
 }
 
 /// Returns the facts about a cluster whose groups are small and idle.
@@ -83,6 +95,15 @@ fn node_work_left(catalog: &Catalog, running: &BTreeMap<NodeId, Arc<Node>>) -> O
             NodeState::Active | NodeState::Joining | NodeState::Removed => {}
         }
     }
+    None
+}
+
+/// Returns a running node that has other replicas than the catalog gives it, or a part of one.
+pub fn replica_work_left(
+    world: &World,
+    catalog: &Catalog,
+    running: &BTreeMap<NodeId, Arc<Node>>,
+) -> Option<String> {
     for (node, run) in running {
         if !catalog.nodes.contains_key(node) {
             return Some(format!("node {node} is not in the catalog"));
@@ -98,53 +119,74 @@ fn node_work_left(catalog: &Catalog, running: &BTreeMap<NodeId, Arc<Node>>) -> O
         if held != placed {
             return Some(format!("node {node} runs the groups {held:?} instead of {placed:?}"));
         }
+        for group in catalog.groups.keys().filter(|group| !placed.contains(group)) {
+            if let Some(part) = remains(world, run, *group) {
+                return Some(format!("node {node} keeps {part} of group {group}"));
+            }
+        }
     }
     None
 }
 
-fn group_work_left(
+/// Returns a part of a group that a node has, other than its vote.
+fn remains(world: &World, node: &Node, group: GroupId) -> Option<String> {
+    let groups = node.groups();
+    let directory = PathBuf::from(format!("checkpoints/g{group}"));
+    let files = world.disk(groups.node().0).list(&directory).unwrap_or_default();
+    let log = groups.log().state(group.0);
+    if !files.is_empty() {
+        Some(format!("the files {files:?}"))
+    } else if groups.state().applied(group.0).is_some() {
+        Some("rows".to_owned())
+    } else {
+        (log.last_index.is_some() || log.purged.is_some()).then(|| "the log".to_owned())
+    }
+}
+
+fn copies_left(
+    world: &World,
+    catalog: &Catalog,
+    group: GroupId,
+    voter_nodes: &BTreeSet<NodeId>,
+) -> Option<String> {
+    let (has, wanted) =
+        (&catalog.groups[&group].replicas, copies(world, catalog, group, voter_nodes));
+    (has.len() != wanted || !has.iter().all(|node| voter_nodes.contains(node)))
+        .then(|| format!("group {group} has replicas {has:?}, not {wanted} of {voter_nodes:?}"))
+}
+
+/// Returns how the leader, the members or the entries of a group differ from what they should be.
+pub fn group_work_left(
     world: &World,
     catalog: &Catalog,
     running: &BTreeMap<NodeId, Arc<Node>>,
+    group: GroupId,
 ) -> Option<String> {
-    let voter_nodes = voter_nodes(catalog, running);
-    for (group, entry) in &catalog.groups {
-        let wanted = copies(*group, voter_nodes.len(), catalog.replicas);
-        if entry.replicas.len() != wanted || !entry.replicas.iter().all(|n| voter_nodes.contains(n))
-        {
-            let has = &entry.replicas;
-            return Some(format!(
-                "group {group} has replicas {has:?}, not {wanted} of {voter_nodes:?}"
-            ));
-        }
-        let Some(leader) = world.leader(group.0).map(NodeId) else {
-            return Some(format!("group {group} has no leader"));
-        };
-        if leader != entry.preferred {
-            let preferred = entry.preferred;
-            return Some(format!("node {leader} leads group {group} instead of node {preferred}"));
-        }
-        let status =
-            running.get(&leader).and_then(|node| Some(node.groups().group(*group)?.status()));
-        let Some(status) = status else { return Some(format!("the leader of {group} stops")) };
-        let (voters, learners): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
-            (status.voters.into_iter().collect(), status.learners.into_iter().collect());
-        if voters != entry.replicas.iter().copied().collect() {
-            let placed = &entry.replicas;
-            return Some(format!("group {group} has voters {voters:?}, and {placed:?} are placed"));
-        }
-        if learners != catalog.learners(*group) {
-            let placed = catalog.learners(*group);
-            return Some(format!("group {group} has learners {learners:?} instead of {placed:?}"));
-        }
-        for (node, run) in
-            running.iter().filter(|(node, _)| catalog.assigns_replica(*group, **node))
-        {
-            let applied = run.groups().state().applied(group.0).map(|applied| applied.index);
-            if applied != status.last {
-                let last = status.last;
-                return Some(format!("node {node} has {applied:?} of {last:?} in group {group}"));
-            }
+    let entry = &catalog.groups[&group];
+    let Some(leader) = world.leader(group.0).map(NodeId) else {
+        return Some(format!("group {group} has no leader"));
+    };
+    if leader != entry.preferred && running.contains_key(&entry.preferred) {
+        let preferred = entry.preferred;
+        return Some(format!("node {leader} leads group {group} instead of node {preferred}"));
+    }
+    let status = running.get(&leader).and_then(|node| Some(node.groups().group(group)?.status()));
+    let Some(status) = status else { return Some(format!("the leader of {group} stops")) };
+    let (voters, learners): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
+        (status.voters.into_iter().collect(), status.learners.into_iter().collect());
+    if voters != entry.replicas.iter().copied().collect() {
+        let placed = &entry.replicas;
+        return Some(format!("group {group} has voters {voters:?}, and {placed:?} are placed"));
+    }
+    if learners != catalog.learners(group) {
+        let placed = catalog.learners(group);
+        return Some(format!("group {group} has learners {learners:?} instead of {placed:?}"));
+    }
+    for (node, run) in running.iter().filter(|(node, _)| catalog.assigns_replica(group, **node)) {
+        let applied = run.groups().state().applied(group.0).map(|applied| applied.index);
+        if applied != status.last {
+            let last = status.last;
+            return Some(format!("node {node} has {applied:?} of {last:?} in group {group}"));
         }
     }
     None
@@ -161,15 +203,36 @@ fn voter_nodes(catalog: &Catalog, running: &BTreeMap<NodeId, Arc<Node>>) -> BTre
 }
 
 /// Returns how many replicas a group should have.
-fn copies(group: GroupId, voter_nodes: usize, replicas: u64) -> usize {
+pub fn copies(
+    world: &World,
+    catalog: &Catalog,
+    group: GroupId,
+    voter_nodes: &BTreeSet<NodeId>,
+) -> usize {
+    let (nodes, replicas) = (voter_nodes.len(), usize::try_from(catalog.replicas).unwrap());
     if group != GroupId::SYSTEM {
-        return voter_nodes.min(usize::try_from(replicas).unwrap_or(usize::MAX));
+        return nodes.min(replicas);
     }
     // An even number tolerates no more failures than one node less. With two nodes there is no choice.
-    let odd = if voter_nodes > 2 && voter_nodes.is_multiple_of(2) {
-        voter_nodes - 1
-    } else {
-        voter_nodes
-    };
-    odd.min(SYSTEM_REPLICAS_MAX)
+    let odd = if nodes > 2 && nodes.is_multiple_of(2) { nodes - 1 } else { nodes };
+    let voters = &catalog.groups[&group].replicas;
+    let usable = voter_nodes.iter().filter(|node| !world.is_dead(node.0) || voters.contains(node));
+    let zones = count_by_zone(world, usable);
+    // In three zones of which two have one node, three voters survive the loss of any zone, and five do
+    // not. With five copies the data groups do not survive it either.
+    let five_survive = zones.values().map(|nodes| 2.min(*nodes)).sum::<usize>() >= 5;
+    let are_three_safer = zones.len() >= 3 && !five_survive && replicas < 5;
+    odd.min(if are_three_safer { 3 } else { SYSTEM_REPLICAS_MAX })
+}
+
+/// Returns how many of these nodes each zone has.
+pub fn count_by_zone<'a>(
+    world: &World,
+    nodes: impl IntoIterator<Item = &'a NodeId>,
+) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
+    for node in nodes {
+        *counts.entry(world.plan.zone(node.0)).or_default() += 1;
+    }
+    counts
 }

@@ -3,6 +3,7 @@
 //! First the cluster is bootstrapped, then clients send requests while the plan's faults are in
 //! force, then all faults end and the cluster must recover: every group has a leader, every
 //! repeated request has a certain outcome, every node serves every key, and all replicas are equal.
+//! Nodes that are dead for good return only if the cluster rightly waits for them (`dead_nodes`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +19,11 @@ use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
 use super::clients::{Client, Oracle};
+use super::dead_nodes::{self, Rest, data};
 use super::faults;
 use super::members::Changes;
 use super::observer::{self, Observer};
-use super::plan::Plan;
+use super::plan::{Mix, Plan};
 use super::rest::work_left;
 use super::trace::Trace;
 use super::world::World;
@@ -35,6 +37,9 @@ const REST_MAX: Duration = Duration::from_secs(120);
 
 /// The interval between two checks of the invariants.
 const CHECK_EVERY: Duration = Duration::from_millis(25);
+
+/// The same in runs with dead nodes, which are longer and have more nodes.
+const CHECK_EVERY_WITH_DEAD_NODES: Duration = Duration::from_millis(200);
 
 /// How often a condition is checked.
 const TICK: Duration = Duration::from_millis(50);
@@ -80,7 +85,11 @@ async fn simulate(plan: Plan, trace: Option<&str>) -> Outcome {
     for id in 1..=world.plan.nodes {
         world.start_node(id);
     }
-    drop(tokio::spawn(Observer::new(Arc::clone(&world)).run(CHECK_EVERY)));
+    let interval = match world.plan.mix {
+        Mix::Faults => CHECK_EVERY,
+        Mix::DeadNodes => CHECK_EVERY_WITH_DEAD_NODES,
+    };
+    drop(tokio::spawn(Observer::new(Arc::clone(&world)).run(interval)));
     tokio::select! {
         biased;
         () = world.over.cancelled() => {}
@@ -108,12 +117,31 @@ async fn phases(world: &Arc<World>, oracle: &Arc<Mutex<Oracle>>) -> Option<Strin
         return Some("the cluster was not founded".to_owned());
     }
     world.trace.log("founded");
+    let mut written = Vec::new();
+    if world.plan.mix == Mix::DeadNodes {
+        let Ok(filled) = timeout(LIVENESS_MAX, data::fill(world)).await else {
+            return Some("the first writes do not succeed".to_owned());
+        };
+        written = filled;
+    }
     let stopping = Arc::new(AtomicBool::new(false));
+    let eventual = tokio::spawn(data::write_eventually(Arc::clone(world), Arc::clone(&stopping)));
     let client = |id| Client::new(Arc::clone(world), Arc::clone(oracle), id, Arc::clone(&stopping));
     let clients: Vec<_> =
         (1..=world.plan.clients).map(|id| tokio::spawn(client(id).run())).collect();
     faults::run(world).await;
     sleep(CALM).await;
+    if world.plan.mix == Mix::DeadNodes {
+        stopping.store(true, Ordering::Relaxed);
+        match dead_nodes::rest(world).await {
+            Ok(Rest::Complete) => {}
+            Ok(Rest::Waiting) => {
+                world.member_history().waits += 1;
+                world.revive();
+            }
+            Err(wrong) => return Some(format!("with dead nodes: {wrong}")),
+        }
+    }
     if !eventually(|| have_leaders(world)).await {
         return Some("a group has no leader".to_owned());
     }
@@ -125,13 +153,19 @@ async fn phases(world: &Arc<World>, oracle: &Arc<Mutex<Oracle>>) -> Option<Strin
     if let Some(Err(panic)) = ended.into_iter().find(Result::is_err) {
         return Some(format!("a client failed: {panic}"));
     }
-    if let Some(work) = rest(world).await {
+    written.extend(eventual.await.expect("the client does not fail"));
+    let has_dead = world.living_members() != world.members();
+    if !has_dead && let Some(work) = rest(world).await {
         return Some(format!("the cluster does not come to rest: {work}"));
     }
     world.trace.log("at rest");
     if let Some(difference) = compare(world) {
         world.fail(difference);
         return None;
+    }
+    let mut missing = String::new();
+    if timeout(LIVENESS_MAX, data::read_all(world, &written, &mut missing)).await.is_err() {
+        return Some(format!("an acknowledged write cannot be read: {missing}"));
     }
     let mut reader = client(0);
     match timeout(LIVENESS_MAX, read_all(world, oracle, &mut reader)).await {
@@ -228,7 +262,7 @@ async fn read_all(world: &World, oracle: &Mutex<Oracle>, reader: &mut Client) {
             keys(oracle.pairs.keys().collect()),
         )
     };
-    for node in world.members() {
+    for node in world.living_members() {
         for key in &registers {
             reader.read_register(key, node).await;
         }

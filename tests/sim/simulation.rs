@@ -19,6 +19,7 @@
 
 pub mod child;
 pub mod clients;
+pub mod dead_nodes;
 pub mod draw;
 pub mod entropy;
 pub mod faults;

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use super::child::{self, RunSpec};
 use super::members::Changes;
+use super::plan::Mix;
 use super::run::Outcome;
 
 /// Returns the command that runs this program as a child.
@@ -23,6 +24,8 @@ pub struct Sweep {
     pub entropy: Option<&'static Path>,
     /// The maximum number of concurrent children.
     pub jobs: usize,
+    /// The kind of the runs.
+    pub mix: Mix,
 }
 
 /// The combined results of a sweep.
@@ -30,6 +33,8 @@ pub struct Sweep {
 pub struct Total {
     /// The number of seeds.
     pub seeds: u64,
+    /// The number of seeds in which a command was accepted while a member was dead.
+    pub seeds_beside_dead: u64,
     /// The number of requests that were certainly executed.
     pub done: u64,
     /// The number of changes of the members.
@@ -44,7 +49,12 @@ impl Sweep {
     /// Creates a sweep with as many children as processors.
     pub fn new(command: MakeCommand) -> Self {
         let jobs = std::thread::available_parallelism().map_or(1, usize::from);
-        Self { command, entropy: super::entropy::library().ok(), jobs }
+        Self { command, entropy: super::entropy::library().ok(), jobs, mix: Mix::Faults }
+    }
+
+    /// Returns the specification of the whole run of a seed.
+    pub fn spec(&self, seed: u64) -> RunSpec {
+        RunSpec { mix: self.mix, ..RunSpec::of(seed) }
     }
 
     /// Runs one simulation.
@@ -71,10 +81,12 @@ impl Sweep {
                         && until.is_none_or(|until| Instant::now() < until)
                     {
                         let Some(seed) = seeds.lock().next() else { return };
-                        let outcome = self.one(&RunSpec::of(seed));
+                        let outcome = self.one(&self.spec(seed));
                         each(seed, &outcome);
                         let mut total = total.lock();
                         total.seeds += 1;
+                        total.seeds_beside_dead +=
+                            u64::from(outcome.changes.commands_beside_dead > 0);
                         total.done += outcome.applied;
                         total.changes += outcome.changes;
                         total.lasted += outcome.lasted;

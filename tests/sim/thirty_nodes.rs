@@ -1,8 +1,7 @@
 //! Thirty whole nodes: how long the cluster takes to come to rest after a node has joined, and after one
 //! has died, and how much it moves.
 //!
-//! Relies on: `planner_model` for the time that large groups take, since the simulated network has no
-//! bandwidth.
+//! Relies on: `planner_model` for the time that large groups take, since the groups here are small.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -53,7 +52,7 @@ fn plan(groups: u64) -> Plan {
         groups,
         replicas: 3,
         replace_after: Some(Duration::from_secs(10)),
-        zones: 0,
+        zones: Vec::new(),
         heartbeat: Duration::from_millis(500),
         quiesce: Some(Duration::from_millis(500)),
         segment_bytes: 1 << 20,

@@ -4,15 +4,15 @@
 //! Promises: each node has at most one run at a time; the next run of a node must have everything
 //! that its log reported as durable. The first violation ends the simulation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use tetrarch::model::GroupId;
+use tetrarch::model::{GroupId, NodeId};
 use tetrarch::peer::{HandshakeRejection, MemoryNetwork};
-use tetrarch::placement::Catalog;
+use tetrarch::placement::{Catalog, NodeState};
 use tetrarch::storage::disk::SimDisk;
 use tetrarch::storage::log::Log;
 use tokio::time::Instant;
@@ -51,6 +51,8 @@ pub struct World {
 struct Machine {
     /// Whether its node is a founding member or has been told to join.
     is_used: AtomicBool,
+    /// Whether its node does not start again when the faults end.
+    is_dead: AtomicBool,
     disk: SimDisk,
     wall_offset_ms: Arc<AtomicI64>,
     /// The duration of a sync while the disk is slow.
@@ -67,6 +69,7 @@ impl World {
         let machine = |id| {
             let machine = Machine {
                 is_used: AtomicBool::new(id <= plan.nodes),
+                is_dead: AtomicBool::new(false),
                 disk: SimDisk::new(),
                 wall_offset_ms: Arc::default(),
                 slow: Mutex::default(),
@@ -155,6 +158,22 @@ impl World {
         self.used().into_iter().filter(|id| !members.is_removed(*id)).collect()
     }
 
+    /// Returns the members that are not dead for good.
+    pub fn living_members(&self) -> Vec<u64> {
+        self.members().into_iter().filter(|id| !self.is_dead(*id)).collect()
+    }
+
+    /// Returns whether a node is dead for good.
+    pub fn is_dead(&self, id: u64) -> bool {
+        self.machines[&id].is_dead.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether most of these nodes are not dead for good.
+    pub fn has_living_majority(&self, nodes: &BTreeSet<u64>) -> bool {
+        let living = self.living_members();
+        nodes.iter().filter(|id| living.contains(id)).count() * 2 > nodes.len()
+    }
+
     /// Returns the founding members and the nodes that have been told to join.
     pub fn used(&self) -> Vec<u64> {
         let used = self.machines.iter().filter(|(_, m)| m.is_used.load(Ordering::Relaxed));
@@ -211,9 +230,26 @@ impl World {
         self.start_node(id);
     }
 
-    /// Starts a node, unless it runs or has not been told to join.
+    /// Kills a node for good, unless it is the last member that lives.
+    pub fn kill_for_good(self: &Arc<Self>, id: u64) {
+        if self.living_members().iter().any(|other| *other != id) {
+            self.machines[&id].is_dead.store(true, Ordering::Relaxed);
+            self.end(id, false, "died");
+        }
+    }
+
+    /// Starts the nodes that were dead for good.
+    pub fn revive(self: &Arc<Self>) {
+        for (id, machine) in &self.machines {
+            if machine.is_dead.swap(false, Ordering::Relaxed) {
+                self.start_node(*id);
+            }
+        }
+    }
+
+    /// Starts a node, unless it runs, is dead for good or has not been told to join.
     pub fn start_node(self: &Arc<Self>, id: u64) {
-        if !self.machines[&id].is_used.load(Ordering::Relaxed) {
+        if !self.machines[&id].is_used.load(Ordering::Relaxed) || self.is_dead(id) {
             return;
         }
         let mut node_runs = self.node_runs.lock();
@@ -243,11 +279,12 @@ impl World {
 
     fn end(self: &Arc<Self>, id: u64, power: bool, how: &str) {
         self.observe_members();
+        self.observe_committed_voters();
         let Some(node_run) = self.node_runs.lock().remove(&id) else { return };
         self.trace.log(&format!("node {id} {how}"));
         node_run.ended.cancel();
         node_run.env.tasks.stop();
-        self.network.detach(tetrarch::model::NodeId(id));
+        self.network.detach(NodeId(id));
         let machine = &self.machines[&id];
         let log = node_run.node.get().map(|node| node.groups().log().clone());
         if log.is_some_and(|log| log.poisoned().is_some()) {
@@ -301,8 +338,14 @@ impl World {
     /// Records that a node's log was written and synced. A voter must not have deleted its log.
     pub fn driven(&self, node_run: &NodeRun, log: &Log) {
         let id = node_run.id;
-        let (mirrors, voters) = &mut *self.mirrors.lock();
-        let deleted = mirrors.entry(id).or_default().refresh(log, voters);
+        let deleted = {
+            let (mirrors, voters) = &mut *self.mirrors.lock();
+            mirrors.entry(id).or_default().refresh(log, voters)
+        };
+        if !deleted.is_empty() {
+            self.observe_committed_voters();
+        }
+        let voters = &self.mirrors.lock().1;
         if let Some(group) = deleted.into_iter().find(|group| voters.is_voter(*group, id)) {
             self.fail(format!("voters keep their logs: node {id} deleted that of group {group}"));
         }
@@ -320,15 +363,31 @@ impl World {
     }
 
     /// Records the voters that the replicas use. A leader counts new voters as soon as it has proposed
-    /// them, before any disk has the entry.
+    /// them, before any disk has the entry. A reader must never be one of them.
     pub fn observe_voters(&self) {
         let runs = self.node_runs();
         let voters = &mut self.mirrors.lock().1;
         for node in runs.iter().filter_map(|run| run.up()) {
             for group in node.groups().all() {
-                if let Some((id, sets)) = group.voter_sets() {
-                    voters.set(group.id().0, id, sets);
+                let Some((id, sets)) = group.voter_sets() else { continue };
+                if let Some(node) = sets.iter().flatten().find(|node| self.plan.is_reader(**node)) {
+                    self.fail(format!("readers never vote: node {node} in group {}", group.id()));
                 }
+                voters.set(group.id().0, id, sets);
+            }
+        }
+    }
+
+    /// Records which of these voters are committed. The observer misses an entry that is purged between
+    /// two of its checks.
+    fn observe_committed_voters(&self) {
+        self.observe_voters();
+        let runs = self.node_runs();
+        let voters = &mut self.mirrors.lock().1;
+        for group in runs.iter().filter_map(|run| run.up()).flat_map(|node| node.groups().all()) {
+            let Some((id, _)) = group.voter_sets() else { continue };
+            if group.status().committed >= Some(id.index) {
+                voters.commit(group.id().0, id);
             }
         }
     }
@@ -356,7 +415,26 @@ impl World {
             // A plan with fewer faults may lack the one by which the node joins.
             Target::Node(id) => self.machines.contains_key(&id).then_some(id),
             Target::LeaderOf(group) => self.leader(group).or(Some(1)),
+            Target::Member(number) => self.choose(number, |_, _| true),
+            Target::Down(number) => self.choose(number, |_, id| self.node_run(id.0).is_none()),
+            Target::Leaving(number) => self.choose(number, |catalog, id| {
+                matches!(catalog.nodes[&id].state, NodeState::Leaving | NodeState::Replaced { .. })
+            }),
+            Target::Spare(number) => self.choose(number, |catalog, id| {
+                let runs = |node: &NodeId| self.node_run(node.0).is_some();
+                let voters = &catalog.groups[&GroupId::SYSTEM].replicas;
+                let others = voters.iter().filter(|node| **node != id && runs(node));
+                runs(&id) && others.count() * 2 > voters.len()
+            }),
         }
+    }
+
+    /// Returns one of the members in the newest catalog that meet a condition.
+    fn choose(&self, number: usize, fits: impl Fn(&Catalog, NodeId) -> bool) -> Option<u64> {
+        let catalog = self.catalog()?;
+        let members = catalog.present_nodes().map(|(id, _)| id);
+        let fitting: Vec<NodeId> = members.filter(|id| fits(&catalog, *id)).collect();
+        fitting.get(number % fitting.len().max(1)).map(|id| id.0)
     }
 
     /// Returns the leader of a group, according to the newest leader itself.

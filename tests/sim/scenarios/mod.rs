@@ -65,7 +65,7 @@ fn plan() -> Plan {
         groups: 3,
         replicas: 3,
         replace_after: None,
-        zones: 0,
+        zones: Vec::new(),
         heartbeat: Duration::from_millis(100),
         segment_bytes: 8 << 20,
         checkpoint_after_bytes: 1 << 30,
