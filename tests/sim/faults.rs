@@ -39,6 +39,7 @@ pub async fn run(world: &Arc<World>) {
 pub fn end_faults(world: &Arc<World>) {
     world.trace.log("all faults have ended");
     world.network.heal_all();
+    world.limit_bandwidth();
     for id in world.used() {
         world.set_slow(id, None);
         world.disk(id).set_budget(None);

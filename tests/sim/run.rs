@@ -82,6 +82,7 @@ async fn simulate(plan: Plan, trace: Option<&str>) -> Outcome {
     let world = World::new(plan, Trace::begin(trace));
     let oracle = Arc::new(Mutex::new(Oracle::default()));
     world.trace.log(&world.plan.to_string());
+    world.limit_bandwidth();
     for id in 1..=world.plan.nodes {
         world.start_node(id);
     }

@@ -97,6 +97,15 @@ impl World {
         })
     }
 
+    /// Gives every link the bandwidth of the plan.
+    pub fn limit_bandwidth(&self) {
+        for from in self.machines.keys() {
+            for to in self.machines.keys().filter(|to| *to != from) {
+                self.network.set_bandwidth(NodeId(*from), NodeId(*to), self.plan.bandwidth);
+            }
+        }
+    }
+
     /// Returns a node's disk.
     pub fn disk(&self, id: u64) -> &SimDisk {
         &self.machines[&id].disk
