@@ -151,8 +151,7 @@ impl Client {
                 }
                 Ok(answer) => self.handle_error_response(&mut state, &endpoint, &call, &answer),
                 Err(error) => {
-                    inner.selector.back_off(&endpoint, clock.now());
-                    state.avoid = Some(endpoint.clone());
+                    self.avoid(&mut state, &endpoint, &call);
                     error
                 }
             };
@@ -247,6 +246,17 @@ impl Client {
         state.hint = leader.or_else(|| state.hint.take());
         state.avoid = Some(endpoint.to_owned());
         ClientError::of(answer, call.method == Method::HEAD)
+    }
+
+    /// Skips an endpoint that has not responded. A call's second try goes elsewhere without a pause.
+    pub(super) fn avoid(&self, state: &mut RetryState, endpoint: &str, call: &Call<'_>) {
+        let (selector, now) = (&self.inner.selector, self.inner.env.clock.now());
+        selector.back_off(endpoint, now);
+        state.avoid = Some(endpoint.to_owned());
+        if std::mem::take(&mut state.accepts_hint) {
+            let other = self.choose(call, now, Some(endpoint));
+            state.hint = selector.is_available(&other, now).then_some(other);
+        }
     }
 
     /// Waits before the next try. Returns `false` when the remaining time is too short for another
