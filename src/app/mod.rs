@@ -162,6 +162,7 @@ async fn serve_node(
     env.tasks.end_waits();
     node.service.end_watches();
     if result.is_ok() && env.tasks.failure().is_none() {
+        node.peers.announce_stop();
         transfer_all_leaders(node).await;
     }
     env.tasks.end_retries();

@@ -53,7 +53,7 @@ pub struct Node {
     pub(super) streams: Arc<Streams>,
     pub(super) bootstrap: Arc<Bootstrap>,
     verifier: Arc<PeerVerifier>,
-    peers: Arc<dyn PeerPool>,
+    pub(super) peers: Arc<dyn PeerPool>,
     pub(super) address: String,
     pub(super) admin_token: Option<AdminToken>,
     pub(super) backups: Option<Backups>,

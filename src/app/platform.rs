@@ -86,8 +86,17 @@ impl Platform {
         super::security::restrict_data(&root);
         let disk = Arc::new(RealDisk::new(&root).map_err(directory)?);
         let fault_routes = faults.as_ref().map(NetworkFaults::routes).unwrap_or_default();
-        let options =
-            PeerOptions { source: config.peer_source, security, faults, ..PeerOptions::default() };
+        let usual = PeerOptions::default();
+        // 700 ms at the default heartbeat of 300 ms: an operator who sets a longer one expects pauses.
+        let scaled = config.heartbeat.unwrap_or_default() * 7 / 3;
+        let suspicion_silence = usual.suspicion_silence.max(scaled);
+        let options = PeerOptions {
+            source: config.peer_source,
+            security,
+            faults,
+            suspicion_silence,
+            ..usual
+        };
         Ok(Self {
             disk,
             index_root: Some(root),
