@@ -24,6 +24,20 @@ pub const APPEND_WINDOW_REQUESTS: usize = 4;
 /// Bytes of append requests in flight to one follower of one group.
 pub const APPEND_WINDOW_BYTES: usize = 4 * 1024 * 1024;
 
+/// Bytes of all groups that wait for the connection to a follower, beyond which each group has only one
+/// request in flight.
+pub const APPEND_BACKLOG_BYTES: usize = 8 * 1024 * 1024;
+
+/// Bytes of entries in the first request of a stream, beyond which the leader first asks which of them the
+/// follower has.
+pub const APPEND_UNCHECKED_BYTES: usize = 64 * 1024;
+
+/// Checkpoints after which a follower that has not caught up is reported.
+pub const CATCH_UP_CHECKPOINTS_MAX: u32 = 2;
+
+/// How old the log of a follower that keeps up may be, besides three round trips.
+pub const FOLLOWER_DELAY_MAX: Duration = Duration::from_millis(100);
+
 /// How much later a request may have been sent than another one, if openraft is told of their equal
 /// results only once. It is short compared with a heartbeat.
 pub const APPEND_RESULT_VALID: Duration = Duration::from_millis(20);
@@ -39,7 +53,8 @@ pub const COMMIT_HOLD_SKIPS_MAX: u32 = 64;
 /// Bytes of a checkpoint read and sent at a time.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 512 * 1024;
 
-/// How long a follower may take to answer an append request before the stream is closed.
+/// How long a follower may take to answer an append request before the stream is closed, not
+/// counting the time in which the connection delivers a backlog.
 pub const STREAM_ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// Minimum timeout of a heartbeat, vote or transfer, also when the heartbeat interval is shorter.
@@ -111,11 +126,15 @@ pub const CHECK_LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Entries in one append request.
 pub const APPEND_ENTRIES_MAX: u64 = 1024;
 
+/// How long the target of a leadership transfer may take to receive the present entries, besides three
+/// round trips. No proposal is held back meanwhile.
+pub const LEADER_TRANSFER_TRIAL_MAX: Duration = Duration::from_millis(500);
+
 /// How long a leadership transfer waits, with proposals held back, for the target to receive all
-/// entries.
+/// entries, besides two round trips and the time that the earlier entries took.
 pub const LEADER_TRANSFER_CATCH_UP_MAX: Duration = Duration::from_millis(100);
 
-/// How long proposals are held back until the target takes over leadership.
+/// How long proposals are held back until the target takes over leadership, besides three round trips.
 pub const LEADER_TRANSFER_MAX: Duration = Duration::from_millis(500);
 
 /// How often a leadership transfer checks whether the target has caught up.
@@ -306,10 +325,13 @@ pub const WRITE_COST_US: u64 = 40;
 /// The processor time that a linearizable read takes at the leader, in microseconds.
 pub const READ_COST_US: u64 = 15;
 
-/// How long the writes of all groups wait at most for a cut over all groups.
+/// How long the writes of all groups wait at most for a cut over all groups, between near nodes.
 pub const WRITE_HOLD_MAX: Duration = Duration::from_millis(500);
 
-/// How long a node may take to hold back its writes. The cut goes on without it.
+/// Round trips by which the hold grows: each of two readings needs two for 64 groups.
+pub const WRITE_HOLD_ROUND_TRIPS: u32 = 8;
+
+/// How long a node may take to hold back its writes, besides two round trips. The cut goes on without it.
 pub const WRITE_HOLD_CALL_MAX: Duration = Duration::from_millis(200);
 
 /// The age up to which the confirmation of a leader counts: longer than any election takes.

@@ -7,8 +7,8 @@
 //! Promises: the results arrive in the order of the requests (openraft regresses silently
 //! otherwise). Only a commit index that covers everything sent is held back. A result is left out
 //! only if one for a request of about the same time said the same: openraft also learns from a
-//! result when the follower last accepted this leader. Relies on: `peer::PeerStream`, which keeps
-//! messages in order.
+//! result when the follower last accepted this leader. Time in the backlog of a slow connection
+//! does not count against the follower. Relies on: `peer::PeerStream`, which keeps messages in order.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -23,13 +23,27 @@ use tokio::time::Instant;
 use super::network::{Network, network};
 use super::types::{AppendRequest, LogId, RpcError, StreamAppendResult};
 use crate::limits::{
-    APPEND_RESULT_VALID, APPEND_WINDOW_BYTES, APPEND_WINDOW_REQUESTS, COMMIT_HOLD_MAX,
-    COMMIT_HOLD_SKIPS_MAX, STREAM_ANSWER_MAX,
+    APPEND_BACKLOG_BYTES, APPEND_RESULT_VALID, APPEND_WINDOW_BYTES, APPEND_WINDOW_REQUESTS,
+    COMMIT_HOLD_MAX, COMMIT_HOLD_SKIPS_MAX, STREAM_ANSWER_MAX,
 };
+use crate::maintenance::log_gc::behind::Behind;
 use tetrarch_peer::PeerStream;
 use tetrarch_runtime::planted::{self, Bug};
 
+const NEEDS_CHECKPOINT: &str = "the follower is too far behind and needs a checkpoint";
+
 type AppendResult = Result<StreamAppendResult, RpcError>;
+
+/// A request that the follower has not answered.
+#[derive(Clone, Copy, Debug)]
+struct InFlight {
+    bytes: usize,
+    sent_at: Instant,
+    /// The entry before its first one.
+    prev: Option<LogId>,
+    /// Whether it reaches the commit index.
+    is_current: bool,
+}
 
 /// An open append stream.
 pub(super) struct AppendStream<'s, S> {
@@ -37,8 +51,7 @@ pub(super) struct AppendStream<'s, S> {
     stream: PeerStream,
     input: S,
     input_ended: bool,
-    /// The requests that the follower has not answered: their lengths, and when they were sent.
-    in_flight: VecDeque<(usize, Instant)>,
+    in_flight: VecDeque<InFlight>,
     bytes: usize,
     /// The last entry that was sent.
     sent: Option<LogId>,
@@ -90,17 +103,16 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
     pub(super) async fn next(flow: Option<Self>) -> Option<(AppendResult, Option<Self>)> {
         let mut flow = flow?;
         loop {
-            let is_open = !flow.input_ended
-                && flow.in_flight.len() < APPEND_WINDOW_REQUESTS
-                && (flow.bytes < APPEND_WINDOW_BYTES || flow.in_flight.is_empty());
+            let is_open = flow.is_open();
             if flow.input_ended && flow.in_flight.is_empty() {
                 return None;
             }
             let held_until = flow.held.as_ref().map(|(_, until)| *until);
+            let (oldest, behind) = (flow.in_flight.front().copied(), &flow.network.factory.behind);
             let request = tokio::select! {
                 biased;
-                answer = answer_within(&mut flow.stream, flow.in_flight.is_empty()) => {
-                    let sent_at = flow.in_flight.front().map_or_else(Instant::now, |sent| sent.1);
+                answer = next_answer(&mut flow.stream, oldest, behind) => {
+                    let sent_at = oldest.map_or_else(Instant::now, |sent| sent.sent_at);
                     let has_reported = flow.network.has_reported;
                     match flow.finish(answer) {
                         // This result was reported when the request was sent.
@@ -148,6 +160,17 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
         }
     }
 
+    /// Returns whether another request may be sent. One may always be in flight, so that the backlog of
+    /// other groups stops no commit.
+    fn is_open(&self) -> bool {
+        let has_room = || {
+            self.in_flight.len() < APPEND_WINDOW_REQUESTS
+                && self.bytes < APPEND_WINDOW_BYTES
+                && self.stream.backlog.bytes() < APPEND_BACKLOG_BYTES
+        };
+        !self.input_ended && (self.in_flight.is_empty() || has_room())
+    }
+
     /// Returns the request if it must be sent now, and holds it back otherwise. A request that was
     /// held back before is dropped: this one has its commit index or a newer one.
     fn hold_back(&mut self, request: AppendRequest) -> Option<AppendRequest> {
@@ -178,7 +201,13 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
         self.bytes += bytes.len();
         self.sent = last;
         self.announced = request.leader_commit;
-        self.in_flight.push_back((bytes.len(), Instant::now()));
+        let (prev, is_current) = (request.prev_log_id, last >= request.leader_commit);
+        self.in_flight.push_back(InFlight {
+            bytes: bytes.len(),
+            sent_at: Instant::now(),
+            prev,
+            is_current,
+        });
         if self.stream.send.send(bytes).await.is_err() {
             return Some(Err(network("append stream closed")));
         }
@@ -201,34 +230,48 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
     }
 
     fn finish(mut self, answer: Result<Bytes, RpcError>) -> (AppendResult, Option<Self>) {
-        let sent = self.in_flight.pop_front().map(|(bytes, _)| bytes);
+        let sent = self.in_flight.pop_front();
         let result: AppendResult = answer.and_then(|bytes| {
             sent.ok_or_else(|| network("a reply without a request"))?;
             self.network.read_answer(&bytes)
         });
-        self.bytes -= sent.unwrap_or(0);
+        self.bytes -= sent.map_or(0, |sent| sent.bytes);
         let needs_checkpoint = |matched: &Option<LogId>| {
             self.network.factory.behind.needs_checkpoint(matched.map(|id| id.index))
         };
         let result = match result {
-            Ok(Ok(matched)) if needs_checkpoint(&matched) => {
-                Err(network("the follower is too far behind and needs a checkpoint"))
-            }
+            Ok(Ok(matched)) if needs_checkpoint(&matched) => Err(network(NEEDS_CHECKPOINT)),
             result => result,
         };
         // An error of the network or of Raft ends the stream; openraft opens another one.
         let goes_on = matches!(&result, Ok(Ok(_)));
         self.fits |= goes_on;
+        if let Some(sent) = sent.filter(|sent| goes_on && sent.is_current) {
+            self.network.progress.record_current(sent.sent_at);
+        }
         (result, goes_on.then_some(self))
     }
 }
 
-async fn answer_within(stream: &mut PeerStream, is_idle: bool) -> Result<Bytes, RpcError> {
-    let limit = if is_idle { Duration::MAX } else { STREAM_ANSWER_MAX };
-    match tokio::time::timeout(limit, stream.recv.recv()).await {
-        Ok(Some(bytes)) => Ok(bytes),
-        Ok(None) => Err(network("append stream closed")),
-        Err(_elapsed) => Err(network("no answer on the append stream")),
+/// Waits for the answer to the oldest request in flight, or for the end of the stream if there is none.
+async fn next_answer(
+    stream: &mut PeerStream,
+    oldest: Option<InFlight>,
+    behind: &Behind,
+) -> Result<Bytes, RpcError> {
+    let closed = || network("append stream closed");
+    let Some(oldest) = oldest else { return stream.recv.recv().await.ok_or_else(closed) };
+    loop {
+        let progress = stream.backlog.progress();
+        if let Ok(answer) = tokio::time::timeout(STREAM_ANSWER_MAX, stream.recv.recv()).await {
+            return answer.ok_or_else(closed);
+        }
+        if stream.backlog.progress() == progress {
+            return Err(network("no answer on the append stream"));
+        }
+        if behind.needs_checkpoint(oldest.prev.map(|id| id.index)) {
+            return Err(network(NEEDS_CHECKPOINT));
+        }
     }
 }
 

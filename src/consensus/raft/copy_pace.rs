@@ -1,12 +1,13 @@
-//! Limits how fast this node sends checkpoints, so that new replicas do not slow the clients down.
+//! Limits how fast this node sends checkpoints and old entries, so that new replicas do not slow the
+//! clients down.
 //!
-//! All groups share the limit, which is a setting of the cluster.
+//! All groups share the limit, which is a setting of the cluster; `catch_up` decides what counts.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::{Env, Moment};
@@ -17,12 +18,34 @@ pub struct CopyPace {
     env: Env,
     catalog: watch::Receiver<Option<Arc<Catalog>>>,
     next: Arc<Mutex<Moment>>,
+    /// Held by the one stream of entries that waits for `next`.
+    turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl CopyPace {
     /// Creates the limit; nothing was sent yet.
     pub fn new(env: Env, catalog: watch::Receiver<Option<Arc<Catalog>>>) -> Self {
-        Self { env, catalog, next: Arc::default() }
+        Self { env, catalog, next: Arc::default(), turn: Arc::default() }
+    }
+
+    /// Waits until these bytes of entries may be sent. The streams of all groups wait one after the other:
+    /// together they would hold a checkpoint back for so long that its receiver gives up.
+    pub async fn wait_for_entries(&self, bytes: usize) {
+        let (pace, (mut done, is_done)) = (self.clone(), oneshot::channel::<()>());
+        // A task of its own, because a stream whose window is full does not poll its requests.
+        self.env.tasks.spawn("copy pace", async move {
+            let waited = async {
+                let _turn = pace.turn.lock().await;
+                pace.wait(bytes).await;
+            };
+            tokio::select! {
+                biased;
+                () = done.closed() => {}
+                () = waited => {}
+            }
+        });
+        // The task drops the sender when the wait is over.
+        drop(is_done.await);
     }
 
     /// Waits until these bytes may be sent.

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
 use super::campaign_gate::CampaignGate;
+use super::followers::Followers;
 use super::log_store::LogStore;
 use super::network::NetworkFactory;
 use super::proposal_queue::ProposalQueue;
@@ -127,6 +128,7 @@ pub struct Group {
     raft: Raft,
     quiesce_state: Arc<QuiesceState>,
     behind: Behind,
+    followers: Followers,
     proposals: ProposalQueue,
     barrier: Barrier,
     leadership_checker: Arc<LeadershipChecker>,
@@ -180,8 +182,10 @@ impl Group {
         let sent_commit = network.sent_commit.clone();
         let wanted_commit = network.wanted_commit.clone();
         let behind = network.behind.clone();
+        let (followers, appended) = (network.followers.clone(), Arc::clone(&log.appended));
         let state_users = machine.users();
         let raft = Raft::new(node.0, config, network, log, machine).await?;
+        followers.attach(&raft, appended);
         let quiesce_state = Arc::new(QuiesceState::new(id, raft.clone(), lease));
         let closing = Arc::new(AtomicBool::new(false));
         let leader = watch_leader(id, node, &raft, env, &closing, &consensus_metrics);
@@ -189,6 +193,7 @@ impl Group {
             id,
             node,
             behind,
+            followers,
             proposals: ProposalQueue::start(
                 raft.clone(),
                 Arc::clone(&quiesce_state),

@@ -10,12 +10,14 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::{Stream, stream};
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::{LogState, OptionalSend};
 use tokio::sync::oneshot;
 
+use super::catch_up::command_bytes;
 use super::codec;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use crate::limits;
@@ -31,6 +33,8 @@ pub struct LogStore {
     log: Log,
     group: GroupId,
     vote_tracker: VoteTracker,
+    /// The bytes of the commands that were appended since the start.
+    pub(super) appended: Arc<AtomicU64>,
 }
 
 impl LogStore {
@@ -42,7 +46,7 @@ impl LogStore {
         {
             log.truncate_after(group.0, Some(last.saturating_sub(4)));
         }
-        Self { log, group, vote_tracker: VoteTracker::default() }
+        Self { log, group, vote_tracker: VoteTracker::default(), appended: Arc::default() }
     }
 
     /// The newest vote of the replica.
@@ -247,6 +251,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
+        self.appended.fetch_add(command_bytes(&entries) as u64, Ordering::Relaxed);
         let encoded = entries.iter().zip(codec::encode_entries(&entries));
         let records =
             encoded.map(|(entry, bytes)| Record { index: entry.log_id.index, bytes }).collect();

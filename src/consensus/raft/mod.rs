@@ -3,10 +3,12 @@
 mod append_stream;
 mod batch_pace;
 pub mod campaign_gate;
+mod catch_up;
 pub mod check_quorum;
 pub mod codec;
 pub mod copy_pace;
 mod deletion;
+pub mod followers;
 pub mod group;
 pub mod groups;
 pub mod log_store;

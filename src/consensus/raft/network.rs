@@ -4,11 +4,12 @@
 //! follower's disk busy, small enough that entries gather into batches. Heartbeats, votes and
 //! transfers are single calls with control priority. Checkpoints are sent as bulk transfers.
 //!
-//! Relies on: `peer::Transport`, and `append_stream` for the streams.
+//! Relies on: `peer::Transport`, `append_stream` for the streams, and `catch_up` for followers that are behind.
 
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -21,14 +22,15 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::append_stream::AppendStream;
-use super::codec;
 use super::copy_pace::CopyPace;
+use super::followers::{Followers, Progress};
 use super::groups::GroupsConfig;
 use super::types::{
     AppendRequest, AppendResponse, LogId, RpcError, Snapshot, SnapshotResponse, StoredMembership,
     StreamAppendResult, TransferRequest, TransferResponse, TypeConfig, Vote, VoteRequest,
     VoteResponse,
 };
+use super::{catch_up, codec};
 use crate::limits::{RAFT_CALL_TIMEOUT_MIN, SNAPSHOT_CHUNK_BYTES};
 use crate::maintenance::log_gc::behind::Behind;
 use crate::membership::rollback_detector::RollbackDetector;
@@ -71,7 +73,9 @@ pub struct NetworkFactory {
     pub sent_commit: SentCommit,
     /// The highest commit index that another replica waits for.
     pub wanted_commit: WantedCommit,
-    /// Limits how fast checkpoints are sent.
+    /// The distance and the progress of the followers.
+    pub followers: Followers,
+    /// Limits how fast copies are sent.
     pub pace: CopyPace,
 }
 
@@ -86,6 +90,7 @@ impl NetworkFactory {
             tasks: node.env.tasks.clone(),
             sent_commit: SentCommit::default(),
             wanted_commit: WantedCommit::default(),
+            followers: Followers::new(node.node, Arc::clone(&node.transport)),
             pace,
         }
     }
@@ -115,14 +120,31 @@ pub struct Network {
     pub(super) factory: NetworkFactory,
     target: NodeId,
     is_heartbeat: bool,
+    pub(super) progress: Arc<Progress>,
     /// For a planted bug: whether a request was reported as accepted that the follower may not have
     /// accepted.
     pub(super) has_reported: bool,
 }
 
 impl Network {
-    pub(super) const fn new(factory: NetworkFactory, target: NodeId, is_heartbeat: bool) -> Self {
-        Self { factory, target, is_heartbeat, has_reported: false }
+    pub(super) fn new(factory: NetworkFactory, target: NodeId, is_heartbeat: bool) -> Self {
+        let progress = factory.followers.progress(target);
+        Self { factory, target, is_heartbeat, progress, has_reported: false }
+    }
+
+    /// Sends an append request as a single call, before all queued data.
+    pub(super) async fn append_once(
+        &self,
+        request: &AppendRequest,
+        timeout: Duration,
+    ) -> Result<AppendResponse, RpcError> {
+        let request = self.factory.encode(request);
+        match self.call_bytes(RaftCall::Append, &request, timeout).await {
+            Ok(AppendResponse::Conflict) if planted::active(Bug::AckBeforeCommit) => {
+                Err(network("a planted bug hides a conflict"))
+            }
+            answer => answer,
+        }
     }
 
     async fn call<Q: Serialize, A: DeserializeOwned>(
@@ -131,17 +153,17 @@ impl Network {
         request: &Q,
         option: &RPCOption,
     ) -> Result<A, RpcError> {
-        self.call_bytes(call, &codec::encode(request), option).await
+        self.call_bytes(call, &codec::encode(request), option.hard_ttl()).await
     }
 
     async fn call_bytes<A: DeserializeOwned>(
         &self,
         call: RaftCall,
         request: &[u8],
-        option: &RPCOption,
+        timeout: Duration,
     ) -> Result<A, RpcError> {
         let body = rpc_channels::encode_call(call, self.factory.group, request);
-        let timeout = option.hard_ttl().max(RAFT_CALL_TIMEOUT_MIN);
+        let timeout = timeout.max(RAFT_CALL_TIMEOUT_MIN);
         let answer = self
             .factory
             .transport
@@ -183,14 +205,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: AppendRequest,
         option: RPCOption,
     ) -> Result<AppendResponse, RpcError> {
-        let request = self.factory.encode(&rpc);
-        let answer = self.call_bytes(RaftCall::Append, &request, &option).await;
-        match answer {
-            Ok(AppendResponse::Conflict) if planted::active(Bug::AckBeforeCommit) => {
-                Err(network("a planted bug hides a conflict"))
-            }
-            answer => answer,
-        }
+        self.append_once(&rpc, option.hard_ttl()).await
     }
 
     fn stream_append<'s, S>(
@@ -207,8 +222,13 @@ impl RaftNetworkV2<TypeConfig> for Network {
         Box::pin(async move {
             // openraft pauses after an error before it sends the next request. A client that
             // connected before it had a request would reconnect to a dead node without a pause.
-            let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
-            let input = stream::once(std::future::ready(first)).chain(input);
+            let Some(mut first) = input.next().await else { return Ok(stream::empty().boxed()) };
+            let known = catch_up::trim(self, &mut first).await;
+            if let Some(Err(conflict)) = known {
+                return Ok(stream::iter([Ok(Err(conflict))]).boxed());
+            }
+            let input = stream::iter(known.is_none().then_some(first)).chain(input);
+            let input = catch_up::paced_entries(&self.factory, self.target, input);
             let header = codec::encode(&self.factory.group);
             let opened = self.factory.transport.open_stream(
                 self.target,
@@ -218,7 +238,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
             );
             let stream = opened.await.map_err(rpc_error)?;
             let flow = AppendStream::new(self, stream, input);
-            Ok(stream::unfold(Some(flow), AppendStream::next).boxed())
+            let results = stream::unfold(Some(flow), AppendStream::next);
+            Ok(stream::iter(known.map(Ok)).chain(results).boxed())
         })
     }
 
@@ -252,6 +273,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
             bytes = snapshot.snapshot.bytes(),
             "sending a snapshot"
         );
+        if let Some(reason) = self.factory.followers.obstacle(self.target) {
+            tracing::warn!(%group, to = %self.target, reason, "a follower does not catch up");
+        }
         self.factory.sent_commit.note(snapshot.meta.last_log_id);
         let header = codec::encode(&SnapshotHeader {
             group,
@@ -261,16 +285,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         });
         let last = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let _sending = self.factory.behind.sending(last);
-        let pace = self.factory.pace.clone();
         let body = chunks(&snapshot.snapshot, &self.factory.tasks);
-        let body = body.then(move |chunk| {
-            let pace = pace.clone();
-            async move {
-                pace.wait(chunk.as_ref().map_or(0, Bytes::len)).await;
-                chunk
-            }
-        });
-        let body = body.boxed();
+        let body = catch_up::paced_chunks(&self.factory, self.target, body);
         let sent = self.factory.transport.send_bulk(self.target, SNAPSHOT, header, body);
         let answer = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
@@ -278,6 +294,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         };
         let answer =
             answer.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
+        self.progress.record_checkpoint();
         let answer: Result<SnapshotResponse, RpcError> = self.read_answer(&answer);
         answer.map_err(|error| StreamingError::Network(NetworkError::new(&error)))
     }

@@ -3,21 +3,32 @@
 //! Why it exists: a cut over all groups reads the index of each group twice, and is complete when nothing has
 //! changed in between (`service::cut`). Under load that happens only while no leader accepts writes.
 //!
-//! Promises: proposals wait at most `WRITE_HOLD_MAX` after the last request, also when the node that asked is
-//! lost. The system group is never held. Nothing relies on the hold: a leader that does not know of it only
+//! Promises: proposals wait at most `WRITE_HOLD_MAX` and a few round trips after the last request, also when
+//! the node that asked is lost. The system group is never held. Nothing relies on the hold: a leader that does not know of it only
 //! makes another try necessary.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::codec;
 use super::groups::Groups;
-use crate::limits::{WRITE_HOLD_CALL_MAX, WRITE_HOLD_MAX};
+use crate::limits::{WRITE_HOLD_CALL_MAX, WRITE_HOLD_MAX, WRITE_HOLD_ROUND_TRIPS};
 use crate::rpc_channels::WRITE_HOLD;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{PeerError, Priority, Rejected};
 
 impl Groups {
-    /// Asks a node to hold back its proposals for [`WRITE_HOLD_MAX`] from now on, or to release them.
+    /// Returns `base` plus some round trips to the most distant member of the cluster.
+    pub fn time_limit(&self, base: Duration, round_trips: u32) -> Duration {
+        let catalog = self.catalog().borrow().clone();
+        let nodes =
+            catalog.iter().flat_map(|catalog| catalog.present_nodes()).map(|(node, _)| node);
+        let others: Vec<NodeId> = nodes.filter(|node| *node != self.node()).collect();
+        self.transport().time_limit(&others, base, round_trips)
+    }
+
+    /// Asks a node to hold back its proposals for a moment from now on, or to release them.
     ///
     /// # Errors
     ///
@@ -28,13 +39,15 @@ impl Groups {
             return Ok(());
         }
         let request = codec::encode(&is_held);
-        let control = Priority::Control;
-        let call = self.transport().call(node, WRITE_HOLD, control, request, WRITE_HOLD_CALL_MAX);
+        let limit = self.transport().time_limit(&[node], WRITE_HOLD_CALL_MAX, 2);
+        let call = self.transport().call(node, WRITE_HOLD, Priority::Control, request, limit);
         call.await.map(drop)
     }
 
     fn hold_own_writes(&self, is_held: bool) {
-        let until = is_held.then(|| self.env().clock.now() + WRITE_HOLD_MAX);
+        let until = is_held.then(|| {
+            self.env().clock.now() + self.time_limit(WRITE_HOLD_MAX, WRITE_HOLD_ROUND_TRIPS)
+        });
         for group in self.all().iter().filter(|group| group.id() != GroupId::SYSTEM) {
             group.proposals().pause_until(until);
         }

@@ -1,16 +1,23 @@
 //! Transfers the leadership of a group to another voter.
 //!
-//! Promises: proposals wait during a transfer, at most `LEADER_TRANSFER_CATCH_UP_MAX` plus
-//! `LEADER_TRANSFER_MAX`, and are released also where the transfer is cancelled.
+//! ```text
+//!   the target gets the present entries -> hold proposals -> it gets the rest -> it is elected -> release
+//! ```
+//!
+//! Promises: no proposal waits for a target that is slow, far behind or suspected: the first step finds
+//! that out, and measures how long the next one may take. All limits grow with the round-trip time.
+//! Proposals are released also where the transfer is cancelled.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::Instant;
 
 use super::Group;
 use crate::limits::{
     LEADER_TRANSFER_CATCH_UP_MAX, LEADER_TRANSFER_LAG_MAX, LEADER_TRANSFER_MAX,
-    LEADER_TRANSFER_TICK,
+    LEADER_TRANSFER_TICK, LEADER_TRANSFER_TRIAL_MAX,
 };
 use crate::raft::types::LeaderId;
 use tetrarch_model::NodeId;
@@ -25,21 +32,29 @@ impl Group {
         matched.is_some() && matched.map(|id| id.index) == metrics.last_log_index
     }
 
-    /// Returns whether `target` lacks so few entries that it can catch up while proposals are held
-    /// back.
+    /// Returns whether a transfer to `target` is worth an attempt.
     pub(crate) fn is_nearly_caught_up(&self, target: NodeId) -> bool {
-        let metrics = self.raft.metrics();
-        let last = metrics.borrow_watched().last_log_index.unwrap_or(0);
-        self.match_index(target)
-            .is_some_and(|matched| last.saturating_sub(matched) <= LEADER_TRANSFER_LAG_MAX)
+        self.is_within(target, LEADER_TRANSFER_LAG_MAX)
+    }
+
+    /// Returns whether `target` lacks at most so many entries, or only those that are on their way to it.
+    pub(crate) fn is_within(&self, target: NodeId, entries: u64) -> bool {
+        let last = self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
+        self.match_index(target).is_some_and(|matched| {
+            last.saturating_sub(matched) <= entries || self.followers.keeps_up(target)
+        })
+    }
+
+    /// Returns why `target` does not catch up however long it takes.
+    pub fn catch_up_obstacle(&self, target: NodeId) -> Option<String> {
+        self.followers.obstacle(target)
     }
 
     /// Transfers leadership to `target`: holds proposals back, waits until the target has all
     /// entries, then lets openraft transfer. Returns whether the target leads now.
     ///
-    /// Proposals wait during the transfer, at most [`LEADER_TRANSFER_CATCH_UP_MAX`] plus
-    /// [`LEADER_TRANSFER_MAX`]. A transfer to a target that lags would block writes for a whole
-    /// election.
+    /// Proposals wait for about four round trips. A transfer to a target that lags would block writes
+    /// for a whole election.
     pub async fn transfer_leader(&self, target: NodeId) -> bool {
         let Ok(_one_at_a_time) = self.transfer_lock.try_lock() else { return false };
         // openraft does not check this. A leader that waits for a node without a vote accepts nothing
@@ -47,7 +62,11 @@ impl Group {
         if target == self.node || !self.status().voters.contains(&target) {
             return false;
         }
-        self.transfer_leader_paused(target).await
+        self.quiesce_state.ensure_awake().await;
+        let (began, last) = (Instant::now(), self.last_index());
+        let limit = self.followers.time_limit(target, LEADER_TRANSFER_TRIAL_MAX, 3);
+        self.wait_for_target(target, limit, || self.match_index(target) >= Some(last)).await
+            && self.transfer_leader_paused(target, began.elapsed()).await
     }
 
     /// Changes the voters. No leadership is transferred meanwhile, since the target might lose its
@@ -70,15 +89,31 @@ impl Group {
         self.is_nearly_caught_up(next) && self.transfer_leader(next).await
     }
 
-    async fn transfer_leader_paused(&self, target: NodeId) -> bool {
-        let mut pause = ProposalPause::begin(self);
-        self.quiesce_state.ensure_awake().await;
-        let caught_up = async {
-            while !self.is_caught_up(target) {
-                tokio::time::sleep(LEADER_TRANSFER_TICK).await;
+    /// Waits until a condition holds; returns `false` if the transfer has failed before.
+    async fn wait_for_target(
+        &self,
+        target: NodeId,
+        limit: Duration,
+        holds: impl Fn() -> bool,
+    ) -> bool {
+        let end = Instant::now() + limit;
+        while self.leader_term().is_some() && !self.followers.is_suspected(target) {
+            if holds() {
+                return true;
             }
-        };
-        if tokio::time::timeout(LEADER_TRANSFER_CATCH_UP_MAX, caught_up).await.is_err() {
+            if Instant::now() >= end {
+                break;
+            }
+            tokio::time::sleep(LEADER_TRANSFER_TICK).await;
+        }
+        false
+    }
+
+    /// `delay` is the time that entries take to reach the target.
+    async fn transfer_leader_paused(&self, target: NodeId, delay: Duration) -> bool {
+        let mut pause = ProposalPause::begin(self);
+        let limit = self.followers.time_limit(target, LEADER_TRANSFER_CATCH_UP_MAX + delay, 2);
+        if !self.wait_for_target(target, limit, || self.is_caught_up(target)).await {
             return false;
         }
         let vote = self.raft.server_metrics().borrow_watched().vote.leader_id;
@@ -89,7 +124,8 @@ impl Group {
         pause.transferred = Some((vote, target));
         let mut leader = self.leader.watch();
         let taken = leader.wait_for(|leader| *leader == Some(target));
-        matches!(tokio::time::timeout(LEADER_TRANSFER_MAX, taken).await, Ok(Ok(_)))
+        let limit = self.followers.time_limit(target, LEADER_TRANSFER_MAX, 3);
+        matches!(tokio::time::timeout(limit, taken).await, Ok(Ok(_)))
     }
 }
 

@@ -1,0 +1,153 @@
+//! What a leader knows about the followers of a group besides their match indexes: how far away they are,
+//! whether they keep up, and whether a commit needs them.
+//!
+//! Why it exists: a number of entries does not tell whether a follower keeps up. A distant follower of a
+//! busy group always lacks the entries of one round trip, and a few long entries take a slow link seconds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+use openraft::type_config::alias::WatchReceiverOf;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::types::{Raft, TypeConfig};
+use crate::limits::{CATCH_UP_CHECKPOINTS_MAX, FOLLOWER_DELAY_MAX};
+use tetrarch_model::NodeId;
+use tetrarch_peer::Transport;
+
+type ServerMetrics = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
+
+/// The followers of one group. Clones share the state.
+#[derive(Clone)]
+pub struct Followers(Arc<Shared>);
+
+struct Shared {
+    node: NodeId,
+    transport: Arc<dyn Transport>,
+    /// The members of the group, and the bytes appended to its log, once the replica runs.
+    replica: OnceLock<(ServerMetrics, Arc<AtomicU64>)>,
+    progress: Mutex<BTreeMap<NodeId, Arc<Progress>>>,
+}
+
+/// The progress of one follower.
+#[derive(Debug, Default)]
+pub(super) struct Progress(Mutex<ProgressState>);
+
+#[derive(Debug, Default)]
+struct ProgressState {
+    /// The follower has all entries that were committed at this time.
+    current_at: Option<Instant>,
+    /// The checkpoints that it has installed since.
+    checkpoints: u32,
+}
+
+impl Progress {
+    /// Records that the follower has all entries that were committed at this time.
+    pub(super) fn record_current(&self, at: Instant) {
+        *self.0.lock() = ProgressState { current_at: Some(at), checkpoints: 0 };
+    }
+
+    pub(super) fn record_checkpoint(&self) {
+        self.0.lock().checkpoints += 1;
+    }
+}
+
+impl fmt::Debug for Followers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Followers").field("progress", &self.0.progress).finish_non_exhaustive()
+    }
+}
+
+impl Followers {
+    pub(super) fn new(node: NodeId, transport: Arc<dyn Transport>) -> Self {
+        Self(Arc::new(Shared {
+            node,
+            transport,
+            replica: OnceLock::new(),
+            progress: Mutex::default(),
+        }))
+    }
+
+    /// Sets the replica; `appended` counts the bytes of the commands in its log.
+    pub(super) fn attach(&self, raft: &Raft, appended: Arc<AtomicU64>) {
+        self.0.replica.get_or_init(|| (raft.server_metrics(), appended));
+    }
+
+    pub(super) fn progress(&self, follower: NodeId) -> Arc<Progress> {
+        Arc::clone(self.0.progress.lock().entry(follower).or_default())
+    }
+
+    /// Returns the bytes of the commands that were appended to the log since the replica started.
+    pub(super) fn appended_bytes(&self) -> u64 {
+        self.0.replica.get().map_or(0, |(_, appended)| appended.load(Ordering::Relaxed))
+    }
+
+    /// Returns the voters; during a joint change there are two sets.
+    fn voter_sets(&self) -> Vec<BTreeSet<u64>> {
+        let Some((metrics, _)) = self.0.replica.get() else { return Vec::new() };
+        metrics.borrow_watched().membership_config.membership().get_joint_config().clone()
+    }
+
+    pub(super) fn is_voter(&self, follower: NodeId) -> bool {
+        self.voter_sets().iter().any(|voters| voters.contains(&follower.0))
+    }
+
+    /// Waits until a follower votes.
+    pub(super) async fn promoted(&self, follower: NodeId) {
+        let mut metrics = self.0.replica.get().map(|(metrics, _)| metrics.clone());
+        while !self.is_voter(follower) {
+            let Some(metrics) = &mut metrics else { return std::future::pending().await };
+            if metrics.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    pub(super) fn is_suspected(&self, follower: NodeId) -> bool {
+        self.0.transport.suspicion(follower).is_some()
+    }
+
+    /// Returns whether the other voters that seem to work are no quorum without this follower.
+    pub(super) fn is_needed(&self, follower: NodeId) -> bool {
+        let helps = |voter: &&u64| **voter != follower.0 && !self.is_suspected(NodeId(**voter));
+        self.voter_sets().iter().any(|voters| {
+            voters.contains(&follower.0) && voters.iter().filter(helps).count() <= voters.len() / 2
+        })
+    }
+
+    /// Returns `base` plus some round trips to the most distant of the voters and this follower.
+    pub(super) fn time_limit(
+        &self,
+        follower: NodeId,
+        base: Duration,
+        round_trips: u32,
+    ) -> Duration {
+        let voters = self.voter_sets().into_iter().flatten().map(NodeId);
+        let nodes: Vec<_> = voters.chain([follower]).filter(|node| *node != self.0.node).collect();
+        self.0.transport.time_limit(&nodes, base, round_trips)
+    }
+
+    /// Returns whether a follower of a busy group is no further behind than its distance explains.
+    pub(crate) fn keeps_up(&self, follower: NodeId) -> bool {
+        let limit = self.0.transport.time_limit(&[follower], FOLLOWER_DELAY_MAX, 3);
+        self.progress(follower).0.lock().current_at.is_some_and(|at| at.elapsed() <= limit)
+    }
+
+    /// Returns why a follower does not catch up, if the log is purged faster than it receives it.
+    pub(crate) fn obstacle(&self, follower: NodeId) -> Option<String> {
+        let checkpoints = self.progress(follower).0.lock().checkpoints;
+        (checkpoints >= CATCH_UP_CHECKPOINTS_MAX).then(|| {
+            format!(
+                "node {follower} cannot catch up: it has received {checkpoints} checkpoints, and the group \
+                 is written faster than it is copied; raise `cluster set --copy-mib-per-s`, or write \
+                 less if the link to that node is full"
+            )
+        })
+    }
+}
