@@ -43,6 +43,10 @@ impl RecordingStream {
     pub(crate) fn new(stream: TcpStream, activity: Arc<ConnectionActivity>) -> Self {
         Self { stream, activity }
     }
+
+    pub(crate) const fn socket(&self) -> &TcpStream {
+        &self.stream
+    }
 }
 
 impl AsyncRead for RecordingStream {

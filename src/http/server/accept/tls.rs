@@ -89,7 +89,7 @@ impl TlsListener {
                 client.identity = ClientIdentity::of(chain, &self.certificates, &self.clock);
                 if client.identity.as_ref().is_some_and(ClientIdentity::is_node) {
                     // After the upgrade the peer transport cannot reach the socket.
-                    tetrarch_peer::limit_unsent_bytes(stream.get_ref().0);
+                    tetrarch_peer::limit_unsent_bytes(stream.get_ref().0.socket());
                 }
                 if !client.closing.is_cancelled() {
                     return serve_until_end(TlsClientStream(stream), client).await;
