@@ -176,7 +176,7 @@ impl FirstSyncs {
             return state_of_complete(catalog, me);
         }
         let holders = holders(&catalog.nodes);
-        let links = links(&entry.topology, &holders);
+        let links = links(&catalog.topology_of(entry), &holders);
         let receives = links.iter().any(|link| link.to == me);
         if receives || holders.iter().all(|node| *node == me) {
             return ReplicaState::Receiving;

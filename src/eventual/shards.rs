@@ -74,7 +74,8 @@ fn shard_settings(
     let leaves = |state| matches!(state, NodeState::Leaving | NodeState::Replaced { .. });
     let lasting = catalog.present_nodes().filter(|(_, known)| !leaves(known.state));
     let lasting: BTreeSet<NodeId> = lasting.map(|(node, _)| node).collect();
-    let readers = readers(&entry.topology, &holders(&catalog.nodes));
+    let topology = catalog.topology_of(entry);
+    let readers = readers(&topology, &holders(&catalog.nodes));
     let all: BTreeSet<Member> = present
         .filter(|(node, _)| !readers.contains(node))
         .map(|(node, known)| Member {
@@ -104,7 +105,7 @@ fn shard_settings(
         nodes: Arc::new(nodes.filter(|node| lasting.contains(node)).collect()),
         lasting: Arc::new(lasting),
         removed: Arc::new(removed),
-        connects_all: connects_all(&entry.topology, &holders(&catalog.nodes)),
+        connects_all: connects_all(&topology, &holders(&catalog.nodes)),
         members,
         is_reader: readers.contains(&me),
         limits: entry.limits,

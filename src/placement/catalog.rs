@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::access::AccessState;
+use super::departures::Departure;
 use super::floors::Floor;
 use super::mode_switch::ModeSwitch;
 use super::placement_state::PlacementState;
@@ -52,6 +53,9 @@ pub struct Catalog {
     /// Unfinished restores, and what replicas need of finished ones. Empty before format 3.
     #[serde(skip)]
     pub restores: Restores,
+    /// What is known of leaving nodes, where it differs from the default. Empty before format 3.
+    #[serde(skip)]
+    pub departures: BTreeMap<NodeId, Departure>,
     /// The format to which the catalog was finalized; it counts only once `placement` is set.
     #[serde(skip)]
     pub finalized_format: u8,
@@ -199,8 +203,8 @@ const WHAT: &str = "catalog";
 /// and sends what an older one does not know only after
 /// [`CatalogCommand::Finalize`](super::CatalogCommand::Finalize) has changed the catalog to the
 /// format that goes with it. Release 0.1.0 knows format 1, and release 0.2.0 format 2. Format 3 adds
-/// [`AccessState::created`], [`Catalog::floors`] and [`Catalog::restores`], and allows
-/// version 2 of the commands and rows of groups.
+/// [`AccessState::created`], [`Catalog::floors`], [`Catalog::restores`] and
+/// [`Catalog::departures`], and allows version 2 of the commands and rows of groups.
 pub const CATALOG_FORMAT: u64 = 3;
 
 /// The first format that allows version 2 of the commands and rows of groups.
@@ -233,6 +237,7 @@ impl Catalog {
             access: AccessState::default(),
             floors: BTreeMap::new(),
             restores: Restores::default(),
+            departures: BTreeMap::new(),
             finalized_format: VERSION_WITH_PLACEMENT,
         }
     }
@@ -265,6 +270,7 @@ impl Catalog {
                     &self.access.created,
                     &self.floors,
                     &self.restores,
+                    &self.departures,
                 );
                 codec::seal_as(self.finalized_format, &fields)
             }
@@ -290,11 +296,11 @@ impl Catalog {
             if version == VERSION_WITH_PLACEMENT {
                 codec::open_as(version, WHAT, bytes)?
             } else {
-                let ((catalog, placement, access, created, floors, restores), tail) =
+                let ((catalog, placement, access, created, floors, restores, departures), tail) =
                     codec::open_as(version, WHAT, bytes)?;
                 (
                     (
-                        Self { floors, restores, ..catalog },
+                        Self { floors, restores, departures, ..catalog },
                         placement,
                         AccessState { created, ..access },
                     ),

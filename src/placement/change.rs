@@ -292,7 +292,7 @@ impl Catalog {
         Ok(Change::Made)
     }
 
-    fn replace(&mut self, old: NodeId, new: NodeId) -> Result<Change, CatalogRejection> {
+    pub(super) fn replace(&mut self, old: NodeId, new: NodeId) -> Result<Change, CatalogRejection> {
         if old == new {
             return refuse(
                 RejectionCode::Invalid,
@@ -342,7 +342,7 @@ impl Catalog {
                 entry.state = NodeState::Replaced { by: new };
             }
         }
-        self.set_state(old, NodeState::Replaced { by: new });
+        self.begin_departure(old, NodeState::Replaced { by: new });
         Ok(Change::Made)
     }
 

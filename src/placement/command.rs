@@ -264,6 +264,27 @@ pub enum PlacementCommand {
         /// The groups with their new leaders.
         leaders: Vec<(GroupId, NodeId)>,
     },
+    /// Lets a node stay that is being removed or replaced. The catalog must have format 3.
+    CancelRemoval {
+        /// The node.
+        node: NodeId,
+    },
+    /// Begins to remove or replace a node unless it leaves already. If it stays silent, it is removed
+    /// although it may have writes of eventual namespaces. The catalog must have format 3.
+    DropNode {
+        /// The node.
+        node: NodeId,
+        /// The node that replaces it.
+        successor: Option<NodeId>,
+    },
+    /// Records that a cancelled change has taken effect, since its new voters were committed before.
+    /// The catalog must have format 3.
+    CompleteChange {
+        /// The group.
+        group: GroupId,
+        /// The cancelled change.
+        change: ReplicaChange,
+    },
 }
 
 /// The result of a catalog command.

@@ -19,6 +19,7 @@ mod authorized;
 pub mod catalog;
 pub mod change;
 pub mod command;
+mod departures;
 mod floors;
 mod joining;
 pub mod limits;
@@ -32,8 +33,10 @@ mod recovery;
 mod replica_changes;
 pub mod restore;
 pub mod slots;
+mod succession;
 mod tolerance;
 pub mod topology;
+pub mod waits;
 
 pub use access::{
     ADMIN_ROLE, AccessState, Grant, Right, Rule, Rules, TokenEntry, TokenHash, token_hash,
@@ -45,6 +48,7 @@ pub use catalog::{
     NodeState,
 };
 pub use command::{CatalogCommand, CatalogReply, PlacementCommand, RejectionCode};
+pub use departures::Departure;
 pub use floors::Floor;
 pub use mode_switch::{ModeSwitch, ModeSwitchPhase, ModeSwitchStep, ModeSwitchTarget, Siblings};
 pub use placement_state::{NodeAttributes, PlacementSettings, PlacementState, ReplicaChange};

@@ -81,7 +81,7 @@ pub const CHANGES_MAX: usize = 4;
 pub const FREE_SPACE_PART: u64 = 2;
 
 /// How long a node may be silent before a change that adds a replica to it is undone, and before its
-/// removal no longer waits for its last writes, in milliseconds.
+/// removal ends if that loses no eventual writes or an operator has given them up, in milliseconds.
 pub const NODE_GONE_MS: u64 = 30_000;
 
 /// Default for the bytes of replicas that a node sends in a second: a fraction of what a disk and a

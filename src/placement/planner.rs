@@ -28,7 +28,7 @@ mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::catalog::{Catalog, GroupEntry, NodeState};
+use super::catalog::{Catalog, GroupEntry};
 use super::command::PlacementCommand;
 use super::placement_state::ReplicaChange;
 use crate::limits::{
@@ -259,19 +259,17 @@ impl<'a> Planner<'a> {
         self.facts.bytes(group) < free / FREE_SPACE_PART
     }
 
-    /// Returns the nodes that leave and hold nothing more. One that answers must first have handed
-    /// over its writes of eventual namespaces.
+    /// Returns the nodes that leave and hold nothing more. Each must first have handed over its
+    /// writes of eventual namespaces, unless an operator has given them up.
     fn finished_removals(&self) -> Vec<Action> {
-        let is_leaving =
-            |state: NodeState| matches!(state, NodeState::Leaving | NodeState::Replaced { .. });
-        let leaving = self.catalog.nodes.iter().filter(|(_, entry)| is_leaving(entry.state));
+        let leaving = self.catalog.nodes.iter().filter(|(_, entry)| entry.state.is_leaving());
         let is_used = |node: NodeId| {
             self.catalog.groups_on(node).next().is_some()
                 || self.changes.values().any(|c| c.add == Some(node) || c.remove == Some(node))
         };
         leaving
             .map(|(node, _)| *node)
-            .filter(|node| !is_used(*node) && self.facts.has_handed_over(*node))
+            .filter(|node| !is_used(*node) && self.catalog.may_end_removal(*node, self.facts))
             .map(|node| Action::FinishRemoval { node })
             .collect()
     }

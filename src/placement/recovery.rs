@@ -1,6 +1,7 @@
 //! The catalog of a cluster that is made anew from the directories of lost nodes.
 //!
-//! Promises: namespaces, settings, users, roles and tokens stay. One node holds every group, and all
+//! Promises: namespaces, settings, users, roles and tokens stay, except links to lost nodes.
+//! One node holds every group, and all
 //! others are removed, so that their ids are not assigned again. The new epoch is higher than any that
 //! the lost nodes may have had: groups refuse requests that were routed by an older one.
 
@@ -57,12 +58,16 @@ impl Catalog {
             }
         }
         next.restores.forget_progress();
+        next.departures.clear();
         next.cluster = cluster;
         assert!(recoveries > self.recoveries(), "each recovery has a number of its own");
-        next.epoch = recoveries << EPOCH_BITS;
         for entry in next.nodes.values_mut() {
             entry.state = NodeState::Removed;
         }
+        for lost in self.nodes.keys().filter(|node| **node != only.node) {
+            next.pass_on_links(*lost);
+        }
+        next.epoch = recoveries << EPOCH_BITS;
         let OnlyNode { node, address, incarnation } = only;
         next.nodes.insert(node, NodeEntry { address, incarnation, state: NodeState::Active });
         for entry in next.groups.values_mut() {

@@ -66,6 +66,11 @@ impl Catalog {
             PlacementCommand::CancelChange { group } => Ok(self.cancel_change(*group)),
             PlacementCommand::FinishChange { group, change } => self.finish_change(*group, *change),
             PlacementCommand::Prefer { leaders } => self.prefer(leaders),
+            PlacementCommand::CancelRemoval { node } => self.cancel_removal(*node),
+            PlacementCommand::DropNode { node, successor } => self.drop_node(*node, *successor),
+            PlacementCommand::CompleteChange { group, change } => {
+                self.complete_change(*group, *change)
+            }
         }
     }
 
@@ -115,7 +120,7 @@ impl Catalog {
         staying.map(|(node, _)| *node).filter(|node| !self.is_reader(*node)).collect()
     }
 
-    fn remove_node(&mut self, node: NodeId) -> Result<Change, CatalogRejection> {
+    pub(super) fn remove_node(&mut self, node: NodeId) -> Result<Change, CatalogRejection> {
         match self.state_of(node)? {
             NodeState::Leaving | NodeState::Removed => return Ok(Change::None),
             NodeState::Replaced { by } => {
@@ -129,7 +134,7 @@ impl Catalog {
             NodeState::Active | NodeState::Joining => {}
         }
         self.check_enough_stay(node)?;
-        self.set_state(node, NodeState::Leaving);
+        self.begin_departure(node, NodeState::Leaving);
         Ok(Change::Made)
     }
 
@@ -180,7 +185,7 @@ impl Catalog {
                 format!("node {node} still holds replicas, or was not asked to leave"),
             );
         }
-        self.set_state(node, NodeState::Removed);
+        self.end_departure(node);
         if let Some(placement) = &mut self.placement {
             placement.nodes.remove(&node);
         }
@@ -262,7 +267,7 @@ impl Catalog {
         }
     }
 
-    fn finish_change(
+    pub(super) fn finish_change(
         &mut self,
         group: GroupId,
         change: ReplicaChange,

@@ -212,6 +212,12 @@ impl Driver {
                 }
                 self.preferred_at = Some(now);
             }
+            if let Action::FinishRemoval { node } = action
+                && self.observations.report(node).is_some()
+                && !confirms_handover(&self.groups, catalog, node).await
+            {
+                continue;
+            }
             tracing::info!(?action, "planned");
             propose_placement(&self.groups, action.command()).await;
         }
@@ -261,13 +267,18 @@ impl Driver {
                 running.is_asking = false;
                 running.next = now + MOVE_TICK;
                 match reply {
-                    MoveReply::Done => {
+                    MoveReply::Done | MoveReply::Completed => {
                         let took = u64::try_from(now.since(running.since).as_millis());
                         let took = took.unwrap_or(u64::MAX);
                         let known = self.change_ms;
                         self.change_ms = if known == 0 { took } else { (3 * known + took) / 4 };
                         tracing::info!(%group, ?change, took, "replicas changed");
-                        let command = PlacementCommand::FinishChange { group, change };
+                        let command = match reply {
+                            MoveReply::Completed => {
+                                PlacementCommand::CompleteChange { group, change }
+                            }
+                            _ => PlacementCommand::FinishChange { group, change },
+                        };
                         propose_placement(&self.groups, command).await;
                     }
                     MoveReply::Pending { what } => {
@@ -294,6 +305,19 @@ impl Driver {
             change_ms: self.change_ms,
         }));
     }
+}
+
+/// Returns whether a node that has reported its handover confirms it by this catalog. The report may
+/// be from a removal that was cancelled, after which the node has accepted writes again.
+async fn confirms_handover(groups: &Groups, catalog: &Catalog, node: NodeId) -> bool {
+    if !catalog.allows_commands_2() {
+        return true;
+    }
+    if node == groups.node() {
+        return node_report::here(groups).has_handed_over;
+    }
+    node_report::prepared_replica(groups, node, GroupId::SYSTEM, catalog.epoch).await.is_some()
+        && node_report::ask(groups, node).await.is_ok_and(|report| report.has_handed_over)
 }
 
 async fn propose_placement(groups: &Groups, command: PlacementCommand) -> bool {

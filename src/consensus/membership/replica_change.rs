@@ -6,7 +6,8 @@
 //!
 //! The driver requests one step after the other and records the end in the catalog. Promises: every
 //! step can be repeated, by any later leader and driver. A node gets a vote only after it has nearly
-//! all entries, and the replica that it replaces is removed in the same joint change. Relies on the
+//! all entries, and the replica that it replaces is removed in the same joint change. A cancelled
+//! change whose new voters are committed is completed, since the old voter may be dead. Relies on the
 //! catalog for the plan, which every node knows before the first step.
 
 use std::collections::BTreeSet;
@@ -48,14 +49,22 @@ pub(super) async fn step(groups: &Groups, id: GroupId, change: ReplicaChange) ->
         return pending("the last membership change is not committed yet");
     }
     let Some(entry) = catalog.groups.get(&id) else { return pending("there is no such group") };
+    let members = Members::of(&group);
     let mut voters = change.voters_after(&entry.replicas);
+    let new_voters = ReplicaChange { is_cancelled: false, ..change }.voters_after(&entry.replicas);
+    let is_too_late = change.is_cancelled
+        && catalog.allows_commands_2()
+        && members.voters == new_voters
+        && !members.is_joint;
+    if is_too_late {
+        voters = new_voters;
+    }
     if !voters.contains(&groups.node()) {
         return give_up_leadership(groups, &group, &voters).await;
     }
     if planted::active(Bug::VoterForgotten) && voters.len() > 2 {
         voters.retain(|node| Some(*node) == change.add || *node != entry.preferred);
     }
-    let members = Members::of(&group);
     if members.voters == voters && !members.is_joint {
         // A leader that was cut off may know only the members before an earlier change, which a later
         // one restores.
@@ -63,7 +72,10 @@ pub(super) async fn step(groups: &Groups, id: GroupId, change: ReplicaChange) ->
         if let Err(error) = group.barrier(deadline).await {
             return pending(format!("the leader is not confirmed: {error}"));
         }
-        return forget_others(&catalog, &group, &members).await;
+        return match forget_others(&catalog, &group, &members).await {
+            MoveReply::Done if is_too_late => MoveReply::Completed,
+            reply => reply,
+        };
     }
     for node in voters.difference(&members.voters) {
         if let Some(reply) = prepare(groups, &catalog, &group, &members, *node).await {
@@ -280,6 +292,25 @@ mod tests {
         let plan = CatalogCommand::Placement(PlacementCommand::PlanChange { group, change });
         assert!(catalog.apply(&plan).epoch().is_some());
         (catalog, group)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cancelled_change_with_committed_voters_is_completed() {
+        let (mut catalog, id) = planned(ReplicaChange::new(Some(NodeId(2)), Some(NodeId(1))));
+        catalog.apply(&CatalogCommand::Placement(PlacementCommand::CancelChange { group: id }));
+        let change = catalog.change_of(id).unwrap();
+        for (voter, expected) in [(2, MoveReply::Completed), (1, MoveReply::Done)] {
+            // The other node is dead.
+            let network = MemoryNetwork::new(1);
+            let (config, _rpc_server) = test_node(&network, NodeId(voter), test_env());
+            config.catalog.send_replace(Some(Arc::new(catalog.clone())));
+            let groups = Groups::new(config).unwrap();
+            let group = groups.open(id).await.unwrap();
+            group.raft().initialize(BTreeSet::from([voter])).await.unwrap();
+            let wait = group.raft().wait(Some(WAIT_MAX));
+            wait.applied_index_at_least(Some(1), "an entry of its own").await.unwrap();
+            assert_eq!(step(&groups, id, change).await, expected);
+        }
     }
 
     #[tokio::test(start_paused = true)]

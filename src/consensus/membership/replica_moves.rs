@@ -52,6 +52,9 @@ pub enum MoveReply {
         /// The log index of the membership that contains it.
         index: u64,
     },
+    /// The change is cancelled, but its new voters were committed before, so it is complete. Only
+    /// steps of planned changes answer so, from catalog format 3 on.
+    Completed,
 }
 
 /// Answers the driver's request.
@@ -251,7 +254,7 @@ async fn advance(
             Some((next.group, leader))
         }
         MoveReply::NotLeader { leader } => leader.map(|node| (next.group, node)),
-        MoveReply::Added { .. } => Some((next.group, leader)),
+        MoveReply::Added { .. } | MoveReply::Completed => Some((next.group, leader)),
     }
 }
 

@@ -70,6 +70,9 @@ impl Shard {
         if state.check_write().is_err() {
             // A full queue has other work, which has the same effect.
             drop(self.inner.queue.try_send(ShardCommand::Tick));
+        } else {
+            // A removal may be cancelled, and ordered again.
+            self.inner.has_ended_writes.store(false, Ordering::Release);
         }
     }
 

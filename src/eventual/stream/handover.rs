@@ -14,17 +14,11 @@ use crate::stream::limits::{LAG_TICK, UNLINKED_ASK_EVERY};
 use tetrarch_model::eventual::Vector;
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::links::{holders, links};
-use tetrarch_placement::{Catalog, Mode, NamespaceEntry, NodeState};
-
-/// Returns whether a node leaves the cluster.
-fn leaves(catalog: &Catalog, node: NodeId) -> bool {
-    let state = catalog.nodes.get(&node).map(|entry| entry.state);
-    matches!(state, Some(NodeState::Leaving | NodeState::Replaced { .. }))
-}
+use tetrarch_placement::{Catalog, Mode, NamespaceEntry};
 
 /// Returns the nodes that a node's writes reach, directly or through others.
 fn reached_from(catalog: &Catalog, entry: &NamespaceEntry, from: NodeId) -> BTreeSet<NodeId> {
-    let links = links(&entry.topology, &holders(&catalog.nodes));
+    let links = links(&catalog.topology_of(entry), &holders(&catalog.nodes));
     let (mut reached, mut next) = (BTreeSet::from([from]), vec![from]);
     while let Some(node) = next.pop() {
         let targets = links.iter().filter(|link| link.from == node).map(|link| link.to);
@@ -52,21 +46,27 @@ impl Streams {
     /// For a node that does not leave, the result concerns the writes up to now. Before a node is
     /// removed, it must therefore know that it leaves: a result of an older catalog does not count.
     pub fn has_handed_over(&self) -> bool {
-        let Some(catalog) = self.catalog() else { return false };
+        self.catalog().is_some() && self.not_handed_over().is_empty()
+    }
+
+    /// Returns the namespaces that keep this node from leaving, each with the connected nodes that
+    /// lack its writes. See [`Streams::has_handed_over`].
+    pub fn not_handed_over(&self) -> Vec<(NamespaceId, BTreeSet<NodeId>)> {
+        let Some(catalog) = self.catalog() else { return Vec::new() };
         let staying = self.others().into_iter();
-        let staying = staying.filter(|node| !leaves(&catalog, *node));
+        let staying = staying.filter(|node| !catalog.is_leaving(*node));
         let staying: BTreeSet<NodeId> =
             staying.filter(|node| self.transport().is_connected(*node)).collect();
-        let (mut has_handed_over, mut unknown) = (true, BTreeMap::new());
+        let (mut open, mut unknown) = (Vec::new(), BTreeMap::new());
         for entry in catalog.entries().filter(|entry| entry.mode == Mode::Eventual) {
             let Some(sync) = self.namespace_sync(entry.id) else {
                 // Its writes of earlier runs are not known yet.
-                has_handed_over = false;
+                open.push((entry.id, staying.clone()));
                 continue;
             };
-            let is_leaving = leaves(&catalog, self.me());
+            let is_leaving = catalog.is_leaving(self.me());
             if is_leaving && !sync.shard.has_ended_writes() {
-                has_handed_over = false;
+                open.push((entry.id, staying.clone()));
                 continue;
             }
             let accepted = sync.to_hand_over(is_leaving);
@@ -78,17 +78,19 @@ impl Streams {
             let reached = reached_from(&catalog, entry, self.me());
             let mut together = Vector::default();
             staying.iter().for_each(|node| together.join(&sync.peer_vector(*node)));
-            has_handed_over &= lacking.is_disjoint(&reached) && together.includes(&accepted);
+            if !lacking.is_disjoint(&reached) || !together.includes(&accepted) {
+                open.push((entry.id, lacking.clone()));
+            }
             unknown.insert(entry.id, lacking);
         }
         *self.unknown.lock() = unknown;
-        has_handed_over
+        open
     }
 
     /// Asks the nodes that lack writes by their last reports what they have. Never returns.
     pub(super) async fn ask_for_handover(self: Arc<Self>) {
         loop {
-            let is_leaving = self.catalog().is_some_and(|catalog| leaves(&catalog, self.me()));
+            let is_leaving = self.catalog().is_some_and(|catalog| catalog.is_leaving(self.me()));
             tokio::time::sleep(if is_leaving { LAG_TICK } else { UNLINKED_ASK_EVERY }).await;
             let unknown = std::mem::take(&mut *self.unknown.lock());
             let mut by_node: BTreeMap<NodeId, Vec<NamespaceId>> = BTreeMap::new();

@@ -204,8 +204,8 @@ impl Streams {
         let catalog = self.catalog.borrow().clone();
         let Some(catalog) = catalog else { return };
         let nodes = holders(&catalog.nodes);
-        let topologies: BTreeMap<NamespaceId, &Topology> =
-            catalog.entries().map(|entry| (entry.id, &entry.topology)).collect();
+        let topologies: BTreeMap<NamespaceId, _> =
+            catalog.entries().map(|entry| (entry.id, catalog.topology_of(entry))).collect();
         let shards = self.shards.all();
         let here: BTreeSet<NamespaceId> = shards.iter().map(|shard| shard.namespace()).collect();
         running.retain(|namespace, _| here.contains(namespace));
@@ -219,6 +219,10 @@ impl Streams {
             });
             entry.linked = linked(topology, &nodes, self.me);
             entry.sync.retain_peers(&nodes);
+            if !catalog.is_leaving(self.me) {
+                // After a cancelled removal, the next one hands over what has arrived since.
+                *entry.sync.received_before_leaving.lock() = None;
+            }
             entry.reading.retain(|from, reading| plans.get(from) == Some(&reading.plan));
             for (from, plan) in plans {
                 entry.reading.entry(from).or_insert_with(|| self.read(&entry.sync, plan));

@@ -61,9 +61,4 @@ impl ClusterFacts {
     pub fn is_gone(&self, node: NodeId) -> bool {
         self.silent_ms(node) >= NODE_GONE_MS
     }
-
-    /// Returns whether a node has handed over its eventual writes, or can no longer do so.
-    pub fn has_handed_over(&self, node: NodeId) -> bool {
-        self.is_gone(node) || self.nodes.get(&node).is_some_and(|node| node.has_handed_over)
-    }
 }

@@ -9,7 +9,7 @@ use crate::ReplicaState;
 use crate::shard::types::WriteError;
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::{DataType, KeyChange};
-use tetrarch_placement::{LinkMode, NodeState, SiteLink, Topology};
+use tetrarch_placement::{LinkMode, NodeState, PlacementState, SiteLink, Topology};
 
 fn has_handed_over(world: &World, node: u64) -> bool {
     world.run(node).streams.has_handed_over()
@@ -200,6 +200,55 @@ fn leaving_replica_does_not_count_for_acks() {
         world.network.heal_all();
         until("it has arrived", || world.value(2, "k").is_some()).await;
         assert!(world.shard(1).wait_for_acks(wrote.dot, 2, deadline()).await);
+    });
+}
+
+#[test]
+fn node_accepts_writes_again_after_a_cancelled_removal() {
+    for_seeds(0..1, |seed| async move {
+        let world = World::new(seed, 4, DataType::Lww, Topology::Mesh).await;
+        world.mark(3, NodeState::Leaving);
+        until("it may leave", || has_handed_over(&world, 3)).await;
+        world.mark(3, NodeState::Active);
+        until("it stays", || world.run(3).streams.obstacle().is_none()).await;
+        world.put(3, "own", "v").await;
+        world.converge().await;
+        // The next removal must hand over what only this node has received since.
+        [(4, 1), (4, 2), (3, 1), (3, 2)].into_iter().for_each(|(a, b)| cut(&world, a, b));
+        world.put(4, "other", "v").await;
+        until("it has arrived", || world.value(3, "other").is_some()).await;
+        cut(&world, 3, 4);
+        world.mark(3, NodeState::Leaving);
+        world.mark(4, NodeState::Leaving);
+        world.pass(Duration::from_secs(5)).await;
+        assert_eq!(world.run(3).streams.not_handed_over().len(), 1);
+        world.network.heal_all();
+        until("they have it", || has_handed_over(&world, 3)).await;
+        assert_eq!(world.value(1, "other").as_deref(), Some("v"));
+    });
+}
+
+#[test]
+fn successor_receives_a_namespace_with_links() {
+    for_seeds(0..1, |seed| async move {
+        let link = |from, to| {
+            let (from, to) = (NodeId(from), NodeId(to));
+            SiteLink { from, to, mode: LinkMode::Push, bytes_per_s: None, hours: None }
+        };
+        let topology = Topology::Links(vec![link(1, 2), link(2, 1)]);
+        let mut world = World::new(seed, 2, DataType::Lww, topology).await;
+        world.change(|catalog| {
+            (catalog.placement, catalog.finalized_format) = (Some(PlacementState::default()), 3);
+        });
+        world.put(1, "old", "v").await;
+        world.join(3).await;
+        until("it has no link", || world.shard(3).replica_state() == ReplicaState::Unlinked).await;
+        world.mark(1, NodeState::Replaced { by: NodeId(3) });
+        until("it serves", || world.shard(3).replica_state() == ReplicaState::Complete).await;
+        assert_eq!(world.value(3, "old").as_deref(), Some("v"));
+        world.put(3, "new", "v").await;
+        until("its write has arrived", || world.value(2, "new").is_some()).await;
+        until("the old node may leave", || has_handed_over(&world, 1)).await;
     });
 }
 

@@ -1,0 +1,86 @@
+//! Says in words what a change waits for, and what an operator does about it.
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Display};
+
+use super::{Obstacle, Wait};
+use crate::limits::NODE_GONE_MS;
+use tetrarch_model::{GroupId, NodeId};
+
+/// Most items that a sentence names.
+const LISTED_MAX: usize = 8;
+
+/// Returns `node 1`, `nodes 1 and 3`, or the first items of a long list and the number of the others.
+pub fn listed(noun: &str, items: impl IntoIterator<Item = impl Display>) -> String {
+    let mut items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    if items.len() > LISTED_MAX + 1 {
+        let others = items.split_off(LISTED_MAX).len();
+        items.push(format!("{others} more"));
+    }
+    match items.split_last() {
+        Some((last, [])) => format!("{noun} {last}"),
+        Some((last, others)) => format!("{noun}s {} and {last}", others.join(", ")),
+        None => format!("no {noun}"),
+    }
+}
+
+impl Obstacle {
+    /// Returns a sentence about these groups, with the remedy.
+    pub(super) fn describe(&self, groups: &[GroupId]) -> String {
+        let (has, needs) = if groups.len() == 1 { ("has", "needs") } else { ("have", "need") };
+        let groups = listed("group", groups);
+        let silent = |nodes: &BTreeSet<NodeId>| match nodes.len() {
+            1 => format!("{} does not answer: start it", listed("node", nodes)),
+            _ => format!("{} do not answer: start them", listed("node", nodes)),
+        };
+        match self {
+            Self::NoMajority(nodes) => format!(
+                "{groups} {has} no majority, since {}, or see `tetrarch recover` if the disks are \
+                 lost",
+                silent(nodes)
+            ),
+            Self::Silent(nodes) => {
+                format!("{groups} {needs} a node for a copy, but {}, or add a node", silent(nodes))
+            }
+            Self::NoRoom(nodes) => format!(
+                "{groups} {needs} a node for a copy, but the disk of {} is too full or in trouble: \
+                 free space there, or add a node",
+                listed("node", nodes)
+            ),
+            Self::NoNode => format!(
+                "{groups} {needs} a node for a copy, but every node that stays has one: add a node"
+            ),
+        }
+    }
+}
+
+impl Display for Wait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Groups { groups, leaving, obstacle } if leaving.is_empty() => {
+                f.write_str(&obstacle.describe(groups))
+            }
+            Self::Groups { groups, leaving, obstacle } => {
+                write!(
+                    f,
+                    "{} cannot leave yet: {}",
+                    listed("node", leaving),
+                    obstacle.describe(groups)
+                )
+            }
+            Self::Handover(node) => {
+                write!(f, "node {node} leaves when it has handed over its eventual writes")
+            }
+            Self::DropOrder(node) => write!(
+                f,
+                "node {node} does not answer, and may have eventual writes that no other node has: \
+                 start it, or give them up with `tetrarch cluster remove {node} --drop-writes`"
+            ),
+            Self::Silence(node) => write!(
+                f,
+                "node {node} does not answer, and is removed after {} s of silence",
+                NODE_GONE_MS / 1000
+            ),
+        }
+    }
+}
