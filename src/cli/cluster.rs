@@ -1,5 +1,6 @@
 //! `tetrarch cluster`: the state of nodes and groups, and what operators do with them.
 
+mod departures;
 mod last_backup;
 mod problems;
 
@@ -15,8 +16,8 @@ use tetrarch_client::{Client, ClientError};
 use tetrarch_model::zone;
 use tetrarch_runtime::Env;
 use tetrarch_wire::{
-    ChangeReply, ClusterOverview, FinalizeRequest, GroupExplanation, MoveRequest, RemoveRequest,
-    ReplaceRequest, SettingsChange, SettingsView,
+    ChangeReply, ClusterOverview, FinalizeRequest, GroupExplanation, MoveRequest, SettingsChange,
+    SettingsView,
 };
 
 /// The width without a terminal.
@@ -35,7 +36,7 @@ pub(super) enum ClusterCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Moves all replicas of a node to another one that has joined.
+    /// Moves all replicas and links of a node to another one that has joined.
     Replace {
         #[command(flatten)]
         connection: ConnectionArgs,
@@ -45,6 +46,10 @@ pub(super) enum ClusterCommand {
         /// The node that takes its place; it must already run, started with `serve --join`.
         #[arg(long = "with", value_name = "NEW")]
         new: u64,
+        /// Removes the node also if it does not answer. This loses the writes of eventual namespaces
+        /// that no other node has.
+        #[arg(long)]
+        drop_writes: bool,
         /// Prints the response as one JSON line.
         #[arg(long)]
         json: bool,
@@ -54,6 +59,21 @@ pub(super) enum ClusterCommand {
         #[command(flatten)]
         connection: ConnectionArgs,
         /// The node to remove. It may be dead.
+        #[arg(value_name = "NODE")]
+        node: u64,
+        /// Removes the node also if it does not answer. This loses the writes of eventual namespaces
+        /// that no other node has.
+        #[arg(long)]
+        drop_writes: bool,
+        /// Prints the response as one JSON line.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Cancels the removal or replacement of a node: it stays, and gets its share again.
+    CancelRemoval {
+        #[command(flatten)]
+        connection: ConnectionArgs,
+        /// The node to keep.
         #[arg(value_name = "NODE")]
         node: u64,
         /// Prints the response as one JSON line.
@@ -161,24 +181,15 @@ pub(super) async fn run(command: ClusterCommand, env: &Env) -> Result<(), Comman
             let client = connection.client(env)?;
             if watch { watch_status(&client, json).await } else { status(&client, json).await }
         }
-        ClusterCommand::Replace { connection, old, new, json } => {
-            let reply = connection.client(env)?.replace(&ReplaceRequest { old, new }).await;
-            let reply = reply.map_err(|error| CommandError::write(&error))?;
-            if json {
-                print::json(&json!({"epoch": reply.epoch, "old": old, "new": new}));
-            } else {
-                print::line(format!(
-                    "node {new} replaces node {old} (epoch {}); `tetrarch cluster status \
-                     --watch` shows the progress",
-                    reply.epoch
-                ));
-            }
-            Ok(())
+        ClusterCommand::Replace { connection, old, new, drop_writes, json } => {
+            departures::replace(&connection.client(env)?, old, new, drop_writes, json).await
         }
-        ClusterCommand::Remove { connection, node, json } => {
-            let reply = connection.client(env)?.remove_node(&RemoveRequest { node }).await;
-            let text = format!("node {node} leaves: its replicas move to the other nodes");
-            accepted(reply, &text, json!({"node": node}), json)
+        ClusterCommand::Remove { connection, node, drop_writes, json } => {
+            departures::remove(&connection.client(env)?, node, drop_writes, json).await
+        }
+        ClusterCommand::CancelRemoval { connection, node, json } => {
+            let reply = connection.client(env)?.cancel_removal(node).await;
+            accepted(reply, &format!("node {node} stays"), json!({"node": node}), json)
         }
         ClusterCommand::Move { connection, group, from, to, json } => {
             let reply =

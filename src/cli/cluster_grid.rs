@@ -61,8 +61,10 @@ pub(super) fn draw(status: &ClusterStatus, scheme: &str, width: usize) -> String
     if let Some(upgrade) = &status.upgrade {
         line(&mut out, styled(AnsiColor::Yellow.on_default(), pending(upgrade)));
     }
-    if let Some(reason) = reason.filter(|_| needs_moves(view)) {
-        line(&mut out, styled(AnsiColor::Yellow.on_default(), format!("replicas wait: {reason}")));
+    // Without a driver, and in the first format, there is a reason also while nothing has to change.
+    let is_specific = status.placement.is_some() && status.upgrade.iter().all(|u| u.format > 1);
+    if let Some(reason) = reason.filter(|_| is_specific || needs_moves(view)) {
+        line(&mut out, styled(AnsiColor::Yellow.on_default(), format!("waiting: {reason}")));
     }
     for node in &view.nodes {
         line(&mut out, node_line(node, status, scheme));
@@ -142,7 +144,7 @@ fn moving(status: &ClusterStatus) -> String {
 
 /// Returns whether a node waits for replicas to come or to go.
 fn needs_moves(view: &ClusterView) -> bool {
-    view.nodes.iter().any(|node| node.state == "joining" || node.state == "leaving")
+    view.nodes.iter().any(|node| matches!(&*node.state, "joining" | "leaving" | "replaced"))
 }
 
 /// The groups without a majority, and the nodes that they need for one.
@@ -311,6 +313,14 @@ mod tests {
         shows(UpgradeView { seconds_left: Some(7_260), ..upgrade }, "by itself in 2 h 1 min");
         status.upgrade = None;
         assert!(!plain(&draw(&status, "http", 80)).contains("finalized"));
+    }
+
+    #[test]
+    fn waiting_change_is_shown_whatever_the_nodes_do() {
+        let waits_for = Some("group 1 has no majority".to_owned());
+        let placement = Some(tetrarch_wire::PlacementView { waits_for, ..Default::default() });
+        let text = plain(&draw(&ClusterStatus { placement, ..view(3) }, "http", 80));
+        assert!(text.contains("waiting: group 1 has no majority"), "{text}");
     }
 
     #[test]

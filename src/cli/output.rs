@@ -90,6 +90,7 @@ const PURPOSES: &[(&str, Purpose)] = &[
     ("cluster status", Purpose::Stream),
     ("cluster replace", Purpose::Change),
     ("cluster remove", Purpose::Change),
+    ("cluster cancel-removal", Purpose::Change),
     ("cluster move", Purpose::Change),
     ("cluster explain", Purpose::Read),
     ("cluster set", Purpose::Change),

@@ -20,10 +20,11 @@ use super::call::{Call, Idempotency, Repeat};
 use super::encoding::{encode, segment};
 use super::{Client, ClientError};
 use tetrarch_wire::{
-    CLUSTER_PATH, CUT_PATH, ChangeReply, ClusterOverview, ClusterStatus, ClusterView, CutView,
-    FINALIZE_PATH, FinalizeRequest, GROUPS_PATH, GroupExplanation, JoinRequest, LAB_PATH,
-    LIMITS_PATH, LabOrder, LimitsView, MOVE_PATH, MoveRequest, NODES_PATH, OVERVIEW_PATH,
-    REMOVE_PATH, REPLACE_PATH, ROUTE_PATH, RemoveRequest, ReplaceRequest, RouteView, SETTINGS_PATH,
+    CANCEL_REMOVAL_PATH, CLUSTER_PATH, CUT_PATH, CancelRemovalRequest, ChangeReply,
+    ClusterOverview, ClusterStatus, ClusterView, CutView, FINALIZE_PATH, FinalizeRequest,
+    GROUPS_PATH, GroupExplanation, JoinRequest, LAB_PATH, LIMITS_PATH, LabOrder, LimitsView,
+    MOVE_PATH, MoveRequest, NODES_PATH, OVERVIEW_PATH, REMOVE_PATH, REPLACE_PATH, ROUTE_PATH,
+    RemoveOrder, RemoveRequest, ReplaceOrder, ReplaceRequest, RouteView, SETTINGS_PATH,
     SettingsChange, SettingsView,
 };
 
@@ -142,6 +143,35 @@ impl Client {
     /// As [`Client::put`].
     pub async fn remove_node(&self, request: &RemoveRequest) -> Result<ChangeReply, ClientError> {
         self.change(REMOVE_PATH, request).await
+    }
+
+    /// Removes a node, or replaces it by `successor`, also if it does not answer. The writes of
+    /// eventual namespaces that no other node has are then lost.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::put`].
+    pub async fn drop_node(
+        &self,
+        node: u64,
+        successor: Option<u64>,
+    ) -> Result<ChangeReply, ClientError> {
+        let drop_writes = true;
+        match successor {
+            Some(new) => {
+                self.change(REPLACE_PATH, &ReplaceOrder { old: node, new, drop_writes }).await
+            }
+            None => self.change(REMOVE_PATH, &RemoveOrder { node, drop_writes }).await,
+        }
+    }
+
+    /// Keeps a node that is being removed or replaced.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::put`].
+    pub async fn cancel_removal(&self, node: u64) -> Result<ChangeReply, ClientError> {
+        self.change(CANCEL_REMOVAL_PATH, &CancelRemovalRequest { node }).await
     }
 
     /// Moves one replica of a group to another node.

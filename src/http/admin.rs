@@ -9,7 +9,7 @@ use tetrarch_model::{Incarnation, NodeId};
 use tetrarch_service::ErrorCode;
 use tetrarch_tls::CertificateOwner;
 use tetrarch_wire::{
-    ChangeReply, DigestView, GroupDigest, JoinRequest, KnownNode, ReplaceRequest, RouteReplica,
+    ChangeReply, DigestView, GroupDigest, JoinRequest, KnownNode, ReplaceOrder, RouteReplica,
     RouteView,
 };
 
@@ -120,16 +120,20 @@ pub(super) async fn join(
 
 /// Replaces a node: another node takes over its replicas.
 #[utoipa::path(post, path = "/v1/cluster/replace", operation_id = "replace_node", tag = "cluster",
-    request_body = ReplaceRequest,
+    request_body = ReplaceOrder,
     responses((status = 200, description = "Accepted; replicas will move", body = ChangeReply)))]
 pub(super) async fn replace(
     state: &ApiState,
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let ReplaceRequest { old, new } =
+    let ReplaceOrder { old, new, drop_writes } =
         read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
-    let epoch = state.service.replace(NodeId(old), NodeId(new), request_ctx.context()).await?;
+    let (old, new, context) = (NodeId(old), NodeId(new), request_ctx.context());
+    let epoch = match drop_writes {
+        true => state.service.drop_node(old, Some(new), context).await?,
+        false => state.service.replace(old, new, context).await?,
+    };
     Ok(changed(state, request_ctx, epoch))
 }
 

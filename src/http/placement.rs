@@ -9,8 +9,8 @@ use axum::response::Response;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_service::{ClusterSettings, SettingsChange as Change};
 use tetrarch_wire::{
-    ChangeReply, FinalizeRequest, GroupExplanation, MoveRequest, RemoveRequest, ReplicaReason,
-    SettingsChange, SettingsView,
+    CancelRemovalRequest, ChangeReply, FinalizeRequest, GroupExplanation, MoveRequest, RemoveOrder,
+    ReplicaReason, SettingsChange, SettingsView,
 };
 
 use super::admin::{answer, changed};
@@ -22,16 +22,35 @@ use crate::limits::ADMIN_BODY_BYTES_MAX;
 
 /// Removes a node: its replicas move to the other nodes.
 #[utoipa::path(post, path = "/v1/cluster/remove", operation_id = "remove_node", tag = "cluster",
-    request_body = RemoveRequest,
+    request_body = RemoveOrder,
     responses((status = 200, description = "Accepted; replicas will move", body = ChangeReply)))]
 pub(super) async fn remove(
     state: &ApiState,
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let RemoveRequest { node } =
+    let RemoveOrder { node, drop_writes } =
         read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
-    let epoch = state.service.remove_node(NodeId(node), request_ctx.context()).await?;
+    let (node, context) = (NodeId(node), request_ctx.context());
+    let epoch = match drop_writes {
+        true => state.service.drop_node(node, None, context).await?,
+        false => state.service.remove_node(node, context).await?,
+    };
+    Ok(changed(state, request_ctx, epoch))
+}
+
+/// Cancels the removal or replacement of a node: it stays, and gets its share of the replicas again.
+#[utoipa::path(post, path = "/v1/cluster/cancel-removal", operation_id = "cancel_removal",
+    tag = "cluster", request_body = CancelRemovalRequest,
+    responses((status = 200, description = "The node stays", body = ChangeReply)))]
+pub(super) async fn cancel_removal(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let CancelRemovalRequest { node } =
+        read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
+    let epoch = state.service.cancel_removal(NodeId(node), request_ctx.context()).await?;
     Ok(changed(state, request_ctx, epoch))
 }
 

@@ -70,7 +70,8 @@ pub(super) async fn readyz(
     let parameters = parts.uri.query().unwrap_or_default().split('&');
     let mode = parameters.filter_map(|pair| SERVES.value_in(pair)).next_back();
     let ready = match mode.map(|raw| SERVES.parse(raw)).transpose()? {
-        None | Some(Mode::Linearizable) => linearizable,
+        None => linearizable && eventual,
+        Some(Mode::Linearizable) => linearizable,
         Some(Mode::Eventual) => eventual,
     };
     let serves = Serves { linearizable, stale, eventual };

@@ -11,9 +11,10 @@ use axum::routing::MethodRouter;
 
 use tetrarch_service::ErrorCode;
 use tetrarch_wire::{
-    AUTH_PATH, CLUSTER_PATH, CUT_PATH, DIGEST_PATH, FINALIZE_PATH, LAST_BACKUP_PATH, LEASES_PATH,
-    LIMITS_PATH, MEMBERS_PATH, MOVE_PATH, NAMESPACES_PATH, NODES_PATH, OPENAPI_PATH, OVERVIEW_PATH,
-    REMOVE_PATH, REPLACE_PATH, RESTORES_PATH, ROUTE_PATH, SETTINGS_PATH,
+    AUTH_PATH, CANCEL_REMOVAL_PATH, CLUSTER_PATH, CUT_PATH, DIGEST_PATH, FINALIZE_PATH,
+    LAST_BACKUP_PATH, LEASES_PATH, LIMITS_PATH, MEMBERS_PATH, MOVE_PATH, NAMESPACES_PATH,
+    NODES_PATH, OPENAPI_PATH, OVERVIEW_PATH, REMOVE_PATH, REPLACE_PATH, RESTORES_PATH, ROUTE_PATH,
+    SETTINGS_PATH,
 };
 
 use tetrarch_placement::Right;
@@ -186,6 +187,7 @@ table! {
     NODES_PATH, Request: post admin::join => Need::Cluster;
     REPLACE_PATH, Request: post admin::replace => Need::Cluster;
     REMOVE_PATH, Request: post placement::remove => Need::Cluster;
+    CANCEL_REMOVAL_PATH, Request: post placement::cancel_removal => Need::Cluster;
     FINALIZE_PATH, Request: post placement::finalize => Need::Cluster;
     MOVE_PATH, Request: post placement::move_replica => Need::Cluster;
     SETTINGS_PATH, Request:

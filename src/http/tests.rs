@@ -16,6 +16,7 @@ mod access;
 mod access_changes;
 mod clients;
 mod cors;
+mod departures;
 mod keys;
 mod last_backup;
 mod memory;

@@ -19,6 +19,7 @@
 
 pub mod access;
 mod backup;
+mod changes;
 pub mod cluster;
 mod cursor;
 mod cut;
@@ -51,6 +52,7 @@ mod scan;
 mod session;
 mod upgrade;
 pub mod usage;
+mod waits;
 mod watch;
 
 #[cfg(any(test, feature = "testing"))]
@@ -104,6 +106,7 @@ pub use scan::{
 pub use session::{Session, SessionError, SessionOrigin};
 pub use upgrade::UpgradeInfo;
 pub use usage::Usage;
+pub use waits::ChangeWait;
 pub use watch::limits::WATCH_UNCONFIRMED_MAX;
 pub use watch::{
     EndReason, Kind, Kinds, Since, Watch, WatchEvent, WatchMemory, WatchRequest, WatchReservation,

@@ -91,6 +91,15 @@ pub const PROPOSAL_GRACE: Duration = Duration::from_millis(100);
 /// The timeout of a node's report for `/v1/cluster`.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long an order that changes the members waits for the nodes that it needs before it is refused.
+pub const ORDER_CHECK_MAX: Duration = Duration::from_secs(2);
+
+/// The pause between two checks of such an order.
+pub const ORDER_CHECK_PAUSE: Duration = Duration::from_millis(300);
+
+/// Most namespaces for which the status says why a leaving node has not handed them over.
+pub const WAIT_NAMESPACES_MAX: usize = 8;
+
 /// The age of the last quorum confirmation from which on a group counts as having no leader
 /// (`/readyz`).
 pub const READY_AGE_MAX: Duration = Duration::from_secs(10);

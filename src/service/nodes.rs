@@ -35,14 +35,16 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// `Refused` when the system group rejects the replacement.
+    /// `Refused` when the system group rejects the replacement, or it could not end.
     pub async fn replace(
         &self,
         old: NodeId,
         new: NodeId,
         context: Context,
     ) -> Result<u64, ServiceError> {
-        self.change(&CatalogCommand::Replace { old, new }, &context).await
+        let command = CatalogCommand::Replace { old, new };
+        self.check_can_end(&command, &context).await?;
+        self.change(&command, &context).await
     }
 
     /// Changes the catalog; the next request to this node then sees the change.

@@ -253,6 +253,7 @@ impl Service {
                 keys,
                 bytes,
                 quota: entry.quota,
+                links: crate::health::listed_links(catalog, entry),
                 restored_from: catalog.restore_of(name).map(|one| one.target.source.backup.clone()),
             }
         });

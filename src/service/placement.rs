@@ -10,7 +10,8 @@ use tetrarch_consensus::PlacementReport;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::limits::CHANGES_MAX;
 use tetrarch_placement::planner::estimate::{WorkLeft, work_left};
-use tetrarch_placement::planner::explain::{Explanation, describe_change, explain};
+use tetrarch_placement::planner::explain::{Explanation, describe_change, explain_with_leader};
+use tetrarch_placement::waits::waits;
 use tetrarch_placement::{
     Catalog, CatalogCommand, PlacementCommand, PlacementSettings, RejectionCode, ReplicaChange,
 };
@@ -18,6 +19,7 @@ use tetrarch_placement::{
 use super::error::{ErrorKind, ServiceError};
 use super::request::Context;
 use super::upgrade::UpgradeInfo;
+use super::waits::ChangeWait;
 use super::{Service, no_catalog};
 
 /// The moves of replicas, as the driver sees them.
@@ -27,10 +29,12 @@ pub struct PlacementInfo {
     pub changes: Vec<(GroupId, ReplicaChange, String)>,
     /// What is left to move until the cluster is at rest.
     pub left: WorkLeft,
-    /// About how long this takes; `None` if no replica was moved lately.
+    /// About how long this takes; `None` if no replica was moved lately, or a change waits.
     pub time_left: Option<Duration>,
-    /// Why replicas cannot move.
+    /// Why replicas cannot move, or a node cannot leave.
     pub waits_for: Option<String>,
+    /// What the unfinished changes wait for, apart from an upgrade.
+    pub waits: Vec<ChangeWait>,
     /// How long it took to compute what is left: in a large cluster this takes many plans.
     pub planning: Duration,
 }
@@ -64,7 +68,8 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// `Refused` when too few nodes would be left, or the upgrade from release 0.1.0 is not finalized.
+    /// `Refused` when too few answering nodes would be left, or the upgrade from release 0.1.0 is not
+    /// finalized.
     pub async fn remove_node(&self, node: NodeId, context: Context) -> Result<u64, ServiceError> {
         self.change_placement(PlacementCommand::RemoveNode { node }, &context).await
     }
@@ -105,12 +110,17 @@ impl Service {
         self.change_placement(command, &context).await
     }
 
-    async fn change_placement(
+    pub(super) async fn change_placement(
         &self,
         command: PlacementCommand,
         context: &Context,
     ) -> Result<u64, ServiceError> {
-        self.change_if_finalized(&CatalogCommand::Placement(command), context).await
+        let is_checked = !matches!(command, PlacementCommand::Configure { replicas: None, .. });
+        let command = CatalogCommand::Placement(command);
+        if is_checked {
+            self.check_can_end(&command, context).await?;
+        }
+        self.change_if_finalized(&command, context).await
     }
 
     /// Returns the settings that decide about replicas and leaders, with every change that was
@@ -135,17 +145,18 @@ impl Service {
         group: GroupId,
     ) -> Result<(Explanation, Option<NodeId>), ServiceError> {
         let catalog = self.catalog().ok_or_else(no_catalog)?;
+        let view = self.nodes_and_groups().await;
+        let leader = view.groups.iter().find(|info| info.id == group).and_then(|info| info.leader);
         let report = self.coordinator.groups.placement().await;
         let facts = report.unwrap_or_default().facts;
         let tasks = &self.coordinator.env.tasks;
-        let explained = tasks.blocking(move || explain(&catalog, &facts, group)).await;
+        let explained =
+            tasks.blocking(move || explain_with_leader(&catalog, &facts, group, leader)).await;
         let Some(explained) = explained else {
             let reason =
                 format!("there is no group {group}; the cluster's status lists all groups");
             return Err(ErrorKind::Refused { code: RejectionCode::UnknownGroup, reason }.into());
         };
-        let view = self.nodes_and_groups().await;
-        let leader = view.groups.iter().find(|info| info.id == group).and_then(|info| info.leader);
         Ok((explained, leader))
     }
 
@@ -183,21 +194,29 @@ async fn moves(
     let clock = Arc::clone(&service.coordinator.env.clock);
     let plan = move || {
         let began = clock.now();
-        (work_left(&planned_from, &facts), clock.now().since(began))
+        let (left, causes) = (work_left(&planned_from, &facts), waits(&planned_from, &facts));
+        (left, causes, clock.now().since(began))
     };
-    let (left, planning) = tasks.blocking(plan).await;
+    let (left, causes, planning) = tasks.blocking(plan).await;
+    let waits = service.describe_waits(&catalog, causes).await;
+    let texts: Vec<&str> = waits.iter().map(|wait| wait.text.as_str()).collect();
+    let waits_for = waits_for.or_else(|| (!texts.is_empty()).then(|| texts.join("; ")));
     let planned = catalog.placement.iter().flat_map(|placement| &placement.changes);
     let changes = planned.map(|(group, change)| {
         let step = report.steps.get(group).map_or("it begins", String::as_str);
+        let step = waits.iter().find(|wait| wait.holds_up(*group)).map_or(step, |wait| &wait.text);
         (*group, *change, format!("{}: {step}", describe_change(*change)))
     });
     let rounds = left.changes.div_ceil(CHANGES_MAX as u64);
     let time = Duration::from_millis(report.change_ms.saturating_mul(rounds));
+    let changes = changes.collect();
     PlacementInfo {
-        changes: changes.collect(),
+        changes,
         left,
-        time_left: (left.changes > 0 && report.change_ms > 0).then_some(time),
+        time_left: (left.changes > 0 && report.change_ms > 0 && waits_for.is_none())
+            .then_some(time),
         waits_for,
+        waits,
         planning,
     }
 }

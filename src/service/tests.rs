@@ -10,6 +10,7 @@ use tetrarch_consensus::ProposeError;
 use tetrarch_model::{Incarnation, KeyExpiry, KeyReply, Slot, WriteOp};
 use tetrarch_placement::RejectionCode;
 
+mod changes;
 mod failover;
 mod idempotency;
 mod lease_access;

@@ -15,6 +15,7 @@ mod auth;
 mod backups;
 mod batch;
 mod cluster;
+mod departures;
 mod eventual;
 mod keys;
 mod leases;
@@ -44,6 +45,7 @@ pub use cluster::{
     ChangeReply, ClusterView, CutView, DigestView, GroupDigest, GroupIndex, GroupView, JoinRequest,
     KnownNode, LabOrder, NodeView, ReplaceRequest, ReplicaView, RouteReplica, RouteView,
 };
+pub use departures::{CANCEL_REMOVAL_PATH, CancelRemovalRequest, RemoveOrder, ReplaceOrder};
 pub use eventual::{
     Conflict, ConflictBookmark, ConflictPage, Convergence, ConvergenceLag, ConvergenceMember,
     Duplicate, DuplicatePage, EventualRow, ImportView, KV_CONTEXT, KV_PARTIAL, KV_RECEIPT,

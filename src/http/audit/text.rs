@@ -19,6 +19,7 @@ pub(super) const BODY_FIELDS: &[&str] = &[
     "address",
     "cluster",
     "copy_bytes_per_s",
+    "drop_writes",
     "every_s",
     "from",
     "group",

@@ -163,9 +163,8 @@ fn of_cluster(operation: &str) -> Option<Vec<&'static [Code]>> {
     let errors: &[&'static [Code]] = match operation {
         "get_cluster" | "get_members" | "get_overview" => &[EVERY],
         "get_digest" => &[EVERY, &[Code::Internal]],
-        "add_node" | "replace_node" | "remove_node" | "move_replica" | "change_settings" => {
-            &[EVERY, GROUP, BODY, CATALOG, &[Code::RefusedNotFound]]
-        }
+        "add_node" | "replace_node" | "remove_node" | "cancel_removal" | "move_replica"
+        | "change_settings" => &[EVERY, GROUP, BODY, CATALOG, &[Code::RefusedNotFound]],
         "finalize_upgrade" | "record_backup" => &[EVERY, GROUP, BODY, CATALOG],
         "get_settings" | "get_auth" => &[EVERY, GROUP],
         "get_auth_self" => &[EVERY],

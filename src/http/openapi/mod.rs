@@ -90,6 +90,7 @@ use crate::parameters::query::{NAME64, TARGET_KEY64};
         super::admin::join,
         super::admin::replace,
         super::placement::remove,
+        super::placement::cancel_removal,
         super::placement::finalize,
         super::placement::move_replica,
         super::placement::settings,

@@ -127,8 +127,8 @@ pub(crate) const NODE: QueryParameter<u64> = number("node")
     .describe("The node to read from; the node that gets the request relays its response.");
 pub(crate) const SERVES: QueryParameter<Mode> = custom("serves", parse_serves)
     .describe(
-        "What the node must be able to serve: `linearizable` (everything, the default) or \
-     `eventual`.",
+        "What the node must be able to serve: `linearizable` or `eventual` namespaces. Both if \
+     omitted.",
     )
     .pattern("^(linearizable|eventual)$");
 

@@ -123,6 +123,7 @@ const DECISIONS: [(Who, &[&str]); 7] = [
             "add_node",
             "replace_node",
             "remove_node",
+            "cancel_removal",
             "finalize_upgrade",
             "move_replica",
             "change_settings",

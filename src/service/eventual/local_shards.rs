@@ -4,6 +4,7 @@
 //! [`eventual`](tetrarch_eventual). Promises: only [`LocalShards::convergence`] waits for other
 //! nodes, which is its purpose.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -36,6 +37,10 @@ pub trait LocalShards: Send + Sync {
 
     /// Returns the state of each namespace on this node.
     fn health(&self) -> Vec<EventualHealth>;
+
+    /// Returns the namespaces that keep this node from leaving, each with the nodes that lack its
+    /// writes.
+    fn not_handed_over(&self) -> Vec<(NamespaceId, BTreeSet<NodeId>)>;
 
     /// Requests a synchronization pass over the link from a node, if the link runs on request.
     /// Returns the mode of the link; `None` when there is none.
@@ -85,6 +90,10 @@ impl LocalShards for (Arc<Shards>, Arc<Streams>) {
         self.0.all().into_iter().map(state).collect()
     }
 
+    fn not_handed_over(&self) -> Vec<(NamespaceId, BTreeSet<NodeId>)> {
+        self.1.not_handed_over()
+    }
+
     fn ask_pass(&self, namespace: NamespaceId, from: NodeId) -> Option<LinkMode> {
         self.1.ask_pass(namespace, from)
     }
@@ -130,6 +139,10 @@ impl LocalShards for NoLocalShards {
     }
 
     fn health(&self) -> Vec<EventualHealth> {
+        Vec::new()
+    }
+
+    fn not_handed_over(&self) -> Vec<(NamespaceId, BTreeSet<NodeId>)> {
         Vec::new()
     }
 

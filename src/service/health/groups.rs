@@ -298,7 +298,8 @@ fn lagging(facts: &Facts) -> Vec<Problem> {
 fn copying(facts: &Facts) -> Option<Problem> {
     let placement = facts.view.placement.as_ref()?;
     let changes = usize::try_from(placement.left.changes).unwrap_or(usize::MAX);
-    if changes == 0 {
+    // Changes that wait are problems of their own.
+    if changes == 0 || !placement.waits.is_empty() {
         return None;
     }
     let to: BTreeSet<NodeId> =

@@ -9,6 +9,7 @@
 //! exists.
 
 mod backup_record;
+mod changes;
 mod groups;
 mod last_backup;
 mod machines;
@@ -29,7 +30,7 @@ use crate::cluster::NodeInfo;
 pub use backup_record::BackupTimes;
 pub use machines::BACKUP_LATE;
 pub(crate) use machines::schedule;
-pub(crate) use namespaces::eventual;
+pub(crate) use namespaces::{eventual, listed_links};
 pub use report::{BackupReport, DescribeMachine, EventualHealth, HealthReport, MachineReport};
 
 /// How urgent a problem is.
@@ -111,6 +112,8 @@ pub struct NamespaceFacts {
     pub quota: Option<u64>,
     /// The id of the backup from which it is being restored.
     pub restored_from: Option<String>,
+    /// The senders and receivers of its links, if its topology is a list of links.
+    pub links: Option<Vec<(NodeId, NodeId)>>,
 }
 
 /// Everything from which problems follow.
@@ -182,6 +185,7 @@ pub fn problems(facts: &Facts) -> Vec<Problem> {
     let groups = groups::Assessment::of(facts);
     let mut found = groups::problems(facts, &groups);
     found.extend(nodes::problems(facts, &groups));
+    found.extend(changes::problems(facts));
     found.extend(machines::problems(facts));
     found.extend(namespaces::problems(facts));
     // Stable: problems of equal severity stay in the order in which they are found.

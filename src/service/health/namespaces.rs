@@ -1,6 +1,8 @@
-//! Problems of namespaces: quotas, unfinished restores, and eventual ones whose copies differ.
+//! Problems of namespaces: quotas, unfinished restores, and eventual ones whose copies differ or
+//! are too few.
 
 use tetrarch_model::NodeId;
+use tetrarch_placement::{Catalog, NamespaceEntry, Topology};
 
 use super::report::ms;
 use super::text::{nodes, size};
@@ -13,6 +15,7 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
         [
             restoring(namespace),
             quota(namespace),
+            one_copy(facts, namespace),
             diverged(namespace, &states),
             lagging(facts, namespace, &states),
         ]
@@ -27,6 +30,15 @@ pub(crate) fn eventual(facts: &Facts, namespace: &NamespaceFacts) -> Vec<(NodeId
         Some((*node, *state))
     };
     facts.reports.iter().filter_map(on).collect()
+}
+
+/// Returns the senders and receivers of a namespace's links, if its topology is a list of links.
+pub(crate) fn listed_links(
+    catalog: &Catalog,
+    entry: &NamespaceEntry,
+) -> Option<Vec<(NodeId, NodeId)>> {
+    let Topology::Links(links) = &*catalog.topology_of(entry) else { return None };
+    Some(links.iter().map(|link| (link.from, link.to)).collect())
 }
 
 fn subject(namespace: &NamespaceFacts) -> Subject {
@@ -76,6 +88,28 @@ fn quota(namespace: &NamespaceFacts) -> Option<Problem> {
         ),
         remedy: "Delete keys, or raise the quota.".to_owned(),
         command: Some(format!("tetrarch ns set {name} --quota {}", quota.saturating_mul(2))),
+    })
+}
+
+/// Returns the problem that several nodes run, but no link of a namespace connects two of them.
+fn one_copy(facts: &Facts, namespace: &NamespaceFacts) -> Option<Problem> {
+    let links = namespace.links.as_ref()?;
+    let running = facts.present_nodes().filter(|node| facts.runs(node.id)).count();
+    if running < 2 || links.iter().any(|(from, to)| facts.runs(*from) && facts.runs(*to)) {
+        return None;
+    }
+    let name = &namespace.name;
+    Some(Problem {
+        code: "namespace_one_copy",
+        severity: Severity::Warning,
+        subject: subject(namespace),
+        title: format!("Namespace {name} is down to one copy"),
+        since_ms: None,
+        effect: "None of its links connects two nodes that run. A write stays on the node that \
+                 accepts it, and is lost with that disk."
+            .to_owned(),
+        remedy: "Start the nodes that its links name, or give it links to other nodes.".to_owned(),
+        command: Some(format!("tetrarch ns set {name} --topology mesh")),
     })
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tetrarch_model::NodeId;
 use tetrarch_placement::NodeState;
+use tetrarch_placement::waits::Wait;
 
 use super::groups::{Assessment, Availability};
 use super::text::{count, names, nodes, unserved_keys};
@@ -85,7 +86,17 @@ fn unreachable(facts: &Facts, groups: &Assessment<'_>, node: &NodeInfo) -> Probl
 fn remedy(facts: &Facts, node: &NodeInfo, is_critical: bool) -> (String, Option<String>) {
     let (id, address) = (node.id, &node.address);
     let progress = || Some("tetrarch cluster status --watch".to_owned());
+    let mut waits = facts.view.placement.iter().flat_map(|placement| &placement.waits);
+    let is_held_up = waits.any(|wait| match &wait.cause {
+        Wait::Groups { leaving, .. } => leaving.contains(&id),
+        Wait::DropOrder(node) => *node == id,
+        Wait::Handover(_) | Wait::Silence(_) => false,
+    });
     match node.state {
+        NodeState::Replaced { .. } | NodeState::Leaving if is_held_up => {
+            let text = format!("Start the node at {address} again if you can: its removal waits.");
+            return (text, progress());
+        }
         NodeState::Replaced { by } => {
             return (format!("Nothing: node {by} takes over its replicas."), progress());
         }
@@ -100,17 +111,22 @@ fn remedy(facts: &Facts, node: &NodeInfo, is_critical: bool) -> (String, Option<
         // Without a majority, no replica can move.
         return (start, None);
     }
+    // The writes that only this node has are lost with its disk.
+    let order = if facts.has_eventual() { " --drop-writes" } else { "" };
     let is_able = |other: &&NodeInfo| {
         let is_other = other.id != id && other.state == NodeState::Active;
         is_other && !other.is_reader && other.answered.is_some()
     };
     if facts.present_nodes().filter(is_able).count() as u64 >= facts.replicas {
         let text = "If its disk is lost, remove the node: the others take over its replicas.";
-        return (format!("{start} {text}"), Some(format!("tetrarch cluster remove {id}")));
+        return (format!("{start} {text}"), Some(format!("tetrarch cluster remove {id}{order}")));
     }
     let text = "If its disk is lost, start a new node with `tetrarch serve --join`, and let it take \
                 over the replicas.";
-    (format!("{start} {text}"), Some(format!("tetrarch cluster replace {id} --with NEW_NODE")))
+    (
+        format!("{start} {text}"),
+        Some(format!("tetrarch cluster replace {id} --with NEW_NODE{order}")),
+    )
 }
 
 /// Returns pairs of nodes that both run, but do not reach each other.

@@ -3,6 +3,8 @@
 //! Promises: it has a bounded size. Times are ages, so that the clocks of two nodes may differ.
 //! Relies on the layers above for what only they know of the machine ([`MachineReport`]).
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +13,9 @@ use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_runtime::Moment;
 
 use crate::Coordinator;
-use crate::limits::{HEALTH_CONFIRMED_RECENTLY, HEALTH_EVENTUAL_MAX, HEALTH_NAMESPACES_MAX};
+use crate::limits::{
+    HEALTH_CONFIRMED_RECENTLY, HEALTH_EVENTUAL_MAX, HEALTH_NAMESPACES_MAX, WAIT_NAMESPACES_MAX,
+};
 use crate::request_counts::NamespaceRequests;
 
 const WHAT: &str = "health report";
@@ -39,6 +43,10 @@ pub struct HealthReport {
     /// neither sends nor reads.
     #[serde(skip)]
     pub has_token_file: bool,
+    /// If it leaves: the first eventual namespaces that it has not handed over, each with the nodes
+    /// that lack its writes. The list follows that byte.
+    #[serde(skip)]
+    pub not_handed_over: Vec<(NamespaceId, BTreeSet<NodeId>)>,
 }
 
 /// What only the layers above the service know of a node.
@@ -100,13 +108,18 @@ pub type DescribeMachine = Box<dyn Fn() -> MachineReport + Send + Sync>;
 
 impl HealthReport {
     pub(crate) fn encode(&self) -> Bytes {
-        codec::seal(self, &[&[u8::from(self.has_token_file)]])
+        let not_handed_over = codec::seal(&self.not_handed_over, &[]);
+        codec::seal(self, &[&[u8::from(self.has_token_file)], &not_handed_over])
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         // A later release may append fields.
         let (report, later_fields) = codec::open(WHAT, bytes)?;
-        Ok(Self { has_token_file: later_fields.first() == Some(&1), ..report })
+        let not_handed_over = match later_fields.len() {
+            0 | 1 => Vec::new(),
+            _ => codec::open(WHAT, &later_fields.slice(1..))?.0,
+        };
+        Ok(Self { has_token_file: later_fields.first() == Some(&1), not_handed_over, ..report })
     }
 }
 
@@ -129,6 +142,10 @@ impl Coordinator {
         let mut eventual = self.shards.health();
         eventual.sort_unstable_by_key(|one| std::cmp::Reverse((one.is_diverged, one.lag_ops)));
         eventual.truncate(HEALTH_EVENTUAL_MAX);
+        let is_leaving = routes.catalog.is_leaving(self.node);
+        let mut not_handed_over =
+            if is_leaving { self.shards.not_handed_over() } else { Vec::new() };
+        not_handed_over.truncate(WAIT_NAMESPACES_MAX);
         HealthReport {
             wall_ms: self.env.clock.wall_ms(),
             machine: (self.machine)(),
@@ -138,6 +155,7 @@ impl Coordinator {
             other_requests,
             eventual,
             has_token_file: self.access_changes.has_token_file(),
+            not_handed_over,
         }
     }
 }

@@ -10,6 +10,8 @@ use crate::limits::{HEALTH_ELECTION_MAX, HEALTH_LAG_ENTRIES};
 use crate::testing::status;
 use crate::{PlacementInfo, UpgradeInfo};
 
+mod changes;
+
 const NOW: u64 = 1_700_000_000_000;
 const DAY: u64 = 86_400_000;
 
@@ -89,6 +91,7 @@ fn healthy() -> Facts {
         clock_leads: (1..=3).map(|id| (NodeId(id), 0)).collect(),
         namespaces: vec![NamespaceFacts {
             restored_from: None,
+            links: None,
             id: NamespaceId(1),
             name: "orders".to_owned(),
             mode: Mode::Linearizable,

@@ -1,0 +1,49 @@
+//! `tetrarch cluster remove` and `replace`.
+
+use serde_json::json;
+
+use super::accepted;
+use crate::{CommandError, print};
+use tetrarch_client::Client;
+use tetrarch_wire::{RemoveRequest, ReplaceRequest};
+
+pub(super) async fn remove(
+    client: &Client,
+    node: u64,
+    drop_writes: bool,
+    json: bool,
+) -> Result<(), CommandError> {
+    let reply = match drop_writes {
+        true => client.drop_node(node, None).await,
+        false => client.remove_node(&RemoveRequest { node }).await,
+    };
+    let text = format!("node {node} leaves: its replicas move to the other nodes");
+    accepted(reply, &text, json!({"node": node}), json)?;
+    note_waits(client).await;
+    Ok(())
+}
+
+pub(super) async fn replace(
+    client: &Client,
+    old: u64,
+    new: u64,
+    drop_writes: bool,
+    json: bool,
+) -> Result<(), CommandError> {
+    let reply = match drop_writes {
+        true => client.drop_node(old, Some(new)).await,
+        false => client.replace(&ReplaceRequest { old, new }).await,
+    };
+    let text = format!("node {new} replaces node {old}");
+    accepted(reply, &text, json!({"old": old, "new": new}), json)?;
+    note_waits(client).await;
+    Ok(())
+}
+
+/// Tells the operator what changes wait for. The order is accepted also if the status fails.
+async fn note_waits(client: &Client) {
+    let placement = client.cluster_status().await.ok().and_then(|status| status.placement);
+    if let Some(reason) = placement.and_then(|placement| placement.waits_for) {
+        print::note(format!("waiting: {reason}"));
+    }
+}

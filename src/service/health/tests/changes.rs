@@ -1,0 +1,37 @@
+//! Tests of the problems of changes that wait, and of namespaces that changes have thinned out.
+
+use tetrarch_placement::waits::Wait;
+
+use super::*;
+use crate::ChangeWait;
+
+#[test]
+fn waiting_removal_is_a_problem_without_an_estimate() {
+    let mut facts = healthy();
+    facts.namespaces[0].mode = Mode::Eventual;
+    kill(&mut facts, 3, 60_000);
+    let command = only(&facts).command.unwrap();
+    assert_eq!(command, "tetrarch cluster replace 3 --with NEW_NODE --drop-writes");
+
+    facts.view.nodes[2].state = NodeState::Leaving;
+    let (placement, cause) = (facts.view.placement.as_mut().unwrap(), Wait::DropOrder(NodeId(3)));
+    placement.left.changes = 2;
+    placement.waits = vec![ChangeWait { text: cause.to_string(), cause }];
+    let found = problems(&facts);
+    let waiting = found.iter().find(|problem| problem.code == "change_waits").unwrap();
+    assert_eq!(waiting.title, "The removal of node 3 waits");
+    assert!(waiting.remedy.contains("tetrarch cluster remove 3 --drop-writes"), "{waiting:?}");
+    assert!(found.iter().all(|problem| !problem.remedy.starts_with("Nothing")), "{found:?}");
+}
+
+#[test]
+fn namespace_without_a_working_link_has_one_copy() {
+    let mut facts = healthy();
+    facts.namespaces[0].links = Some(vec![(NodeId(1), NodeId(3))]);
+    assert!(codes(&facts).is_empty());
+    kill(&mut facts, 3, 60_000);
+    assert!(codes(&facts).contains(&"namespace_one_copy"));
+    let mut facts = healthy();
+    facts.namespaces[0].links = Some(Vec::new());
+    assert_eq!(only(&facts).title, "Namespace orders is down to one copy");
+}

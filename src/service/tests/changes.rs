@@ -1,0 +1,54 @@
+//! Tests of an operator's orders that change the members.
+
+use super::*;
+use tetrarch_model::{Incarnation, NodeId};
+use tetrarch_placement::NodeState;
+
+/// Returns the service of node 1 in a cluster of four nodes, of which node 4 is dead.
+async fn with_dead_node(world: &Arc<World>) -> Service {
+    let service = world.service(1, true);
+    let context = within(&service, 5_000);
+    service.add_node(NodeId(4), "127.0.0.1:7104".into(), Incarnation(4), context).await.unwrap();
+    world.set_link(4, LinkState::Closed);
+    service
+}
+
+fn state(service: &Service, node: u64) -> NodeState {
+    service.catalog().unwrap().nodes[&NodeId(node)].state
+}
+
+#[tokio::test(start_paused = true)]
+async fn orders_that_need_a_dead_node_are_refused() {
+    let world = World::new();
+    let service = with_dead_node(&world).await;
+    let (context, epoch) = (|| within(&service, 5_000), service.catalog().unwrap().epoch);
+    let (live, dead) = (NodeId(3), NodeId(4));
+    let four = SettingsChange { replicas: Some(4), ..Default::default() };
+    for result in [
+        service.remove_node(live, context()).await,
+        service.drop_node(live, None, context()).await,
+        service.replace(live, dead, context()).await,
+        service.move_replica(GroupId(1), live, dead, context()).await,
+        service.change_settings(four, context()).await,
+    ] {
+        let error = result.unwrap_err();
+        assert_eq!((error.code(), error.outcome()), ("refused", Outcome::NotApplied));
+        assert!(error.to_string().contains("node 4"), "{error}");
+    }
+    assert_eq!(service.catalog().unwrap().epoch, epoch);
+    service.remove_node(dead, context()).await.unwrap();
+    service.cancel_removal(dead, context()).await.unwrap();
+    assert_eq!(state(&service, 4), NodeState::Joining);
+}
+
+#[tokio::test(start_paused = true)]
+async fn older_catalog_drops_an_emptied_node_but_cancels_nothing() {
+    let world = World::new();
+    let (service, dead) = (with_dead_node(&world).await, NodeId(4));
+    world.edit_catalog(|catalog| catalog.finalized_format = 2);
+    service.remove_node(dead, within(&service, 5_000)).await.unwrap();
+    let error = service.cancel_removal(dead, within(&service, 5_000)).await.unwrap_err();
+    assert!(error.to_string().contains("tetrarch cluster finalize"), "{error}");
+    service.drop_node(dead, None, within(&service, 5_000)).await.unwrap();
+    assert_eq!(state(&service, 4), NodeState::Removed);
+}

@@ -1,0 +1,46 @@
+//! Bodies of the orders with which a node leaves the cluster, or stays.
+//!
+//! Why it exists: [`RemoveRequest`](crate::RemoveRequest) and [`ReplaceRequest`](crate::ReplaceRequest)
+//! keep their fields, since programs construct them. The types here have all members of the same
+//! bodies.
+
+use serde::{Deserialize, Serialize};
+
+/// Path for cancelling the removal or replacement of a node ([`CancelRemovalRequest`]).
+pub const CANCEL_REMOVAL_PATH: &str = "/v1/cluster/cancel-removal";
+
+/// A request to remove a node from the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = RemoveRequest))]
+pub struct RemoveOrder {
+    /// The node.
+    pub node: u64,
+    /// Whether the node is removed also if it does not answer, which loses the writes of eventual
+    /// namespaces that no other node has. This may be ordered later, also for a node that is being
+    /// replaced.
+    #[serde(default)]
+    pub drop_writes: bool,
+}
+
+/// A request to replace a node: another node takes over its replicas and its links.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = ReplaceRequest))]
+pub struct ReplaceOrder {
+    /// The node to replace.
+    pub old: u64,
+    /// The node that takes over; it must have joined before.
+    pub new: u64,
+    /// Whether the old node is removed also if it does not answer, which loses the writes of eventual
+    /// namespaces that no other node has.
+    #[serde(default)]
+    pub drop_writes: bool,
+}
+
+/// A request to keep a node that is being removed or replaced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct CancelRemovalRequest {
+    /// The node.
+    pub node: u64,
+}
