@@ -171,10 +171,19 @@ impl Cluster {
         let is_now = |view: &super::View, states: &[&str]| {
             view.nodes.iter().any(|known| known.id == old && states.contains(&&*known.state))
         };
-        let body = json!({ "old": old, "new": new });
+        // Only a node whose disk is gone cannot hand over its writes of eventual namespaces.
+        let mut is_lost = true;
+        for (_, other) in self.test_nodes() {
+            is_lost &= other.lock().await.server != old;
+        }
+        let body = json!({ "old": old, "new": new, "drop_writes": is_lost });
         loop {
             match self.status_client.change(&url, "replace", &body).await {
                 Ok(()) => break,
+                // A node that the replacement needs is still starting.
+                Err(ChangeError::Refused(why)) if why.contains("not answer") => {
+                    sleep(POLL_INTERVAL).await;
+                }
                 Err(ChangeError::Refused(why)) => {
                     // An earlier request, whose response was lost or not awaited, has done it.
                     if self
@@ -196,6 +205,8 @@ impl Cluster {
         // eventual namespaces.
         self.until(&url, |view| view.moves_left == 0 && is_now(view, &["replaced", "removed"]))
             .await;
+        // Until an upgrade is finalized, the order to drop them counts only for a node that is empty.
+        drop(self.status_client.change(&url, "replace", &body).await);
         while self.status_client.ready(&url).await.is_err() {
             sleep(POLL_INTERVAL).await;
         }
