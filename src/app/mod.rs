@@ -222,7 +222,9 @@ async fn transfer_all_leaders(node: &Node) {
     let given = futures_util::future::join_all(led.map(|group| async move {
         group.transfer_leader_to_any(|voter| groups.may_lead(voter)).await;
     }));
-    if tokio::time::timeout(STOP_LEADER_TRANSFER_MAX, given).await.is_err() {
+    // A transfer takes up to two round trips for each of its three steps.
+    let limit = groups.time_limit(STOP_LEADER_TRANSFER_MAX, 6);
+    if tokio::time::timeout(limit, given).await.is_err() {
         tracing::warn!("the node stopped before it had transferred all leaderships");
     }
 }
