@@ -59,11 +59,6 @@ impl ClientIdentity {
         Some(Self { owner, end: tls.end_of(chain, &**clock), clock: Arc::clone(clock) })
     }
 
-    /// Returns whether the certificate is that of a node.
-    pub(crate) const fn is_node(&self) -> bool {
-        matches!(self.owner, Some(CertificateOwner::Nodes(_)))
-    }
-
     /// Adds the certificate to the extensions of a request: its [`CertificateEnd`], and the name of a user
     /// as [`ClientCertificate`], nodes as [`CertificateOwner`], or else [`UnfitCertificate`].
     pub(crate) fn insert(&self, extensions: &mut Extensions) {

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 use super::connection_activity::ConnectionActivity;
+use tetrarch_peer::{PEER_PATH, limit_unsent_bytes};
 
 /// The stream of a client.
 pub(crate) trait ClientStream:
@@ -22,14 +23,36 @@ pub(crate) trait ClientStream:
     /// Whether the stream records itself that its client does not read. It does if it keeps bytes
     /// that were written to it, and then they leave only when it is flushed.
     const RECORDS_WRITES: bool;
+
+    /// Returns the socket below the stream, if there is one.
+    fn socket(&self) -> Option<&TcpStream> {
+        None
+    }
+
+    /// Prepares the socket for the peer transport if these bytes begin the request of another node. The
+    /// transport cannot reach the socket after the upgrade.
+    fn prepare_for_peer(&self, read: &[u8]) {
+        let target = read.strip_prefix(b"GET ").unwrap_or_default();
+        if target.starts_with(PEER_PATH.as_bytes()) {
+            self.socket().into_iter().for_each(limit_unsent_bytes);
+        }
+    }
 }
 
 impl ClientStream for TcpStream {
     const RECORDS_WRITES: bool = false;
+
+    fn socket(&self) -> Option<&TcpStream> {
+        Some(self)
+    }
 }
 
 impl ClientStream for TlsClientStream {
     const RECORDS_WRITES: bool = true;
+
+    fn socket(&self) -> Option<&TcpStream> {
+        Some(&self.0.get_ref().0.stream)
+    }
 }
 
 /// The TCP stream below TLS. It records whether the client reads.
@@ -42,10 +65,6 @@ pub(crate) struct RecordingStream {
 impl RecordingStream {
     pub(crate) fn new(stream: TcpStream, activity: Arc<ConnectionActivity>) -> Self {
         Self { stream, activity }
-    }
-
-    pub(crate) const fn socket(&self) -> &TcpStream {
-        &self.stream
     }
 }
 

@@ -359,6 +359,7 @@ impl<S: ClientStream> AsyncRead for ActivityStream<S> {
         let read = buffer.filled().get(before..).unwrap_or_default();
         if !read.is_empty() {
             self.activity.read_some();
+            self.stream.iter().for_each(|stream| stream.prepare_for_peer(read));
             if let Some(begin) = self.first_bytes.http2(read) {
                 let stream = self.stream.take();
                 self.http2.begin(stream, begin);

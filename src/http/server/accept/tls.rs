@@ -87,10 +87,6 @@ impl TlsListener {
                 activity.set_looked(false);
                 let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
                 client.identity = ClientIdentity::of(chain, &self.certificates, &self.clock);
-                if client.identity.as_ref().is_some_and(ClientIdentity::is_node) {
-                    // After the upgrade the peer transport cannot reach the socket.
-                    tetrarch_peer::limit_unsent_bytes(stream.get_ref().0.socket());
-                }
                 if !client.closing.is_cancelled() {
                     return serve_until_end(TlsClientStream(stream), client).await;
                 }
