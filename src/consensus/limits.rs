@@ -319,10 +319,10 @@ pub const FOUND_REPORTS_MAX: Duration = Duration::from_secs(10);
 /// Interval between two changes of preferred leaders: the loads need a while to follow.
 pub const PREFER_PAUSE: Duration = Duration::from_secs(5);
 
-/// The processor time that a write takes at the leader, in microseconds, to compare loads.
-pub const WRITE_COST_US: u64 = 40;
+/// A request counts as one more in the load of its group for each of this many bytes.
+pub const LOAD_BYTES_PER_REQUEST: usize = 16 * 1024;
 
-/// The processor time that a linearizable read takes at the leader, in microseconds.
+/// The load of a linearizable read, in the unit of `planner::WRITE_COST_US`.
 pub const READ_COST_US: u64 = 15;
 
 /// How long the writes of all groups wait at most for a cut over all groups, between near nodes.

@@ -86,8 +86,8 @@ pub trait LocalGroups: LocalReader {
     /// Returns the status of each local replica.
     fn statuses(&self) -> Vec<GroupStatus>;
 
-    /// Counts a write that another node has forwarded to a group led here.
-    fn count_forwarded(&self, group: GroupId, from: NodeId);
+    /// Counts the writes of a command that another node has forwarded to a group led here.
+    fn count_forwarded(&self, group: GroupId, from: NodeId, command: &Bytes);
 
     /// Asks the driver of replica changes, wherever it runs; `None` if it does not answer.
     async fn placement(&self) -> Option<PlacementReport>;
@@ -172,8 +172,10 @@ impl LocalGroups for Groups {
         Self::statuses(self)
     }
 
-    fn count_forwarded(&self, group: GroupId, from: NodeId) {
-        Self::count_forwarded(self, group, from);
+    fn count_forwarded(&self, group: GroupId, from: NodeId, command: &Bytes) {
+        if let Some(group) = self.group(group) {
+            group.requests().count_forwarded(from, command);
+        }
     }
 
     async fn placement(&self) -> Option<PlacementReport> {

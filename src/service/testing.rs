@@ -421,7 +421,7 @@ impl LocalGroups for FakeLocalGroups {
         state.held_catalogs.get(&self.node).unwrap_or(&self.world.catalog).subscribe()
     }
 
-    fn count_forwarded(&self, _group: GroupId, _from: NodeId) {}
+    fn count_forwarded(&self, _group: GroupId, _from: NodeId, _command: &Bytes) {}
 
     async fn placement(&self) -> Option<PlacementReport> {
         None

@@ -84,12 +84,16 @@ pub struct ReplicaReport {
     pub led: Option<LeaderReport>,
 }
 
-/// The requests that the leader of a group has served.
+/// The requests that the leader of a group has served. Only the differences between two reports of
+/// one node have a meaning.
+///
+/// Batches and large values count as several requests. Release 0.2.0 counts each log entry and each
+/// read as one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderReport {
-    /// The index of the last entry: all writes since the group began.
-    pub last: u64,
-    /// The linearizable reads since the start of the replica.
+    /// The writes that the replica has applied since its start.
+    pub writes: u64,
+    /// The linearizable reads since then.
     pub reads: u64,
     /// The writes that other nodes have forwarded since then.
     pub forwarded: BTreeMap<NodeId, u64>,
@@ -108,9 +112,9 @@ pub fn here(groups: &Groups) -> NodeReport {
         group: group.id(),
         bytes: groups.state().group_bytes(group.id().0),
         led: group.is_leader().then(|| LeaderReport {
-            last: group.last_index(),
-            reads: group.reads(),
-            forwarded: group.forwarded(),
+            writes: group.requests().writes(),
+            reads: group.reads() + group.requests().large_reads(),
+            forwarded: group.requests().forwarded(),
         }),
     };
     NodeReport {

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use super::finalization::PendingUpgrade;
 use super::node_report::{self, LeaderReport, NodeReport};
-use crate::limits::{READ_COST_US, WRITE_COST_US};
+use crate::limits::READ_COST_US;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::PeerError;
+use tetrarch_placement::planner::WRITE_COST_US;
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, ClusterFacts, GroupFacts, NodeFacts};
 use tetrarch_runtime::Moment;
 
@@ -43,8 +44,8 @@ struct ObservedGroup {
 }
 
 impl ObservedGroup {
-    fn new(at: Moment, leader: NodeId) -> Self {
-        Self { leader, at, report: LeaderReport::default(), load: 0, writers: BTreeMap::new() }
+    fn new(at: Moment, leader: NodeId, report: &LeaderReport) -> Self {
+        Self { leader, at, report: report.clone(), load: 0, writers: BTreeMap::new() }
     }
 }
 
@@ -80,11 +81,14 @@ impl Observations {
     }
 
     fn record_load(&mut self, now: Moment, group: GroupId, leader: NodeId, report: &LeaderReport) {
-        let known = self.groups.entry(group).or_insert_with(|| ObservedGroup::new(now, leader));
-        // A new leader counts anew, but the clients are the same.
-        if known.leader == leader && known.report != LeaderReport::default() {
+        let Some(known) = self.groups.get_mut(&group) else {
+            self.groups.insert(group, ObservedGroup::new(now, leader, report));
+            return;
+        };
+        // A new or restarted leader counts anew, but the clients are the same.
+        if known.leader == leader && report.writes >= known.report.writes {
             let ms = u64::try_from(now.since(known.at).as_millis()).unwrap_or(u64::MAX).max(1);
-            let writes = report.last.saturating_sub(known.report.last);
+            let writes = report.writes - known.report.writes;
             let reads = report.reads.saturating_sub(known.report.reads);
             let cost = (writes * WRITE_COST_US + reads * READ_COST_US).saturating_mul(1_000) / ms;
             known.load = smoothed(known.load, cost);
@@ -212,7 +216,7 @@ mod tests {
 
     fn report(led: Option<u64>) -> Result<NodeReport, PeerError> {
         let forwarded = BTreeMap::from([(NodeId(3), led.unwrap_or(0) * 3 / 4)]);
-        let led = led.map(|last| LeaderReport { last, reads: 0, forwarded });
+        let led = led.map(|writes| LeaderReport { writes, reads: 0, forwarded });
         Ok(NodeReport {
             attributes: NodeAttributes::default(),
             free_bytes: 7,
@@ -314,6 +318,21 @@ mod tests {
         observations.record(at(4), NodeId(2), has_run(2_300, Some(2_000)));
         observations.record(at(4), NodeId(1), has_run(2_500, Some(1_000)));
         assert_eq!(time_left(&observations), (Some(0), Vec::new()));
+    }
+
+    #[test]
+    fn load_decays_under_a_leader_that_has_counted_nothing() {
+        let mut observations = Observations::default();
+        for second in 0..10 {
+            observations.record(at(second), NodeId(1), report(Some(second * 1_000)));
+        }
+        assert!(observations.facts(at(10)).load(GroupId(1)) > 0);
+        let mut idle = report(Some(0));
+        idle.as_mut().unwrap().replicas[0].led = Some(LeaderReport::default());
+        for second in 10..100 {
+            observations.record(at(second), NodeId(2), idle.clone());
+        }
+        assert_eq!(observations.facts(at(100)).load(GroupId(1)), 0);
     }
 
     #[test]

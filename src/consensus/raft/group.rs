@@ -23,6 +23,7 @@ use super::followers::Followers;
 use super::log_store::LogStore;
 use super::network::NetworkFactory;
 use super::proposal_queue::ProposalQueue;
+use super::request_counters::RequestCounters;
 use super::state_machine::StateMachine;
 use super::status::{GroupStatus, Role};
 use super::types::{Fatal, LeaderId, LogId, Raft};
@@ -152,8 +153,7 @@ pub struct Group {
     campaign_gate: CampaignGate,
     /// Linearizable reads since the start.
     reads: AtomicU64,
-    /// The writes that each other node has forwarded since the start.
-    forwarded: Mutex<BTreeMap<NodeId, u64>>,
+    requests: Arc<RequestCounters>,
     /// Held during a leadership transfer: a second transfer would release the held proposals too
     /// early.
     transfer_lock: tokio::sync::Mutex<()>,
@@ -183,7 +183,7 @@ impl Group {
         let wanted_commit = network.wanted_commit.clone();
         let behind = network.behind.clone();
         let (followers, appended) = (network.followers.clone(), Arc::clone(&log.appended));
-        let state_users = machine.users();
+        let (state_users, requests) = (machine.users(), machine.requests());
         let raft = Raft::new(node.0, config, network, log, machine).await?;
         followers.attach(&raft, appended);
         let quiesce_state = Arc::new(QuiesceState::new(id, raft.clone(), lease));
@@ -224,7 +224,7 @@ impl Group {
             closing,
             campaign_gate: CampaignGate::default(),
             reads: AtomicU64::new(0),
-            forwarded: Mutex::default(),
+            requests,
             transfer_lock: tokio::sync::Mutex::default(),
         })
     }
@@ -323,14 +323,9 @@ impl Group {
         self.raft.data_metrics().borrow_watched().last_log.map_or(0, |id| id.index)
     }
 
-    /// Counts a write that another node has forwarded.
-    pub(crate) fn count_forwarded(&self, from: NodeId) {
-        *self.forwarded.lock().entry(from).or_default() += 1;
-    }
-
-    /// Returns the writes that each other node has forwarded since the start.
-    pub(crate) fn forwarded(&self) -> BTreeMap<NodeId, u64> {
-        self.forwarded.lock().clone()
+    /// Counts the requests that make up the group's load.
+    pub fn requests(&self) -> &RequestCounters {
+        &self.requests
     }
 
     /// Returns the number of linearizable reads since the start.

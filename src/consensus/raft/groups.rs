@@ -388,13 +388,6 @@ impl Groups {
         group.proposals().propose(&self.config.env, command, deadline).await
     }
 
-    /// Counts a write that another node has forwarded to a group led here.
-    pub fn count_forwarded(&self, group: GroupId, from: NodeId) {
-        if let Some(group) = self.group(group) {
-            group.count_forwarded(from);
-        }
-    }
-
     /// Passes the read barrier of a group led here; see `reads::read_barrier`.
     ///
     /// # Errors
@@ -410,10 +403,10 @@ impl Groups {
     ///
     /// When there is no replica here or the state cannot be read.
     pub fn get(&self, group: GroupId, key: &[u8]) -> Result<Read, ReadError> {
-        if self.group(group).is_none() {
-            return Err(ReadError::NotHere);
-        }
-        self.config.state.get(group.0, key).map_err(|error| self.read_failed(&error))
+        let replica = self.group(group).ok_or(ReadError::NotHere)?;
+        let read = self.config.state.get(group.0, key).map_err(|error| self.read_failed(&error))?;
+        replica.requests().count_read(read.value.as_ref().map_or(0, Bytes::len));
+        Ok(read)
     }
 
     /// Converts a failed read of the state into a read error; a corrupt state stops the node.

@@ -20,6 +20,7 @@ use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::codec::{self, AppliedState, EncodedMembership};
+use super::request_counters::{RequestCounters, writes_of};
 use super::types::{
     CommandReply, Entry, EntryPayload, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
@@ -52,6 +53,7 @@ pub struct StateMachine {
     catalog: Option<(CatalogSender, Option<Arc<Catalog>>)>,
     leases: Arc<LeaseTable>,
     in_use: TaskTrackerToken,
+    requests: Arc<RequestCounters>,
     /// While it holds `true` nothing is applied.
     #[cfg(test)]
     pub(crate) held: Option<watch::Receiver<bool>>,
@@ -80,6 +82,7 @@ impl StateMachine {
             catalog: catalog.map(|sender| (sender, None)),
             leases,
             in_use: TaskTracker::new().token(),
+            requests: Arc::default(),
             #[cfg(test)]
             held: None,
         };
@@ -90,6 +93,11 @@ impl StateMachine {
     /// Returns what counts the tasks that use the state through this state machine.
     pub(super) fn users(&self) -> TaskTracker {
         self.in_use.task_tracker().clone()
+    }
+
+    /// Returns the counters to which this state machine adds the writes that it applies.
+    pub(super) fn requests(&self) -> Arc<RequestCounters> {
+        Arc::clone(&self.requests)
     }
 
     fn load(&mut self) -> Result<(), io::Error> {
@@ -153,6 +161,7 @@ impl StateMachine {
                             group,
                             index,
                             term_start: planted::since(group.0, term, index),
+                            requests: &self.requests,
                         };
                         if planted::active(Bug::ApplyTwice)
                             && !is_system
@@ -193,14 +202,15 @@ impl StateMachine {
 }
 
 /// The position of a command in the log.
-struct EntryPosition {
+struct EntryPosition<'a> {
     group: GroupId,
     index: u64,
     /// The index at which its leader's entries began, for a planted bug.
     term_start: u64,
+    requests: &'a RequestCounters,
 }
 
-impl EntryPosition {
+impl EntryPosition<'_> {
     /// Applies a command and stores its effects.
     fn apply(
         &self,
@@ -210,6 +220,7 @@ impl EntryPosition {
         system: Option<&mut Option<Arc<Catalog>>>,
     ) -> Result<Outcome, StorageError> {
         let mut command = Command::decode(bytes).map_err(|error| self.stop(&error))?;
+        self.requests.count_applied(writes_of(&command, bytes.len()));
         if planted::active(Bug::OnceLostOnFailover) {
             self.strip_idempotency_key(cache, &BatchRows(applying), &mut command);
         }

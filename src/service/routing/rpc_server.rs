@@ -55,8 +55,8 @@ impl ServiceRpcServer {
             group = %forwarded.group,
             request_id = forwarded.request_id.as_str(),
         );
-        if forwarded.request.is_write() {
-            self.service.coordinator.groups.count_forwarded(forwarded.group, from);
+        if let GroupRequest::Propose(command) = &forwarded.request {
+            self.service.coordinator.groups.count_forwarded(forwarded.group, from, command);
         }
         let mut memory = PeerMemory::new(self.service.memory());
         let response = self.execute_within(forwarded, &mut memory).instrument(span).await;
