@@ -234,10 +234,6 @@ pub const UPKEEP_TICK: Duration = Duration::from_millis(500);
 /// when the cluster is idle.
 pub const COMMIT_REPORTS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Readings of the node's clock and tokio's clock that are kept, one for each request for commit
-/// reports. A leader that a quorum confirmed before the oldest reading sends no new reports.
-pub const CLOCK_READINGS_MAX: usize = 64;
-
 /// The age up to which the confirmation of a leader serves further commit reports. It bounds the
 /// number of leadership checks, however many nodes ask.
 pub const CONFIRMATION_REUSE_MAX: Duration = Duration::from_millis(100);

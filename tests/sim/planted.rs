@@ -35,6 +35,16 @@ struct Detection {
 
 const FOUND_BY_SCENARIO: &[Detection] = &[
     Detection {
+        bug: "takeover-without-poll",
+        scenario: "failover::cut_link_deposes_no_leader_of_a_busy_group",
+        message: "has caused an election",
+    },
+    Detection {
+        bug: "shorter-log-campaigns",
+        scenario: "failover::longer_log_takes_over",
+        message: "a client has waited",
+    },
+    Detection {
         bug: "read-index-without-quorum",
         scenario: "reads::partitioned_leader_serves_no_stale_read",
         message: "a stale read",

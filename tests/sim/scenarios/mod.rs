@@ -21,6 +21,7 @@
 mod call;
 mod cluster;
 mod disks;
+mod failover;
 mod increments;
 mod leases;
 mod locks;
