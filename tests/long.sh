@@ -69,6 +69,7 @@ part_packages() {
 part_simulation() {
   step "tests of simulation and model" all_tests --test sim --test model
   step "sweep of the simulation" cargo run --release --locked --example sim -- --from "$seed" --seeds 200
+  step "sweep with dead nodes" cargo run --release --locked --example sim -- --dead-nodes --from "$seed" --seeds 200
   step "sweep of the model" cargo run --release --locked --example model -- 20000
 }
 
