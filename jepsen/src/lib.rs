@@ -15,6 +15,7 @@ pub mod cli;
 pub mod clock;
 pub mod cluster;
 pub mod completion;
+pub mod failover;
 pub mod generator;
 pub mod history;
 pub mod http_client;

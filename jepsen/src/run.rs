@@ -32,6 +32,7 @@ use crate::checker::voters::Voters;
 use crate::checker::{Budget, Checker, logs, replicas};
 use crate::clock::Clock;
 use crate::cluster::{Cluster, ClusterError, ClusterOptions};
+use crate::failover::Failovers;
 use crate::generator::{Clients, Crashed, LoadOptions};
 use crate::history::{History, Recorder};
 use crate::isolation::{Isolation, Schedule};
@@ -71,6 +72,7 @@ struct RunObservations {
     http2_responses: Option<u64>,
     recovery: Verdict,
     isolation: Isolation,
+    failovers: Failovers,
     /// The responses to requests that a secure cluster must refuse.
     access: Option<AccessFindings>,
     /// The results of comparing the replicas; empty for an attached cluster, to which others may be
@@ -113,6 +115,7 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
     verdicts.push(seen.recovery);
     verdicts.extend(seen.compared);
     verdicts.extend(seen.isolation.verdict());
+    verdicts.extend(seen.failovers.verdict());
     verdicts.extend(seen.access.map(|access| access.verdict(&history)));
     let mut findings = Vec::new();
     if !attached {
@@ -263,6 +266,7 @@ async fn perform(
     let mut rng = fastrand::Rng::with_seed(options.seed);
     let probes = RecoveryProbes::find(&api).await?;
     let voters = Voters::find(&api).await.unwrap_or_default();
+    let failovers = Failovers::run(options, &plan.names(), cluster, &probes).await?;
     let isolation = isolate(options, plan, cluster, &probes).await?;
     workload.prepare(&api).await?;
 
@@ -315,6 +319,7 @@ async fn perform(
         http2_responses: options.http2.then(|| clients_api.http2_responses()),
         recovery,
         isolation,
+        failovers,
         access,
         compared,
     })

@@ -238,6 +238,15 @@ impl Cluster {
         groups.filter_map(|(group, state)| Some((group, state.leader?))).collect()
     }
 
+    /// Waits until every group is led by its preferred leader.
+    ///
+    /// # Errors
+    ///
+    /// When that takes too long.
+    pub async fn wait_for_preferred_leaders(&self) -> Result<(), ClusterError> {
+        start::wait_for_preferred_leaders(self).await
+    }
+
     /// Returns the state of each group, from the nodes that answer.
     pub async fn groups(&self) -> BTreeMap<u64, GroupState> {
         let views = self.views().await;

@@ -271,7 +271,7 @@ async fn wait_until_ready(cluster: &Cluster) -> Result<Option<u32>, ClusterError
 }
 
 /// Waits until every group is led by its preferred leader.
-async fn wait_for_preferred_leaders(cluster: &Cluster) -> Result<(), ClusterError> {
+pub(super) async fn wait_for_preferred_leaders(cluster: &Cluster) -> Result<(), ClusterError> {
     let home = async {
         loop {
             let views = cluster.views().await;

@@ -45,6 +45,17 @@ impl Target {
         !variables.chain([flags.join(" ")]).any(is_off)
     }
 
+    /// Returns the heartbeat interval of the nodes, if the run sets one.
+    pub(crate) fn heartbeat(&self) -> Option<Duration> {
+        let Self::Start { flags, environment, .. } = self else { return None };
+        let mut words = flags.iter().flat_map(|flag| flag.split('='));
+        let flag = words.find(|word| *word == "--heartbeat-ms").and_then(|_| words.next());
+        let variable = environment.iter().rfind(|(name, _)| name == "TETRARCH_HEARTBEAT_MS");
+        let text = flag.or(variable.map(|(_, text)| text.as_str()))?;
+        let millis = text.parse().ok().map(Duration::from_millis);
+        millis.or_else(|| tetrarch_units::parse_duration(text).ok())
+    }
+
     /// Returns the number of nodes at the start of a run.
     pub(super) fn nodes(&self) -> u32 {
         match self {

@@ -82,6 +82,10 @@ const ONE_GROUP: &[&str] = &["--groups", "1"];
 /// Enough groups for several moves to a new node.
 const MANY_GROUPS: &[&str] = &["--groups", "8"];
 
+/// Late timers of Raft, so that a busy machine still completes a takeover before them. A silent node
+/// is still suspected well before its connection is closed.
+const LATE_TIMERS: &[&str] = &["--groups", "4", "--heartbeat-ms", "500"];
+
 /// Every bug, with the test that must find it.
 pub const CASES: &[SelfTestCase] = &[
     SelfTestCase::new("stale-read", "linearizable reads are answered from the node's own copy"),
@@ -187,6 +191,17 @@ pub const CASES: &[SelfTestCase] = &[
     SelfTestCase::new("age-understated", "local reads report a smaller age than they have")
         .by("stale", "partition:one")
         .seconds(20),
+    SelfTestCase::new("age-trusts-leader-lease", "a late answer counts as a new confirmation")
+        .by("stale", "packet:delay"),
+    SelfTestCase::new("takeover-without-poll", "a voter takes over without asking the others")
+        .by("failover", "partition:bridge")
+        .flags(LATE_TIMERS),
+    SelfTestCase::new("shorter-log-campaigns", "the voter with the shortest log campaigns")
+        .by("failover", "kill:leaders")
+        .flags(LATE_TIMERS),
+    SelfTestCase::new("forward-never-released", "a forwarded request waits for a replaced leader")
+        .by("failover", "pause:leaders")
+        .flags(LATE_TIMERS),
     SelfTestCase::new(
         "old-epoch-route",
         "groups accept requests that were routed by an old catalog",

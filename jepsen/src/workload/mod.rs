@@ -149,7 +149,7 @@ pub fn all() -> Vec<Box<dyn Workload>> {
         Box::new(scan::Scan::default()),
         Box::new(namespace::Namespace::default()),
         Box::new(whole_api::WholeApi::default()),
-        Box::new(terms::Terms),
+        Box::new(terms::Terms::default()),
         Box::new(eventual::converge::Converge::default()),
         Box::new(eventual::crdt::Crdt::default()),
         Box::new(eventual::loss::Loss::default()),
@@ -157,9 +157,14 @@ pub fn all() -> Vec<Box<dyn Workload>> {
     ]
 }
 
-/// Creates the controls: workloads that must be `invalid`, and hence are in no table.
+/// Creates the workloads that are in no table: a control that must be `invalid`, and variants of
+/// other workloads.
 pub fn controls() -> Vec<Box<dyn Workload>> {
-    vec![Box::new(stale::RegisterStale::default()), Box::new(eventual::loss::Loss::blind())]
+    vec![
+        Box::new(stale::RegisterStale::default()),
+        Box::new(eventual::loss::Loss::blind()),
+        Box::new(terms::Terms::failover()),
+    ]
 }
 
 /// Creates a workload or control by its name on the command line.

@@ -22,6 +22,7 @@ use reqwest::Method;
 use serde_json::Value as Json;
 
 use crate::api::{Api, ApiError, Outcome, Request};
+use crate::checker::anomalies::int;
 use crate::checker::verdict::{Anomaly, Verdict};
 use crate::checker::{Budget, Checker};
 use crate::completion::{Completion, OperationOutcome};
@@ -37,14 +38,26 @@ const READINGS_NEEDED: u64 = 50;
 /// The maximum number of anomalies in the verdict.
 const SHOWN: usize = 4;
 
+/// The name under which the workload begins with the schedules of [`crate::failover`].
+pub const FAILOVER: &str = "failover";
+
 /// The workload.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Terms;
+pub struct Terms {
+    is_failover: bool,
+}
+
+impl Terms {
+    /// Creates the workload with the name [`FAILOVER`].
+    pub const fn failover() -> Self {
+        Self { is_failover: true }
+    }
+}
 
 #[async_trait]
 impl Workload for Terms {
     fn name(&self) -> &'static str {
-        "terms"
+        if self.is_failover { FAILOVER } else { "terms" }
     }
 
     async fn prepare(&self, _: &Api) -> Result<(), ApiError> {
@@ -94,22 +107,19 @@ impl Workload for Terms {
 }
 
 /// Returns group and term of each replica of the node that answered.
+pub(crate) fn replica_terms(view: &Json, node: u32) -> impl Iterator<Item = (u64, u64)> {
+    let groups = view.get("groups").and_then(Json::as_array).into_iter().flatten();
+    groups.filter_map(move |group| {
+        let number = |of: &Json, name: &str| of.get(name)?.as_u64();
+        let mut replicas = group.get("replicas")?.as_array()?.iter();
+        let own = replicas.find(|replica| number(replica, "node") == Some(node.into()))?;
+        Some((number(group, "id")?, number(own, "term")?))
+    })
+}
+
+/// Returns these terms as the value of a reading.
 fn own_terms(view: &Json, node: u32) -> Value {
-    let list = |of: &Json, name: &str| of[name].as_array().cloned().unwrap_or_default();
-    let mut terms = Vec::new();
-    for group in list(view, "groups") {
-        for replica in list(&group, "replicas") {
-            if replica.get("node").and_then(Json::as_u64) == Some(u64::from(node))
-                && let (Some(id), Some(term)) = (
-                    group.get("id").and_then(Json::as_i64),
-                    replica.get("term").and_then(Json::as_i64),
-                )
-            {
-                terms.push((Value::Int(id), Value::Int(term)));
-            }
-        }
-    }
-    Value::Map(terms)
+    Value::Map(replica_terms(view, node).map(|(group, term)| (int(group), int(term))).collect())
 }
 
 /// An answered reading of terms.
