@@ -74,7 +74,15 @@ pub const BENCH_PEER_READY_MAX: Duration = Duration::from_secs(30);
 /// leads some.
 pub const BENCH_GAP_WRITERS: u64 = 48;
 
-/// The time after which such a writer abandons its write and tries again.
+/// How long such a writer waits for a response: longer than both stores work on a request by
+/// default, which is 5 s for Tetrarch and 7 s for etcd.
+pub const BENCH_GAP_WAIT_MAX: Duration = Duration::from_secs(15);
+
+/// The time limit for the groups of a cluster to reach their preferred leaders, or to quiesce.
+pub const BENCH_SETTLE_MAX: Duration = Duration::from_secs(120);
+
+/// The time after which such a writer abandons its write and tries again, unless it is one that
+/// waits.
 pub const BENCH_GAP_WRITE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The number of callers for each thread: so few that a second core is used before the first is

@@ -94,14 +94,32 @@ impl TestCluster {
         if cluster.uses_fault_injection() {
             // The delay is set only now, because it would slow down the bootstrap without being
             // measured.
-            let delay_ms = cluster.options.rtt.as_secs_f64() * 1_000.0 / 2.0;
-            let order = LabOrder { delay_ms: Some(delay_ms), ..LabOrder::default() };
-            try_join_all(
-                (1..=cluster.options.nodes).map(|node| cluster.order(node, order.clone())),
-            )
-            .await?;
+            cluster.set_round_trip(cluster.options.rtt).await?;
         }
         Ok(cluster)
+    }
+
+    /// Sets the round trip time between all sites.
+    pub(crate) async fn set_round_trip(&self, rtt: Duration) -> Result<(), LocalClusterError> {
+        let delay_ms = rtt.as_secs_f64() * 1_000.0 / 2.0;
+        let order = LabOrder { delay_ms: Some(delay_ms), ..LabOrder::default() };
+        let orders = (1..=self.options.nodes).map(|node| self.order(node, order.clone()));
+        try_join_all(orders).await.map(drop)
+    }
+
+    /// Cuts the link between two sites, and opens their other links.
+    pub(crate) async fn cut_link(&self, one: u64, other: u64) -> Result<(), LocalClusterError> {
+        let order = |to| LabOrder { cut: Some(vec![to]), ..LabOrder::default() };
+        try_join_all([self.order(one, order(other)), self.order(other, order(one))]).await.map(drop)
+    }
+
+    /// Opens all links, with the round trip time of the options, and waits until all nodes are ready.
+    pub(crate) async fn restore_links(&self) -> Result<(), LocalClusterError> {
+        if self.uses_fault_injection() {
+            self.cut(Fault::None).await?;
+            self.set_round_trip(self.options.rtt).await?;
+        }
+        self.all_ready().await
     }
 
     fn uses_fault_injection(&self) -> bool {

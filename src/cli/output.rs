@@ -99,6 +99,7 @@ const PURPOSES: &[(&str, Purpose)] = &[
     ("bench load", Purpose::Read),
     ("bench compare", Purpose::Read),
     ("bench peer etcd", Purpose::Read),
+    ("bench elections", Purpose::Read),
     ("bench growth", Purpose::Read),
     ("bench security", Purpose::Read),
     ("bench record", Purpose::Read),

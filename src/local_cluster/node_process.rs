@@ -46,6 +46,17 @@ fn share_of(processors: u64, nodes: u64) -> u64 {
     (processors.saturating_add(nodes / 2) / nodes).max(1)
 }
 
+/// Sends SIGSTOP to a child of this process that has not been waited for.
+///
+/// # Errors
+///
+/// When there is no such process.
+pub fn pause_process(pid: u32) -> std::io::Result<()> {
+    let pid = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw);
+    let pid = pid.ok_or(std::io::ErrorKind::NotFound)?;
+    Ok(rustix::process::kill_process(pid, rustix::process::Signal::STOP)?)
+}
+
 /// How to start a child.
 #[derive(Clone, Debug)]
 pub struct NodeCommand {

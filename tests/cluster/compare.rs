@@ -68,3 +68,19 @@ fn partitioned_site_serves_only_eventual_requests() {
     let (ok, failed) = during("lww", 0);
     assert!(ok > 0 && failed == 0, "{ok} {failed}");
 }
+
+#[test]
+#[ignore = "long: three clusters under load"]
+fn conditions_of_bench_elections_take_effect() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tetrarch"));
+    command.args(["bench", "elections", "--duration", "2s", "--connections", "8", "--json"]);
+    let done = command.arg("--data").arg(dir.path()).output().unwrap();
+    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+    let report: serde_json::Value = serde_json::from_slice(&done.stdout).unwrap();
+    let rows = report["rows"].as_array().unwrap();
+    let conditions: Vec<_> = rows.iter().map(|row| row["condition"].as_str().unwrap()).collect();
+    assert_eq!(conditions, ["busy", "link", "distance"]);
+    // A busy machine can cause an election.
+    assert!(rows.iter().all(|row| row["elections"].is_u64() && row["wrong"] == 0), "{report}");
+}

@@ -10,12 +10,13 @@
 //! further tools.
 //!
 //! Promises: a caller uses one member; reads are linearizable, which is etcd's default; a call ends
-//! within `BENCH_OP_MAX`. A write without a response has an unknown outcome, and nothing is repeated
+//! within its time limit. A write without a response has an unknown outcome, and nothing is repeated
 //! here. Relies on: [`messages`] for the format of the messages.
 
 pub(crate) mod messages;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use hyper::{HeaderMap, Method, Request, Uri, header};
@@ -104,6 +105,11 @@ pub(crate) struct EtcdCaller {
 }
 
 impl EtcdCaller {
+    /// Sets the time limit of its calls.
+    pub(crate) fn set_time_limit(&mut self, limit: Duration) {
+        self.timeout = OperationTimeout::new(limit);
+    }
+
     /// Sets a key; returns the revision of the write.
     pub(crate) async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<u64, OperationError> {
         messages::write_put(self.begin(key.len() + value.len()), key, value);

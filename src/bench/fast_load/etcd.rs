@@ -4,6 +4,8 @@
 //! batch is one transaction, as large as members accept by default. Relies on:
 //! [`crate::etcd_client`] for the calls and the certainty of their outcomes.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use bytes::BytesMut;
 
@@ -40,6 +42,10 @@ struct EtcdConnection {
 
 #[async_trait]
 impl LoadConnection for EtcdConnection {
+    fn set_time_limit(&mut self, limit: Duration) {
+        self.caller.set_time_limit(limit);
+    }
+
     async fn put(&mut self, key: &str, value: &[u8]) -> Result<(), OperationError> {
         self.caller.put(key.as_bytes(), value).await.map(drop)
     }

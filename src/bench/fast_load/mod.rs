@@ -29,6 +29,7 @@ use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::sync::mpsc;
@@ -47,6 +48,9 @@ pub trait LoadConnection: Send {
     fn is_local_key(&self, _key: &str) -> bool {
         true
     }
+
+    /// Sets the time limit of its operations, if the connection has one of its own.
+    fn set_time_limit(&mut self, _limit: Duration) {}
 
     /// Sets a key.
     async fn put(&mut self, key: &str, value: &[u8]) -> Result<(), OperationError>;
@@ -136,16 +140,28 @@ where
 
 /// The time limit of operations, with one timer for all operations of a connection: a timer for
 /// each would cost more than reading the clock.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct OperationTimeout {
+    limit: Duration,
     timer: Option<Pin<Box<Sleep>>>,
 }
 
+impl Default for OperationTimeout {
+    fn default() -> Self {
+        Self::new(BENCH_OP_MAX)
+    }
+}
+
 impl OperationTimeout {
+    /// Creates a time limit of this length.
+    pub const fn new(limit: Duration) -> Self {
+        Self { limit, timer: None }
+    }
+
     /// Returns the result of the work; `None` when it takes too long.
     pub async fn wait<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
-        let end = Instant::now() + BENCH_OP_MAX;
+        let end = Instant::now() + self.limit;
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(end)));
         poll_fn(|context| {
             if let Poll::Ready(done) = work.as_mut().poll(context) {
@@ -166,8 +182,6 @@ impl OperationTimeout {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[tokio::test]

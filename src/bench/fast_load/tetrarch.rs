@@ -279,6 +279,10 @@ impl LoadConnection for TetrarchConnection {
         self.site_for(key) == self.site
     }
 
+    fn set_time_limit(&mut self, limit: Duration) {
+        self.timeout = OperationTimeout::new(limit);
+    }
+
     async fn put(&mut self, key: &str, value: &[u8]) -> Result<(), OperationError> {
         self.update_leaders().await;
         let site = self.site_for(key);

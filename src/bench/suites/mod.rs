@@ -1,6 +1,7 @@
 //! Benchmarks that consist of several runs.
 
 pub mod compare;
+pub mod elections;
 pub mod etcd;
 pub mod filled_cluster;
 pub mod growth;

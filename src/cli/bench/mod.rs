@@ -5,6 +5,7 @@
 //! guarantees, or of a load generator that miscounts, must not count as valid.
 
 pub(super) mod compare;
+pub(super) mod elections;
 pub(super) mod growth;
 pub(super) mod kv;
 pub(super) mod load;
@@ -40,6 +41,8 @@ pub(super) enum BenchCommand {
     /// Compares Tetrarch with another store, measured in turn on this machine.
     #[command(subcommand)]
     Peer(peer::PeerCommand),
+    /// Counts the elections under full load, on nodes that it starts.
+    Elections(elections::ElectionsArgs),
     /// Measures scaling by groups, value size, connections and keys, on nodes that it starts.
     Growth(growth::GrowthArgs),
     /// Measures what tokens and TLS cost, on nodes that it starts.
@@ -59,6 +62,7 @@ pub(super) async fn run(command: BenchCommand, env: &Env) -> Result<(), CommandE
         BenchCommand::Load(args) => load::run(args, env).await,
         BenchCommand::Compare(args) => compare::run(args, env).await,
         BenchCommand::Peer(command) => peer::run(command, env).await,
+        BenchCommand::Elections(args) => elections::run(args, env).await,
         BenchCommand::Growth(args) => growth::run(args, env).await,
         BenchCommand::Security(args) => security::run(args, env).await,
         BenchCommand::Record(args) => record::run(args, env).await,

@@ -9,18 +9,23 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
+use super::failover_gap::NodeFault;
 use crate::etcd_client::EtcdClient;
 use crate::fast_load::LoadConnections;
 use crate::fast_load::target_adapter::TargetConnections;
 use crate::fast_load::tetrarch::{ClientBehaviour, TetrarchConnections};
 use crate::fault::{Fault, FaultInjector};
-use crate::limits::{BENCH_HTTP2_CALLERS_MIN, BENCH_OP_MAX, BENCH_PEER_READY_MAX};
+use crate::limits::{
+    BENCH_HTTP2_CALLERS_MIN, BENCH_OP_MAX, BENCH_PEER_READY_MAX, BENCH_SETTLE_MAX,
+};
 use crate::mode::Mode;
 use crate::targets::Target;
 use crate::targets::etcd::{Etcd, connect};
@@ -28,8 +33,9 @@ use crate::targets::etcd_json::Gateway;
 use crate::targets::tetrarch::TetrarchTarget;
 use crate::test_cluster::{self, TestCluster};
 use tetrarch_client::{Client, ClientOptions};
-use tetrarch_local_cluster::{Protection, processors_of_node};
-use tetrarch_runtime::Env;
+use tetrarch_local_cluster::{Protection, pause_process, processors_of_node};
+use tetrarch_runtime::{Env, Moment};
+use tetrarch_wire::{ClusterView, GroupView};
 
 /// The number of nodes of each cluster.
 pub(crate) const NODES: u64 = 3;
@@ -39,6 +45,16 @@ pub const GROUPS: u64 = 6;
 
 /// The namespace of a Tetrarch cluster that gets the load: the one that every cluster has.
 const NAMESPACE: &str = "default";
+
+/// The pause between two looks at a cluster that is not at rest yet.
+const POLL_PAUSE: Duration = Duration::from_millis(100);
+
+/// The sites that have a key.
+#[derive(Debug)]
+pub(crate) struct KeyPlacement {
+    pub(super) leader: Option<u64>,
+    pub(super) replicas: Vec<u64>,
+}
 
 /// A cluster of one store.
 #[async_trait]
@@ -52,14 +68,17 @@ pub(crate) trait StoreCluster: Send + Sync {
     /// Creates the connections for one phase of a load with this many callers.
     async fn connections(&self, callers: u64) -> Result<Arc<dyn LoadConnections>, String>;
 
-    /// Returns the site that is killed: one that leads.
+    /// Creates connections, of which the one with the number `site - 1` uses only that site.
+    async fn site_connections(&self) -> Result<Arc<dyn LoadConnections>, String>;
+
+    /// Returns the site that fails: one that leads.
     async fn victim(&self) -> Result<u64, String>;
 
-    /// Returns which of these keys that site leads.
-    async fn leads(&self, victim: u64, keys: &[String]) -> Result<Vec<bool>, String>;
+    /// Returns the sites that have a key.
+    async fn placement(&self, victim: u64, key: &str) -> Result<KeyPlacement, String>;
 
-    /// Kills a site's process.
-    async fn kill(&mut self, site: u64) -> Result<(), String>;
+    /// Kills or pauses the process of the victim.
+    async fn fail(&mut self, victim: u64, fault: NodeFault) -> Result<(), String>;
 
     /// Stops all nodes and removes their data.
     async fn stop(self: Box<Self>);
@@ -76,6 +95,19 @@ pub(crate) struct TetrarchCluster {
     env: Env,
 }
 
+/// Returns the options of three plain nodes.
+pub(crate) fn options(root: PathBuf, groups: u64) -> test_cluster::TestClusterOptions {
+    test_cluster::TestClusterOptions {
+        nodes: NODES,
+        groups: Some(groups),
+        rtt: Duration::ZERO,
+        faults: false,
+        protection: Protection::default(),
+        root,
+        seed: 1,
+    }
+}
+
 impl TetrarchCluster {
     /// Starts the nodes. Pinned clients send all requests to the node of their site, which forwards
     /// them to the leaders; others send them directly to the leaders, as the typed client does.
@@ -86,19 +118,18 @@ impl TetrarchCluster {
         protection: Protection,
         env: &Env,
     ) -> Result<Self, String> {
+        let options = test_cluster::TestClusterOptions { protection, ..options(root, groups) };
+        Self::with_options(options, behaviour, env).await
+    }
+
+    /// Starts nodes with these options.
+    pub(crate) async fn with_options(
+        options: test_cluster::TestClusterOptions,
+        behaviour: ClientBehaviour,
+        env: &Env,
+    ) -> Result<Self, String> {
         let pinned = behaviour.pinned;
-        let rtt = std::time::Duration::ZERO;
-        let cluster_options = test_cluster::TestClusterOptions {
-            nodes: NODES,
-            groups: Some(groups),
-            rtt,
-            faults: false,
-            protection,
-            root,
-            seed: 1,
-        };
-        let cluster =
-            TestCluster::start(cluster_options, env).await.map_err(|error| error.to_string())?;
+        let cluster = TestCluster::start(options, env).await.map_err(|error| error.to_string())?;
         let urls: Vec<String> =
             cluster.clients().iter().flat_map(|client| client.endpoints().to_vec()).collect();
         let client = |at: usize| {
@@ -120,6 +151,69 @@ impl TetrarchCluster {
     fn first(&self) -> &Client {
         self.clients.first().expect("there are three of them")
     }
+
+    /// Returns the processes and their links.
+    pub(crate) const fn nodes(&self) -> &TestCluster {
+        &self.cluster
+    }
+
+    /// Returns the cluster as each node reports it.
+    pub(crate) async fn views(&self) -> Result<Vec<ClusterView>, String> {
+        let clients = self.cluster.clients();
+        try_join_all(clients.iter().map(Client::cluster)).await.map_err(|error| error.to_string())
+    }
+
+    /// Returns the sum of a metric without labels over all nodes.
+    pub(crate) async fn metric_sum(&self, name: &str) -> Result<u64, String> {
+        let mut sum = 0;
+        for url in self.all.endpoints() {
+            let text = self.all.metrics(url).await.map_err(|error| error.to_string())?;
+            let value = |line: &str| line.strip_prefix(name)?.trim().parse::<u64>().ok();
+            sum += text.lines().find_map(value).ok_or_else(|| format!("{url} has no {name}"))?;
+        }
+        Ok(sum)
+    }
+
+    /// Waits until no leadership is about to be transferred.
+    pub(crate) async fn wait_for_preferred_leaders(&self) -> Result<(), String> {
+        let deadline = self.env.clock.now() + BENCH_SETTLE_MAX;
+        let is_home = |group: &GroupView| group.leader == Some(group.preferred);
+        while !self.views().await?.iter().flat_map(|view| &view.groups).all(is_home) {
+            self.pause_before(deadline, "reach their preferred leaders").await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until all replicas are quiesced.
+    pub(crate) async fn wait_until_quiesced(&self) -> Result<(), String> {
+        self.wait_for_preferred_leaders().await?;
+        let deadline = self.env.clock.now() + BENCH_SETTLE_MAX;
+        let view = self.all.cluster().await.map_err(|error| error.to_string())?;
+        let replicas: u64 = view.nodes.iter().map(|node| node.replicas).sum();
+        while self.metric_sum("tetrarch_quiet_groups").await? < replicas {
+            self.pause_before(deadline, "quiesce").await?;
+        }
+        Ok(())
+    }
+
+    async fn pause_before(&self, deadline: Moment, goal: &str) -> Result<(), String> {
+        if self.env.clock.now() > deadline {
+            return Err(format!("the groups did not {goal} in {} s", BENCH_SETTLE_MAX.as_secs()));
+        }
+        sleep(POLL_PAUSE).await;
+        Ok(())
+    }
+
+    async fn connect(
+        &self,
+        behaviour: ClientBehaviour,
+    ) -> Result<Arc<dyn LoadConnections>, String> {
+        let namespace = self.all.namespace(NAMESPACE).await.map_err(|error| error.to_string())?;
+        let credentials = self.cluster.credentials();
+        let connections =
+            TetrarchConnections::new(&self.all, credentials, namespace, behaviour, &self.env);
+        Ok(Arc::new(connections.await?))
+    }
 }
 
 #[async_trait]
@@ -133,41 +227,44 @@ impl StoreCluster for TetrarchCluster {
     }
 
     async fn connections(&self, callers: u64) -> Result<Arc<dyn LoadConnections>, String> {
-        let namespace = self.all.namespace(NAMESPACE).await.map_err(|error| error.to_string())?;
         // Few callers gain nothing from shared connections, and pay for the frames.
         let http2 = self.behaviour.http2 && callers >= BENCH_HTTP2_CALLERS_MIN;
-        let behaviour = ClientBehaviour { http2, ..self.behaviour };
-        let connections = TetrarchConnections::new(
-            &self.all,
-            self.cluster.credentials(),
-            namespace,
-            behaviour,
-            &self.env,
-        );
-        Ok(Arc::new(connections.await?))
+        self.connect(ClientBehaviour { http2, ..self.behaviour }).await
+    }
+
+    async fn site_connections(&self) -> Result<Arc<dyn LoadConnections>, String> {
+        self.connect(ClientBehaviour { pinned: true, ..self.behaviour }).await
     }
 
     async fn victim(&self) -> Result<u64, String> {
+        self.wait_for_preferred_leaders().await?;
         // The last site, which the test cluster can stop; every node leads some of the groups.
-        Ok(NODES)
+        Ok(self.target().sites())
     }
 
-    async fn leads(&self, victim: u64, keys: &[String]) -> Result<Vec<bool>, String> {
-        let mut all = Vec::new();
-        for key in keys {
-            let route = self.first().route(NAMESPACE, key.as_bytes()).await;
-            all.push(route.map_err(|error| error.to_string())?.leader == Some(victim));
+    async fn placement(&self, _victim: u64, key: &str) -> Result<KeyPlacement, String> {
+        let route = self.first().route(NAMESPACE, key.as_bytes()).await;
+        let route = route.map_err(|error| error.to_string())?;
+        let replicas = route.replicas.iter().map(|replica| replica.node).collect();
+        // A node without a replica may not know the leader, which is the preferred one.
+        Ok(KeyPlacement { leader: route.leader.or(Some(route.preferred)), replicas })
+    }
+
+    async fn fail(&mut self, _victim: u64, fault: NodeFault) -> Result<(), String> {
+        match fault {
+            NodeFault::Kill => self.cluster.inject(Fault::NodeDown).await,
+            NodeFault::Stop => pause(self.pids().await.last().copied()),
         }
-        Ok(all)
-    }
-
-    async fn kill(&mut self, _site: u64) -> Result<(), String> {
-        self.cluster.inject(Fault::NodeDown).await
     }
 
     async fn stop(self: Box<Self>) {
         self.cluster.stop().await;
     }
+}
+
+fn pause(pid: Option<u32>) -> Result<(), String> {
+    let pid = pid.ok_or("the node that should be paused has ended")?;
+    pause_process(pid).map_err(|error| format!("process {pid} cannot be paused: {error}"))
 }
 
 /// The API of etcd that is used.
@@ -224,7 +321,7 @@ impl EtcdCluster {
                         root.display()
                     ));
                 }
-                Err(_) => sleep(std::time::Duration::from_millis(100)).await,
+                Err(_) => sleep(POLL_PAUSE).await,
             }
         };
         Ok(Self { children, urls, etcd, api, root, env: env.clone(), version })
@@ -333,16 +430,25 @@ impl StoreCluster for EtcdCluster {
         Err("no member leads".to_owned())
     }
 
-    async fn leads(&self, _victim: u64, keys: &[String]) -> Result<Vec<bool>, String> {
-        // There is only one group.
-        Ok(vec![true; keys.len()])
+    async fn site_connections(&self) -> Result<Arc<dyn LoadConnections>, String> {
+        // Always gRPC, as etcd's own client: the client of the gateway has a fixed time limit.
+        Ok(Arc::new(EtcdClient::new(&self.urls, &self.env)?))
     }
 
-    async fn kill(&mut self, site: u64) -> Result<(), String> {
+    async fn placement(&self, victim: u64, _key: &str) -> Result<KeyPlacement, String> {
+        // There is only one group.
+        Ok(KeyPlacement { leader: Some(victim), replicas: (1..=NODES).collect() })
+    }
+
+    async fn fail(&mut self, site: u64, fault: NodeFault) -> Result<(), String> {
         let at = usize::try_from(site.saturating_sub(1)).unwrap_or(usize::MAX);
         let child =
             self.children.get_mut(at).ok_or_else(|| format!("there is no member {site}"))?;
-        child.kill().await.map_err(|error| error.to_string())
+        match (fault, child.id()) {
+            (NodeFault::Kill, None) => Ok(()),
+            (NodeFault::Kill, Some(_)) => child.kill().await.map_err(|error| error.to_string()),
+            (NodeFault::Stop, pid) => pause(pid),
+        }
     }
 
     async fn stop(mut self: Box<Self>) {

@@ -3,6 +3,7 @@
 //! ```text
 //!   pair 1: Tetrarch, etcd | pair 2: Tetrarch, etcd | ...
 //!   each: idle | 1 writer | 256 writers | open load | 256 readers | batches | fill | verify | kill -9
+//!   then new nodes for each further fault
 //! ```
 //!
 //! Why it exists: a comparison of two stores holds only for one machine, one load and one
@@ -16,6 +17,7 @@
 
 pub mod clusters;
 mod failover_gap;
+mod fault_phases;
 pub mod settings;
 pub mod table;
 
@@ -171,6 +173,7 @@ fn empty_report(settings: &Settings, env: &Env) -> PeerReport {
                  {BENCH_HTTP2_CONNECTIONS} such connections from each thread to each. Both ask as cheaply as the interface \
                  permits."
             ),
+            fault_phases::remark(),
             "No PUT carries an idempotency key: etcd has none.".to_owned(),
             format!(
                 "A batch is one request with {BATCH} PUTs; for etcd, a transaction, which accepts at most \
@@ -218,6 +221,7 @@ impl Bench<'_> {
             measured.idle_many = self.idle(&*cluster).await;
             cluster.stop().await;
         }
+        self.tetrarch_faults(&name, pair, &mut measured).await?;
         Ok(measured)
     }
 
@@ -232,7 +236,9 @@ impl Bench<'_> {
             EtcdApi::Json => "JSON gateway",
         };
         report.peer = format!("etcd {} ({api_name})", cluster.version);
-        self.measure(&name, Box::new(cluster), report).await
+        let mut measured = self.measure(&name, Box::new(cluster), report).await?;
+        self.etcd_faults(&name, pair, &mut measured).await?;
+        Ok(measured)
     }
 
     /// Returns the CPU load of idle nodes, in percent of a core.
@@ -269,10 +275,7 @@ impl Bench<'_> {
         report.checked += sample.checked;
         report.wrong += sample.wrong;
         if conditions.includes(ComparisonPhase::Kill) {
-            self.report_step(format!("{name}: kill -9"));
-            let watched = conditions.duration.max(Duration::from_secs(6));
-            let gaps = failover_gap::gaps(self.env, &mut cluster, watched).await?;
-            (measured.gap_led, measured.gap_others) = (gaps.led, gaps.others);
+            self.kill(name, &mut *cluster, &mut measured).await?;
         }
         cluster.stop().await;
         if let Some(failure) = self.env.tasks.failure() {

@@ -30,11 +30,18 @@ pub enum ComparisonPhase {
     Fill,
     /// A node is killed.
     Kill,
+    /// A node is paused.
+    Stop,
+    /// Both faults, for clients at a node without a replica; only Tetrarch.
+    #[serde(rename = "no-replica")]
+    NoReplica,
+    /// Both faults, for quiesced groups; only Tetrarch.
+    Quiesced,
 }
 
 impl ComparisonPhase {
     /// All phases, in their order.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 11] = [
         Self::Idle,
         Self::Single,
         Self::Put,
@@ -43,6 +50,9 @@ impl ComparisonPhase {
         Self::Batch,
         Self::Fill,
         Self::Kill,
+        Self::Stop,
+        Self::NoReplica,
+        Self::Quiesced,
     ];
 
     /// Returns its name.
@@ -56,6 +66,9 @@ impl ComparisonPhase {
             Self::Batch => "batch",
             Self::Fill => "fill",
             Self::Kill => "kill",
+            Self::Stop => "stop",
+            Self::NoReplica => "no-replica",
+            Self::Quiesced => "quiesced",
         }
     }
 }

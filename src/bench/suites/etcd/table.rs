@@ -130,14 +130,32 @@ pub struct Measured {
     /// The memory of the largest node with all keys.
     pub rss_mib: Option<f64>,
     /// The longest time without a successful write to keys that the killed node led, in
-    /// milliseconds.
+    /// milliseconds, for clients that abandon a write that hangs.
     pub gap_led: Option<f64>,
     /// The same for all other keys.
     pub gap_others: Option<f64>,
+    /// The same as `gap_led` after a node was paused.
+    pub gap_led_stop: Option<f64>,
+    /// The longest time without a successful write for clients that wait for their response.
+    pub waiting: WaitingGaps,
+    /// The same at a node without a replica.
+    pub waiting_no_replica: WaitingGaps,
+    /// The same for quiesced groups.
+    pub waiting_quiesced: WaitingGaps,
     /// The CPU time of the load generator for a PUT, in microseconds.
     pub put_own_us: Option<f64>,
     /// The CPU time of the load generator for a GET, in microseconds.
     pub get_own_us: Option<f64>,
+}
+
+/// The longest gap of waiting clients after each fault, in milliseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WaitingGaps {
+    /// The gap after SIGKILL.
+    pub kill: Option<f64>,
+    /// The gap after SIGSTOP.
+    pub stop: Option<f64>,
 }
 
 /// The requirement for a figure: goal and minimum.
@@ -182,6 +200,10 @@ impl Threshold {
 /// A shorter time is no gap: it is the time between two writes on a busy machine.
 const NO_GAP_MS: f64 = 100.0;
 
+/// The requirements for the gap after each fault.
+const AFTER_KILL: Threshold = Threshold::MaxValue(300.0, 100.0);
+const AFTER_STOP: Threshold = Threshold::MaxValue(1_200.0, 800.0);
+
 type MetricReader = fn(&Measured) -> Option<f64>;
 
 /// Creates the table from the results.
@@ -194,7 +216,7 @@ pub(super) fn table(pairs: &[Pair], rate: f64) -> Vec<Row> {
     let same_metric = |what: &str, unit, metric: MetricReader, threshold| {
         row(what, unit, metric, metric, threshold)
     };
-    vec![
+    let mut rows = vec![
         same_metric("PUT/s, 256 connections", "/s", |m| m.put_per_s, MinRatio(3.0, 5.0)),
         same_metric(
             &format!("p99 PUT at {rate:.0}/s"),
@@ -224,7 +246,20 @@ pub(super) fn table(pairs: &[Pair], rate: f64) -> Vec<Row> {
         ),
         same_metric("generator CPU per PUT", "us", |m| m.put_own_us, Unjudged),
         same_metric("generator CPU per GET", "us", |m| m.get_own_us, Unjudged),
-    ]
+        same_metric("gap after SIGSTOP: its keys", "ms", |m| m.gap_led_stop, AFTER_STOP),
+    ];
+    let waiting: [(&str, MetricReader, Threshold); 6] = [
+        ("kill -9", |m| m.waiting.kill, AFTER_KILL),
+        ("SIGSTOP", |m| m.waiting.stop, AFTER_STOP),
+        ("kill -9, no replica", |m| m.waiting_no_replica.kill, AFTER_KILL),
+        ("SIGSTOP, no replica", |m| m.waiting_no_replica.stop, AFTER_STOP),
+        ("kill -9, quiesced", |m| m.waiting_quiesced.kill, AFTER_KILL),
+        ("SIGSTOP, quiesced", |m| m.waiting_quiesced.stop, AFTER_STOP),
+    ];
+    rows.extend(waiting.map(|(what, metric, threshold)| {
+        same_metric(&format!("gap of waiting clients: {what}"), "ms", metric, threshold)
+    }));
+    rows
 }
 
 fn row(
