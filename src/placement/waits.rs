@@ -27,6 +27,10 @@ pub use text::listed;
 /// Most rounds of planning that are simulated.
 const ROUNDS_MAX: usize = 4_096;
 
+/// The beginning of a step's text with which a group's leader says that the change will not end by
+/// itself. The reason follows.
+pub const BLOCKED_STEP: &str = "it waits: ";
+
 /// Why the replicas of groups cannot change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Obstacle {
@@ -38,6 +42,8 @@ pub enum Obstacle {
     NoRoom(BTreeSet<NodeId>),
     /// Every node that stays has a copy already.
     NoNode,
+    /// The leader of the group gives this reason.
+    Reported(String),
 }
 
 /// What an unfinished change waits for. `Display` says it as a sentence, with the remedy.
@@ -81,6 +87,17 @@ pub fn waits(catalog: &Catalog, facts: &ClusterFacts) -> Vec<Wait> {
         }
     }
     waits
+}
+
+/// Returns the waits that the leaders of groups report in the steps of their changes.
+pub fn reported_waits(catalog: &Catalog, steps: &BTreeMap<GroupId, String>) -> Vec<Wait> {
+    let reported = |(group, step): (&GroupId, &String)| {
+        let obstacle = Obstacle::Reported(step.strip_prefix(BLOCKED_STEP)?.to_owned());
+        let removed = catalog.change_of(*group)?.remove;
+        let leaving = removed.into_iter().filter(|node| catalog.is_leaving(*node)).collect();
+        Some(Wait::Groups { groups: vec![*group], leaving, obstacle })
+    };
+    steps.iter().filter_map(reported).collect()
 }
 
 /// A copy of the cluster in which nodes neither fail nor return.

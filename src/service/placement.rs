@@ -11,7 +11,7 @@ use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::limits::CHANGES_MAX;
 use tetrarch_placement::planner::estimate::{WorkLeft, work_left};
 use tetrarch_placement::planner::explain::{Explanation, describe_change, explain_with_leader};
-use tetrarch_placement::waits::waits;
+use tetrarch_placement::waits::{reported_waits, waits};
 use tetrarch_placement::{
     Catalog, CatalogCommand, PlacementCommand, PlacementSettings, RejectionCode, ReplicaChange,
 };
@@ -197,7 +197,8 @@ async fn moves(
         let (left, causes) = (work_left(&planned_from, &facts), waits(&planned_from, &facts));
         (left, causes, clock.now().since(began))
     };
-    let (left, causes, planning) = tasks.blocking(plan).await;
+    let (left, mut causes, planning) = tasks.blocking(plan).await;
+    causes.extend(reported_waits(&catalog, &report.steps));
     let waits = service.describe_waits(&catalog, causes).await;
     let texts: Vec<&str> = waits.iter().map(|wait| wait.text.as_str()).collect();
     let waits_for = waits_for.or_else(|| (!texts.is_empty()).then(|| texts.join("; ")));

@@ -24,6 +24,7 @@ use crate::raft::codec;
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_placement::waits::BLOCKED_STEP;
 use tetrarch_placement::{Catalog, ReplicaChange};
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -180,10 +181,12 @@ async fn prepare(
     };
     let last = group.last_index();
     let held = group.match_index(node);
-    let is_caught_up =
-        held.is_some_and(|held| held >= counts_from && last.saturating_sub(held) <= MOVE_LAG_MAX);
+    let is_caught_up = held >= Some(counts_from) && group.is_within(node, MOVE_LAG_MAX);
     if is_caught_up || planted::active(Bug::LearnerCounted) {
         return None;
+    }
+    if let Some(reason) = group.catch_up_obstacle(node) {
+        return Some(pending(format!("{BLOCKED_STEP}{reason}")));
     }
     let has = held.map_or_else(|| "nothing yet".to_owned(), |held| format!("{held} of {last}"));
     Some(pending(format!("node {node} is catching up: {has}")))

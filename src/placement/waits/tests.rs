@@ -134,3 +134,18 @@ fn long_lists_are_shortened() {
     assert_eq!(listed("node", [1]), "node 1");
     assert_eq!(listed("group", 1..=20), "groups 1, 2, 3, 4, 5, 6, 7, 8 and 12 more");
 }
+
+#[test]
+fn leader_reports_a_change_that_does_not_end() {
+    let (mut cluster, group) = (Cluster::new(3), GroupId(1));
+    cluster.join(4);
+    let change = ReplicaChange::new(Some(NodeId(4)), Some(NodeId(1)));
+    cluster.order(PlacementCommand::PlanChange { group, change });
+    let reported = |step: String| reported_waits(&cluster.catalog, &[(group, step)].into());
+    assert_eq!(reported("node 4 is catching up".to_owned()), []);
+    let waits = reported(format!("{BLOCKED_STEP}the link is too slow"));
+    assert_eq!(
+        waits[0].to_string(),
+        "the change of group 1 does not end, since the link is too slow"
+    );
+}

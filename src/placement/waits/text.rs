@@ -47,6 +47,9 @@ impl Obstacle {
                  free space there, or add a node",
                 listed("node", nodes)
             ),
+            Self::Reported(reason) => {
+                format!("the change of {groups} does not end, since {reason}")
+            }
             Self::NoNode => format!(
                 "{groups} {needs} a node for a copy, but every node that stays has one: add a node"
             ),
