@@ -17,8 +17,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
+use super::data_queues::{BatchSize, is_short};
 use super::frame::{Frame, FrameReader, Kind, ReadHalf, WriteHalf};
-use super::lanes::{BatchSize, is_short};
 use super::round_trip::{RoundTrips, UNTIMED};
 use super::send_queue::{NotQueued, SendQueues};
 use super::serve::RequestServer;

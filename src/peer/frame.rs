@@ -1,7 +1,7 @@
 //! Frames, the unit of the peer protocol: a header of 20 bytes and a payload.
 //!
 //! Promises: no input causes a panic, or makes the reader hold more than one frame of
-//! `PEER_FRAME_BYTES_MAX` besides its buffer, and one for each lane where it joins parts. Frames have no checksum of their own: TCP has one,
+//! `PEER_FRAME_BYTES_MAX` besides its buffer, and one for each queue where it joins parts. Frames have no checksum of their own: TCP has one,
 //! and durable data gets a checksum where it is stored. Relies on the bytes arriving in order.
 
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
-use super::lanes::LANES;
+use super::data_queues::DATA_QUEUES;
 use super::{Backlog, Channel, Priority};
 use crate::limits::PEER_FRAME_BYTES_MAX;
 
@@ -293,7 +293,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Ok(());
         }
         let fits = begun.as_ref().is_none_or(|begun| begun.missing == missing);
-        if !fits || length >= missing || missing > PEER_FRAME_BYTES_MAX || self.begun.len() >= LANES
+        if !fits
+            || length >= missing
+            || missing > PEER_FRAME_BYTES_MAX
+            || self.begun.len() >= DATA_QUEUES
         {
             return Err(FrameError::Parts);
         }
@@ -435,7 +438,7 @@ mod tests {
             vec![part(1, u32::MAX)],
             vec![part(1, 10), part(1, 10)],
             vec![part(1, 10), frame(Kind::Call, 1, 0, 7)],
-            (0..=LANES as u64).map(|id| part(id, 10)).collect(),
+            (0..=DATA_QUEUES as u64).map(|id| part(id, 10)).collect(),
         ] {
             let mut encoded = BytesMut::new();
             frames.iter().for_each(|frame| frame.put(&mut encoded));

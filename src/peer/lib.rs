@@ -23,12 +23,12 @@
 mod backlog;
 mod bulk;
 mod connection;
+mod data_queues;
 mod dial;
 mod failure_detector;
 mod fault_injection;
 pub mod frame;
 pub mod handshake;
-mod lanes;
 pub mod limits;
 mod link;
 pub mod memory;

@@ -9,7 +9,7 @@
 //! * Control frames, calls and streams each have a bound in bytes and frames, so that the backlog of
 //!   streams rejects no call. Frames whose number is limited by other means (replies to pings, credits,
 //!   ends of streams) may exceed the bound and are counted. So may the only short message of a stream.
-//! * Control frames are taken before data, in their order; `lanes` orders the data.
+//! * Control frames are taken before data, in their order; `data_queues` orders the data.
 //! * After `close` no frame is taken, and every waiting call has its result.
 
 use std::collections::{HashMap, VecDeque};
@@ -18,8 +18,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
+use super::data_queues::{DataQueues, Queued, is_of_stream, is_short};
 use super::frame::{Frame, Kind};
-use super::lanes::{Lanes, Queued, is_of_stream, is_short};
 use super::metrics::QueueGauges;
 use super::{Backlog, PeerError, Priority};
 
@@ -44,7 +44,7 @@ struct PendingReply {
 struct Inner {
     control: VecDeque<Frame>,
     control_size: Queued,
-    data: Lanes,
+    data: DataQueues,
     /// Whether the peer joins the parts of a frame.
     splits: bool,
     waiting: HashMap<u64, PendingReply>,

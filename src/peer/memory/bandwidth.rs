@@ -1,7 +1,7 @@
 //! Links of limited bandwidth in the simulated network.
 //!
 //! Promises: all that one node sends to another shares the bandwidth of their link. As on a real connection,
-//! long messages take turns in parts, one of each lane at a time, and short ones wait only for a part of each.
+//! long messages take turns in parts, one of each queue at a time, and short ones wait only for a part of each.
 //! Without a limit nothing waits.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::MemoryNetwork;
 use crate::Backlog;
-use crate::lanes::{LANES, is_short, lane_of};
+use crate::data_queues::{DATA_QUEUES, is_short, queue_of};
 use crate::limits::PEER_WRITE_BATCH_BYTES_MIN;
 use tetrarch_model::NodeId;
 
@@ -45,7 +45,7 @@ impl Links {
 #[derive(Debug, Default)]
 struct Link {
     state: Mutex<LinkState>,
-    lanes: [tokio::sync::Mutex<()>; LANES],
+    queues: [tokio::sync::Mutex<()>; DATA_QUEUES],
 }
 
 #[derive(Debug, Default)]
@@ -117,8 +117,8 @@ impl MemoryNetwork {
         let waiting = is_stream.then(|| Waiting(self.backlog(direction), bytes));
         waiting.iter().for_each(|waiting| waiting.0.add(bytes));
         let takes_turns = traffic != Traffic::Bulk && !is_short(bytes);
-        let _turn = match link.lanes.get(lane_of(is_stream, bytes)).filter(|_| takes_turns) {
-            Some(lane) => Some(lane.lock().await),
+        let _turn = match link.queues.get(queue_of(is_stream, bytes)).filter(|_| takes_turns) {
+            Some(queue) => Some(queue.lock().await),
             None => None,
         };
         let mut left = bytes;

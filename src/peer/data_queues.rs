@@ -1,14 +1,14 @@
 //! The order in which the data frames of a connection are written.
 //!
 //! Why it exists: on a slow link one long frame takes seconds, and a backlog minutes. So calls and streams
-//! each have a lane for short, medium and long frames, the lanes take turns, and a frame that is longer than
+//! each have a queue for short, medium and long frames, the queues take turns, and a frame that is longer than
 //! a turn is written in parts.
 //!
 //! # Invariants
 //!
-//! * A frame waits only for the earlier frames of its lane, and for equal turns of the other lanes.
-//! * A stream has at most one frame in a lane. So its frames keep their order, and streams take turns.
-//! * Only the first frame of a lane can be partly written.
+//! * A frame waits only for the earlier frames of its queue, and for equal turns of the other queues.
+//! * A stream has at most one frame in a queue. So its frames keep their order, and streams take turns.
+//! * Only the first frame of a queue can be partly written.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -17,14 +17,14 @@ use std::time::Duration;
 use super::frame::{Frame, Kind};
 use crate::limits::{PEER_WRITE_BATCH_BYTES, PEER_WRITE_BATCH_BYTES_MIN, PEER_WRITE_SLOW};
 
-/// The lanes of calls; those of streams follow.
+/// The queues of calls; those of streams follow.
 const SIZES: usize = 3;
 
-/// The number of lanes.
-pub(super) const LANES: usize = 2 * SIZES;
+/// The number of queues.
+pub(super) const DATA_QUEUES: usize = 2 * SIZES;
 
-/// Returns the lane of a message.
-pub(super) const fn lane_of(is_stream: bool, bytes: usize) -> usize {
+/// Returns the queue of a message.
+pub(super) const fn queue_of(is_stream: bool, bytes: usize) -> usize {
     let size = if is_short(bytes) {
         0
     } else if bytes <= PEER_WRITE_BATCH_BYTES {
@@ -65,7 +65,7 @@ impl Queued {
 }
 
 #[derive(Debug, Default)]
-struct Lane {
+struct DataQueue {
     frames: VecDeque<Frame>,
     /// Whether parts of the first frame were taken.
     is_begun: bool,
@@ -73,17 +73,17 @@ struct Lane {
 
 /// The queued data frames of one end of a connection.
 #[derive(Debug, Default)]
-pub(super) struct Lanes {
-    lanes: [Lane; LANES],
-    /// The lane whose turn it is, and the bytes that it has had in this turn.
+pub(super) struct DataQueues {
+    queues: [DataQueue; DATA_QUEUES],
+    /// The queue whose turn it is, and the bytes that it has had in this turn.
     turn: (usize, usize),
-    /// For each stream that has a frame in a lane, its later frames.
+    /// For each stream that has a frame in a queue, its later frames.
     later: HashMap<u64, VecDeque<Frame>>,
     pub(super) calls: Queued,
     pub(super) streams: Queued,
 }
 
-impl Lanes {
+impl DataQueues {
     pub(super) const fn bytes(&self) -> usize {
         self.calls.bytes + self.streams.bytes
     }
@@ -101,7 +101,7 @@ impl Lanes {
                 Entry::Vacant(first) => drop(first.insert(VecDeque::new())),
             }
         }
-        self.enter_lane(frame);
+        self.enqueue(frame);
     }
 
     /// Takes the next frame, or a part of `turn_bytes` if the frame is longer and `splits`. `begins` is asked
@@ -114,26 +114,26 @@ impl Lanes {
     ) -> Option<Frame> {
         while self.bytes() > 0 {
             let (index, used) = self.turn;
-            let lane = self.lanes.get_mut(index)?;
-            let next = if used < turn_bytes { lane.frames.pop_front() } else { None };
+            let queue = self.queues.get_mut(index)?;
+            let next = if used < turn_bytes { queue.frames.pop_front() } else { None };
             let Some(mut frame) = next else {
-                self.turn = ((index + 1) % LANES, 0);
+                self.turn = ((index + 1) % DATA_QUEUES, 0);
                 continue;
             };
-            let is_wanted = std::mem::take(&mut lane.is_begun) || begins(&frame);
+            let is_wanted = std::mem::take(&mut queue.is_begun) || begins(&frame);
             if is_wanted && splits && frame.payload.len() > turn_bytes {
                 let part = frame.split_part(turn_bytes);
                 let queued = if is_of_stream(&frame) { &mut self.streams } else { &mut self.calls };
                 queued.bytes -= turn_bytes;
-                lane.frames.push_front(frame);
-                lane.is_begun = true;
+                queue.frames.push_front(frame);
+                queue.is_begun = true;
                 self.turn.1 += turn_bytes;
                 return Some(part);
             }
             self.queued(&frame).remove(&frame);
             if is_of_stream(&frame) {
                 match self.later.get_mut(&frame.id).and_then(VecDeque::pop_front) {
-                    Some(next) => self.enter_lane(next),
+                    Some(next) => self.enqueue(next),
                     None => drop(self.later.remove(&frame.id)),
                 }
             }
@@ -149,12 +149,12 @@ impl Lanes {
     pub(super) fn drop_messages(&mut self, id: u64) -> bool {
         let Some(mut frames) = self.later.remove(&id) else { return false };
         let mut is_begun = false;
-        for lane in self.lanes.iter_mut().skip(SIZES) {
-            let Some(position) = lane.frames.iter().position(|frame| frame.id == id) else {
+        for queue in self.queues.iter_mut().skip(SIZES) {
+            let Some(position) = queue.frames.iter().position(|frame| frame.id == id) else {
                 continue;
             };
             // A frame that is no message keeps its place.
-            if lane.frames.get(position).is_some_and(|frame| frame.kind != Kind::StreamData) {
+            if queue.frames.get(position).is_some_and(|frame| frame.kind != Kind::StreamData) {
                 frames
                     .iter()
                     .filter(|f| f.kind == Kind::StreamData)
@@ -163,8 +163,8 @@ impl Lanes {
                 self.later.insert(id, frames);
                 return false;
             }
-            is_begun = position == 0 && std::mem::take(&mut lane.is_begun);
-            lane.frames.remove(position).into_iter().for_each(|frame| frames.push_front(frame));
+            is_begun = position == 0 && std::mem::take(&mut queue.is_begun);
+            queue.frames.remove(position).into_iter().for_each(|frame| frames.push_front(frame));
         }
         for frame in frames {
             self.streams.remove(&frame);
@@ -179,9 +179,9 @@ impl Lanes {
         if is_of_stream(frame) { &mut self.streams } else { &mut self.calls }
     }
 
-    fn enter_lane(&mut self, frame: Frame) {
-        let lane = self.lanes.get_mut(lane_of(is_of_stream(&frame), frame.payload.len()));
-        lane.expect("every frame has a lane").frames.push_back(frame);
+    fn enqueue(&mut self, frame: Frame) {
+        let queue = self.queues.get_mut(queue_of(is_of_stream(&frame), frame.payload.len()));
+        queue.expect("every frame has a queue").frames.push_back(frame);
     }
 }
 
@@ -244,7 +244,7 @@ mod tests {
             (0..12u8, 1..5u64, prop_oneof![0..100usize, TURN - 1..3 * TURN, Just(300_000)]),
             0..60,
         )) {
-            let (mut lanes, mut wire) = (Lanes::default(), BytesMut::new());
+            let (mut queues, mut wire) = (DataQueues::default(), BytesMut::new());
             let (mut sent, mut dropped) = (Vec::new(), Vec::new());
             for (number, (event, id, bytes)) in (0u8..).zip(steps) {
                 let next = match event {
@@ -252,24 +252,24 @@ mod tests {
                     4 => frame(Kind::Answer, 100 + u64::from(number), bytes, number),
                     5 => frame(Kind::StreamStop, id, 0, 0),
                     6 => {
-                        if lanes.drop_messages(id) {
+                        if queues.drop_messages(id) {
                             Frame::bare(Kind::Part, Priority::Control, id).put(&mut wire);
                         }
                         dropped.push(id);
                         continue;
                     }
                     _ => {
-                        lanes.pop(TURN, true, |_| true).inspect(|frame| frame.put(&mut wire));
+                        queues.pop(TURN, true, |_| true).inspect(|frame| frame.put(&mut wire));
                         continue;
                     }
                 };
                 sent.push(next.clone());
-                lanes.push(next);
+                queues.push(next);
             }
-            while let Some(frame) = lanes.pop(TURN, true, |_| true) {
+            while let Some(frame) = queues.pop(TURN, true, |_| true) {
                 frame.put(&mut wire);
             }
-            prop_assert_eq!((lanes.calls.frames, lanes.streams.frames, lanes.later.len()), (0, 0, 0));
+            prop_assert_eq!((queues.calls.frames, queues.streams.frames, queues.later.len()), (0, 0, 0));
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             let arrived = runtime.block_on(read(&wire));
             for Frame { id, kind, .. } in &sent {
