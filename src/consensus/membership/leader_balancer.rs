@@ -55,7 +55,7 @@ async fn transfer_to_preferred(groups: Arc<Groups>) {
             led_since.entry(id).or_insert(now);
         }
         let led = led(&groups, &failed.lock(), &led_since);
-        if led.is_empty() {
+        if led.is_empty() && in_flight.load(Ordering::Acquire) == 0 {
             tick.reset_after(LEADER_BALANCE_REST);
         }
         for (id, target) in transfers(&led, in_flight.load(Ordering::Acquire), &limits) {
@@ -86,7 +86,9 @@ type LeadingSince = BTreeMap<GroupId, Moment>;
 fn led(groups: &Groups, failed: &LeadingSince, led_since: &LeadingSince) -> Vec<MisplacedLeader> {
     let Some(catalog) = groups.catalog().borrow().clone() else { return Vec::new() };
     let (node, now) = (groups.node(), groups.env().clock.now());
-    let away = groups.all().into_iter().filter(|group| group.is_leader());
+    // Between distant nodes a transfer lasts for several ticks.
+    let away =
+        groups.all().into_iter().filter(|group| group.is_leader() && !group.is_transferring());
     away.filter_map(|group| {
         let preferred = catalog.groups.get(&group.id())?.preferred;
         let state = catalog.nodes.get(&preferred)?.state;

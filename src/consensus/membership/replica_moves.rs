@@ -120,16 +120,15 @@ pub(super) fn is_settled(group: &Group) -> bool {
 }
 
 fn facts(group: &Group, to: NodeId) -> MoveFacts {
+    let target_caught_up = group.is_within(to, MOVE_LAG_MAX);
     let metrics = group.raft().metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
-    let last = metrics.last_log_index.unwrap_or(0);
-    let matched = metrics.replication.as_ref().and_then(|r| r.get(&to.0).copied().flatten());
     MoveFacts {
         voters: membership.voter_ids().map(NodeId).collect(),
         learners: membership.learner_ids().map(NodeId).collect(),
         joint: membership.get_joint_config().len() > 1,
-        target_caught_up: matched.is_some_and(|id| last.saturating_sub(id.index) <= MOVE_LAG_MAX),
+        target_caught_up,
     }
 }
 

@@ -69,6 +69,11 @@ impl Group {
             && self.transfer_leader_paused(target, began.elapsed()).await
     }
 
+    /// Returns whether a leadership transfer or a change of the voters is running.
+    pub(crate) fn is_transferring(&self) -> bool {
+        self.transfer_lock.try_lock().is_err()
+    }
+
     /// Changes the voters. No leadership is transferred meanwhile, since the target might lose its
     /// vote.
     pub(crate) async fn change_voters(
@@ -83,6 +88,8 @@ impl Group {
 
     /// Transfers leadership to the fit voter that lacks the fewest entries, for a planned stop.
     pub async fn transfer_leader_to_any(&self, is_fit: impl Fn(NodeId) -> bool) -> bool {
+        // A transfer that is running may succeed, and would make this one fail.
+        drop(self.transfer_lock.lock().await);
         let voters = self.status().voters;
         let others = voters.into_iter().filter(|voter| *voter != self.node && is_fit(*voter));
         let Some(next) = others.max_by_key(|voter| self.match_index(*voter)) else { return false };
