@@ -31,6 +31,10 @@ pub const RELAY_AFTER_TICKS: u32 = 2;
 /// Another node may still have them, which costs less.
 pub const RELAY_ROWS_AFTER_TICKS: u32 = 10;
 
+/// How long a subscriber asks other sources not to relay operations, while none arrive from their origin
+/// and the connection to it delivers a backlog.
+pub const RELAY_PUT_OFF_MAX: Duration = Duration::from_secs(120);
+
 /// How long the preferred source of an actor's operations may be silent before another one replaces
 /// it.
 pub const PRIMARY_KEPT: Duration = Duration::from_secs(2);

@@ -34,6 +34,7 @@ pub mod limits;
 mod message;
 mod metrics;
 pub(crate) mod namespace_sync;
+mod open_streams;
 mod preferred_source;
 pub(crate) mod rate_limit;
 mod relay;

@@ -18,6 +18,7 @@ use tokio::sync::{Notify, RwLock, Semaphore, SemaphorePermit};
 use super::clock_skew::{ClockSkew, SkewedActor};
 use super::message::ReplicaDigest;
 use super::metrics::StreamMetrics;
+use super::open_streams::OpenStreams;
 use super::preferred_source::PreferredSources;
 use super::rate_limit::RateLimiter;
 use super::reorder_buffer::{ReorderBuffer, ReorderBufferFull};
@@ -37,6 +38,7 @@ pub struct NamespaceSync {
     reorder_buffer: Mutex<ReorderBuffer>,
     skew: Mutex<ClockSkew>,
     preferred_sources: Mutex<PreferredSources>,
+    pub(super) open_streams: Mutex<OpenStreams>,
     peers: Mutex<BTreeMap<NodeId, PeerProgress>>,
     /// The rate limiters of the links to peers, each for all streams of its link.
     pacers: Mutex<BTreeMap<NodeId, RateLimiter>>,
@@ -94,6 +96,7 @@ impl NamespaceSync {
             reorder_buffer: Mutex::default(),
             skew: Mutex::default(),
             preferred_sources: Mutex::default(),
+            open_streams: Mutex::default(),
             peers: Mutex::default(),
             pacers: Mutex::default(),
             syncing: Semaphore::new(1),
@@ -278,9 +281,21 @@ impl NamespaceSync {
         self.preferred_sources.lock().take_pruned(source)
     }
 
+    /// Returns the actors of which a source has more than this node, and which it need not relay: their
+    /// operations wait on the connection from their origin.
+    pub(super) fn under_way_from_origin(&self, source: NodeId) -> Vec<Actor> {
+        let (now, have) = (self.env.clock.now(), self.shard.vector());
+        let has = self.peers.lock().get(&source).map(|peer| peer.has.clone()).unwrap_or_default();
+        let lacking = has.0.into_iter().filter(|(actor, counter)| have.of(*actor) < *counter);
+        let mut streams = self.open_streams.lock();
+        let others = lacking.map(|(actor, _)| actor).filter(|actor| actor.node != source.0);
+        others.filter(|actor| streams.is_delivering(NodeId(actor.node), now)).collect()
+    }
+
     /// Records that the stream from a source has ended.
     pub(super) fn ended(&self, source: NodeId) {
         self.preferred_sources.lock().ended(source);
+        self.open_streams.lock().ended(source);
     }
 
     /// Replaces what is known of a peer that begins to read: it may have lost its data since.

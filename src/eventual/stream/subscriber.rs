@@ -178,8 +178,11 @@ impl Subscriber {
         let mut stream = opened.await?;
         let clock = Arc::clone(&self.sync.env.clock);
         let mut timers = StreamTimers::new(clock.now(), self.silence_max());
+        self.sync.open_streams.lock().opened(self.link.from, stream.backlog.clone(), clock.now());
+        let mut puts_off = false;
         loop {
-            let (now, holds) = (clock.now(), self.sync.held() > 0);
+            let (now, holds) = (clock.now(), puts_off || self.sync.held() > 0);
+            timers.observe_backlog(now, stream.backlog.progress());
             if timers.is_over(now) {
                 return Err(if timers.is_closed() { StreamEnd::Gone } else { StreamEnd::Silent });
             }
@@ -188,6 +191,7 @@ impl Subscriber {
             if timers.is_due(now, holds) {
                 self.sync.apply_ready().await?;
                 self.report_vector(SubscriberMessage::State(self.sync.state()), &stream).await;
+                puts_off = !all && self.put_off_relays(&stream).await;
             }
             tokio::select! {
                 biased;
@@ -200,9 +204,20 @@ impl Subscriber {
                     timers.changed();
                 }
                 () = stream.send.closed(), if !timers.is_closed() => timers.closed(clock.now()),
-                () = sleep(timers.time_left(now, holds)) => {}
+                () = sleep(timers.time_left(now, holds || puts_off)) => {}
             }
         }
+    }
+
+    /// Asks the source not to relay operations that are on their way; returns whether there are any.
+    async fn put_off_relays(&self, stream: &PeerStream) -> bool {
+        let pruned = self.sync.under_way_from_origin(self.link.from);
+        if pruned.is_empty() {
+            return false;
+        }
+        let request = SubscriberMessage::Credit { bytes: 0, reached: Vec::new(), pruned };
+        self.report_vector(request, stream).await;
+        true
     }
 
     fn silence_max(&self) -> Duration {
@@ -221,6 +236,7 @@ impl Subscriber {
             SourceMessage::Ops(raw) => {
                 let ops: Vec<Op> = raw.iter().map(decode_op).collect::<Result<_, _>>()?;
                 let actors: Vec<Actor> = ops.iter().map(|op| op.dot.actor).collect();
+                self.sync.open_streams.lock().received(self.link.from, self.sync.env.clock.now());
                 if self.sync.take(self.link.from, ops).await? == IntakeResult::Overflow {
                     return Err(StreamEnd::Overflow);
                 }

@@ -3,7 +3,7 @@
 //! A stream may be stuck while its connection works, and an idle one is silent anyway. So a
 //! subscriber reports its vector every second while it changes and now and then when it does not,
 //! and each time its source must answer. Promises: a stream that no longer carries anything ends
-//! within [`STREAM_ASK_EVERY`] and the limit of silence.
+//! within [`STREAM_ASK_EVERY`] and the limit of silence, unless its connection is delivering a backlog.
 
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ pub(super) struct StreamTimers {
     ask_at: Moment,
     waits_since: Option<Moment>,
     ends_at: Option<Moment>,
+    /// The progress of the connection's backlog, as last seen.
+    progress: u64,
 }
 
 impl StreamTimers {
@@ -32,6 +34,7 @@ impl StreamTimers {
             ask_at: now + STREAM_ASK_EVERY,
             waits_since: Some(now),
             ends_at: None,
+            progress: 0,
         }
     }
 
@@ -48,6 +51,14 @@ impl StreamTimers {
     /// Records a message of the source.
     pub(super) const fn received(&mut self) {
         self.waits_since = None;
+    }
+
+    /// Records the progress of the connection's backlog. While it grows, the source's message may be
+    /// waiting there.
+    pub(super) fn observe_backlog(&mut self, now: Moment, progress: u64) {
+        if std::mem::replace(&mut self.progress, progress) != progress {
+            self.waits_since = self.waits_since.map(|_| now);
+        }
     }
 
     /// Records that the source has stopped reading; its earlier messages may still arrive.
@@ -118,6 +129,15 @@ mod tests {
         assert!(!timers.is_over(Moment(u64::MAX)));
         assert!(timers.is_due(Moment(0) + STREAM_ASK_EVERY, false));
         assert!(timers.is_over(Moment(0) + STREAM_ASK_EVERY + SILENCE));
+    }
+
+    #[test]
+    fn time_in_the_backlog_of_the_connection_is_no_silence() {
+        let (mut timers, late) = (StreamTimers::new(Moment(0), SILENCE), Moment(0) + SILENCE);
+        timers.observe_backlog(late, 5);
+        assert!(!timers.is_over(late));
+        timers.observe_backlog(late + SILENCE, 5);
+        assert!(timers.is_over(late + SILENCE));
     }
 
     #[test]

@@ -11,6 +11,7 @@ mod joining;
 mod leaving;
 mod links;
 mod rows;
+mod slow_link;
 mod world;
 
 use std::cell::Cell;
