@@ -6,6 +6,7 @@
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -32,6 +33,14 @@ impl Service {
         self.coordinator.access_confirmation.is_done.load(Ordering::Relaxed)
     }
 
+    /// Returns the time for one confirmation. It takes two round trips, and may wait for an earlier one.
+    fn confirmation_limit(&self) -> Duration {
+        let catalog = self.catalog();
+        let system = catalog.as_ref().and_then(|catalog| catalog.groups.get(&GroupId::SYSTEM));
+        let voters = system.map(|group| group.replicas.as_slice()).unwrap_or_default();
+        self.coordinator.transport.time_limit(voters, ACCESS_CONFIRM_MAX, 4)
+    }
+
     /// Waits until this node may admit clients by its own catalog: the system group has confirmed it once
     /// since the start, or cannot.
     ///
@@ -54,7 +63,7 @@ impl Service {
             if self.has_confirmed_access() || now >= first_tried_at + patience {
                 return Ok(());
             }
-            let until = context.deadline.min(now + ACCESS_CONFIRM_MAX);
+            let until = context.deadline.min(now + self.confirmation_limit());
             match self.coordinator.catalog_refresher.catalog(until).await {
                 Ok(_) => confirmation.is_done.store(true, Ordering::Relaxed),
                 // An attempt that ends early would end early again.
@@ -79,7 +88,7 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let (coordinator, now) = (&self.coordinator, self.coordinator.env.clock.now());
         let AccessConfirmation { is_done, failed_at, .. } = &coordinator.access_confirmation;
-        let mut deadline = context.deadline;
+        let (mut deadline, limit) = (context.deadline, self.confirmation_limit());
         if !must_know {
             let failed = *failed_at.lock();
             if failed.is_some_and(|at| now.since(at) < ACCESS_CONFIRM_PAUSE) {
@@ -88,11 +97,11 @@ impl Service {
             }
             // The request itself needs time as well.
             let half = context.deadline.since(now) / 2;
-            deadline = now + half.min(ACCESS_CONFIRM_MAX);
+            deadline = now + half.min(limit);
         }
         let newest = coordinator.catalog_refresher.catalog(deadline).await;
         // A client with a short timeout proves nothing.
-        let waited_full_time = deadline.since(now) >= ACCESS_CONFIRM_MAX;
+        let waited_full_time = deadline.since(now) >= limit;
         if newest.is_ok() || waited_full_time {
             *failed_at.lock() = newest.is_err().then(|| coordinator.env.clock.now());
         }

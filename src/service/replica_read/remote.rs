@@ -143,7 +143,7 @@ impl ReplicaReader for RoutedReplicaReader {
             ReplicaQuery::Changes(changes) => Duration::from_millis(changes.wait_ms),
             _ => Duration::ZERO,
         };
-        let mut hint = None;
+        let (mut hint, mut limit) = (None, REPLICA_READ_ATTEMPT_MAX);
         // The oldest first retained index - 1 in a response, and when the first such response came.
         let mut gone: Option<(u64, Moment)> = None;
         loop {
@@ -153,7 +153,7 @@ impl ReplicaReader for RoutedReplicaReader {
                 if remaining.is_zero() {
                     break;
                 }
-                let timeout = remaining.min(REPLICA_READ_ATTEMPT_MAX + waits);
+                let timeout = remaining.min(limit + waits);
                 match self.attempt(node, group, &query, timeout).await {
                     ReplicaResponse::Rejected(rejection) => pass.note(node, rejection),
                     response => {
@@ -162,6 +162,10 @@ impl ReplicaReader for RoutedReplicaReader {
                         }
                         return Ok(response);
                     }
+                }
+                // A slow link may need more time for a long page.
+                if remaining.saturating_sub(self.remaining_time(deadline)) >= limit + waits {
+                    limit *= 2;
                 }
             }
             let out_of_time =

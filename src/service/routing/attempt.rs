@@ -37,6 +37,9 @@ pub(super) struct Attempt {
     pub(super) leader: Option<NodeId>,
     /// The time until the deadline.
     pub(super) remaining: Duration,
+    /// The factor of the attempt's time limit. It doubles after each attempt that took long, since a slow
+    /// link may need more time for a long value.
+    pub(super) patience: u32,
 }
 
 impl Attempt {
@@ -47,13 +50,13 @@ impl Attempt {
         context: &Context,
         routed: &RoutedRequest,
     ) -> AttemptResult {
-        let Self { node, group, epoch, leader, remaining: mut timeout } = self;
+        let Self { node, group, epoch, leader, remaining: mut timeout, patience } = self;
         if !routed.request.is_write() && !matches!(routed.request, GroupRequest::LockWait(_)) {
             // A leader that hangs must not use up the time in which another node could serve the
             // read.
-            timeout = timeout.min(READ_ATTEMPT_MAX);
+            timeout = timeout.min(READ_ATTEMPT_MAX * patience);
         } else if routed.repeatable {
-            timeout = timeout.min(IDEMPOTENCY_ATTEMPT_MAX);
+            timeout = timeout.min(IDEMPOTENCY_ATTEMPT_MAX * patience);
         }
         if node == coordinator.node {
             // The local node detects its own failures; but the wait for a proposal that may be
@@ -65,10 +68,11 @@ impl Attempt {
             let execution = LocalExecution { coordinator, group, epoch, deadline };
             return classify(routed, execute_local(execution, &routed.request).await);
         }
+        let margin = coordinator.transport.time_limit(&[node], FORWARD_MARGIN, 1);
         let forwarded = Forwarded {
             group,
             epoch,
-            remaining: timeout.saturating_sub(FORWARD_MARGIN.min(timeout / 4)),
+            remaining: timeout.saturating_sub(margin.min(timeout / 4)),
             hops: 1,
             request_id: context.request_id.to_string(),
             request: routed.request.clone(),

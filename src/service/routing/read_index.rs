@@ -147,7 +147,7 @@ async fn run_rounds(coordinator: Arc<Coordinator>, group: GroupId) {
 
 async fn run_round(coordinator: &Coordinator, group: GroupId) -> Option<u64> {
     let leader = coordinator.groups.leader(group)?;
-    let timeout = READ_INDEX_WAIT_MAX;
+    let timeout = coordinator.transport.time_limit(&[leader], READ_INDEX_WAIT_MAX, 2);
     let attempt =
         RemoteAttempt { node: leader, group, leader: Some(leader), is_repeatable: true, timeout };
     match coordinator.forward(attempt, Forwarded::read_index(group).encode()).await {

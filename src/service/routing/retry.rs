@@ -21,7 +21,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::limits::{RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX};
+use crate::limits::{READ_ATTEMPT_MAX, RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX};
 use tetrarch_model::{GroupId, NodeId, Reply};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::Backoff;
@@ -76,6 +76,8 @@ struct RetryLoop<'a> {
     context: &'a Context,
     rotation: ReplicaRotation,
     backoff: Backoff,
+    /// See `Attempt::patience`.
+    patience: u32,
     /// The known leader when the round began; a change ends the wait.
     leader_seen: Option<NodeId>,
     epoch_seen: u64,
@@ -112,6 +114,7 @@ pub(crate) async fn execute_routed(
         context,
         rotation: ReplicaRotation::default(),
         backoff: Backoff::new(RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX),
+        patience: 1,
         leader_seen: None,
         epoch_seen: 0,
         last: None,
@@ -235,7 +238,8 @@ impl RetryLoop<'_> {
             return Err(self.deadline_error(Some(group)));
         }
         self.coordinator.check_admission_by(routes, &self.context.admission)?;
-        let attempt = Attempt { node, group, epoch: self.epoch_seen, leader, remaining };
+        let (epoch, patience) = (self.epoch_seen, self.patience);
+        let attempt = Attempt { node, group, epoch, leader, remaining, patience };
         let rejection = match attempt.run(self.coordinator, self.context, routed).await {
             AttemptResult::Done(response, reply) => {
                 if leader != Some(node) && self.shows_leader(&routed.request, node) {
@@ -249,6 +253,11 @@ impl RetryLoop<'_> {
             }
             AttemptResult::Next(rejection) => rejection,
         };
+        let took = remaining.saturating_sub(self.remaining());
+        if matches!(rejection, ForwardError::Unknown { .. }) && took >= READ_ATTEMPT_MAX * patience
+        {
+            self.patience *= 2;
+        }
         // Other replicas would reject the request too: the catalog of this node is too old.
         let newer = matches!(rejection, ForwardError::NotOwner { .. });
         self.record_rejection(group, node, rejection);

@@ -48,7 +48,10 @@ impl Transport for FakeTransport {
     ) -> Result<Bytes, PeerError> {
         let round_trip = self.world.state.lock().round_trip;
         if !round_trip.is_zero() {
-            tokio::time::sleep(round_trip).await;
+            tokio::time::sleep(round_trip.min(timeout)).await;
+        }
+        if round_trip > timeout {
+            return Err(PeerError::Unknown { reason: "no answer".into() });
         }
         let (service, link) = {
             let mut state = self.world.state.lock();

@@ -166,3 +166,12 @@ async fn staleness_error_is_not_hidden_by_a_suspected_node() {
     let error = get(&service, ReadMode::Bounded(ms(100)), 9_000).await.unwrap_err();
     assert!(matches!(error.kind, ErrorKind::TooStale { .. }), "{error:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn read_whose_answer_takes_longer_than_an_attempt_succeeds() {
+    let world = World::new();
+    let [_leader, service] = [world.service(1, true), world.service(9, false)];
+    put(&service, 1_000).await.unwrap();
+    world.set_round_trip(limits::READ_ATTEMPT_MAX * 3 / 2);
+    get(&service, ReadMode::Linearizable, 9_000).await.unwrap();
+}
