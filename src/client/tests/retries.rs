@@ -399,11 +399,11 @@ async fn batch_reports_the_writes_that_two_nodes_may_have_made() {
 #[tokio::test]
 async fn only_the_second_try_goes_to_another_endpoint_without_a_pause() {
     let [one, two, three] = ["http://one:1", "http://two:1", "http://three:1"];
-    let call = crate::call::Call::read("/".to_owned());
+    let call = call::Call::read("/".to_owned());
     for (endpoints, second) in [(&[one][..], false), (&[one, two, three], true)] {
         let (client, _clock) = client_with_clock(endpoints);
         let now = client.inner.env.clock.now();
-        let mut state = crate::retry_state::RetryState::new(now, now + TIMEOUT);
+        let mut state = retry_state::RetryState::new(now, now + TIMEOUT);
         client.avoid(&mut state, one, &call);
         assert_eq!(state.hint.take().is_some_and(|next| next != one), second);
         client.avoid(&mut state, two, &call);
