@@ -14,7 +14,7 @@ use crate::simulation::request::Response;
 
 const KEY: &str = "counter";
 
-/// So short that requests are given up while there is no leader.
+/// So short that requests are given up while a silent leader is not replaced.
 const TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The pause of a client between two increments.
@@ -25,6 +25,8 @@ const INCREMENT_EVERY: Duration = Duration::from_millis(100);
 struct Counts {
     acknowledged: Cell<u64>,
     repeated: Cell<u64>,
+    /// Whether a node has failed, and has not recovered.
+    is_failing: Cell<bool>,
     is_stopping: Cell<bool>,
 }
 
@@ -43,9 +45,12 @@ fn is_replayed(response: &Response) -> bool {
 async fn increment(cluster: &Cluster, call: &Call, counts: &Counts) -> Response {
     let mut is_first = true;
     loop {
+        let was_failing = counts.is_failing.get();
         if let Some(response) = cluster.send(cluster.any_node(), call).await {
             assert_eq!(response.status, 200, "{}", response.text());
-            assert!(!(is_first && is_replayed(&response)), "a first request got a replay");
+            // A node that loses the answer of the leader repeats the request itself.
+            let is_sent_once = is_first && !was_failing && !counts.is_failing.get();
+            assert!(!(is_sent_once && is_replayed(&response)), "a first request got a replay");
             counts.acknowledged.set(counts.acknowledged.get() + 1);
             return response;
         }
@@ -71,11 +76,13 @@ fn increments_are_exact_across_leader_failures() {
                 // This client has lost the response of the old leader, and asks the new one.
                 let call = new_increment(cluster);
                 let first = increment(cluster, &call, &counts).await;
+                counts.is_failing.set(true);
                 let outage = cluster.fail_leader(group, failure).await;
                 let second = cluster.expect(200, &call).await;
                 let is_same = is_replayed(&second) && second.text() == first.text();
                 assert!(is_same, "an increment was applied twice: {first:?}, then {second:?}");
                 cluster.recover(outage).await;
+                counts.is_failing.set(false);
             }
             counts.is_stopping.set(true);
         };
