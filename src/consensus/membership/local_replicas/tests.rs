@@ -51,7 +51,12 @@ impl Run {
         let system = groups.open(GroupId::SYSTEM).await.unwrap();
         initialize(&system, [NodeId(1)].into_iter()).await;
         let run = Self { disk: disk.clone(), groups, catalog };
-        run.wait_until(|| !commit_reports::local_commit_reports(&run.groups).is_empty()).await;
+        let reported = async {
+            while commit_reports::local_commit_reports(&run.groups).await.is_empty() {
+                tokio::time::sleep(HOSTING_TICK).await;
+            }
+        };
+        tokio::time::timeout(WAIT_MAX, reported).await.unwrap();
         run
     }
 
