@@ -22,11 +22,6 @@ pub struct Explanation {
     pub next: String,
 }
 
-/// Explains the placement of a group as if its preferred node led it.
-pub fn explain(catalog: &Catalog, facts: &ClusterFacts, group: GroupId) -> Option<Explanation> {
-    explain_with_leader(catalog, facts, group, Some(catalog.groups.get(&group)?.preferred))
-}
-
 /// Explains the placement of a group, which `leader` leads at the moment; `None` if there is no such
 /// group.
 pub fn explain_with_leader(
