@@ -38,6 +38,8 @@ struct Known {
     /// First slot, last slot, group; by first slot.
     ranges: Vec<(u16, u16, u64)>,
     leaders: HashMap<u64, String>,
+    /// Whether the cluster moves leaders to the zone of the nodes that receive the writes.
+    follows_writers: bool,
     /// For each unreachable address, the time before which it gets no request.
     backing_off: HashMap<String, Moment>,
     /// For each endpoint that sent `Retry-After`, the time before which it gets no request.
@@ -111,11 +113,13 @@ impl EndpointSelector {
         format!("{}{address}", if uses_tls { TLS } else { PLAIN })
     }
 
-    /// The leader of the key's group, if it is known and available.
+    /// The leader of the key's group, if it is known and available. While leaders follow the
+    /// writers it must be an endpoint: the cluster takes the zone of the asked node for the client's.
     pub(super) fn leader_for(&self, ns: &str, key: &[u8], now: Moment) -> Option<String> {
         let known = self.known.lock();
         let leader = known.leaders.get(&known.group(ns, key)?)?;
-        (!known.is_unavailable(leader, now)).then(|| leader.clone())
+        let is_near = !known.follows_writers || self.endpoints.contains(leader);
+        (is_near && !known.is_unavailable(leader, now)).then(|| leader.clone())
     }
 
     /// The next available endpoint in turn, except the one to avoid. When there is none, the
@@ -201,12 +205,14 @@ impl EndpointSelector {
         self.known.lock().cluster.is_some()
     }
 
-    /// Records the group that a response came from and the leader that it names.
+    /// Records the group that a response came from, the leader that it names, and whether it says
+    /// that leaders follow the writers.
     pub(super) fn update_leader(
         &self,
         target: Option<(&str, &[u8])>,
         group: u64,
         leader: Option<String>,
+        follows_writers: bool,
     ) {
         let mut known = self.known.lock();
         if let Some((ns, key)) = target {
@@ -217,6 +223,7 @@ impl EndpointSelector {
         }
         if let Some(leader) = leader {
             known.leaders.insert(group, leader);
+            known.follows_writers = follows_writers;
         }
     }
 

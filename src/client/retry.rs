@@ -444,7 +444,9 @@ impl Client {
                 Target::Key(ns, key) => Some((ns, key)),
                 Target::AnyNode => None,
             };
-            self.inner.selector.update_leader(target, group, self.leader_of(answer));
+            let follows_writers = answer.header("kv-leader-zone").is_some();
+            let leader = self.leader_of(answer);
+            self.inner.selector.update_leader(target, group, leader, follows_writers);
         }
     }
 

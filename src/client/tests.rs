@@ -33,6 +33,8 @@ enum Step {
     Replayed(&'static str),
     Problem(u16, &'static str, &'static str),
     Hint(String),
+    /// A success that names the leader, and says that leaders follow the writers.
+    FollowsWriters(String),
     Hang,
     /// Executes the request and closes the connection before the response.
     Lose,
@@ -112,6 +114,12 @@ async fn answer(State(script): State<Script>, request: Request) -> Response {
             .header(KV_LEADER, leader)
             .header(KV_GROUP, "3")
             .body(problem(503, "not_leader", "not_applied").into())
+            .unwrap(),
+        Step::FollowsWriters(leader) => response
+            .header(KV_LEADER, leader)
+            .header("kv-leader-zone", "writers")
+            .header(KV_GROUP, "1")
+            .body("v".into())
             .unwrap(),
         Step::Hang => std::future::pending().await,
         // Ends the connection's task without a response.

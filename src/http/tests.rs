@@ -134,6 +134,17 @@ impl TestApi {
 }
 
 #[tokio::test(start_paused = true)]
+async fn responses_say_when_leaders_follow_writers() {
+    let api = TestApi::new(8);
+    for (zone, expected) in [("writers", "writers"), ("north", "")] {
+        let settings = format!("{{\"leader_zone\":\"{zone}\"}}");
+        assert_eq!(api.request("PATCH", "/v1/cluster/settings", settings).await.status, 200);
+        let put = api.request("PUT", "/v1/ns/default/keys/k", "v").await;
+        assert_eq!(put.header("kv-leader-zone"), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn key_is_put_read_and_deleted() {
     let api = TestApi::new(8);
     let uri = "/v1/ns/default/keys/a%2Fb/%00%ff";

@@ -320,6 +320,11 @@ impl Service {
         map.catalog.nodes.get(&node).map(|entry| read(&entry.address))
     }
 
+    /// Calls the closure with the catalog, if this node knows it.
+    pub fn with_catalog<T>(&self, read: impl FnOnce(&Catalog) -> T) -> Option<T> {
+        Some(read(&self.coordinator.routing_table()?.catalog))
+    }
+
     /// Returns the catalog, as far as this node knows it.
     pub fn catalog(&self) -> Option<Arc<Catalog>> {
         self.coordinator.routing_table().map(|map| Arc::clone(&map.catalog))

@@ -254,6 +254,27 @@ async fn requests_go_straight_to_a_known_leader() {
     }
 }
 
+#[tokio::test]
+async fn requests_go_to_endpoints_while_leaders_follow_writers() {
+    for is_leader_an_endpoint in [false, true] {
+        let (leader, at_leader) = serve(Vec::new()).await;
+        let (other, at_other) = serve(values(100_000)).await;
+        at_leader.steps.lock().extend((0..6).map(|_| Step::FollowsWriters(leader.clone())));
+        for script in [&at_leader, &at_other] {
+            *script.view.lock() = Some(led_by(&leader, "one"));
+        }
+        let endpoints = [other.as_str(), leader.as_str()];
+        let client = client(&endpoints[..=usize::from(is_leader_an_endpoint)], 60_000);
+        while at_leader.seen.lock().is_empty() {
+            client.get("default", b"k", ReadMode::Linearizable).await.unwrap().unwrap();
+        }
+        for key in 0..5u8 {
+            client.get("default", &[key], ReadMode::Linearizable).await.unwrap().unwrap();
+        }
+        assert_eq!(at_leader.seen.lock().len(), if is_leader_an_endpoint { 6 } else { 1 });
+    }
+}
+
 fn with_token_if(has_token: bool, client: Client) -> Client {
     if has_token { client.with_token("secret").unwrap() } else { client }
 }

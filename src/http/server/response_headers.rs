@@ -8,8 +8,10 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::Response;
 use parking_lot::RwLock;
 
+use tetrarch_model::zone::WRITERS;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_service::{ReadMode, Service, Session, SessionOrigin, ceil_ms};
+use tetrarch_placement::Catalog;
+use tetrarch_service::{ReadMode, Session, SessionOrigin, ceil_ms};
 use tetrarch_wire::{
     KV_GROUP, KV_INDEX, KV_LEADER, KV_READ, KV_REPLAYED, KV_REVISION, KV_SERVED_BY, KV_SESSION,
     KV_VERSION, base_url,
@@ -21,6 +23,7 @@ use crate::{ApiState, RequestContext};
 const GROUP: HeaderName = HeaderName::from_static(KV_GROUP);
 const INDEX: HeaderName = HeaderName::from_static(KV_INDEX);
 const LEADER: HeaderName = HeaderName::from_static(KV_LEADER);
+const LEADER_ZONE: HeaderName = HeaderName::from_static("kv-leader-zone");
 const READ: HeaderName = HeaderName::from_static(KV_READ);
 const SERVED_BY: HeaderName = HeaderName::from_static(KV_SERVED_BY);
 const SESSION: HeaderName = HeaderName::from_static(KV_SESSION);
@@ -56,18 +59,26 @@ impl NodeUrls {
         if self.is_https { format!("https://{address}") } else { base_url(address) }
     }
 
-    fn of(&self, node: NodeId, service: &Service) -> Option<HeaderValue> {
-        let url = |address: &str| {
-            if let Some((known, url)) = self.known.read().get(&node)
-                && known == address
-            {
-                return Some(url.clone());
-            }
-            let url = HeaderValue::try_from(self.url(address)).ok()?;
-            self.known.write().insert(node, (address.to_owned(), url.clone()));
-            Some(url)
-        };
-        service.with_address(node, url)?
+    fn of(&self, node: NodeId, catalog: &Catalog) -> Option<HeaderValue> {
+        let address = &catalog.nodes.get(&node)?.address;
+        if let Some((known, url)) = self.known.read().get(&node)
+            && known == address
+        {
+            return Some(url.clone());
+        }
+        let url = HeaderValue::try_from(self.url(address)).ok()?;
+        self.known.write().insert(node, (address.clone(), url.clone()));
+        Some(url)
+    }
+
+    /// Names the leader, and says if leaders follow the writers.
+    fn insert_leader(&self, headers: &mut HeaderMap, leader: NodeId, catalog: &Catalog) {
+        let Some(url) = self.of(leader, catalog) else { return };
+        headers.insert(LEADER, url);
+        let zone = catalog.placement.as_ref().and_then(|p| p.settings.leader_zone.as_deref());
+        if zone == Some(WRITERS) {
+            headers.insert(LEADER_ZONE, HeaderValue::from_static(WRITERS));
+        }
     }
 }
 
@@ -116,10 +127,9 @@ impl KvHeaders {
         if let Some((mode, age)) = self.read {
             headers.insert(READ, read_value(mode, age));
         }
-        if let Some(leader) = self.leader
-            && let Some(url) = state.node_urls.of(leader, &state.service)
-        {
-            headers.insert(LEADER, url);
+        if let Some(leader) = self.leader {
+            let urls = &state.node_urls;
+            state.service.with_catalog(|catalog| urls.insert_leader(headers, leader, catalog));
         }
         let served_by = self.served_by.unwrap_or_else(|| state.service.node());
         headers.insert(SERVED_BY, number(served_by.0));
