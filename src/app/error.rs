@@ -95,6 +95,22 @@ pub enum AppError {
         /// The reason that the member gave.
         reason: String,
     },
+    /// The settings name other nodes, and the data directory is a cluster of its own.
+    #[error(
+        "`{setting}` names other nodes, but the data directory {path} is a cluster of its own that may \
+         have data ({reason}), and two clusters cannot be merged. To keep this cluster, remove \
+         `{setting}`; other nodes can then join this one. To enter the other cluster, first start \
+         without `{setting}` and save what you need (`tetrarch backup create`), then empty the \
+         directory and start with `{setting}` and `node`"
+    )]
+    OwnCluster {
+        /// The setting.
+        setting: &'static str,
+        /// The directory.
+        path: String,
+        /// Why the node does not give it up.
+        reason: String,
+    },
     /// An invariant was violated; restart the node once the cause is gone.
     #[error("the node had to stop: {reason}")]
     Failed {

@@ -12,6 +12,8 @@ use tetrarch_consensus::quiesce::QuiesceTiming;
 use tetrarch_consensus::raft::group::RaftTiming;
 use tetrarch_eventual::Streams;
 use tetrarch_http::{AuditLog, HttpOptions};
+use tetrarch_peer::PeerSecurity;
+use tetrarch_peer::handshake::candidate::CandidateCheck;
 use tetrarch_placement::NodeAttributes;
 use tetrarch_runtime::Env;
 use tetrarch_runtime::machine::memory_limit_bytes;
@@ -28,7 +30,11 @@ pub(super) fn about(config: &Config, streams: &Arc<Streams>) -> SelfDescription 
 }
 
 /// Returns the options of the HTTP server.
-pub(super) fn http_options(config: &Config, env: &Env) -> Result<HttpOptions, AppError> {
+pub(super) fn http_options(
+    config: &Config,
+    peers: PeerSecurity,
+    env: &Env,
+) -> Result<HttpOptions, AppError> {
     let security = &config.security;
     let open = |audit: &AuditSettings| {
         let failed = |source| AppError::AuditLog { file: audit.file.display().to_string(), source };
@@ -41,6 +47,7 @@ pub(super) fn http_options(config: &Config, env: &Env) -> Result<HttpOptions, Ap
         cors_origins: security.cors_origins.clone(),
         must_require_auth: security.admin_token_file.is_some(),
         audit: security.audit.as_ref().map(open).transpose()?,
+        candidates: CandidateCheck { security: peers, source: config.peer_source },
         ..HttpOptions::default()
     })
 }

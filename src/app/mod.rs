@@ -13,9 +13,11 @@ mod administrator;
 mod backups;
 mod error;
 mod from_config;
+mod join;
 pub mod limits;
 mod machine;
 mod node;
+mod own_cluster;
 mod platform;
 mod rpc_dispatch;
 mod security;
@@ -52,7 +54,16 @@ pub use platform::{BuildPeerPool, Platform};
 
 /// Runs the command that the process's arguments name, and returns its exit code.
 pub fn main() -> ExitCode {
-    tetrarch_cli::run(|config| Box::pin(async move { Ok(serve(config).await?) }))
+    tetrarch_cli::run(|config| {
+        Box::pin(async move {
+            match serve(config).await {
+                Err(error @ AppError::OwnCluster { .. }) => {
+                    Err(tetrarch_cli::WrongSettings(error.to_string()).into())
+                }
+                served => Ok(served?),
+            }
+        })
+    })
 }
 
 /// Runs a node until it receives a stop signal or must stop.
@@ -201,6 +212,9 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     tasks.spawn("placement", placement_driver::drive(Arc::clone(groups), record, founding_format));
     tasks.spawn("peers", node.track_peers());
     tasks.spawn("quiesce", quiesce::driver::run(Arc::clone(groups)));
+    if config.is_reader {
+        tasks.spawn("reader", node.service.clone().activate_reader(limits::READER_CHECK_EVERY));
+    }
     if let Some(token) = &node.admin_token {
         let keep = administrator::keep(node.service.clone(), node.router.clone(), token.clone());
         tasks.spawn("administrator", keep);

@@ -11,16 +11,15 @@ use super::error::AppError;
 use super::from_config::{
     about, http_options, plan, raft_timing, size_memory_budget, warn_of_other_settings,
 };
-use super::machine;
 use super::platform::Platform;
 use super::rpc_dispatch::RpcDispatcher;
-use super::security;
-use crate::app::limits::{ANNOUNCE_RETRY, JOIN_RETRIES, PEERS_TICK};
+use super::{join, machine, own_cluster};
+use crate::app::limits::{ANNOUNCE_RETRY, PEERS_TICK};
 use tetrarch_cli::config::{ClusterEntry, Config};
-use tetrarch_client::{self as client, Client, ClientError, ConnectionOptions};
 use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
 use tetrarch_consensus::membership::bootstrap::{Bootstrap, BootstrapError, BootstrapPlan};
-use tetrarch_consensus::membership::identity::{BootstrapRecord, FoundingMember, Identity};
+use tetrarch_consensus::membership::identity::{BootstrapRecord, Identity};
+use tetrarch_consensus::membership::own_cluster::{Standing, examine};
 use tetrarch_consensus::membership::peer_verifier::{PeerVerifier, VerifierInputs};
 use tetrarch_consensus::membership::rollback_detector::RollbackDetector;
 use tetrarch_consensus::metrics::ConsensusMetrics;
@@ -30,7 +29,7 @@ use tetrarch_consensus::{GroupCollector, Groups, GroupsConfig};
 use tetrarch_eventual::metrics::ShardCollector;
 use tetrarch_eventual::{self as eventual, EventualRpcServer, Shards, StreamMetrics, Streams};
 use tetrarch_http as http;
-use tetrarch_model::{self as model, ClusterId, GroupId, NamespaceId, NodeId};
+use tetrarch_model::{self as model, GroupId, NamespaceId};
 use tetrarch_peer::{HandshakeRejection, PeerMetrics, PeerPool, Transport};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::metrics::Metrics;
@@ -39,7 +38,6 @@ use tetrarch_service::{Context, Service, ServiceMetrics, ServiceParts, ServiceRp
 use tetrarch_storage::log::{Log, LogMetrics, LogOptions};
 use tetrarch_storage::state::{State, StateMetrics};
 use tetrarch_storage::{Disk, StorageError};
-use tetrarch_wire::JoinRequest;
 
 /// A node that is ready to join its cluster.
 #[derive(Debug)]
@@ -82,7 +80,7 @@ impl Node {
         platform.register(&metrics);
         let backups = Backups::load(config, &metrics)?;
         let (root, certificate) = (platform.index_root.clone(), platform.security.tls.clone());
-        let (Platform { address, admin_token, build_peer_pool, .. }, node_storage) =
+        let (Platform { address, admin_token, security, build_peer_pool, .. }, node_storage) =
             NodeStorage::open(config, platform, env, &metrics).await?;
         let rollback_detector = Arc::new(RollbackDetector::open(node_storage.log.clone()));
         let inputs = verifier_inputs(&node_storage, &rollback_detector, env);
@@ -129,12 +127,12 @@ impl Node {
             service: ServiceRpcServer::new(service.clone()),
             eventual: EventualRpcServer::new(Arc::clone(&streams)),
         }));
-        let router = http::router(service.clone(), &metrics, internal, http_options(config, env)?);
+        let options = http_options(config, security, env)?;
         Ok(Self {
             env: env.clone(),
             groups,
             consensus_rpc,
-            router,
+            router: http::router(service.clone(), &metrics, internal, options),
             service,
             shards,
             streams,
@@ -206,60 +204,9 @@ impl Node {
         endpoints: &[String],
         config: &Config,
     ) -> Result<BootstrapRecord, AppError> {
-        let identity = self.verifier.identity();
-        let failed = |reason: String| AppError::Join { endpoint: endpoints.join(", "), reason };
-        let options = client::ClientOptions {
-            endpoints: endpoints.to_vec(),
-            timeout: CATALOG_PROPOSE_MAX,
-            pinned: false,
-        };
-        let mut connections = ConnectionOptions::default();
-        connections.source = config.peer_source;
-        connections.tls = security::client(config)?;
-        let client = Client::with_connections(connections, options, &self.env);
-        let mut client = client.map_err(|error| failed(error.to_string()))?;
-        if let Some(token) = &self.admin_token {
-            client = client.with_token(token.text()).map_err(|error| failed(error.to_string()))?;
-        }
-        let request = JoinRequest {
-            id: identity.node.0,
-            address: self.address.clone(),
-            incarnation: identity.incarnation.to_string(),
-        };
-        let progress = self.env.tasks.progress();
-        progress.set(format!("it asks {} to add it to the cluster", endpoints.join(", ")));
-        let mut tries = 0;
-        let joined = loop {
-            tries += 1;
-            match client.join(&request).await {
-                Ok(joined) => break joined,
-                // Adding the same directory again changes nothing, so any failed request may be
-                // repeated.
-                Err(error) if tries < JOIN_RETRIES && is_transient(&error) => {
-                    tracing::info!(%error, "cannot join the cluster, retrying");
-                    progress.set(format!("it retries to join the cluster: {error}"));
-                    tokio::time::sleep(ANNOUNCE_RETRY).await;
-                }
-                Err(error) => return Err(failed(error.to_string())),
-            }
-        };
-        let malformed = || failed("the member's response cannot be decoded".to_owned());
-        let cluster = joined.cluster.as_deref().and_then(hex).ok_or_else(malformed)?;
-        let mut members = Vec::new();
-        for node in &joined.nodes {
-            let incarnation = hex(&node.incarnation).ok_or_else(malformed)?;
-            members.push(FoundingMember {
-                node: NodeId(node.id),
-                address: node.address.clone(),
-                incarnation: model::Incarnation(incarnation),
-            });
-        }
-        let record = BootstrapRecord {
-            cluster: ClusterId(cluster),
-            members,
-            groups: joined.groups,
-            replicas: 0,
-        };
+        let request = join::request(config, &self.verifier.identity(), &self.address);
+        let client = join::client(config, endpoints, &self.env)?;
+        let record = join::ask(client, self.admin_token.as_ref(), &request, &self.env).await?;
         self.bootstrap.store(record.clone())?;
         Ok(record)
     }
@@ -357,9 +304,7 @@ impl Node {
             log.close().await;
             return Ok(());
         }
-        let closed = self.env.tasks.blocking(move || state.close()).await;
-        log.close().await;
-        Ok(closed?)
+        Ok(close_files(log, state, &self.env).await?)
     }
 }
 
@@ -371,36 +316,25 @@ impl NodeStorage {
         metrics: &Metrics,
     ) -> Result<(Platform, Self), AppError> {
         let disk = Arc::clone(&platform.disk);
-        let identity = Identity::open(&*disk, config.node, &env.rng)?;
-        let options = LogOptions {
-            segment_bytes: config.log.segment_bytes,
-            inline: platform.index_root.is_none(),
-            ..Default::default()
-        };
-        let (log_disk, log_env) = (Arc::clone(&disk), env.clone());
-        let log_metrics = LogMetrics::new(metrics);
-        let state_metrics = StateMetrics::new(metrics);
-        let (state_disk, state_env) = (Arc::clone(&disk), env.clone());
-        let (index_root, state_options) = (platform.index_root.clone(), platform.state.clone());
-        let start_progress = env.tasks.progress().clone();
-        let opened = env.tasks.blocking(move || {
-            let log = Log::open(log_disk, "log".into(), options, &log_env, log_metrics)?;
-            let state = State::open(
-                state_disk,
-                index_root,
-                state_options,
-                &state_env,
-                state_metrics,
-                &|progress| {
-                    let (groups, of) = (progress.groups, progress.groups_total);
-                    tracing::info!(groups, of, rows = progress.rows, "checking checkpoints");
-                    start_progress
-                        .set(format!("it has checked the checkpoints of {groups} of {of} groups"));
-                },
-            )?;
-            Ok::<_, StorageError>((log, state))
-        });
-        let (log, state) = opened.await?;
+        let setting = own_cluster::naming_others(config, &platform.address);
+        let mut identity = own_cluster::open_identity(config, &*disk, setting.is_some(), env)?;
+        let metrics = (LogMetrics::new(metrics), StateMetrics::new(metrics));
+        let (mut log, mut state) = open_files(config, &platform, env, metrics.clone()).await?;
+        if let Some(setting) = setting {
+            let opened = (identity.clone(), log.clone(), state.clone());
+            let standing = env.tasks.blocking(move || examine(&opened.0, &opened.1, &opened.2));
+            let standing = standing.await?;
+            let checked = own_cluster::check(config, setting, &standing, env).await;
+            if standing == Standing::Untouched {
+                close_files(log, state, env).await?;
+                identity = own_cluster::discard(config, &*disk, identity, env)?;
+                (log, state) = open_files(config, &platform, env, metrics).await?;
+            } else if let Err(error) = checked.and_then(|()| Ok(identity.check_node(config.node)?))
+            {
+                close_files(log, state, env).await?;
+                return Err(error);
+            }
+        }
         let tasks = env.tasks.clone();
         log.on_failure(Box::new(move |error| {
             tasks.fail(format!("the log failed: {}", causes(error)));
@@ -411,6 +345,42 @@ impl NodeStorage {
         let catalog = Arc::new(watch::Sender::new(catalog));
         Ok((platform, Self { lock, disk, identity, log, state, catalog }))
     }
+}
+
+/// Opens the log and the state.
+fn open_files<'a>(
+    config: &Config,
+    platform: &Platform,
+    env: &'a Env,
+    (log_metrics, state_metrics): (LogMetrics, StateMetrics),
+) -> impl Future<Output = Result<(Log, State), StorageError>> + use<'a> {
+    let options = LogOptions {
+        segment_bytes: config.log.segment_bytes,
+        inline: platform.index_root.is_none(),
+        ..Default::default()
+    };
+    let (disk, own_env) = (Arc::clone(&platform.disk), env.clone());
+    let (index_root, state_options) = (platform.index_root.clone(), platform.state.clone());
+    let start_progress = env.tasks.progress().clone();
+    let open = move || {
+        let log = Log::open(Arc::clone(&disk), "log".into(), options, &own_env, log_metrics)?;
+        let state =
+            State::open(disk, index_root, state_options, &own_env, state_metrics, &|progress| {
+                let (groups, of) = (progress.groups, progress.groups_total);
+                tracing::info!(groups, of, rows = progress.rows, "checking checkpoints");
+                start_progress
+                    .set(format!("it has checked the checkpoints of {groups} of {of} groups"));
+            })?;
+        Ok((log, state))
+    };
+    async move { env.tasks.blocking(open).await }
+}
+
+/// Closes the state and the log cleanly.
+async fn close_files(log: Log, state: State, env: &Env) -> Result<(), StorageError> {
+    let closed = env.tasks.blocking(move || state.close()).await;
+    log.close().await;
+    closed
 }
 
 /// Returns what the check of other nodes relies on.
@@ -465,28 +435,6 @@ fn divergence_alarm(shards: &Shards, streams: &Streams) -> Option<String> {
     };
     alarm(streams.diverged(), "nodes have heard of the same but hold different things")
         .or_else(|| alarm(shards.failed_audits(), "digests are not those of the rows on this node"))
-}
-
-fn hex(text: &str) -> Option<u64> {
-    u64::from_str_radix(text, 16).ok()
-}
-
-/// Returns whether the same request may succeed later.
-fn is_transient(error: &ClientError) -> bool {
-    match error {
-        ClientError::Refused { problem, .. } => problem.status >= 500,
-        ClientError::Endpoint { .. }
-        | ClientError::Key
-        | ClientError::IdempotencyKey
-        | ClientError::Gone { .. }
-        | ClientError::LeaseLost { .. } => false,
-        ClientError::Unreachable { .. }
-        | ClientError::NoAnswer { .. }
-        | ClientError::Unsure { .. }
-        | ClientError::CutOff { .. }
-        | ClientError::Strange { .. }
-        | ClientError::TimeUp => true,
-    }
 }
 
 fn no_cluster_error(config: &Config) -> AppError {

@@ -31,7 +31,7 @@ pub(super) fn load(config: &Config, env: &Env) -> Result<PeerSecurity, AppError>
 }
 
 /// What a node keeps in its data directory, which may also have files of others.
-const DATA: [&str; 8] =
+pub(super) const DATA: [&str; 8] =
     ["LOCK", "identity", "founded", "state.clean", "state.history", "log", "checkpoints", "index"];
 
 /// Keeps other users from the data that an earlier release has written, or that was copied.

@@ -3,6 +3,7 @@
 mod departures;
 mod last_backup;
 mod problems;
+mod tolerance;
 
 use std::time::Duration;
 
@@ -16,8 +17,8 @@ use tetrarch_client::{Client, ClientError};
 use tetrarch_model::zone;
 use tetrarch_runtime::Env;
 use tetrarch_wire::{
-    ChangeReply, ClusterOverview, FinalizeRequest, GroupExplanation, MoveRequest, SettingsChange,
-    SettingsView,
+    ChangeReply, ClusterOverview, FinalizeRequest, GroupExplanation, MoveRequest, OverviewDocument,
+    SettingsChange, SettingsView,
 };
 
 /// The width without a terminal.
@@ -283,6 +284,12 @@ async fn set(client: &Client, change: &SettingsChange, json: bool) -> Result<(),
         let changed = client.change_cluster_settings(change).await;
         changed.map_err(|error| CommandError::write(&error))?;
     }
+    if let Some(Some(zone)) = &change.leader_zone
+        && let Ok(status) = client.cluster_status().await
+        && let Some(warning) = tolerance::leader_zone_warning(&status, zone)
+    {
+        print::note(format!("warning: {warning}"));
+    }
     let now = client.cluster_settings().await.map_err(|error| CommandError::read(&error))?;
     if json {
         print::json(&json!(now));
@@ -304,10 +311,11 @@ fn width() -> usize {
 }
 
 async fn status_text(client: &Client, json: bool) -> Result<String, CommandError> {
-    let overview = client.cluster_overview().await.map_err(|error| CommandError::read(&error))?;
-    let backup = overview.as_ref().map(|all| last_backup::draw(&all.backup, all.wall_ms) + "\n");
-    let overview = match overview {
-        Some(overview) => overview,
+    let document = client.overview_document().await.map_err(|error| CommandError::read(&error))?;
+    let known = document.as_ref().map(|document| &document.overview);
+    let backup = known.map(|all| last_backup::draw(&all.backup, all.wall_ms) + "\n");
+    let document = match document {
+        Some(document) => document,
         // The node runs an older release.
         None => {
             let status = client.cluster_status().await;
@@ -315,18 +323,20 @@ async fn status_text(client: &Client, json: bool) -> Result<String, CommandError
             if json {
                 return as_json(&status);
             }
-            ClusterOverview { status, ..ClusterOverview::default() }
+            OverviewDocument::new(ClusterOverview { status, ..ClusterOverview::default() }, None)
         }
     };
     if json {
-        return as_json(&overview);
+        return as_json(&document);
     }
+    let tolerance = document.fault_tolerance.as_ref().map(tolerance::draw).unwrap_or_default();
+    let overview = document.overview;
     let uses_tls = client.endpoints().iter().any(|url| url.starts_with("https://"));
     let scheme = if uses_tls { "https" } else { "http" };
     let grid = cluster_grid::draw(&overview.status, scheme, width());
     let problems = problems::draw(&overview, width());
     let backup = backup.unwrap_or_default();
-    Ok(format!("{}\n{backup}{problems}", grid.trim_end()).trim_end().to_owned())
+    Ok(format!("{}\n{tolerance}{backup}{problems}", grid.trim_end()).trim_end().to_owned())
 }
 
 fn as_json(view: &impl Serialize) -> Result<String, CommandError> {

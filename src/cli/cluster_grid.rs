@@ -192,11 +192,17 @@ fn node_line(node: &NodeView, status: &ClusterStatus, scheme: &str) -> String {
     let version = node.version.as_ref().map_or_else(String::new, |v| format!(", {v}"));
     let zone = placement.filter(|placement| !placement.zone.is_empty());
     let zone = zone.map_or_else(String::new, |placement| format!(", {}", placement.zone));
-    let role = if placement.is_some_and(|placement| placement.reader) { ", reader" } else { "" };
-    format!(
-        "node {:<4} {scheme}://{:<21} {state}{uptime}{version}{zone}{role}, leads {} of {}",
-        node.id, node.address, node.leads, node.replicas
-    )
+    let is_reader = placement.is_some_and(|placement| placement.reader);
+    let groups = &status.view.groups;
+    let role = if is_reader && node.replicas == 0 {
+        let held = groups.iter().filter(|group| group.learners.contains(&node.id)).count();
+        format!("reader, follows {held} of {}", groups.len())
+    } else {
+        let reader = if is_reader { "reader, " } else { "" };
+        format!("{reader}leads {} of {}", node.leads, node.replicas)
+    };
+    let (id, address) = (node.id, &node.address);
+    format!("node {id:<4} {scheme}://{address:<21} {state}{uptime}{version}{zone}, {role}")
 }
 
 pub(super) fn uptime(ms: u64) -> String {

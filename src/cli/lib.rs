@@ -231,6 +231,8 @@ fn advice(error: &ClientError) -> &'static str {
     }
 }
 
+pub use serve::WrongSettings;
+
 /// Runs a node until it is stopped. A pointer, not a type parameter: otherwise the compiler would
 /// compile all commands once more, in the package that calls [`run`].
 pub type ServeNode = fn(Config) -> Pin<Box<dyn Future<Output = Result<(), Box<dyn Error>>>>>;

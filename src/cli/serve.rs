@@ -91,8 +91,17 @@ pub(super) async fn run(
     if args.stop_with_stdin {
         stop_with_stdin();
     }
-    serve(config).await.map_err(|error| CommandError::failed(causes(error.as_ref())))
+    serve(config).await.map_err(|error| match error.downcast_ref::<WrongSettings>() {
+        Some(wrong) => CommandError::usage(wrong.to_string()),
+        None => CommandError::failed(causes(error.as_ref())),
+    })
 }
+
+/// The error of a node whose settings do not fit its data directory. The exit code is that of other wrong
+/// settings, after which a service manager does not start the node again.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct WrongSettings(pub String);
 
 fn start_log_lines(config: &Config) {
     let filter = EnvFilter::new(&config.log_level);

@@ -23,9 +23,9 @@ use tetrarch_wire::{
     CANCEL_REMOVAL_PATH, CLUSTER_PATH, CUT_PATH, CancelRemovalRequest, ChangeReply,
     ClusterOverview, ClusterStatus, ClusterView, CutView, FINALIZE_PATH, FinalizeRequest,
     GROUPS_PATH, GroupExplanation, JoinRequest, LAB_PATH, LIMITS_PATH, LabOrder, LimitsView,
-    MOVE_PATH, MoveRequest, NODES_PATH, OVERVIEW_PATH, REMOVE_PATH, REPLACE_PATH, ROUTE_PATH,
-    RemoveOrder, RemoveRequest, ReplaceOrder, ReplaceRequest, RouteView, SETTINGS_PATH,
-    SettingsChange, SettingsView,
+    MOVE_PATH, MoveRequest, NODES_PATH, NewNode, OVERVIEW_PATH, OverviewDocument, REMOVE_PATH,
+    REPLACE_PATH, ROUTE_PATH, RemoveOrder, RemoveRequest, ReplaceOrder, ReplaceRequest, RouteView,
+    SETTINGS_PATH, SettingsChange, SettingsView,
 };
 
 impl Client {
@@ -54,6 +54,16 @@ impl Client {
     ///
     /// When no endpoint answered.
     pub async fn cluster_overview(&self) -> Result<Option<ClusterOverview>, ClientError> {
+        Ok(self.overview_document().await?.map(|document| document.overview))
+    }
+
+    /// The overview with what the cluster can lose at this moment; `None` as for
+    /// [`Client::cluster_overview`].
+    ///
+    /// # Errors
+    ///
+    /// When no endpoint answered.
+    pub async fn overview_document(&self) -> Result<Option<OverviewDocument>, ClientError> {
         match self.call(Call::read(OVERVIEW_PATH.to_owned())).await {
             Ok(reply) => reply.json().map(Some),
             Err(ClientError::Refused { problem, .. }) if problem.code == "not_found" => Ok(None),
@@ -114,6 +124,15 @@ impl Client {
     ///
     /// As [`Client::put`].
     pub async fn join(&self, request: &JoinRequest) -> Result<ChangeReply, ClientError> {
+        self.change(NODES_PATH, request).await
+    }
+
+    /// Registers a node with the cluster, with its zone and role. Release 0.2.0 ignores these two.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::put`].
+    pub async fn add_node(&self, request: &NewNode) -> Result<ChangeReply, ClientError> {
         self.change(NODES_PATH, request).await
     }
 

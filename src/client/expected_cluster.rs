@@ -134,7 +134,11 @@ impl Client {
     }
 
     /// Returns the cluster of the node at a base URL, which does not get the token.
-    pub(super) async fn read_cluster_at(
+    ///
+    /// # Errors
+    ///
+    /// When it did not answer in time.
+    pub async fn read_cluster_at(
         &self,
         url: &str,
         timeout: Duration,

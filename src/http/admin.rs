@@ -5,12 +5,15 @@ use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 
 use crate::limits::ADMIN_BODY_BYTES_MAX;
+use tetrarch_model::zone::check_node_zone;
 use tetrarch_model::{Incarnation, NodeId};
+use tetrarch_peer::handshake::candidate::CandidateError;
+use tetrarch_placement::NodeAttributes;
 use tetrarch_service::ErrorCode;
 use tetrarch_tls::CertificateOwner;
 use tetrarch_wire::{
-    ChangeReply, DigestView, GroupDigest, JoinRequest, KnownNode, ReplaceOrder, RouteReplica,
-    RouteView,
+    ChangeReply, DigestView, GroupDigest, KnownNode, NewNode, ReplaceOrder, RouteReplica,
+    RouteView, StatusDocument,
 };
 
 use super::access::check_known;
@@ -18,19 +21,20 @@ use super::parse::{refuse_query, route_query};
 use super::server::body::read_json;
 use super::server::error::HttpError;
 use super::server::response_headers::KvHeaders;
-use super::{ApiState, RequestContext, cluster_json};
+use super::{ApiState, RequestContext, cluster_json, tolerance};
 
 /// Returns the state of the cluster as this node sees it.
 #[utoipa::path(get, path = "/v1/cluster", operation_id = "get_cluster", tag = "cluster",
-    responses((status = 200, description = "Nodes and groups", body = tetrarch_wire::ClusterStatus)))]
+    responses((status = 200, description = "Nodes and groups", body = StatusDocument)))]
 pub(super) async fn cluster(
     state: &ApiState,
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    let view = cluster_json::cluster(&state.service.cluster().await);
-    Ok(answer(state, request_ctx, view))
+    let view = state.service.cluster().await;
+    let document = StatusDocument::new(cluster_json::cluster(&view), tolerance::view(&view));
+    Ok(answer(state, request_ctx, document))
 }
 
 /// Returns digests of this node's replicas, to compare them with those of other nodes.
@@ -86,8 +90,11 @@ pub(super) async fn route(
 }
 
 /// Adds a node to the cluster.
+///
+/// If nodes must prove who they are, the request needs the certificate of the node, or else the member
+/// connects to the address, where the node must show its certificate or prove the cluster secret.
 #[utoipa::path(post, path = "/v1/cluster/nodes", operation_id = "add_node", tag = "cluster",
-    request_body = JoinRequest,
+    request_body = NewNode,
     responses((status = 200, description = "The node has joined", body = ChangeReply)))]
 pub(super) async fn join(
     state: &ApiState,
@@ -95,9 +102,9 @@ pub(super) async fn join(
     request: Request,
 ) -> Result<Response, HttpError> {
     let owner = request.extensions().get::<CertificateOwner>().cloned();
-    let JoinRequest { id, address, incarnation } =
+    let NewNode { id, address, incarnation, zone, reader, requires_proof, .. } =
         read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
-    if let Some(CertificateOwner::Nodes(nodes)) = owner
+    if let Some(CertificateOwner::Nodes(nodes)) = &owner
         && !nodes.iter().any(|node| node.0 == id)
     {
         let detail = format!("the certificate is not that of node {id}: give the node its own one");
@@ -111,11 +118,34 @@ pub(super) async fn join(
         let detail = format!("a node's id is between 1 and {}, not {id}", u32::MAX);
         return Err(HttpError::invalid(detail));
     }
-    let epoch = state
-        .service
-        .add_node(NodeId(id), address, Incarnation(incarnation), request_ctx.context())
-        .await?;
-    Ok(changed(state, request_ctx, epoch))
+    check_node_zone(&zone).map_err(HttpError::invalid)?;
+    let (node, incarnation) = (NodeId(id), Incarnation(incarnation));
+    let is_proven = matches!(owner, Some(CertificateOwner::Nodes(_)));
+    if !is_proven && (requires_proof || state.candidates.is_required()) {
+        state.service.check_new_node(node, &address, incarnation)?;
+        check_candidate(state, node, &address).await?;
+    }
+    let attributes = NodeAttributes { zone, is_reader: reader };
+    let joined = state.service.join(node, address, incarnation, attributes, request_ctx.context());
+    Ok(changed(state, request_ctx, joined.await?))
+}
+
+/// Refuses a node with which this one could not connect.
+async fn check_candidate(state: &ApiState, node: NodeId, address: &str) -> Result<(), HttpError> {
+    let (env, own) = (state.service.env(), state.service.node());
+    state.candidates.connect(env, own, node, address).await.map_err(|error| match error {
+        CandidateError::Unproven(reason) => HttpError::refused(
+            ErrorCode::Forbidden,
+            format!("node {node} was not added, since node {own} cannot connect to it: {reason}"),
+        ),
+        CandidateError::Unreachable(reason) => HttpError::refused(
+            ErrorCode::Unavailable,
+            format!(
+                "node {node} was not added, since it cannot prove who it is: {reason}; start it, and give \
+                 it an --advertise address that node {own} reaches"
+            ),
+        ),
+    })
 }
 
 /// Replaces a node: another node takes over its replicas.

@@ -50,6 +50,7 @@ mod restores;
 mod routes;
 mod scan;
 mod server;
+mod tolerance;
 mod trace;
 mod txn;
 mod ui;
@@ -65,6 +66,7 @@ use axum::Router;
 use axum::middleware::from_fn_with_state;
 
 use crate::limits::HTTP_REQUESTS_MAX;
+use tetrarch_peer::handshake::candidate::CandidateCheck;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_service::Service;
 
@@ -116,6 +118,7 @@ pub(crate) struct ApiParts {
     /// Whether this node serves no client before the cluster requires authentication.
     must_require_auth: bool,
     audit: Option<AuditLog>,
+    candidates: CandidateCheck,
 }
 
 /// Options of the HTTP server. The limits by default are those of [`limits`]; tests lower them.
@@ -135,6 +138,8 @@ pub struct HttpOptions {
     pub must_require_auth: bool,
     /// The audit log.
     pub audit: Option<AuditLog>,
+    /// How nodes that ask to join are checked.
+    pub candidates: CandidateCheck,
 }
 
 impl Default for HttpOptions {
@@ -147,6 +152,7 @@ impl Default for HttpOptions {
             cors_origins: Vec::new(),
             must_require_auth: false,
             audit: None,
+            candidates: CandidateCheck::default(),
         }
     }
 }
@@ -174,6 +180,7 @@ pub fn router(
         cors: options.cors_origins.into(),
         must_require_auth: options.must_require_auth,
         audit: options.audit,
+        candidates: options.candidates,
     }));
     let router = routes::router()
         .layer(from_fn_with_state(state.clone(), server::middleware::gate))

@@ -1,4 +1,5 @@
-//! Metrics of the requests to each namespace, of the machine and of backups. They are read at each scrape.
+//! Metrics of the requests to each namespace, of the machine, of backups and of fault tolerance. They are
+//! read at each scrape.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -67,6 +68,9 @@ impl Collector for NamespaceCollector {
         }
         if let Some(times) = self.0.backup_times(machine.backups.as_ref()) {
             super::last_backup::encode_metrics(times, &mut encoder)?;
+        }
+        if let Some(tolerance) = self.0.local_fault_tolerance() {
+            super::tolerance::encode_metrics(&tolerance, &mut encoder)?;
         }
         let all = self.counts();
         let help = "Requests of clients at this node by namespace, kind and result";

@@ -23,7 +23,7 @@ use tetrarch_service::overview::{Overview, health};
 use tetrarch_service::request_counts::{NamespaceRequests, RequestTimes, bucket_ends};
 use tetrarch_wire::{
     ClusterOverview, EventualSummary, LatencyView, NDJSON, NamespaceLoad, NamespaceSummary,
-    NodeLoad, ProblemView,
+    NodeLoad, OverviewDocument, ProblemView,
 };
 
 use super::parse::Query;
@@ -31,7 +31,7 @@ use super::scan::line;
 use super::server::concurrency_limits::Permit;
 use super::server::error::HttpError;
 use super::server::response_headers::KvHeaders;
-use super::{ApiState, RequestContext, cluster_json, last_backup};
+use super::{ApiState, RequestContext, cluster_json, last_backup, tolerance};
 use crate::limits::{OVERVIEW_EVERY_MAX, OVERVIEW_EVERY_MIN};
 use crate::parameters::query::FOLLOW;
 use crate::parameters::sets;
@@ -42,7 +42,7 @@ use crate::parameters::sets;
 /// has changed, and at least every ten seconds.
 #[utoipa::path(get, path = "/v1/cluster/overview", operation_id = "get_overview", tag = "cluster",
     responses((status = 200, description = "The state, the problems and the load",
-        content((ClusterOverview = "application/json"), (ClusterOverview = "application/x-ndjson")))))]
+        content((OverviewDocument = "application/json"), (OverviewDocument = "application/x-ndjson")))))]
 pub(super) async fn overview(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -101,7 +101,8 @@ fn rendered(state: &ApiState, overview: &Overview, access: &Access) -> Bytes {
     let clock = &state.service.env().clock;
     let began = clock.now();
     let mut text = Vec::new();
-    line(&mut text, &document(overview, access));
+    let tolerance = tolerance::view(&overview.facts.view);
+    line(&mut text, &OverviewDocument::new(document(overview, access), tolerance));
     overview.add_work(clock.now().since(began));
     text.into()
 }

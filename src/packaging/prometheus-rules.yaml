@@ -43,6 +43,19 @@ groups:
             or unreachable. Start the missing nodes, or restore the network between them.
           runbook: docs/operations.md#when-a-majority-is-lost
 
+      - alert: TetrarchZoneHoldsMajority
+        # Replicas need a while to move after nodes have joined.
+        expr: min by (job, zone) (tetrarch_zone_majority_groups) > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} groups of {{ $labels.job }} do not survive the loss of zone {{ $labels.zone }}"
+          description: >-
+            They have half of their votes or more there. Keep at least three copies, and run nodes that vote in at
+            least three zones.
+          runbook: docs/operations.md#zones
+
       - alert: TetrarchNodesDisconnected
         # A node that no other one reaches is down, which is another alert.
         expr: tetrarch_peer_connected == 0 and on (job, peer) max by (job, peer) (tetrarch_peer_connected) == 1

@@ -8,6 +8,7 @@
 //! end within the caller's timeout. Relies on `upgrade` for the steps before the handshake, and on a
 //! `HandshakePolicy` to admit or reject a node.
 
+pub mod candidate;
 pub mod hello;
 mod upgrade;
 

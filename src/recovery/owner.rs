@@ -43,10 +43,8 @@ impl DirectoryOwner {
             }
             return Ok(None);
         };
-        let origin = identity.bootstrap_record.map(|record| match record.members.as_slice() {
-            [only] if record.is_founders() && only.node == identity.node => Origin::Alone,
-            _ => Origin::WithOthers,
-        });
+        let origin = if identity.has_founded_alone() { Origin::Alone } else { Origin::WithOthers };
+        let origin = identity.bootstrap_record.is_some().then_some(origin);
         Ok(Some(Self { node: identity.node, origin }))
     }
 }

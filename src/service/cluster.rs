@@ -5,6 +5,9 @@
 //! unreachable, not left out. Relies on every node responding on the channel `STATUS` with a
 //! [`NodeReport`].
 
+mod join;
+pub(crate) mod tolerance;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -15,9 +18,11 @@ use tetrarch_consensus::rpc_channels::STATUS;
 use tetrarch_consensus::{GroupStatus, Role};
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NodeId, SlotRange};
-use tetrarch_placement::{Catalog, GroupEntry, NodeState};
+use tetrarch_placement::{Catalog, FaultTolerance, GroupEntry, NodeState};
 
 use super::{PlacementInfo, Service, UpgradeInfo};
+
+pub use join::READER_WOULD_VOTE;
 
 /// The report of a node about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,6 +145,8 @@ pub struct ClusterView {
     pub placement: Option<PlacementInfo>,
     /// The upgrade that is not finalized, if there is one.
     pub upgrade: Option<UpgradeInfo>,
+    /// What the cluster can lose at this moment; `None` while this node knows no catalog.
+    pub fault_tolerance: Option<FaultTolerance>,
 }
 
 impl ClusterView {
@@ -153,6 +160,7 @@ impl ClusterView {
             groups: Vec::new(),
             placement: None,
             upgrade: None,
+            fault_tolerance: None,
         }
     }
 }
@@ -241,6 +249,7 @@ pub(super) fn merge(
         cluster: catalog.is_founded().then_some(catalog.cluster),
         epoch: catalog.epoch,
         answered_by: here,
+        fault_tolerance: Some(tolerance::of_reports(catalog, &groups)),
         nodes,
         groups,
         placement: None,

@@ -152,6 +152,9 @@ impl Service {
                 now_ms: clock.wall_ms(),
                 view: ClusterView { placement, upgrade, ..view },
                 replicas: catalog.as_ref().map_or(0, |catalog| catalog.replicas),
+                leader_zone: catalog
+                    .as_ref()
+                    .and_then(|c| c.placement.as_ref()?.settings.leader_zone.clone()),
                 reports,
                 clock_leads,
                 namespaces: catalog.as_ref().map_or_else(Vec::new, |c| service.sizes(c)),

@@ -17,6 +17,7 @@ mod batch;
 mod cluster;
 mod departures;
 mod eventual;
+mod join;
 mod keys;
 mod leases;
 mod limits;
@@ -29,6 +30,7 @@ mod placement;
 mod readiness;
 mod restores;
 mod scans;
+mod tolerance;
 mod trace;
 
 use serde::{Deserialize, Serialize};
@@ -51,6 +53,7 @@ pub use eventual::{
     Duplicate, DuplicatePage, EventualRow, ImportView, KV_CONTEXT, KV_PARTIAL, KV_RECEIPT,
     KV_SIBLINGS, KV_VECTOR, LossTotals, PassView, ReceiptView, Restored, Sibling, VectorView,
 };
+pub use join::NewNode;
 pub use keys::{Changed, Envelope};
 pub use leases::{
     LeaseEnded, LeaseGrant, LeaseNear, LeaseView, LockAcquire, LockHeld, LockHolder, LockReleased,
@@ -81,6 +84,7 @@ pub use scans::{
     PrefixDeleted, ScanEnd, ScanItem, ScanName, ScanPage, StreamError, WatchEvent, WatchPoll,
     WatchRow,
 };
+pub use tolerance::{OverviewDocument, StatusDocument, ToleranceView};
 pub use trace::{TRACE_VERSION, TraceEnd, TraceHead, TraceLine, TraceMissed, TraceRecord};
 
 /// The id of the node's cluster, on the response of `/livez`.

@@ -51,13 +51,13 @@ async fn add_metrics(known: &mut Metrics, api: &Api, url: &str) {
     }
 }
 
-/// Runs a cluster with everything that has metrics: backups, TLS, an audit log and an eventual namespace.
+/// Runs a cluster with everything that has metrics: zones, backups, TLS, an audit log, an eventual namespace.
 async fn metrics_of_a_cluster() -> Metrics {
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
     let place: &'static str = dir.path().join("backups").display().to_string().leak();
     let files = tls::certificate(&tls::authority(&dir.path().join("tls")), 1);
     let flags = vec!["--backup-to", place, "--backup-every", "10s"];
-    let mut cluster = Cluster::start(&Shape { flags, ..Shape::default() }).await;
+    let mut cluster = Cluster::start(&Shape { flags, has_zones: true, ..Shape::default() }).await;
     let mut known: Metrics = OWN
         .iter()
         .map(|(name, labels)| {

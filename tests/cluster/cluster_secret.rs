@@ -14,7 +14,7 @@ use super::support::cluster::{Cluster, Shape};
 use super::support::wait::wait_until;
 use super::tls::Writers;
 
-fn secret(root: &Path, name: &str) -> PathBuf {
+pub(super) fn secret(root: &Path, name: &str) -> PathBuf {
     let path = root.join(name);
     std::fs::write(&path, name.repeat(32)).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();

@@ -38,6 +38,7 @@ mod full_output;
 mod grow;
 mod hostile;
 mod increments;
+mod join;
 mod late_follower;
 mod leader_dies;
 mod leases;

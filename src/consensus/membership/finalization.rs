@@ -6,6 +6,8 @@
 //! that was founded by nodes of this release has the newest format from the beginning or, if a
 //! founder was late, as soon as all nodes answer. Relies on: `founding_format`.
 
+use std::collections::BTreeMap;
+
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
@@ -108,6 +110,11 @@ impl Finalizer {
         };
         let silent = reports.iter().filter(|(_, report)| is_silent(report));
         let silent: Vec<NodeId> = silent.map(|(node, _)| *node).collect();
+        let zone = |(node, report): &(NodeId, Result<NodeReport, _>)| {
+            let zone = &report.as_ref().ok()?.attributes.zone;
+            (!zone.is_empty()).then(|| (*node, zone.clone()))
+        };
+        let zones = reports.iter().filter_map(zone).collect();
         observations.record_all(now, reports);
         if observations.common_format() < CATALOG_FORMAT {
             self.treat_as_upgrade(groups).await;
@@ -123,7 +130,7 @@ impl Finalizer {
             );
         }
         let format = if silent.is_empty() { observations.common_format() } else { 1 };
-        propose(groups, &first_catalog(&self.record, format)).await;
+        propose(groups, &first_catalog(&self.record, format, zones)).await;
     }
 
     /// Finalizes the upgrade if its time has come, or if there is no older release to go back to.
@@ -204,10 +211,16 @@ impl Finalizer {
 }
 
 /// Returns the command that makes the first catalog in this format.
-fn first_catalog(record: &BootstrapRecord, format: u64) -> CatalogCommand {
+fn first_catalog(
+    record: &BootstrapRecord,
+    format: u64,
+    zones: BTreeMap<NodeId, String>,
+) -> CatalogCommand {
     let nodes = record.members.iter().map(|m| (m.node, m.address.clone(), m.incarnation)).collect();
     let (cluster, groups, replicas) = (record.cluster, record.groups, record.replicas);
-    if format > 1 {
+    if format == CATALOG_FORMAT && !zones.is_empty() {
+        CatalogCommand::FoundInZones { format, cluster, nodes, groups, replicas, zones }
+    } else if format > 1 {
         CatalogCommand::FoundInFormat { format, cluster, nodes, groups, replicas }
     } else {
         CatalogCommand::Found { cluster, nodes, groups, replicas }

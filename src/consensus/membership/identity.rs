@@ -99,18 +99,45 @@ impl Identity {
     /// When the directory belongs to another node, or cannot be read or written.
     pub fn open(disk: &dyn Disk, node: NodeId, rng: &Rng) -> Result<Self, IdentityError> {
         if let Some(found) = Self::read(disk)? {
-            if found.node != node {
-                return Err(IdentityError::OtherNode { found: found.node, asked: node });
-            }
+            found.check_node(node)?;
             if let Some(reason) = found.rejection {
                 return Err(IdentityError::Barred { reason });
             }
             return Ok(found);
         }
+        Ok(Self::create(disk, node, rng)?)
+    }
+
+    /// Gives a directory without votes and entries a new identity, in place of any that it has.
+    ///
+    /// # Errors
+    ///
+    /// When the disk fails.
+    pub fn create(disk: &dyn Disk, node: NodeId, rng: &Rng) -> Result<Self, StorageError> {
         let incarnation = Incarnation(rng.next());
         let identity = Self { node, incarnation, bootstrap_record: None, rejection: None };
         identity.save(disk)?;
         Ok(identity)
+    }
+
+    /// Checks that the directory belongs to this node.
+    ///
+    /// # Errors
+    ///
+    /// When it belongs to another one.
+    pub fn check_node(&self, asked: NodeId) -> Result<(), IdentityError> {
+        if self.node == asked {
+            Ok(())
+        } else {
+            Err(IdentityError::OtherNode { found: self.node, asked })
+        }
+    }
+
+    /// Returns whether the node has created its cluster without other nodes.
+    pub fn has_founded_alone(&self) -> bool {
+        self.bootstrap_record.as_ref().is_some_and(|record| {
+            record.is_founders() && matches!(&*record.members, [only] if only.node == self.node)
+        })
     }
 
     /// Reads the identity of a directory; `None` if it has none yet.

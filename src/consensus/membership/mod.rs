@@ -11,6 +11,7 @@ pub mod local_replicas;
 pub mod member_list;
 pub mod node_report;
 mod observations;
+pub mod own_cluster;
 pub mod peer_verifier;
 pub mod placement_driver;
 pub mod placement_view;

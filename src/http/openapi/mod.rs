@@ -357,7 +357,7 @@ fn lines_of(operation: &str) -> Option<impl Iterator<Item = &'static str>> {
         "batch" => &["BatchResult", "BatchEnd"],
         "trace" => &["TraceHead", "TraceRecord", "TraceMissed", "TraceEnd"],
         "list_conflicts" => &["Conflict", "StreamError"],
-        "get_overview" => &["ClusterOverview"],
+        "get_overview" => &["OverviewDocument"],
         _ => return None,
     };
     Some(kinds.iter().copied())

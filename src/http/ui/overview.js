@@ -28,7 +28,19 @@ function verdict(doc) {
   ];
   return el(`section.sheet.verdict.${doc.health}`, { key: "verdict", "aria-label": "State of the cluster" },
     el("h1", { "aria-live": "polite" }, text),
-    facts("dl", [["Nodes", `${up} of ${present}`], ["Groups", number(doc.groups.length)], ["Last backup", lastBackup(doc)]]));
+    facts("dl", [["Nodes", `${up} of ${present}`], ["Can lose now", canLose(doc)], ["Groups", number(doc.groups.length)], ["Last backup", lastBackup(doc)]]));
+}
+
+/** Says how many nodes and which zones can fail, beside those that do not answer. */
+function canLose({ fault_tolerance: tolerance }) {
+  if (!tolerance) return null;
+  const { nodes, zones, critical_zones: needed } = tolerance;
+  if (nodes === null) return "nothing: no majority";
+  return [
+    nodes > 0 ? `any ${plural(nodes, "node")}` : "0 nodes",
+    zones.length > 0 && el("div.small", {}, `or zone ${zones.join(" or ")}`),
+    needed.length > 0 && el("div.small.faint", {}, `not zone ${needed.join(", ")}`),
+  ];
 }
 
 function lastBackup({ backup, wall_ms }) {

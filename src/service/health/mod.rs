@@ -1,7 +1,7 @@
 //! What is wrong with the cluster, since when, what it affects, and what an operator does about it.
 //!
 //! ```text
-//!   reports of all nodes ---> Facts ---> problems: groups, nodes, machines, namespaces ---> Problem
+//!   reports of all nodes ---> Facts ---> problems: groups, nodes, zones, machines, namespaces ---> Problem
 //! ```
 //!
 //! Promises: [`problems`] is pure, so that each text can be traced to its cause, and tested. A problem
@@ -19,6 +19,7 @@ pub(crate) mod report;
 #[cfg(test)]
 mod tests;
 mod text;
+mod zones;
 
 use std::collections::BTreeMap;
 
@@ -125,6 +126,8 @@ pub struct Facts {
     pub view: ClusterView,
     /// The number of replicas that each group should have.
     pub replicas: u64,
+    /// The zone in which groups should be led.
+    pub leader_zone: Option<String>,
     /// The reports of the nodes that answered. Nodes of an older release send none.
     pub reports: BTreeMap<NodeId, HealthReport>,
     /// By how many milliseconds each clock is at least ahead of that of the node that responds.
@@ -186,6 +189,7 @@ pub fn problems(facts: &Facts) -> Vec<Problem> {
     let mut found = groups::problems(facts, &groups);
     found.extend(nodes::problems(facts, &groups));
     found.extend(changes::problems(facts));
+    found.extend(zones::problems(facts));
     found.extend(machines::problems(facts));
     found.extend(namespaces::problems(facts));
     // Stable: problems of equal severity stay in the order in which they are found.

@@ -56,7 +56,7 @@ fn group(id: u64, slots: Option<(u16, u16)>) -> GroupInfo {
 }
 
 /// Three nodes and three groups without any problem.
-fn healthy() -> Facts {
+pub(super) fn healthy() -> Facts {
     let backups = BackupReport {
         every_s: 86_400,
         place: "/backups".to_owned(),
@@ -85,8 +85,10 @@ fn healthy() -> Facts {
             ],
             placement: Some(PlacementInfo::default()),
             upgrade: None,
+            fault_tolerance: None,
         },
         replicas: 3,
+        leader_zone: None,
         reports: (1..=3).map(report).collect(),
         clock_leads: (1..=3).map(|id| (NodeId(id), 0)).collect(),
         namespaces: vec![NamespaceFacts {

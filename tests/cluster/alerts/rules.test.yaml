@@ -50,6 +50,19 @@ tests:
         eval_time: 8m
         exp_samples: [{labels: '{alertname="TetrarchGroupWithoutLeader", job="tetrarch-a"}', value: 1}]
 
+  - name: zone a keeps the majority of groups; replicas move out of zone b in time, which a cut-off node does not see
+    interval: 1m
+    input_series:
+      - {series: 'tetrarch_zone_majority_groups{job="tetrarch-a", instance="n1", zone="a"}', values: "13x90"}
+      - {series: 'tetrarch_zone_majority_groups{job="tetrarch-a", instance="n1", zone="b"}', values: "4x30 0x60"}
+      - {series: 'tetrarch_zone_majority_groups{job="tetrarch-a", instance="n2", zone="b"}', values: "4x90"}
+    promql_expr_test:
+      - expr: count by (alertname, zone) (ALERTS{alertstate="firing"})
+        eval_time: 50m
+      - expr: count by (alertname, zone) (ALERTS{alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{alertname="TetrarchZoneHoldsMajority", zone="a"}', value: 1}]
+
   - name: two nodes do not reach each other; a dead node is reached by none
     interval: 1m
     input_series:

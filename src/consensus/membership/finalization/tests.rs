@@ -258,7 +258,7 @@ async fn upgraded_cluster_keeps_window() {
     let system = cluster.running[&1].group(GroupId::SYSTEM).unwrap();
     let wait = system.raft().wait(Some(WAIT_MAX));
     wait.applied_index_at_least(Some(1), "an entry of its own").await.unwrap();
-    assert!(propose(&cluster.running[&1], &first_catalog(&record(), 1)).await);
+    assert!(propose(&cluster.running[&1], &first_catalog(&record(), 1, BTreeMap::new())).await);
     for node in 1..=3 {
         cluster.start(node, Release::Current).await;
     }

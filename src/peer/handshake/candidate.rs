@@ -1,0 +1,70 @@
+//! Checks that a node which asks to join can connect with this one, before the catalog gets an entry for it.
+//!
+//! The member connects to the address of the candidate and does the steps before the handshake, in which
+//! the candidate shows its certificate or proves the cluster secret. Then it closes the connection.
+//!
+//! Promises: a candidate passes by the same rules as every connection between nodes, and needs to know
+//! nothing of this check: a node of release 0.2.0 passes too.
+
+use std::net::IpAddr;
+
+use super::ConnectionKind;
+use super::upgrade::Wanted;
+use crate::limits::PEER_CONNECT_TIMEOUT;
+use crate::{PeerOptions, PeerSecurity};
+use tetrarch_model::NodeId;
+use tetrarch_runtime::Env;
+
+/// Why a candidate has not passed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CandidateError {
+    /// Its certificate or secret does not fit those of this node.
+    #[error("{0}")]
+    Unproven(String),
+    /// It does not answer at its address. It may do so later.
+    #[error("{0}")]
+    Unreachable(String),
+}
+
+/// How a member checks candidates.
+#[derive(Clone, Debug, Default)]
+pub struct CandidateCheck {
+    /// The certificate and the secret of the member.
+    pub security: PeerSecurity,
+    /// The local address of its connections; `None` leaves the choice to the system.
+    pub source: Option<IpAddr>,
+}
+
+impl CandidateCheck {
+    /// Returns whether the member works only with nodes that prove which one they are.
+    pub fn is_required(&self) -> bool {
+        self.security.requires_proof()
+    }
+
+    /// Connects from the member to the candidate at its address.
+    ///
+    /// # Errors
+    ///
+    /// When the two nodes could not work together.
+    pub async fn connect(
+        &self,
+        env: &Env,
+        member: NodeId,
+        candidate: NodeId,
+        address: &str,
+    ) -> Result<(), CandidateError> {
+        // With a dialer of its own, so that nothing is remembered of a candidate.
+        let (security, source) = (self.security.clone(), self.source);
+        let options = PeerOptions { source, security, ..PeerOptions::default() };
+        let kind = ConnectionKind::Frames;
+        let wanted = Wanted { kind, from: member, to: candidate, address, renews: None };
+        match tokio::time::timeout(PEER_CONNECT_TIMEOUT, wanted.connect(env, &options)).await {
+            Ok(Ok(_closed_here)) => Ok(()),
+            Ok(Err(error)) if error.needs_operator() => {
+                Err(CandidateError::Unproven(error.to_string()))
+            }
+            Ok(Err(error)) => Err(CandidateError::Unreachable(error.to_string())),
+            Err(_elapsed) => Err(CandidateError::Unreachable(format!("{address} does not answer"))),
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Lets a node join with its zone and role.
+//!
+//! Promises: each request may be repeated without harm. A reader is refused where the catalog could not
+//! keep it from voting. Relies on the system group to decide.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
+use tetrarch_model::{GroupId, Incarnation, NodeId};
+use tetrarch_placement::{
+    Catalog, CatalogCommand, CatalogReply, NodeAttributes, NodeState, PlacementCommand,
+    RejectionCode,
+};
+
+use crate::limits::READY_AGE_MAX;
+use crate::{Context, ErrorKind, Service, ServiceError, no_catalog};
+
+/// Why a reader may not join a cluster whose catalog cannot record its role at once.
+pub const READER_WOULD_VOTE: &str = "the cluster would give this reader votes, since it has fewer \
+    voting nodes than copies and follows the rules of release 0.2.0: upgrade all nodes and run \
+    `tetrarch cluster finalize`, or add voting nodes first";
+
+impl Service {
+    /// Refuses a node that the catalog of this node would refuse for good.
+    ///
+    /// # Errors
+    ///
+    /// `Refused` when the address is invalid, or the id or the data directory is taken.
+    pub fn check_new_node(
+        &self,
+        node: NodeId,
+        address: &str,
+        incarnation: Incarnation,
+    ) -> Result<(), ServiceError> {
+        let mut catalog = Catalog::clone(&*self.catalog().ok_or_else(no_catalog)?);
+        let address = address.to_owned();
+        match catalog.apply(&CatalogCommand::AddNode { node, address, incarnation }) {
+            CatalogReply::Refused { code, reason } if code != RejectionCode::TooMany => {
+                Err(ErrorKind::Refused { code, reason }.into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Adds a node with its zone and role, as [`Service::add_node`] does.
+    ///
+    /// # Errors
+    ///
+    /// `Refused` when the system group rejects the node, or a reader would get votes.
+    pub async fn join(
+        &self,
+        node: NodeId,
+        address: String,
+        incarnation: Incarnation,
+        attributes: NodeAttributes,
+        context: Context,
+    ) -> Result<u64, ServiceError> {
+        if attributes == NodeAttributes::default() {
+            return self.add_node(node, address, incarnation, context).await;
+        }
+        let catalog = Arc::clone(&self.newest_routes(&context).await?.catalog);
+        if catalog.allows_commands_2() {
+            let join = CatalogCommand::Join { node, address, incarnation, attributes };
+            return self.change(&join, &context).await;
+        }
+        let is_new = !catalog.nodes.contains_key(&node);
+        if is_new && attributes.is_reader && !catalog.accepts_reader() {
+            let (code, reason) = (RejectionCode::NotFinalized, READER_WOULD_VOTE.to_owned());
+            return Err(ErrorKind::Refused { code, reason }.into());
+        }
+        let add = CatalogCommand::AddNode { node, address, incarnation };
+        let epoch = self.change(&add, &context).await?;
+        // The driver of replica changes also describes a node, before it plans anything for it.
+        if !is_new || catalog.placement.is_none() {
+            return Ok(epoch);
+        }
+        let describe = PlacementCommand::DescribeNode { node, attributes };
+        self.change(&CatalogCommand::Placement(describe), &context).await
+    }
+
+    /// Records that this reader has joined, as soon as it has all its copies.
+    pub async fn activate_reader(self, check_every: Duration) {
+        let (coordinator, node) = (&self.coordinator, self.coordinator.node);
+        let is_current = |group: &GroupId| {
+            coordinator.groups.staleness(*group).is_some_and(|age| age <= READY_AGE_MAX)
+        };
+        loop {
+            tokio::time::sleep(check_every).await;
+            let Some(catalog) = self.catalog() else { continue };
+            match catalog.nodes.get(&node).map(|entry| entry.state) {
+                Some(NodeState::Active | NodeState::Removed) => return,
+                Some(NodeState::Joining) if catalog.allows_commands_2() => {}
+                _ => continue,
+            }
+            let has_copies =
+                catalog.groups.keys().all(is_current) && coordinator.shards.obstacle().is_none();
+            if has_copies && catalog.is_reader(node) {
+                let deadline = coordinator.env.clock.now() + CATALOG_PROPOSE_MAX;
+                let (activate, context) =
+                    (CatalogCommand::ActivateReader { node }, Context::new(deadline, "reader"));
+                if let Err(error) = self.change(&activate, &context).await {
+                    tracing::info!(%error, "cannot record that this reader has joined, retrying");
+                }
+            }
+        }
+    }
+}
