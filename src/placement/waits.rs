@@ -106,6 +106,9 @@ struct Forecast {
     facts: ClusterFacts,
     /// The voting nodes that stay, except those that were silent for too long.
     eligible: BTreeSet<NodeId>,
+    /// The changes that the real cluster has cancelled and not ended. Their groups may have the new
+    /// voters already, which the catalog does not show.
+    cancelled: BTreeMap<GroupId, ReplicaChange>,
 }
 
 impl Forecast {
@@ -124,7 +127,9 @@ impl Forecast {
         if let Some(after) = replace_after.filter(|_| eligible.len() >= REPLACE_NODES_MIN) {
             eligible.retain(|node| facts.silent_ms(*node) < after);
         }
-        Self { catalog: catalog.clone(), facts, eligible }
+        let planned = catalog.placement.iter().flat_map(|p| p.changes.clone());
+        let cancelled = planned.filter(|(_, change)| change.is_cancelled).collect();
+        Self { catalog: catalog.clone(), facts, eligible, cancelled }
     }
 
     /// Ends all changes that can end; returns what the others wait for.
@@ -217,6 +222,9 @@ impl Forecast {
             true => change.remove.filter(|_| !self.catalog.allows_commands_2()),
         };
         let silent = self.silent(&needed.into_iter().collect());
+        let may_be_done = self.cancelled.get(&group) == Some(&change);
+        let change =
+            if may_be_done { ReplicaChange::new(change.add, change.remove) } else { change };
         self.missing_majority(&replicas.iter().copied().collect())
             .or_else(|| (!silent.is_empty()).then_some(Obstacle::Silent(silent)))
             .or_else(|| self.missing_majority(&change.voters_after(replicas)))

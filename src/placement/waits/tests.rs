@@ -116,6 +116,21 @@ fn removal_names_the_node_that_failed_meanwhile() {
 }
 
 #[test]
+fn cancelled_move_names_the_majority_that_its_new_voters_lack() {
+    let (mut cluster, group) = (Cluster::new(3), GroupId(1));
+    cluster.join(4);
+    let change = ReplicaChange::new(Some(NodeId(4)), Some(NodeId(1)));
+    cluster.order(PlacementCommand::PlanChange { group, change });
+    cluster.silence(4, 1);
+    cluster.order(PlacementCommand::CancelChange { group });
+    assert_eq!(cluster.waits(), [], "the old and the new voters have a majority");
+    cluster.silence(2, 1);
+    let obstacle = Obstacle::NoMajority(BTreeSet::from([NodeId(2), NodeId(4)]));
+    let wait = Wait::Groups { groups: vec![group], leaving: BTreeSet::new(), obstacle };
+    assert_eq!(cluster.waits(), [wait]);
+}
+
+#[test]
 fn emptied_node_says_why_it_stays() {
     let (mut cluster, node) = (Cluster::new(4), NodeId(4));
     cluster.create_eventual(Topology::Mesh);
