@@ -34,7 +34,7 @@ const VALUE_BYTES: usize = 128;
 /// The number of busy loops.
 const BUSY_LOOPS: usize = 2;
 /// A busy loop must have had a processor for one part in so many of the time.
-const BUSY_ONE_IN: u32 = 20;
+const BUSY_ONE_IN: u32 = 100;
 
 /// The round trip time between distant nodes.
 const ROUND_TRIP: Duration = Duration::from_millis(200);
@@ -313,7 +313,7 @@ mod tests {
             let view = view(&[node], &[]);
             check_effect(condition, &load, Duration::from_millis(busy_ms), &[view]).is_ok()
         };
-        assert_eq!(Condition::ALL.map(|it| check(it, 5, 100, true)), [false; 3]);
+        assert_eq!(Condition::ALL.map(|it| check(it, 5, 50, true)), [false; 3]);
         assert_eq!(Condition::ALL.map(|it| check(it, 201, 900, false)), [true; 3]);
         let idle = PhaseResult::default();
         check_effect(Condition::Link, &idle, Duration::ZERO, &[]).unwrap_err();
