@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::call::Target;
 use super::endpoint::{PLAIN, TLS};
 use crate::limits;
 use tetrarch_model::NamespaceId;
@@ -209,13 +210,13 @@ impl EndpointSelector {
     /// that leaders follow the writers.
     pub(super) fn update_leader(
         &self,
-        target: Option<(&str, &[u8])>,
+        target: Target<'_>,
         group: u64,
         leader: Option<String>,
         follows_writers: bool,
     ) {
         let mut known = self.known.lock();
-        if let Some((ns, key)) = target {
+        if let Target::Key(ns, key) = target {
             let expected = known.group(ns, key);
             if ns == "default" && expected.is_some_and(|expected| expected != group) {
                 known.outdated = true;

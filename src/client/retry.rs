@@ -440,13 +440,9 @@ impl Client {
             self.inner.session.take(&session);
         }
         if let Some(group) = answer.number(KV_GROUP) {
-            let target = match call.target {
-                Target::Key(ns, key) => Some((ns, key)),
-                Target::AnyNode => None,
-            };
             let follows_writers = answer.header("kv-leader-zone").is_some();
             let leader = self.leader_of(answer);
-            self.inner.selector.update_leader(target, group, leader, follows_writers);
+            self.inner.selector.update_leader(call.target, group, leader, follows_writers);
         }
     }
 

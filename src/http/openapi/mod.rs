@@ -424,6 +424,7 @@ fn headers_of(path: &str, method: &str, status: &str) -> Value {
         add("KV-Group", number("The group that answered."));
         add("KV-Index", number("The position in the group's order that the answer reflects."));
         add("KV-Leader", text("Base URL of the leader's node, as a hint."));
+        add("KV-Leader-Zone", text("`writers`: leaders follow the writes, so ask a near node."));
         add("KV-Session", text("What the client has seen now: send it with the next request."));
         add("KV-Read", text("The kind of read."));
         add("KV-Replayed", text("`?1`: the response repeats that of an earlier request."));
