@@ -178,8 +178,10 @@ pub fn group_work_left(
         let placed = &entry.replicas;
         return Some(format!("group {group} has voters {voters:?}, and {placed:?} are placed"));
     }
-    if learners != catalog.learners(group) {
-        let placed = catalog.learners(group);
+    let mut placed = catalog.learners(group);
+    // A node that has died before it became a learner is added when it returns.
+    placed.retain(|node| learners.contains(node) || !world.is_dead(node.0));
+    if learners != placed {
         return Some(format!("group {group} has learners {learners:?} instead of {placed:?}"));
     }
     for (node, run) in running.iter().filter(|(node, _)| catalog.assigns_replica(group, **node)) {
