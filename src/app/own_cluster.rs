@@ -8,7 +8,8 @@
 //! | the only one left, or recovered | starts, unless the settings lead to another cluster |
 //!
 //! Promises: the identity is marked before a file is deleted, and every start that finds the mark completes
-//! the deletion. Relies on `consensus::membership::own_cluster` for the proof that nothing is lost.
+//! the deletion. Files of others stay. Relies on `consensus::membership::own_cluster` for the proof that
+//! nothing is lost.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -103,13 +104,29 @@ fn start_anew(config: &Config, disk: &dyn Disk, env: &Env) -> Result<Identity, A
 fn empty(root: &Path, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(root.join(directory))? {
         let entry = entry?;
+        if !is_own_file(directory, &entry.file_name().to_string_lossy()) {
+            continue;
+        }
         match entry.file_type()?.is_dir() {
-            true if entry.file_name() == "lost+found" => {}
             true => std::fs::remove_dir_all(entry.path())?,
             false => disk.remove(&directory.join(entry.file_name()))?,
         }
     }
     disk.sync_dir(directory)
+}
+
+/// Returns whether the storage has created an entry of one of its directories. It ignores other entries,
+/// such as an audit log in `log/`.
+fn is_own_file(directory: &Path, name: &str) -> bool {
+    let is_numbered = |prefix: &str, suffix: &str| {
+        let number = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
+        number.is_some_and(|number| number.parse::<u64>().is_ok())
+    };
+    match directory.to_str() {
+        Some("log") => is_numbered("segment-", ".log") || is_numbered("spare-", ".log"),
+        Some("checkpoints") => is_numbered("g", ""),
+        _ => name != "lost+found",
+    }
 }
 
 /// Refuses a directory that would serve alone although `setting` names another cluster.

@@ -44,6 +44,12 @@ async fn untouched_single_node_joins() {
     let shape = alone();
     let (cluster, mut single) = tokio::join!(Cluster::start(&shape), Cluster::start(&shape));
     single.kill(1);
+    let of_others = ["log/audit.log", "checkpoints/mine/notes"];
+    let of_others = of_others.map(|name| single.node(1).data_dir.join(name));
+    for file in &of_others {
+        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+        std::fs::write(file, "text").unwrap();
+    }
     start_as(&mut single, 1, &["--join", &cluster.url(1)]);
     assert_ends(&mut single, 1, 1, "choose a fresh id").await;
     start_as(&mut single, 2, &["--join", &cluster.url(1)]);
@@ -51,6 +57,7 @@ async fn untouched_single_node_joins() {
     cluster.api.put_surely(&single.url(1), b"key", "value".into()).await;
     assert_eq!(cluster.api.get(&cluster.url(1), b"key").await.unwrap().text(), "value");
     assert_eq!(member_ids(&cluster).await, [1, 2]);
+    assert!(of_others.iter().all(|file| file.exists()), "files of others are deleted");
 }
 
 /// Leaves a directory as a crash does while the node discards it.
