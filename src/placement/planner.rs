@@ -93,6 +93,14 @@ pub fn plan(catalog: &Catalog, facts: &ClusterFacts) -> Vec<Action> {
     actions
 }
 
+/// Returns only the cancellations and changes of [`plan`], without the cost of balancing leaders.
+pub(crate) fn plan_replicas(catalog: &Catalog, facts: &ClusterFacts) -> Vec<Action> {
+    let Some(mut planner) = Planner::new(catalog, facts) else { return Vec::new() };
+    let mut actions = planner.cancellations();
+    actions.extend(planner.changes());
+    actions
+}
+
 /// Returns how many voters a group should have with the nodes that stay and are not lost.
 pub fn copies_wanted(catalog: &Catalog, facts: &ClusterFacts, group: GroupId) -> usize {
     let held = || catalog.groups.get(&group).map_or(0, |entry| entry.replicas.len());

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::catalog::{Catalog, GroupEntry, NodeState};
 use super::command::{CatalogCommand, PlacementCommand};
 use super::placement_state::ReplicaChange;
-use super::planner::{Action, ClusterFacts, NodeFacts, plan};
+use super::planner::{ClusterFacts, NodeFacts, plan_replicas};
 use crate::limits::{FREE_SPACE_PART, NODE_STABLE_MS, REPLACE_NODES_MIN};
 use tetrarch_model::{GroupId, NodeId};
 
@@ -153,10 +153,8 @@ impl Forecast {
     /// Executes one plan; returns whether that has changed anything.
     fn advance(&mut self) -> bool {
         let epoch = self.catalog.epoch;
-        for action in plan(&self.catalog, &self.facts) {
-            if matches!(action, Action::Change { .. } | Action::Cancel { .. }) {
-                self.catalog.apply(&CatalogCommand::Placement(action.command()));
-            }
+        for action in plan_replicas(&self.catalog, &self.facts) {
+            self.catalog.apply(&CatalogCommand::Placement(action.command()));
         }
         let planned = self.catalog.placement.iter().flat_map(|p| p.changes.clone());
         let can_end = |(group, change): &(GroupId, ReplicaChange)| {

@@ -1,8 +1,9 @@
 //! An operator's orders that change the members: remove, replace, and their cancellation.
 //!
-//! Promises: an order that the answering nodes could not end is refused before it reaches the log.
-//! Each order may be repeated without harm. Relies on `placement::waits` for the decision, and on
-//! [`waits`](super::waits) to name what a change waits for if a node fails later.
+//! Promises: an order that the answering nodes could not end is refused before it reaches the log, if
+//! the request has time for the check. Each order may be repeated without harm. Relies on
+//! `placement::waits` for the decision, and on [`waits`](super::waits) to name what a change waits for
+//! if a node fails later.
 
 use std::sync::Arc;
 
@@ -73,7 +74,8 @@ impl Service {
         self.change(&command, &context).await
     }
 
-    /// Refuses an order that the answering nodes could not end.
+    /// Refuses an order that the answering nodes could not end. With thousands of groups the check may
+    /// need more time than the request has. The order is then accepted, and the status names its waits.
     pub(super) async fn check_can_end(
         &self,
         command: &CatalogCommand,
@@ -85,18 +87,19 @@ impl Service {
         let env = &self.coordinator.env;
         let began = env.clock.now();
         let patience = ORDER_CHECK_MAX.min(context.deadline.since(began) / 4);
+        let mut known = None;
         loop {
             let catalog = Arc::clone(&self.newest_routes(context).await?.catalog);
             let (facts, command) = (self.present_facts(&catalog, context).await, command.clone());
-            let Some(reason) =
-                env.tasks.blocking(move || refusal(&catalog, &facts, &command)).await
-            else {
-                return Ok(());
-            };
+            let check = env.tasks.blocking(move || refusal(&catalog, &facts, &command));
+            let limit = context.deadline.since(env.clock.now()) / 2;
+            let checked = tokio::time::timeout(limit, check).await;
+            let Some(reason) = checked.unwrap_or(known) else { return Ok(()) };
             // A node that has just started answers in a moment.
             if env.clock.now().since(began) >= patience {
                 return Err(ErrorKind::Refused { code: RejectionCode::TooFewNodes, reason }.into());
             }
+            known = Some(reason);
             tokio::time::sleep(ORDER_CHECK_PAUSE).await;
         }
     }
