@@ -66,11 +66,12 @@ pub(super) async fn readyz(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
-    let service::Readiness { linearizable, stale, eventual, obstacles } = state.service.readiness();
+    let service::Readiness { overall, linearizable, stale, eventual, obstacles } =
+        state.service.readiness();
     let parameters = parts.uri.query().unwrap_or_default().split('&');
     let mode = parameters.filter_map(|pair| SERVES.value_in(pair)).next_back();
     let ready = match mode.map(|raw| SERVES.parse(raw)).transpose()? {
-        None => linearizable && eventual,
+        None => overall,
         Some(Mode::Linearizable) => linearizable,
         Some(Mode::Eventual) => eventual,
     };

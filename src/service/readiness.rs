@@ -16,6 +16,9 @@ use super::{Coordinator, Service};
 /// The kinds of requests that a node can serve.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Readiness {
+    /// All keys, except those of eventual namespaces that delayed or broken links have not brought yet.
+    /// That may last without end, and must not take the node out of service.
+    pub overall: bool,
     /// Linearizable reads and writes of all keys.
     pub linearizable: bool,
     /// Stale reads of all keys.
@@ -72,7 +75,8 @@ impl Service {
         let eventual = is_healthy && of_shards.is_none();
         obstacles.extend(of_shards);
         let stale = is_healthy && !groups.any_unreadable;
-        Readiness { linearizable, stale, eventual, obstacles }
+        let overall = linearizable && (eventual || coordinator.shards.waits_for_links());
+        Readiness { overall, linearizable, stale, eventual, obstacles }
     }
 }
 

@@ -17,7 +17,8 @@ use crate::shard::replica_state::ReplicaState;
 use crate::stream::limits::{FIRST_SYNC_TICK, REPLICA_QUERIES_MAX};
 use tetrarch_model::eventual::Vector;
 use tetrarch_model::{NamespaceId, NodeId};
-use tetrarch_placement::Catalog;
+use tetrarch_placement::links::{Link, holders, links};
+use tetrarch_placement::{Catalog, LinkMode};
 
 /// What another node had of a namespace when it answered.
 #[derive(Clone, Debug)]
@@ -153,6 +154,25 @@ impl Streams {
             ));
         }
         Some(text)
+    }
+
+    /// Returns whether the [obstacle](Streams::obstacle) is only that links hold back namespaces which
+    /// this node has not received: the links are delayed, or their senders are not connected.
+    pub fn waits_for_links(&self) -> bool {
+        let awaited: BTreeSet<NamespaceId> = self.awaited().iter().map(Shard::namespace).collect();
+        let Some(catalog) = self.catalog() else { return false };
+        if awaited.is_empty() || catalog.is_leaving(self.me()) {
+            return false;
+        }
+        let delivers = |link: &Link| {
+            link.to == self.me()
+                && link.mode == LinkMode::Push
+                && link.hours.is_none()
+                && self.transport().is_connected(link.from)
+        };
+        let nodes = holders(&catalog.nodes);
+        let mut entries = catalog.entries().filter(|entry| awaited.contains(&entry.id));
+        !entries.any(|entry| links(&catalog.topology_of(entry), &nodes).iter().any(delivers))
     }
 
     fn name_of(&self, namespace: NamespaceId) -> String {

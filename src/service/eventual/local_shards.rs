@@ -35,6 +35,9 @@ pub trait LocalShards: Send + Sync {
     /// cluster; `None` when it serves them.
     fn obstacle(&self) -> Option<String>;
 
+    /// Returns whether the obstacle is only that delayed or broken links hold back namespaces.
+    fn waits_for_links(&self) -> bool;
+
     /// Returns the state of each namespace on this node.
     fn health(&self) -> Vec<EventualHealth>;
 
@@ -71,6 +74,10 @@ impl LocalShards for (Arc<Shards>, Arc<Streams>) {
 
     fn obstacle(&self) -> Option<String> {
         self.1.obstacle()
+    }
+
+    fn waits_for_links(&self) -> bool {
+        self.1.waits_for_links()
     }
 
     fn health(&self) -> Vec<EventualHealth> {
@@ -136,6 +143,10 @@ impl LocalShards for NoLocalShards {
 
     fn obstacle(&self) -> Option<String> {
         None
+    }
+
+    fn waits_for_links(&self) -> bool {
+        false
     }
 
     fn health(&self) -> Vec<EventualHealth> {

@@ -79,6 +79,26 @@ fn joined_node_serves_only_after_first_sync() {
 }
 
 #[test]
+fn first_sync_over_a_manual_link_waits_for_links() {
+    for_seeds(0..1, |seed| async move {
+        let topology = |last| Topology::Links(vec![link(1, 2), link(2, 1), last]);
+        let manual = SiteLink { mode: LinkMode::Manual, ..link(1, 3) };
+        let mut world = World::new(seed, 2, DataType::Lww, topology(manual)).await;
+        for n in 0..300 {
+            world.put(1, &format!("k{n}"), &"v".repeat(500)).await;
+        }
+        until("node 2 has them", || world.value(2, "k299").is_some()).await;
+        world.join(3).await;
+        world.pass(Duration::from_secs(10)).await;
+        let waits = |world: &World| world.run(3).streams.waits_for_links();
+        assert!(state(&world, 3) == ReplicaState::Receiving && waits(&world));
+        world.relink(topology(SiteLink { bytes_per_s: Some(30_000), ..link(1, 3) }));
+        until("the link delivers", || !waits(&world)).await;
+        assert_eq!(state(&world, 3), ReplicaState::Receiving);
+    });
+}
+
+#[test]
 fn first_sync_state_survives_restarts() {
     for_seeds(0..6, |seed| async move {
         let mut world = World::new(seed, 2, DataType::Lww, Topology::Mesh).await;
