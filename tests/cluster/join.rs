@@ -99,6 +99,11 @@ async fn single_node_that_was_used_refuses_to_start_and_keeps_its_data() {
     start_as(&mut settings, 1, &["--founders", &founders]);
     assert_ends(&mut settings, 1, 2, "settings were changed").await;
 
+    // The disk of the log is not mounted.
+    std::fs::remove_dir_all(settings.node(1).data_dir.join("log")).unwrap();
+    start_as(&mut settings, 1, &["--founders", &founders]);
+    assert_ends(&mut settings, 1, 2, "its log lacks the founding").await;
+
     let own_url = keys.url(1);
     start_as(&mut keys, 1, &["--join", &own_url]);
     keys.wait_ready(1).await;

@@ -47,7 +47,10 @@ pub fn examine(identity: &Identity, log: &Log, state: &State) -> Result<Standing
     let catalog = newest_catalog(log, state)?;
     let is_only_one = catalog.present_nodes().map(|(node, _)| node).eq([identity.node]);
     if identity.has_founded_alone() && catalog.nodes.len() <= 1 {
-        let evidence = evidence_of_use(identity.node, log, state)?;
+        // A missing log proves nothing: its disk may not be mounted.
+        let missing =
+            catalog.nodes.is_empty().then_some("its log lacks the founding of its cluster");
+        let evidence = evidence_of_use(identity.node, log, state)?.or(missing);
         return Ok(evidence.map_or(Standing::Untouched, |evidence| Standing::Used { evidence }));
     }
     Ok(if is_only_one { Standing::OnlyOneLeft(Box::new(catalog)) } else { Standing::Member })
