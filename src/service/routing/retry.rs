@@ -81,7 +81,8 @@ struct RetryLoop<'a> {
     /// The known leader when the round began; a change ends the wait.
     leader_seen: Option<NodeId>,
     epoch_seen: u64,
-    last: Option<ForwardError>,
+    /// The rejection that explains most. Boxed, since few requests have one.
+    last: Option<Box<ForwardError>>,
     /// The reason why the outcome of an earlier attempt is unknown.
     uncertain: Option<String>,
     /// The known index of the first attempt whose outcome is unknown, once the request is routed again.
@@ -317,7 +318,7 @@ impl RetryLoop<'_> {
     fn end_round(&self, routed: &RoutedRequest, group: GroupId) -> Result<(), ServiceError> {
         let GroupRequest::Read(row_read) = &routed.request else { return Ok(()) };
         let StalenessBound::BoundedStaleness(bound_ms) = row_read.staleness else { return Ok(()) };
-        if self.last != Some(ForwardError::TooStale) {
+        if self.last.as_deref() != Some(&ForwardError::TooStale) {
             return Ok(());
         }
         let bound = Duration::from_millis(bound_ms);
@@ -347,8 +348,8 @@ impl RetryLoop<'_> {
             leaders.is_suspected(node) && self.rotation.tried().iter().any(has_answered);
         self.rotation.record_rejection(node, hint);
         // If the leader is overloaded, the rejections of the other nodes explain nothing.
-        if self.last != Some(ForwardError::Overloaded) && !is_expected {
-            self.last = Some(rejection);
+        if self.last.as_deref() != Some(&ForwardError::Overloaded) && !is_expected {
+            self.last = Some(Box::new(rejection));
         }
     }
 
@@ -405,7 +406,7 @@ impl RetryLoop<'_> {
     /// Returns the error for a passed deadline. Nothing was proposed, or every proposal surely had
     /// no effect.
     fn deadline_error(&self, group: Option<GroupId>) -> ServiceError {
-        let kind = match (&self.last, group) {
+        let kind = match (self.last.as_deref(), group) {
             (Some(ForwardError::Overloaded), _) => {
                 ErrorKind::Overloaded { reason: "the leader is overloaded".into() }
             }
@@ -413,9 +414,7 @@ impl RetryLoop<'_> {
             (Some(ForwardError::NotCaughtUp), _) => {
                 ErrorKind::SessionBehind { asked: self.session_index }
             }
-            (last, Some(group)) => {
-                ErrorKind::Unavailable { reason: describe(group, last.as_ref()) }
-            }
+            (last, Some(group)) => ErrorKind::Unavailable { reason: describe(group, last) },
         };
         let error = ServiceError::from(kind);
         match group {
