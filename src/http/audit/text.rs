@@ -38,8 +38,10 @@ pub(super) const BODY_FIELDS: &[&str] = &[
     "old",
     "place",
     "quota",
+    "reader",
     "replace_after_s",
     "replicas",
+    "requires_proof",
     "revisions_above",
     "roles",
     "rules",
@@ -50,6 +52,7 @@ pub(super) const BODY_FIELDS: &[&str] = &[
     "type",
     "user",
     "without",
+    "zone",
 ];
 
 const TOKENS_PATH: &str = "/v1/auth/tokens/";
