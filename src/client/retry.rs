@@ -25,8 +25,9 @@ use super::{Client, ClientError, LogPosition, endpoint};
 use crate::limits;
 use tetrarch_runtime::Moment;
 use tetrarch_wire::{
-    CLUSTER_PATH, IDEMPOTENCY_KEY, KV_CLUSTER, KV_GROUP, KV_INDEX, KV_LEADER, KV_RECEIPT,
-    KV_REPLAYED, KV_SERVED_BY, KV_SESSION, KV_TRIED_ELSEWHERE, Outcome, REQUEST_TIMEOUT,
+    CLUSTER_PATH, IDEMPOTENCY_KEY, KV_CLUSTER, KV_GROUP, KV_INDEX, KV_LEADER, KV_LEADER_ZONE,
+    KV_RECEIPT, KV_REPLAYED, KV_SERVED_BY, KV_SESSION, KV_TRIED_ELSEWHERE, Outcome,
+    REQUEST_TIMEOUT,
 };
 
 /// An HTTP response, read to its end.
@@ -440,7 +441,7 @@ impl Client {
             self.inner.session.take(&session);
         }
         if let Some(group) = answer.number(KV_GROUP) {
-            let follows_writers = answer.header("kv-leader-zone").is_some();
+            let follows_writers = answer.header(KV_LEADER_ZONE).is_some();
             let leader = self.leader_of(answer);
             self.inner.selector.update_leader(call.target, group, leader, follows_writers);
         }

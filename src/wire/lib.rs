@@ -89,6 +89,8 @@ pub use trace::{TRACE_VERSION, TraceEnd, TraceHead, TraceLine, TraceMissed, Trac
 
 /// The id of the node's cluster, on the response of `/livez`.
 pub const KV_CLUSTER: &str = "kv-cluster";
+/// `writers`, if the leaders of the cluster follow the zone of their writers.
+pub const KV_LEADER_ZONE: &str = "kv-leader-zone";
 /// The id of the group that answered. Present on every response that belongs to a group.
 pub const KV_GROUP: &str = "kv-group";
 /// The exact position in the group's order that the response reflects.

@@ -13,8 +13,8 @@ use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::Catalog;
 use tetrarch_service::{ReadMode, Session, SessionOrigin, ceil_ms};
 use tetrarch_wire::{
-    KV_GROUP, KV_INDEX, KV_LEADER, KV_READ, KV_REPLAYED, KV_REVISION, KV_SERVED_BY, KV_SESSION,
-    KV_VERSION, base_url,
+    KV_GROUP, KV_INDEX, KV_LEADER, KV_LEADER_ZONE, KV_READ, KV_REPLAYED, KV_REVISION, KV_SERVED_BY,
+    KV_SESSION, KV_VERSION, base_url,
 };
 
 use super::header_text::number;
@@ -23,7 +23,7 @@ use crate::{ApiState, RequestContext};
 const GROUP: HeaderName = HeaderName::from_static(KV_GROUP);
 const INDEX: HeaderName = HeaderName::from_static(KV_INDEX);
 const LEADER: HeaderName = HeaderName::from_static(KV_LEADER);
-const LEADER_ZONE: HeaderName = HeaderName::from_static("kv-leader-zone");
+const LEADER_ZONE: HeaderName = HeaderName::from_static(KV_LEADER_ZONE);
 const READ: HeaderName = HeaderName::from_static(KV_READ);
 const SERVED_BY: HeaderName = HeaderName::from_static(KV_SERVED_BY);
 const SESSION: HeaderName = HeaderName::from_static(KV_SESSION);
