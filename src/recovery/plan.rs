@@ -259,7 +259,7 @@ fn notes(catalog: &Catalog, unknown: &UnknownNamespaces) -> Vec<String> {
         catalog.namespaces.iter().filter(|(_, e)| matches!(e.topology, Topology::Links(_)));
     let linked = linked.map(|(name, _)| {
         format!(
-            "the topology of namespace {name} names nodes of the old cluster: set another one before \
+            "the topology of namespace {name} has no links to new nodes: set another one before \
              nodes join"
         )
     });
