@@ -252,6 +252,9 @@ impl Node {
                     let added = self.service.add_node(node, address, identity.incarnation, context);
                     if let Err(error) = added.await {
                         tracing::info!(%error, "cannot announce the new address, retrying");
+                        // A leader that has joined since cannot reach this node before this node connects to it.
+                        let known = self.verifier.other_members();
+                        self.bootstrap.ask_for_members(&*self.peers, known).await;
                     }
                     tokio::time::sleep(ANNOUNCE_RETRY).await;
                 }

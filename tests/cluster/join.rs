@@ -111,6 +111,32 @@ async fn single_node_that_was_used_refuses_to_start_and_keeps_its_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn node_at_a_new_address_finds_a_leader_that_has_joined_since() {
+    let mut cluster = Cluster::start(&Shape { groups: Some(1), ..Shape::default() }).await;
+    let at = cluster.url(2);
+    let run = async |args: &[&str]| {
+        let ran = tetrarch(&[args, &["--endpoint", &at]].concat()).await;
+        assert!(ran.success, "{args:?}: {}", ran.stderr);
+    };
+    // The node cannot be removed before it has delivered its writes to this namespace.
+    run(&["ns", "create", "visits", "--mode", "eventual", "--type", "counter"]).await;
+    cluster.kill(1);
+    cluster.join(4, 2, &[]);
+    cluster.wait_ready(4).await;
+    run(&["cluster", "replace", "1", "--with", "4"]).await;
+    wait_until("the new node leads the system group", async || {
+        let view = cluster.api.cluster(&at).await.unwrap();
+        let is_led = view.groups.iter().any(|group| group.id == 0 && group.leader == Some(4));
+        if is_led { Ok(()) } else { Err(format!("{view:?}")) }
+    })
+    .await;
+    let node = cluster.node_mut(1);
+    node.port = ports::free(1)[0];
+    start_as(&mut cluster, 1, &[]);
+    assert_ends(&mut cluster, 1, 1, "removed").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reader_of_a_single_node_becomes_active_without_a_vote() {
     let mut cluster = Cluster::start(&alone()).await;
     cluster.join(2, 1, &["--reader", "--zone", "far"]);

@@ -389,7 +389,12 @@ impl Bootstrap {
         let mut peers = self.verifier.other_members();
         peers.extend(&later);
         transport.set_peers(&peers);
-        for node in later.into_iter().filter(|node| transport.is_connected(*node)) {
+        self.ask_for_members(transport, later).await;
+    }
+
+    /// Learns the present members from those of these nodes that are connected.
+    pub async fn ask_for_members(&self, transport: &dyn PeerPool, nodes: Vec<NodeId>) {
+        for node in nodes.into_iter().filter(|node| transport.is_connected(*node)) {
             if let Some(members) = member_list::ask(transport, node).await {
                 self.verifier.learn_members(members);
             }
