@@ -99,8 +99,13 @@ async fn single_node_that_was_used_refuses_to_start_and_keeps_its_data() {
     start_as(&mut settings, 1, &["--founders", &founders]);
     assert_ends(&mut settings, 1, 2, "settings were changed").await;
 
-    // The disk of the log is not mounted.
-    std::fs::remove_dir_all(settings.node(1).data_dir.join("log")).unwrap();
+    // The disks with log and rows are not mounted.
+    for entry in std::fs::read_dir(&settings.node(1).data_dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            std::fs::remove_dir_all(path).unwrap();
+        }
+    }
     start_as(&mut settings, 1, &["--founders", &founders]);
     assert_ends(&mut settings, 1, 2, "its log lacks the founding").await;
 
