@@ -111,6 +111,15 @@ pub enum AppError {
         /// Why the node does not give it up.
         reason: String,
     },
+    /// The log that the node has written is not there.
+    #[error(
+        "{path} has no log, although this node has written one: mount its disk. If the log is lost, \
+         replace the node, or restore a backup into a new cluster"
+    )]
+    LogMissing {
+        /// The directory of the log.
+        path: String,
+    },
     /// An invariant was violated; restart the node once the cause is gone.
     #[error("the node had to stop: {reason}")]
     Failed {

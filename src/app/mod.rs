@@ -21,6 +21,7 @@ mod own_cluster;
 mod platform;
 mod rpc_dispatch;
 mod security;
+mod used_log;
 
 use std::future::Future;
 use std::pin::pin;
@@ -210,6 +211,7 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     tasks.spawn("learners", learners::run(Arc::clone(groups)));
     let founding_format = node.bootstrap.founding_format();
     tasks.spawn("placement", placement_driver::drive(Arc::clone(groups), record, founding_format));
+    tasks.spawn("used log", used_log::record(Arc::clone(groups), Arc::clone(&node.disk)));
     tasks.spawn("peers", node.track_peers());
     tasks.spawn("quiesce", quiesce::driver::run(Arc::clone(groups)));
     if config.is_reader {

@@ -13,7 +13,7 @@ use super::from_config::{
 };
 use super::platform::Platform;
 use super::rpc_dispatch::RpcDispatcher;
-use super::{join, machine, own_cluster};
+use super::{join, machine, own_cluster, used_log};
 use crate::app::limits::{ANNOUNCE_RETRY, PEERS_TICK};
 use tetrarch_cli::config::{ClusterEntry, Config};
 use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
@@ -43,6 +43,7 @@ use tetrarch_storage::{Disk, StorageError};
 #[derive(Debug)]
 pub struct Node {
     pub(super) env: Env,
+    pub(super) disk: Arc<dyn Disk>,
     pub(super) groups: Arc<Groups>,
     pub(super) consensus_rpc: Arc<ConsensusRpcServer>,
     pub(super) router: http::HttpService,
@@ -62,7 +63,6 @@ pub struct Node {
 /// The durable parts of a node, opened.
 struct NodeStorage {
     lock: Option<DirectoryLock>,
-    disk: Arc<dyn Disk>,
     identity: Identity,
     log: Log,
     state: State,
@@ -80,7 +80,7 @@ impl Node {
         platform.register(&metrics);
         let backups = Backups::load(config, &metrics)?;
         let (root, certificate) = (platform.index_root.clone(), platform.security.tls.clone());
-        let (Platform { address, admin_token, security, build_peer_pool, .. }, node_storage) =
+        let (Platform { disk, address, admin_token, security, build_peer_pool, .. }, node_storage) =
             NodeStorage::open(config, platform, env, &metrics).await?;
         let rollback_detector = Arc::new(RollbackDetector::open(node_storage.log.clone()));
         let inputs = verifier_inputs(&node_storage, &rollback_detector, env);
@@ -119,8 +119,8 @@ impl Node {
             machine: machine::describe(root, certificate, backups.as_ref(), &groups),
         });
         size_memory_budget(service.memory(), config);
-        let bootstrap = Bootstrap::new(node_storage.disk, Arc::clone(&verifier), env.clone());
-        let bootstrap = Arc::new(bootstrap);
+        let bootstrap =
+            Arc::new(Bootstrap::new(Arc::clone(&disk), Arc::clone(&verifier), env.clone()));
         let consensus_rpc = Arc::new(ConsensusRpcServer::new(Arc::clone(&bootstrap)));
         peers.set_inbox(Arc::new(RpcDispatcher {
             raft: Arc::clone(&consensus_rpc),
@@ -130,6 +130,7 @@ impl Node {
         let options = http_options(config, security, env)?;
         Ok(Self {
             env: env.clone(),
+            disk,
             groups,
             consensus_rpc,
             router: http::router(service.clone(), &metrics, internal, options),
@@ -321,6 +322,7 @@ impl NodeStorage {
         let disk = Arc::clone(&platform.disk);
         let setting = own_cluster::naming_others(config, &platform.address);
         let mut identity = own_cluster::open_identity(config, &*disk, setting.is_some(), env)?;
+        used_log::check(&*disk, &identity, &config.data_dir)?;
         let metrics = (LogMetrics::new(metrics), StateMetrics::new(metrics));
         let (mut log, mut state) = open_files(config, &platform, env, metrics.clone()).await?;
         if let Some(setting) = setting {
@@ -346,7 +348,7 @@ impl NodeStorage {
         let catalog = stored.and_then(|bytes| Catalog::decode(&bytes).ok()).map(Arc::new);
         let lock = platform.lock.take();
         let catalog = Arc::new(watch::Sender::new(catalog));
-        Ok((platform, Self { lock, disk, identity, log, state, catalog }))
+        Ok((platform, Self { lock, identity, log, state, catalog }))
     }
 }
 

@@ -31,8 +31,17 @@ pub(super) fn load(config: &Config, env: &Env) -> Result<PeerSecurity, AppError>
 }
 
 /// What a node keeps in its data directory, which may also have files of others.
-pub(super) const DATA: [&str; 8] =
-    ["LOCK", "identity", "founded", "state.clean", "state.history", "log", "checkpoints", "index"];
+pub(super) const DATA: [&str; 9] = [
+    "LOCK",
+    "identity",
+    "founded",
+    super::used_log::FILE,
+    "state.clean",
+    "state.history",
+    "log",
+    "checkpoints",
+    "index",
+];
 
 /// Keeps other users from the data that an earlier release has written, or that was copied.
 pub(super) fn restrict_data(root: &Path) {

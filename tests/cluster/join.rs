@@ -34,6 +34,12 @@ async fn assert_ends(cluster: &mut Cluster, id: u64, code: i32, text: &str) {
     assert!(status.code() == Some(code) && last.contains(text), "{status}:\n{}", node.tail());
 }
 
+async fn wait_for_used_log(root: &Path) {
+    let exists =
+        async || std::fs::metadata(root.join("log.used")).map_err(|error| error.to_string());
+    wait_until("the node has recorded its log", exists).await;
+}
+
 async fn member_ids(cluster: &Cluster) -> Vec<u64> {
     let view = cluster.api.cluster(&cluster.url(1)).await.unwrap();
     view.nodes.iter().map(|node| node.id).collect()
@@ -94,12 +100,14 @@ async fn single_node_that_was_used_refuses_to_start_and_keeps_its_data() {
     assert_eq!(member_ids(&settings).await, [1]);
 
     tetrarch(&["cluster", "set", "--replicas", "5", "--endpoint", &settings.url(1)]).await;
+    wait_for_used_log(&settings.node(1).data_dir).await;
     settings.kill(1);
     let founders = format!("1={},2={other}", settings.node(1).address());
     start_as(&mut settings, 1, &["--founders", &founders]);
     assert_ends(&mut settings, 1, 2, "settings were changed").await;
 
-    // The disks with log and rows are not mounted.
+    // The disks with log and rows are not mounted, and release 0.2.0 has written the directory.
+    std::fs::remove_file(settings.node(1).data_dir.join("log.used")).unwrap();
     for entry in std::fs::read_dir(&settings.node(1).data_dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
@@ -113,6 +121,24 @@ async fn single_node_that_was_used_refuses_to_start_and_keeps_its_data() {
     start_as(&mut keys, 1, &["--join", &own_url]);
     keys.wait_ready(1).await;
     assert_eq!(keys.api.get(&own_url, b"key").await.unwrap().text(), "value");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_starts_only_when_the_disk_of_its_log_is_back() {
+    for shape in [alone(), Shape { groups: Some(1), ..Shape::default() }] {
+        let mut cluster = Cluster::start(&shape).await;
+        let (url, root) = (cluster.url(1), cluster.node(1).data_dir.clone());
+        cluster.api.put_surely(&url, b"key", "value".into()).await;
+        wait_for_used_log(&root).await;
+        cluster.kill(1);
+        std::fs::rename(root.join("log"), root.join("unmounted")).unwrap();
+        cluster.node_mut(1).start();
+        assert_ends(&mut cluster, 1, 1, "mount its disk").await;
+        std::fs::rename(root.join("unmounted"), root.join("log")).unwrap();
+        cluster.node_mut(1).start();
+        cluster.wait_ready(1).await;
+        assert_eq!(cluster.api.get(&url, b"key").await.unwrap().text(), "value");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -50,6 +50,7 @@ use parking_lot::{Condvar, Mutex};
 
 pub use metrics::LogMetrics;
 pub use offline::OfflineLog;
+pub use segment::has_segments;
 pub use trouble::DiskProblem;
 pub use types::{EncodedLogId, Entry, FlushCallback, GroupState, LogOptions, LogStats};
 

@@ -32,6 +32,17 @@ pub(super) fn segment_seq(name: &Path) -> Option<u64> {
     name.to_str()?.strip_prefix("segment-")?.strip_suffix(".log")?.parse().ok()
 }
 
+/// Returns whether a directory has a segment, as that of every log has to which something was written.
+///
+/// # Errors
+///
+/// When the directory cannot be listed.
+pub fn has_segments(disk: &dyn Disk, dir: &Path) -> Result<bool, StorageError> {
+    let names =
+        disk.list(dir).map_err(|error| StorageError::io("list log directory", dir, error))?;
+    Ok(names.iter().any(|name| segment_seq(name).is_some()))
+}
+
 fn spare_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("spare-{number:010}.log"))
 }
