@@ -214,7 +214,11 @@ impl Client {
             unknown_at.extend(answer.unknown_at.iter().cloned());
             let sent_again =
                 if unknown_at.is_empty() { Vec::new() } else { batch.open_writes(part) };
-            let refused = take(&answer, &mut batch.results);
+            let mut unanswered = part.clone().filter(|at| batch.is_open(*at)).collect();
+            let refused = take(&answer, &mut batch.results, &mut unanswered);
+            for at in unanswered {
+                batch.record_unknown(&(at..at + 1));
+            }
             let earlier: Vec<String> = unknown_at.iter().cloned().collect();
             for result in sent_again.iter().filter_map(|at| batch.results.get(*at)?.as_ref()) {
                 let Some(receipt) = &result.receipt else { continue };
@@ -354,14 +358,22 @@ fn is_turned_away(result: &BatchResult) -> bool {
 }
 
 /// Copies the results of a response. Returns the reason if the server stopped reading for a cause
-/// that a retry does not change.
-fn take(answer: &Answer, results: &mut [Option<BatchResult>]) -> Option<String> {
+/// that a retry does not change. Operations stay in `unanswered` only if the response was cut short, as a
+/// proxy may do without an error: they may have taken effect.
+fn take(
+    answer: &Answer,
+    results: &mut [Option<BatchResult>],
+    unanswered: &mut BTreeSet<usize>,
+) -> Option<String> {
     let mut refused = None;
     for line in answer.body.split(|byte| *byte == b'\n') {
         match serde_json::from_slice::<Line>(line) {
             Ok(Line::Result(result)) => {
                 let at = result.n.checked_sub(1).and_then(|at| usize::try_from(at).ok());
-                let Some(slot) = at.and_then(|at| results.get_mut(at)) else { continue };
+                let Some((at, slot)) = at.and_then(|at| Some((at, results.get_mut(at)?))) else {
+                    continue;
+                };
+                unanswered.remove(&at);
                 let was_unknown = slot.as_ref().is_some_and(|old| old.outcome == Outcome::Unknown);
                 let outcome = if was_unknown && is_turned_away(&result) {
                     Outcome::Unknown
@@ -371,6 +383,7 @@ fn take(answer: &Answer, results: &mut [Option<BatchResult>]) -> Option<String> 
                 *slot = Some(BatchResult { outcome, ..result });
             }
             Ok(Line::End(end)) => {
+                unanswered.clear();
                 let is_transient = matches!(
                     end.code.as_deref(),
                     None | Some("unavailable" | "overloaded" | "undetermined" | "internal")

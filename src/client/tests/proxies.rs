@@ -59,6 +59,16 @@ async fn a_413_after_a_lost_response_does_not_prove_failure() {
 }
 
 #[tokio::test]
+async fn keyless_lines_are_not_repeated_after_a_response_that_is_cut() {
+    let (url, script) = serve(vec![applied(&[1]), applied(&[2])]).await;
+    let client = client(&[&url], 60_000);
+    let results = client.batch_with("default", stream::iter(puts(2)), Idempotency::Off);
+    let outcomes: Vec<_> = results.map_ok(|result| result.outcome).try_collect().await.unwrap();
+    assert_eq!(outcomes, [Outcome::Applied, Outcome::Unknown]);
+    assert_eq!(sent_lines(&script), [[1, 2]]);
+}
+
+#[tokio::test]
 async fn a_failed_part_leaves_the_results_of_earlier_parts() {
     let refused = Step::Problem(403, "forbidden", "not_applied");
     let (url, script) = serve(vec![TOO_LARGE, TOO_LARGE, applied(&[1]), refused]).await;
