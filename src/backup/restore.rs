@@ -202,8 +202,9 @@ pub async fn restore(
     let written = async {
         // Each run completes at least one round.
         while writer.write_parts(parts, &mut targets).await? == Stop::NewRunNeeded {
+            check_not_aborted(&targets, client).await?;
             run = Some(begin(parts, &mut targets, client).await?.0);
-            writer = Writer::new(repository, client, run, progress, env);
+            writer.continue_in(run);
         }
         let Some(run) = run else { return writer.finish_unprotected(&targets).await };
         let finished = client.finish_restore(run, RestoreFinish { namespaces }).await;
@@ -221,6 +222,18 @@ pub async fn restore(
         restored.continued.extend(target.is_continued.then_some(target.progress.name));
     }
     Ok(restored)
+}
+
+/// Fails if an operator has given up the restore of a target: another run would begin it again.
+async fn check_not_aborted(
+    targets: &[Vec<Target<'_>>],
+    client: &Client,
+) -> Result<(), BackupError> {
+    let unfinished = restores(client).await?.unfinished;
+    let is_unfinished = |target: &Target<'_>| {
+        unfinished.iter().any(|one| one.progress.name == target.progress.name)
+    };
+    if targets.iter().flatten().all(is_unfinished) { Ok(()) } else { Err(BackupError::Superseded) }
 }
 
 /// Closes the namespaces for clients, and notes in each target what earlier runs have written. Returns

@@ -39,6 +39,8 @@ pub(super) struct Writer<'a> {
     pub(super) bytes: u64,
     /// The keys that a client had created first.
     skipped: u64,
+    /// The number of the part at which the last run has stopped, and its leases: reading them takes all its changes.
+    leases: Option<(usize, LeaseTimes)>,
 }
 
 /// Sends the requests of a restore.
@@ -81,7 +83,18 @@ impl<'a> Writer<'a> {
         progress: &'a dyn Fn(u64, &str),
         env: &'a Env,
     ) -> Self {
-        Self { requests: Requests { repository, client, run, env }, progress, bytes: 0, skipped: 0 }
+        Self {
+            requests: Requests { repository, client, run, env },
+            progress,
+            bytes: 0,
+            skipped: 0,
+            leases: None,
+        }
+    }
+
+    /// Prepares for another run, which counts the bytes anew.
+    pub(super) fn continue_in(&mut self, run: Option<u64>) {
+        (self.requests.run, self.bytes) = (run, 0);
     }
 
     /// Writes what the targets lack of their backups.
@@ -90,10 +103,10 @@ impl<'a> Writer<'a> {
         parts: &[Part<'_>],
         targets: &mut [Vec<Target<'_>>],
     ) -> Result<Stop, BackupError> {
-        for (Part { manifest, .. }, targets) in parts.iter().zip(targets) {
+        for (part, (Part { manifest, .. }, targets)) in parts.iter().zip(targets).enumerate() {
             let (eventual, linearizable): (Vec<_>, Vec<_>) =
                 targets.iter_mut().partition(|target| target.is_eventual());
-            if self.write_steps(manifest, linearizable).await? == Stop::NewRunNeeded {
+            if self.write_steps(part, manifest, linearizable).await? == Stop::NewRunNeeded {
                 return Ok(Stop::NewRunNeeded);
             }
             for target in eventual {
@@ -105,6 +118,7 @@ impl<'a> Writer<'a> {
 
     async fn write_steps(
         &mut self,
+        part: usize,
         manifest: &Manifest,
         mut targets: Vec<&mut Target<'_>>,
     ) -> Result<Stop, BackupError> {
@@ -116,7 +130,15 @@ impl<'a> Writer<'a> {
         for Target { namespace, alias, progress, .. } in targets.iter().map(|target| &**target) {
             destinations.insert(NamespaceId(namespace.id), (alias.clone(), progress.steps));
         }
-        let leases = LeaseTimes::read(requests.repository, manifest).await?;
+        let steps = || steps::rounds(manifest).into_iter().flatten();
+        if steps().all(|step| step.number < first) {
+            self.bytes += steps().map(|step| step.chunk.bytes).sum::<u64>();
+            return Ok(Stop::Complete);
+        }
+        let leases = match self.leases.take() {
+            Some((of, leases)) if of == part => leases,
+            _ => LeaseTimes::read(requests.repository, manifest).await?,
+        };
         let (mut next, mut recorded) = (first, (first, requests.env.clock.now()));
         // The steps that are done while an earlier one is not.
         let mut early = BTreeMap::new();
@@ -154,6 +176,7 @@ impl<'a> Writer<'a> {
                 break;
             }
         }
+        self.leases = (stop == Stop::NewRunNeeded).then_some((part, leases));
         requests.record(&targets).await.map(|()| stop)
     }
 
