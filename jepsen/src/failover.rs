@@ -117,7 +117,9 @@ impl Failovers {
         let mut results = BTreeMap::new();
         let schedules = Schedule::of(&options.workload, &options.target, faults);
         let groups = if schedules.is_empty() { BTreeMap::new() } else { cluster.groups().await };
-        if groups.values().all(|group| group.voters.len() < REPLICAS_MIN) {
+        // A group without voters is one whose leader was not seen, and proves nothing.
+        let is_small = |voters: usize| (1..REPLICAS_MIN).contains(&voters);
+        if !groups.is_empty() && groups.values().all(|group| is_small(group.voters.len())) {
             return Ok(Self { results });
         }
         let default =

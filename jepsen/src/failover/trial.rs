@@ -145,7 +145,7 @@ impl<'a> Trial<'a> {
         check::constant_terms(&before, &self.terms().await, stall, self.heartbeat)
     }
 
-    /// Records the longest time between two responses of all nodes, for ever. It includes stalls of
+    /// Records the longest delay of the responses of all nodes, for ever. It includes stalls of
     /// the harness, whose process forwards the messages between the nodes.
     async fn measure_stalls(&self, longest: &mut Duration) {
         loop {
@@ -153,7 +153,7 @@ impl<'a> Trial<'a> {
             sleep(PAUSE).await;
             let ask = |node| self.api.send(node, Request::new(Method::GET, "/livez"));
             join_all(self.cluster.nodes().into_iter().map(ask)).await;
-            *longest = began.elapsed().max(*longest);
+            *longest = began.elapsed().saturating_sub(PAUSE).max(*longest);
         }
     }
 
