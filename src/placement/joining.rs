@@ -86,6 +86,24 @@ impl Catalog {
             || super::catalog::wide(self.staying_voters().len()) >= finalized.replicas
     }
 
+    /// Returns what the catalog can record of the attributes that a node reports: its zone also if it
+    /// cannot become a reader.
+    pub fn recordable_attributes(&self, node: NodeId, reported: &NodeAttributes) -> NodeAttributes {
+        let is_reader =
+            reported.is_reader && (self.is_reader(node) || self.check_may_read_only(node).is_ok());
+        NodeAttributes { zone: reported.zone.clone(), is_reader }
+    }
+
+    /// Fails if the cluster cannot do without the votes of a node. A reader keeps its copies, so from
+    /// format 3 on only the last voter is refused.
+    pub(super) fn check_may_read_only(&self, node: NodeId) -> Result<(), CatalogRejection> {
+        let has_other_voter = self.staying_voters().iter().any(|voter| *voter != node);
+        match self.allows_commands_2() && has_other_voter {
+            true => Ok(()),
+            false => self.check_enough_stay(node),
+        }
+    }
+
     pub(super) fn set_attributes(&mut self, node: NodeId, attributes: &NodeAttributes) -> Change {
         let Some(placement) = &mut self.placement else { return Change::None };
         let known = if *attributes == NodeAttributes::default() {

@@ -105,10 +105,8 @@ impl Catalog {
         if self.state_of(node)? == NodeState::Removed {
             return removed_node(node);
         }
-        // A reader keeps its copies, so from format 3 on only the last voter is refused.
-        let has_other_voter = || self.staying_voters().iter().any(|voter| *voter != node);
-        if attributes.is_reader && !(self.allows_commands_2() && has_other_voter()) {
-            self.check_enough_stay(node)?;
+        if attributes.is_reader {
+            self.check_may_read_only(node)?;
         }
         Ok(self.set_attributes(node, attributes))
     }

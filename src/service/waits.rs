@@ -43,7 +43,10 @@ impl Service {
         let describe = |cause: Wait| async move {
             let details = match cause {
                 Wait::Handover(node) => of_handover(catalog, node, &self.unsent_of(node).await),
-                Wait::DropOrder(node) => vec![of_silent_node(catalog, node)],
+                Wait::DropOrder(node) => {
+                    let namespaces = of_silent_node(catalog, node);
+                    std::iter::once(namespaces).chain(early_order(catalog, node)).collect()
+                }
                 Wait::Groups { .. } | Wait::Silence(_) => Vec::new(),
             };
             let text = match details.is_empty() {
@@ -136,11 +139,31 @@ fn of_silent_node(catalog: &Catalog, node: NodeId) -> String {
     listed("namespace", delayed.into_iter().chain(others))
 }
 
+/// Says that an order to give up a node's writes has no effect yet, if that is so.
+fn early_order(catalog: &Catalog, node: NodeId) -> Option<String> {
+    (!catalog.allows_commands_2() && catalog.groups_on(node).next().is_some()).then(|| {
+        format!(
+            "Until the upgrade is finalized, `--drop-writes` is not stored: give it again when the \
+             replicas of node {node} have moved"
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use tetrarch_model::eventual::DataType;
     use tetrarch_placement::{CatalogCommand, Layout, NamespaceLimits, SiteLink};
+
+    #[test]
+    fn order_that_is_not_stored_is_named() {
+        let world = crate::testing::World::new();
+        let mut catalog = world.catalog.borrow().as_deref().unwrap().clone();
+        assert_eq!(early_order(&catalog, NodeId(3)), None);
+        catalog.finalized_format = 2;
+        assert!(early_order(&catalog, NodeId(3)).unwrap().contains("give it again"));
+        assert_eq!(early_order(&catalog, NodeId(4)), None, "a node without replicas is removed");
+    }
 
     #[test]
     fn handover_names_namespace_and_link() {

@@ -9,7 +9,7 @@
 //! upgrade from release 0.1.0 is finalized, only replaced nodes are emptied, as that release does it
 //! (`replica_moves`). Relies on: `placement::plan`, `replica_change`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -111,6 +111,8 @@ struct Driver {
     preferred_at: Option<Moment>,
     changes: BTreeMap<GroupId, RunningChange>,
     running: FuturesUnordered<BoxFuture<'static, Finished>>,
+    /// The nodes that want to be readers and must vote, of which the log has warned.
+    needed_voters: BTreeSet<NodeId>,
     older: OlderMoves,
     change_ms: u64,
 }
@@ -126,6 +128,7 @@ impl Driver {
             preferred_at: None,
             changes: BTreeMap::new(),
             running: FuturesUnordered::new(),
+            needed_voters: BTreeSet::new(),
             older: OlderMoves::default(),
             change_ms: 0,
         }
@@ -184,26 +187,42 @@ impl Driver {
         }));
     }
 
-    /// Plans, and records the plan in the catalog.
-    async fn execute_plan(&mut self, catalog: &Catalog) {
-        let now = self.now();
+    /// Records a zone or role that a node reports and the catalog lacks; returns whether it did.
+    async fn describe_nodes(&mut self, catalog: &Catalog) -> bool {
         for (node, entry) in catalog.present_nodes() {
             let known = NodeAttributes {
                 zone: catalog.zone(node).to_owned(),
                 is_reader: catalog.is_reader(node),
             };
-            let Some(report) = self.observations.report(node).filter(|r| r.attributes != known)
-            else {
+            let is_staying = matches!(entry.state, NodeState::Active | NodeState::Joining);
+            let report = self.observations.report(node);
+            let Some(report) = report.filter(|r| is_staying && r.attributes != known) else {
+                self.needed_voters.remove(&node);
                 continue;
             };
-            if matches!(entry.state, NodeState::Active | NodeState::Joining) {
-                let attributes = report.attributes.clone();
-                let describe = PlacementCommand::DescribeNode { node, attributes };
-                if propose_placement(&self.groups, describe).await {
-                    // The plan would be made from what is no longer true.
-                    return;
-                }
+            let attributes = catalog.recordable_attributes(node, &report.attributes);
+            if attributes != report.attributes && self.needed_voters.insert(node) {
+                tracing::warn!(
+                    %node,
+                    "the node runs with --reader, but keeps its votes, since too few other nodes \
+                     vote; add a node, or restart it without --reader"
+                );
             }
+            let is_new = attributes != known;
+            let describe = PlacementCommand::DescribeNode { node, attributes };
+            if is_new && propose_placement(&self.groups, describe).await {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Plans, and records the plan in the catalog.
+    async fn execute_plan(&mut self, catalog: &Catalog) {
+        let now = self.now();
+        if self.describe_nodes(catalog).await {
+            // The plan would be made from what is no longer true.
+            return;
         }
         for action in plan(catalog, &self.observations.facts(now)) {
             if matches!(action, Action::Prefer { .. }) {

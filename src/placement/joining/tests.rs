@@ -87,6 +87,15 @@ fn voter_becomes_a_reader_unless_it_is_the_last() {
 }
 
 #[test]
+fn zone_is_recorded_also_if_the_role_is_refused() {
+    let reader = NodeAttributes { zone: "far".to_owned(), is_reader: true };
+    let recorded =
+        |count| founded(CATALOG_FORMAT, count, 3).recordable_attributes(NodeId(1), &reader);
+    assert_eq!(recorded(2), reader);
+    assert_eq!(recorded(1), NodeAttributes { is_reader: false, ..reader.clone() });
+}
+
+#[test]
 fn older_format_accepts_a_reader_only_beside_enough_voters() {
     for (format, count, replicas) in [(1, 1, 1), (1, 3, 3), (2, 2, 3), (2, 3, 3), (2, 3, 5)] {
         let mut catalog = founded(format, count, replicas);

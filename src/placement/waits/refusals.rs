@@ -87,8 +87,8 @@ fn costs_copy(before: &Forecast, after: &Forecast, node: NodeId) -> Option<Strin
     let copies = live.max()?.min(usize::try_from(after.catalog.replicas).unwrap_or(usize::MAX));
     (left < copies && !silent.is_empty()).then(|| {
         format!(
-            "without node {node}, too few nodes answer for {copies} copies of each key: start or \
-             remove {} first, or add a node",
+            "without node {node}, too few nodes answer for {copies} copies of each key: start {} \
+             first, add a node, or lower the number of copies",
             listed("node", &silent)
         )
     })

@@ -31,7 +31,7 @@ fn removal_is_checked_against_the_nodes_that_answer() {
         assert_eq!(cluster.refusal(remove(3)), "");
         cluster.silence(4, silent_ms);
         let reason = cluster.refusal(remove(3));
-        assert!(reason.contains("start or remove node 4 first"), "{reason}");
+        assert!(reason.contains("start node 4 first"), "{reason}");
         assert_eq!(cluster.refusal(drop_node(3)), reason);
         assert_eq!(cluster.refusal(remove(4)), "", "the dead node can be removed");
     }

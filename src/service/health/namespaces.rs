@@ -15,7 +15,7 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
         [
             restoring(namespace),
             quota(namespace),
-            one_copy(facts, namespace),
+            one_copy(facts, namespace).or_else(|| unlinked(facts, namespace)),
             diverged(namespace, &states),
             lagging(facts, namespace, &states),
         ]
@@ -110,6 +110,27 @@ fn one_copy(facts: &Facts, namespace: &NamespaceFacts) -> Option<Problem> {
             .to_owned(),
         remedy: "Start the nodes that its links name, or give it links to other nodes.".to_owned(),
         command: Some(format!("tetrarch ns set {name} --topology mesh")),
+    })
+}
+
+/// Returns the problem that nodes accept writes of a namespace and have no link of it: a new node, or
+/// the successor of a replacement that was cancelled.
+fn unlinked(facts: &Facts, namespace: &NamespaceFacts) -> Option<Problem> {
+    let links = namespace.links.as_ref()?;
+    let is_linked = |node: &NodeId| links.iter().any(|(from, to)| from == node || to == node);
+    let alone = facts.present_nodes().map(|node| node.id).filter(|node| !is_linked(node));
+    let (alone, name) = (alone.collect::<Vec<_>>(), &namespace.name);
+    (!alone.is_empty() && facts.present_nodes().count() > 1).then(|| Problem {
+        code: "namespace_unlinked",
+        severity: Severity::Notice,
+        subject: subject(namespace),
+        title: format!("Namespace {name} has no link with {}", nodes(alone)),
+        since_ms: None,
+        effect: "A node without a link receives no writes of other nodes. A write that it accepts stays \
+                 there, and is lost with that disk."
+            .to_owned(),
+        remedy: format!("Add links with `tetrarch ns set {name} --topology`, unless this is intended."),
+        command: None,
     })
 }
 

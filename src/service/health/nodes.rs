@@ -8,9 +8,12 @@ use tetrarch_placement::waits::Wait;
 
 use super::groups::{Assessment, Availability};
 use super::text::{count, names, nodes, unserved_keys};
-use super::{Facts, Problem, Severity, Subject};
+use super::{Facts, HealthReport, Problem, Severity, Subject};
 use crate::cluster::NodeInfo;
 use crate::limits::{HEALTH_CLOCK_MS, HEALTH_RECONNECT_MAX};
+
+/// The fewest voters of which one can fail.
+const VOTERS_FOR_A_FAILURE: usize = 3;
 
 pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
     let mut found = Vec::from_iter(starting(facts));
@@ -65,6 +68,13 @@ fn unreachable(facts: &Facts, groups: &Assessment<'_>, node: &NodeInfo) -> Probl
         let alike = held.iter().filter(|group| group.running == running).count();
         let (has, them) = if alike == 1 { ("has", "it") } else { ("have", "them") };
         effect.push_str(&format!(" {} {has} {running} of {of} copies", count(alike, "group")));
+        let slow = weakest.info.voters.iter().copied().filter(|node| is_slow(facts, *node));
+        let slow: Vec<NodeId> = slow.collect();
+        if !slow.is_empty() {
+            let does = if slow.len() == 1 { "does" } else { "do" };
+            effect
+                .push_str(&format!(", counting {}, which {does} not answer in time", nodes(slow)));
+        }
         if running == weakest.needed() {
             effect.push_str(&format!(": the failure of one more node would stop {them}"));
         }
@@ -164,13 +174,17 @@ fn disconnected(facts: &Facts) -> Vec<Problem> {
     pairs.into_iter().map(problem).collect()
 }
 
+/// Returns whether a node is connected to the one that responds, but has not answered it in time.
+fn is_slow(facts: &Facts, node: NodeId) -> bool {
+    let own = facts.reports.get(&facts.view.answered_by);
+    let is_connected =
+        |report: &HealthReport| report.lost_nodes.iter().all(|(lost, _)| *lost != node);
+    own.is_some_and(is_connected) && !facts.answers(node)
+}
+
 /// Returns the nodes that are connected, but have not answered in time.
 fn silent(facts: &Facts) -> Vec<Problem> {
-    let own = facts.reports.get(&facts.view.answered_by);
-    let is_connected = |node: NodeId| {
-        own.is_some_and(|report| report.lost_nodes.iter().all(|(lost, _)| *lost != node))
-    };
-    let silent = facts.present_nodes().filter(|n| n.answered.is_none() && is_connected(n.id));
+    let silent = facts.present_nodes().filter(|node| is_slow(facts, node.id));
     let problem = |node: &NodeInfo| {
         Problem {
         code: "node_slow",
@@ -281,6 +295,11 @@ fn too_few(facts: &Facts) -> Option<Problem> {
         return None;
     }
     let holders: Vec<&NodeId> = holders.into_iter().collect();
+    let readers = facts.present_nodes().filter(|node| node.is_reader).map(|node| node.id);
+    let readers: Vec<NodeId> = readers.collect();
+    if nodes < VOTERS_FOR_A_FAILURE && !readers.is_empty() {
+        return Some(too_few_voters(&holders, readers));
+    }
     let effect = match nodes {
         1 => {
             "If the disk of this node is lost, all data is lost. While the node is down, nothing is served."
@@ -306,4 +325,25 @@ fn too_few(facts: &Facts) -> Option<Problem> {
         ),
         command: Some(format!("tetrarch cluster set --replicas {nodes}")),
     })
+}
+
+/// Returns the problem that the cluster survives no failure, although readers could vote.
+fn too_few_voters(voters: &[&NodeId], readers: Vec<NodeId>) -> Problem {
+    let (vote, one) = if voters.len() == 1 { ("votes", "it") } else { ("vote", "one of them") };
+    Problem {
+        code: "too_few_nodes",
+        severity: Severity::Warning,
+        subject: Subject::default(),
+        title: format!("Only {} {vote}", names(voters)),
+        since_ms: None,
+        effect: format!(
+            "While {one} is down, nothing can be written to linearizable namespaces. Readers have \
+             copies, but do not take over."
+        ),
+        remedy: format!(
+            "Restart {} without `--reader`, or start more nodes with `tetrarch serve --join`.",
+            nodes(readers)
+        ),
+        command: None,
+    }
 }

@@ -28,10 +28,34 @@ fn waiting_removal_is_a_problem_without_an_estimate() {
 fn namespace_without_a_working_link_has_one_copy() {
     let mut facts = healthy();
     facts.namespaces[0].links = Some(vec![(NodeId(1), NodeId(3))]);
-    assert!(codes(&facts).is_empty());
+    assert_eq!(only(&facts).title, "Namespace orders has no link with node 2");
     kill(&mut facts, 3, 60_000);
     assert!(codes(&facts).contains(&"namespace_one_copy"));
     let mut facts = healthy();
     facts.namespaces[0].links = Some(Vec::new());
     assert_eq!(only(&facts).title, "Namespace orders is down to one copy");
+}
+
+#[test]
+fn voters_that_became_readers_are_a_warning() {
+    let mut facts = healthy();
+    facts.view.nodes[1..].iter_mut().for_each(|node| node.is_reader = true);
+    let problem = only(&facts);
+    assert_eq!(
+        (problem.severity, problem.title.as_str()),
+        (Severity::Warning, "Only node 1 votes")
+    );
+    assert!(problem.remedy.starts_with("Restart nodes 2 and 3 without"), "{problem:?}");
+}
+
+#[test]
+fn copies_on_a_node_that_hangs_are_named() {
+    let mut facts = healthy();
+    kill(&mut facts, 3, 60_000);
+    elect(&mut facts, 1);
+    facts.reports.remove(&NodeId(2));
+    facts.view.nodes[1].answered = None;
+    let found = problems(&facts);
+    let dead = found.iter().find(|problem| problem.code == "node_unreachable").unwrap();
+    assert!(dead.effect.contains("2 of 3 copies, counting node 2, which does not"), "{dead:?}");
 }
