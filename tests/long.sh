@@ -106,6 +106,7 @@ part_scripts() {
   step "a million keys" tests/million.sh
   step "backup and restore of a million keys" tests/backup_figures.sh
   step "fuzzing of the API" tests/fuzz_api.sh 120 "$seed"
+  step "failover when packets are dropped" tests/dropped_packets.sh
   step "simulated and real delay" tests/outside_delay.py --binary "$TETRARCH_BINARY"
   step "cost of eventual namespaces" tests/eventual_figures.sh
 }
