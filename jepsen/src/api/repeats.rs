@@ -228,12 +228,19 @@ pub(super) fn is_decided(reply: &Reply) -> bool {
     reply.outcome == Outcome::Applied || reply.outcome == Outcome::NotApplied && refused
 }
 
-/// Returns whether the request is a write of a key or a transaction.
+/// Returns whether the request is a write of a key, or a transaction with a write. One that only reads
+/// ignores its idempotency key.
 fn can_repeat(request: &Request) -> bool {
     let path = request.path.split('?').next().unwrap_or_default();
-    let is_ours =
-        path.starts_with("/v1/ns/") && (path.contains("/keys/") || path.ends_with("/txn"));
-    is_ours && request.method != Method::GET
+    let is_write = path.contains("/keys/") || (path.ends_with("/txn") && has_write(&request.body));
+    path.starts_with("/v1/ns/") && is_write && request.method != Method::GET
+}
+
+fn has_write(txn: &[u8]) -> bool {
+    let txn: serde_json::Value = serde_json::from_slice(txn).unwrap_or_default();
+    let mut steps =
+        ["then", "else"].into_iter().filter_map(|branch| txn.get(branch)?.as_array()).flatten();
+    steps.any(|step| step.get("get").or(step.get("get64")).is_none())
 }
 
 /// Returns `[status etag body replayed]`; a refusal has its error code instead of the body.
@@ -286,7 +293,12 @@ mod tests {
     #[test]
     fn only_writes_and_transactions_are_repeated() {
         let can = |method, path: &str| can_repeat(&Request::new(method, path));
-        assert!(can(Method::DELETE, "/v1/ns/a/keys/k") && can(Method::POST, "/v1/ns/a/txn"));
+        assert!(can(Method::DELETE, "/v1/ns/a/keys/k"));
+        let txn = |body: &str| {
+            can_repeat(&Request { body: body.into(), ..Request::new(Method::POST, "/v1/ns/a/txn") })
+        };
+        assert!(txn(r#"{"then":[{"get":"k"}],"else":[{"delete":"k"}]}"#));
+        assert!(!txn(r#"{"then":[{"get":"k"}]}"#));
         assert!(!can(Method::GET, "/v1/ns/a/keys/k") && !can(Method::POST, "/v1/leases"));
     }
 }
