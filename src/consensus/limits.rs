@@ -207,6 +207,9 @@ pub const FOUND_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node may take to list the members that it knows.
 pub const MEMBER_LIST_MAX: Duration = Duration::from_secs(1);
 
+/// How often a starting node asks for that list while it finds no majority.
+pub const MEMBER_LIST_PAUSE: Duration = Duration::from_millis(500);
+
 /// A member that has not answered for this long after a start counts as absent.
 pub const PEER_ABSENT_AFTER: Duration = Duration::from_secs(2);
 

@@ -168,6 +168,31 @@ async fn node_at_a_new_address_finds_a_leader_that_has_joined_since() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn node_starts_after_the_voters_that_it_knew_have_left() {
+    let mut cluster = Cluster::start(&alone()).await;
+    for reader in [2, 3] {
+        cluster.join(reader, 1, &["--reader"]);
+        cluster.wait_ready(reader).await;
+    }
+    // Node 3 knows node 2, but not that it votes.
+    cluster.terminate(3).await;
+    cluster.terminate(2).await;
+    let at = cluster.url(1);
+    cluster.node_mut(2).set_flags(vec!["--join".to_owned(), at.clone()]);
+    cluster.restart(2);
+    for order in [&["set", "--replicas", "1"][..], &["remove", "1"]] {
+        wait_until("the order is accepted", async || {
+            let ran = tetrarch(&[&["cluster"], order, &["--endpoint", &at]].concat()).await;
+            if ran.success { Ok(()) } else { Err(ran.stderr) }
+        })
+        .await;
+    }
+    assert_ends(&mut cluster, 1, 1, "removed").await;
+    cluster.restart(3);
+    cluster.wait_ready(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reader_of_a_single_node_becomes_active_without_a_vote() {
     let mut cluster = Cluster::start(&alone()).await;
     cluster.join(2, 1, &["--reader", "--zone", "far"]);

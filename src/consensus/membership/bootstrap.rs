@@ -22,7 +22,7 @@ use super::founding_format::FoundingFormatFile;
 use super::identity::{BootstrapRecord, FoundingMember, Identity};
 use super::member_list;
 use super::peer_verifier::{FinalRejection, PeerVerifier};
-use crate::limits::{FOUND_CALL_TIMEOUT, FOUND_RETRY, PEER_ABSENT_AFTER};
+use crate::limits::{FOUND_CALL_TIMEOUT, FOUND_RETRY, MEMBER_LIST_PAUSE, PEER_ABSENT_AFTER};
 use crate::raft::codec;
 use crate::rpc_channels::BOOTSTRAP;
 use tetrarch_model::{ClusterId, NodeId};
@@ -324,7 +324,7 @@ impl Bootstrap {
     ) -> Result<(), BootstrapError> {
         let node = self.verifier.identity().node;
         let started = self.env.clock.now();
-        let mut rejected = self.verifier.final_rejections();
+        let (mut rejected, mut asked) = (self.verifier.final_rejections(), started);
         loop {
             check(&rejected)?;
             let others = self.verifier.other_members();
@@ -344,7 +344,10 @@ impl Bootstrap {
                 if present * 2 > members.len() {
                     return Ok(());
                 }
-                self.ask_later_members(transport).await;
+                if self.env.clock.now().since(asked) >= MEMBER_LIST_PAUSE {
+                    self.ask_all_for_members(transport).await;
+                    asked = self.env.clock.now();
+                }
                 let absent = members.iter().filter(|m| **m != node && !transport.is_connected(**m));
                 let absent: Vec<(NodeId, Option<String>)> =
                     absent.map(|member| (*member, transport.obstacle(*member))).collect();
@@ -379,17 +382,15 @@ impl Bootstrap {
         }
     }
 
-    /// Asks the nodes that joined while this one was away for the present members: those that it
-    /// knows may all have left.
-    async fn ask_later_members(&self, transport: &dyn PeerPool) {
-        let later = self.verifier.later_members();
-        if later.is_empty() {
-            return;
-        }
+    /// Asks for the present members, since the voters that this node knows may have left while it was away.
+    /// The nodes that have joined since are asked too: all that it knows may have left.
+    async fn ask_all_for_members(&self, transport: &dyn PeerPool) {
         let mut peers = self.verifier.other_members();
-        peers.extend(&later);
+        peers.extend(self.verifier.later_members());
         transport.set_peers(&peers);
-        self.ask_for_members(transport, later).await;
+        self.ask_for_members(transport, peers).await;
+        transport
+            .set_peers(&[self.verifier.other_members(), self.verifier.later_members()].concat());
     }
 
     /// Learns the present members from those of these nodes that are connected.
