@@ -145,12 +145,22 @@ impl WriteBatch {
             // Changed rows are merged in as far as the visible ones were read.
             let full = visible.len() >= step;
             let up_to = visible.last().filter(|_| full).map(|(row, _)| own_rows::after(row));
-            let up_to = up_to.unwrap_or_else(|| range.end.clone());
+            let mut up_to = up_to.unwrap_or_else(|| range.end.clone());
             let mut merged: BTreeMap<Bytes, Option<Bytes>> =
                 visible.into_iter().map(|(row, value)| (row, Some(value))).collect();
             let changed =
                 self.rows.range::<Bytes, _>((Bound::Included(&from), Bound::Excluded(&up_to)));
-            merged.extend(changed.map(|(row, value)| (row.clone(), value.clone())));
+            // Only as many as are wanted: the batch of a replay has thousands, and each operation scans.
+            let mut added = 0;
+            for (row, value) in changed {
+                merged.insert(row.clone(), value.clone());
+                added += usize::from(value.is_some());
+                if added >= step {
+                    up_to = own_rows::after(row);
+                    merged.split_off(&up_to);
+                    break;
+                }
+            }
             found.extend(merged.into_iter().filter_map(|(row, value)| Some((row, value?))));
             from = up_to;
         }
