@@ -92,11 +92,15 @@ async fn endless_and_slow_bodies(cluster: &Cluster, honest: &Honest) {
         open.push(stream);
     }
     honest.served("beside 300 bodies that never come").await;
-    let mut answered = 0;
+    // The bodies announce 300 MB. The memory budget refuses those for which it has no room.
+    let mut timed_out = 0;
     for mut stream in open {
-        answered += u32::from(listen(&mut stream).await.contains(" 408 "));
+        let response = listen(&mut stream).await;
+        let is_refused = response.contains(" 503 ");
+        assert!(is_refused || response.contains(" 408 "), "a slow body got {response}");
+        timed_out += u32::from(!is_refused);
     }
-    assert!(answered == 300, "{answered} of 300 slow bodies got a 408");
+    assert!(timed_out > 150, "{timed_out} of 300 slow bodies got a 408");
     let url = cluster.url(1);
     for key in ["endless", "never"] {
         let answer = cluster.api.get(&url, key.as_bytes()).await.unwrap();

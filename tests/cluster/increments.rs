@@ -113,9 +113,7 @@ async fn increment(
         number += 1;
         let counter = rng.usize(..COUNTERS);
         let once = format!("client-{client}-{number}-{:016x}", rng.u64(..));
-        let mut tries = 0_u64;
         loop {
-            tries += 1;
             let base = rng.choice(&bases).expect("there is a node");
             let request = api
                 .request(Method::PATCH, &Api::key_url(base, key(counter).as_bytes()))
@@ -126,8 +124,9 @@ async fn increment(
                 .body(r#"{"add":1}"#);
             match api.send(request).await {
                 Ok(answer) if answer.status == 200 => {
+                    // Also a first request can get a replay: a node repeats a write with an
+                    // idempotency key when its leader fails.
                     if answer.header("kv-replayed") == Some("?1") {
-                        assert!(tries > 1, "a first request was answered by a replay");
                         seen.replayed.fetch_add(1, Ordering::Relaxed);
                     }
                     break;
