@@ -239,8 +239,15 @@ impl<'a> Planner<'a> {
             return eligible.min(self.copies_max());
         }
         // A fourth voter would make every change wait for one more node, and no more nodes could
-        // fail.
-        if eligible < SYSTEM_REPLICAS_MAX || self.are_few_system_voters_safer() {
+        // fail. A silent node without a vote does not count, whether it is lost or not: a new driver does
+        // not know that yet, and would undo the removal for which the last one has stepped down.
+        let voters = self.catalog.groups.get(&group).map(|entry| &entry.replicas);
+        let can_vote = |node: &&NodeId| {
+            self.answers(**node) || voters.is_some_and(|voters| voters.contains(node))
+        };
+        if self.eligible.iter().filter(can_vote).count() < SYSTEM_REPLICAS_MAX
+            || self.are_few_system_voters_safer()
+        {
             return eligible.min(TOLERANT_VOTERS_MIN);
         }
         SYSTEM_REPLICAS_MAX

@@ -41,7 +41,7 @@ const MEMBERSHIP_SEEDS: [u64; 2] = [2, 4];
 const REGRESSION_SEEDS: [u64; 7] = [13, 100, 339, 478, 496, 618, 2787];
 
 /// Seeds in which commands are accepted while nodes are dead.
-const DEAD_NODES_SEEDS: [u64; 3] = [1, 2, 11];
+const DEAD_NODES_SEEDS: [u64; 4] = [1, 2, 11, 51];
 
 /// The number of such seeds of the long sweep.
 const DEAD_NODES_SEEDS_LONG: u64 = 12;

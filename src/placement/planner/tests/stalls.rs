@@ -100,3 +100,19 @@ fn explanation_names_a_leader_that_is_not_where_it_should_be() {
     cluster.facts = ClusterFacts::default();
     assert!(next(&cluster, Some(1)).starts_with("unknown"));
 }
+
+#[test]
+fn new_driver_does_not_cancel_the_removal_of_a_fourth_voter() {
+    let mut cluster = Cluster::new(5, 3, 3);
+    cluster.settle();
+    cluster.set_silent(5, LOST_MS);
+    let change = ReplicaChange::new(None, Some(NodeId(5)));
+    cluster.apply_placement(PlacementCommand::PlanChange { group: GroupId::SYSTEM, change });
+    cluster.finish(GroupId::SYSTEM, change);
+    cluster.record_plan();
+    assert_eq!(cluster.planned()[&GroupId::SYSTEM].add, None);
+    // The new driver has only just noticed the silence.
+    cluster.set_silent(5, 1);
+    cluster.record_plan();
+    assert!(!cluster.planned()[&GroupId::SYSTEM].is_cancelled);
+}
