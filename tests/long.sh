@@ -84,17 +84,20 @@ part_planted() {
   step "planted bugs in the simulation" cargo test --workspace --locked --features planted-bugs --test sim planted
   local bug
   for bug in quiet-lagging quiet-forgotten; do
-    step "planted bug $bug" is_found_by_unit_tests "$bug"
+    step "planted bug $bug" is_found_by "$bug" --lib quiesce::
+  done
+  for bug in increment-loses-deletions purged-before-sync; do
+    step "planted bug $bug, crash tests" is_found_by "$bug" --lib state::tests::with_log::
+    step "planted bug $bug, power cuts" is_found_by "$bug" --test power_cut survive_a_power_cut
   done
   step "server with planted bugs" build tetrarch-planted --features planted-bugs &&
     step "planted bugs in the harness" jepsen self-test --binary "$programs/tetrarch-planted"
 }
 
-# Succeeds if a test of quiesced groups fails with this bug.
-is_found_by_unit_tests() {
+# is_found_by BUG ARGUMENT...: succeeds if one of the selected tests fails with this bug.
+is_found_by() {
   local output
-  output=$(TETRARCH_PLANTED_BUG=$1 cargo test --locked --features planted-bugs \
-    --workspace --lib quiesce::)
+  output=$(TETRARCH_PLANTED_BUG=$1 cargo test --locked --features planted-bugs --workspace "${@:2}")
   grep -E '^test .* FAILED$' <<<"$output" | sed -E 's/^test (.*) \.\.\. FAILED$/found by \1/'
 }
 

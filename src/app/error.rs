@@ -111,6 +111,12 @@ pub enum AppError {
         /// Why the node does not give it up.
         reason: String,
     },
+    /// A checkpoint is damaged, and no other node can supply it.
+    #[error("{reason}; replace the node, or if it has the only copy, see `tetrarch recover`")]
+    Damaged {
+        /// The file, the offset and what is wrong.
+        reason: String,
+    },
     /// The log that the node has written is not there.
     #[error(
         "{path} has no log, although this node has written one: mount its disk. If the log is lost, \

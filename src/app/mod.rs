@@ -11,6 +11,7 @@
 
 mod administrator;
 mod backups;
+mod damage;
 mod error;
 mod from_config;
 mod join;
@@ -39,7 +40,7 @@ use tetrarch_cli::config::Config;
 use tetrarch_consensus::maintenance::{self, RemoteLeaseOwners, log_gc};
 use tetrarch_consensus::membership::{leader_balancer, learners, local_replicas, placement_driver};
 use tetrarch_consensus::quiesce;
-use tetrarch_consensus::raft::check_quorum;
+use tetrarch_consensus::raft::{check_quorum, rebuild};
 use tetrarch_consensus::reads::commit_reports;
 use tetrarch_consensus::takeover;
 use tetrarch_http as http;
@@ -199,6 +200,7 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     local_replicas::open_system(groups, &record).await?;
     node.consensus_rpc.open(Arc::clone(groups));
     tasks.spawn("local replicas", local_replicas::run(Arc::clone(groups)));
+    tasks.spawn("rebuild", rebuild::run(Arc::clone(groups)));
     tasks.spawn("leader balancer", leader_balancer::run(Arc::clone(groups)));
     tasks.spawn("commit reports", commit_reports::run(Arc::clone(groups)));
     tasks.spawn("takeover", takeover::run(Arc::clone(groups)));

@@ -13,7 +13,7 @@ use super::from_config::{
 };
 use super::platform::Platform;
 use super::rpc_dispatch::RpcDispatcher;
-use super::{join, machine, own_cluster, used_log};
+use super::{damage, join, machine, own_cluster, used_log};
 use crate::app::limits::{ANNOUNCE_RETRY, PEERS_TICK};
 use tetrarch_cli::config::{ClusterEntry, Config};
 use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
@@ -35,8 +35,9 @@ use tetrarch_placement::Catalog;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{DirectoryLock, Env, causes};
 use tetrarch_service::{Context, Service, ServiceMetrics, ServiceParts, ServiceRpcServer, Usage};
+use tetrarch_storage::limits::RESERVE_SEGMENTS;
 use tetrarch_storage::log::{Log, LogMetrics, LogOptions};
-use tetrarch_storage::state::{State, StateMetrics};
+use tetrarch_storage::state::{State, StateMetrics, StateOptions};
 use tetrarch_storage::{Disk, StorageError};
 
 /// A node that is ready to join its cluster.
@@ -88,10 +89,9 @@ impl Node {
         let BootstrapPlan { founders, groups: count, .. } = plan(config);
         let verifier =
             Arc::new(PeerVerifier::new(node_storage.identity, address.clone(), founders, inputs));
-        let (peer_metrics, stream_metrics) =
-            (PeerMetrics::new(&metrics), StreamMetrics::new(&metrics));
+        let stream_metrics = StreamMetrics::new(&metrics);
         let (peers, internal) =
-            build_peer_pool(env.clone(), Arc::clone(&verifier) as _, peer_metrics);
+            build_peer_pool(env.clone(), Arc::clone(&verifier) as _, PeerMetrics::new(&metrics));
         let transport: Arc<dyn Transport> = Arc::clone(&peers) as Arc<_>;
         let streams = Streams::new(Arc::clone(&shards), Arc::clone(&transport), stream_metrics);
         let groups = Arc::new(Groups::new(GroupsConfig {
@@ -325,6 +325,10 @@ impl NodeStorage {
         used_log::check(&*disk, &identity, &config.data_dir)?;
         let metrics = (LogMetrics::new(metrics), StateMetrics::new(metrics));
         let (mut log, mut state) = open_files(config, &platform, env, metrics.clone()).await?;
+        if let Err(error) = damage::check(&state, identity.node) {
+            log.close().await;
+            return Err(error);
+        }
         if let Some(setting) = setting {
             let opened = (identity.clone(), log.clone(), state.clone());
             let standing = env.tasks.blocking(move || examine(&opened.0, &opened.1, &opened.2));
@@ -365,7 +369,14 @@ fn open_files<'a>(
         ..Default::default()
     };
     let (disk, own_env) = (Arc::clone(&platform.disk), env.clone());
-    let (index_root, state_options) = (platform.index_root.clone(), platform.state.clone());
+    let (index_root, state_options) = (
+        platform.index_root.clone(),
+        StateOptions {
+            opens_without_damaged: true,
+            reserve_bytes: RESERVE_SEGMENTS * options.segment_bytes,
+            ..platform.state.clone()
+        },
+    );
     let start_progress = env.tasks.progress().clone();
     let open = move || {
         let log = Log::open(Arc::clone(&disk), "log".into(), options, &own_env, log_metrics)?;

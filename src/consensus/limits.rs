@@ -213,8 +213,8 @@ pub const MEMBER_LIST_PAUSE: Duration = Duration::from_millis(500);
 /// A member that has not answered for this long after a start counts as absent.
 pub const PEER_ABSENT_AFTER: Duration = Duration::from_secs(2);
 
-/// How long log garbage collection waits for one checkpoint before it goes on with other groups.
-pub const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(120);
+/// How long log garbage collection waits until a group knows of its checkpoint.
+pub const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// How long log garbage collection waits until a purge of the log is durable; openraft delays a
 /// purge while a follower reads.
@@ -222,6 +222,27 @@ pub const PURGE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Multiple of the log budget up to which the log may be as large as new checkpoints.
 pub const LOG_BUDGETS_MAX: u64 = 3;
+
+/// Most times by which the log budget grows with the rows while checkpoints are whole.
+pub const WHOLE_LOG_BUDGETS_MAX: u64 = 16;
+
+/// The entries that stay for late followers take at most this part of the log budget: a quarter.
+pub const LOG_KEPT_PART: u64 = 4;
+
+/// One purge takes this part of a group's log, if checkpoints are incremental.
+pub const LOG_PURGED_PART: u64 = 4;
+
+/// Time with few writes after which a node frees the space of its log.
+pub const LOG_QUIET_AFTER: Duration = Duration::from_secs(20);
+
+/// Most bytes that are appended in such a time, and that stay of the log then.
+pub const LOG_QUIET_BYTES: u64 = 1024 * 1024;
+
+/// How long a node waits for the checkpoint that replaces a damaged one, before it asks again.
+pub const REBUILD_WAIT_MAX: Duration = Duration::from_secs(6 * 3600);
+
+/// The pause before it asks again.
+pub const REBUILD_RETRY: Duration = Duration::from_millis(500);
 
 /// Multiple of the log budget up to which slow followers may delay a purge.
 pub const HELD_LOG_BUDGETS: u64 = 4;

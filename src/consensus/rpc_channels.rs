@@ -44,6 +44,10 @@ pub const WRITE_HOLD: Channel = Channel(21);
 pub const FOUNDING_FORMAT: Channel = Channel(23);
 /// A poll of the voters of groups whose leader may be lost; see `takeover`.
 pub const TAKEOVER: Channel = Channel(25);
+/// A replica's request for a checkpoint in place of a damaged one; see `raft::rebuild`.
+pub const REBUILD_REQUEST: Channel = Channel(26);
+/// That checkpoint (bulk).
+pub const REBUILD_CHECKPOINT: Channel = Channel(27);
 /// A client's request, forwarded to the leader (of the service).
 pub const FORWARD: Channel = Channel(16);
 /// A node's own view of the cluster (of the service).

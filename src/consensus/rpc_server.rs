@@ -20,18 +20,19 @@ use super::raft::group::Group;
 use super::raft::groups::Groups;
 use super::raft::network::SnapshotHeader;
 use super::raft::types::{AppendRequest, Fatal, LeaderId, Snapshot, SnapshotMeta};
-use super::raft::write_hold;
+use super::raft::{rebuild, write_hold};
 use super::reads::commit_reports;
 use super::rpc_channels::{
     self, BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, FOUNDING_FORMAT, MEMBER_LIST, NAMESPACE_USAGE,
-    NODE_REPORT, PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE, RAFT_CALL, RAFT_STREAM, REMOTE_LEASES,
-    REPLICA_CHANGE, REPLICA_MOVE, REPLICA_READY, RaftCall, SNAPSHOT, TAKEOVER, UNKNOWN_CHANNEL,
-    WRITE_HOLD,
+    NODE_REPORT, PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE, RAFT_CALL, RAFT_STREAM,
+    REBUILD_CHECKPOINT, REBUILD_REQUEST, REMOTE_LEASES, REPLICA_CHANGE, REPLICA_MOVE,
+    REPLICA_READY, RaftCall, SNAPSHOT, TAKEOVER, UNKNOWN_CHANNEL, WRITE_HOLD,
 };
 use super::{maintenance, quiesce, takeover};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected};
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_storage::Checkpoint;
 
 /// The request handler of the consensus module. It handles bootstrap from the start, and the
 /// groups' messages once the node may take part in the cluster.
@@ -95,18 +96,15 @@ impl ConsensusRpcServer {
         Ok(rpc_channels::encode_reply(self.groups()?.log().flushed_lsn(), &answer))
     }
 
-    async fn snapshot(
+    /// Stores the bytes of a checkpoint, and checks them.
+    async fn receive(
         &self,
         from: NodeId,
-        header: &Bytes,
+        id: GroupId,
         mut body: mpsc::Receiver<io::Result<Bytes>>,
-    ) -> Result<Bytes, Rejected> {
-        let header: SnapshotHeader =
-            codec::decode("snapshot header", header).map_err(unreadable)?;
-        let group = self.group(header.group)?;
+    ) -> Result<Checkpoint, Rejected> {
         let groups = self.groups()?;
         let (state, tasks) = (groups.state().clone(), &groups.env().tasks);
-        let id = header.group;
         tracing::info!(group = %id, %from, "receiving a snapshot");
         let mut receiver = tasks.blocking(move || state.receive(id.0)).await.map_err(failed)?;
         while let Some(chunk) = body.recv().await {
@@ -114,7 +112,31 @@ impl ConsensusRpcServer {
             let written = tasks.blocking(move || receiver.write(&chunk).map(|()| receiver)).await;
             receiver = written.map_err(failed)?;
         }
-        let checkpoint = tasks.blocking(move || receiver.finish()).await.map_err(failed)?;
+        tasks.blocking(move || receiver.finish()).await.map_err(failed)
+    }
+
+    async fn snapshot(
+        &self,
+        from: NodeId,
+        channel: Channel,
+        header: &Bytes,
+        body: mpsc::Receiver<io::Result<Bytes>>,
+    ) -> Result<Bytes, Rejected> {
+        let header: SnapshotHeader =
+            codec::decode("snapshot header", header).map_err(unreadable)?;
+        let groups = self.groups()?;
+        if channel == REBUILD_CHECKPOINT && rebuild::is_needed(groups, header.group) {
+            let checkpoint = self.receive(from, header.group, body).await?;
+            return rebuild::install(groups, &header, checkpoint)
+                .await
+                .map(|()| Bytes::new())
+                .map_err(failed);
+        }
+        if channel != SNAPSHOT {
+            return Err(Rejected::new(format!("group {} needs no checkpoint", header.group)));
+        }
+        let group = self.group(header.group)?;
+        let checkpoint = self.receive(from, header.group, body).await?;
         let meta =
             SnapshotMeta { last_log_id: header.last_log_id, last_membership: header.membership };
         let snapshot = Snapshot { meta, snapshot: checkpoint };
@@ -203,6 +225,7 @@ impl PeerRequestHandler for ConsensusRpcServer {
             PURGED_NAMESPACES => Ok(maintenance::namespace_purge::answer(self.groups()?)),
             REMOTE_LEASES => maintenance::remote_leases::answer(self.groups()?, &body).await,
             NAMESPACE_USAGE => maintenance::usage_reports::answer(self.groups()?, &body),
+            REBUILD_REQUEST => rebuild::answer(self.groups()?, from, &body).await,
             TAKEOVER => takeover::answer(self.groups()?, &body),
             QUIESCE => quiesce::driver::answer(self.groups()?, from, &body),
             Channel(other) => {
@@ -229,10 +252,10 @@ impl PeerRequestHandler for ConsensusRpcServer {
         header: Bytes,
         body: mpsc::Receiver<io::Result<Bytes>>,
     ) -> Result<Bytes, Rejected> {
-        if channel != SNAPSHOT {
+        if channel != SNAPSHOT && channel != REBUILD_CHECKPOINT {
             return Err(Rejected::new(UNKNOWN_CHANNEL));
         }
-        let result = self.snapshot(from, &header, body).await;
+        let result = self.snapshot(from, channel, &header, body).await;
         if let Err(refused) = &result {
             tracing::warn!(%from, %refused, "cannot install a snapshot");
         }

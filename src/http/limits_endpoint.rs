@@ -107,7 +107,11 @@ fn sizes() -> Vec<LimitEntry> {
         bytes("cursor_bytes", CURSOR_TEXT_BYTES_MAX, "Longest cursor that is taken"),
         bytes("scan_page_bytes", SCAN_PAGE_BYTES_MAX, "After which a page ends early"),
         bytes("watch_poll_bytes", limits::WATCH_POLL_BYTES, "After which a poll ends early"),
-        bytes("history_bytes", HISTORY_BYTES, "History of a node, for watches and views"),
+        bytes(
+            "history_bytes",
+            HISTORY_BYTES,
+            "History in the memory of a node; more is on its disk",
+        ),
     ]
 }
 

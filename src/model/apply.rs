@@ -181,6 +181,7 @@ fn apply_request(
     if let Command::RequestV2(RequestV2 { floor: floor @ 1.., .. }) = command {
         batch.count_above(*floor)?;
     }
+    batch.takes_values = !matches!(command, Command::RequestV2(asked) if asked.is_history_full);
     let is_limited = matches!(command, Command::RequestV2(_));
     let result_bytes_max = if is_limited { RESULT_BYTES_MAX } else { usize::MAX };
     let mut reply = match &request.action {

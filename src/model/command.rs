@@ -85,6 +85,9 @@ pub struct RequestV2<B = Bytes> {
     pub quoted_key: Option<B>,
     /// The [floor](super::floor) of the namespace; 0 if it has none.
     pub floor: u64,
+    /// Whether the namespace has reached its quota with its history. It then takes no value, also none that
+    /// replaces a longer one, since that one would stay in the history.
+    pub is_history_full: bool,
 }
 
 /// The key under which the result of a request is stored.
@@ -181,6 +184,7 @@ impl Command {
                 known_index: asked.known_index,
                 quoted_key: asked.quoted_key.share(bytes),
                 floor: asked.floor,
+                is_history_full: asked.is_history_full,
             }),
         })
     }

@@ -9,14 +9,13 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use serde::Serialize;
 
 use super::RecoveryError;
-use super::salvage::Context;
+use super::readable::{Readable, readable};
 use super::salvage::ranges::KeyRange;
+use super::salvage::{Context, GroupRows};
 use tetrarch_consensus::membership::identity::Identity;
-use tetrarch_consensus::raft::offline::metadata_at;
 use tetrarch_eventual::{OfflineShard, short_incarnation, storage_group_id};
 use tetrarch_model::eventual::Member;
 use tetrarch_model::{CATALOG_KEY, GroupId, NodeId};
@@ -24,7 +23,7 @@ use tetrarch_placement::{Catalog, Mode, NamespaceEntry};
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{DirectoryLock, Env, causes};
-use tetrarch_storage::checkpoint::{ExaminedCheckpoint, SalvagedCheckpoint, examine, salvage};
+use tetrarch_storage::checkpoint::{ExaminedCheckpoint, examine};
 use tetrarch_storage::disk::OfflineDisk;
 use tetrarch_storage::log::OfflineLog;
 use tetrarch_storage::state::{StateMetrics, StateOptions};
@@ -48,8 +47,8 @@ pub struct NodeDirectory {
     pub(super) identity: Option<Identity>,
     pub(super) log: OfflineLog,
     pub(super) checkpoints: Vec<ExaminedCheckpoint>,
-    /// What is readable of the damaged checkpoints that are needed, by group.
-    salvaged: BTreeMap<u64, (PathBuf, SalvagedCheckpoint)>,
+    /// What is used of the checkpoints, by group.
+    readable: BTreeMap<u64, Readable>,
     pub(super) damage: Vec<Damage>,
     env: Env,
     /// Held while another process must not start a node here.
@@ -121,14 +120,14 @@ impl NodeDirectory {
             }
         }
         let of_groups = checkpoints.chunk_by(|one, other| one.group == other.group);
-        let salvaged = of_groups.filter_map(|files| salvage_newest(&*disk, &log, files)).collect();
+        let readable = of_groups.filter_map(|files| readable(&*disk, &log, files)).collect();
         let (root, env) = (root.to_owned(), env.clone());
-        Ok(Self { root, identity, log, checkpoints, salvaged, damage, env, lock })
+        Ok(Self { root, identity, log, checkpoints, readable, damage, env, lock })
     }
 
     /// Returns the ranges of rows that the checkpoint of a group or a shard lacks.
     pub(super) fn lost(&self, group: u64) -> &[KeyRange] {
-        self.salvaged.get(&group).map_or(&[], |(_, found)| &found.lost)
+        self.readable.get(&group).map_or(&[], |found| &found.lost)
     }
 
     pub(super) fn context<'a>(&self, catalog: Option<&'a Catalog>) -> Context<'a> {
@@ -137,16 +136,20 @@ impl NodeDirectory {
 
     /// Opens the state of all groups as the checkpoints have it. New checkpoints go to `new`.
     pub(super) fn state(&self, new: Option<Arc<dyn Disk>>) -> Result<State, StorageError> {
-        let damaged = self.checkpoints.iter().filter(|checkpoint| checkpoint.damage.is_some());
-        let hidden = damaged.map(|checkpoint| checkpoint.path.clone()).collect();
+        let hidden = self.readable.values().flat_map(|found| found.hidden.clone()).collect();
         let mut disk = OfflineDisk::new(&self.root, hidden, new);
-        for (path, found) in self.salvaged.values() {
-            disk.replace(path, Arc::clone(&found.file));
+        for (path, file) in self.readable.values().flat_map(|found| &found.replaced) {
+            disk.replace(path, Arc::clone(file));
         }
-        let disk = Arc::new(disk);
         let metrics = StateMetrics::new(&Metrics::default());
+        let options = StateOptions { copies_checkpoints: true, ..StateOptions::default() };
         // Without a directory for the working index, no thread is started and nothing is written.
-        State::open(disk, None, StateOptions::default(), &self.env, metrics, &|_progress| {})
+        let state =
+            State::open(Arc::new(disk), None, options, &self.env, metrics, &|_progress| {})?;
+        for (group, found) in &self.readable {
+            found.remove_outdated(GroupRows { state: &state, group: GroupId(*group) })?;
+        }
+        Ok(state)
     }
 
     /// Returns the node's id, if the directory has it.
@@ -220,31 +223,6 @@ pub(super) fn stored_catalog(state: &State) -> Result<Option<Catalog>, RecoveryE
     let stored = state.get(GroupId::SYSTEM.0, CATALOG_KEY)?.value;
     let catalog = stored.map(|bytes| Catalog::decode(&bytes)).transpose();
     catalog.map_err(|error| RecoveryError::Catalog(error.to_string()))
-}
-
-/// Returns what is readable of the first of a group's checkpoints, if it is damaged and the log cannot
-/// replace it.
-fn salvage_newest(
-    disk: &dyn Disk,
-    log: &OfflineLog,
-    files: &[ExaminedCheckpoint],
-) -> Option<(u64, (PathBuf, SalvagedCheckpoint))> {
-    let newest = files.first().filter(|file| file.damage.is_some())?;
-    let ExaminedCheckpoint { group, index, .. } = *newest;
-    let whole = files.iter().find(|file| file.damage.is_none()).map(|file| file.index);
-    let logged = log.state(group);
-    let is_logged = logged.purged.map(|purged| purged.index) <= whole
-        && log.last_readable(group) >= Some(index);
-    if is_logged || whole == Some(index) {
-        return None;
-    }
-    let is_raft = group < EVENTUAL_GROUP_BASE;
-    let metadata = if is_raft { metadata_at(log, GroupId(group), index) } else { Bytes::new() };
-    let found = salvage(disk, newest, metadata)?;
-    // Nothing can be applied to group 0 without the catalog.
-    let lacks_catalog = group == GroupId::SYSTEM.0
-        && found.lost.iter().any(|range| range.contains(&Bytes::from_static(CATALOG_KEY)));
-    (!lacks_catalog).then(|| (group, (newest.path.clone(), found)))
 }
 
 fn lock(root: &Path) -> Result<Option<DirectoryLock>, RecoveryError> {

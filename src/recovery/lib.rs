@@ -18,6 +18,7 @@ mod loss;
 mod numbers;
 mod owner;
 mod plan;
+mod readable;
 mod salvage;
 mod shards;
 mod source;

@@ -73,6 +73,10 @@ pub enum Bug {
     DeletedNamespaceKept,
     /// A lookup returns the checkpoint's row although the row was removed since.
     RemovedRowReappears,
+    /// An increment of a checkpoint lacks the removed rows.
+    IncrementLosesDeletions,
+    /// The rows of an incremental checkpoint are not synced before the log is purged.
+    PurgedBeforeSync,
     /// A removal of an element also removes insertions that it had not seen.
     EventualRemoveUnseen,
     /// An actor's running total restarts at each addition.
@@ -160,7 +164,7 @@ mod switches {
 
     const SETTING: &str = "TETRARCH_PLANTED_BUG";
 
-    const NAMES: [(&str, Bug); 44] = [
+    const NAMES: [(&str, Bug); 46] = [
         ("stale-read", Bug::StaleRead),
         ("read-index-without-quorum", Bug::ReadIndexWithoutQuorum),
         ("lease-read-ungated", Bug::LeaseReadUngated),
@@ -190,6 +194,8 @@ mod switches {
         ("age-understated", Bug::AgeUnderstated),
         ("deleted-namespace-kept", Bug::DeletedNamespaceKept),
         ("removed-row-reappears", Bug::RemovedRowReappears),
+        ("increment-loses-deletions", Bug::IncrementLosesDeletions),
+        ("purged-before-sync", Bug::PurgedBeforeSync),
         ("eventual-remove-unseen", Bug::EventualRemoveUnseen),
         ("eventual-total-lost", Bug::EventualTotalLost),
         ("eventual-loss-unsaid", Bug::EventualLossUnsaid),

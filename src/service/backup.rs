@@ -49,7 +49,7 @@ impl GroupRows {
     /// When the replica has left this node, or its disk fails.
     pub fn open(self) -> Result<RowStream, ServiceError> {
         let opened = match self.coordinator.groups.checkpoint(self.group) {
-            Ok(checkpoint) => RowStream::open(checkpoint),
+            Ok(checkpoint) => RowStream::open(&checkpoint),
             Err(ReadError::NotHere) => return Err(not_here(self.coordinator.node, self.group)),
             Err(error) => return Err(ErrorKind::Unavailable { reason: error.to_string() }.into()),
         };

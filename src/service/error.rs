@@ -97,6 +97,18 @@ pub enum ErrorKind {
         /// The quota in bytes.
         limit: u64,
     },
+    /// The same, because the history has values that were replaced or deleted.
+    #[error(
+        "namespace {name:?} uses {used} bytes of its quota of {limit}, with the old values in its history: wait until they expire, shorten the history, or raise the quota"
+    )]
+    QuotaWithHistory {
+        /// The namespace.
+        name: String,
+        /// The bytes that count.
+        used: u64,
+        /// The quota in bytes.
+        limit: u64,
+    },
     /// The condition did not hold: nothing was changed.
     #[error("the condition does not hold: {}", describe_newest_write(*tag))]
     PreconditionFailed {
@@ -319,6 +331,7 @@ impl ServiceError {
             | ErrorKind::Overloaded { .. }
             | ErrorKind::NamespaceExists { .. }
             | ErrorKind::Quota { .. }
+            | ErrorKind::QuotaWithHistory { .. }
             | ErrorKind::PreconditionFailed { .. }
             | ErrorKind::CrossGroup { .. }
             | ErrorKind::DuplicateKey { .. }
@@ -380,7 +393,9 @@ impl ServiceError {
             }
             ErrorKind::Refused { .. } => ErrorCode::Refused,
             ErrorKind::NamespaceExists { .. } => ErrorCode::NamespaceExists,
-            ErrorKind::Quota { .. } => ErrorCode::QuotaExceeded,
+            ErrorKind::Quota { .. } | ErrorKind::QuotaWithHistory { .. } => {
+                ErrorCode::QuotaExceeded
+            }
             ErrorKind::PreconditionFailed { .. } => ErrorCode::PreconditionFailed,
             ErrorKind::CrossGroup { .. } => ErrorCode::CrossGroup,
             ErrorKind::DuplicateKey { .. } => ErrorCode::DuplicateKey,

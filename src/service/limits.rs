@@ -348,6 +348,10 @@ pub const HEALTH_DISK_FREE_PERCENT: u64 = 10;
 /// most a hundredth of a processor.
 pub const OVERVIEW_PAUSE_FACTOR: u32 = 100;
 
+/// The bytes of a namespace's history that do not count for its quota: a small namespace can then be
+/// changed, and emptied and filled again, as if it had none.
+pub const HISTORY_FREE_BYTES: u64 = 1024 * 1024;
+
 /// The share of a quota in percent from which on this is a problem.
 pub const HEALTH_QUOTA_PERCENT: u64 = 90;
 

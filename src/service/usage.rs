@@ -18,10 +18,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
-use crate::limits::{USAGE_PAUSE, USAGE_REQUESTED_TICKS, USAGE_TICK};
+use crate::limits::{HISTORY_FREE_BYTES, USAGE_PAUSE, USAGE_REQUESTED_TICKS, USAGE_TICK};
 use tetrarch_consensus::Groups;
 use tetrarch_consensus::maintenance::usage_reports::{self, GroupUsage};
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
@@ -74,6 +74,8 @@ pub type NamespaceSize = (u64, u64);
 #[derive(Clone, Debug, Default)]
 pub struct Usage {
     known: Arc<watch::Sender<BTreeMap<NamespaceId, NamespaceSize>>>,
+    /// The namespaces that have reached their quota with their history, and the bytes that count.
+    full_with_history: Arc<RwLock<BTreeMap<NamespaceId, u64>>>,
     /// The namespaces whose usage was requested, and the number of ticks for which it is still
     /// summed up.
     requested: Arc<Mutex<BTreeMap<NamespaceId, u32>>>,
@@ -90,8 +92,22 @@ impl Usage {
         self.known.borrow().get(&namespace).copied()
     }
 
-    /// Replaces all sums.
+    /// Returns the bytes of a namespace's keys and history if the history makes them reach its quota.
+    pub fn full_with_history(&self, namespace: NamespaceId) -> Option<u64> {
+        self.full_with_history.read().get(&namespace).copied()
+    }
+
+    /// Replaces all sums, without any history.
     pub fn set(&self, known: BTreeMap<NamespaceId, NamespaceSize>) {
+        self.set_with_history(known, BTreeMap::new());
+    }
+
+    fn set_with_history(
+        &self,
+        known: BTreeMap<NamespaceId, NamespaceSize>,
+        full: BTreeMap<NamespaceId, u64>,
+    ) {
+        *self.full_with_history.write() = full;
         self.known.send_replace(known);
     }
 
@@ -154,7 +170,13 @@ async fn refresh(source: &dyn UsageSource, usage: &Usage) {
     }
     let sums = reports.sums();
     let of = |id: NamespaceId| (id, sums.get(&id).copied().unwrap_or_default());
-    usage.set(namespaces.into_iter().map(of).collect());
+    let histories = reports.histories();
+    let full = catalog.namespaces.values().filter_map(|entry| {
+        let history = histories.get(&entry.id)?.checked_sub(HISTORY_FREE_BYTES)?;
+        let used = history.saturating_add(of(entry.id).1.0);
+        (used >= entry.quota?).then_some((entry.id, used))
+    });
+    usage.set_with_history(namespaces.into_iter().map(of).collect(), full.collect());
 }
 
 /// Refreshes the sums, for ever.
@@ -190,6 +212,15 @@ impl GroupReports {
     fn is_incomplete(&self, catalog: &Catalog) -> bool {
         let mut data = catalog.groups.keys().filter(|group| **group != GroupId::SYSTEM);
         data.any(|group| !self.groups.contains_key(group))
+    }
+
+    fn histories(&self) -> BTreeMap<NamespaceId, u64> {
+        let mut sums: BTreeMap<NamespaceId, u64> = BTreeMap::new();
+        for (namespace, bytes) in self.groups.values().flat_map(|report| &report.history) {
+            let sum = sums.entry(*namespace).or_default();
+            *sum = sum.saturating_add(*bytes);
+        }
+        sums
     }
 
     fn sums(&self) -> BTreeMap<NamespaceId, NamespaceSize> {
@@ -240,7 +271,7 @@ mod tests {
 
     fn report(group: u64, applied: u64, bytes: u64, keys: u64) -> GroupUsage {
         let namespaces = vec![(DEFAULT, bytes, keys)];
-        GroupUsage { group: GroupId(group), applied, namespaces }
+        GroupUsage { group: GroupId(group), applied, namespaces, history: Vec::new() }
     }
 
     fn fake(local: Vec<GroupUsage>) -> Arc<Fake> {
@@ -263,6 +294,25 @@ mod tests {
         refresh(&*source, &usage).await;
         assert_eq!(usage.of(DEFAULT), Some((110, 3)));
         assert!(source.requested.lock().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn history_counts_for_the_quota_beyond_its_free_bytes() {
+        for (history, full) in
+            [(0, None), (HISTORY_FREE_BYTES + 39, None), (HISTORY_FREE_BYTES + 40, Some(150))]
+        {
+            let first = GroupUsage { history: vec![(DEFAULT, history)], ..report(1, 9, 100, 2) };
+            let (source, usage) = (fake(vec![first, report(2, 9, 10, 1)]), Usage::default());
+            source.catalog.send_modify(|catalog| {
+                let catalog = Arc::make_mut(catalog.as_mut().unwrap());
+                catalog.namespaces.get_mut("default").unwrap().quota = Some(150);
+            });
+            refresh(&*source, &usage).await;
+            assert_eq!(
+                (usage.full_with_history(DEFAULT), usage.of(DEFAULT)),
+                (full, Some((110, 3)))
+            );
+        }
     }
 
     #[tokio::test(start_paused = true)]

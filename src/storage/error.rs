@@ -89,6 +89,12 @@ impl StorageError {
             _ => Self::Io { action, path, source },
         }
     }
+
+    /// Returns whether the disk had no room for a write. The file is useless then, but unlike after a
+    /// failed sync nothing is in doubt.
+    pub(crate) fn is_refused_write(&self) -> bool {
+        matches!(self, Self::Full { action, .. } if action.starts_with("write") || action.starts_with("create"))
+    }
 }
 
 impl From<StorageError> for io::Error {

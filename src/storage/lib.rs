@@ -2,15 +2,16 @@
 //! interpret keys or values.
 //!
 //! Durable data is in two places: the Raft log shared by all groups (`log`), and one checkpoint
-//! file per group (`checkpoint`), which counts once its directory is synced. The log is purged only
+//! per group (`checkpoint`), which counts once its directory is synced. The log is purged only
 //! up to such a checkpoint. Both are written through `disk`, which tests replace by a disk that
 //! loses unsynced writes.
 //!
 //! The applied state (`state`) has four layers, newest first: a memtable, frozen memtables, the
 //! working index (`engine`: sled, or memory in simulations) with rows flushed from memory, and the
-//! newest checkpoint, read in place. A checkpoint merges them into a new file. The working index is
-//! reused only after a clean stop, and only if its totals match its rows. Otherwise it is removed,
-//! and the log is applied again from the checkpoints. Its first failure at run time stops the node.
+//! newest checkpoint, read in place. A new checkpoint adds the changed rows as another file, and
+//! files are merged in the background. The working index is reused only after a clean stop, and only
+//! if its totals match its rows. Otherwise it is removed, and the log is applied again from the
+//! checkpoints. Its first failure at run time stops the node.
 //!
 //! Promises: acknowledged writes survive any power cut; state that was readable after a start is
 //! durable; a failed write or sync is never retried in place.
@@ -18,6 +19,7 @@
 //! Relies on: a disk whose syncs are durable, and callers that purge the log only up to a
 //! checkpoint. `docs/data-layout.md` has the byte formats and the order of syncs.
 
+mod changed_row;
 pub mod checkpoint;
 pub mod disk;
 pub mod engine;
@@ -25,6 +27,7 @@ pub mod error;
 pub mod limits;
 pub mod log;
 pub mod state;
+mod window;
 
 pub use checkpoint::{Applied, Checkpoint};
 pub use disk::{Disk, DiskFile, OpenMode};

@@ -24,9 +24,73 @@ pub const INDEX_CACHE_BYTES: u64 = 64 * 1024 * 1024;
 /// Rows that one step of a scan reads from the working index: bounds memory, amortises the seek.
 pub const INDEX_SCAN_ROWS: usize = 512;
 
-/// Target size of a block, which one lookup reads and checks. Each block has one index entry, so
-/// about a fiftieth of a checkpoint's bytes is in memory.
+/// Smallest target size of a block, which one lookup reads and checks.
 pub const CHECKPOINT_BLOCK_BYTES: usize = 2 * 1024;
+
+/// Largest target size of a block. Each block has an index entry in memory, which is then about a
+/// hundredth of its bytes.
+pub const CHECKPOINT_BLOCK_BYTES_MAX: usize = 8 * 1024;
+
+/// Blocks of a node's checkpoints above which new files get larger blocks: about 20 MiB of indexes.
+pub const CHECKPOINT_BLOCKS_USUAL: u64 = 256 * 1024;
+
+/// Bytes of the checkpoints that are checked before a node serves after an unclean stop. The rest is
+/// checked in the background; every read checks its block anyway.
+pub const VERIFY_AT_START_BYTES: u64 = 256 * 1024 * 1024;
+
+/// Bits of an increment's filter for each key: about one lookup in 200 reads a block in vain.
+pub const FILTER_BITS_PER_KEY: u64 = 12;
+
+/// Most bytes of one filter.
+pub const FILTER_BYTES_MAX: u64 = 128 * 1024 * 1024;
+
+/// Changes of a group below which they leave memory for the working index, and not for an increment,
+/// which costs five syncs.
+pub const INCREMENT_BYTES_MIN: usize = 1024 * 1024;
+
+/// Files of a similar size that are merged into one. A row is written once more each time that a group's
+/// data grows by this factor, and a scan reads up to this many files for each such step.
+pub const MERGE_FILES: usize = 8;
+
+/// Groups wait for fewer than so many further files before a merge, depending on their ids.
+pub const MERGE_SPREAD: u64 = 4;
+
+/// Size up to which all files count as similar.
+pub const MERGE_SIMILAR_BYTES: u64 = 64 * 1024;
+
+/// Most bytes of a merge on the first of the two merging threads, which a long merge must not occupy.
+pub const MERGE_SHORT_BYTES: u64 = 256 * 1024 * 1024;
+
+/// Increments of a group at which the next one waits for a short merge, and with it the writes.
+pub const INCREMENTS_MAX: usize = 64;
+
+/// How often the merging threads look for work that no new file has announced.
+pub const MERGE_TICK: Duration = Duration::from_secs(1);
+
+/// Bytes after which a running merge checks that the disk still has twice as many free.
+pub const MERGE_ROOM_CHECK_BYTES: u64 = 4 * 1024 * 1024;
+
+/// How long a group's files are not merged after the disk had no room for it.
+pub const MERGE_ROOM_RETRY: Duration = Duration::from_secs(10);
+
+/// Percentage of replaced and removed rows in a group's files at which they are written anew. That costs
+/// at most one byte for each byte that it frees.
+pub const GARBAGE_PERCENT: u64 = 50;
+
+/// Bytes of a group's files below which their garbage stays.
+pub const GARBAGE_BYTES_MIN: u64 = 256 * 1024;
+
+/// Rows from which the garbage is estimated: the error is about 6 % of the files.
+pub const GARBAGE_SAMPLES: u64 = 64;
+
+/// Shortest time between two estimates of a group's garbage.
+pub const GARBAGE_CHECK_EVERY: Duration = Duration::from_secs(5);
+
+/// Time for each group of a node between two estimates of the same group, if that is longer.
+pub const GARBAGE_CHECK_PER_GROUP: Duration = Duration::from_millis(30);
+
+/// Bytes that can be written anew in the time in which a scan skips one removed row.
+pub const SKIPPED_ROW_BYTES: u64 = 64;
 
 /// Bytes buffered for one write to a checkpoint file.
 pub const CHECKPOINT_WRITE_BYTES: usize = 256 * 1024;
@@ -46,10 +110,9 @@ pub const CHECKPOINT_PART_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Bytes that a group's changes since its last checkpoint must exceed before it needs a new one.
 pub const CHECKPOINT_DUE_BYTES_MIN: u64 = 1024 * 1024;
 
-/// Percentage of the last checkpoint's bytes that these changes must exceed as well. Each
-/// checkpoint copies all rows: with random overwrites, about 2.5 bytes of checkpoints are written
-/// for each byte of changes.
-pub const CHECKPOINT_DUE_PERCENT: u64 = 33;
+/// Percentage of the last checkpoint's bytes that these changes must exceed as well, while each
+/// checkpoint copies all rows: it then writes about 2 bytes for each byte of changes.
+pub const CHECKPOINT_DUE_PERCENT: u64 = 50;
 
 /// Bytes on disk for each byte of rows in the working index, measured.
 pub const INDEX_BYTES_PER_BYTE: u64 = 5;
@@ -72,15 +135,42 @@ pub const CHECKPOINT_DUE_EARLY_PERCENT: u64 = 10;
 /// `MEMTABLE_BYTES_MAX`, so that writers slow down long before they have to stop.
 pub const APPLY_DELAY_MAX: Duration = Duration::from_millis(4);
 
-/// Most bytes of the histories of all groups of a node: five minutes of about 3,000 small changes a
-/// second. Above it the group with the longest history drops its oldest changes.
+/// Most bytes of the histories of all groups in a node's memory. From half of it on they are written to
+/// the disk. Until an upgrade is finalized, or if the disk has no room, the group with the longest history
+/// drops its oldest changes instead.
 pub const HISTORY_BYTES: usize = 256 * 1024 * 1024;
+
+/// Bytes at the beginning of a key that name its partition: the unit whose history has a time of its own.
+pub const HISTORY_PARTITION_BYTES: usize = 9;
+
+/// Bytes of expired history that a node keeps while other partitions' history of that age is kept:
+/// readers of all partitions, such as archives, can then continue.
+pub const HISTORY_EXPIRED_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// Bytes of a history that are not given up for room on the disk, which they would hardly make.
+pub const HISTORY_KEPT_BYTES_MIN: u64 = 1024 * 1024;
+
+/// Segments of the log for which histories leave room on the disk.
+pub const RESERVE_SEGMENTS: u64 = 4;
+
+/// What is added to the time of a history when only the wall clock tells the age of its files.
+pub const HISTORY_CLOCK_MARGIN_MS: u64 = 60_000;
+
+/// Most bytes of the block indexes of history files in memory: those of about 2 GiB of files.
+pub const HISTORY_INDEX_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// Bytes of history files after which one call of `changes` returns: about a millisecond.
+pub const CHANGES_READ_BYTES: usize = 1024 * 1024;
+
+/// Size from which on the files of an empty working index are made anew, since they never shrink.
+pub const INDEX_EMPTY_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
 /// Bytes that a recorded change costs in memory beside its content: its record, its index entry,
 /// allocations.
 pub const HISTORY_CHANGE_OVERHEAD: usize = 192;
 
-/// Most recorded changes of one group: a read of an earlier index searches all chunks of them.
+/// Most recorded changes of one group without history files: a read of an earlier index searches all
+/// chunks of them.
 pub const HISTORY_GROUP_CHANGES_MAX: usize = 1024 * 1024;
 
 /// Changes after which a chunk of a history is sealed.
@@ -103,6 +193,9 @@ pub const PAGE_STEP_BYTES: usize = 512 * 1024;
 /// Changed keys that one step of a page at an earlier index keeps: bounds its memory.
 pub const PAGE_CHANGES_MAX: usize = 4096;
 
+/// Bytes of the earlier values that such a step keeps, plus at most one value.
+pub const PAGE_CHANGES_BYTES_MAX: usize = 8 * 1024 * 1024;
+
 /// Steps after which a page is returned although it is not full.
 pub const PAGE_STEPS_MAX: usize = 64;
 
@@ -121,7 +214,7 @@ pub const LOG_CACHE_BYTES: usize = 64 * 1024 * 1024;
 pub const LOG_QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Emptied segments that are kept for reuse; more than these are removed.
-pub const LOG_SPARES_MAX: usize = 4;
+pub const LOG_SPARES_MAX: usize = 8;
 
 /// Segments above which the few live records of the oldest one are rewritten, so that a rarely
 /// written group does not keep all later segments on disk.

@@ -67,6 +67,7 @@ mod s3_server;
 mod salvage;
 mod security_cost;
 mod stop;
+mod storage;
 mod switching;
 mod tls;
 mod tls_hostile;

@@ -56,12 +56,18 @@ async fn with_checkpoints() -> Cluster {
     cluster
 }
 
+/// Returns the file of a group's checkpoint that has all keys.
+fn base(group: &Path) -> Option<PathBuf> {
+    let files = std::fs::read_dir(group).unwrap().map(|file| file.unwrap().path());
+    let has_rows = |file: &PathBuf| file.extension().is_some_and(|it| it == "ckpt" || it == "rows");
+    files.filter(has_rows).max_by_key(|file| file.metadata().unwrap().len())
+}
+
 /// Changes the checkpoints of both namespaces.
 fn damage(dir: &Path, change: impl Fn(&mut Vec<u8>)) {
     for group in std::fs::read_dir(dir.join("checkpoints")).unwrap() {
         let group = group.unwrap().path();
-        for file in std::fs::read_dir(&group).unwrap().filter(|_| !group.ends_with("g0")) {
-            let file = file.unwrap().path();
+        if let Some(file) = base(&group).filter(|_| !group.ends_with("g0")) {
             let mut bytes = std::fs::read(&file).unwrap();
             change(&mut bytes);
             std::fs::write(file, bytes).unwrap();
@@ -171,8 +177,7 @@ async fn another_directory_supplies_the_rows_of_a_bad_block() {
     let [one, two, three] = [1, 2, 3].map(|node| cluster.node(node).data_dir.clone());
     damage_key(&one, 100);
     // Node 2 has the eventual namespace only in its log.
-    let checkpoint = std::fs::read_dir(two.join("checkpoints/g1")).unwrap().next().unwrap();
-    let checkpoint = checkpoint.unwrap().path();
+    let checkpoint = base(&two.join("checkpoints/g1")).unwrap();
     let mut bytes = std::fs::read(&checkpoint).unwrap();
     bytes[512] ^= 1;
     std::fs::write(checkpoint, bytes).unwrap();

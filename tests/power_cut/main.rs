@@ -54,7 +54,8 @@ async fn acknowledged_writes_survive_a_power_cut() {
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
     let Some(mut disks) = disks(dir.path(), 1..=3) else { return };
     let mut cluster = Cluster::start(&shape(&disks)).await;
-    let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(WRITERS), &mut rng);
+    let plan = Plan { value_bytes: 0..20_000, ..Plan::spread(WRITERS) };
+    let load = Load::start(&cluster.api, &cluster.all_urls(), &plan, &mut rng);
     let mut cuts = 0;
     for round in 1..=rounds {
         load.progress(WRITES).await;
@@ -80,6 +81,13 @@ async fn acknowledged_writes_survive_a_power_cut() {
     }
     load.progress(WRITES).await;
     let write_log = load.stop().await;
+    let files = std::fs::read_dir(cluster.node(1).data_dir.join("checkpoints/g1")).unwrap();
+    let kinds: Vec<_> =
+        files.filter_map(|file| Some(file.ok()?.path().extension()?.to_owned())).collect();
+    assert!(
+        kinds.contains(&"rows".into()) && kinds.contains(&"history".into()),
+        "no incremental checkpoint was written: {kinds:?}"
+    );
     assert_eq!(cuts, rounds * 3, "every disk lost its power in every round");
     write_log.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
     drop(cluster);

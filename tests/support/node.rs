@@ -26,9 +26,9 @@ pub(crate) fn binary() -> Command {
 
 fn command(program: &OsStr) -> Command {
     let mut command = Command::new(program);
-    // Settings of the user who runs the tests must not reach the servers.
+    // Settings of the user who runs the tests must not reach the servers; a planted bug must.
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("TETRARCH_") {
+        if name.to_string_lossy().starts_with("TETRARCH_") && name != "TETRARCH_PLANTED_BUG" {
             command.env_remove(name);
         }
     }

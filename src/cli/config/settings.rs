@@ -148,13 +148,13 @@ declare_settings! {
     /// The size of a log segment in MiB [default].
     segment_mib: u64 = segment_size, "MIB", default 16;
 
-    // A restart replays about as much, or up to three times as much if checkpoints are large, and
-    // the disk stores as much in addition to the data.
-    /// The size of the node's log in MiB above which its largest group is checkpointed [default].
+    // The log may be three times as large if the data is, and the disk stores it in addition to the data.
+    /// The size of the node's log in MiB above which that of its largest group is purged [default].
     checkpoint_after_mib: u64 = size_in(MIB, 1..=65_536), "MIB", default 64;
 
     // With the default, a follower that was unreachable for a moment needs no snapshot.
-    /// Log entries kept for late followers although a checkpoint covers them [default].
+    /// Log entries kept for late followers although a checkpoint covers them, within a quarter of
+    /// --checkpoint-after-mib [default].
     log_keep_entries: u64 = number(16..=10_000_000), "N", default 4096;
 
     /// The log kept of one eventual namespace, in KiB [default]; a node that was away for longer

@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 
 use super::group_tasks::{GroupMaintenance, MaintenanceStep, ReplicaFacts};
+use super::history_retention::NamespaceRetention;
 use super::namespace_purge;
 use super::remote_leases::LeaseOwner;
 use crate::maintenance::lease_table::LeaseChanges;
@@ -38,6 +39,7 @@ pub async fn run(groups: Arc<Groups>, owner: Arc<dyn LeaseOwner>) {
         group_states: BTreeMap::new(),
         running: FuturesUnordered::new(),
         collecting: false,
+        retention: None,
     };
     let mut tick = tokio::time::interval(MAINTENANCE_TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -94,6 +96,8 @@ struct MaintenanceDriver {
     group_states: BTreeMap<GroupId, GroupMaintenance>,
     running: FuturesUnordered<BoxFuture<'static, FinishedTask>>,
     collecting: bool,
+    /// What the state was last told of the histories.
+    retention: Option<Arc<NamespaceRetention>>,
 }
 
 impl MaintenanceDriver {
@@ -196,9 +200,18 @@ impl MaintenanceDriver {
     fn trim_history(&mut self, group: &Group, catalog: &Catalog) {
         let now = self.groups.env().clock.now();
         let Some(state) = self.group_states.get_mut(&group.id()) else { return };
+        self.retention.take_if(|known| known.epoch != catalog.epoch);
+        let retention = self.retention.get_or_insert_with(|| {
+            let retention = Arc::new(NamespaceRetention::of(catalog));
+            self.groups.state().set_retention(Arc::clone(&retention) as Arc<_>);
+            retention
+        });
         if let Some(floor) = state.history_trim_index(catalog, now) {
             self.groups.state().trim_history(group.id().0, floor);
         }
+        self.groups
+            .state()
+            .expire_history(group.id().0, state.older_than(&retention.times_ms, now));
         group.set_purged_namespaces(state.purged_namespaces().clone());
     }
 

@@ -5,8 +5,9 @@
 //! replicated state (leases, deleted namespaces, ownership) or only delays maintenance (samples).
 //! There is one proposal at a time, and its effect is read from the state before the next one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::entry_age::EntryAges;
 use super::lease_deadlines::{LeaseDeadlines, SharedLeaseDeadlines};
@@ -276,6 +277,14 @@ impl GroupMaintenance {
         let floor = floor.filter(|floor| *floor > self.history_trimmed)?;
         self.history_trimmed = floor;
         Some(floor)
+    }
+
+    /// Returns for each time in milliseconds the newest index up to which all entries are that old.
+    pub fn older_than(&self, times_ms: &BTreeSet<u64>, now: Moment) -> BTreeMap<u64, u64> {
+        let older = |ms: &u64| {
+            Some((*ms, self.entry_ages.last_index_older_than(now, Duration::from_millis(*ms))?))
+        };
+        times_ms.iter().map_while(older).collect()
     }
 
     /// Returns how many leases this node maintains for the group.

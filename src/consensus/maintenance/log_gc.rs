@@ -1,17 +1,15 @@
 //! Garbage collection of the log: writes checkpoints, so that the log can be purged.
 //!
-//! The live log of all groups together may grow up to a budget. Beyond it, the group with the most
-//! live log is checkpointed, and the entries that the durable checkpoint covers are purged except
-//! for a few. A budget for the node, not for the group, keeps the log small whether few or many
-//! groups write. The statistics of the state are published at the same rate. The state also
-//! requests a checkpoint when the changes since the last one are large compared with it. Each
-//! change of the catalog is checkpointed at once, so that a node knows its peers as soon as it
-//! starts.
+//! The live log of all groups together may grow up to a budget, or up to a few budgets while it is
+//! smaller than the rows. Beyond that, the group with the most live log is purged: a budget for the node,
+//! not for the group, keeps the log small whether few or many groups write. The entries that stay for late
+//! followers are limited in bytes. Each change of the catalog is checkpointed at once, so that a node knows
+//! its peers as soon as it starts. The statistics of the state are published at the same rate.
 //!
-//! The log may exceed the budget, up to a few times, while it is smaller than new checkpoints would
-//! be. A checkpoint copies all rows and the history of its group, however little log it replaces:
-//! with a short log, checkpoints would cost more than the writes themselves. That does not apply
-//! while the memtables are filling, since only a checkpoint empties them at low cost.
+//! The state writes incremental checkpoints itself, so a purge seldom needs one, and takes only the oldest
+//! part of a group's log: segments then become free one by one. A whole checkpoint copies all rows and the
+//! history of its group, however little log it replaces. So while checkpoints are whole, the budget grows
+//! with the rows. A node with few writes purges a log that is larger than its rows, and frees the space.
 //!
 //! A slow follower delays the purge of its leader's log, because a checkpoint costs more than the
 //! entries that the follower lacks. It may do so until the log exceeds several budgets; then it
@@ -28,38 +26,94 @@ use std::sync::Arc;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::limits::{
-    CHECKPOINT_WAIT_MAX, HELD_LOG_BUDGETS, HELD_LOG_BUDGETS_MAX, LOG_BUDGETS_MAX, PURGE_WAIT_MAX,
-    UPKEEP_TICK,
+    CHECKPOINT_WAIT_MAX, HELD_LOG_BUDGETS, HELD_LOG_BUDGETS_MAX, LOG_BUDGETS_MAX, LOG_KEPT_PART,
+    LOG_PURGED_PART, LOG_QUIET_AFTER, LOG_QUIET_BYTES, PURGE_WAIT_MAX, UPKEEP_TICK,
+    WHOLE_LOG_BUDGETS_MAX,
 };
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use tetrarch_model::GroupId;
+use tetrarch_runtime::Moment;
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_storage::{State, StorageError};
 
 /// Keeps the log within its budget, for ever. `budget` is in bytes of live log.
 pub async fn run(groups: Arc<Groups>, budget: u64) {
     let mut tick = tokio::time::interval(UPKEEP_TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut epoch = None;
+    let mut writes = Writes { since: groups.env().clock.now(), bytes: 0, live: 0, is_quiet: false };
     loop {
         tick.tick().await;
-        let now = groups.catalog().borrow().as_ref().map(|catalog| catalog.epoch);
-        if now != epoch && checkpoint(&groups, GroupId::SYSTEM, budget).await {
+        let (state, catalog) = (groups.state(), groups.catalog().borrow().clone());
+        let is_finalized = catalog.as_ref().is_some_and(|catalog| catalog.allows_commands_2());
+        let budget = present_budget(state, budget);
+        let now = catalog.map(|catalog| catalog.epoch);
+        if now != epoch && checkpoint_and_purge(&groups, GroupId::SYSTEM, budget).await {
             epoch = now;
         }
-        for id in groups.state().checkpoints_due() {
-            checkpoint(&groups, GroupId(id), budget).await;
+        // The stored catalog is what keeps release 0.2.0 from this directory.
+        if is_finalized && epoch == now {
+            state.allow_increments();
+        }
+        for id in state.checkpoints_due() {
+            checkpoint_and_purge(&groups, GroupId(id), budget).await;
         }
         if planted_bug_needs_checkpoints() {
             for group in groups.all() {
-                checkpoint(&groups, group.id(), budget).await;
+                checkpoint_and_purge(&groups, group.id(), budget).await;
             }
         }
-        reduce_log(&groups, budget).await;
+        let has_purged = reduce_log(&groups, budget).await;
+        let live = groups.log().stats().live_bytes.values().sum();
+        if writes.record(groups.env().clock.now(), live, has_purged) {
+            purge_quiet_log(&groups, budget).await;
+        }
+        groups.log().set_shrinking(writes.is_quiet);
+        if state.compact().is_err() {
+            // The state has stopped the node.
+            return;
+        }
         // Reading the statistics of the state publishes them.
-        groups.state().stats();
+        state.stats();
     }
+}
+
+/// Tells from the growth of the log whether the node has few writes.
+#[derive(Debug)]
+struct Writes {
+    /// The beginning of the present period, and the bytes that were appended in it.
+    since: Moment,
+    bytes: u64,
+    live: u64,
+    /// Whether the last period has ended with few bytes.
+    is_quiet: bool,
+}
+
+impl Writes {
+    /// Records the size of the live log; returns whether a quiet period has ended just now.
+    fn record(&mut self, now: Moment, live: u64, has_purged: bool) -> bool {
+        self.bytes += live.saturating_sub(std::mem::replace(&mut self.live, live));
+        let is_busy = has_purged || self.bytes > LOG_QUIET_BYTES;
+        if !is_busy && now.since(self.since) < LOG_QUIET_AFTER {
+            return false;
+        }
+        (self.since, self.bytes, self.is_quiet) = (now, 0, !is_busy);
+        self.is_quiet
+    }
+}
+
+/// Returns the budget for the present rows. While checkpoints are whole, the log may grow to half of
+/// their size, unless the disk is short.
+fn present_budget(state: &State, budget: u64) -> u64 {
+    if state.has_increments() {
+        return budget;
+    }
+    let bytes = state.next_checkpoint_bytes();
+    let wanted =
+        (bytes / 2 / LOG_BUDGETS_MAX).clamp(budget, budget.saturating_mul(WHOLE_LOG_BUDGETS_MAX));
+    if wanted > budget && state.free_bytes() / 2 < bytes { budget } else { wanted }
 }
 
 /// Returns the size from which on the log is reduced, if new checkpoints would have this size.
@@ -72,27 +126,58 @@ fn planted_bug_needs_checkpoints() -> bool {
     planted::active(Bug::SnapshotMissesLast)
         || planted::active(Bug::OnceNotInSnapshots)
         || planted::active(Bug::RemovedRowReappears)
+        || planted::active(Bug::IncrementLosesDeletions)
 }
 
-/// Reduces the node's live log below its budget, as far as one round over the groups can.
-async fn reduce_log(groups: &Groups, budget: u64) {
-    let (mut visited, mut cut) = (BTreeSet::new(), Vec::new());
-    while let Some(id) =
-        excess(groups, budget).and_then(|log| largest_group(groups, &log, &visited))
-    {
-        visited.insert(id);
-        checkpoint(groups, id, budget).await;
-        cut.push(id);
-    }
-    // Such a log has few and large entries: keeping the usual number of them for slow followers
-    // would keep most of its bytes.
-    let few = groups.timing().keep_entries / 16;
-    for id in cut {
-        let Some(log) = excess(groups, budget) else { return };
-        if log.contains_key(&id.0) {
-            purge(groups, id, few, budget).await;
+/// Reduces the node's live log below its budget, as far as the groups allow; returns whether it has purged.
+async fn reduce_log(groups: &Groups, budget: u64) -> bool {
+    let (mut visited, mut has_purged) = (BTreeSet::new(), false);
+    // Writes may be as fast as the purges, and the caller has other work.
+    for _ in 0..LOG_PURGED_PART * groups.all().len() as u64 {
+        let Some((id, bytes)) =
+            excess(groups, budget).and_then(|log| largest_group(groups, &log, &visited))
+        else {
+            break;
+        };
+        let is_partial = groups.state().has_increments() && id != GroupId::SYSTEM;
+        let first_kept =
+            is_partial.then(|| groups.log().tail_start(id.0, bytes - bytes / LOG_PURGED_PART));
+        let last = first_kept.flatten().map_or(u64::MAX, |first| first.saturating_sub(1));
+        let before = groups.log().state(id.0).first_index;
+        if checkpoint(groups, id, last).await {
+            purge(groups, id, last.min(purgeable(groups, id, budget / LOG_KEPT_PART)), budget)
+                .await;
+        }
+        let is_shorter = groups.log().state(id.0).first_index != before;
+        has_purged |= is_shorter;
+        if !is_partial || !is_shorter {
+            visited.insert(id);
         }
     }
+    has_purged
+}
+
+/// Purges nearly all of the log if it is much larger than the rows, which a late follower gets instead.
+async fn purge_quiet_log(groups: &Groups, budget: u64) {
+    let all = groups.all();
+    let rows: u64 = all.iter().map(|group| groups.state().group_bytes(group.id().0)).sum();
+    if live_bytes_by_group(groups).values().sum::<u64>() <= 2 * rows.max(LOG_QUIET_BYTES) {
+        return;
+    }
+    for id in all.iter().map(|group| group.id()) {
+        if checkpoint(groups, id, u64::MAX).await {
+            purge(groups, id, purgeable(groups, id, LOG_QUIET_BYTES), budget).await;
+        }
+    }
+}
+
+/// Returns the last entry of a group that need not stay for late followers. They get a number of entries
+/// before the checkpoint, but at most the group's share of `kept_bytes`.
+fn purgeable(groups: &Groups, id: GroupId, kept_bytes: u64) -> u64 {
+    let covered = groups.state().current_checkpoint(id.0).map_or(0, |c| c.applied().index);
+    let share = kept_bytes / groups.all().len().max(1) as u64;
+    let first_kept = groups.log().tail_start(id.0, share).unwrap_or(0);
+    covered.saturating_sub(groups.timing().keep_entries).max(first_kept.saturating_sub(1))
 }
 
 /// Returns whether slow followers may still delay the purge of this group's log: the whole log is
@@ -129,11 +214,9 @@ fn live_bytes_by_group(groups: &Groups) -> LiveLog {
 /// Returns the live log that checkpoints can reduce, if it is too large.
 fn excess(groups: &Groups, budget: u64) -> Option<LiveLog> {
     let live = live_bytes_by_group(groups);
-    let state = groups.state();
-    let checkpoint_bytes = if state.has_memory_left() { state.next_checkpoint_bytes() } else { 0 };
-    let max = log_bytes_max(budget, checkpoint_bytes);
+    let max = log_bytes_max(budget, groups.state().next_checkpoint_bytes());
     without_held(&live, max, |id| {
-        groups.group(id).is_some_and(|group| is_held(groups, &group, budget, &live))
+        groups.group(id).is_none_or(|group| is_held(groups, &group, budget, &live))
     })
 }
 
@@ -148,19 +231,49 @@ fn without_held(live: &LiveLog, max: u64, is_held: impl Fn(GroupId) -> bool) -> 
     exceeds(&log).then_some(log)
 }
 
-/// Returns the group with the most live log that was not visited yet.
-fn largest_group(groups: &Groups, log: &LiveLog, visited: &BTreeSet<GroupId>) -> Option<GroupId> {
+/// Returns the group with the most live log that was not visited yet, and its bytes.
+fn largest_group(
+    groups: &Groups,
+    log: &LiveLog,
+    visited: &BTreeSet<GroupId>,
+) -> Option<(GroupId, u64)> {
     let open = log.iter().map(|(id, bytes)| (GroupId(*id), *bytes));
     let open = open.filter(|(id, _)| groups.group(*id).is_some() && !visited.contains(id));
-    open.max_by_key(|(_, bytes)| *bytes).map(|(id, _)| id)
+    open.max_by_key(|(_, bytes)| *bytes)
 }
 
-/// Checkpoints one group and waits for it; returns whether it is done.
-async fn checkpoint(groups: &Groups, id: GroupId, budget: u64) -> bool {
+/// Checkpoints a group at its applied index, and purges its log; returns whether both are done.
+async fn checkpoint_and_purge(groups: &Groups, id: GroupId, budget: u64) -> bool {
+    checkpoint(groups, id, u64::MAX).await
+        && purge(groups, id, purgeable(groups, id, budget / LOG_KEPT_PART), budget).await
+}
+
+/// Writes a checkpoint unless the current one covers an index, and tells Raft of the current one; returns
+/// whether that is done.
+async fn checkpoint(groups: &Groups, id: GroupId, covering: u64) -> bool {
     let Some(group) = groups.group(id) else { return false };
+    let state = groups.state().clone();
+    let current = move || match state.current_checkpoint(id.0) {
+        Some(current) if current.applied().index >= covering => Ok(current.applied().index),
+        _ => state.checkpoint_if_room(id.0).map(|new| new.applied().index),
+    };
+    let applied = match groups.env().tasks.blocking(current).await {
+        Ok(applied) => applied,
+        // The log after the last checkpoint grows until it has no room either, and then refuses writes
+        // and says so.
+        Err(error @ StorageError::NoRoom { .. }) => {
+            tracing::debug!(group = %id, %error, "cannot write a checkpoint");
+            let current = groups.state().current_checkpoint(id.0);
+            let Some(current) = current.filter(|_| id != GroupId::SYSTEM) else { return false };
+            current.applied().index
+        }
+        // The group has applied nothing, or the state has stopped the node.
+        Err(_) => return false,
+    };
     let mut metrics = group.raft().data_metrics();
-    let applied = metrics.borrow_watched().last_applied.map(|log_id| log_id.index);
-    let Some(applied) = applied else { return false };
+    if metrics.borrow_watched().snapshot.map(|log_id| log_id.index) >= Some(applied) {
+        return true;
+    }
     if let Err(error) = group.raft().trigger().snapshot().await {
         tracing::error!(group = %id, %error, "the group has stopped");
         return false;
@@ -176,21 +289,15 @@ async fn checkpoint(groups: &Groups, id: GroupId, budget: u64) -> bool {
             }
         }
     };
-    match tokio::time::timeout(CHECKPOINT_WAIT_MAX, written).await {
-        Ok(true) => {}
-        Ok(false) => return false,
-        Err(_elapsed) => {
-            tracing::warn!(group = %id, "the checkpoint is not complete yet: checking again later");
-            return false;
-        }
-    }
-    purge(groups, id, groups.timing().keep_entries, budget).await
+    tokio::time::timeout(CHECKPOINT_WAIT_MAX, written).await.unwrap_or_else(|_elapsed| {
+        tracing::warn!(group = %id, "the group has not taken its checkpoint yet: checking again later");
+        false
+    })
 }
 
-/// Purges a group's log up to its checkpoint, except for the last `keep` entries, which slow
-/// followers may need; returns when the purge is durable. Followers that are further behind still
-/// delay it as long as they may, and then get a checkpoint.
-async fn purge(groups: &Groups, id: GroupId, keep: u64, budget: u64) -> bool {
+/// Purges a group's log up to an entry, or up to its checkpoint if that is older; returns when the purge is
+/// durable. Followers that are further behind delay it as long as they may, and then get a checkpoint.
+async fn purge(groups: &Groups, id: GroupId, last: u64, budget: u64) -> bool {
     let Some(group) = groups.group(id) else { return false };
     let mut metrics = group.raft().data_metrics();
     let (snapshot, purged) = {
@@ -199,7 +306,7 @@ async fn purge(groups: &Groups, id: GroupId, keep: u64, budget: u64) -> bool {
     };
     let (behind, leads) = (group.behind(), group.leader_term().is_some());
     let (wanted, pending) =
-        (snapshot.and_then(|index| index.checked_sub(keep)), behind.pending(purged));
+        (snapshot.map(|index| index.min(last)).filter(|index| *index > 0), behind.pending(purged));
     let up_to = if leads && may_wait(groups, &group, budget, &live_bytes_by_group(groups)) {
         // If the purge index advanced with each checkpoint, a follower that is always a little
         // behind would never reach it.
@@ -245,6 +352,17 @@ mod tests {
         assert_eq!(log_bytes_max(64, 100), 100);
         assert_eq!(log_bytes_max(64, u64::MAX), 64 * LOG_BUDGETS_MAX);
         assert_eq!(log_bytes_max(u64::MAX, u64::MAX), u64::MAX);
+    }
+
+    #[test]
+    fn node_is_quiet_after_a_period_with_few_writes() {
+        let at = |periods| Moment::default() + LOG_QUIET_AFTER * periods / 2;
+        let mut writes = Writes { since: at(0), bytes: 0, live: 0, is_quiet: false };
+        assert!(!writes.record(at(2), 2 * LOG_QUIET_BYTES, false));
+        assert!(!writes.record(at(3), 2 * LOG_QUIET_BYTES + 9, false));
+        assert!(writes.record(at(4), 2 * LOG_QUIET_BYTES + 99, false));
+        assert!(!writes.record(at(5), 0, false) && writes.is_quiet);
+        assert!(!writes.record(at(6), 0, true) && !writes.is_quiet);
     }
 
     #[test]

@@ -38,6 +38,7 @@ pub mod driver;
 pub mod entry_age;
 pub(crate) mod group_stats;
 pub mod group_tasks;
+mod history_retention;
 pub mod lease_deadlines;
 pub mod lease_marks;
 pub mod lease_table;

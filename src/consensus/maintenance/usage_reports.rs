@@ -4,15 +4,21 @@
 //! that has a replica here. For the other groups it asks the nodes that lead them, and only about
 //! the namespaces whose usage is requested.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::history_retention::history_bytes;
 use crate::maintenance::limits::USAGE_CALL_MAX;
 use crate::raft::codec;
 use crate::raft::groups::Groups;
 use crate::rpc_channels::NAMESPACE_USAGE;
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_peer::{Priority, Rejected};
+
+/// Bytes of history by namespace.
+pub type HistoryUsage = Vec<(NamespaceId, u64)>;
 
 /// The usage of namespaces in one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,12 +29,22 @@ pub struct GroupUsage {
     pub applied: u64,
     /// Bytes and keys of each namespace that has data in the group.
     pub namespaces: Vec<(NamespaceId, u64, u64)>,
+    /// The bytes of replaced and deleted values in the history of each namespace that has a quota. They are
+    /// sent after all reports, where release 0.2.0 ignores them.
+    #[serde(skip)]
+    pub history: HistoryUsage,
 }
 
 /// Returns the usage of the `wanted` namespaces in the replicas here; of all namespaces when
 /// `wanted` is empty.
 pub fn here(groups: &Groups, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
     let replicas = groups.all().into_iter().map(|group| group.id());
+    let catalog = groups.catalog().borrow().clone();
+    let entries = catalog.iter().flat_map(|catalog| catalog.namespaces.values());
+    let limited: BTreeSet<NamespaceId> = entries
+        .filter(|entry| entry.quota.is_some() && entry.history_ms > 0)
+        .map(|entry| entry.id)
+        .collect();
     let of = |group: GroupId| {
         // Read before the usage, which may then be newer than this index, never older.
         let applied = groups.state().applied(group.0).map_or(0, |applied| applied.index);
@@ -39,7 +55,10 @@ pub fn here(groups: &Groups, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
             .filter(|(namespace, _)| wanted.is_empty() || wanted.contains(namespace))
             .map(|(namespace, usage)| (namespace, usage.bytes, usage.keys))
             .collect();
-        GroupUsage { group, applied, namespaces }
+        let mut history =
+            if limited.is_empty() { Vec::new() } else { history_bytes(groups.state(), group) };
+        history.retain(|(namespace, _)| limited.contains(namespace));
+        GroupUsage { group, applied, namespaces, history }
     };
     replicas.filter(|group| *group != GroupId::SYSTEM).map(of).collect()
 }
@@ -49,7 +68,7 @@ pub async fn ask(groups: &Groups, node: NodeId, wanted: &[NamespaceId]) -> Optio
     let request = codec::encode(&wanted);
     let call =
         groups.transport().call(node, NAMESPACE_USAGE, Priority::Data, request, USAGE_CALL_MAX);
-    match codec::decode("usage of namespaces", &call.await.ok()?) {
+    match decode_reports(&call.await.ok()?) {
         Ok(usages) => Some(usages),
         Err(error) => {
             tracing::warn!(%node, %error, "cannot decode the usage of namespaces");
@@ -68,5 +87,40 @@ pub fn answer(groups: &Groups, body: &Bytes) -> Result<Bytes, Rejected> {
         codec::decode("usage request", body).map_err(|error| Rejected::new(error.to_string()))?;
     let mut usages = here(groups, &wanted);
     usages.retain(|f| groups.group(f.group).is_some_and(|group| group.is_leader()));
-    Ok(codec::encode(&usages))
+    Ok(encode_reports(&usages))
+}
+
+fn encode_reports(reports: &[GroupUsage]) -> Bytes {
+    let histories: Vec<&HistoryUsage> = reports.iter().map(|report| &report.history).collect();
+    codec::encode(&(reports, histories))
+}
+
+fn decode_reports(bytes: &[u8]) -> Result<Vec<GroupUsage>, codec::CodecError> {
+    let what = "usage of namespaces";
+    let Ok((reports, histories)) =
+        codec::decode::<(Vec<GroupUsage>, Vec<HistoryUsage>)>(what, bytes)
+    else {
+        return codec::decode(what, bytes);
+    };
+    Ok(reports
+        .into_iter()
+        .zip(histories)
+        .map(|(report, history)| GroupUsage { history, ..report })
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_are_read_with_and_without_histories() {
+        let namespaces = vec![(NamespaceId(2), 30, 4)];
+        let older = GroupUsage { group: GroupId(1), applied: 9, namespaces, history: Vec::new() };
+        let newer = vec![GroupUsage { history: vec![(NamespaceId(2), 70)], ..older.clone() }];
+        let older = vec![older];
+        assert_eq!(decode_reports(&encode_reports(&newer)).unwrap(), newer);
+        assert_eq!(decode_reports(&codec::encode(&older)).unwrap(), older);
+        assert_eq!(codec::decode::<Vec<GroupUsage>>("", &encode_reports(&newer)).unwrap(), older);
+    }
 }

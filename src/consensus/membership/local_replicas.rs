@@ -22,6 +22,7 @@ use crate::limits::{CATALOG_PROPOSE_MAX, HOSTING_REST, HOSTING_TICK};
 use crate::raft::check_quorum::has_lost_quorum;
 use crate::raft::group::Group;
 use crate::raft::groups::{Groups, OpenError};
+use crate::raft::rebuild;
 use tetrarch_model::{self as model, Command, GroupId, NodeId};
 use tetrarch_placement::{Catalog, GroupEntry};
 use tetrarch_runtime::causes;
@@ -109,6 +110,10 @@ async fn reconcile(
             }
             continue;
         }
+        if rebuild::is_needed(groups, *id) && rebuild::is_possible(catalog, *id, node) {
+            is_settled = false;
+            continue;
+        }
         let group = groups.open(*id).await?;
         is_settled &= groups.update_counts(&group);
         if !is_system && owned.contains(id) {
@@ -158,7 +163,7 @@ fn has_stored_data(groups: &Groups, id: GroupId) -> bool {
     log.last_index.is_some()
         || log.purged.is_some()
         || log.committed.is_some()
-        || groups.state().applied(id.0).is_some()
+        || groups.state().has_data(id.0)
 }
 
 async fn discard(groups: &Groups, id: GroupId) {

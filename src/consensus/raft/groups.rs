@@ -104,7 +104,7 @@ pub struct Groups {
     config: GroupsConfig,
     timing: RwLock<(RaftTiming, Arc<openraft::Config>)>,
     open: RwLock<BTreeMap<GroupId, Arc<Group>>>,
-    opening: tokio::sync::Mutex<()>,
+    pub(super) opening: tokio::sync::Mutex<()>,
     leases: RwLock<BTreeMap<GroupId, Arc<LeaseTable>>>,
     /// Created with the first group.
     leadership_checker: OnceLock<Arc<LeadershipChecker>>,
@@ -117,7 +117,7 @@ pub struct Groups {
     /// The newest epoch to which the replicas here correspond.
     reconciled_epoch: AtomicU64,
     placement_view: PlacementView,
-    pace: CopyPace,
+    pub(super) pace: CopyPace,
     started: Moment,
 }
 
@@ -296,15 +296,20 @@ impl Groups {
     }
 
     /// Makes a checkpoint of rows that are ahead of the log, as releases up to 0.1.0 left them when the
-    /// log failed. openraft purges such a log, and the working index would hold the only copy.
+    /// log failed. Such a log is then purged, and the working index would hold the only copy.
     async fn keep_unlogged_rows(&self, id: GroupId) -> Result<(), io::Error> {
         let state = self.config.state.clone();
+        if super::rebuild::is_needed(self, id) {
+            return Err(io::Error::other(
+                "its checkpoint is damaged or missing, and no other node can supply one: see `tetrarch recover`",
+            ));
+        }
         let applied = state.applied(id.0).map(|applied| applied.index);
         let durable = state.current_checkpoint(id.0).map(|checkpoint| checkpoint.applied().index);
         if applied > self.last_index(id) && applied > durable {
             self.config.env.tasks.blocking(move || state.checkpoint(id.0)).await?;
         }
-        Ok(())
+        super::rebuild::align_log(self, id).await
     }
 
     /// Stops a group and deletes its replica's state and log here; the replica's vote stays in the

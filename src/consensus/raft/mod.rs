@@ -15,6 +15,7 @@ pub mod log_store;
 pub mod network;
 pub mod offline;
 pub mod proposal_queue;
+pub mod rebuild;
 mod request_counters;
 pub mod state_machine;
 pub mod status;

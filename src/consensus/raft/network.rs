@@ -292,6 +292,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             answer = sent => answer,
         };
+        if let Err(error) = &answer {
+            verify_if_refused(&snapshot.snapshot, &self.factory.tasks, error.to_string()).await;
+        }
         let answer =
             answer.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
         self.progress.record_checkpoint();
@@ -308,9 +311,24 @@ impl RaftNetworkV2<TypeConfig> for Network {
     }
 }
 
+/// Checks a checkpoint that its receiver has called corrupt, and stops the node if it is. Every further
+/// transfer would fail too; the next start mends the damage.
+pub(super) async fn verify_if_refused(checkpoint: &Checkpoint, tasks: &Tasks, refusal: String) {
+    if !refusal.contains("corrupt at offset") {
+        return;
+    }
+    let checkpoint = checkpoint.clone();
+    if let Err(error) = tasks.blocking(move || checkpoint.verify(&|| false)).await {
+        tasks.fail(tetrarch_runtime::causes(&error));
+    }
+}
+
 /// Returns the bytes of a checkpoint, read outside the async threads, with one chunk in memory at a
 /// time.
-fn chunks(checkpoint: &Checkpoint, tasks: &Tasks) -> BoxStream<'static, io::Result<Bytes>> {
+pub(super) fn chunks(
+    checkpoint: &Checkpoint,
+    tasks: &Tasks,
+) -> BoxStream<'static, io::Result<Bytes>> {
     let tasks = tasks.clone();
     let checkpoint = checkpoint.clone();
     stream::unfold(None, move |reader| {

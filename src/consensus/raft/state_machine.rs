@@ -341,6 +341,12 @@ fn decode_applied_state(bytes: &[u8]) -> Result<AppliedState, io::Error> {
     codec::decode("applied log id", bytes).map_err(invalid)
 }
 
+/// Returns the id of the last entry that a group has applied.
+pub(super) fn applied_log_id(state: &State, group: GroupId) -> Result<Option<LogId>, io::Error> {
+    let Some(applied) = state.applied(group.0) else { return Ok(None) };
+    Ok(decode_applied_state(&applied.metadata)?.log_id)
+}
+
 fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
@@ -429,7 +435,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Writes a checkpoint while the group runs.
+/// Gives Raft the current checkpoint of a group; `maintenance::log_gc` and the state decide when to write one.
 #[derive(Debug)]
 pub struct CheckpointBuilder {
     group: GroupId,
@@ -443,7 +449,9 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let (state, group) = (self.state.clone(), self.group);
-        let checkpoint = self.tasks.blocking(move || state.checkpoint(group.0)).await?;
-        snapshot_of(checkpoint)
+        snapshot_of(match state.current_checkpoint(group.0) {
+            Some(current) => current,
+            None => self.tasks.blocking(move || state.checkpoint(group.0)).await?,
+        })
     }
 }

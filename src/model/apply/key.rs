@@ -287,6 +287,9 @@ fn check_quota(
     let used = batch.usage(space.id)?.bytes;
     let after = used.saturating_sub(old).saturating_add(new);
     Ok(match space.quota {
+        limit if !batch.takes_values => {
+            Err(WriteRejection::Quota { used, limit: limit.unwrap_or(0) })
+        }
         Some(limit) if new > old && after > limit => Err(WriteRejection::Quota { used, limit }),
         _ => Ok(()),
     })

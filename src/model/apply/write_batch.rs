@@ -37,6 +37,8 @@ pub(super) struct EntryWriteBatch<'a> {
     floor: u64,
     /// Wall clock of the node that accepted the request.
     pub(super) at_ms: u64,
+    /// Whether keys may get values; if not, they can only be deleted.
+    pub(super) takes_values: bool,
     /// The budget for the entry's patches. Undone changes are not refunded, since they took their
     /// time.
     pub(super) patching: Budget,
@@ -98,6 +100,7 @@ impl<'a> EntryWriteBatch<'a> {
             index,
             number: index,
             floor: 0,
+            takes_values: true,
             at_ms,
             patching: Budget::default(),
             changes: Changes::default(),

@@ -77,6 +77,13 @@ pub(crate) fn prepare<'a>(
 ) -> Result<Replay<'a>, StorageError> {
     let mut doubts = Doubts { lost: lost.to_vec(), ..Doubts::default() };
     narrow(group, &mut doubts)?;
+    // The keys that are left in a lost range are those that other files of the checkpoint prove.
+    for range in ranges::within(&doubts.lost, &of_kind(DATA)) {
+        group.for_each(&range, &mut |key, _row| {
+            doubts.set(Bytes::copy_from_slice(&key), Certainty::Known);
+            Ok(())
+        })?;
+    }
     for entry in context.catalog.into_iter().flat_map(Catalog::entries) {
         let (from, to) = keys::namespace_rows(DATA, entry.id);
         if doubts.touches(&(from..to)) || !doubts.is_known(&keys::usage_key(entry.id)) {

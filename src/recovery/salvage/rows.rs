@@ -12,7 +12,7 @@ use tetrarch_storage::{State, StorageError};
 const PORTION_ROWS: usize = 256;
 
 /// Takes a row key and its row.
-pub(super) type OnRow<'a> = dyn FnMut(Bytes, Bytes) -> Result<(), StorageError> + 'a;
+pub(crate) type OnRow<'a> = dyn FnMut(Bytes, Bytes) -> Result<(), StorageError> + 'a;
 
 /// The rows of a group.
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +44,7 @@ impl GroupRows<'_> {
     }
 
     /// Passes the rows of a range to `f`, which may change rows.
-    pub(super) fn for_each(self, range: &KeyRange, f: &mut OnRow<'_>) -> Result<(), StorageError> {
+    pub(crate) fn for_each(self, range: &KeyRange, f: &mut OnRow<'_>) -> Result<(), StorageError> {
         let mut from = range.start.clone();
         loop {
             let (start, end) = (Bound::Included(&from[..]), Bound::Excluded(&range.end[..]));

@@ -136,8 +136,12 @@ impl Coordinator {
             idempotency_key.check()?;
         }
         let floor = routes.catalog.floors.get(&scope).map_or(0, |floor| floor.number);
+        let is_history_full = self.usage.full_with_history(scope).is_some();
         // Such a write is shorter in version 1, and means the same.
-        let is_plain = idempotency_key.is_none() && floor == 0 && matches!(action, Action::Key(..));
+        let is_plain = idempotency_key.is_none()
+            && floor == 0
+            && !is_history_full
+            && matches!(action, Action::Key(..));
         let request = Request {
             epoch: routes.catalog.epoch,
             at_ms: self.env.clock.wall_ms(),
@@ -157,6 +161,7 @@ impl Coordinator {
             known_index: group.map_or(0, |(group, _)| self.known_index(group)),
             quoted_key: idempotency_key.and_then(|key| key.quoted.clone()),
             floor,
+            is_history_full,
         });
         let request = GroupRequest::Propose(command.encode());
         Ok(RoutedRequest { target, request, repeatable: idempotency_key.is_some(), earlier: None })

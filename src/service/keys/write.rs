@@ -169,7 +169,10 @@ impl Coordinator {
         };
         let Some(limit) = entry.quota else { return error };
         let used = self.usage.of(entry.id).map_or(*used, |(all, _keys)| all.max(*used));
-        let kind = ErrorKind::Quota { name: name.clone(), used, limit };
+        let kind = match self.usage.full_with_history(entry.id) {
+            Some(used) => ErrorKind::QuotaWithHistory { name: name.clone(), used, limit },
+            None => ErrorKind::Quota { name: name.clone(), used, limit },
+        };
         ServiceError { kind, ..error }
     }
 }

@@ -294,7 +294,7 @@ impl UsageSource for OneKeyInEachGroup {
         let data = catalog.groups.keys().filter(|group| **group != GroupId::SYSTEM);
         let report = |group: &GroupId| {
             let namespaces = namespaces.clone();
-            GroupUsage { group: *group, applied: 1, namespaces }
+            GroupUsage { group: *group, applied: 1, namespaces, history: Vec::new() }
         };
         data.map(report).collect()
     }

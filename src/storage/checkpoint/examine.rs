@@ -4,16 +4,32 @@
 
 use std::path::{Path, PathBuf};
 
-use super::store::{ROOT, directory, group_of, parse_name};
+use super::directory::{DROPPED, ROOT, directory, group_of, list, parse_name};
+use super::manifest::{MANIFEST, Manifest};
 use super::{Table, reader};
 use crate::{Disk, GroupId, StorageError};
+
+/// What a file is to its group's checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileKind {
+    /// A whole checkpoint.
+    Whole,
+    /// The manifest of an incremental one.
+    Manifest,
+    /// Its base, or an increment.
+    Rows,
+    /// One of its history files.
+    History,
+}
 
 /// A checkpoint file, and what is wrong with it.
 #[derive(Debug)]
 pub struct ExaminedCheckpoint {
     /// The group in the name of its directory.
     pub group: GroupId,
-    /// The applied index in its name.
+    /// What it is.
+    pub kind: FileKind,
+    /// The applied index in its name or its manifest; 0 for a damaged manifest.
     pub index: u64,
     /// Its path, relative to the data directory.
     pub path: PathBuf,
@@ -23,28 +39,55 @@ pub struct ExaminedCheckpoint {
     pub damage: Option<StorageError>,
 }
 
-/// Examines all checkpoints of a data directory, the newest one of each group first.
+/// Examines all checkpoints of a data directory, for each group the newest one or the manifest first.
 ///
 /// # Errors
 ///
 /// When a directory cannot be listed.
 pub fn examine(disk: &dyn Disk) -> Result<Vec<ExaminedCheckpoint>, StorageError> {
-    let list = |dir: &Path| {
-        disk.list(dir).map_err(|error| StorageError::io("list checkpoints in", dir, error))
-    };
     let mut examined = Vec::new();
-    for group in list(Path::new(ROOT))?.iter().filter_map(|name| group_of(name)) {
+    for group in list(disk, Path::new(ROOT))?.iter().filter_map(|name| group_of(name)) {
         let dir = directory(group);
-        let mut files: Vec<_> =
-            list(&dir)?.into_iter().filter_map(|name| Some((parse_name(&name)?, name))).collect();
-        files.sort();
-        for ((index, _copy), name) in files.into_iter().rev() {
+        let names = list(disk, &dir)?;
+        let file = |kind, index, name: &Path| {
             let path = dir.join(name);
             let (bytes, damage) = match check(disk, &path, (group, index)) {
                 Ok(bytes) => (bytes, None),
                 Err(error) => (0, Some(error)),
             };
-            examined.push(ExaminedCheckpoint { group, index, path, bytes, damage });
+            ExaminedCheckpoint { group, kind, index, path, bytes, damage }
+        };
+        if names.contains(&MANIFEST.into()) {
+            let (kind, path) = (FileKind::Manifest, dir.join(MANIFEST));
+            let (manifest, damage) = match Manifest::read(disk, &path, group) {
+                Ok(manifest) => (manifest, None),
+                Err(error) => (Manifest::default(), Some(error)),
+            };
+            examined.push(ExaminedCheckpoint {
+                group,
+                kind,
+                index: manifest.index,
+                path,
+                bytes: 0,
+                damage,
+            });
+            for (kind, entries) in
+                [(FileKind::Rows, manifest.rows), (FileKind::History, manifest.history)]
+            {
+                examined.extend(
+                    entries.iter().map(|entry| file(kind, entry.index, entry.name.as_ref())),
+                );
+            }
+        } else if !names.contains(&DROPPED.into()) {
+            let mut whole: Vec<_> =
+                names.iter().filter_map(|name| Some((parse_name(name)?, name))).collect();
+            whole.sort();
+            examined.extend(
+                whole
+                    .into_iter()
+                    .rev()
+                    .map(|((index, _copy), name)| file(FileKind::Whole, index, name)),
+            );
         }
     }
     Ok(examined)

@@ -1,46 +1,62 @@
-//! Checkpoints: one sorted file with checksums per group and applied index.
+//! Checkpoints: the rows and the history of a group at an applied index, in sorted files with checksums.
 //!
 //! Why it exists: checkpoints and the log are the only durable copy of a node's data. The log is
-//! purged only up to a durable checkpoint. The same file is the snapshot that is sent to a
-//! follower.
+//! purged only up to a durable checkpoint, which is also the snapshot that is sent to a follower.
 //!
-//! Promises: a file under its final name is complete and durable. A [`Checkpoint`] handle keeps its
-//! file in place. An older file is removed once a newer durable one exists and no handle is left.
+//! A *whole* checkpoint is one file, which releases 0.1.0 and 0.2.0 read too. An *incremental* one is a
+//! manifest that names a base, increments with newer changes, and history files. It shares most of them
+//! with the checkpoint before it.
+//!
+//! Promises: a current checkpoint is complete and durable. A [`Checkpoint`] handle keeps its files in
+//! place. A file is removed once a durable checkpoint does without it and no handle is left.
 //! Relies on: `Disk`, whose rename is atomic.
 
+mod bundle;
 mod change_page;
+mod cursor;
+mod directory;
 mod examine;
+mod filter;
 mod format;
+mod history_file;
+mod manifest;
 mod open_files;
 mod patched_file;
 mod reader;
 mod receive;
 mod row_stream;
+mod rows_file;
 mod salvage;
 mod store;
+mod stored_file;
 mod table;
 mod writer;
 
 #[cfg(test)]
 mod tests;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
-use super::{Disk, GroupId, StorageError};
+use self::filter::KeyHash;
+use self::manifest::{FileEntry, Manifest};
+use self::stored_file::StoredFile;
+use super::{GroupId, StorageError};
 
+pub use bundle::CheckpointReader;
 pub use change_page::{ChangePage, KeyChange, decode_changes, encode_change};
-pub use examine::{ExaminedCheckpoint, examine};
+pub(crate) use cursor::{Cursor, TableCursor};
+pub use examine::{ExaminedCheckpoint, FileKind, examine};
 pub(crate) use format::HISTORY;
 pub use format::RowTotals;
-pub use reader::CheckpointReader;
+pub(crate) use history_file::{HistoryFile, PartitionSummary, Summary};
+pub(crate) use manifest::HistoryFloors;
 pub use receive::CheckpointReceiver;
 pub use row_stream::{RowPart, RowReader, RowStream, RowStreamError, decode_rows, encode_row};
-pub use salvage::{SalvagedCheckpoint, salvage};
+pub(crate) use rows_file::{RowsFile, write_base};
+pub use salvage::{SalvagedCheckpoint, manifest_of, salvage};
 pub(crate) use store::CheckpointStore;
 pub(crate) use table::Table;
 pub(crate) use writer::Writer;
@@ -61,110 +77,160 @@ pub(crate) struct CheckpointFile {
     pub(crate) group: GroupId,
     pub(crate) applied: Applied,
     pub(crate) bytes: u64,
-    pub(crate) totals: RowTotals,
 }
 
-/// A handle to a durable checkpoint; cheap to clone. The file is kept as long as a handle exists.
+/// A handle to a checkpoint; cheap to clone. Its files are kept as long as a handle exists.
 #[derive(Clone, Debug)]
-pub struct Checkpoint(Arc<CheckpointInner>);
+pub struct Checkpoint(Arc<Parts>);
 
-#[derive(Debug)]
-struct CheckpointInner {
-    disk: Arc<dyn Disk>,
-    file: CheckpointFile,
-    // Changes once: from the temporary to the final path, when a received file is installed.
-    path: Mutex<PathBuf>,
-    // Whether to remove the file with the last handle: set when a newer checkpoint is durable, and
-    // for a received file until it is installed.
-    deletes_on_drop: AtomicBool,
+/// What a checkpoint consists of.
+#[derive(Clone, Debug)]
+pub(crate) struct Parts {
+    pub(crate) group: GroupId,
+    pub(crate) applied: Applied,
+    /// The base, and then the increments from the oldest on.
+    pub(crate) rows: Vec<RowsFile>,
+    /// The history files, from the oldest on.
+    pub(crate) history: Vec<Arc<HistoryFile>>,
+    pub(crate) floors: HistoryFloors,
+    /// Whether it is one file without a manifest.
+    pub(crate) is_whole: bool,
 }
 
-impl Checkpoint {
-    fn at_path(disk: Arc<dyn Disk>, file: CheckpointFile) -> Self {
-        Self::new(disk, file, false)
+impl Parts {
+    /// Returns the parts of a checkpoint that is one file.
+    fn whole(file: RowsFile) -> Self {
+        let (group, applied) = (file.table.group(), file.table.applied().clone());
+        let floors = HistoryFloors { is_in_base: true, ..HistoryFloors::default() };
+        Self { group, applied, rows: vec![file], history: Vec::new(), floors, is_whole: true }
     }
 
-    fn received(disk: Arc<dyn Disk>, file: CheckpointFile) -> Self {
-        Self::new(disk, file, true)
+    fn files(&self) -> impl Iterator<Item = &StoredFile> {
+        let rows = self.rows.iter().map(|file| &file.stored);
+        rows.chain(self.history.iter().map(|file| &file.stored))
     }
 
-    fn new(disk: Arc<dyn Disk>, file: CheckpointFile, deletes_on_drop: bool) -> Self {
-        let path = Mutex::new(file.path.clone());
-        Self(Arc::new(CheckpointInner {
-            disk,
-            file,
-            path,
-            deletes_on_drop: AtomicBool::new(deletes_on_drop),
-        }))
-    }
-
-    /// Returns the group of the rows.
-    pub fn group(&self) -> GroupId {
-        self.0.file.group
-    }
-
-    /// Returns the index up to which the rows reflect the log, with its `mark`.
-    pub fn applied(&self) -> &Applied {
-        &self.0.file.applied
-    }
-
-    /// Returns the length of the file.
-    pub fn bytes(&self) -> u64 {
-        self.0.file.bytes
-    }
-
-    /// Returns the number of rows.
-    pub fn rows(&self) -> u64 {
-        self.0.file.totals.rows
-    }
-
-    /// Returns the sum of the rows' hashes, which does not depend on their order. It is equal on
-    /// replicas with equal rows.
-    pub fn digest(&self) -> u64 {
-        self.0.file.totals.digest
-    }
-
-    /// Returns number, digest and bytes of the rows.
-    pub fn totals(&self) -> RowTotals {
-        self.0.file.totals
-    }
-
-    /// Returns the path of the file, relative to the data directory.
-    pub fn path(&self) -> PathBuf {
-        self.0.path.lock().clone()
-    }
-
-    /// Opens the file to read its bytes from the start.
-    pub fn open(&self) -> Result<CheckpointReader, StorageError> {
-        let file = reader::open(&*self.0.disk, &self.path())?;
-        Ok(CheckpointReader::new(self.clone(), file))
-    }
-
-    fn table(&self) -> Result<Table, StorageError> {
-        Table::open(&*self.0.disk, &self.path())
-    }
-
-    fn delete_on_drop(&self) {
-        self.0.deletes_on_drop.store(true, Ordering::Release);
-    }
-
-    fn set_path(&self, path: PathBuf) {
-        *self.0.path.lock() = path;
-        self.0.deletes_on_drop.store(false, Ordering::Release);
-    }
-}
-
-impl Drop for CheckpointInner {
-    fn drop(&mut self) {
-        if self.deletes_on_drop.load(Ordering::Acquire) {
-            remove_quietly(&*self.disk, &self.path.lock());
+    fn manifest(&self) -> Manifest {
+        let entry = |file: &StoredFile, index, bytes| {
+            let name = file.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
+            FileEntry { name, index, bytes }
+        };
+        let of_rows =
+            |file: &RowsFile| entry(&file.stored, file.table.applied().index, file.table.bytes());
+        Manifest {
+            group: self.group,
+            index: self.applied.index,
+            metadata: self.applied.metadata.clone(),
+            rows: self.rows.iter().map(of_rows).collect(),
+            history: self
+                .history
+                .iter()
+                .map(|file| entry(&file.stored, file.index, file.bytes))
+                .collect(),
+            floors: self.floors.clone(),
         }
     }
 }
 
-/// Removes a file that is no longer needed; if that fails, the next open removes it.
-fn remove_quietly(disk: &dyn Disk, path: &Path) {
-    if let Err(error) = disk.remove(path) {
-        tracing::warn!(path = %path.display(), %error, "cannot remove an unused checkpoint file; the next start removes it");
+impl Checkpoint {
+    fn new(parts: Parts) -> Self {
+        assert!(!parts.rows.is_empty(), "a checkpoint has a base");
+        Self(Arc::new(parts))
+    }
+
+    pub(crate) fn parts(&self) -> &Parts {
+        &self.0
+    }
+
+    pub(crate) fn base(&self) -> &RowsFile {
+        self.0.rows.first().expect("a checkpoint has a base")
+    }
+
+    /// Returns the group of the rows.
+    pub fn group(&self) -> GroupId {
+        self.0.group
+    }
+
+    /// Returns the index up to which the rows reflect the log, with its `mark`.
+    pub fn applied(&self) -> &Applied {
+        &self.0.applied
+    }
+
+    /// Returns the length of all files.
+    pub fn bytes(&self) -> u64 {
+        self.rows_files_bytes() + self.history_files_bytes()
+    }
+
+    /// Returns the length of the base and the increments.
+    pub(crate) fn rows_files_bytes(&self) -> u64 {
+        self.0.rows.iter().map(|file| file.table.bytes()).sum()
+    }
+
+    pub(crate) fn history_files_bytes(&self) -> u64 {
+        self.0.history.iter().map(|file| file.bytes).sum()
+    }
+
+    /// Returns the number of rows. A row that is in several files counts for each.
+    pub fn rows(&self) -> u64 {
+        self.0.rows.iter().map(|file| file.table.totals().rows).sum()
+    }
+
+    /// Returns the bytes of keys and values, counted like [`Checkpoint::rows`].
+    pub(crate) fn row_bytes(&self) -> u64 {
+        self.0.rows.iter().map(|file| file.table.totals().bytes).sum()
+    }
+
+    /// Returns the path of the base, relative to the data directory.
+    pub fn path(&self) -> PathBuf {
+        self.base().path().to_owned()
+    }
+
+    /// Returns the index up to which the history is in history files; 0 if it is in the base.
+    pub(crate) fn history_stored_up_to(&self) -> u64 {
+        if self.0.floors.is_in_base { 0 } else { self.0.applied.index }
+    }
+
+    /// Returns the value of a key.
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        let Some((base, increments)) = self.0.rows.split_first() else { return Ok(None) };
+        if !increments.is_empty() {
+            let hash = KeyHash::of(key);
+            for file in increments.iter().rev().filter(|file| file.may_have(hash)) {
+                if let Some(found) = file.get(key)? {
+                    return Ok(found);
+                }
+            }
+        }
+        base.table.get(key)
+    }
+
+    /// Returns whether a file after the one with this number has a change of a key.
+    pub fn is_changed_after(&self, number: usize, key: &[u8]) -> Result<bool, StorageError> {
+        let hash = KeyHash::of(key);
+        for file in self.0.rows.iter().skip(number + 1).filter(|file| file.may_have(hash)) {
+            if file.table.value_bytes(key)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Checks every checksum of all files, unless `is_cancelled` ends that. Blocks.
+    pub fn verify(&self, is_cancelled: &dyn Fn() -> bool) -> Result<(), StorageError> {
+        self.0.rows.iter().try_for_each(|file| file.table.verify_until(is_cancelled))?;
+        let mut history = self.0.history.iter().take_while(|_| !is_cancelled());
+        history.try_for_each(|file| file.read_table()?.verify_until(is_cancelled))
+    }
+
+    /// Returns the names of its files.
+    #[cfg(test)]
+    pub(crate) fn file_names(&self) -> Vec<PathBuf> {
+        let manifest = (!self.0.is_whole).then(|| manifest::MANIFEST.into());
+        self.0.manifest().files().map(|file| file.name.as_str().into()).chain(manifest).collect()
+    }
+
+    /// Starts to read the bytes that are sent to another node.
+    pub fn open(&self) -> Result<CheckpointReader, StorageError> {
+        Ok(CheckpointReader::new(self))
     }
 }

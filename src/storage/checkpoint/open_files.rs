@@ -5,7 +5,7 @@
 //! is closed. It is opened again at its next read.
 //!
 //! Promises: at most `max` files stay open, beside those that are being opened. A file returns the
-//! same bytes after it was closed and opened again, because its [`Checkpoint`] keeps it in place.
+//! same bytes after it was closed and opened again, because its [`StoredFile`] keeps it in place.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,8 +14,8 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
 
-use super::Checkpoint;
-use crate::{Disk, DiskFile, OpenMode};
+use super::stored_file::StoredFile;
+use crate::{DiskFile, OpenMode};
 
 /// The open files, in the order in which they were opened or last skipped.
 #[derive(Debug)]
@@ -38,12 +38,8 @@ impl OpenFiles {
     }
 
     /// Returns a checkpoint's file, which is opened at its first read.
-    pub(super) fn file(
-        self: &Arc<Self>,
-        disk: Arc<dyn Disk>,
-        checkpoint: Checkpoint,
-    ) -> Arc<dyn DiskFile> {
-        Arc::new(Reopened { disk, checkpoint, files: Arc::clone(self), slot: Arc::default() })
+    pub(super) fn file(self: &Arc<Self>, stored: StoredFile) -> Arc<dyn DiskFile> {
+        Arc::new(Reopened { stored, files: Arc::clone(self), slot: Arc::default() })
     }
 
     /// Adds a file that was opened, and closes others if there are too many.
@@ -72,8 +68,7 @@ impl OpenFiles {
 /// A checkpoint's file that is opened when it is read.
 #[derive(Debug)]
 struct Reopened {
-    disk: Arc<dyn Disk>,
-    checkpoint: Checkpoint,
+    stored: StoredFile,
     files: Arc<OpenFiles>,
     slot: Arc<Slot>,
 }
@@ -92,7 +87,7 @@ impl Reopened {
             match &*slot {
                 Some(file) => (Arc::clone(file), false),
                 None => {
-                    let file = self.disk.open(&self.checkpoint.path(), OpenMode::Read)?;
+                    let file = self.stored.disk().open(self.stored.path(), OpenMode::Read)?;
                     *slot = Some(Arc::clone(&file));
                     (file, true)
                 }
@@ -132,7 +127,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::checkpoint::{Applied, CheckpointStore, Writer};
+    use crate::checkpoint::{Applied, Checkpoint, CheckpointStore, Writer};
     use crate::disk::SimDisk;
 
     fn publish(checkpoints: &CheckpointStore, group: u64, index: u64) -> Checkpoint {
@@ -145,7 +140,7 @@ mod tests {
 
     #[test]
     fn many_groups_are_read_with_few_open_files() {
-        let checkpoints = CheckpointStore::with_files_open(Arc::new(SimDisk::new()), 3).unwrap();
+        let checkpoints = CheckpointStore::with_files_open(Arc::new(SimDisk::new()), 3);
         let open = || {
             let open = checkpoints.open_files().open.lock();
             let slots = open.iter().filter_map(Weak::upgrade);
@@ -153,9 +148,9 @@ mod tests {
         };
         let mut tables = Vec::new();
         for group in 0..40 {
-            let old = checkpoints.table(&publish(&checkpoints, group, 1)).unwrap();
+            let old = publish(&checkpoints, group, 1);
             // The old checkpoint is no longer current, but its table can still be read.
-            let new = checkpoints.table(&publish(&checkpoints, group, 2)).unwrap();
+            let new = publish(&checkpoints, group, 2);
             tables.extend([(group, 1, old), (group, 2, new)]);
         }
         let seed = 5;

@@ -1,7 +1,7 @@
-//! Reads a checkpoint's file: its header and footer, and its bytes for sending.
+//! Reads a checkpoint's file: its header and footer, and parts of a known length.
 //!
-//! Promises: memory is bounded by one chunk. A file that is shorter than expected is reported as
-//! corrupt, with path and offset.
+//! Promises: a file that is missing, or shorter than expected, is reported as corrupt, with path and
+//! offset.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,35 +9,8 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::format::{self, FOOTER_BYTES, Footer};
-use super::{Applied, Checkpoint, CheckpointFile};
+use super::{Applied, CheckpointFile};
 use crate::{Disk, DiskFile, GroupId, OpenMode, StorageError};
-
-/// Reads a checkpoint's file from its start, as bytes.
-#[derive(Debug)]
-pub struct CheckpointReader {
-    // Keeps the file in place, which is removed only when no handle is left.
-    checkpoint: Checkpoint,
-    file: Arc<dyn DiskFile>,
-    offset: u64,
-}
-
-impl CheckpointReader {
-    pub(super) fn new(checkpoint: Checkpoint, file: Arc<dyn DiskFile>) -> Self {
-        Self { checkpoint, file, offset: 0 }
-    }
-
-    /// Returns the next bytes, at most `max` of them; `None` at the end. Blocks.
-    pub fn read(&mut self, max: usize) -> Result<Option<Bytes>, StorageError> {
-        let remaining = self.checkpoint.bytes().saturating_sub(self.offset);
-        let want = usize::try_from(remaining).unwrap_or(usize::MAX).min(max);
-        if want == 0 {
-            return Ok(None);
-        }
-        let bytes = read_exactly(&*self.file, &self.checkpoint.path(), self.offset, want)?;
-        self.offset += bytes.len() as u64;
-        Ok(Some(bytes))
-    }
-}
 
 /// The contents of a checkpoint's header and footer.
 #[derive(Debug)]
@@ -53,7 +26,7 @@ pub(super) fn read_header(
     file: &dyn DiskFile,
     path: &Path,
 ) -> Result<CheckpointHeader, StorageError> {
-    let len = file.len().map_err(|e| StorageError::io("read checkpoint", path, e))?;
+    let len = file.len().map_err(|e| failed("read checkpoint", path, e))?;
     let mut read = |offset, want| read_exactly(file, path, offset, want);
     let (group, applied, first_block) = format::decode_header(path, &mut read)?;
     let footer_offset = len.saturating_sub(FOOTER_BYTES as u64);
@@ -77,12 +50,18 @@ pub(super) fn inspect(disk: &dyn Disk, path: &Path) -> Result<CheckpointFile, St
         group: found.group,
         applied: found.applied,
         bytes: found.footer_offset + FOOTER_BYTES as u64,
-        totals: found.footer.totals,
     })
 }
 
 pub(super) fn open(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, StorageError> {
-    disk.open(path, OpenMode::Read).map_err(|e| StorageError::io("open checkpoint", path, e))
+    disk.open(path, OpenMode::Read).map_err(|error| failed("open checkpoint", path, error))
+}
+
+fn failed(action: &'static str, path: &Path, error: std::io::Error) -> StorageError {
+    match error.kind() {
+        std::io::ErrorKind::NotFound => format::corrupt(path, 0, "the file is missing"),
+        _ => StorageError::io(action, path, error),
+    }
 }
 
 pub(super) fn read_exactly(
@@ -104,8 +83,7 @@ pub(super) fn fill(
     buffer: &mut [u8],
 ) -> Result<(), StorageError> {
     let want = buffer.len();
-    let got =
-        file.read_at(offset, buffer).map_err(|e| StorageError::io("read checkpoint", path, e))?;
+    let got = file.read_at(offset, buffer).map_err(|e| failed("read checkpoint", path, e))?;
     if got < want {
         let reason = format!("the file ends within {want} bytes that must be there");
         return Err(format::corrupt(path, offset + got as u64, &reason));

@@ -8,15 +8,16 @@
 //! ```
 //!
 //! Why it exists: a file of a checkpoint can be read only as a whole, from its end. A backup reads as it
-//! receives. Integers are little-endian, and the blocks are those of the file.
+//! receives. Integers are little-endian, and the blocks are like those of the file.
 //!
-//! Promises: memory holds one block. A stream that is cut off or damaged is never taken for a whole one.
+//! Promises: memory holds one block of each file. A stream that is cut off or damaged is never taken for a whole one.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::format::{self, BLOCK_HEAD, ROW_HEAD, RowTotals};
-use super::{Checkpoint, Table};
-use crate::limits::CHECKPOINT_PART_BYTES_MAX;
+use super::{Checkpoint, Cursor};
+use crate::limits::{CHECKPOINT_BLOCK_BYTES_MAX, CHECKPOINT_PART_BYTES_MAX};
+use crate::window::Window;
 use crate::{GroupId, StorageError};
 
 const MAGIC: &[u8; 8] = b"TTRROWS\n";
@@ -28,23 +29,31 @@ const END_BYTES: usize = 3 * 8 + 4;
 /// Writes the rows of a checkpoint as a stream.
 #[derive(Debug)]
 pub struct RowStream {
-    // Keeps the file in place.
-    checkpoint: Checkpoint,
-    table: Table,
-    next: usize,
+    group: GroupId,
+    applied: u64,
+    rows: Cursor,
+    totals: RowTotals,
     has_head: bool,
     is_ended: bool,
 }
 
 impl RowStream {
-    /// Opens the file of a checkpoint.
+    /// Starts to read the files of a checkpoint.
     ///
     /// # Errors
     ///
     /// When the file cannot be read or is damaged.
-    pub fn open(checkpoint: Checkpoint) -> Result<Self, StorageError> {
-        let table = checkpoint.table()?;
-        Ok(Self { checkpoint, table, next: 0, has_head: false, is_ended: false })
+    pub fn open(checkpoint: &Checkpoint) -> Result<Self, StorageError> {
+        let (group, applied) = (checkpoint.group(), checkpoint.applied().index);
+        let rows = Cursor::new(&checkpoint.parts().rows, &Window::all())?;
+        Ok(Self {
+            group,
+            applied,
+            rows,
+            totals: RowTotals::default(),
+            has_head: false,
+            is_ended: false,
+        })
     }
 
     /// Returns the next part of the stream, of about `bytes` or one block if that is longer; `None` at
@@ -61,25 +70,34 @@ impl RowStream {
         if !std::mem::replace(&mut self.has_head, true) {
             out.put_slice(MAGIC);
             out.put_u8(VERSION);
-            out.put_u64_le(self.checkpoint.group());
-            out.put_u64_le(self.checkpoint.applied().index);
+            out.put_u64_le(self.group);
+            out.put_u64_le(self.applied);
             out.put_u32_le(crc32c::crc32c(&out));
         }
-        while out.len() < bytes && self.next < self.table.blocks() {
-            let payload = self.table.block_payload(self.next)?;
-            out.put_u32_le(format::length(payload.len()));
-            out.put_u32_le(crc32c::crc32c(&payload));
-            out.put_slice(&payload);
-            self.next += 1;
+        let mut payload = BytesMut::new();
+        while out.len() < bytes && !self.is_ended {
+            match self.rows.next_row()? {
+                Some((key, value)) => {
+                    self.totals.add(&key, &value);
+                    encode_row(&mut payload, &key, &value);
+                }
+                None => self.is_ended = true,
+            }
+            if payload.len() >= CHECKPOINT_BLOCK_BYTES_MAX || (self.is_ended && !payload.is_empty())
+            {
+                out.put_u32_le(format::length(payload.len()));
+                out.put_u32_le(crc32c::crc32c(&payload));
+                out.put_slice(&payload);
+                payload.clear();
+            }
         }
-        if self.next == self.table.blocks() {
-            let RowTotals { rows, digest, bytes } = self.checkpoint.totals();
+        if self.is_ended {
+            let RowTotals { rows, digest, bytes } = self.totals;
             let mut totals = BytesMut::with_capacity(END_BYTES);
             [rows, digest, bytes].into_iter().for_each(|total| totals.put_u64_le(total));
             totals.put_u32_le(crc32c::crc32c(&totals));
             out.put_u32_le(0);
             out.put_slice(&totals);
-            self.is_ended = true;
         }
         Ok(Some(out.freeze()))
     }
@@ -255,7 +273,7 @@ mod tests {
 
     use super::*;
     use crate::Disk;
-    use crate::checkpoint::{Applied, HISTORY, Writer};
+    use crate::checkpoint::{Applied, CheckpointStore, HISTORY, Writer};
     use crate::disk::SimDisk;
 
     type Rows = Vec<(Bytes, Bytes)>;
@@ -274,13 +292,14 @@ mod tests {
     fn stream(rows: &Rows) -> Vec<u8> {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
         let applied = Applied { index: 9, metadata: Bytes::from_static(b"mark") };
-        let mut writer = Writer::create(&*disk, "file".into(), 7, applied).unwrap();
+        let store = CheckpointStore::with_files_open(disk.clone(), 1);
+        let mut writer = Writer::create(&*disk, store.temporary(7).unwrap(), 7, applied).unwrap();
         for (key, value) in rows {
             writer.push(key, value).unwrap();
         }
         writer.push_history(&[HISTORY, 1], b"a change").unwrap();
-        let checkpoint = Checkpoint::at_path(disk, writer.finish().unwrap());
-        let mut stream = RowStream::open(checkpoint).unwrap();
+        let checkpoint = store.publish(writer.finish().unwrap()).unwrap();
+        let mut stream = RowStream::open(&checkpoint).unwrap();
         let mut bytes = Vec::new();
         while let Some(part) = stream.next(10_000).unwrap() {
             bytes.extend_from_slice(&part);

@@ -12,9 +12,11 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::filter::{Filter, KeyHash};
 use super::format::{self, BLOCK_HEAD, FOOTER_BYTES, Footer, HISTORY, RowTotals, VERSION};
+use super::manifest::{FileEntry, HistoryFloors, Manifest};
 use super::patched_file::PatchedFile;
-use super::{Applied, ExaminedCheckpoint, decode_rows, reader};
+use super::{Applied, ExaminedCheckpoint, Table, decode_rows, reader};
 use crate::limits::CHECKPOINT_PART_BYTES_MAX;
 use crate::{Disk, DiskFile, GroupId, StorageError};
 
@@ -30,6 +32,39 @@ pub struct SalvagedCheckpoint {
     pub file: Arc<dyn DiskFile>,
     /// The ranges of row keys whose rows are missing, in their order; empty if all rows were found.
     pub lost: Vec<Range<Bytes>>,
+    /// The filter of an increment, if it is readable.
+    filter: Filter,
+}
+
+impl SalvagedCheckpoint {
+    /// Uses the filter of the damaged file, which is an increment, if that is readable.
+    pub fn read_filter(&mut self, disk: &dyn Disk, increment: &ExaminedCheckpoint) {
+        let filter = Table::open(disk, &increment.path).and_then(|table| Filter::read(&table));
+        self.filter = filter.unwrap_or_default();
+    }
+
+    /// Returns whether the missing blocks may have had a row with this key.
+    pub fn may_lack(&self, key: &[u8]) -> bool {
+        self.lost.iter().any(|range| range.start[..] <= *key && *key < range.end[..])
+            && self.filter.may_have(KeyHash::of(key))
+    }
+}
+
+/// Returns a manifest that names only these files: a base and its first increments, all of them whole.
+pub fn manifest_of(disk: &dyn Disk, rows: &[&ExaminedCheckpoint]) -> Option<Arc<dyn DiskFile>> {
+    let last = rows.last()?;
+    let Applied { index, metadata } = reader::inspect(disk, &last.path).ok()?.applied;
+    let entry = |file: &&ExaminedCheckpoint| {
+        let name = file.path.file_name()?.to_str()?.to_owned();
+        Some(FileEntry { name, index: file.index, bytes: file.bytes })
+    };
+    let rows = rows.iter().map(entry).collect::<Option<_>>()?;
+    let floors = HistoryFloors { all: index, ..HistoryFloors::default() };
+    let manifest =
+        Manifest { group: last.group, index, metadata, rows, history: Vec::new(), floors };
+    let mut file = PatchedFile::new(reader::open(disk, &last.path).ok()?);
+    file.push_bytes(manifest.encode().repeat(2).into());
+    Some(Arc::new(file))
 }
 
 /// Reads what is left of a checkpoint. `metadata` is used if the header is damaged. Returns `None` if
@@ -275,7 +310,7 @@ impl Found {
         let footer = Footer { index_offset: self.file.end(), totals: self.totals, index_crc };
         self.file.push_bytes(self.index.freeze());
         self.file.push_bytes(format::encode_footer(&footer));
-        SalvagedCheckpoint { file: Arc::new(self.file), lost: self.lost }
+        SalvagedCheckpoint { file: Arc::new(self.file), lost: self.lost, filter: Filter::default() }
     }
 }
 

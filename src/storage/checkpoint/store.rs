@@ -1,68 +1,211 @@
-//! Stores checkpoints as `checkpoints/g<group>/<applied index>.ckpt`, and knows the current one of
-//! each group.
+//! Knows the current checkpoint of each group, and replaces it.
 //!
-//! Promises: publishing is atomic and durable (rename, then sync of the directory). At open,
-//! temporary and superseded files are removed. The newest checkpoint of each group is current and
-//! durable, also after a process that ended between rename and sync. If the header or footer of a
-//! newest file is damaged, the store refuses to open, because the log up to it may be purged.
+//! Promises: a checkpoint becomes current atomically and durably, by the rename of its file or its
+//! manifest and the sync of the directory. The checkpoints that a start finds are durable too, also after a
+//! process that ended between rename and sync. No manifest is written before the caller allows it.
+//! Relies on: callers that change one group's checkpoint from one thread at a time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use super::directory::{
+    DROPPED, Directory, HISTORY_FILE, ROOT, ROWS_FILE, TEMPORARY_FILE, directory, group_of, list,
+    parse_name,
+};
 use super::format::corrupt;
+use super::history_file::HistoryTables;
+use super::manifest::{FileEntry, MANIFEST, Manifest};
 use super::open_files::OpenFiles;
-use super::{Checkpoint, CheckpointFile, CheckpointReceiver, Table, reader, remove_quietly};
-use crate::{Disk, GroupId, StorageError};
+use super::rows_file::{NextRow, write_base, write_increment};
+use super::stored_file::{StoredFile, remove_quietly};
+use super::{
+    Applied, Checkpoint, CheckpointFile, CheckpointReceiver, HistoryFile, Parts, RowsFile, Table,
+    Writer,
+};
+use crate::limits::{CHECKPOINT_BLOCK_BYTES_MAX, CHECKPOINT_BLOCKS_USUAL};
+use crate::{Disk, GroupId, OpenMode, StorageError};
 use tetrarch_runtime::descriptors::Descriptors;
 
-pub(super) const ROOT: &str = "checkpoints";
+/// The group whose checkpoints are always whole. It is small, and tells an older release that it cannot
+/// use the directory.
+const WHOLE_GROUP: GroupId = 0;
+
+/// Creates and opens the files of checkpoints.
+#[derive(Debug)]
+pub(super) struct Files {
+    pub(super) disk: Arc<dyn Disk>,
+    open: Arc<OpenFiles>,
+    history: Arc<HistoryTables>,
+    next_number: AtomicU64,
+}
+
+impl Files {
+    /// Returns an unused path in the group's directory, which is created if it is missing.
+    fn new_path(&self, group: GroupId, kind: &str) -> Result<PathBuf, StorageError> {
+        let dir = directory(group);
+        self.disk
+            .create_dir(&dir)
+            .map_err(|e| StorageError::io("create checkpoint directory", &dir, e))?;
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        Ok(dir.join(format!("{number}.{kind}")))
+    }
+
+    /// Returns the handle of a future file, which is removed unless a checkpoint keeps it.
+    pub(super) fn new_file(&self, group: GroupId, kind: &str) -> Result<StoredFile, StorageError> {
+        Ok(StoredFile::new(self.disk.clone(), self.new_path(group, kind)?, false))
+    }
+
+    pub(super) fn open_rows(
+        &self,
+        stored: StoredFile,
+        is_increment: bool,
+    ) -> Result<RowsFile, StorageError> {
+        let table = Table::stored(&stored, &self.open)?;
+        RowsFile::of(stored, table, is_increment)
+    }
+
+    /// Opens the files of a manifest in its order. `without_history` gets the index and the error of each
+    /// history file that cannot be opened, and may accept that.
+    pub(super) fn open_parts(
+        &self,
+        manifest: &Manifest,
+        file: &mut dyn FnMut(&Path) -> StoredFile,
+        without_history: &mut dyn FnMut(u64, StorageError) -> Result<(), StorageError>,
+    ) -> Result<Parts, StorageError> {
+        let check = |entry: &FileEntry, stored: &StoredFile, found| match found
+            == (manifest.group, entry.index)
+        {
+            true => Ok(()),
+            false => Err(corrupt(stored.path(), 0, "the file is not the one of the manifest")),
+        };
+        let (mut rows, mut history) = (Vec::new(), Vec::new());
+        for entry in &manifest.rows {
+            let opened = self.open_rows(file(entry.name.as_ref()), !rows.is_empty())?;
+            check(entry, &opened.stored, (opened.table.group(), opened.table.applied().index))?;
+            rows.push(opened);
+        }
+        for entry in &manifest.history {
+            let opened = self.history.open(file(entry.name.as_ref()));
+            match opened.and_then(|found| {
+                check(entry, &found.stored, (found.group, found.index)).map(|()| found)
+            }) {
+                Ok(opened) => history.push(opened),
+                Err(error) => without_history(entry.index, error)?,
+            }
+        }
+        let applied = Applied { index: manifest.index, metadata: manifest.metadata.clone() };
+        let floors = manifest.floors.clone();
+        Ok(Parts { group: manifest.group, applied, rows, history, floors, is_whole: false })
+    }
+
+    pub(super) fn sync(&self, dir: &Path) -> Result<(), StorageError> {
+        self.disk.sync_dir(dir).map_err(|e| StorageError::io("sync checkpoint directory", dir, e))
+    }
+
+    fn sync_above(&self) -> Result<(), StorageError> {
+        self.sync(Path::new(ROOT))?;
+        self.sync(Path::new(""))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> Result<(), StorageError> {
+        self.disk.rename(from, to).map_err(|e| StorageError::io("rename checkpoint", to, e))
+    }
+}
 
 /// All checkpoints of a node.
 #[derive(Debug)]
 pub(crate) struct CheckpointStore {
-    disk: Arc<dyn Disk>,
+    files: Arc<Files>,
     current: Mutex<BTreeMap<GroupId, Checkpoint>>,
-    files: Arc<OpenFiles>,
-    next_temporary: AtomicU64,
+    /// Files that the start could not use, and that stay until their group gets a checkpoint or is removed.
+    leftovers: Mutex<BTreeMap<GroupId, Vec<PathBuf>>>,
+    is_incremental: AtomicBool,
+    /// Whether every new checkpoint is whole, also where the last one is not.
+    is_copying: bool,
 }
 
 impl CheckpointStore {
-    /// Finds the newest checkpoint of every group and removes the rest.
-    pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
-        Self::with_files_open(disk, Descriptors::now().checkpoints())
-    }
-
-    /// Opens the store like `open`, with at most `max` open files.
-    pub(super) fn with_files_open(disk: Arc<dyn Disk>, max: usize) -> Result<Self, StorageError> {
-        let checkpoints = Self {
-            disk,
-            current: Mutex::new(BTreeMap::new()),
-            files: OpenFiles::new(max),
-            next_temporary: AtomicU64::new(0),
-        };
-        let names = checkpoints.list(Path::new(ROOT))?;
+    /// Finds the checkpoint of every group and removes the rest. `verifies` says whether every checksum of a
+    /// group's checkpoint with so many bytes is checked. Also returns the groups whose checkpoint is damaged,
+    /// which have no current one.
+    pub(crate) fn open(
+        disk: Arc<dyn Disk>,
+        is_copying: bool,
+        verifies: &mut dyn FnMut(GroupId, u64) -> bool,
+    ) -> Result<(Self, BTreeMap<GroupId, StorageError>), StorageError> {
+        let store =
+            Self { is_copying, ..Self::with_files_open(disk, Descriptors::now().checkpoints()) };
+        let (files, mut damaged) = (&*store.files, BTreeMap::new());
+        let names = list(&*files.disk, Path::new(ROOT))?;
         if !names.is_empty() {
-            checkpoints.sync_above()?;
+            files.sync_above()?;
         }
-        for name in names {
-            let Some(group) = group_of(&name) else { continue };
-            // The name may be only in the page cache, if the last process ended or failed between
-            // rename and sync. The log may not be purged up to such a file, so the directory is
-            // synced first.
-            checkpoints.sync(&directory(group))?;
-            if let Some(newest) = checkpoints.newest(group)? {
-                checkpoints.current.lock().insert(group, newest);
+        for group in names.iter().filter_map(|name| group_of(name)) {
+            // A name may be only in the page cache, if the last process ended or failed between
+            // rename and sync. The log may not be purged up to such a checkpoint.
+            files.sync(&directory(group))?;
+            let mut found = Directory::list(files, group)?;
+            if found.has(MANIFEST) || found.has(DROPPED) {
+                store.allow_increments();
+            }
+            files
+                .next_number
+                .fetch_max(found.highest_number().map_or(0, |n| n + 1), Ordering::Relaxed);
+            match found.open(&mut |bytes| verifies(group, bytes)) {
+                Ok(checkpoint) => {
+                    store.current.lock().extend(checkpoint.map(|found| (group, found)));
+                }
+                Err(error @ StorageError::Corrupt { .. }) => drop(damaged.insert(group, error)),
+                Err(error) => return Err(error),
+            }
+            let leftovers = found.into_leftovers();
+            if !leftovers.is_empty() || damaged.contains_key(&group) {
+                store.leftovers.lock().insert(group, leftovers);
             }
         }
-        Ok(checkpoints)
+        Ok((store, damaged))
     }
 
+    /// Creates a store that knows no checkpoint, with at most `max` open files.
+    pub(super) fn with_files_open(disk: Arc<dyn Disk>, max: usize) -> Self {
+        let open = OpenFiles::new(max);
+        let history = HistoryTables::new(Arc::clone(&open));
+        Self {
+            files: Arc::new(Files { disk, open, history, next_number: AtomicU64::new(0) }),
+            current: Mutex::default(),
+            leftovers: Mutex::default(),
+            is_incremental: AtomicBool::new(false),
+            is_copying: false,
+        }
+    }
+
+    #[cfg(test)]
     pub(crate) fn disk(&self) -> Arc<dyn Disk> {
-        self.disk.clone()
+        self.files.disk.clone()
+    }
+
+    #[cfg(test)]
+    pub(super) fn open_files(&self) -> &OpenFiles {
+        &self.files.open
+    }
+
+    /// Lets new checkpoints be incremental.
+    pub(crate) fn allow_increments(&self) {
+        self.is_incremental.store(!self.is_copying, Ordering::Relaxed);
+    }
+
+    /// Returns whether new checkpoints are incremental, except those of one group.
+    pub(crate) fn has_increments(&self) -> bool {
+        self.is_incremental.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the next checkpoint of a group is incremental.
+    pub(crate) fn is_incremental(&self, group: GroupId) -> bool {
+        group != WHOLE_GROUP && self.has_increments()
     }
 
     pub(crate) fn groups(&self) -> Vec<GroupId> {
@@ -73,15 +216,9 @@ impl CheckpointStore {
         self.current.lock().get(&group).cloned()
     }
 
-    /// Opens a checkpoint's rows, which are read in place. The table keeps the file.
-    pub(crate) fn table(&self, checkpoint: &Checkpoint) -> Result<Table, StorageError> {
-        let file = self.files.file(self.disk.clone(), checkpoint.clone());
-        Table::of(file, &checkpoint.path())
-    }
-
-    #[cfg(test)]
-    pub(super) fn open_files(&self) -> &OpenFiles {
-        &self.files
+    /// Returns whether a group has files that no checkpoint uses.
+    pub(crate) fn has_leftovers(&self, group: GroupId) -> bool {
+        self.leftovers.lock().contains_key(&group)
     }
 
     /// Returns the bytes of all current files.
@@ -89,137 +226,183 @@ impl CheckpointStore {
         self.current.lock().values().map(Checkpoint::bytes).sum()
     }
 
-    /// Returns an unused temporary path in the group's directory, which is created if it is
-    /// missing.
+    /// Returns an unused temporary path in the group's directory.
     pub(crate) fn temporary(&self, group: GroupId) -> Result<PathBuf, StorageError> {
-        let dir = directory(group);
-        self.disk
-            .create_dir(&dir)
-            .map_err(|e| StorageError::io("create checkpoint directory", &dir, e))?;
-        let number = self.next_temporary.fetch_add(1, Ordering::Relaxed);
-        Ok(dir.join(format!("{number}.tmp")))
+        self.files.new_path(group, TEMPORARY_FILE)
     }
 
-    pub(crate) fn receive(&self, group: GroupId) -> Result<CheckpointReceiver, StorageError> {
-        CheckpointReceiver::create(self.disk(), self.temporary(group)?, group)
+    pub(crate) fn receive(&self, group: GroupId) -> CheckpointReceiver {
+        CheckpointReceiver::new(Arc::clone(&self.files), group)
     }
 
-    /// Moves a finished file to its final path and makes it current; it is durable when this
-    /// returns.
-    pub(crate) fn publish(&self, file: CheckpointFile) -> Result<Checkpoint, StorageError> {
-        let final_path = self.rename(&file.path, file.group, file.applied.index)?;
-        let checkpoint =
-            Checkpoint::at_path(self.disk.clone(), CheckpointFile { path: final_path, ..file });
-        self.make_current(checkpoint.clone());
+    /// Writes and syncs a base, or an increment for about so many rows. No checkpoint has it yet.
+    pub(crate) fn write_rows(
+        &self,
+        (group, applied): (GroupId, &Applied),
+        increment_rows: Option<u64>,
+        next: &mut NextRow<'_>,
+    ) -> Result<RowsFile, StorageError> {
+        let stored = self.files.new_file(group, ROWS_FILE)?;
+        let mut writer =
+            Writer::create(stored.disk(), stored.path().into(), group, applied.clone())?;
+        let bytes: u64 = self.current.lock().values().map(Checkpoint::rows_files_bytes).sum();
+        writer.set_block_bytes(
+            usize::try_from(bytes / CHECKPOINT_BLOCKS_USUAL).unwrap_or(usize::MAX),
+        );
+        match increment_rows {
+            Some(rows) => write_increment(&mut writer, rows, next)?,
+            None => write_base(&mut writer, next)?,
+        }
+        writer.finish()?;
+        self.files.open_rows(stored, increment_rows.is_some())
+    }
+
+    /// Writes and syncs a history file. No checkpoint has it yet.
+    pub(crate) fn write_history(
+        &self,
+        group: GroupId,
+        header: Applied,
+        write: impl FnOnce(&mut Writer) -> Result<(), StorageError>,
+    ) -> Result<Arc<HistoryFile>, StorageError> {
+        let stored = self.files.new_file(group, HISTORY_FILE)?;
+        let mut writer = Writer::create(stored.disk(), stored.path().into(), group, header)?;
+        writer.set_block_bytes(CHECKPOINT_BLOCK_BYTES_MAX);
+        write(&mut writer)?;
+        writer.finish()?;
+        self.files.history.open(stored)
+    }
+
+    /// Makes an incremental checkpoint current; it is durable when this returns. Its files must be synced.
+    pub(crate) fn commit(&self, parts: Parts) -> Result<Checkpoint, StorageError> {
+        let (files, group) = (&*self.files, parts.group);
+        assert!(self.is_incremental(group), "group {group} may have no manifest");
+        let (dir, checkpoint) =
+            (directory(group), Checkpoint::new(Parts { is_whole: false, ..parts }));
+        let temporary = files.new_file(group, TEMPORARY_FILE)?;
+        let path = &dir.join(MANIFEST);
+        let failed = |action| move |error| StorageError::io(action, path, error);
+        let file = files
+            .disk
+            .open(temporary.path(), OpenMode::Create)
+            .map_err(failed("create manifest"))?;
+        file.write_at(0, &checkpoint.parts().manifest().encode().repeat(2))
+            .map_err(failed("write manifest"))?;
+        file.sync().map_err(failed("sync manifest"))?;
+        // The names of the files must be durable before the manifest that has them.
+        files.sync(&dir)?;
+        // From the rename on, the next start may find this manifest, whatever fails.
+        checkpoint.parts().files().chain([&temporary]).for_each(|file| file.set_kept(true));
+        files.rename(temporary.path(), path)?;
+        files.sync(&dir)?;
+        if self.current(group).is_none() {
+            files.sync_above()?;
+        }
+        self.make_current(&checkpoint);
         Ok(checkpoint)
     }
 
-    /// Moves a received file to its final path and makes it current; it is durable when this
-    /// returns.
-    pub(crate) fn adopt(&self, received: Checkpoint) -> Result<Checkpoint, StorageError> {
-        let final_path =
-            self.rename(&received.path(), received.group(), received.applied().index)?;
-        received.set_path(final_path);
-        self.make_current(received.clone());
-        Ok(received)
-    }
-
-    /// Removes a group's checkpoint durably. If a handle to it exists, the file is removed with the
-    /// last one. The directory stays.
-    pub(crate) fn forget(&self, group: GroupId) -> Result<(), StorageError> {
-        let removed = self.current.lock().remove(&group);
-        let Some(old) = removed else { return Ok(()) };
-        old.delete_on_drop();
-        drop(old);
-        self.sync(&directory(group))
-    }
-
-    fn make_current(&self, checkpoint: Checkpoint) {
-        let old = self.current.lock().insert(checkpoint.group(), checkpoint);
-        // Outside of the lock, because dropping the last handle removes the file.
-        if let Some(old) = old {
-            old.delete_on_drop();
-        }
-    }
-
-    fn rename(&self, from: &Path, group: GroupId, index: u64) -> Result<PathBuf, StorageError> {
-        let dir = directory(group);
-        // A second checkpoint at the same index (an install of the current one) gets another name,
-        // because a reader may have the first one open.
-        let taken: Vec<(u64, u64)> =
-            self.list(&dir)?.iter().filter_map(|name| parse_name(name)).collect();
-        let copy = taken.iter().filter(|(i, _)| *i == index).map(|(_, copy)| copy + 1).max();
-        let final_path = match copy {
+    /// Moves the finished file of a whole checkpoint to its final path and makes it current; it is
+    /// durable when this returns.
+    pub(crate) fn publish(&self, file: CheckpointFile) -> Result<Checkpoint, StorageError> {
+        let CheckpointFile { path, group, applied: Applied { index, .. }, .. } = file;
+        let (files, dir) = (&*self.files, directory(group));
+        // A second checkpoint at the same index gets another name, because a reader may have the first
+        // one open.
+        let names = list(&*files.disk, &dir)?;
+        let taken = names.iter().filter_map(|name| parse_name(name));
+        let final_path = match taken.filter(|(i, _)| *i == index).map(|(_, copy)| copy + 1).max() {
             None => dir.join(format!("{index:020}.ckpt")),
             Some(copy) => dir.join(format!("{index:020}-{copy}.ckpt")),
         };
-        self.disk
-            .rename(from, &final_path)
-            .map_err(|e| StorageError::io("rename checkpoint", &final_path, e))?;
-        // The parent directories are synced too, because the first checkpoint of a group created
-        // them.
-        self.sync(&dir)?;
-        self.sync_above()?;
-        Ok(final_path)
+        files.rename(&path, &final_path)?;
+        // The parent directories are synced too, because the first checkpoint of a group created them.
+        files.sync(&dir)?;
+        files.sync_above()?;
+        let stored = StoredFile::new(files.disk.clone(), final_path, true);
+        let checkpoint = Checkpoint::new(Parts::whole(files.open_rows(stored, false)?));
+        self.make_current(&checkpoint);
+        Ok(checkpoint)
     }
 
-    fn sync_above(&self) -> Result<(), StorageError> {
-        self.sync(Path::new(ROOT))?;
-        self.sync(Path::new(""))
-    }
-
-    fn sync(&self, dir: &Path) -> Result<(), StorageError> {
-        self.disk.sync_dir(dir).map_err(|e| StorageError::io("sync checkpoint directory", dir, e))
-    }
-
-    fn newest(&self, group: GroupId) -> Result<Option<Checkpoint>, StorageError> {
-        let dir = directory(group);
-        let mut files = Vec::new();
-        for name in self.list(&dir)? {
-            let path = dir.join(&name);
-            if let Some(version) = parse_name(&name) {
-                files.push((version, path));
-            } else if name.extension().is_some_and(|e| e == "tmp") {
-                remove_quietly(&*self.disk, &path);
+    /// Makes a received checkpoint current; it is durable when this returns.
+    pub(crate) fn adopt(&self, received: &Checkpoint) -> Result<Checkpoint, StorageError> {
+        let (group, applied, file) =
+            (received.group(), received.applied().clone(), received.base());
+        if !received.parts().is_whole {
+            // The sender knows that the upgrade is finalized.
+            self.allow_increments();
+            let (parts, mut renamed) = (received.parts(), Vec::new());
+            for (number, file) in parts.files().enumerate() {
+                let kind = if number < parts.rows.len() { ROWS_FILE } else { HISTORY_FILE };
+                let stored = self.files.new_file(group, kind)?;
+                self.files.rename(file.path(), stored.path())?;
+                renamed.push(stored);
             }
+            let mut renamed = renamed.into_iter();
+            let mut next = |_name: &Path| renamed.next().expect("each file was renamed");
+            let fails = &mut |_index, error| Err(error);
+            return self.commit(self.files.open_parts(&parts.manifest(), &mut next, fails)?);
         }
-        files.sort();
-        let Some(((index, _), path)) = files.pop() else { return Ok(None) };
-        let file = reader::inspect(&*self.disk, &path)?;
-        if (file.group, file.applied.index) != (group, index) {
-            return Err(corrupt(
-                &path,
-                0,
-                "the group or index in the header differs from the file name",
-            ));
+        if !self.is_incremental(group) {
+            let (path, bytes) = (received.path(), received.bytes());
+            return self.publish(CheckpointFile { path, group, applied, bytes });
         }
-        for (_, old) in files {
-            remove_quietly(&*self.disk, &old);
-        }
-        Ok(Some(Checkpoint::at_path(self.disk.clone(), file)))
+        let stored = self.files.new_file(group, ROWS_FILE)?;
+        self.files.rename(file.path(), stored.path())?;
+        self.commit(Parts::whole(self.files.open_rows(stored, false)?))
     }
 
-    fn list(&self, dir: &Path) -> Result<Vec<PathBuf>, StorageError> {
-        let names =
-            self.disk.list(dir).map_err(|e| StorageError::io("list checkpoints in", dir, e))?;
-        // Some disks list whole paths.
-        Ok(names.iter().filter_map(|name| name.file_name().map(PathBuf::from)).collect())
+    /// Removes a group's checkpoint durably. A file with a handle is removed with the last one. The
+    /// directory stays.
+    pub(crate) fn forget(&self, group: GroupId) -> Result<(), StorageError> {
+        let (files, dir) = (&*self.files, directory(group));
+        if self.current(group).is_none() && !self.has_leftovers(group) {
+            return Ok(());
+        }
+        let has_manifest = !self.is_copying && list(&*files.disk, &dir)?.contains(&MANIFEST.into());
+        if has_manifest {
+            // A base that was a whole checkpoint must not become one again.
+            files.rename(&dir.join(MANIFEST), &dir.join(DROPPED))?;
+            files.sync(&dir)?;
+        }
+        let old = self.current.lock().remove(&group);
+        self.remove_files(group, old, None);
+        files.sync(&dir)?;
+        if has_manifest && list(&*files.disk, &dir)? == [Path::new(DROPPED)] {
+            remove_quietly(&*files.disk, &dir.join(DROPPED));
+        }
+        Ok(())
     }
-}
 
-pub(super) fn directory(group: GroupId) -> PathBuf {
-    Path::new(ROOT).join(format!("g{group}"))
-}
+    /// Removes history files at once, also if the manifest still names them: the disk has no room for a
+    /// new one. The next start then raises the floor of the whole history above them.
+    pub(crate) fn replace_without_manifest(&self, parts: Parts) -> Checkpoint {
+        let checkpoint = Checkpoint::new(parts);
+        self.make_current(&checkpoint);
+        checkpoint
+    }
 
-pub(super) fn group_of(name: &Path) -> Option<GroupId> {
-    name.to_str()?.strip_prefix('g')?.parse().ok()
-}
+    fn make_current(&self, checkpoint: &Checkpoint) {
+        let old = self.current.lock().insert(checkpoint.group(), checkpoint.clone());
+        // Outside of the lock, because dropping the last handle removes a file.
+        self.remove_files(checkpoint.group(), old, Some(checkpoint));
+    }
 
-/// Returns index and copy number in a checkpoint's file name.
-pub(super) fn parse_name(name: &Path) -> Option<(u64, u64)> {
-    let stem = name.to_str()?.strip_suffix(".ckpt")?;
-    match stem.split_once('-') {
-        None => Some((stem.parse().ok()?, 0)),
-        Some((index, copy)) => Some((index.parse().ok()?, copy.parse().ok()?)),
+    /// Removes the leftovers of a group, and the files of an old checkpoint that a new one does not have.
+    fn remove_files(&self, group: GroupId, old: Option<Checkpoint>, new: Option<&Checkpoint>) {
+        let kept: BTreeSet<&Path> =
+            new.iter().flat_map(|new| new.parts().files()).map(StoredFile::path).collect();
+        for file in old
+            .iter()
+            .flat_map(|old| old.parts().files())
+            .filter(|file| !kept.contains(file.path()))
+        {
+            file.set_kept(false);
+        }
+        drop(old);
+        let leftovers = self.leftovers.lock().remove(&group);
+        for path in leftovers.iter().flatten().filter(|path| !kept.contains(path.as_path())) {
+            remove_quietly(&*self.files.disk, path);
+        }
     }
 }

@@ -13,13 +13,15 @@ use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
 
 use super::Applied;
 use super::format::{self, BLOCK_HEAD, HISTORY, RowTotals};
+use super::open_files::OpenFiles;
 use super::reader::{self, CheckpointHeader};
-use crate::limits::CHECKPOINT_READ_BUFFER_BYTES_MAX;
-use crate::{Disk, DiskFile, StorageError};
+use super::stored_file::StoredFile;
+use crate::limits::{CHECKPOINT_BLOCK_BYTES_MAX, CHECKPOINT_READ_BUFFER_BYTES_MAX};
+use crate::{Disk, DiskFile, GroupId, StorageError};
 
 thread_local! {
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
@@ -33,6 +35,8 @@ pub(crate) type Block = Vec<(Bytes, Bytes)>;
 pub(crate) struct Table {
     file: Arc<dyn DiskFile>,
     path: PathBuf,
+    /// The file's handle, if it is in a checkpoint's directory.
+    stored: Option<StoredFile>,
     header: CheckpointHeader,
     index: Vec<Start>,
     /// Number of blocks that hold rows; the blocks after them hold history.
@@ -57,6 +61,12 @@ impl Table {
     /// Opens the file, checks header and footer, and reads the index.
     pub(crate) fn open(disk: &dyn Disk, path: &Path) -> Result<Self, StorageError> {
         Self::of(reader::open(disk, path)?, path)
+    }
+
+    /// Opens a file of a checkpoint, which stays as long as the table.
+    pub(super) fn stored(file: &StoredFile, files: &Arc<OpenFiles>) -> Result<Self, StorageError> {
+        let table = Self::of(files.file(file.clone()), file.path())?;
+        Ok(Self { stored: Some(file.clone()), ..table })
     }
 
     /// Creates a table from a file that is open, or opens itself when it is read.
@@ -85,8 +95,10 @@ impl Table {
             index.push(Start { offset, key_at: keys.len() - bytes.len(), key_len });
             bytes.advance(key_len);
         }
-        let (common, heads, path) = (0, Vec::new(), path.to_owned());
-        let mut table = Self { file, path, header, index, row_blocks: 0, keys, common, heads };
+        index.shrink_to_fit();
+        let (common, heads, path, stored) = (0, Vec::new(), path.to_owned(), None);
+        let mut table =
+            Self { file, path, stored, header, index, row_blocks: 0, keys, common, heads };
         table.prepare_search();
         Ok(table)
     }
@@ -128,6 +140,89 @@ impl Table {
         &self.header.applied
     }
 
+    pub(super) const fn group(&self) -> GroupId {
+        self.header.group
+    }
+
+    /// Returns the length of the file.
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.header.footer_offset + format::FOOTER_BYTES as u64
+    }
+
+    pub(crate) const fn totals(&self) -> RowTotals {
+        self.header.footer.totals
+    }
+
+    /// Returns the bytes that the block index takes in memory.
+    pub(super) const fn index_bytes(&self) -> usize {
+        self.keys.len() + self.index.len() * (size_of::<Start>() + size_of::<u64>())
+    }
+
+    /// Returns the first key of a block.
+    pub(crate) fn first_key_of(&self, number: usize) -> &[u8] {
+        self.index.get(number).map_or(&[], |start| self.first_key(start))
+    }
+
+    /// Returns the offset at which the blocks of rows end.
+    pub(crate) fn rows_end(&self) -> u64 {
+        self.index
+            .get(self.row_blocks)
+            .map_or(self.header.footer.index_offset, |start| start.offset)
+    }
+
+    /// Returns the bytes of the blocks after the rows.
+    pub(crate) fn history_bytes(&self) -> u64 {
+        self.header.footer.index_offset.saturating_sub(self.rows_end())
+    }
+
+    /// Returns the number of the block of rows at an offset.
+    pub(crate) fn block_at(&self, offset: u64) -> usize {
+        self.rows().partition_point(|start| start.offset <= offset).saturating_sub(1)
+    }
+
+    /// Returns the number of the block of the history that holds `key` if any block does.
+    pub(crate) fn history_block_of(&self, key: &[u8]) -> usize {
+        let after = self.index.partition_point(|start| self.first_key(start) <= key);
+        after.saturating_sub(1).max(self.row_blocks)
+    }
+
+    /// Returns whether a block is too large to have another key than its first one.
+    pub(super) fn has_one_large_row(&self, number: usize) -> bool {
+        let (at, end) = self.bounds(number);
+        end.saturating_sub(at) > CHECKPOINT_BLOCK_BYTES_MAX as u64
+    }
+
+    /// Returns about the length of a key's value, without reading a large one.
+    pub(crate) fn value_bytes(&self, key: &[u8]) -> Result<Option<usize>, StorageError> {
+        let number = self.block_of(key);
+        if number < self.row_blocks
+            && self.has_one_large_row(number)
+            && self.first_key_of(number) == key
+        {
+            return Ok(Some(self.block_extent(number)?.1));
+        }
+        Ok(self.get(key)?.map(|value| value.len()))
+    }
+
+    /// Returns the encoded rows of a block from a key on.
+    pub(super) fn payload_from(&self, number: usize, from: &[u8]) -> Result<Bytes, StorageError> {
+        let (at, payload) = self.payload(number)?;
+        let (mut wanted, mut rest) = (payload.len(), &payload[..]);
+        while !rest.is_empty() && format::split_row(&self.path, at, &mut rest)?.0 < from {
+            wanted = rest.len();
+        }
+        Ok(payload.slice(payload.len() - wanted..))
+    }
+
+    /// Removes the first row from encoded rows of a block, and returns it.
+    pub(super) fn take_row(
+        &self,
+        number: usize,
+        payload: &mut Bytes,
+    ) -> Result<(Bytes, Bytes), StorageError> {
+        format::decode_row(&self.path, self.bounds(number).0, payload)
+    }
+
     /// Creates an error for a block whose content is not valid.
     pub(crate) fn corrupt(&self, number: usize, reason: &str) -> StorageError {
         format::corrupt(&self.path, self.bounds(number).0, reason)
@@ -155,7 +250,9 @@ impl Table {
     /// Returns the value of a key.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let number = self.block_of(key);
-        if number >= self.row_blocks {
+        if number >= self.row_blocks
+            || (self.has_one_large_row(number) && self.first_key_of(number) != key)
+        {
             return Ok(None);
         }
         let (at, len) = self.block_extent(number)?;
@@ -172,8 +269,7 @@ impl Table {
 
     /// Reads the block at `at` into a buffer of its length, and searches it for a key.
     fn find(&self, at: u64, key: &[u8], buffer: &mut [u8]) -> Result<Option<Bytes>, StorageError> {
-        reader::fill(&*self.file, &self.path, at, buffer)?;
-        let mut rest = self.checked(at, buffer)?;
+        let mut rest = self.read_checked(at, buffer)?;
         while !rest.is_empty() {
             let (found, value) = format::split_row(&self.path, at, &mut rest)?;
             match found.cmp(key) {
@@ -196,16 +292,19 @@ impl Table {
         Ok(rows)
     }
 
-    /// Returns the bytes of a block's rows if their checksum matches; `number` is below `blocks`.
-    pub(super) fn block_payload(&self, number: usize) -> Result<Bytes, StorageError> {
-        self.payload(number).map(|(_, payload)| payload)
-    }
-
     /// Reads the whole file and checks every checksum, the order of keys and the totals.
     pub(crate) fn verify(&self) -> Result<(), StorageError> {
+        self.verify_until(&|| false)
+    }
+
+    /// Checks the file like [`Table::verify`], unless `is_cancelled` ends that.
+    pub(super) fn verify_until(&self, is_cancelled: &dyn Fn() -> bool) -> Result<(), StorageError> {
         let mut totals = RowTotals::default();
         let mut last: Option<Bytes> = None;
         for number in 0..self.index.len() {
+            if is_cancelled() {
+                return Ok(());
+            }
             for (key, value) in self.block(number)? {
                 if last.as_ref().is_some_and(|last| *last >= key) {
                     let at = self.bounds(number).0;
@@ -244,6 +343,16 @@ impl Table {
         Ok((at, format::part_length(&self.path, at, len)?))
     }
 
+    /// Reads the block at `at` into a buffer of its length; returns its payload if the checksum matches.
+    fn read_checked<'a>(&self, at: u64, buffer: &'a mut [u8]) -> Result<&'a [u8], StorageError> {
+        let read = reader::fill(&*self.file, &self.path, at, buffer);
+        let checked = read.and_then(|()| self.checked(at, buffer));
+        if let (Err(StorageError::Corrupt { .. }), Some(stored)) = (&checked, &self.stored) {
+            stored.suspect();
+        }
+        checked
+    }
+
     /// Returns the payload of a block if its checksum matches.
     fn checked<'a>(&self, at: u64, block: &'a [u8]) -> Result<&'a [u8], StorageError> {
         let wrong = |reason: &str| format::corrupt(&self.path, at, reason);
@@ -262,10 +371,10 @@ impl Table {
 
     fn payload(&self, number: usize) -> Result<(u64, Bytes), StorageError> {
         let (at, len) = self.block_extent(number)?;
-        let mut bytes = reader::read_exactly(&*self.file, &self.path, at, len)?;
-        self.checked(at, &bytes)?;
+        let mut bytes = BytesMut::zeroed(len);
+        self.read_checked(at, &mut bytes)?;
         bytes.advance(BLOCK_HEAD);
-        Ok((at, bytes))
+        Ok((at, bytes.freeze()))
     }
 }
 
@@ -279,80 +388,4 @@ fn head(key: &[u8], from: usize) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-    use crate::Disk;
-    use crate::checkpoint::{Applied, Writer};
-    use crate::disk::SimDisk;
-
-    fn table(rows: &[(Vec<u8>, Vec<u8>)]) -> Table {
-        let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
-        let applied = Applied { index: 1, metadata: Bytes::new() };
-        let mut writer = Writer::create(&*disk, "file".into(), 1, applied).unwrap();
-        for (key, value) in rows {
-            writer.push(key, value).unwrap();
-        }
-        for number in 0..40u8 {
-            writer.push_history(&[HISTORY, number], &[number; 90]).unwrap();
-        }
-        writer.finish().unwrap();
-        Table::open(&*disk, Path::new("file")).unwrap()
-    }
-
-    #[test]
-    fn lookup_is_exact_with_any_common_prefix() {
-        let seed = 11;
-        let mut rng = fastrand::Rng::with_seed(seed);
-        for prefix in [&b""[..], b"\x10\0\0\0\0\0\0\0\x01user:", b"\x7f\xff"] {
-            let mut keys: Vec<Vec<u8>> = (0..3000)
-                .map(|_| {
-                    let tail = (0..rng.usize(0..14)).map(|_| rng.choice([0, 1, 7, 127]));
-                    prefix.iter().copied().chain(tail.flatten()).collect()
-                })
-                .collect();
-            keys.sort();
-            keys.dedup();
-            // Every other key is written.
-            let rows: Vec<_> = keys.iter().step_by(2).map(|k| (k.clone(), vec![7; 90])).collect();
-            let table = table(&rows);
-            assert!(table.blocks() > 3 && table.history_blocks().len() > 1);
-            table.verify().unwrap();
-            assert_eq!(table.header.footer.totals.rows, rows.len() as u64);
-            for (number, key) in keys.iter().enumerate() {
-                let found = table.get(key).unwrap().is_some();
-                assert_eq!(found, number % 2 == 0, "seed {seed}, prefix {prefix:?}, key {key:?}");
-            }
-            for key in
-                [&b""[..], b"\x10", b"\x11", b"\x7f\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"]
-            {
-                let expected = rows.iter().any(|(found, _)| found == key);
-                assert_eq!(table.get(key).unwrap().is_some(), expected, "key {key:?}");
-            }
-        }
-    }
-
-    #[test]
-    fn history_is_stored_in_separate_blocks() {
-        for rows in [vec![], vec![(b"k".to_vec(), b"v".to_vec())]] {
-            let table = table(&rows);
-            assert_eq!(table.blocks(), rows.len());
-            assert_eq!(table.get(&[HISTORY, 3]).unwrap(), None);
-            let history: Vec<_> =
-                table.history_blocks().flat_map(|number| table.block(number).unwrap()).collect();
-            assert_eq!(history.len(), 40);
-            assert!(history.iter().all(|(key, _)| key[0] == HISTORY));
-            table.verify().unwrap();
-        }
-    }
-
-    #[test]
-    fn empty_table_and_oversized_row_are_read() {
-        assert_eq!(table(&[]).get(b"k").unwrap(), None);
-        let value = vec![3; CHECKPOINT_READ_BUFFER_BYTES_MAX * 2];
-        let table = table(&[(b"k".to_vec(), value.clone())]);
-        assert_eq!(table.get(b"k").unwrap().as_deref(), Some(&value[..]));
-        assert_eq!(table.get(b"l").unwrap(), None);
-    }
-}
+mod tests;

@@ -1,9 +1,8 @@
-//! Writes a checkpoint to a temporary file in bounded memory.
+//! Writes a checkpoint file in bounded memory.
 //!
 //! Blocks are collected for larger writes, because a system call for each would cost more than the
-//! block. Promises: after `finish` the file is complete and synced under its temporary name;
-//! [`CheckpointStore`](super::CheckpointStore) moves it to its final path. A writer that is dropped
-//! early leaves only a temporary file, which the next open removes.
+//! block. Promises: after `finish` the file is complete and synced, but its name is not. A block that is
+//! larger than [`CHECKPOINT_BLOCK_BYTES_MAX`] has one row.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,8 +11,12 @@ use bytes::{BufMut, BytesMut};
 
 use super::format::{self, BLOCK_HEAD, Footer, HISTORY, ROW_HEAD, RowTotals};
 use super::{Applied, CheckpointFile};
-use crate::limits::{CHECKPOINT_BLOCK_BYTES, CHECKPOINT_SYNC_BYTES, CHECKPOINT_WRITE_BYTES};
+use crate::limits::{
+    CHECKPOINT_BLOCK_BYTES, CHECKPOINT_BLOCK_BYTES_MAX, CHECKPOINT_SYNC_BYTES,
+    CHECKPOINT_WRITE_BYTES,
+};
 use crate::{Disk, DiskFile, GroupId, OpenMode, StorageError};
+use tetrarch_runtime::planted::{self, Bug};
 
 /// A checkpoint that is being written.
 #[derive(Debug)]
@@ -30,6 +33,7 @@ pub(crate) struct Writer {
     index: BytesMut,
     totals: RowTotals,
     in_history: bool,
+    block_bytes: usize,
 }
 
 impl Writer {
@@ -58,11 +62,17 @@ impl Writer {
             index,
             totals,
             in_history,
+            block_bytes: CHECKPOINT_BLOCK_BYTES,
         };
         let header = format::encode_header(group, &writer.applied);
         writer.write(&header)?;
         writer.start_block();
         Ok(writer)
+    }
+
+    /// Sets the target size of blocks, within its limits.
+    pub(crate) fn set_block_bytes(&mut self, bytes: usize) {
+        self.block_bytes = bytes.clamp(CHECKPOINT_BLOCK_BYTES, CHECKPOINT_BLOCK_BYTES_MAX);
     }
 
     /// Adds a row. Keys must ascend and be below [`HISTORY`].
@@ -85,7 +95,7 @@ impl Writer {
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         if self.block.len() > BLOCK_HEAD
-            && self.block.len() + ROW_HEAD + key.len() + value.len() > CHECKPOINT_BLOCK_BYTES
+            && self.block.len() + ROW_HEAD + key.len() + value.len() > self.block_bytes
         {
             self.end_block()?;
         }
@@ -121,7 +131,6 @@ impl Writer {
             group: self.group,
             applied: self.applied,
             bytes: self.offset,
-            totals: self.totals,
         })
     }
 
@@ -163,6 +172,10 @@ impl Writer {
 
     fn sync(&mut self) -> Result<(), StorageError> {
         self.synced = self.offset;
+        if planted::active(Bug::PurgedBeforeSync) && self.path.extension() == Some("rows".as_ref())
+        {
+            return Ok(());
+        }
         self.file.sync().map_err(|e| StorageError::io("sync checkpoint", &self.path, e))
     }
 }

@@ -107,6 +107,10 @@ impl<E: Engine> Engine for GuardedEngine<E> {
         self.guard(|engine| engine.clear(space))
     }
 
+    fn shrink(&self) -> Result<(), StorageError> {
+        self.guard(Engine::shrink)
+    }
+
     fn flush(&self) -> Result<(), StorageError> {
         self.guard(Engine::flush)
     }

@@ -67,6 +67,11 @@ pub trait Engine: Send + Sync + Debug + 'static {
     /// Removes all rows of a keyspace, at a lower cost than one by one.
     fn clear(&self, space: Keyspace) -> Result<(), StorageError>;
 
+    /// Frees the space of the files if no keyspace has a row.
+    fn shrink(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     /// Writes all buffered changes to the operating system.
     fn flush(&self) -> Result<(), StorageError>;
 

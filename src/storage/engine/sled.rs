@@ -25,6 +25,9 @@ use tetrarch_runtime::task::panic_text;
 #[derive(Debug)]
 pub struct SledEngine {
     dir: PathBuf,
+    cache_bytes: u64,
+    /// Read by every call while it has a handle of sled, and written to replace the database.
+    in_use: RwLock<()>,
     // `None` after `close`.
     open: RwLock<Option<Open>>,
 }
@@ -37,17 +40,33 @@ struct Open {
     db: sled::Db,
 }
 
-impl SledEngine {
-    /// Opens or creates the database in `dir`; a panic of sled becomes an error.
-    pub fn open(dir: &Path, cache_bytes: u64) -> Result<Self, StorageError> {
+impl Open {
+    fn new(dir: &Path, cache_bytes: u64) -> Result<Self, StorageError> {
         let config = sled::Config::default()
             .path(dir)
             .cache_capacity(cache_bytes)
             .mode(sled::Mode::LowSpace)
             .flush_every_ms(Some(1000));
         let db = contain(move || config.open().map_err(failed))??;
-        let open = Open { trees: HashMap::new(), db };
-        Ok(Self { dir: dir.to_owned(), open: RwLock::new(Some(open)) })
+        Ok(Self { trees: HashMap::new(), db })
+    }
+
+    /// Ends the threads of sled, and waits until it has released its directory.
+    fn end(self, dir: &Path) -> Result<(), StorageError> {
+        contain(move || {
+            self.db.flush().map_err(failed)?;
+            drop(self);
+            wait_unlocked(dir)
+                .map_err(|e| StorageError::io("wait for the lock of working index", dir, e))
+        })?
+    }
+}
+
+impl SledEngine {
+    /// Opens or creates the database in `dir`; a panic of sled becomes an error.
+    pub fn open(dir: &Path, cache_bytes: u64) -> Result<Self, StorageError> {
+        let open = RwLock::new(Some(Open::new(dir, cache_bytes)?));
+        Ok(Self { dir: dir.to_owned(), cache_bytes, in_use: RwLock::new(()), open })
     }
 
     fn tree(&self, space: Keyspace) -> Result<sled::Tree, StorageError> {
@@ -64,6 +83,7 @@ impl SledEngine {
 
 impl Engine for SledEngine {
     fn get(&self, space: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        let _in_use = self.in_use.read();
         let value = self.tree(space)?.get(key).map_err(failed)?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
@@ -74,11 +94,13 @@ impl Engine for SledEngine {
         key: &[u8],
         value: &[u8],
     ) -> Result<Option<Bytes>, StorageError> {
+        let _in_use = self.in_use.read();
         let previous = self.tree(space)?.insert(key, value).map_err(failed)?;
         Ok(previous.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     fn remove(&self, space: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        let _in_use = self.in_use.read();
         let previous = self.tree(space)?.remove(key).map_err(failed)?;
         Ok(previous.map(|value| Bytes::copy_from_slice(&value)))
     }
@@ -89,6 +111,7 @@ impl Engine for SledEngine {
         from: &[u8],
         limit: usize,
     ) -> Result<Vec<EngineRow>, StorageError> {
+        let _in_use = self.in_use.read();
         self.tree(space)?.range(from..).take(limit).map(copied).collect()
     }
 
@@ -98,6 +121,7 @@ impl Engine for SledEngine {
         below: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<EngineRow>, StorageError> {
+        let _in_use = self.in_use.read();
         let tree = self.tree(space)?;
         let rows = match below {
             Some(below) => tree.range(..below),
@@ -107,6 +131,7 @@ impl Engine for SledEngine {
     }
 
     fn clear(&self, space: Keyspace) -> Result<(), StorageError> {
+        let _in_use = self.in_use.read();
         let db = {
             let mut open = self.open.write();
             let open = open.as_mut().ok_or_else(closed)?;
@@ -119,7 +144,23 @@ impl Engine for SledEngine {
         Ok(())
     }
 
+    fn shrink(&self) -> Result<(), StorageError> {
+        let _unused = self.in_use.write();
+        let mut open = self.open.write();
+        let db = &open.as_ref().ok_or_else(closed)?.db;
+        for name in db.tree_names() {
+            if !db.open_tree(name).map_err(failed)?.is_empty() {
+                return Ok(());
+            }
+        }
+        open.take().ok_or_else(closed)?.end(&self.dir)?;
+        empty(&self.dir).map_err(|e| StorageError::io("empty working index", &self.dir, e))?;
+        *open = Some(Open::new(&self.dir, self.cache_bytes)?);
+        Ok(())
+    }
+
     fn flush(&self) -> Result<(), StorageError> {
+        let _in_use = self.in_use.read();
         let db = self.open.read().as_ref().ok_or_else(closed)?.db.clone();
         db.flush().map_err(failed)?;
         Ok(())
@@ -131,12 +172,7 @@ impl Engine for SledEngine {
 
     fn close(&self) -> Result<(), StorageError> {
         let Some(open) = self.open.write().take() else { return Ok(()) };
-        contain(move || {
-            open.db.flush().map_err(failed)?;
-            drop(open);
-            wait_unlocked(&self.dir)
-                .map_err(|e| StorageError::io("wait for the lock of working index", &self.dir, e))
-        })??;
+        open.end(&self.dir)?;
         sync_files(&self.dir).map_err(|e| StorageError::io("sync working index", &self.dir, e))
     }
 }
@@ -172,6 +208,20 @@ fn wait_unlocked(dir: &Path) -> io::Result<()> {
     let file = fs::File::open(dir.join("db"))?;
     file.lock()?;
     file.unlock()
+}
+
+/// Removes sled's files. The directory stays, with its permissions: it may be a mount point.
+#[allow(clippy::disallowed_methods, reason = "sled's files are outside of Disk")]
+fn empty(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        match entry.file_type()?.is_dir() {
+            true if entry.file_name() == "lost+found" => {}
+            true => fs::remove_dir_all(entry.path())?,
+            false => fs::remove_file(entry.path())?,
+        }
+    }
+    Ok(())
 }
 
 /// Returns the bytes that the files take on disk, without holes.

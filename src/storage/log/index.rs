@@ -104,6 +104,12 @@ impl GroupIndex {
 }
 
 impl LogIndex {
+    /// Returns whether there are several segments, and their live records would fill a quarter of one.
+    pub(super) fn is_sparse(&self) -> bool {
+        let live: u64 = self.live.values().map(|live| live.bytes).sum();
+        self.segments.len() > 1 && self.segments.values().all(|segment| live < segment.len / 4)
+    }
+
     /// Adds a durable record; returns `None` if this program cannot have written it.
     pub(super) fn apply_record(
         &mut self,

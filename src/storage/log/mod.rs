@@ -32,6 +32,7 @@ mod recover;
 mod rewrite;
 mod segment;
 mod shared;
+mod space;
 mod trouble;
 mod types;
 mod write_queue;
@@ -119,6 +120,7 @@ impl Log {
             fsyncs: AtomicU64::new(0),
             batches: AtomicU64::new(0),
             spares: AtomicUsize::new(0),
+            is_shrinking: false.into(),
         });
         let (pool, position) = (recovered.pool, recovered.position);
         let rng = Arc::clone(&env.rng);

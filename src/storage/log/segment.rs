@@ -125,6 +125,12 @@ impl SegmentPool {
         self.sync_dir()
     }
 
+    /// Removes all files but one.
+    pub(super) fn keep_one(&mut self) -> Result<(), StorageError> {
+        let others = self.free.split_off(self.free.len().min(1));
+        others.iter().try_for_each(|path| self.remove(path))
+    }
+
     /// Continues to fill the next file up to `target` bytes, unless the pool has one. Returns
     /// whether that is done: a thread may still be filling, and find no space.
     pub(super) fn prepare(&mut self, target: u64) -> Result<bool, StorageError> {

@@ -1,7 +1,7 @@
 //! The state that the handles, the readers and the writer of a log share.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use parking_lot::{Condvar, Mutex};
 
@@ -25,6 +25,8 @@ pub(super) struct Shared {
     pub(super) fsyncs: AtomicU64,
     pub(super) batches: AtomicU64,
     pub(super) spares: AtomicUsize,
+    /// Whether the writer gives space back.
+    pub(super) is_shrinking: AtomicBool,
 }
 
 impl Shared {

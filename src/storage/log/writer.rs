@@ -241,6 +241,9 @@ impl Writer {
             self.pool.recycle(&segment.path, segment.len, max)?;
             self.out_of_room = None;
         }
+        if self.shared.is_shrinking.load(Ordering::Relaxed) {
+            self.pool.keep_one()?;
+        }
         self.plan_rewrite();
         let now = self.shared.clock.now();
         if self.out_of_room.is_none_or(|again| now >= again) {
@@ -297,7 +300,11 @@ impl Writer {
         let total: u64 = log_index.segments.values().map(|segment| segment.len).sum();
         let many = log_index.segments.len() > self.shared.options.segments_soft_max;
         let gains = 2 * (live + self.segment.len) < total;
-        if many && gains && *seq != self.segment.seq && log_index.live_of(*seq).items > 0 {
+        let shrinks = self.shared.is_shrinking.load(Ordering::Relaxed) && log_index.is_sparse();
+        if (many && gains || shrinks)
+            && *seq != self.segment.seq
+            && log_index.live_of(*seq).items > 0
+        {
             self.rewriting = Some((*seq, log_index.items_of(*seq).into()));
         }
     }

@@ -3,7 +3,8 @@
 //! Promises: `changes` never skips a change silently. It returns the index up to which it searched,
 //! and an error if the history no longer has the requested changes. Each call does a bounded amount
 //! of work, also under the group's lock, so the caller calls repeatedly. Memory for histories is
-//! bounded per node: above the limit the group with the longest history drops its oldest chunk.
+//! bounded per node: where they cannot be written to files, the group with the longest history drops its
+//! oldest chunk at the limit.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,9 +15,10 @@ use tokio::sync::watch;
 use super::group::{Group, Layers};
 use super::history::{Change, Chunk};
 use super::page::HistoryTrimmed;
-use super::window::Window;
+use super::stored_history::StoredChanges;
 use super::{Inner, State};
-use crate::limits::CHANGES_CHUNKS_MAX;
+use crate::limits::{CHANGES_CHUNKS_MAX, CHANGES_READ_BYTES};
+use crate::window::Window;
 use crate::{GroupId, StorageError};
 
 /// Recorded changes, in order.
@@ -34,8 +36,8 @@ pub struct Changes {
 
 impl State {
     /// Returns the recorded changes after the entry `after` whose keys begin with `prefix`. It
-    /// returns about `bytes_max` bytes of them, but complete entries and at least one. Does not
-    /// block.
+    /// returns about `bytes_max` bytes of them, but complete entries and at least one. Reads
+    /// about a mebibyte of files at most.
     ///
     /// # Errors
     ///
@@ -70,9 +72,9 @@ impl State {
         };
         let (from, to) = (Bytes::copy_from_slice(from), to.map(Bytes::copy_from_slice));
         let window = Window { from, to, reverse: false };
-        let (floor, applied, chunks, open) = {
+        let (floor, applied, stored, chunks, open) = {
             let layers = found.layers.read();
-            let (floor, applied) = (layers.history.floor(), layers.index());
+            let (floor, applied) = (layers.history_floor(&window), layers.index());
             if after < floor {
                 return Ok(Err(HistoryTrimmed { floor }));
             }
@@ -83,9 +85,15 @@ impl State {
                 let changes = layers.history.open_since(after).iter();
                 changes.filter(|change| window.contains(&change.key)).cloned().collect()
             });
-            (floor, applied, chunks, open)
+            (floor, applied, layers.stored_after(after), chunks, open)
         };
         let mut taken = Taken { changes: Vec::new(), bytes: 0, bytes_max, full_at: None };
+        if let Some(checkpoint) = stored
+            && let Some(stored) = StoredChanges::after(&checkpoint, after, &window)?
+        {
+            let upto = taken.take_stored(stored, &window)?;
+            return Ok(Ok(Changes { changes: taken.changes, floor, upto, applied }));
+        }
         let sealed = chunks.iter().flat_map(|chunk| chunk.since(after));
         for change in sealed.filter(|change| window.contains(&change.key)) {
             if !taken.take(change.clone()) {
@@ -142,6 +150,26 @@ struct Taken {
 }
 
 impl Taken {
+    /// Adds stored changes of a window; returns the index up to which it has searched.
+    fn take_stored(
+        &mut self,
+        mut stored: StoredChanges,
+        window: &Window,
+    ) -> Result<u64, StorageError> {
+        let (mut read, mut last) = (0, 0);
+        while let Some(change) = stored.next()? {
+            let index = change.index;
+            if read >= CHANGES_READ_BYTES && index > last {
+                return Ok(index - 1);
+            }
+            (read, last) = (read + change.row_bytes(), index);
+            if window.contains(&change.key) && !self.take(change) {
+                return Ok(index - 1);
+            }
+        }
+        Ok(stored.last)
+    }
+
     /// Adds a change; returns false if its entry does not fit.
     fn take(&mut self, change: Change) -> bool {
         if let Some(last) = self.changes.last()
@@ -174,7 +202,7 @@ impl Inner {
     /// drops the returned chunks after it releases the lock.
     pub(super) fn settle_history(&self, group: &Group, layers: &mut Layers) -> Vec<Arc<Chunk>> {
         let mut forgotten = Vec::new();
-        while layers.history.is_above_its_bound() {
+        while layers.history.is_above_its_bound() && !self.stores_history() {
             forgotten.extend(layers.history.forget_oldest());
             self.metrics.history_forgotten.inc();
         }
@@ -184,7 +212,14 @@ impl Inner {
 
     /// Enforces the node's limit for all histories. The caller holds no lock.
     pub(super) fn make_history_room(&self) {
-        while self.history_bytes.load(Ordering::Relaxed) > self.options.history_bytes {
+        if !self.stores_history() {
+            self.forget_history_above(self.options.history_bytes);
+        }
+    }
+
+    /// Drops the oldest changes of the longest histories in memory until so many bytes are left.
+    pub(super) fn forget_history_above(&self, bytes_max: usize) {
+        while self.history_bytes.load(Ordering::Relaxed) > bytes_max {
             let largest = {
                 let groups = self.groups.read();
                 let bytes = |group: &&Arc<Group>| group.history_bytes.load(Ordering::Relaxed);

@@ -1,6 +1,6 @@
-//! Decides when a group needs a new checkpoint.
+//! Decides when a group needs a new checkpoint while checkpoints are whole.
 //!
-//! A checkpoint copies all rows of its group, so it should cover many changes. Until then the
+//! Such a checkpoint copies all rows of its group, so it should cover many changes. Until then the
 //! changes take memory. Those that were flushed take several times their bytes in the working
 //! index, whose files never shrink. So there are two thresholds: the normal one, and a lower one
 //! that applies while the working index is too large.
@@ -60,8 +60,8 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_due_at_a_third_most_changed_first() {
-        let sizes = vec![size(1, 30, 0), size(2, 40, 0), size(3, 50, 0)];
+    fn groups_are_due_at_a_half_most_changed_first() {
+        let sizes = vec![size(1, 45, 0), size(2, 55, 0), size(3, 60, 0)];
         assert_eq!(due(sizes, 300 * MIB), [3, 2]);
         let small = GroupSize { group: 1, changed: MIB, base: 0, indexed: 0 };
         assert!(due(vec![small], 0).is_empty(), "too little to be worth a file");

@@ -1,35 +1,31 @@
 //! Reads the rows of a group at one moment, for as long as the reader needs.
 //!
 //! Why it exists: pages of the present rows are of different moments. Promises: all reads reflect the
-//! applied index of the checkpoint, whose file stays as long as these rows exist.
+//! applied index of the checkpoint, whose files stay as long as these rows exist.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::State;
-use super::merge::{Merge, Source};
-use super::window::Window;
-use crate::checkpoint::Table;
+use crate::checkpoint::{Checkpoint, Cursor};
+use crate::window::Window;
 use crate::{GroupId, StorageError};
 
 /// The rows of a checkpoint.
 #[derive(Debug)]
 pub struct CheckpointRows {
-    // Holds the checkpoint.
-    table: Table,
+    checkpoint: Checkpoint,
 }
 
 impl State {
-    /// Writes a checkpoint if the disk has room for it, and returns its rows. Blocks for as long as it
-    /// takes to copy the group's rows once.
+    /// Writes a checkpoint if the disk has room for it, and returns its rows. Blocks.
     ///
     /// # Errors
     ///
     /// Those of [`State::checkpoint_if_room`].
     pub fn rows_of_now(&self, group: GroupId) -> Result<CheckpointRows, StorageError> {
-        let checkpoint = self.checkpoint_if_room(group)?;
-        Ok(CheckpointRows { table: self.0.inner.checkpoints.table(&checkpoint)? })
+        Ok(CheckpointRows { checkpoint: self.checkpoint_if_room(group)? })
     }
 }
 
@@ -40,7 +36,7 @@ impl CheckpointRows {
     ///
     /// When the file cannot be read or is damaged.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.table.get(key)
+        self.checkpoint.get(key)
     }
 
     /// Returns the first rows of a range: at most `limit`, and about `bytes_max` bytes, but at least one
@@ -61,9 +57,9 @@ impl CheckpointRows {
         }
         let window =
             Window { from: range.start.clone(), to: Some(range.end.clone()), reverse: false };
-        let mut merge = Merge::new(vec![Source::table(&self.table, &window)], window)?;
+        let mut merge = Cursor::new(&self.checkpoint.parts().rows, &window)?;
         let (mut rows, mut bytes) = (Vec::new(), 0);
-        while let Some((key, value)) = merge.next()? {
+        while let Some((key, value)) = merge.next_row()? {
             bytes += key.len() + value.len();
             if rows.len() >= limit || (!rows.is_empty() && bytes > bytes_max) {
                 return Ok((rows, true));

@@ -9,9 +9,9 @@
 
 use super::State;
 use super::merge::{Merge, Source};
-use super::window::Window;
 use crate::checkpoint::RowTotals;
 use crate::limits::{DIGEST_FROZEN_MAX, DIGEST_ROWS_PER_CHECK};
+use crate::window::Window;
 use crate::{GroupId, StorageError};
 use tetrarch_runtime::Moment;
 
@@ -57,7 +57,9 @@ impl State {
         if delta.rows > 0 {
             sources.push(Source::index(&*inner.engine, group, &all));
         }
-        sources.extend(base.iter().map(|base| Source::table(base, &all)));
+        if let Some(base) = &base {
+            sources.push(Source::checkpoint(base, &all)?);
+        }
         let mut merge = Merge::new(sources, all)?;
         let mut totals = RowTotals::default();
         while let Some((key, value)) = merge.next()? {

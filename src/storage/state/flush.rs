@@ -1,21 +1,22 @@
-//! Flushes frozen memtables to the working index, in the background and in key order.
+//! Frees the memory of memtables and histories in the background: by an incremental checkpoint, or if the
+//! changes are few, the disk has no room or checkpoints are whole, by a flush to the working index.
 //!
 //! Why one thread: the working index is fastest with one writer, and a limit on memory needs one
 //! place that decides what to flush next. Without a thread (simulation) `apply` flushes inline.
 //!
-//! Promises: a frozen table leaves memory only when all its rows are in the index. A failure stops
-//! the node and is never retried. Relies on: `Group::moving`, which excludes a checkpoint or
+//! Promises: a frozen table leaves memory only when all its rows are in a lower layer. A failure
+//! stops the node and is never retried. Relies on: `Group::moving`, which excludes a checkpoint or
 //! install of the same group meanwhile.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::group::Group;
-use super::index_row::tag;
-use super::window::Window;
 use super::{Handle, Inner};
 use crate::StorageError;
-use crate::limits::APPLY_DELAY_MAX;
+use crate::changed_row::tag;
+use crate::limits::{APPLY_DELAY_MAX, INCREMENT_BYTES_MIN};
+use crate::window::Window;
 use tetrarch_runtime::causes;
 
 /// Longest time that the flusher and waiting appliers sleep before they check again. It only guards
@@ -24,7 +25,21 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Inner {
     pub(super) fn is_above_budget(&self) -> bool {
+        self.has_full_memtables() || self.has_history_above(self.options.history_bytes / 2)
+    }
+
+    fn has_full_memtables(&self) -> bool {
         self.memtable_bytes.load(Ordering::Relaxed) > self.options.memtable_bytes
+    }
+
+    /// Returns whether histories are written to the disk when their memory is full, instead of dropped.
+    pub(super) fn stores_history(&self) -> bool {
+        self.checkpoints.has_increments() && !self.lacks_room.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether more than so many bytes of history wait to be written.
+    pub(super) fn has_history_above(&self, bytes: usize) -> bool {
+        self.history_bytes.load(Ordering::Relaxed) > bytes && self.stores_history()
     }
 
     pub(super) fn check_failure(&self) -> Result<(), StorageError> {
@@ -52,7 +67,8 @@ impl Inner {
         self.check()?;
         let max = self.options.memtable_bytes_max;
         let above = self.memtable_bytes.load(Ordering::Relaxed).saturating_sub(max / 2);
-        if !self.background || above == 0 {
+        let has_full_history = || self.has_history_above(self.options.history_bytes);
+        if !self.background || (above == 0 && !has_full_history()) {
             return Ok(());
         }
         self.metrics.apply_waits.inc();
@@ -60,7 +76,7 @@ impl Inner {
         let mut guard = self.signals.lock.lock();
         self.signals.work.notify_one();
         self.signals.room.wait_for(&mut guard, delay);
-        while self.memtable_bytes.load(Ordering::Relaxed) >= max {
+        while self.memtable_bytes.load(Ordering::Relaxed) >= max || has_full_history() {
             self.check()?;
             self.signals.work.notify_one();
             self.signals.room.wait_for(&mut guard, RECHECK_INTERVAL);
@@ -88,7 +104,7 @@ impl Inner {
                         self.signals.work.wait_for(&mut guard, RECHECK_INTERVAL);
                     }
                 }
-                Err(error) => self.fail(&error),
+                Err(error) => self.fail_unless_closed(&error),
             }
         }
     }
@@ -100,27 +116,49 @@ impl Inner {
         self.signals.room.notify_all();
     }
 
-    /// Flushes the group with the largest memtables, except groups whose rows another thread is
-    /// moving; returns false if there is none.
+    /// Flushes the group with the largest memtables, or the longest history if only the histories are too
+    /// large. It skips groups whose rows another thread is moving; returns false if there is none.
     pub(super) fn flush_largest(&self) -> Result<bool, StorageError> {
-        let groups: Vec<_> = self.groups.read().values().cloned().collect();
-        let mut sizes: Vec<_> = groups
-            .into_iter()
-            .map(|group| {
-                let bytes = group.layers.read().memtable_bytes();
-                (bytes, group)
-            })
-            .filter(|(bytes, _)| *bytes > 0)
-            .collect();
+        let is_for_history = !self.has_full_memtables() && self.is_above_budget();
+        let size = |group: &Group| match is_for_history {
+            true if !self.checkpoints.is_incremental(group.id) => 0,
+            true => group.history_bytes.load(Ordering::Relaxed),
+            false => group.layers.read().memtable_bytes(),
+        };
+        let sizes = self.all_groups().into_iter().map(|group| (size(&group), group));
+        let mut sizes: Vec<_> = sizes.filter(|(bytes, _)| *bytes > 0).collect();
         sizes.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
         for (_, group) in sizes {
+            self.limit_increments(&group)?;
             if let Some(_moving) = group.moving.try_lock() {
-                group.layers.write().freeze();
-                self.flush_frozen(&group)?;
+                self.flush(&group, is_for_history)?;
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// Moves the memtables of a group to a lower layer. The caller holds `moving`.
+    pub(super) fn flush(&self, group: &Group, is_for_history: bool) -> Result<(), StorageError> {
+        let (bytes, least) = (
+            self.checkpoint_bytes(group),
+            INCREMENT_BYTES_MIN.min(self.options.memtable_bytes / 2),
+        );
+        if self.checkpoints.is_incremental(group.id) && (is_for_history || bytes >= least as u64) {
+            match self.check_room(bytes).and_then(|()| self.checkpoint(group)) {
+                Ok(_) => return Ok(()),
+                Err(StorageError::NoRoom { .. }) => self.lacks_room.store(true, Ordering::Relaxed),
+                // Rows were changed before the first entry.
+                Err(StorageError::NoGroup) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        if is_for_history {
+            self.wake_all();
+            return Ok(());
+        }
+        group.layers.write().freeze();
+        self.flush_frozen(group)
     }
 
     /// Flushes all frozen tables of a group, oldest first. The caller holds `moving`.
@@ -157,14 +195,15 @@ impl Inner {
 }
 
 impl Handle {
-    /// Ends the flusher and waits for it.
-    pub(super) fn stop_flusher(&self) {
+    /// Ends the background threads and waits for them.
+    pub(super) fn stop_threads(&self) {
         self.inner.stopping.store(true, Ordering::Release);
         self.inner.wake_all();
-        if let Some(thread) = self.flusher.lock().take() {
+        self.inner.wake_mergers();
+        for thread in std::mem::take(&mut *self.threads.lock()) {
             // `Tasks::thread` has already reported the panic.
             if thread.join().is_err() {
-                tracing::error!("the flusher of the state ended by a panic");
+                tracing::error!("a thread of the state ended by a panic");
             }
         }
     }
@@ -172,6 +211,6 @@ impl Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.stop_flusher();
+        self.stop_threads();
     }
 }

@@ -7,21 +7,22 @@
 //! Promises: under the group's read lock, a lookup through all layers returns the state at
 //! `applied`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
+use super::compaction::Compaction;
 use super::history::History;
-use super::index_row::untag;
 use super::memtable::Memtable;
 use super::merge::{Merge, Source};
-use super::window::Window;
-use crate::checkpoint::{Applied, RowTotals, Table};
+use crate::changed_row::untag;
+use crate::checkpoint::{Applied, Checkpoint, RowTotals};
 use crate::engine::Engine;
+use crate::window::Window;
 use crate::{GroupId, StorageError};
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -30,11 +31,15 @@ use tetrarch_runtime::planted::{self, Bug};
 pub(super) struct Group {
     pub(super) id: GroupId,
     pub(super) layers: RwLock<Layers>,
-    /// Held while rows move between layers: by flush, checkpoint, install and drop. Lock order:
-    /// before `layers`, never while holding it.
+    /// Held while rows move between layers: by flush, checkpoint, install and drop, and to replace
+    /// files of the checkpoint. Lock order: before `layers`, never while holding it.
     pub(super) moving: Mutex<()>,
     /// Bytes of the history, readable without a lock to find the group with the largest one.
     pub(super) history_bytes: AtomicUsize,
+    pub(super) compaction: Mutex<Compaction>,
+    /// For each time for which a partition's history is kept, in milliseconds: the index up to which
+    /// changes are older.
+    pub(super) expired: Mutex<BTreeMap<u64, u64>>,
     /// Publishes the applied index to waiting tasks; closed when the group is dropped.
     pub(super) announced: watch::Sender<u64>,
 }
@@ -44,7 +49,8 @@ impl Group {
         let announced = watch::Sender::new(layers.index());
         let history_bytes = AtomicUsize::new(layers.history.bytes());
         let (layers, moving) = (RwLock::new(layers), Mutex::new(()));
-        Self { id, layers, moving, history_bytes, announced }
+        let (compaction, expired) = (Mutex::default(), Mutex::default());
+        Self { id, layers, moving, history_bytes, compaction, expired, announced }
     }
 
     /// Publishes the applied index. It ignores a lower one: callers publish after they release the
@@ -67,11 +73,11 @@ pub(super) struct Layers {
     pub(super) frozen: VecDeque<Arc<Memtable>>,
     /// Totals of the group's rows in the working index, which are all newer than `base`.
     pub(super) delta: RowTotals,
-    pub(super) base: Option<Arc<Table>>,
-    /// Totals of the rows of `base`.
-    pub(super) base_totals: RowTotals,
-    /// The recorded changes up to `applied`.
+    pub(super) base: Option<Checkpoint>,
+    /// The recorded changes up to `applied` that the history files of `base` do not have.
     pub(super) history: History,
+    /// The removed rows that scans have met since all rows were last written anew.
+    pub(super) skipped_rows: AtomicU64,
 }
 
 impl Layers {
@@ -88,16 +94,25 @@ impl Layers {
         self.active.row_bytes() + self.frozen.iter().map(|table| table.row_bytes()).sum::<usize>()
     }
 
-    /// Returns about how many bytes a new checkpoint would have: those of the last one and of the
+    pub(super) fn base_row_bytes(&self) -> u64 {
+        self.base.as_ref().map_or(0, Checkpoint::row_bytes)
+    }
+
+    /// Returns about how many bytes an incremental checkpoint would add.
+    pub(super) fn increment_bytes(&self) -> u64 {
+        self.delta.bytes + (self.memtable_row_bytes() + self.history.row_bytes()) as u64
+    }
+
+    /// Returns about how many bytes a new whole checkpoint would have: those of the last one and of the
     /// history. For a small group with a long history, that is mostly the history.
     pub(super) fn next_checkpoint_bytes(&self) -> u64 {
-        self.base_totals.bytes + self.history.row_bytes() as u64
+        self.base_row_bytes() + self.history.row_bytes() as u64
     }
 
     /// Returns about how many bytes the rows have. Rows that were written again since the last
     /// checkpoint count twice.
     pub(super) fn row_bytes(&self) -> u64 {
-        self.base_totals.bytes + self.delta.bytes + self.memtable_row_bytes() as u64
+        self.base_row_bytes() + self.delta.bytes + self.memtable_row_bytes() as u64
     }
 
     pub(super) fn get(
@@ -106,23 +121,36 @@ impl Layers {
         group: GroupId,
         key: &[u8],
     ) -> Result<Option<Bytes>, StorageError> {
+        match (self.get_changed(engine, group, key)?, &self.base) {
+            (None, Some(base)) => base.get(key),
+            (found, _) => Ok(found.flatten()),
+        }
+    }
+
+    /// Returns a row that has changed since the checkpoint; `Some(None)` if it was removed.
+    pub(super) fn get_changed(
+        &self,
+        engine: &dyn Engine,
+        group: GroupId,
+        key: &[u8],
+    ) -> Result<Option<Option<Bytes>>, StorageError> {
         let reappears = planted::active(Bug::RemovedRowReappears);
         if let Some(found) = self.active.get(key)
             && (found.is_some() || !reappears)
         {
-            return Ok(found.clone());
+            return Ok(Some(found.clone()));
         }
         for table in self.frozen.iter().rev() {
             if let Some(found) = table.get(key) {
-                return Ok(found.clone());
+                return Ok(Some(found.clone()));
             }
         }
         if self.delta.rows > 0
             && let Some(found) = engine.get(group, key)?
         {
-            return untag(&found);
+            return untag(&found).map(Some);
         }
-        self.base.as_ref().map_or(Ok(None), |base| base.get(key))
+        Ok(None)
     }
 
     /// Adds a change to the active memtable.
@@ -150,7 +178,9 @@ impl Layers {
         if self.delta.rows > 0 {
             sources.push(Source::index(engine, group, &window));
         }
-        sources.extend(self.base.iter().map(|base| Source::table(base, &window)));
-        Merge::new(sources, window)
+        if let Some(base) = &self.base {
+            sources.push(Source::checkpoint(base, &window)?);
+        }
+        Ok(Merge::new(sources, window)?.counting_removed(&self.skipped_rows))
     }
 }

@@ -1,4 +1,4 @@
-//! The history of a group: the recorded changes of its newest entries, in memory.
+//! The history of a group in memory: the recorded changes that no history file has (`stored_history`).
 //!
 //! Why it exists: a watch follows changes, and a read at an earlier index needs the previous values
 //! of rows. Both are separate from the rows: they expire, each node drops them on its own, and
@@ -10,9 +10,9 @@
 //! read at an earlier index that uses a sealed chunk sorts the numbers of its changes by key, so
 //! that later pages can search by key.
 //!
-//! Promises: every recorded change with an index in (floor, applied] is there, in order. An entry
-//! is dropped completely or not at all. An operation that would leave a gap raises the floor
-//! instead.
+//! Promises: every recorded change with an index in (floor, applied] is there, in order, unless it
+//! was released to a file. An entry is dropped completely or not at all. An operation that would leave a
+//! gap raises the floor instead.
 //! Relies on: values that own their memory, because nothing is copied here. `before` and `after`
 //! share the buffers of memtables, or are copies that a lookup made. `model` encodes each row into
 //! its own buffer. A history that was read from a file shares blocks of 2 KiB between neighbouring
@@ -23,11 +23,12 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::window::Window;
 use crate::Recorded;
 use crate::limits::{
     HISTORY_CHANGE_OVERHEAD, HISTORY_CHUNK_BYTES, HISTORY_CHUNK_CHANGES, HISTORY_GROUP_CHANGES_MAX,
+    HISTORY_PARTITION_BYTES, PAGE_CHANGES_BYTES_MAX,
 };
+use crate::window::Window;
 
 /// A recorded change of one row.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,8 +54,35 @@ impl Change {
         self.key.len() + len(&self.before) + len(&self.after)
     }
 
+    /// Returns the partition of the key.
+    pub(super) fn partition(&self) -> &[u8] {
+        partition_of(&self.key)
+    }
+
+    /// Returns the bytes of the row that the change has replaced or removed.
+    pub(super) fn replaced_bytes(&self) -> u64 {
+        self.before.as_ref().map_or(0, |before| (self.key.len() + before.len()) as u64)
+    }
+
     fn counted(&self) -> usize {
         self.row_bytes() + HISTORY_CHANGE_OVERHEAD
+    }
+}
+
+/// Returns the beginning of a key that names its partition.
+pub(super) fn partition_of(key: &[u8]) -> &[u8] {
+    key.get(..HISTORY_PARTITION_BYTES).unwrap_or(key)
+}
+
+/// Bytes of replaced rows by partition.
+pub type ReplacedBytes = BTreeMap<Bytes, u64>;
+
+/// Adds bytes to those of a partition.
+pub(super) fn add_replaced(totals: &mut ReplacedBytes, partition: &[u8], bytes: u64) {
+    match totals.get_mut(partition) {
+        Some(total) => *total += bytes,
+        None if bytes > 0 => drop(totals.insert(Bytes::copy_from_slice(partition), bytes)),
+        None => {}
     }
 }
 
@@ -65,6 +93,8 @@ pub(super) struct Chunk {
     bytes: usize,
     /// Numbers of the changes, sorted by key, then by age; computed at the first use.
     by_key: OnceLock<Vec<u32>>,
+    /// Computed at the first use as well.
+    replaced: OnceLock<ReplacedBytes>,
 }
 
 impl Chunk {
@@ -77,6 +107,17 @@ impl Chunk {
     pub(super) fn since(&self, after: u64) -> &[Change] {
         let from = self.changes.partition_point(|change| change.index <= after);
         self.changes.get(from..).unwrap_or_default()
+    }
+
+    /// Returns the bytes that the changes of a sealed chunk have replaced.
+    pub(super) fn replaced(&self) -> &ReplacedBytes {
+        self.replaced.get_or_init(|| {
+            let mut totals = ReplacedBytes::new();
+            for change in &self.changes {
+                add_replaced(&mut totals, change.partition(), change.replaced_bytes());
+            }
+            totals
+        })
     }
 
     fn change(&self, number: &u32) -> Option<&Change> {
@@ -207,8 +248,19 @@ impl History {
         if self.sealed.is_empty() {
             self.seal();
         }
-        let chunk = self.sealed.pop_front()?;
+        let chunk = self.take_oldest()?;
         self.floor = self.floor.max(chunk.last());
+        Some(chunk)
+    }
+
+    /// Drops the sealed chunks up to an index, which history files have now, and returns them.
+    pub(super) fn release(&mut self, up_to: u64) -> Vec<Arc<Chunk>> {
+        let stored = self.sealed.partition_point(|chunk| chunk.last() <= up_to);
+        (0..stored).filter_map(|_| self.take_oldest()).collect()
+    }
+
+    fn take_oldest(&mut self) -> Option<Arc<Chunk>> {
+        let chunk = self.sealed.pop_front()?;
         self.changes -= chunk.changes.len();
         self.bytes -= chunk.bytes;
         self.row_bytes -= chunk.changes.iter().map(Change::row_bytes).sum::<usize>();
@@ -253,12 +305,29 @@ pub(super) struct Overlay {
     max: usize,
     window: Window,
     before: BTreeMap<Bytes, Option<Bytes>>,
+    bytes: usize,
 }
 
 impl Overlay {
-    /// Creates an overlay of at most `max` rows; if more rows changed, the window is shortened.
+    /// Creates an overlay of at most `max` rows; if more rows changed, or they are large, the
+    /// window is shortened.
     pub(super) const fn new(at: u64, max: usize, window: Window) -> Self {
-        Self { at, max, window, before: BTreeMap::new() }
+        Self { at, max, window, before: BTreeMap::new(), bytes: 0 }
+    }
+
+    /// Returns the index whose rows this restores.
+    pub(super) const fn at(&self) -> u64 {
+        self.at
+    }
+
+    /// Returns the window, as far as it was not shortened.
+    pub(super) const fn window(&self) -> &Window {
+        &self.window
+    }
+
+    /// Returns whether the value of a key is known.
+    pub(super) fn has(&self, key: &[u8]) -> bool {
+        self.before.contains_key(key)
     }
 
     /// Adds a sealed chunk. Chunks must be added oldest first.
@@ -295,10 +364,15 @@ impl Overlay {
             return;
         }
         self.before.insert(change.key.clone(), change.before.clone());
-        if self.before.len() > self.max {
+        let len = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
+        self.bytes += len(&change.before);
+        while self.before.len() > self.max
+            || (self.bytes > PAGE_CHANGES_BYTES_MAX && self.before.len() > 1)
+        {
             let last =
                 if self.window.reverse { self.before.pop_first() } else { self.before.pop_last() };
-            if let Some((last, _)) = last {
+            if let Some((last, value)) = last {
+                self.bytes -= len(&value);
                 self.window.stop_before(last);
             }
         }

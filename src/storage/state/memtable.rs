@@ -14,11 +14,9 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::window::Window;
+use crate::changed_row::Layered;
 use crate::limits::{MEMTABLE_ROOM_ROWS_MAX, MEMTABLE_ROW_OVERHEAD};
-
-/// A row of one layer; `None` hides the rows of older layers.
-pub(super) type Layered = (Bytes, Option<Bytes>);
+use crate::window::Window;
 
 /// The changed rows of a group since the previous memtable was frozen.
 #[derive(Debug, Default)]

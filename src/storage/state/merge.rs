@@ -5,16 +5,18 @@
 //! layers that do not change while they are read.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
-use super::index_row::untag;
-use super::memtable::{Layered, Memtable, MemtableRange};
-use super::window::Window;
+use super::memtable::{Memtable, MemtableRange};
 use crate::StorageError;
-use crate::checkpoint::Table;
+use crate::changed_row::Layered;
+use crate::changed_row::untag;
+use crate::checkpoint::{Checkpoint, Cursor};
 use crate::engine::{Engine, Keyspace};
 use crate::limits::INDEX_SCAN_ROWS;
+use crate::window::Window;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// One layer, read in the window's direction.
@@ -31,12 +33,7 @@ pub(super) enum Source<'a> {
         left: Option<Window>,
         rows: VecDeque<Layered>,
     },
-    Table {
-        table: &'a Table,
-        next: Option<usize>,
-        window: Window,
-        rows: VecDeque<Layered>,
-    },
+    Checkpoint(Cursor),
 }
 
 impl<'a> Source<'a> {
@@ -49,13 +46,11 @@ impl<'a> Source<'a> {
         Self::Index { engine, space, left: Some(window.clone()), rows: VecDeque::new() }
     }
 
-    pub(super) fn table(table: &'a Table, window: &Window) -> Self {
-        let next = match &window.to {
-            _ if !window.reverse => Some(table.block_of(&window.from)),
-            Some(to) => Some(table.block_of(to)),
-            None => table.blocks().checked_sub(1),
-        };
-        Self::Table { table, next, window: window.clone(), rows: VecDeque::new() }
+    pub(super) fn checkpoint(
+        checkpoint: &Checkpoint,
+        window: &Window,
+    ) -> Result<Self, StorageError> {
+        Cursor::new(&checkpoint.parts().rows, window).map(Self::Checkpoint)
     }
 
     fn next(&mut self) -> Result<Option<Layered>, StorageError> {
@@ -86,25 +81,7 @@ impl<'a> Source<'a> {
                 }
                 Ok(rows.pop_front())
             }
-            Self::Table { table, next, window, rows } => {
-                while rows.is_empty()
-                    && let Some(number) = next.filter(|number| *number < table.blocks())
-                {
-                    let block = table.block(number)?.into_iter();
-                    let block = block.map(|(key, value)| (key, Some(value)));
-                    // Only the near end of the window is skipped here; the pass itself stops at the
-                    // far end.
-                    if window.reverse {
-                        *next = number.checked_sub(1);
-                        let to = window.to.as_ref();
-                        rows.extend(block.rev().filter(|(key, _)| to.is_none_or(|to| key < to)));
-                    } else {
-                        *next = Some(number + 1);
-                        rows.extend(block.filter(|(key, _)| *key >= window.from));
-                    }
-                }
-                Ok(rows.pop_front())
-            }
+            Self::Checkpoint(rows) => rows.next(),
         }
     }
 }
@@ -115,6 +92,8 @@ pub(super) struct Merge<'a> {
     // The layers, newest first, each with its next row.
     layers: Vec<(Source<'a>, Option<Layered>)>,
     window: Window,
+    /// Counts the removed rows that the pass meets.
+    removed: Option<&'a AtomicU64>,
 }
 
 impl<'a> Merge<'a> {
@@ -125,7 +104,12 @@ impl<'a> Merge<'a> {
             let head = source.next()?;
             layers.push((source, head));
         }
-        Ok(Self { layers, window })
+        Ok(Self { layers, window, removed: None })
+    }
+
+    /// Lets the pass add the removed rows that it meets to a counter.
+    pub(super) fn counting_removed(self, counter: &'a AtomicU64) -> Self {
+        Self { removed: Some(counter), ..self }
     }
 
     /// Returns the next key of any layer, with its value, or with `None` if the row was removed.
@@ -145,6 +129,9 @@ impl<'a> Merge<'a> {
                 }
                 newest = newest.or(taken.map(|(_, value)| value));
             }
+        }
+        if let (Some(None), Some(removed)) = (&newest, self.removed) {
+            removed.fetch_add(1, Ordering::Relaxed);
         }
         Ok(Some((key, newest.flatten())))
     }

@@ -19,6 +19,11 @@ pub struct StateMetrics {
     pub(super) history_forgotten: Counter,
     pub(super) flush_seconds: Histogram,
     pub(super) checkpoint_seconds: Histogram,
+    pub(super) checkpoint_written_bytes: Counter,
+    pub(super) merge_seconds: Histogram,
+    pub(super) merge_written_bytes: Counter,
+    pub(super) rows_files: Gauge,
+    pub(super) history_disk_bytes: Gauge,
     pub(super) apply_waits: Counter,
     pub(super) rebuilds: Counter,
 }
@@ -28,59 +33,59 @@ impl StateMetrics {
     pub fn new(metrics: &Metrics) -> Self {
         // From 1 ms to about 16 s.
         let histogram = || Histogram::new(exponential_buckets(0.001, 2.0, 15));
-        metrics.register(|r| Self {
-            memtable_bytes: r.add(
-                "state_memtable_bytes",
-                "Bytes of all memtables",
-                Gauge::default(),
-            ),
-            index_rows: r.add("state_index_rows", "Rows of the working index", Gauge::default()),
-            index_disk_bytes: r.add(
-                "state_index_disk_bytes",
-                "Bytes of the working index on disk",
-                Gauge::default(),
-            ),
-            checkpoint_bytes: r.add(
-                "state_checkpoint_bytes",
-                "Bytes of checkpoints on disk",
-                Gauge::default(),
-            ),
-            rows: r.add("state_rows", "Upper bound of the number of rows", Gauge::default()),
-            history_bytes: r.add(
-                "state_history_bytes",
-                "Bytes of recorded changes in memory",
-                Gauge::default(),
-            ),
-            history_changes: r.add(
-                "state_history_changes",
-                "Number of recorded changes",
-                Gauge::default(),
-            ),
-            history_forgotten: r.add(
-                "state_history_forgotten",
-                "Chunks of recorded changes dropped at the memory limit",
-                Counter::default(),
-            ),
-            flush_seconds: r.add(
+        metrics.register(|r| {
+            let mut gauge = |name, help| r.add(name, help, Gauge::default());
+            let memtable_bytes = gauge("state_memtable_bytes", "Bytes of all memtables");
+            let index_rows = gauge("state_index_rows", "Rows of the working index");
+            let index_disk_bytes =
+                gauge("state_index_disk_bytes", "Bytes of the working index on disk");
+            let checkpoint_bytes = gauge("state_checkpoint_bytes", "Bytes of checkpoints on disk");
+            let rows_files = gauge("state_rows_files", "Bases and increments of all checkpoints");
+            let rows = gauge("state_rows", "Upper bound of the number of rows");
+            let history_bytes = gauge("state_history_bytes", "Bytes of recorded changes in memory");
+            let history_changes = gauge("state_history_changes", "Recorded changes in memory");
+            let history_disk_bytes = gauge("state_history_disk_bytes", "Bytes of history files");
+            let mut seconds = |name, help| r.add(name, help, histogram());
+            let flush_seconds = seconds(
                 "state_flush_seconds",
                 "Duration of flushing one memtable to the working index",
-                histogram(),
-            ),
-            checkpoint_seconds: r.add(
-                "state_checkpoint_seconds",
-                "Duration of writing one checkpoint",
-                histogram(),
-            ),
-            apply_waits: r.add(
-                "state_apply_waits",
-                "Applies that waited because the memtables were full",
-                Counter::default(),
-            ),
-            rebuilds: r.add(
-                "state_rebuilds",
-                "Starts that removed the working index",
-                Counter::default(),
-            ),
+            );
+            let checkpoint_seconds =
+                seconds("state_checkpoint_seconds", "Duration of writing one checkpoint");
+            let merge_seconds =
+                seconds("state_merge_seconds", "Duration of merging files of a checkpoint");
+            let mut counter = |name, help| r.add(name, help, Counter::default());
+            Self {
+                memtable_bytes,
+                index_rows,
+                index_disk_bytes,
+                checkpoint_bytes,
+                rows_files,
+                rows,
+                history_bytes,
+                history_changes,
+                history_disk_bytes,
+                flush_seconds,
+                checkpoint_seconds,
+                merge_seconds,
+                history_forgotten: counter(
+                    "state_history_forgotten",
+                    "Times that recorded changes were dropped for lack of memory or disk space",
+                ),
+                checkpoint_written_bytes: counter(
+                    "state_checkpoint_written_bytes",
+                    "Bytes that checkpoints have written",
+                ),
+                merge_written_bytes: counter(
+                    "state_merge_written_bytes",
+                    "Bytes that merges have written",
+                ),
+                apply_waits: counter(
+                    "state_apply_waits",
+                    "Applies that waited because the memtables were full",
+                ),
+                rebuilds: counter("state_rebuilds", "Starts that removed the working index"),
+            }
         })
     }
 }

@@ -6,8 +6,8 @@
 //!
 //! A lookup searches the group's active memtable, its frozen memtables, the working index (changes
 //! since the checkpoint that were flushed from memory) and the newest checkpoint, which is read in
-//! place. A checkpoint merges all layers into a new file, after which the layers above it start
-//! empty.
+//! place. A new checkpoint has the rows of all layers, after which the layers above it start
+//! empty. Its files are merged in the background (`compaction`).
 //!
 //! Promises: `get` and `scan` reflect exactly the index that they return. Memory is bounded: above
 //! `memtable_bytes_max`, `apply` waits. After an unclean stop `applied` is that of the newest
@@ -18,20 +18,22 @@
 mod changes;
 mod checkpoint_policy;
 mod checkpoint_rows;
+mod compaction;
 mod digest;
 mod flush;
+mod garbage;
 mod group;
 mod history;
-mod history_file;
-mod index_row;
+mod history_format;
 mod memtable;
 mod merge;
 mod metrics;
 mod open;
 mod options;
 mod page;
+mod retention;
 mod snapshot;
-mod window;
+mod stored_history;
 
 #[cfg(test)]
 mod tests;
@@ -46,32 +48,33 @@ use parking_lot::{Condvar, Mutex, RwLock};
 
 use self::checkpoint_policy::GroupSize;
 use self::group::{Group, Layers};
-use self::window::{Window, successor};
 use super::checkpoint::{Applied, Checkpoint, CheckpointReceiver, CheckpointStore, HISTORY};
 use super::engine::{Engine, Failure};
 use super::{Disk, Effect, GroupId, StorageError};
+use crate::window::{Window, successor};
 use tetrarch_runtime::Env;
 
 pub use self::changes::Changes;
 pub use self::checkpoint_rows::CheckpointRows;
 pub use self::digest::Digest;
-pub use self::history::Change;
+pub use self::history::{Change, ReplacedBytes};
 pub use self::metrics::StateMetrics;
 pub use self::options::{IndexRebuild, Read, RebuildProgress, StateOptions, StateStats};
 pub use self::page::{HistoryTrimmed, Page, PageRows};
+pub use self::retention::Retention;
 
 /// A handle to the applied state of a node; cheap to clone. Dropping the last one ends the
-/// background thread. Without `close` before that, the next open is like one after a crash.
+/// background threads. Without `close` before that, the next open is like one after a crash.
 #[derive(Clone, Debug)]
 pub struct State(Arc<Handle>);
 
 #[derive(Debug)]
 struct Handle {
     inner: Arc<Inner>,
-    flusher: Mutex<Option<std::thread::JoinHandle<()>>>,
+    threads: Mutex<Vec<std::thread::JoinHandle<()>>>,
 }
 
-/// State shared by the handles and the flusher.
+/// State shared by the handles and the background threads.
 #[derive(Debug)]
 struct Inner {
     disk: Arc<dyn Disk>,
@@ -87,6 +90,11 @@ struct Inner {
     memtable_bytes: AtomicUsize,
     /// Bytes of the histories of all groups.
     history_bytes: AtomicUsize,
+    /// Whether the disk had no room for an incremental checkpoint in the last second.
+    lacks_room: AtomicBool,
+    retention: Mutex<Option<Arc<dyn Retention>>>,
+    /// The groups whose checkpoint could not be opened, with the reason.
+    damaged: Mutex<BTreeMap<GroupId, String>>,
     rebuild: Option<IndexRebuild>,
     /// The first failure; nothing is applied or written after it.
     failure: Failure,
@@ -96,11 +104,12 @@ struct Inner {
     signals: FlushSignals,
 }
 
-/// Wakes the flusher when there is work, and waiting appliers when there is room.
+/// Wakes the flusher and the merging threads when there is work, and waiting appliers when there is room.
 #[derive(Debug, Default)]
 struct FlushSignals {
     lock: Mutex<()>,
     work: Condvar,
+    merge: Condvar,
     room: Condvar,
 }
 
@@ -290,29 +299,38 @@ impl State {
     /// Returns the groups that need a new checkpoint, most urgent first: those with many changes
     /// since the last one, relative to its size. Until then the changes take memory, and several
     /// times their bytes in the working index. The threshold is lower while the working index is
-    /// large.
+    /// large. Incremental checkpoints are never due: the state writes them itself.
     pub fn checkpoints_due(&self) -> Vec<GroupId> {
         let inner = &*self.0.inner;
-        let groups: Vec<_> = inner.groups.read().values().cloned().collect();
-        let sizes = groups.into_iter().map(|group| {
-            let layers = group.layers.read();
-            let base = layers.next_checkpoint_bytes();
-            let indexed = layers.delta.bytes;
-            let changed = indexed + layers.memtable_row_bytes() as u64;
-            GroupSize { group: group.id, changed, base, indexed }
-        });
+        let groups = inner.all_groups().into_iter();
+        let sizes =
+            groups.filter(|group| !inner.checkpoints.is_incremental(group.id)).map(|group| {
+                let layers = group.layers.read();
+                let base = layers.next_checkpoint_bytes();
+                let indexed = layers.delta.bytes;
+                let changed = indexed + layers.memtable_row_bytes() as u64;
+                GroupSize { group: group.id, changed, base, indexed }
+            });
         checkpoint_policy::due(sizes.collect(), inner.checkpoints.bytes())
     }
 
-    /// Returns whether the memtables use less than half of their budget. If they use more, a
-    /// checkpoint soon is better than a flush to the working index, which writes several times as
-    /// much.
-    pub fn has_memory_left(&self) -> bool {
-        let inner = &self.0.inner;
-        inner.memtable_bytes.load(Ordering::Relaxed) < inner.options.memtable_bytes / 2
+    /// Returns the groups whose checkpoint is damaged, with the reason. They have no state until another
+    /// checkpoint is installed; their files stay until then.
+    pub fn damaged(&self) -> BTreeMap<GroupId, String> {
+        self.0.inner.damaged.lock().clone()
     }
 
-    /// Returns about how many bytes new checkpoints of all groups would have.
+    /// Returns whether the checkpoint of a group is damaged.
+    pub fn is_damaged(&self, group: GroupId) -> bool {
+        self.0.inner.damaged.lock().contains_key(&group)
+    }
+
+    /// Returns whether a group has a state here, or files of one.
+    pub fn has_data(&self, group: GroupId) -> bool {
+        self.applied(group).is_some() || self.0.inner.checkpoints.has_leftovers(group)
+    }
+
+    /// Returns about how many bytes new whole checkpoints of all groups would have.
     pub fn next_checkpoint_bytes(&self) -> u64 {
         let groups: Vec<_> = self.0.inner.groups.read().values().cloned().collect();
         let bytes = groups.iter().map(|group| {
@@ -334,7 +352,7 @@ impl State {
 
     /// Starts to receive a checkpoint of a group from another node.
     pub fn receive(&self, group: GroupId) -> Result<CheckpointReceiver, StorageError> {
-        self.0.inner.checkpoints.receive(group)
+        Ok(self.0.inner.checkpoints.receive(group))
     }
 
     /// Waits until there is room for more effects. Blocks the calling thread.
@@ -346,11 +364,12 @@ impl State {
         self.0.inner.wait_for_room()
     }
 
-    /// Returns whether the memtables are so far above their limit that callers should accept fewer
-    /// writes.
+    /// Returns whether the memtables or the histories are so far above their limit that callers should
+    /// accept fewer writes.
     pub fn is_overloaded(&self) -> bool {
-        self.0.inner.memtable_bytes.load(Ordering::Relaxed)
-            > 2 * self.0.inner.options.memtable_bytes
+        let inner = &*self.0.inner;
+        inner.memtable_bytes.load(Ordering::Relaxed) > 2 * inner.options.memtable_bytes
+            || inner.has_history_above(inner.options.history_bytes / 8 * 7)
     }
 
     /// Returns why the working index was removed at open, if it was.
@@ -391,7 +410,12 @@ impl Inner {
             let layers = group.layers.read();
             let in_memory =
                 layers.active.len() + layers.frozen.iter().map(|table| table.len()).sum::<usize>();
-            stats.rows += layers.base_totals.rows + layers.delta.rows + in_memory as u64;
+            stats.rows += layers.delta.rows + in_memory as u64;
+            if let Some(base) = &layers.base {
+                stats.rows += base.rows();
+                stats.rows_files += base.parts().rows.len() as u64;
+                stats.history_disk_bytes += base.history_files_bytes();
+            }
             stats.index_rows += layers.delta.rows;
             stats.history_changes += layers.history.len() as u64;
         }
@@ -402,6 +426,8 @@ impl Inner {
             (&m.index_disk_bytes, stats.index_disk_bytes),
             (&m.checkpoint_bytes, stats.checkpoint_bytes),
             (&m.rows, stats.rows),
+            (&m.rows_files, stats.rows_files),
+            (&m.history_disk_bytes, stats.history_disk_bytes),
             (&m.history_bytes, stats.history_bytes),
             (&m.history_changes, stats.history_changes),
         ] {

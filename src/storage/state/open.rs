@@ -9,14 +9,15 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::JoinHandle;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
 use super::group::{Group, Layers};
-use super::history_file::{self, FrozenHistory};
+use super::history_format::{self, FrozenHistory};
 use super::options::{IndexRebuild, RebuildProgress, StateOptions};
 use super::snapshot::from_checkpoint;
 use super::{FlushSignals, Handle, Inner, State, StateMetrics};
@@ -67,8 +68,20 @@ impl State {
         progress: &dyn Fn(RebuildProgress),
     ) -> Result<Self, StorageError> {
         let started = env.clock.now();
-        let checkpoints = CheckpointStore::open(disk.clone())?;
         let marker = consume_clean_marker(&*disk)?;
+        let mut verification = Verification {
+            bytes_left: (real_root.is_some() && marker.is_err())
+                .then_some(options.verify_at_start_bytes),
+            later: Vec::new(),
+        };
+        let verifies = &mut |group, bytes| verification.takes(group, bytes);
+        let (checkpoints, mut damaged) =
+            CheckpointStore::open(disk.clone(), options.copies_checkpoints, verifies)?;
+        if !options.opens_without_damaged
+            && let Some((_, error)) = damaged.pop_first()
+        {
+            return Err(error);
+        }
         let failure = Failure::default();
         let index = match &real_root {
             None => Index::fresh(Arc::new(MemoryEngine::default()), 0, None),
@@ -76,34 +89,10 @@ impl State {
                 open_index(&root.join(INDEX_DIR), marker, &checkpoints, &options, env, &failure)?
             }
         };
-        let verify = index.rebuild_reason.is_some() && options.verify_after_unclean_stop;
-        let groups_total = checkpoints.groups().len();
-        let mut done = RebuildProgress { groups_total, ..Default::default() };
-        let mut groups = BTreeMap::new();
-        for group in checkpoints.groups() {
-            let Some(checkpoint) = checkpoints.current(group) else { continue };
-            let layers = from_checkpoint(&checkpoints, &checkpoint, verify, options.history_bytes)?;
-            groups.insert(group, layers);
-            attach_histories(&mut groups, options.history_bytes);
-            done.groups += 1;
-            done.rows += checkpoint.rows();
-            done.bytes += checkpoint.bytes();
-            if verify {
-                progress(done);
-            }
-        }
-        let reusable = !index.group_totals.is_empty();
-        for (group, totals) in index.group_totals {
-            let layers: &mut Layers = groups.entry(group).or_default();
-            layers.applied = Some(Applied { index: totals.index, metadata: totals.metadata });
-            layers.delta =
-                RowTotals { rows: totals.rows, digest: totals.digest, bytes: totals.bytes };
-        }
-        if reusable {
-            history_file::add_stop(&*disk, &mut groups, options.history_bytes);
-            attach_histories(&mut groups, options.history_bytes);
-        }
-        history_file::remove_stop(&*disk)?;
+        let progress: &dyn Fn(RebuildProgress) =
+            if index.rebuild_reason.is_some() { progress } else { &|_| {} };
+        let (groups, done) =
+            open_groups(&*disk, &checkpoints, index.group_totals, &options, progress)?;
         let took = env.clock.now().since(started);
         let rebuild =
             index.rebuild_reason.map(|reason| IndexRebuild { reason, progress: done, took });
@@ -124,33 +113,35 @@ impl State {
             groups: RwLock::new(groups.into_iter().map(group).collect()),
             memtable_bytes: AtomicUsize::new(0),
             history_bytes: AtomicUsize::new(history_bytes),
+            lacks_room: false.into(),
+            retention: Mutex::default(),
+            damaged: Mutex::new(
+                damaged.iter().map(|(group, error)| (*group, causes(error))).collect(),
+            ),
             rebuild,
             failure,
             stopping: false.into(),
             background: real_root.is_some(),
             signals: FlushSignals::default(),
         });
-        let flusher = real_root.is_some().then(|| {
-            let inner = inner.clone();
-            env.tasks.thread("state-flush", move || inner.flush_in_background())
-        });
-        Ok(Self(Arc::new(Handle { inner, flusher: Mutex::new(flusher) })))
+        let threads =
+            if inner.background { start_threads(&inner, verification.later) } else { Vec::new() };
+        Ok(Self(Arc::new(Handle { inner, threads: Mutex::new(threads) })))
     }
 
-    /// Stops cleanly: writes all changes to the working index, syncs its files, then writes the
-    /// marker. Later calls that change the state fail. Blocks.
+    /// Stops cleanly: writes all changes to a checkpoint or the working index, syncs its files, then
+    /// writes the marker. Later calls that change the state fail. Blocks.
     pub fn close(&self) -> Result<(), StorageError> {
         let inner = &*self.0.inner;
         inner.check()?;
-        self.0.stop_flusher();
+        self.0.stop_threads();
         inner.engine.clear(META)?;
         inner.engine.insert(META, GENERATION, &inner.generation.to_be_bytes())?;
         let groups: Vec<_> = inner.groups.read().values().cloned().collect();
         let mut histories = Vec::new();
         for group in groups {
             let _moving = group.moving.lock();
-            group.layers.write().freeze();
-            inner.flush_frozen(&group)?;
+            inner.flush(&group, false)?;
             let base = inner.checkpoints.current(group.id).map(|base| base.applied().index);
             let mut layers = group.layers.write();
             let Some(Applied { index, metadata }) = layers.applied.clone() else { continue };
@@ -163,11 +154,87 @@ impl State {
         }
         inner.engine.close()?;
         if inner.background {
-            history_file::write_stop(&*inner.disk, &histories)?;
+            history_format::write_stop(&*inner.disk, &histories)?;
             write_marker(&*inner.disk, inner.generation)?;
         }
         Ok(())
     }
+}
+
+/// Decides which checkpoints are checked before the node serves.
+struct Verification {
+    /// `None` after a clean stop.
+    bytes_left: Option<u64>,
+    /// The groups that are checked in the background.
+    later: Vec<GroupId>,
+}
+
+impl Verification {
+    fn takes(&mut self, group: GroupId, bytes: u64) -> bool {
+        let Some(left) = &mut self.bytes_left else { return false };
+        let fits = bytes <= *left;
+        if fits {
+            *left -= bytes;
+        } else {
+            self.later.push(group);
+        }
+        fits
+    }
+}
+
+fn start_threads(inner: &Arc<Inner>, unverified: Vec<GroupId>) -> Vec<JoinHandle<()>> {
+    let start = |name, work: Box<dyn FnOnce(&Inner) + Send>| {
+        let own = Arc::clone(inner);
+        inner.env.tasks.thread(name, move || work(&own))
+    };
+    let verify = move |inner: &Inner| {
+        for checkpoint in unverified.iter().filter_map(|group| inner.checkpoints.current(*group)) {
+            if let Err(error) = checkpoint.verify(&|| inner.stopping.load(Ordering::Relaxed)) {
+                inner.fail(&error);
+            }
+        }
+    };
+    vec![
+        start("state-flush", Box::new(Inner::flush_in_background)),
+        start("state-merge", Box::new(|inner| inner.merge_in_background(true))),
+        start("state-merge-long", Box::new(|inner| inner.merge_in_background(false))),
+        start("state-verify", Box::new(verify)),
+    ]
+}
+
+/// Creates the layers of all groups from their checkpoints, and from the totals of a clean stop.
+fn open_groups(
+    disk: &dyn Disk,
+    checkpoints: &CheckpointStore,
+    group_totals: GroupTotals,
+    options: &StateOptions,
+    progress: &dyn Fn(RebuildProgress),
+) -> Result<(BTreeMap<GroupId, Layers>, RebuildProgress), StorageError> {
+    let mut done =
+        RebuildProgress { groups_total: checkpoints.groups().len(), ..Default::default() };
+    let mut groups = BTreeMap::new();
+    for checkpoint in
+        checkpoints.groups().into_iter().filter_map(|group| checkpoints.current(group))
+    {
+        done.groups += 1;
+        done.rows += checkpoint.rows();
+        done.bytes += checkpoint.bytes();
+        groups.insert(checkpoint.group(), from_checkpoint(checkpoint, options.history_bytes)?);
+        attach_histories(&mut groups, options.history_bytes);
+        progress(done);
+    }
+    let reusable = !group_totals.is_empty();
+    for (group, totals) in group_totals {
+        let layers: &mut Layers = groups.entry(group).or_default();
+        layers.applied = Some(Applied { index: totals.index, metadata: totals.metadata });
+        layers.delta = RowTotals { rows: totals.rows, digest: totals.digest, bytes: totals.bytes };
+    }
+    if reusable {
+        history_format::add_stop(disk, &mut groups, options.history_bytes);
+        attach_histories(&mut groups, options.history_bytes);
+    }
+    history_format::remove_stop(disk)?;
+    Ok((groups, done))
 }
 
 /// Drops the oldest changes of the longest histories until all together are within the limit.
@@ -219,6 +286,8 @@ fn open_index(
     let reason = match reusable {
         Ok((engine, generation, group_totals)) => {
             let engine = guard(engine);
+            // The next clean stop writes them anew; until then the index can be empty.
+            engine.clear(META)?;
             return Ok(Index { engine, generation, group_totals, rebuild_reason: None });
         }
         Err(reason) => reason,

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::limits::{HISTORY_BYTES, INDEX_CACHE_BYTES, MEMTABLE_BYTES, MEMTABLE_BYTES_MAX};
+use crate::limits::{
+    HISTORY_BYTES, INDEX_CACHE_BYTES, MEMTABLE_BYTES, MEMTABLE_BYTES_MAX, VERIFY_AT_START_BYTES,
+};
 
 /// Limits of the state.
 #[derive(Clone, Debug)]
@@ -15,11 +17,17 @@ pub struct StateOptions {
     pub memtable_bytes_max: usize,
     /// Bytes of the working index that are cached.
     pub index_cache_bytes: u64,
-    /// Bytes of all histories above which the oldest changes are dropped.
+    /// Bytes of all histories in memory.
     pub history_bytes: usize,
-    /// Whether to read every checkpoint once after an unclean stop, and to check all checksums
-    /// before serving.
-    pub verify_after_unclean_stop: bool,
+    /// Free bytes of the disk below which histories are given up.
+    pub reserve_bytes: u64,
+    /// Bytes of checkpoints whose checksums are checked before serving after an unclean stop. The
+    /// rest is checked in the background.
+    pub verify_at_start_bytes: u64,
+    /// Whether the state opens without the groups whose checkpoint is damaged, instead of failing.
+    pub opens_without_damaged: bool,
+    /// Whether every new checkpoint is whole, because it goes to another directory than the old ones.
+    pub copies_checkpoints: bool,
 }
 
 impl Default for StateOptions {
@@ -29,7 +37,10 @@ impl Default for StateOptions {
             memtable_bytes_max: MEMTABLE_BYTES_MAX,
             index_cache_bytes: INDEX_CACHE_BYTES,
             history_bytes: HISTORY_BYTES,
-            verify_after_unclean_stop: true,
+            reserve_bytes: 0,
+            verify_at_start_bytes: VERIFY_AT_START_BYTES,
+            opens_without_damaged: false,
+            copies_checkpoints: false,
         }
     }
 }
@@ -78,10 +89,14 @@ pub struct StateStats {
     pub index_rows: u64,
     /// Bytes of the working index on disk.
     pub index_disk_bytes: u64,
-    /// Bytes of the current checkpoints on disk.
+    /// Bytes of the current checkpoints on disk, with their history files.
     pub checkpoint_bytes: u64,
-    /// Bytes of all histories, including overhead.
+    /// Bytes of the history files.
+    pub history_disk_bytes: u64,
+    /// Number of the bases and increments.
+    pub rows_files: u64,
+    /// Bytes of all histories in memory, including overhead.
     pub history_bytes: u64,
-    /// Number of changes in all histories.
+    /// Number of changes in them.
     pub history_changes: u64,
 }

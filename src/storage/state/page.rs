@@ -3,8 +3,8 @@
 //! The rows at an earlier index are the current rows, except that each row changed since has its
 //! value before the first of those changes. A page is built in steps. Each step reads a bounded
 //! number of rows under the group's lock and clones the handles of the history's chunks. After it
-//! releases the lock, it searches each chunk for changes to the keys of this step. That costs one
-//! search for each chunk with changes since the index, a few thousand at most. If a step finds too
+//! releases the lock, it searches each chunk and history file for changes to the keys of this step.
+//! That costs one search for each of them that has changes since the index. If a step finds too
 //! many changed keys it covers a shorter range, so that its memory is bounded as well.
 //!
 //! Steps continue until the page is full. All of them read at the same index, even if entries are
@@ -18,14 +18,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::group::Group;
+use super::group::{Group, Layers};
 use super::history::{Change, Chunk, Overlay};
-use super::memtable::Layered;
 use super::options::Read;
-use super::window::Window;
+use super::stored_history::add_to_overlay;
 use super::{Inner, State};
+use crate::changed_row::Layered;
 use crate::limits::{PAGE_CHANGES_MAX, PAGE_STEP_BYTES, PAGE_STEP_ROWS, PAGE_STEPS_MAX};
-use crate::{GroupId, StorageError};
+use crate::window::Window;
+use crate::{Checkpoint, GroupId, StorageError};
 
 /// The range, index and limits of a page.
 #[derive(Clone, Debug)]
@@ -163,16 +164,16 @@ impl State {
         window.end_with(key);
         let (value, at, changes) = {
             let layers = found.layers.read();
-            let (applied, history) = (layers.index(), &layers.history);
+            let (applied, floor) = (layers.index(), layers.history_floor(&window));
             let at = at.min(applied);
-            if at < history.floor() {
-                return Ok(Err(HistoryTrimmed { floor: history.floor() }));
+            if at < floor {
+                return Ok(Err(HistoryTrimmed { floor }));
             }
             let value = layers.get(&*inner.engine, group, key)?;
-            (value, at, (at < applied).then(|| Changed::of(&layers.history, at, &window)))
+            (value, at, (at < applied).then(|| Changed::of(&layers, at, &window)))
         };
-        let before = changes.map(|changes| changes.overlay(at, 1, window).0);
-        let before = before.and_then(|mut before| before.pop_first());
+        let before = changes.map(|changes| changes.overlay(at, 1, window)).transpose()?;
+        let before = before.and_then(|(mut before, _)| before.pop_first());
         let value = before.map_or(value, |(_, before)| before);
         Ok(Ok(Read { value, index: at }))
     }
@@ -221,15 +222,19 @@ struct Step {
 
 /// The changes after an index, collected under the lock.
 struct Changed {
+    /// The checkpoint whose history files have some of them.
+    stored: Option<Checkpoint>,
     chunks: Vec<Arc<Chunk>>,
     /// The matching changes of the open chunk.
     open: Vec<Change>,
 }
 
 impl Changed {
-    fn of(history: &super::history::History, at: u64, window: &Window) -> Self {
+    fn of(layers: &Layers, at: u64, window: &Window) -> Self {
+        let history = &layers.history;
         let open = history.open_since(at).iter();
         Self {
+            stored: layers.stored_after(at),
             chunks: history.sealed_since(at).cloned().collect(),
             open: open.filter(|change| window.contains(&change.key)).cloned().collect(),
         }
@@ -240,15 +245,18 @@ impl Changed {
         at: u64,
         max: usize,
         window: Window,
-    ) -> (BTreeMap<Bytes, Option<Bytes>>, Window) {
+    ) -> Result<(BTreeMap<Bytes, Option<Bytes>>, Window), StorageError> {
         let mut overlay = Overlay::new(at, max, window);
+        if let Some(checkpoint) = &self.stored {
+            add_to_overlay(checkpoint, &mut overlay)?;
+        }
         for chunk in &self.chunks {
             overlay.add_chunk(chunk);
         }
         for change in &self.open {
             overlay.add(change);
         }
-        overlay.done()
+        Ok(overlay.done())
     }
 }
 
@@ -264,10 +272,10 @@ impl Inner {
         let mut seen = window.clone();
         let (found, at, changed) = {
             let layers = group.layers.read();
-            let (applied, history) = (layers.index(), &layers.history);
+            let (applied, floor) = (layers.index(), layers.history_floor(window));
             let at = at.map_or(applied, |at| at.min(applied));
-            if at < history.floor() {
-                return Ok(Err(HistoryTrimmed { floor: history.floor() }));
+            if at < floor {
+                return Ok(Err(HistoryTrimmed { floor }));
             }
             if window.is_empty() {
                 return Ok(Ok(Step { at, rows: Vec::new(), rest: None }));
@@ -289,12 +297,12 @@ impl Inner {
                     break;
                 }
             }
-            let changed = (at < applied).then(|| Changed::of(&layers.history, at, &seen));
+            let changed = (at < applied).then(|| Changed::of(&layers, at, &seen));
             (found, at, changed)
         };
         let mut rows: BTreeMap<Bytes, Option<Bytes>> = found.into_iter().collect();
         if let Some(changed) = changed {
-            let (before, shorter) = changed.overlay(at, limits.changes, seen);
+            let (before, shorter) = changed.overlay(at, limits.changes, seen)?;
             rows.retain(|key, _| shorter.contains(key));
             let before = before.into_iter();
             rows.extend(before.map(|(key, value)| {

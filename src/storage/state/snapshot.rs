@@ -2,22 +2,22 @@
 //!
 //! Promises: a checkpoint holds exactly the state at its applied index, although writes continue.
 //! No lock that a read or an apply needs is held while its bytes are written. Every checkpoint
-//! includes the history, also a received one. An install is atomic at the rename of the received
-//! file: a crash before it leaves the old state, a crash after it the new one, because at open a
-//! newer checkpoint invalidates the working index. Relies on: `Group::moving`, which excludes the
-//! flusher and these operations from each other.
+//! includes the history, also a received one. An install is atomic: a crash leaves the old state or
+//! the new one, because at open another checkpoint invalidates the working index. Relies on:
+//! `Group::moving`, which excludes the flusher and these operations from each other.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::group::{Group, Layers};
-use super::history_file::{self, FrozenHistory};
+use super::history::History;
+use super::history_format::{self, FrozenHistory};
 use super::memtable::Memtable;
 use super::merge::{Merge, Source};
-use super::window::Window;
 use super::{Inner, State};
-use crate::checkpoint::{Applied, Checkpoint, CheckpointStore, RowTotals, Table, Writer};
-use crate::limits::CHECKPOINT_SPARE_BYTES;
+use crate::checkpoint::{Applied, Checkpoint, HistoryFloors, Parts, RowTotals, Writer, write_base};
+use crate::limits::{CHECKPOINT_SPARE_BYTES, INCREMENTS_MAX, MERGE_SHORT_BYTES};
+use crate::window::Window;
 use crate::{GroupId, StorageError};
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -26,13 +26,36 @@ struct FrozenView {
     applied: Applied,
     frozen: Vec<Arc<Memtable>>,
     delta: RowTotals,
-    base: Option<Arc<Table>>,
+    base: Option<Checkpoint>,
     history: FrozenHistory,
 }
 
+impl FrozenView {
+    /// Returns the sources of the rows that have changed since the checkpoint.
+    fn changes<'a>(&'a self, inner: &'a Inner, group: GroupId) -> Vec<Source<'a>> {
+        let all = Window::all();
+        let mut sources: Vec<_> =
+            self.frozen.iter().rev().map(|table| Source::memtable(table, &all)).collect();
+        if self.delta.rows > 0 {
+            sources.push(Source::index(&*inner.engine, group, &all));
+        }
+        sources
+    }
+}
+
 impl State {
-    /// Writes a checkpoint as [`State::checkpoint`] does, if the disk has room for it. The node itself
-    /// stops when it cannot write one that it needs; a client's request must not lead to that.
+    /// Lets new checkpoints be incremental, which releases 0.1.0 and 0.2.0 cannot read. A directory
+    /// that has one allows more of them.
+    pub fn allow_increments(&self) {
+        self.0.inner.checkpoints.allow_increments();
+    }
+
+    /// Returns whether new checkpoints are incremental, and so cost no more than the changes.
+    pub fn has_increments(&self) -> bool {
+        self.0.inner.checkpoints.has_increments()
+    }
+
+    /// Writes a checkpoint as [`State::checkpoint`] does, if the disk has room for it.
     ///
     /// # Errors
     ///
@@ -42,7 +65,7 @@ impl State {
         self.checkpoint(group)
     }
 
-    /// Checks whether the disk has room for a copy of a group's rows.
+    /// Checks whether the disk has room for a new checkpoint of a group.
     ///
     /// # Errors
     ///
@@ -52,65 +75,32 @@ impl State {
         if current.is_some_and(|current| self.applied(group).as_ref() == Some(current.applied())) {
             return Ok(());
         }
-        let bytes = self.0.inner.find(group).map_or(0, |found| {
-            let layers = found.layers.read();
-            // Small rows take more in the file, which also has the history.
-            layers.row_bytes() / 4 * 5 + layers.history.row_bytes() as u64
-        });
-        let needed = bytes.saturating_add(CHECKPOINT_SPARE_BYTES);
-        let free = self.free_bytes();
-        if free < needed { Err(StorageError::NoRoom { needed, free }) } else { Ok(()) }
+        let inner = &*self.0.inner;
+        inner.find(group).map_or(Ok(()), |found| inner.check_room(inner.checkpoint_bytes(&found)))
     }
 
     /// Writes a checkpoint at the current applied index, while writes continue. It is durable and
-    /// current when this returns. Blocks for as long as it takes to copy the group's rows once.
+    /// current when this returns. Blocks for as long as it takes to write the changes, or all rows if
+    /// the checkpoint is whole.
     ///
     /// # Errors
     ///
-    /// [`StorageError::NoGroup`] if no entry was ever applied to the group, or it was deleted. Others
-    /// stop the node.
+    /// [`StorageError::NoGroup`] if no entry was ever applied to the group, or it was deleted;
+    /// [`StorageError::NoRoom`] if the disk has filled during an incremental one. Others stop the node.
     pub fn checkpoint(&self, group: GroupId) -> Result<Checkpoint, StorageError> {
         let inner = &*self.0.inner;
         inner.check()?;
         let found = inner.find(group).ok_or(StorageError::NoGroup)?;
+        inner.limit_increments(&found)?;
         let _moving = found.moving.lock();
         // Checked again: the state may have failed or been closed while this waited.
         inner.check()?;
-        let started = inner.env.clock.now();
-        let mut view = {
-            let mut layers = found.layers.write();
-            layers.freeze();
-            FrozenView {
-                applied: layers.applied.clone().ok_or(StorageError::NoGroup)?,
-                frozen: layers.frozen.iter().cloned().collect(),
-                delta: layers.delta,
-                base: layers.base.clone(),
-                history: FrozenHistory::of(&mut layers.history),
-            }
-        };
-        let current = inner.checkpoints.current(group).filter(|c| *c.applied() == view.applied);
-        if let Some(current) = current {
-            return Ok(current);
-        }
-        if planted::active(Bug::SnapshotMissesLast) {
-            std::thread::park_timeout(std::time::Duration::from_millis(200));
-            let later = found.layers.read().applied.clone();
-            view.applied = later.expect("an entry was applied to the group");
-        }
-        let checkpoint = inner.write_checkpoint(group, &view).and_then(|checkpoint| {
-            inner.start_over_from(&found, &checkpoint, view.frozen.len())?;
-            Ok(checkpoint)
-        });
-        match checkpoint {
-            Ok(checkpoint) => {
-                let took = inner.env.clock.now().since(started);
-                inner.metrics.checkpoint_seconds.observe(took.as_secs_f64());
-                Ok(checkpoint)
-            }
-            Err(error) => {
-                inner.fail(&error);
-                Err(error)
-            }
+        let current = inner.checkpoints.current(group);
+        match current
+            .filter(|current| found.layers.read().applied.as_ref() == Some(current.applied()))
+        {
+            Some(current) => Ok(current),
+            None => inner.checkpoint(&found),
         }
     }
 
@@ -124,10 +114,15 @@ impl State {
         let found = inner.find_or_create(group);
         let _moving = found.moving.lock();
         inner.check()?;
-        let installed = inner
-            .checkpoints
-            .adopt(received)
-            .and_then(|checkpoint| inner.start_over_from(&found, &checkpoint, usize::MAX));
+        let installed = inner.checkpoints.adopt(&received).and_then(|checkpoint| {
+            drop(received);
+            // The sender's history is taken even if it starts earlier than the local one: it has no gap.
+            let layers = from_checkpoint(checkpoint, inner.options.history_bytes)?;
+            inner.replace_layers(&found, |_old| layers)?;
+            inner.damaged.lock().remove(&group);
+            inner.make_history_room();
+            Ok(())
+        });
         if let Err(error) = &installed {
             inner.fail(error);
         }
@@ -148,7 +143,7 @@ impl State {
     pub fn drop_group(&self, group: GroupId) -> Result<(), StorageError> {
         let inner = &*self.0.inner;
         inner.check()?;
-        let Some(found) = inner.find(group) else { return Ok(()) };
+        let found = inner.find_or_create(group);
         let _moving = found.moving.lock();
         inner.check()?;
         let old = std::mem::take(&mut *found.layers.write());
@@ -162,6 +157,7 @@ impl State {
         // a new group with the same id.
         let dropped = inner.engine.clear(group).and_then(|()| inner.checkpoints.forget(group));
         inner.groups.write().remove(&group);
+        inner.damaged.lock().remove(&group);
         if let Err(error) = &dropped {
             inner.fail(error);
         }
@@ -170,67 +166,172 @@ impl State {
 }
 
 impl Inner {
-    fn write_checkpoint(
-        &self,
-        group: GroupId,
-        view: &FrozenView,
-    ) -> Result<Checkpoint, StorageError> {
-        let all = Window::all();
-        let mut sources: Vec<_> =
-            view.frozen.iter().rev().map(|table| Source::memtable(table, &all)).collect();
-        if view.delta.rows > 0 {
-            sources.push(Source::index(&*self.engine, group, &all));
-        }
-        sources.extend(view.base.iter().map(|base| Source::table(base, &all)));
-        let mut rows = Merge::new(sources, all)?;
-        let path = self.checkpoints.temporary(group)?;
-        let mut writer = Writer::create(&*self.disk, path, group, view.applied.clone())?;
-        while let Some((key, value)) = rows.next()? {
-            if planted::active(Bug::OnceNotInSnapshots) && key.first() == Some(&0x13) {
-                continue;
-            }
-            writer.push(&key, &value)?;
-        }
-        view.history.write(&mut writer, &[], 0, view.applied.index)?;
-        self.checkpoints.publish(writer.finish()?)
+    /// Returns about how many bytes a new checkpoint of a group writes.
+    pub(super) fn checkpoint_bytes(&self, group: &Group) -> u64 {
+        let layers = group.layers.read();
+        let copied =
+            if self.checkpoints.is_incremental(group.id) { 0 } else { layers.base_row_bytes() };
+        // Small rows take more in a file.
+        (copied + layers.increment_bytes()) / 4 * 5
     }
 
-    /// Makes a checkpoint the lowest layer. It replaces the `covered` oldest frozen tables; with
-    /// `usize::MAX` it replaces everything, including the applied index.
-    fn start_over_from(
+    /// Fails unless so many bytes can be written and leave room for the log. A small file needs no such
+    /// room: it may be what frees a full disk.
+    pub(super) fn check_room(&self, bytes: u64) -> Result<(), StorageError> {
+        let spare = match self.checkpoints.has_increments() {
+            true => CHECKPOINT_SPARE_BYTES.min(bytes),
+            false => CHECKPOINT_SPARE_BYTES,
+        };
+        let (needed, free) = (bytes.saturating_add(spare), self.disk.free_bytes().unwrap_or(0));
+        if free < needed { Err(StorageError::NoRoom { needed, free }) } else { Ok(()) }
+    }
+
+    /// Makes a short merge if a group has too many increments; a long one would hold up the writes of all
+    /// groups. The caller does not hold `moving`.
+    pub(super) fn limit_increments(&self, group: &Group) -> Result<(), StorageError> {
+        let files = group.layers.read().base.as_ref().map_or(0, |base| base.parts().rows.len());
+        if files > INCREMENTS_MAX { self.merge(group, MERGE_SHORT_BYTES).map(drop) } else { Ok(()) }
+    }
+
+    /// Writes a checkpoint, also if the last one has the same index. The caller holds `moving`.
+    pub(super) fn checkpoint(&self, group: &Group) -> Result<Checkpoint, StorageError> {
+        let started = self.env.clock.now();
+        let mut view = {
+            let mut layers = group.layers.write();
+            layers.freeze();
+            FrozenView {
+                applied: layers.applied.clone().ok_or(StorageError::NoGroup)?,
+                frozen: layers.frozen.iter().cloned().collect(),
+                delta: layers.delta,
+                base: layers.base.clone(),
+                history: FrozenHistory::of(&mut layers.history),
+            }
+        };
+        if planted::active(Bug::SnapshotMissesLast) {
+            std::thread::park_timeout(std::time::Duration::from_millis(200));
+            let later = group.layers.read().applied.clone();
+            view.applied = later.expect("an entry was applied to the group");
+        }
+        let written = match self.checkpoints.is_incremental(group.id) {
+            true => match self.write_increment(group, &view) {
+                Err(error) if error.is_refused_write() => {
+                    let free = self.disk.free_bytes().unwrap_or(0);
+                    return Err(StorageError::NoRoom {
+                        needed: self.checkpoint_bytes(group),
+                        free,
+                    });
+                }
+                written => written,
+            },
+            false => self.write_whole(group.id, &view),
+        };
+        let replaced = written
+            .and_then(|new| self.continue_from(group, &new, view.frozen.len()).map(|()| new));
+        let checkpoint = replaced.inspect_err(|error| self.fail(error))?;
+        self.metrics.checkpoint_seconds.observe(self.env.clock.now().since(started).as_secs_f64());
+        self.wake_mergers();
+        Ok(checkpoint)
+    }
+
+    fn write_whole(&self, group: GroupId, view: &FrozenView) -> Result<Checkpoint, StorageError> {
+        let mut sources = view.changes(self, group);
+        if let Some(base) = &view.base {
+            sources.push(Source::checkpoint(base, &Window::all())?);
+        }
+        let mut rows = Merge::new(sources, Window::all())?;
+        let path = self.checkpoints.temporary(group)?;
+        let mut writer = Writer::create(&*self.disk, path, group, view.applied.clone())?;
+        write_base(&mut writer, &mut || rows.visit())?;
+        // The copy of an incremental checkpoint does without its history files.
+        let stored = view.base.as_ref().map_or(0, Checkpoint::history_stored_up_to);
+        let history = FrozenHistory {
+            floor: view.history.floor.max(stored),
+            chunks: view.history.chunks.clone(),
+        };
+        history.write(&mut writer, &[], 0, view.applied.index)?;
+        let checkpoint = self.checkpoints.publish(writer.finish()?)?;
+        self.metrics.checkpoint_written_bytes.inc_by(checkpoint.bytes());
+        Ok(checkpoint)
+    }
+
+    /// Adds the changed rows and the history in memory to the files of the last checkpoint.
+    fn write_increment(
+        &self,
+        group: &Group,
+        view: &FrozenView,
+    ) -> Result<Checkpoint, StorageError> {
+        let old = view.base.as_ref().map(Checkpoint::parts);
+        let (mut rows, mut history, floors) = old.map_or_else(Default::default, |old| {
+            (old.rows.clone(), old.history.clone(), old.floors.clone())
+        });
+        let changed =
+            view.delta.rows + view.frozen.iter().map(|table| table.len() as u64).sum::<u64>();
+        let mut written = 0;
+        if changed > 0 || rows.is_empty() {
+            let mut changes = Merge::new(view.changes(self, group.id), Window::all())?;
+            let increment_rows = (!rows.is_empty()).then_some(changed);
+            let file = self.checkpoints.write_rows(
+                (group.id, &view.applied),
+                increment_rows,
+                &mut || changes.visit(),
+            )?;
+            written += file.table.bytes();
+            rows.push(file);
+        }
+        let added = self.store_history(group, &view.history, view.applied.index)?;
+        written += added.iter().map(|file| file.bytes).sum::<u64>();
+        history.extend(added);
+        self.metrics.checkpoint_written_bytes.inc_by(written);
+        let floors = HistoryFloors { all: view.history.floor, is_in_base: false, ..floors };
+        let applied = view.applied.clone();
+        self.checkpoints.commit(Parts {
+            group: group.id,
+            applied,
+            rows,
+            history,
+            floors,
+            is_whole: false,
+        })
+    }
+
+    /// Makes a new checkpoint the lowest layer, in place of the working index and the `covered` oldest
+    /// frozen tables. Changes since then stay in the layers above.
+    fn continue_from(
         &self,
         group: &Group,
         checkpoint: &Checkpoint,
         covered: usize,
     ) -> Result<(), StorageError> {
-        let table = self.checkpoints.table(checkpoint)?;
-        let is_install = covered == usize::MAX;
-        // The sender's history is taken even if it starts earlier than the local one: it has no
-        // gap.
-        let bytes_max = self.options.history_bytes;
-        let received =
-            is_install.then(|| history_file::of_checkpoint(&table, bytes_max)).transpose()?;
-        let base = Some(Arc::new(table));
+        let mut stored = Vec::new();
+        self.replace_layers(group, |old| {
+            stored = old.history.release(checkpoint.history_stored_up_to());
+            let skipped = if checkpoint.parts().is_whole { 0 } else { *old.skipped_rows.get_mut() };
+            Layers {
+                applied: old.applied.clone(),
+                active: std::mem::take(&mut old.active),
+                frozen: old.frozen.split_off(covered),
+                delta: RowTotals::default(),
+                base: Some(checkpoint.clone()),
+                history: std::mem::take(&mut old.history),
+                skipped_rows: skipped.into(),
+            }
+        })
+    }
+
+    /// Replaces the layers of a group by new ones without rows in the working index, and frees what `new`
+    /// leaves of the old ones.
+    fn replace_layers(
+        &self,
+        group: &Group,
+        new: impl FnOnce(&mut Layers) -> Layers,
+    ) -> Result<(), StorageError> {
         let replaced = {
             let mut layers = group.layers.write();
-            let mut old = Layers { base, base_totals: checkpoint.totals(), ..Layers::default() };
-            if let Some(received) = received {
-                old.applied = Some(checkpoint.applied().clone());
-                old.history = received;
-            } else {
-                // Changes since the view was frozen stay in the layers above.
-                old.applied = layers.applied.clone();
-                old.active = std::mem::take(&mut layers.active);
-                old.history = std::mem::take(&mut layers.history);
-                old.frozen = layers.frozen.split_off(covered);
-            }
-            std::mem::swap(&mut *layers, &mut old);
+            let new = new(&mut layers);
+            let old = std::mem::replace(&mut *layers, new);
             self.count_history(group, &layers);
             old
         };
-        if is_install {
-            self.make_history_room();
-        }
         self.memtable_bytes.fetch_sub(replaced.memtable_bytes(), Ordering::Relaxed);
         self.wake_all();
         // From here on no read uses the index for this group, because all its rows are in the base.
@@ -241,22 +342,20 @@ impl Inner {
     }
 }
 
-/// Creates the layers of a group at open, with a checkpoint as the lowest one.
+/// Creates the layers of a group whose state is a checkpoint.
 pub(super) fn from_checkpoint(
-    checkpoints: &CheckpointStore,
-    checkpoint: &Checkpoint,
-    verify: bool,
+    checkpoint: Checkpoint,
     history_bytes_max: usize,
 ) -> Result<Layers, StorageError> {
-    let table = checkpoints.table(checkpoint)?;
-    if verify {
-        table.verify()?;
-    }
+    let floors = &checkpoint.parts().floors;
+    let history = match floors.is_in_base {
+        true => history_format::of_checkpoint(&checkpoint.base().table, history_bytes_max)?,
+        false => History::starting_at(floors.all),
+    };
     Ok(Layers {
-        history: history_file::of_checkpoint(&table, history_bytes_max)?,
+        history,
         applied: Some(checkpoint.applied().clone()),
-        base: Some(Arc::new(table)),
-        base_totals: checkpoint.totals(),
+        base: Some(checkpoint),
         ..Layers::default()
     })
 }

@@ -286,6 +286,7 @@ async fn learner_that_needs_one_checkpoint_after_another_is_reported() {
         until(|| group.behind().oldest_sent().is_some()).await;
         cluster.fill(1).await;
         let last = group.last_index();
+        cluster.nodes[0].state().checkpoint(ID.0).unwrap();
         group.raft().trigger().snapshot().await.unwrap();
         until(|| group.status().snapshot >= Some(last)).await;
         group.raft().trigger().purge_log(last).await.unwrap();

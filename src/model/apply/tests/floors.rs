@@ -1,4 +1,4 @@
-//! Revisions, ETags, fencing tokens and lease ids of namespaces with a floor.
+//! Requests of format 2: the numbers of namespaces with a floor, and a full history.
 
 use super::*;
 use crate::op::{Cmp, Compare, HolderProof, LeaseOp, LockOp, RowTest, Txn};
@@ -9,7 +9,15 @@ const FLOOR: u64 = 1_800_000_000_000_000;
 fn above(floor: u64, action: Action) -> Command {
     let request = Request { epoch: 1, at_ms: 7, idempotency_key: None, action };
     let (user, quoted_key) = (None, None);
-    let asked = RequestV2 { request, user, slot: slot(3), known_index: 0, quoted_key, floor };
+    let asked = RequestV2 {
+        request,
+        user,
+        slot: slot(3),
+        known_index: 0,
+        quoted_key,
+        floor,
+        is_history_full: false,
+    };
     Command::RequestV2(asked)
 }
 
@@ -90,4 +98,18 @@ fn the_lease_of_a_key_has_another_id_after_each_restore() {
     };
     let all = [lease(0), lease(FLOOR), lease(FLOOR + 1_000)].concat();
     assert!(all.is_sorted_by(|a, b| a < b), "{all:?}");
+}
+
+#[test]
+fn namespace_with_a_full_history_takes_only_deletions() {
+    let mut group = Group::new();
+    let space = NamespaceSpec { quota: Some(1_000), ..spread() };
+    write(&mut group, 0, space, put("a", "long value"));
+    let mut run = |op| {
+        let Command::RequestV2(asked) = above(0, Action::Key(space, op)) else { unreachable!() };
+        group.run(&Command::RequestV2(RequestV2 { is_history_full: true, ..asked }))
+    };
+    let refused = format!("{:?}", run(put("a", "1")));
+    assert!(refused.contains("Quota"), "{refused}");
+    assert!(matches!(run(delete("a")), Reply::Key(KeyReply::Deleted { .. })));
 }

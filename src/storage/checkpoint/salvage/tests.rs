@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::OpenMode;
-use crate::checkpoint::{Table, Writer};
+use crate::checkpoint::{FileKind, Table, Writer};
 use crate::disk::SimDisk;
 
 type Rows = Vec<(Bytes, Bytes)>;
@@ -35,14 +35,20 @@ fn checkpoint(rows: &Rows, version: u8) -> Vec<u8> {
 fn salvaged(bytes: &[u8]) -> Option<SalvagedCheckpoint> {
     let disk = SimDisk::new();
     disk.open(Path::new("file"), OpenMode::Create).unwrap().write_at(0, bytes).unwrap();
-    let file =
-        ExaminedCheckpoint { group: 3, index: 9, path: "file".into(), bytes: 0, damage: None };
+    let file = ExaminedCheckpoint {
+        group: 3,
+        kind: FileKind::Whole,
+        index: 9,
+        path: "file".into(),
+        bytes: 0,
+        damage: None,
+    };
     salvage(&disk, &file, Bytes::from_static(b"mark"))
 }
 
 /// Checks that exactly the rows outside of the lost ranges are found; returns how many are missing.
 fn missing(rows: &Rows, bytes: &[u8]) -> usize {
-    let SalvagedCheckpoint { file, lost } = salvaged(bytes).unwrap();
+    let SalvagedCheckpoint { file, lost, .. } = salvaged(bytes).unwrap();
     let table = Table::of(file, Path::new("file")).unwrap();
     table.verify().unwrap();
     assert_eq!(table.applied(), &Applied { index: 9, metadata: Bytes::from_static(b"mark") });

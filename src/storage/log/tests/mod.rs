@@ -5,6 +5,7 @@ mod crash;
 mod damage;
 mod expected;
 mod model;
+mod space;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::fixture::{applied, put, send, transfer};
+use super::fixture::{applied, merge, put, send, transfer};
 use crate::disk::SimDisk;
 use crate::state::open::{consume_clean_marker, write_marker};
 use crate::state::{State, StateMetrics, StateOptions};
@@ -26,15 +26,15 @@ const SEEDS: u64 = 6;
 type Outcome = Result<(), StorageError>;
 
 /// Applied index and rows; index 0 for a group without state.
-type Whole = (u64, BTreeMap<Bytes, Bytes>);
+pub(super) type Whole = (u64, BTreeMap<Bytes, Bytes>);
 
-fn open(disk: &SimDisk) -> State {
+pub(super) fn open(disk: &SimDisk) -> State {
     let metrics = StateMetrics::new(&Metrics::default());
     let (disk, options) = (Arc::new(disk.clone()), StateOptions::default());
     State::open(disk, None, options, &Env::tokio(), metrics, &|_| {}).unwrap()
 }
 
-fn whole(state: &State, group: u64) -> Whole {
+pub(super) fn whole(state: &State, group: u64) -> Whole {
     let (rows, index) = state.scan(group, Bound::Unbounded, Bound::Unbounded, 10_000).unwrap();
     assert_eq!(state.applied(group), (index > 0).then(|| applied(index)));
     for (key, value) in &rows {
@@ -45,7 +45,7 @@ fn whole(state: &State, group: u64) -> Whole {
 
 /// Writes 300 rows in several blocks, with the round in each value; later rounds remove a third of
 /// them.
-fn round(state: &State, group: u64, round: u64) {
+pub(super) fn round(state: &State, group: u64, round: u64) {
     for key in 0..300u64 {
         let value = format!("value of round {round} for {key}, long enough to fill some blocks");
         let value = (!(key + round).is_multiple_of(3)).then_some(&value[..]);
@@ -54,7 +54,7 @@ fn round(state: &State, group: u64, round: u64) {
 }
 
 /// Creates the initial state of a case: two groups with a checkpoint, and newer changes in memory.
-fn prepare(disk: &SimDisk) -> State {
+pub(super) fn prepare(disk: &SimDisk) -> State {
     let state = open(disk);
     for group in [1, 2] {
         round(&state, group, 1);
@@ -64,7 +64,24 @@ fn prepare(disk: &SimDisk) -> State {
     state
 }
 
-fn at_round(number: u64) -> Whole {
+/// The same after an upgrade was finalized.
+fn prepare_finalized(disk: &SimDisk) -> State {
+    let state = prepare(disk);
+    state.allow_increments();
+    state
+}
+
+/// The same with two rounds in increments over a base that was a whole checkpoint, and a third in memory.
+pub(super) fn prepare_increments(disk: &SimDisk) -> State {
+    let state = prepare_finalized(disk);
+    for next in [3, 4] {
+        state.checkpoint(1).unwrap();
+        round(&state, 1, next);
+    }
+    state
+}
+
+pub(super) fn at_round(number: u64) -> Whole {
     let disk = SimDisk::new();
     let state = open(&disk);
     (1..=number).for_each(|number| round(&state, 1, number));
@@ -76,13 +93,20 @@ fn check_files(disk: &SimDisk, state: &State) {
     for group in [1, 2] {
         let dir = format!("checkpoints/g{group}");
         let names = disk.list(Path::new(&dir)).unwrap();
-        let current = state.current_checkpoint(group).map(|c| c.path());
-        let expected: Vec<_> = current.iter().filter_map(|path| path.file_name()).collect();
+        let mut expected =
+            state.current_checkpoint(group).map_or(Vec::new(), |found| found.file_names());
+        // Only a manifest proves that these are not needed.
+        if state.current_checkpoint(group).is_none_or(|found| found.parts().is_whole) {
+            expected.extend(
+                names.iter().filter(|name| name.extension() == Some("rows".as_ref())).cloned(),
+            );
+        }
+        expected.sort();
         assert_eq!(names, expected, "group {group}");
     }
 }
 
-fn check(disk: &SimDisk, allowed: &[&Whole], case: &str) -> Whole {
+pub(super) fn check(disk: &SimDisk, allowed: &[&Whole], case: &str) -> Whole {
     let state = open(disk);
     let found = whole(&state, 1);
     assert!(allowed.contains(&&found), "{case}: a mixture of states at index {}", found.0);
@@ -92,7 +116,12 @@ fn check(disk: &SimDisk, allowed: &[&Whole], case: &str) -> Whole {
 }
 
 /// Runs `act` once for each of its syncs and each fault. A complete run changes `old` to `new`.
-fn at_every_sync(old: &Whole, new: &Whole, act: impl Fn(&State) -> Outcome) {
+fn at_every_sync(
+    prepare: fn(&SimDisk) -> State,
+    old: &Whole,
+    new: &Whole,
+    act: impl Fn(&State) -> Outcome,
+) {
     let mut cases = 0;
     'syncs: for nth in 1.. {
         for seed in 0..SEEDS {
@@ -116,11 +145,15 @@ fn at_every_sync(old: &Whole, new: &Whole, act: impl Fn(&State) -> Outcome) {
             let case = format!("error at sync {nth}, seed {seed}");
             let disk = SimDisk::new();
             let state = prepare(&disk);
-            let before = state.current_checkpoint(1).unwrap().path();
+            let before = state.current_checkpoint(1).unwrap().file_names();
             disk.fail_sync(disk.syncs() + nth);
             act(&state).expect_err("a failed sync is reported");
             if let Some(current) = state.current_checkpoint(1) {
-                assert_eq!(current.path(), before, "{case}: the old checkpoint stays current");
+                assert_eq!(
+                    current.file_names(),
+                    before,
+                    "{case}: the old checkpoint stays current"
+                );
             }
             drop(state);
             let found = check(&disk, &[old, new], &format!("{case}, started again"));
@@ -133,23 +166,44 @@ fn at_every_sync(old: &Whole, new: &Whole, act: impl Fn(&State) -> Outcome) {
 
 #[test]
 fn checkpoint_is_atomic_at_every_sync() {
-    at_every_sync(&at_round(1), &at_round(2), |state| state.checkpoint(1).map(drop));
+    let checkpoint = |state: &State| state.checkpoint(1).map(drop);
+    at_every_sync(prepare, &at_round(1), &at_round(2), checkpoint);
+    at_every_sync(prepare_finalized, &at_round(1), &at_round(2), checkpoint);
+    at_every_sync(prepare_increments, &at_round(3), &at_round(4), checkpoint);
+}
+
+#[test]
+fn merge_changes_no_row_at_every_sync() {
+    for files in [(0, 3), (0, 2), (1, 2)] {
+        at_every_sync(prepare_increments, &at_round(3), &at_round(3), |state| {
+            merge(state, 1, files)
+        });
+    }
 }
 
 #[test]
 fn install_is_atomic_at_every_sync() {
-    let elsewhere = SimDisk::new();
-    let sender = open(&elsewhere);
-    (1..=3).for_each(|number| round(&sender, 1, number));
-    let checkpoint = sender.checkpoint(1).unwrap();
-    at_every_sync(&at_round(1), &at_round(3), |state| {
-        state.install(1, transfer(&checkpoint, state.receive(1)?)?)
-    });
+    for is_incremental in [false, true] {
+        let sender = open(&SimDisk::new());
+        for number in 1..=5 {
+            round(&sender, 1, number);
+            sender.checkpoint(1).unwrap();
+            if is_incremental {
+                sender.allow_increments();
+            }
+        }
+        let checkpoint = sender.current_checkpoint(1).unwrap();
+        let install = |state: &State| state.install(1, transfer(&checkpoint, state.receive(1)?)?);
+        at_every_sync(prepare, &at_round(1), &at_round(5), install);
+        at_every_sync(prepare_increments, &at_round(3), &at_round(5), install);
+    }
 }
 
 #[test]
 fn group_drop_is_atomic_at_every_sync() {
-    at_every_sync(&at_round(1), &(0, BTreeMap::new()), |state| state.drop_group(1));
+    let (none, drop_group) = ((0, BTreeMap::new()), |state: &State| state.drop_group(1));
+    at_every_sync(prepare, &at_round(1), &none, drop_group);
+    at_every_sync(prepare_increments, &at_round(3), &none, drop_group);
 }
 
 #[test]

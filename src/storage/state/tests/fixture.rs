@@ -94,6 +94,21 @@ pub(super) fn flush_all(state: &State) {
     while inner.flush_largest().unwrap() {}
 }
 
+/// Merges a part of a group's files; the numbers say where it begins and how long it is, modulo what is there.
+pub(super) fn merge(
+    state: &State,
+    group: u64,
+    (from, count): (usize, usize),
+) -> Result<(), StorageError> {
+    let inner = &*state.0.inner;
+    let current = state.current_checkpoint(group).filter(|found| !found.parts().floors.is_in_base);
+    let (Some(current), Some(found)) = (current, inner.find(group)) else { return Ok(()) };
+    let from = from % current.parts().rows.len();
+    let files = current.parts().rows[from..].iter().take(count.max(1)).cloned().collect::<Vec<_>>();
+    drop(current);
+    inner.merge_files(&found, &files, from == 0)
+}
+
 /// Sends a checkpoint's bytes like another node.
 pub(super) fn transfer(
     checkpoint: &Checkpoint,

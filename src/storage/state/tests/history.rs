@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::fixture::{Fixture, applied, flush_all, send};
+use super::fixture::{Fixture, applied, flush_all, merge, send};
 use crate::state::page::PageLimits;
 use crate::state::{Change, HistoryTrimmed, Page, State, StateMetrics, StateOptions};
 use crate::{Effect, Recorded};
@@ -33,6 +33,11 @@ enum Step {
     Trim(u64),
     /// Drops the oldest chunk, as at the memory limit.
     Forget,
+    Merge(usize, usize),
+    /// Finalizes an upgrade: checkpoints are incremental from now on, and have history files.
+    AllowIncrements,
+    /// Removes the history files below the floor.
+    Expire,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -41,7 +46,10 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         12 => proptest::collection::vec(entry, 1..6).prop_map(Step::Apply),
         2 => Just(Step::Flush),
-        2 => Just(Step::Checkpoint),
+        4 => Just(Step::Checkpoint),
+        1 => (0..3usize, 2..5usize).prop_map(|(from, count)| Step::Merge(from, count)),
+        2 => Just(Step::AllowIncrements),
+        1 => Just(Step::Expire),
         1 => Just(Step::Reinstall),
         1 => Just(Step::Reopen),
         1 => Just(Step::Kill),
@@ -196,9 +204,14 @@ fn compare(state: &State, model: &Model) {
             let changes = model.changes.iter();
             changes.filter(move |c| c.index > at && c.key.starts_with(prefix)).cloned()
         };
+        // One call reads the files of one checkpoint, or all changes in memory.
         let all = all.unwrap();
-        assert_eq!((all.upto, all.applied), (now, now));
-        assert_eq!(all.changes, after(b"").collect::<Vec<_>>());
+        let stored =
+            state.current_checkpoint(GROUP).map_or(0, |found| found.history_stored_up_to());
+        assert!(all.applied == now && (all.upto == now || all.upto <= stored));
+        let first: Vec<_> = after(b"").take_while(|change| change.index <= all.upto).collect();
+        assert_eq!(all.changes, first);
+        follow(state, at, b"", &after(b"").collect::<Vec<_>>());
         follow(state, at, b"b/", &after(b"b/").collect::<Vec<_>>());
     }
     let page = pages().swap_remove(0);
@@ -238,7 +251,10 @@ fn run(fixture: &Fixture, clean_stop_keeps: bool, steps: Vec<Step>) {
                 state.trim_history(GROUP, before * percent / 100);
                 model.floor = model.floor.max(before * percent.min(100) / 100);
             }
+            Step::AllowIncrements => state.allow_increments(),
             _ if before == 0 => {}
+            Step::Merge(from, count) => merge(&state, GROUP, (from, count)).unwrap(),
+            Step::Expire => state.0.inner.check_groups().unwrap(),
             Step::Forget => {
                 let inner = &*state.0.inner;
                 let group = inner.find(GROUP).unwrap();
@@ -250,7 +266,10 @@ fn run(fixture: &Fixture, clean_stop_keeps: bool, steps: Vec<Step>) {
             }
             Step::Checkpoint => {
                 let checkpoint = state.checkpoint(GROUP).unwrap();
-                assert_eq!(checkpoint.rows(), model.at(before).len() as u64);
+                assert!(
+                    !checkpoint.parts().is_whole
+                        || checkpoint.rows() == model.at(before).len() as u64
+                );
                 if model.durable < before {
                     (model.durable, model.durable_floor) = (before, model.floor);
                 }
@@ -279,6 +298,10 @@ fn run(fixture: &Fixture, clean_stop_keeps: bool, steps: Vec<Step>) {
                     replay(&state, &model);
                 }
             }
+        }
+        if state.has_increments() {
+            // The removal of history files stores the floor, also in the background.
+            model.durable_floor = model.durable_floor.max(model.floor.min(model.durable));
         }
         compare(&state, &model);
     }

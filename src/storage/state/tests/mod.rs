@@ -7,7 +7,9 @@ mod crash;
 mod digest;
 mod fixture;
 mod history;
+mod increments;
 mod model;
+mod retention;
 mod threads;
 mod with_log;
 
@@ -340,13 +342,13 @@ fn only_overwrites_free_memory_before_a_checkpoint() {
     for index in 1..=40 {
         put(&state, 1, index, "same", Some(&value));
     }
-    assert!(state.has_memory_left());
+    assert!(has_memory_left(&state));
     for index in 41..=80 {
         put(&state, 1, index, &index.to_string(), Some(&value));
     }
-    assert!(!state.has_memory_left());
+    assert!(!has_memory_left(&state));
     state.checkpoint(1).unwrap();
-    assert!(state.has_memory_left());
+    assert!(has_memory_left(&state));
 }
 
 #[test]
@@ -379,4 +381,9 @@ fn failed_batch_is_never_kept_in_part() {
     let state = fixture.open();
     assert_eq!(value_of(&state, 1, "half"), None);
     assert_eq!(value_of(&state, 1, "whole").as_deref(), Some(&b"1"[..]));
+}
+
+/// Returns whether the memtables use less than half of their budget.
+fn has_memory_left(state: &crate::State) -> bool {
+    state.stats().memtable_bytes < crate::limits::MEMTABLE_BYTES as u64 / 2
 }

@@ -7,7 +7,7 @@ use std::ops::Bound;
 
 use proptest::prelude::*;
 
-use super::fixture::{Fixture, flush_all, put, send};
+use super::fixture::{Fixture, flush_all, merge, put, send};
 use crate::State;
 
 #[derive(Clone, Debug)]
@@ -18,6 +18,9 @@ enum Step {
     Checkpoint(u64),
     /// Installs the group's own checkpoint again.
     Reinstall(u64),
+    Merge(u64, usize, usize),
+    /// Finalizes an upgrade: checkpoints are incremental from now on.
+    AllowIncrements,
     Reopen,
     Kill,
 }
@@ -28,7 +31,9 @@ fn step() -> impl Strategy<Value = Step> {
         8 => (group.clone(), 0..40u8, any::<u16>()).prop_map(|(g, k, v)| Step::Put(g, k, v)),
         4 => (group.clone(), 0..40u8).prop_map(|(g, k)| Step::Remove(g, k)),
         2 => Just(Step::Flush),
-        2 => group.clone().prop_map(Step::Checkpoint),
+        5 => group.clone().prop_map(Step::Checkpoint),
+        2 => (group.clone(), 0..3usize, 2..5usize).prop_map(|(g, from, count)| Step::Merge(g, from, count)),
+        1 => Just(Step::AllowIncrements),
         1 => group.prop_map(Step::Reinstall),
         1 => Just(Step::Reopen),
         1 => Just(Step::Kill),
@@ -51,9 +56,9 @@ fn compare(state: &State, expected: &BTreeMap<u64, Expected>) {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
         let rows: Rows = rows.iter().map(|(key, value)| (text(key), text(value))).collect();
         assert_eq!((index, &rows), (expected.index, &expected.rows), "group {group}");
-        for (key, value) in &expected.rows {
+        for key in (0..40).map(|key| format!("key {key}")) {
             let read = state.get(*group, key.as_bytes()).unwrap();
-            assert_eq!(read.value.as_deref(), Some(value.as_bytes()));
+            assert_eq!(read.value.as_deref(), expected.rows.get(&key).map(String::as_bytes));
         }
     }
 }
@@ -78,10 +83,14 @@ fn run(fixture: &Fixture, clean_stop_keeps: bool, steps: Vec<Step>) {
                 group_rows.rows.remove(&key);
             }
             Step::Flush => flush_all(&state),
+            Step::Merge(group, from, count) => merge(&state, group, (from, count)).unwrap(),
+            Step::AllowIncrements => state.allow_increments(),
             Step::Checkpoint(group) => {
                 if let Some(e) = expected.get_mut(&group).filter(|e| e.index > 0) {
                     let checkpoint = state.checkpoint(group).unwrap();
-                    assert_eq!(checkpoint.rows(), e.rows.len() as u64);
+                    assert!(
+                        !checkpoint.parts().is_whole || checkpoint.rows() == e.rows.len() as u64
+                    );
                     e.durable = (e.index, e.rows.clone());
                 }
             }
@@ -118,7 +127,7 @@ proptest! {
 
     #[test]
     fn any_history_reads_like_a_map_in_memory(
-        steps in proptest::collection::vec(step(), 1..60)
+        steps in proptest::collection::vec(step(), 1..120)
     ) {
         run(&Fixture::in_memory(), false, steps);
     }
@@ -129,7 +138,7 @@ proptest! {
 
     #[test]
     fn any_history_reads_like_a_map_with_sled(
-        steps in proptest::collection::vec(step(), 1..60)
+        steps in proptest::collection::vec(step(), 1..120)
     ) {
         run(&Fixture::on_sled(), true, steps);
     }

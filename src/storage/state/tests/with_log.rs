@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::fixture::applied;
+use super::fixture::{applied, merge};
 use crate::disk::SimDisk;
 use crate::log::{EncodedLogId, Entry, Log, LogMetrics, LogOptions};
 use crate::state::{State, StateMetrics, StateOptions};
@@ -137,7 +137,14 @@ impl Node {
                 Ok(())
             }
             _ if self.state.applied(group).is_some() => {
+                // The first checkpoints are whole, as before an upgrade is finalized.
+                if self.state.applied_index(group) > 25 {
+                    self.state.allow_increments();
+                }
                 self.state.checkpoint(group)?;
+                if rng.bool() {
+                    merge(&self.state, group, (rng.usize(..2), rng.usize(2..4)))?;
+                }
                 self.purge(group)
             }
             _ => Ok(()),

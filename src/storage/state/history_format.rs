@@ -1,5 +1,5 @@
-//! Stores histories: after the rows of each checkpoint, and newer changes in a file of the clean
-//! stop.
+//! Encodes recorded changes as rows: for history files, for the end of a whole checkpoint, and for the
+//! file of a clean stop.
 //!
 //! ```text
 //! floor   key: prefix | 0x80                            value: floor u64
@@ -60,9 +60,7 @@ impl FrozenHistory {
         let changes = self.chunks.iter().flat_map(|chunk| chunk.since(after));
         for change in changes.take_while(|change| change.index <= up_to) {
             key.truncate(prefix.len());
-            key.put_u8(CHANGE);
-            key.put_u64(change.index);
-            key.put_u32(change.seq);
+            key.put_slice(&change_key(change.index, change.seq));
             encode(change, &mut value);
             writer.push_history(&key, &value)?;
         }
@@ -70,7 +68,27 @@ impl FrozenHistory {
     }
 }
 
-fn encode(change: &Change, out: &mut BytesMut) {
+/// Returns the key of a change's row, without a prefix.
+pub(super) fn change_key(index: u64, seq: u32) -> [u8; 13] {
+    let mut key = [CHANGE; 13];
+    let [_, rest @ ..] = &mut key;
+    let mut rest = &mut rest[..];
+    rest.put_u64(index);
+    rest.put_u32(seq);
+    key
+}
+
+/// Returns the changes in a block of a history file.
+pub(super) fn changes_of(table: &Table, number: usize) -> Result<Vec<Change>, StorageError> {
+    let change = |(key, value): (Bytes, Bytes)| match decode(&key, value) {
+        Some(HistoryRow::Change(change)) => Ok(change),
+        _ => Err(table.corrupt(number, "a row of the history is not valid")),
+    };
+    table.block(number)?.into_iter().map(change).collect()
+}
+
+/// Encodes the value of a change's row.
+pub(super) fn encode(change: &Change, out: &mut BytesMut) {
     let length = |len: usize| u32::try_from(len).expect("keys and values are far below 4 GiB");
     let (before, after) = (change.before.as_deref(), change.after.as_deref());
     let flag = |part: Option<&[u8]>, flag| if part.is_some() { flag } else { 0 };

@@ -1,12 +1,14 @@
-//! The encoding of changed rows in the working index.
+//! Changed rows, and their encoding in the working index and in increments.
 
 use bytes::Bytes;
 
 use crate::StorageError;
 
-/// Encodes a change for the working index. A removed row is stored as well, because it hides that
-/// of the checkpoint.
-pub(super) fn tag(value: Option<&Bytes>, out: &mut Vec<u8>) {
+/// A row of one layer; `None` hides the rows of older layers.
+pub(crate) type Layered = (Bytes, Option<Bytes>);
+
+/// Encodes a change. A removed row is stored as well, because it hides that of an older layer.
+pub(crate) fn tag(value: Option<&Bytes>, out: &mut Vec<u8>) {
     out.clear();
     match value {
         None => out.push(0),
@@ -18,7 +20,7 @@ pub(super) fn tag(value: Option<&Bytes>, out: &mut Vec<u8>) {
 }
 
 /// Decodes a change that [`tag`] has encoded.
-pub(super) fn untag(stored: &Bytes) -> Result<Option<Bytes>, StorageError> {
+pub(crate) fn untag(stored: &Bytes) -> Result<Option<Bytes>, StorageError> {
     match stored.first() {
         Some(0) => Ok(None),
         Some(1) => Ok(Some(stored.slice(1..))),

@@ -4,29 +4,29 @@ use bytes::Bytes;
 
 /// The keys that a pass covers, and its direction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Window {
-    pub(super) from: Bytes,
+pub(crate) struct Window {
+    pub(crate) from: Bytes,
     /// The end, exclusive; `None` for no end.
-    pub(super) to: Option<Bytes>,
-    pub(super) reverse: bool,
+    pub(crate) to: Option<Bytes>,
+    pub(crate) reverse: bool,
 }
 
 impl Window {
     /// Creates a window of all rows in key order.
-    pub(super) const fn all() -> Self {
+    pub(crate) const fn all() -> Self {
         Self { from: Bytes::new(), to: None, reverse: false }
     }
 
-    pub(super) fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         key >= &self.from[..] && self.to.as_ref().is_none_or(|to| key < &to[..])
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.to.as_ref().is_some_and(|to| *to <= self.from)
     }
 
     /// Removes the part that a pass has covered when it has reached `key`, including `key`.
-    pub(super) fn pass(&mut self, key: &[u8]) {
+    pub(crate) fn pass(&mut self, key: &[u8]) {
         if self.reverse {
             self.to = Some(Bytes::copy_from_slice(key));
         } else {
@@ -35,7 +35,7 @@ impl Window {
     }
 
     /// Keeps only the part that a pass has covered when it has reached `key`, including `key`.
-    pub(super) fn end_with(&mut self, key: &[u8]) {
+    pub(crate) fn end_with(&mut self, key: &[u8]) {
         if self.reverse {
             self.from = Bytes::copy_from_slice(key);
         } else {
@@ -45,7 +45,7 @@ impl Window {
 
     /// Returns the rest of this window after `seen`, which must be its first part; `None` if
     /// nothing is left.
-    pub(super) fn without(&self, seen: &Self) -> Option<Self> {
+    pub(crate) fn without(&self, seen: &Self) -> Option<Self> {
         let mut rest = self.clone();
         if self.reverse {
             rest.to = Some(seen.from.clone());
@@ -56,7 +56,7 @@ impl Window {
     }
 
     /// Keeps only the part before `key`.
-    pub(super) fn stop_before(&mut self, key: Bytes) {
+    pub(crate) fn stop_before(&mut self, key: Bytes) {
         if self.reverse {
             self.from = successor(&key);
         } else {
@@ -66,7 +66,7 @@ impl Window {
 }
 
 /// Returns the smallest key above `key`.
-pub(super) fn successor(key: &[u8]) -> Bytes {
+pub(crate) fn successor(key: &[u8]) -> Bytes {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
     next.push(0);

@@ -1,0 +1,137 @@
+//! Reads the rows of a checkpoint's files in one ordered pass; the newest file wins.
+//!
+//! Promises: each key of the window is returned once, in order, and a removed row as `None`. Memory holds
+//! one block of each file, and the files stay as long as the cursor.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{RowsFile, Table};
+use crate::StorageError;
+use crate::changed_row::{Layered, untag};
+use crate::window::Window;
+
+/// A pass over the rows of one file.
+#[derive(Debug)]
+pub(crate) struct TableCursor {
+    table: Arc<Table>,
+    window: Window,
+    next_block: Option<usize>,
+    /// The rest of the present block in a forward pass, with the block's number.
+    payload: (usize, Bytes),
+    /// The rest of the present block in a backward pass.
+    rows: Vec<(Bytes, Bytes)>,
+}
+
+impl TableCursor {
+    pub(crate) fn new(table: Arc<Table>, window: Window) -> Self {
+        let next_block = match &window.to {
+            _ if !window.reverse => Some(table.block_of(&window.from)),
+            Some(to) => Some(table.block_of(to)),
+            None => table.blocks().checked_sub(1),
+        };
+        Self { table, window, next_block, payload: (0, Bytes::new()), rows: Vec::new() }
+    }
+
+    /// Returns the next row of the window.
+    pub(crate) fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, StorageError> {
+        while self.payload.1.is_empty() && self.rows.is_empty() {
+            let Some(number) = self.next_block.filter(|number| *number < self.table.blocks())
+            else {
+                return Ok(None);
+            };
+            self.read_block(number)?;
+        }
+        let row = match self.rows.pop() {
+            Some(row) => row,
+            None => self.table.take_row(self.payload.0, &mut self.payload.1)?,
+        };
+        Ok(self.window.contains(&row.0).then_some(row))
+    }
+
+    /// Reads a block without the rows before the window, unless the index shows that it has none of it.
+    fn read_block(&mut self, number: usize) -> Result<(), StorageError> {
+        let Self { table, window, .. } = self;
+        let first = table.first_key_of(number);
+        let is_above = window.to.as_ref().is_some_and(|to| first >= &to[..]);
+        let starts_below = first < &window.from[..];
+        self.next_block = match window.reverse {
+            true => number.checked_sub(1).filter(|_| !starts_below),
+            false => (!is_above).then_some(number + 1),
+        };
+        if is_above || (starts_below && table.has_one_large_row(number)) {
+            return Ok(());
+        }
+        if window.reverse {
+            self.rows = table.block(number)?;
+            self.rows.retain(|(key, _)| window.to.as_ref().is_none_or(|to| key < to));
+        } else {
+            self.payload = (number, table.payload_from(number, &window.from)?);
+        }
+        Ok(())
+    }
+}
+
+/// A pass over the rows of several files.
+#[derive(Debug)]
+pub(crate) struct Cursor {
+    /// The files that have more rows, newest first.
+    files: Vec<FilePosition>,
+    is_reverse: bool,
+}
+
+#[derive(Debug)]
+struct FilePosition {
+    rows: TableCursor,
+    is_increment: bool,
+    next: (Bytes, Bytes),
+}
+
+impl Cursor {
+    /// Starts a pass over files, which are given oldest first.
+    pub(crate) fn new(files: &[RowsFile], window: &Window) -> Result<Self, StorageError> {
+        let mut positions = Vec::with_capacity(files.len());
+        for file in files.iter().rev() {
+            let mut rows = TableCursor::new(Arc::clone(&file.table), window.clone());
+            if let Some(next) = rows.next()? {
+                positions.push(FilePosition { rows, is_increment: file.is_increment(), next });
+            }
+        }
+        Ok(Self { files: positions, is_reverse: window.reverse })
+    }
+
+    /// Returns the next key of any file, with its value, or with `None` if the row was removed.
+    pub(crate) fn next(&mut self) -> Result<Option<Layered>, StorageError> {
+        // Of equal keys, both calls return that of the newest file.
+        let files = self.files.iter().enumerate();
+        let first = match self.is_reverse {
+            true => files.rev().max_by_key(|(_, file)| &file.next.0),
+            false => files.min_by_key(|(_, file)| &file.next.0),
+        };
+        let Some((newest, file)) = first else { return Ok(None) };
+        let key = file.next.0.clone();
+        let value =
+            if file.is_increment { untag(&file.next.1)? } else { Some(file.next.1.clone()) };
+        for at in (newest..self.files.len()).rev() {
+            let Some(file) = self.files.get_mut(at).filter(|file| file.next.0 == key) else {
+                continue;
+            };
+            match file.rows.next()? {
+                Some(next) => file.next = next,
+                None => drop(self.files.remove(at)),
+            }
+        }
+        Ok(Some((key, value)))
+    }
+
+    /// Returns the next row that exists.
+    pub(crate) fn next_row(&mut self) -> Result<Option<(Bytes, Bytes)>, StorageError> {
+        while let Some((key, value)) = self.next()? {
+            if let Some(value) = value {
+                return Ok(Some((key, value)));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,155 @@
+//! The manifest: the list of the files of a group's checkpoint.
+//!
+//! ```text
+//! copy   version u8 | postcard of `Manifest` | CRC-32C of both
+//! file   copy | copy
+//! ```
+//!
+//! Without the manifest no file can be used, so it is stored twice. Promises: bytes are decoded only if
+//! their checksum matches, and the names in them lead to no other directory.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bytes::{BufMut, Bytes};
+use serde::{Deserialize, Serialize};
+
+use super::format::corrupt;
+use super::reader;
+use crate::limits::CHECKPOINT_PART_BYTES_MAX;
+use crate::{Disk, GroupId, StorageError};
+
+/// The name of the file in the directory of its group.
+pub(super) const MANIFEST: &str = "manifest";
+const VERSION: u8 = 1;
+
+/// The content of a manifest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Manifest {
+    pub(super) group: GroupId,
+    pub(super) index: u64,
+    pub(super) metadata: Bytes,
+    /// The base, and then the increments from the oldest on.
+    pub(super) rows: Vec<FileEntry>,
+    /// The history files, from the oldest on.
+    pub(super) history: Vec<FileEntry>,
+    pub(super) floors: HistoryFloors,
+}
+
+/// A file of a manifest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FileEntry {
+    pub(super) name: String,
+    /// The applied index in its header.
+    pub(super) index: u64,
+    pub(super) bytes: u64,
+}
+
+/// Which recorded changes the history files of a checkpoint have.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HistoryFloors {
+    /// They lack changes up to this index.
+    pub(crate) all: u64,
+    /// They also lack the changes of these partitions up to an index.
+    pub(crate) partitions: BTreeMap<Bytes, u64>,
+    /// Whether there are no such files, and the history is in the base, as in a whole checkpoint.
+    pub(crate) is_in_base: bool,
+}
+
+impl Manifest {
+    /// Returns one copy.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut bytes = postcard::to_extend(self, vec![VERSION]).expect("a manifest is plain data");
+        bytes.put_u32_le(crc32c::crc32c(&bytes));
+        bytes
+    }
+
+    /// Decodes one copy.
+    pub(super) fn decode(path: &Path, bytes: &[u8]) -> Result<Self, StorageError> {
+        let checked = bytes.split_last_chunk::<4>();
+        let checked =
+            checked.filter(|(rest, crc)| crc32c::crc32c(rest) == u32::from_le_bytes(**crc));
+        let Some((found, rest)) = checked.and_then(|(rest, _)| rest.split_first()) else {
+            return Err(corrupt(path, 0, "the manifest's checksum does not match"));
+        };
+        if *found != VERSION {
+            return Err(StorageError::Version {
+                path: path.to_owned(),
+                found: *found,
+                known: VERSION,
+            });
+        }
+        let is_plain = |file: &FileEntry| {
+            Path::new(&file.name).file_name().is_some_and(|name| *name == *file.name)
+        };
+        let is_valid =
+            |manifest: &Self| !manifest.rows.is_empty() && manifest.files().all(is_plain);
+        postcard::from_bytes(rest)
+            .ok()
+            .filter(is_valid)
+            .ok_or_else(|| corrupt(path, 0, "the manifest is not valid"))
+    }
+
+    /// Reads the manifest of a group from either copy.
+    pub(super) fn read(disk: &dyn Disk, path: &Path, group: GroupId) -> Result<Self, StorageError> {
+        let file = reader::open(disk, path)?;
+        let len = file.len().map_err(|error| StorageError::io("read manifest", path, error))?;
+        let half = usize::try_from(len / 2).unwrap_or(usize::MAX).min(CHECKPOINT_PART_BYTES_MAX);
+        let copy = |at| Self::decode(path, &reader::read_exactly(&*file, path, at, half)?);
+        let manifest = copy(0).or_else(|error| copy(len / 2).or(Err(error)))?;
+        match manifest.group == group {
+            true => Ok(manifest),
+            false => Err(corrupt(path, 0, "the manifest is of another group")),
+        }
+    }
+
+    /// Returns all files, those with rows first.
+    pub(super) fn files(&self) -> impl Iterator<Item = &FileEntry> {
+        self.rows.iter().chain(&self.history)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::OpenMode;
+    use crate::disk::SimDisk;
+
+    fn naming(name: &str) -> Manifest {
+        let file = FileEntry { name: name.to_owned(), index: 9, bytes: 100 };
+        Manifest { group: 3, index: 9, rows: vec![file], ..Manifest::default() }
+    }
+
+    #[test]
+    fn manifest_survives_damage_at_any_one_byte() {
+        let (manifest, disk, path) = (naming("1.rows"), SimDisk::new(), Path::new(MANIFEST));
+        let whole = manifest.encode().repeat(2);
+        for at in 0..whole.len() {
+            let mut bytes = whole.clone();
+            bytes[at] ^= 0x40;
+            disk.open(path, OpenMode::Create).unwrap().write_at(0, &bytes).unwrap();
+            assert_eq!(Manifest::read(&disk, path, 3).unwrap(), manifest);
+        }
+        Manifest::read(&disk, path, 4).unwrap_err();
+    }
+
+    #[test]
+    fn names_stay_in_the_directory() {
+        for name in ["../identity", "/etc/passwd", "..", "", "a/b"] {
+            Manifest::decode(Path::new(MANIFEST), &naming(name).encode()).unwrap_err();
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_content_with_a_checksum_causes_no_panic(content: Vec<u8>) {
+            let mut bytes = [&[VERSION][..], &content].concat();
+            bytes.put_u32_le(crc32c::crc32c(&bytes));
+            if let Ok(manifest) = Manifest::decode(Path::new(MANIFEST), &bytes) {
+                prop_assert!(!manifest.rows.is_empty());
+            }
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! A file with rows of a checkpoint: its base, or an increment.
+//!
+//! Both have the format of `format`. The values of an increment are changes (`changed_row`), and its only
+//! row after them is its filter.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::filter::{Filter, FilterBuilder, KeyHash};
+use super::stored_file::StoredFile;
+use super::{HISTORY, Table, Writer};
+use crate::StorageError;
+use crate::changed_row::{Layered, tag, untag};
+use tetrarch_runtime::planted::{self, Bug};
+
+/// An open file with rows; cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct RowsFile {
+    pub(super) stored: StoredFile,
+    pub(crate) table: Arc<Table>,
+    /// `None` in a base.
+    filter: Option<Filter>,
+}
+
+impl RowsFile {
+    pub(super) fn of(
+        stored: StoredFile,
+        table: Table,
+        is_increment: bool,
+    ) -> Result<Self, StorageError> {
+        let filter = is_increment.then(|| Filter::read(&table)).transpose()?;
+        Ok(Self { stored, table: Arc::new(table), filter })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.stored.path()
+    }
+
+    pub(super) const fn is_increment(&self) -> bool {
+        self.filter.is_some()
+    }
+
+    /// Returns whether both are handles of one file.
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.table, &other.table)
+    }
+
+    pub(super) fn may_have(&self, hash: KeyHash) -> bool {
+        self.filter.as_ref().is_none_or(|filter| filter.may_have(hash))
+    }
+
+    /// Returns the row of a key; `Some(None)` if this file removes it.
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Option<Bytes>>, StorageError> {
+        let found = self.table.get(key)?;
+        found
+            .map(|value| if self.is_increment() { untag(&value) } else { Ok(Some(value)) })
+            .transpose()
+    }
+}
+
+/// Returns the rows of a new file in the order of their keys, and then `None`.
+pub(crate) type NextRow<'a> = dyn FnMut() -> Result<Option<Layered>, StorageError> + 'a;
+
+/// Writes the rows that exist.
+pub(crate) fn write_base(writer: &mut Writer, next: &mut NextRow<'_>) -> Result<(), StorageError> {
+    while let Some((key, value)) = next()? {
+        let is_forgotten = planted::active(Bug::OnceNotInSnapshots) && key.first() == Some(&0x13);
+        if let Some(value) = value.filter(|_| !is_forgotten) {
+            writer.push(&key, &value)?;
+        }
+    }
+    Ok(())
+}
+
+/// Writes changed rows and their filter, which is made for about `rows` of them.
+pub(super) fn write_increment(
+    writer: &mut Writer,
+    rows: u64,
+    next: &mut NextRow<'_>,
+) -> Result<(), StorageError> {
+    let (mut filter, mut stored) = (FilterBuilder::for_keys(rows), Vec::new());
+    while let Some((key, value)) = next()? {
+        if (planted::active(Bug::IncrementLosesDeletions) && value.is_none())
+            || (planted::active(Bug::OnceNotInSnapshots) && key.first() == Some(&0x13))
+        {
+            continue;
+        }
+        filter.add(&key);
+        tag(value.as_ref(), &mut stored);
+        writer.push(&key, &stored)?;
+    }
+    writer.push_history(&[HISTORY], filter.bytes())
+}

@@ -1,0 +1,46 @@
+//! What callers need to limit the space of the log.
+
+use std::sync::atomic::Ordering;
+
+use super::Log;
+use crate::GroupId;
+
+impl Log {
+    /// Returns the first index of a group's newest durable entries that have at most so many bytes together;
+    /// `None` if it has no entries.
+    pub fn tail_start(&self, group: GroupId, bytes: u64) -> Option<u64> {
+        let log_index = self.shared.log_index.lock();
+        let found = log_index.groups.get(&group)?;
+        let mut total = 0;
+        let tail = found.locations.iter().rev().take_while(|location| {
+            total += u64::from(location.len);
+            total <= bytes
+        });
+        Some(found.last()? + 1 - tail.count() as u64)
+    }
+
+    /// Sets whether the writer gives space back, at the price of slower writes when they become many again:
+    /// it copies few live records out of old segments, and keeps one spare file. The caller repeats the call
+    /// while that is wanted, since each step needs a batch.
+    pub fn set_shrinking(&self, is_shrinking: bool) {
+        self.shared.is_shrinking.store(is_shrinking, Ordering::Relaxed);
+        if !is_shrinking {
+            return;
+        }
+        let can_shrink = self.shared.spares.load(Ordering::Relaxed) > 1
+            || self.shared.log_index.lock().is_sparse();
+        if can_shrink {
+            let now = self.shared.clock.now();
+            // Only a batch can raise the floor, so a record is written again.
+            self.write_deferred(|queue| {
+                let committed = queue
+                    .groups
+                    .iter()
+                    .find_map(|(id, group)| Some((*id, group.state().committed?)));
+                if let Some((id, committed)) = committed {
+                    queue.save_committed(id, committed, now);
+                }
+            });
+        }
+    }
+}

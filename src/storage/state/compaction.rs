@@ -1,0 +1,361 @@
+//! Merges the files of checkpoints in the background, and frees the space of garbage.
+//!
+//! [`MERGE_FILES`] neighbouring files of a similar size become one, so that reads search few files. All
+//! files of a group become one base when half of their bytes are garbage, or scans have skipped so many
+//! removed rows that this is cheaper. Two threads merge, so that a long merge does not hold up short ones.
+//!
+//! Promises: a merge changes no row and no applied index, and holds `Group::moving` only to replace the
+//! manifest. A merge that finds no room, or whose files were replaced meanwhile, leaves nothing behind.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::group::Group;
+use super::{Inner, State};
+use crate::StorageError;
+use crate::checkpoint::{Checkpoint, Cursor, Parts, RowsFile};
+use crate::limits::{
+    GARBAGE_BYTES_MIN, GARBAGE_CHECK_EVERY, GARBAGE_CHECK_PER_GROUP, GARBAGE_PERCENT,
+    INDEX_EMPTY_BYTES_MAX, MERGE_FILES, MERGE_ROOM_CHECK_BYTES, MERGE_ROOM_RETRY,
+    MERGE_SHORT_BYTES, MERGE_SIMILAR_BYTES, MERGE_SPREAD, MERGE_TICK, SKIPPED_ROW_BYTES,
+};
+use crate::window::Window;
+use tetrarch_runtime::Moment;
+
+/// What is known of a group's files, and what is being done with them.
+#[derive(Debug, Default)]
+pub(super) struct Compaction {
+    /// The newest input of each running merge. Only files after all of them can be merged.
+    merging: Vec<RowsFile>,
+    /// The bytes that a new base would have, if it is due.
+    base_due: Option<u64>,
+    /// When the garbage was estimated, and the applied index and the sizes at that time.
+    estimated: Option<(Moment, [u64; 3])>,
+    /// The disk had no room: nothing is merged before this moment.
+    paused_until: Option<Moment>,
+}
+
+impl State {
+    /// Does the background work of a state without threads: merges files, and removes garbage and
+    /// expired history. With threads it returns at once.
+    ///
+    /// # Errors
+    ///
+    /// When a file cannot be read or written, which stops the node.
+    pub fn compact(&self) -> Result<(), StorageError> {
+        let inner = &*self.0.inner;
+        if inner.background {
+            return Ok(());
+        }
+        inner.check_groups()?;
+        while inner.merge_groups(u64::MAX)? {}
+        Ok(())
+    }
+}
+
+impl Inner {
+    /// Runs a merging thread until the state is closed. The one for short merges also checks the groups.
+    pub(super) fn merge_in_background(&self, is_short: bool) {
+        let mut checked = self.env.clock.now();
+        while self.check().is_ok() {
+            if is_short && self.env.clock.now().since(checked) >= MERGE_TICK {
+                checked = self.env.clock.now();
+                // A failure has stopped the node, and ends this loop.
+                drop(self.check_groups());
+            }
+            if !self
+                .merge_groups(if is_short { MERGE_SHORT_BYTES } else { u64::MAX })
+                .unwrap_or(false)
+            {
+                let mut guard = self.signals.lock.lock();
+                if !self.stopping.load(Ordering::Acquire) {
+                    self.signals.merge.wait_for(&mut guard, MERGE_TICK);
+                }
+            }
+        }
+    }
+
+    pub(super) fn wake_mergers(&self) {
+        self.signals.merge.notify_all();
+    }
+
+    /// Stops the node for an error, unless the state is being closed.
+    pub(super) fn fail_unless_closed(&self, error: &StorageError) {
+        if !self.stopping.load(Ordering::Acquire) {
+            self.fail(error);
+        }
+    }
+
+    /// Removes expired history, and finds the groups with much garbage.
+    pub(super) fn check_groups(&self) -> Result<(), StorageError> {
+        self.lacks_room.store(false, Ordering::Relaxed);
+        let groups = self.all_groups();
+        let checked = groups.iter().try_for_each(|group| {
+            self.remove_expired_history(group, groups.len())?;
+            self.estimate(group, groups.len())
+        });
+        let checked = checked.and_then(|()| self.free_history_space(&groups));
+        let has_empty_index = groups.iter().all(|group| group.layers.read().delta.rows == 0);
+        let shrunk = checked.and_then(|()| {
+            match has_empty_index && self.engine.disk_bytes() > INDEX_EMPTY_BYTES_MAX {
+                true => self.engine.shrink(),
+                false => Ok(()),
+            }
+        });
+        shrunk.inspect_err(|error| self.fail_unless_closed(error))
+    }
+
+    /// Decides whether a group needs a new base, if that was not done lately.
+    fn estimate(&self, group: &Group, groups: usize) -> Result<(), StorageError> {
+        let (checkpoint, sizes, skipped) = {
+            let layers = group.layers.read();
+            let Some(base) = layers.base.clone() else { return Ok(()) };
+            let sizes = [layers.index(), base.rows_files_bytes(), layers.history.bytes() as u64];
+            (base, sizes, layers.skipped_rows.load(Ordering::Relaxed))
+        };
+        let (now, total) = (self.env.clock.now(), checkpoint.rows_files_bytes());
+        let every = GARBAGE_CHECK_EVERY
+            .max(GARBAGE_CHECK_PER_GROUP * u32::try_from(groups).unwrap_or(u32::MAX));
+        let slows_scans = self.checkpoints.is_incremental(group.id)
+            && skipped.saturating_mul(SKIPPED_ROW_BYTES) > total.saturating_add(MERGE_SHORT_BYTES);
+        {
+            let mut compaction = group.compaction.lock();
+            let is_known = compaction.estimated.is_some_and(|(at, known)| {
+                now.since(at) < every || (known == sizes && !slows_scans)
+            });
+            if is_known || (total < GARBAGE_BYTES_MIN && !slows_scans) {
+                return Ok(());
+            }
+            compaction.estimated = Some((now, sizes));
+        }
+        let garbage = self.garbage_bytes(group, &checkpoint)?;
+        let is_due = slows_scans || garbage >= total / 100 * GARBAGE_PERCENT;
+        let mut compaction = group.compaction.lock();
+        // A merge that has ended meanwhile may have removed this garbage.
+        let is_current =
+            group.layers.read().base.as_ref().is_some_and(|base| base.base().is(checkpoint.base()));
+        compaction.base_due = (is_due && is_current).then(|| total.saturating_sub(garbage));
+        self.wake_mergers();
+        Ok(())
+    }
+
+    /// Makes one merge of at most so many bytes in each group that needs one; returns whether it made any.
+    fn merge_groups(&self, bytes_max: u64) -> Result<bool, StorageError> {
+        let mut merged = false;
+        for group in self.all_groups() {
+            merged |= self.merge(&group, bytes_max)?;
+        }
+        Ok(merged)
+    }
+
+    /// Makes the next merge of a group if it reads at most so many bytes; returns whether it did. The caller
+    /// does not hold `moving`.
+    pub(super) fn merge(&self, group: &Group, bytes_max: u64) -> Result<bool, StorageError> {
+        let now = self.env.clock.now();
+        if group.compaction.lock().paused_until.is_some_and(|until| now < until) {
+            return Ok(false);
+        }
+        match self.try_merge(group, bytes_max) {
+            Err(error)
+                if error.is_refused_write() || matches!(error, StorageError::NoRoom { .. }) =>
+            {
+                tracing::warn!(group = group.id, %error, "the disk has no room for a merge of checkpoint files: trying again later");
+                let mut compaction = group.compaction.lock();
+                (compaction.paused_until, compaction.estimated) =
+                    (Some(now + MERGE_ROOM_RETRY), None);
+                Ok(false)
+            }
+            Err(StorageError::NoGroup) => Ok(false),
+            merged => merged.inspect_err(|error| self.fail_unless_closed(error)),
+        }
+    }
+
+    fn try_merge(&self, group: &Group, bytes_max: u64) -> Result<bool, StorageError> {
+        let base_bytes = {
+            let mut compaction = group.compaction.lock();
+            let bytes = group.layers.read().base.as_ref().map_or(0, Checkpoint::rows_files_bytes);
+            let is_free = compaction.merging.is_empty() && bytes <= bytes_max;
+            compaction.base_due.take_if(|_| is_free)
+        };
+        let base_bytes = base_bytes.filter(|bytes| self.has_room_for_base(group, *bytes));
+        if base_bytes.is_some() {
+            // The removals that are still in memory must be in the files.
+            let _moving = group.moving.lock();
+            self.check()?;
+            if self.checkpoint(group)?.parts().is_whole {
+                return Ok(true);
+            }
+        }
+        let Some((inputs, is_base)) = claim(group, base_bytes.is_some(), bytes_max) else {
+            return Ok(false);
+        };
+        let bytes =
+            base_bytes.unwrap_or_else(|| inputs.iter().map(|file| file.table.bytes()).sum());
+        let merged =
+            self.check_room(bytes).and_then(|()| self.merge_files(group, &inputs, is_base));
+        group
+            .compaction
+            .lock()
+            .merging
+            .retain(|claimed| !inputs.iter().any(|file| file.is(claimed)));
+        merged.map(|()| true)
+    }
+
+    /// Returns whether a new base of about this size fits. If not, the garbage is estimated again later, and
+    /// smaller merges go on.
+    fn has_room_for_base(&self, group: &Group, bytes: u64) -> bool {
+        // A whole checkpoint that fills the disk stops the node, so no estimate is used for it.
+        let merged = if self.checkpoints.is_incremental(group.id) { bytes } else { 0 };
+        let Err(error) = self.check_room(merged + self.checkpoint_bytes(group)) else {
+            return true;
+        };
+        tracing::warn!(group = group.id, %error, "the disk has no room to rewrite a checkpoint without its garbage: trying again later");
+        group.compaction.lock().estimated = Some((self.env.clock.now(), [0; 3]));
+        false
+    }
+
+    /// Replaces neighbouring files by one, which is a base if the first one is.
+    pub(super) fn merge_files(
+        &self,
+        group: &Group,
+        inputs: &[RowsFile],
+        is_base: bool,
+    ) -> Result<(), StorageError> {
+        let (Some(first), Some(last)) = (inputs.first(), inputs.last()) else { return Ok(()) };
+        let started = self.env.clock.now();
+        let mut rows = Cursor::new(inputs, &Window::all())?;
+        let increment_rows =
+            (!is_base).then(|| inputs.iter().map(|file| file.table.totals().rows).sum());
+        let mut unchecked = 0;
+        let mut next = || {
+            if self.stopping.load(Ordering::Relaxed) {
+                return Err(StorageError::NoGroup);
+            }
+            // Other files grow meanwhile, and the log must keep some room.
+            if unchecked >= MERGE_ROOM_CHECK_BYTES {
+                self.check_room(MERGE_ROOM_CHECK_BYTES)?;
+                unchecked = 0;
+            }
+            let row = rows.next()?;
+            if let Some((key, value)) = &row {
+                unchecked += (key.len() + value.as_ref().map_or(0, bytes::Bytes::len)) as u64;
+            }
+            Ok(row)
+        };
+        let output = self.checkpoints.write_rows(
+            (group.id, last.table.applied()),
+            increment_rows,
+            &mut next,
+        )?;
+        self.metrics.merge_written_bytes.inc_by(output.table.bytes());
+        let _moving = group.moving.lock();
+        self.check()?;
+        let Some(old) = group.layers.read().base.clone() else { return Ok(()) };
+        let mut files = old.parts().rows.clone();
+        // An install replaces all files, and no other merge takes these.
+        let Some(at) = files.iter().position(|file| file.is(first)) else { return Ok(()) };
+        let replaced: Vec<_> = files.splice(at..at + inputs.len(), [output]).collect();
+        assert!(
+            replaced.iter().zip(inputs).all(|(one, other)| one.is(other)),
+            "a merge replaces its inputs"
+        );
+        let checkpoint = self.checkpoints.commit(Parts { rows: files, ..old.parts().clone() })?;
+        let mut compaction = group.compaction.lock();
+        let mut layers = group.layers.write();
+        layers.base = Some(checkpoint);
+        if is_base {
+            (*layers.skipped_rows.get_mut(), compaction.base_due) = (0, None);
+        }
+        self.metrics.merge_seconds.observe(self.env.clock.now().since(started).as_secs_f64());
+        Ok(())
+    }
+
+    pub(super) fn all_groups(&self) -> Vec<Arc<Group>> {
+        self.groups.read().values().cloned().collect()
+    }
+}
+
+/// Chooses the files of a group's next merge and keeps other merges from them. Also returns whether they
+/// begin with the base.
+fn claim(group: &Group, takes_all: bool, bytes_max: u64) -> Option<(Vec<RowsFile>, bool)> {
+    let mut compaction = group.compaction.lock();
+    let checkpoint =
+        group.layers.read().base.clone().filter(|base| !base.parts().floors.is_in_base)?;
+    let files = &checkpoint.parts().rows;
+    let is_claimed = |file: &RowsFile| compaction.merging.iter().any(|claimed| claimed.is(file));
+    let free = files.iter().rposition(is_claimed).map_or(0, |at| at + 1);
+    let sizes: Vec<u64> = files.iter().skip(free).map(|file| file.table.bytes()).collect();
+    // Groups grow in step, and should not all merge at once.
+    let least = MERGE_FILES + usize::try_from(group.id.wrapping_sub(1) % MERGE_SPREAD).unwrap_or(0);
+    let run = match takes_all && free == 0 {
+        true => 0..files.len(),
+        false => similar_files(&sizes, least, bytes_max)?,
+    };
+    let inputs = files.get(free + run.start..free + run.end)?.to_vec();
+    compaction.merging.extend(inputs.last().cloned());
+    Some((inputs, free + run.start == 0))
+}
+
+/// Returns the newest run of at least `least` files of a similar size that has at most so many bytes.
+/// Sizes are given from the oldest file on. A file counts as at least as large as every newer one, so that
+/// a small file between large ones does not stay.
+fn similar_files(sizes: &[u64], least: usize, bytes_max: u64) -> Option<Range<usize>> {
+    let class = |bytes: u64| {
+        (bytes / MERGE_SIMILAR_BYTES).checked_ilog(MERGE_FILES as u64).map_or(0, |log| log + 1)
+    };
+    let mut end = sizes.len();
+    while end > 0 {
+        let older = sizes.get(..end)?;
+        let newest = class(*older.last()?);
+        let start = older.iter().rposition(|bytes| class(*bytes) > newest).map_or(0, |at| at + 1);
+        if end - start >= least && older.iter().skip(start).sum::<u64>() <= bytes_max {
+            return Some(start..end);
+        }
+        end = start;
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn newest_run_of_similar_files_is_merged() {
+        let sizes = |parts: &[(usize, u64)]| -> Vec<u64> {
+            parts.iter().flat_map(|(count, mib)| vec![mib * MIB; *count]).collect()
+        };
+        assert_eq!(similar_files(&sizes(&[(1, 500), (7, 5)]), MERGE_FILES, u64::MAX), None);
+        assert_eq!(
+            similar_files(&sizes(&[(1, 500), (8, 5), (3, 1)]), MERGE_FILES, u64::MAX),
+            Some(1..9)
+        );
+        assert_eq!(
+            similar_files(&sizes(&[(4, 5), (1, 0), (3, 5)]), MERGE_FILES, u64::MAX),
+            Some(0..8)
+        );
+        assert_eq!(similar_files(&sizes(&[(8, 40), (8, 5)]), MERGE_FILES, u64::MAX), Some(8..16));
+        assert_eq!(similar_files(&sizes(&[(8, 40), (7, 5)]), MERGE_FILES, 100 * MIB), None);
+    }
+
+    #[test]
+    fn files_stay_few_and_a_row_is_written_a_few_times() {
+        let mut rng = fastrand::Rng::with_seed(3);
+        let (mut sizes, mut added, mut merged) = (Vec::new(), 0, 0);
+        for _ in 0..5_000 {
+            let bytes = rng.u64(1..10 * MIB) >> rng.choice([0, 0, 0, 8]).unwrap();
+            added += bytes;
+            sizes.push(bytes);
+            while let Some(run) = similar_files(&sizes, MERGE_FILES, u64::MAX) {
+                let bytes = sizes[run.clone()].iter().sum();
+                merged += bytes;
+                sizes.splice(run, [bytes]);
+            }
+            assert!(sizes.len() < 5 * MERGE_FILES, "{sizes:?}");
+        }
+        assert!(merged < 5 * added, "{merged} bytes were merged for {added}");
+    }
+}

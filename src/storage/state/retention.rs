@@ -1,0 +1,274 @@
+//! Ends the history of each partition at its own time, and counts the bytes of the rest.
+//!
+//! The state knows no times of entries: the caller says how long each partition's history is kept, and up
+//! to which index changes are that old. After a start the caller cannot tell that for a while; then the
+//! wall clock and the times in the files do.
+//!
+//! Promises: a history file is removed only when all its changes have expired or the disk is nearly full,
+//! and only the partitions that it had get a higher floor.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::group::Group;
+use super::history::{ReplacedBytes, add_replaced};
+use super::{Inner, State};
+use crate::checkpoint::{Checkpoint, HistoryFile, Parts};
+use crate::limits::{
+    CHECKPOINT_SPARE_BYTES, HISTORY_CLOCK_MARGIN_MS, HISTORY_EXPIRED_BYTES_MAX,
+    HISTORY_KEPT_BYTES_MIN,
+};
+use crate::{GroupId, StorageError};
+
+/// Says how long the history of each partition is kept. The partition of a key is its first
+/// [`HISTORY_PARTITION_BYTES`](crate::limits::HISTORY_PARTITION_BYTES).
+pub trait Retention: Debug + Send + Sync {
+    /// Returns the promised time in milliseconds; `None` if it is not known yet.
+    fn promised_ms(&self, partition: &[u8]) -> Option<u64>;
+
+    /// Returns the time for which a history is kept also if less was promised.
+    fn least_ms(&self) -> u64;
+}
+
+/// What has expired in one group.
+#[derive(Debug)]
+pub(super) struct Expiry {
+    retention: Option<Arc<dyn Retention>>,
+    expired: BTreeMap<u64, u64>,
+    /// The checkpoint with the history files, and the wall clock.
+    stored: Option<(Checkpoint, u64)>,
+    /// A partition whose files up to an index must make room.
+    given_up: Option<(Bytes, u64)>,
+    floor: u64,
+}
+
+impl Expiry {
+    fn kept_ms(&self, partition: &[u8]) -> Option<u64> {
+        let retention = self.retention.as_ref()?;
+        Some(retention.promised_ms(partition)?.max(retention.least_ms()))
+    }
+
+    fn older_than(&self, ms: Option<u64>) -> u64 {
+        let index = ms.and_then(|ms| self.expired.get(&ms).copied().or_else(|| self.stored(ms)));
+        self.floor.max(index.unwrap_or(0))
+    }
+
+    /// Returns the index of a history file that is at least so old by the wall clock.
+    fn stored(&self, ms: u64) -> Option<u64> {
+        let (checkpoint, now_ms) = self.stored.as_ref()?;
+        let latest = now_ms.checked_sub(ms.saturating_add(HISTORY_CLOCK_MARGIN_MS))?;
+        let files = &checkpoint.parts().history;
+        let old = files.partition_point(|file| file.written_ms <= latest);
+        Some(files.get(old.checked_sub(1)?)?.index)
+    }
+
+    /// Returns the index after which the changes of a partition are promised.
+    pub(super) fn promised_after(&self, partition: &[u8]) -> u64 {
+        self.older_than(self.retention.as_ref().and_then(|known| known.promised_ms(partition)))
+    }
+
+    /// Returns a number that partitions share if their times differ by less than a factor of two.
+    pub(super) fn class(&self, partition: &[u8]) -> u32 {
+        self.kept_ms(partition).map_or(u32::MAX, u64::leading_zeros)
+    }
+
+    fn has_expired(&self, file: &HistoryFile) -> bool {
+        let has =
+            |(name, last): &(Bytes, u64)| file.index <= *last && file.partitions.contains_key(name);
+        let mut partitions = file.partitions.iter();
+        self.given_up.as_ref().is_some_and(has)
+            || partitions.all(|(name, found)| found.last <= self.older_than(self.kept_ms(name)))
+    }
+}
+
+impl State {
+    /// Sets how long the history of each partition is kept.
+    pub fn set_retention(&self, retention: Arc<dyn Retention>) {
+        *self.0.inner.retention.lock() = Some(retention);
+    }
+
+    /// Says for each time of the [`Retention`] up to which index the changes of a group are older. Their
+    /// files are then removed in the background.
+    pub fn expire_history(&self, group: GroupId, expired: BTreeMap<u64, u64>) {
+        if let Some(found) = self.0.inner.find(group) {
+            *found.expired.lock() = expired;
+        }
+    }
+
+    /// Returns about how many bytes of replaced and removed rows the promised history of a group has, by
+    /// partition.
+    pub fn replaced_bytes(&self, group: GroupId) -> ReplacedBytes {
+        let (inner, mut totals) = (&*self.0.inner, ReplacedBytes::new());
+        let Some(found) = inner.find(group) else { return totals };
+        let (floor, base, chunks, open) = {
+            let layers = found.layers.read();
+            let (history, floor) = (&layers.history, layers.history.floor());
+            let chunks: Vec<_> = history.sealed_since(floor).cloned().collect();
+            (floor, layers.base.clone(), chunks, history.open_since(floor).to_vec())
+        };
+        let expiry = inner.expiry(&found, floor);
+        for (name, partition) in
+            base.iter().flat_map(|base| &base.parts().history).flat_map(|file| &file.partitions)
+        {
+            // The changes count as if they were spread evenly over their indexes.
+            let counted = partition.last.saturating_sub(partition.counted_after).max(1);
+            let promised = partition.last.saturating_sub(expiry.promised_after(name)).min(counted);
+            let bytes =
+                u128::from(partition.replaced_bytes) * u128::from(promised) / u128::from(counted);
+            add_replaced(&mut totals, name, u64::try_from(bytes).unwrap_or(u64::MAX));
+        }
+        for chunk in &chunks {
+            for (name, bytes) in chunk.replaced() {
+                let promised = chunk.since(expiry.promised_after(name));
+                let bytes = match promised.len() == chunk.since(0).len() {
+                    true => *bytes,
+                    false => promised
+                        .iter()
+                        .filter(|change| change.partition() == name)
+                        .map(|change| change.replaced_bytes())
+                        .sum(),
+                };
+                add_replaced(&mut totals, name, bytes);
+            }
+        }
+        for change in
+            open.iter().filter(|change| change.index > expiry.promised_after(change.partition()))
+        {
+            add_replaced(&mut totals, change.partition(), change.replaced_bytes());
+        }
+        totals
+    }
+}
+
+impl Inner {
+    /// Returns what has expired in a group whose history has this floor.
+    pub(super) fn expiry(&self, group: &Group, floor: u64) -> Expiry {
+        Expiry {
+            retention: self.retention.lock().clone(),
+            expired: group.expired.lock().clone(),
+            stored: self.checkpoints.current(group.id).zip(Some(self.env.clock.wall_ms())),
+            given_up: None,
+            floor,
+        }
+    }
+
+    /// Gives up the oldest changes of the largest history while the disk is short. On a full disk the log
+    /// would take no command, not even one that shortens a history.
+    pub(super) fn free_history_space(&self, groups: &[Arc<Group>]) -> Result<(), StorageError> {
+        if !self.checkpoints.has_increments() {
+            return Ok(());
+        }
+        let Ok(free) = self.disk.free_bytes() else { return Ok(()) };
+        let in_memory = self.history_bytes.load(Ordering::Relaxed) as u64 / 4 * 5;
+        let missing = (self.options.reserve_bytes + in_memory).saturating_sub(free);
+        if missing == 0 {
+            return Ok(());
+        }
+        let largest = |group| Some((largest_history(group)?, group));
+        let largest = groups.iter().map(|group| &**group).filter_map(largest);
+        let Some(((_, partition), group)) = largest.max_by_key(|((bytes, _), _)| *bytes) else {
+            // No checkpoint could be written with the history in memory, and so no log be purged.
+            let room = free.saturating_sub(CHECKPOINT_SPARE_BYTES) / 5 * 4;
+            let room = usize::try_from(room.max(HISTORY_KEPT_BYTES_MIN)).unwrap_or(usize::MAX);
+            self.forget_history_above(room);
+            return Ok(());
+        };
+        self.remove_history(group, |checkpoint, floor| {
+            let (mut expiry, mut freed) = (self.expiry(group, floor), 0);
+            let files = checkpoint.parts().history.iter();
+            let files = files.filter(|file| file.partitions.contains_key(&partition));
+            let last = files.take_while(|file| {
+                freed += file.bytes;
+                freed - file.bytes < missing
+            });
+            expiry.given_up = last.last().map(|file| (partition.clone(), file.index));
+            tracing::warn!(group = group.id, free, "the disk is nearly full: dropping the oldest changes of the largest history; make room, or shorten histories");
+            self.metrics.history_forgotten.inc();
+            without_expired(checkpoint, &expiry, 0)
+        })
+    }
+
+    /// Removes the history files of a group that have expired.
+    pub(super) fn remove_expired_history(
+        &self,
+        group: &Group,
+        groups: usize,
+    ) -> Result<(), StorageError> {
+        let allowed = HISTORY_EXPIRED_BYTES_MAX / groups.max(1) as u64;
+        self.remove_history(group, |checkpoint, floor| {
+            without_expired(checkpoint, &self.expiry(group, floor), allowed)
+        })
+    }
+
+    /// Replaces the checkpoint of a group by what `shortened` makes of it and of the floor of its history,
+    /// unless its rows are moving.
+    fn remove_history(
+        &self,
+        group: &Group,
+        shortened: impl FnOnce(&Checkpoint, u64) -> Option<Parts>,
+    ) -> Result<(), StorageError> {
+        if group.layers.read().base.as_ref().is_none_or(|base| base.parts().history.is_empty()) {
+            return Ok(());
+        }
+        let Some(_moving) = group.moving.try_lock() else { return Ok(()) };
+        self.check()?;
+        let (base, floor) = {
+            let layers = group.layers.read();
+            (layers.base.clone(), layers.history.floor())
+        };
+        let Some(parts) = base.and_then(|base| shortened(&base, floor)) else { return Ok(()) };
+        let checkpoint = match self.checkpoints.commit(parts.clone()) {
+            Err(error) if error.is_refused_write() => {
+                self.checkpoints.replace_without_manifest(parts)
+            }
+            committed => committed?,
+        };
+        let old = group.layers.write().base.replace(checkpoint);
+        // Removes the files, after the lock is released.
+        drop(old);
+        Ok(())
+    }
+}
+
+/// Returns the bytes of the files of a group's largest history, and its partition; `None` if they are few.
+fn largest_history(group: &Group) -> Option<(u64, Bytes)> {
+    let (checkpoint, mut sizes) = (group.layers.read().base.clone()?, BTreeMap::new());
+    for file in &checkpoint.parts().history {
+        file.partitions.keys().for_each(|name| *sizes.entry(name).or_insert(0) += file.bytes);
+    }
+    let sizes = sizes.into_iter().map(|(name, bytes)| (bytes, name.clone()));
+    sizes.max().filter(|(bytes, _)| *bytes > HISTORY_KEPT_BYTES_MIN)
+}
+
+/// Returns a checkpoint without the history files that have expired, except for the newest `allowed` bytes
+/// of those above the group's floor; `None` if it has none to remove.
+fn without_expired(checkpoint: &Checkpoint, expiry: &Expiry, mut allowed: u64) -> Option<Parts> {
+    let (old, floor) = (checkpoint.parts(), expiry.floor.min(checkpoint.applied().index));
+    let (mut history, mut floors) = (Vec::new(), old.floors.clone());
+    for file in old.history.iter().rev() {
+        let is_readable = file.partitions.values().any(|partition| partition.last > floor);
+        if is_readable && !expiry.has_expired(file) {
+            history.push(Arc::clone(file));
+        } else if is_readable && file.bytes <= allowed {
+            allowed -= file.bytes;
+            history.push(Arc::clone(file));
+        } else if is_readable {
+            allowed = 0;
+            for (name, partition) in &file.partitions {
+                let known = floors.partitions.entry(name.clone()).or_default();
+                *known = partition.last.max(*known);
+            }
+        }
+    }
+    if history.len() == old.history.len() {
+        return None;
+    }
+    history.reverse();
+    floors.all = floor;
+    floors.partitions.retain(|_, index| *index > floor);
+    Some(Parts { history, floors, ..old.clone() })
+}

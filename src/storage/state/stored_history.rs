@@ -1,0 +1,230 @@
+//! Writes recorded changes to history files, and reads them in order or by key.
+//!
+//! ```text
+//! rows     key of a changed row -> for each of its changes: index u64 | number u32 (big-endian)
+//! history  the changes in their order, as `history_format` encodes them
+//! ```
+//!
+//! A checkpoint adds one file for the partitions whose histories are kept about equally long, so that
+//! a long history does not keep a short one on the disk. Promises: each change is written once. Reads
+//! take a bounded amount of memory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use super::Inner;
+use super::group::{Group, Layers};
+use super::history::{Change, Overlay, partition_of};
+use super::history_format::{FrozenHistory, change_key, changes_of, encode};
+use crate::StorageError;
+use crate::checkpoint::{
+    Applied, Checkpoint, HistoryFile, PartitionSummary, Summary, Table, TableCursor, Writer,
+};
+use crate::window::Window;
+
+impl Inner {
+    /// Writes the changes of a frozen history to new files, for the checkpoint at `index`.
+    pub(super) fn store_history(
+        &self,
+        group: &Group,
+        history: &FrozenHistory,
+        index: u64,
+    ) -> Result<Vec<Arc<HistoryFile>>, StorageError> {
+        let expiry = self.expiry(group, history.floor);
+        let mut partitions: BTreeMap<&[u8], (u32, PartitionSummary)> = BTreeMap::new();
+        let mut classes: BTreeMap<u32, Vec<&Change>> = BTreeMap::new();
+        for change in history.chunks.iter().flat_map(|chunk| chunk.since(history.floor)) {
+            let partition = change.partition();
+            let (class, summary) = partitions.entry(partition).or_insert_with(|| {
+                let counted_after =
+                    expiry.promised_after(partition).max(change.index.saturating_sub(1));
+                (
+                    expiry.class(partition),
+                    PartitionSummary { counted_after, ..PartitionSummary::default() },
+                )
+            });
+            summary.last = change.index;
+            if change.index > summary.counted_after {
+                summary.replaced_bytes += change.replaced_bytes();
+            }
+            classes.entry(*class).or_default().push(change);
+        }
+        let write = |(class, changes): (u32, Vec<&Change>)| {
+            let of_class = partitions.iter().filter(|(_, (found, _))| *found == class);
+            let summary: Summary = of_class
+                .map(|(name, (_, summary))| (Bytes::copy_from_slice(name), *summary))
+                .collect();
+            let metadata = postcard::to_stdvec(&(self.env.clock.wall_ms(), summary))
+                .expect("a summary is plain data")
+                .into();
+            self.checkpoints.write_history(group.id, Applied { index, metadata }, |writer| {
+                write_changes(writer, &changes)
+            })
+        };
+        classes.into_iter().map(write).collect()
+    }
+}
+
+fn write_changes(writer: &mut Writer, changes: &[&Change]) -> Result<(), StorageError> {
+    let mut by_key: Vec<(&[u8], u64, u32)> =
+        changes.iter().map(|change| (&change.key[..], change.index, change.seq)).collect();
+    by_key.sort_unstable();
+    let mut value = BytesMut::new();
+    for of_key in by_key.chunk_by(|one, other| one.0 == other.0) {
+        value.clear();
+        for (_, index, seq) in of_key {
+            value.put_u64(*index);
+            value.put_u32(*seq);
+        }
+        writer.push(of_key.first().map_or(&[], |first| first.0), &value)?;
+    }
+    for change in changes {
+        encode(change, &mut value);
+        writer.push_history(&change_key(change.index, change.seq), &value)?;
+    }
+    Ok(())
+}
+
+/// Returns the entries of the partitions that can have keys of a window.
+fn within<'a, T>(
+    partitions: &'a BTreeMap<Bytes, T>,
+    window: &'a Window,
+) -> impl Iterator<Item = &'a T> {
+    let from = (std::ops::Bound::Included(partition_of(&window.from)), std::ops::Bound::Unbounded);
+    // An empty window asks for the floor of its partition.
+    let is_below_end = |name: &Bytes| {
+        window.to.as_ref().is_none_or(|to| name < to) || name == partition_of(&window.from)
+    };
+    partitions
+        .range::<[u8], _>(from)
+        .take_while(move |(name, _)| is_below_end(name))
+        .map(|(_, entry)| entry)
+}
+
+impl Layers {
+    /// Returns the index after which the history of a window is complete.
+    pub(super) fn history_floor(&self, window: &Window) -> u64 {
+        let dropped =
+            self.base.iter().flat_map(|base| within(&base.parts().floors.partitions, window));
+        dropped.copied().fold(self.history.floor(), u64::max)
+    }
+
+    /// Returns the checkpoint if its history files can have changes after an index.
+    pub(super) fn stored_after(&self, after: u64) -> Option<Checkpoint> {
+        self.base.as_ref().filter(|base| base.history_stored_up_to() > after).cloned()
+    }
+}
+
+/// Returns the files that can have changes of a window after an index, from the oldest on.
+fn files_after<'a>(
+    checkpoint: &'a Checkpoint,
+    after: u64,
+    window: &'a Window,
+) -> impl Iterator<Item = &'a Arc<HistoryFile>> {
+    let files = &checkpoint.parts().history;
+    let newer = files.iter().skip(files.partition_point(|file| file.index <= after));
+    newer.filter(move |file| {
+        within(&file.partitions, window).any(|partition| partition.last > after)
+    })
+}
+
+/// Adds to an overlay what the history files have for it.
+pub(super) fn add_to_overlay(
+    checkpoint: &Checkpoint,
+    overlay: &mut Overlay,
+) -> Result<(), StorageError> {
+    let (at, window) = (overlay.at(), overlay.window().clone());
+    for file in files_after(checkpoint, at, &window) {
+        let table = file.table()?;
+        let mut keys = TableCursor::new(Arc::clone(&table), overlay.window().clone());
+        while let Some((key, mut positions)) =
+            keys.next()?.filter(|(key, _)| overlay.window().contains(key))
+        {
+            let mut next = || positions.try_get_u64().ok().zip(positions.try_get_u32().ok());
+            let first = std::iter::from_fn(&mut next).find(|(index, _)| *index > at);
+            let Some(position) = first.filter(|_| !overlay.has(&key)) else { continue };
+            let number = table.history_block_of(&change_key(position.0, position.1));
+            let found = changes_of(&table, number)?
+                .into_iter()
+                .find(|change| (change.index, change.seq) == position);
+            let change = found.ok_or_else(|| table.corrupt(number, "a change is missing"))?;
+            // Copies do not keep the block in memory, which also has the new value.
+            let before = change.before.as_deref().map(Bytes::copy_from_slice);
+            overlay.add(&Change {
+                key: Bytes::copy_from_slice(&key),
+                before,
+                after: None,
+                ..change
+            });
+        }
+    }
+    Ok(())
+}
+
+/// The changes that one checkpoint has added, in their order.
+#[derive(Debug)]
+pub(super) struct StoredChanges {
+    /// The index of that checkpoint.
+    pub(super) last: u64,
+    files: Vec<FileChanges>,
+}
+
+#[derive(Debug)]
+struct FileChanges {
+    table: Arc<Table>,
+    blocks: std::ops::Range<usize>,
+    /// The rest of the present block, the last change first.
+    changes: Vec<Change>,
+}
+
+impl StoredChanges {
+    /// Starts with the first changes after an index that can be of a window; `None` if no file has any.
+    pub(super) fn after(
+        checkpoint: &Checkpoint,
+        after: u64,
+        window: &Window,
+    ) -> Result<Option<Self>, StorageError> {
+        let mut found = files_after(checkpoint, after, window).peekable();
+        let Some(last) = found.peek().map(|file| file.index) else { return Ok(None) };
+        let mut files = Vec::new();
+        for file in found.take_while(|file| file.index == last) {
+            let table = file.table()?;
+            let blocks =
+                table.history_block_of(&change_key(after + 1, 0))..table.history_blocks().end;
+            let mut changes = FileChanges { table, blocks, changes: Vec::new() };
+            while changes.peek()?.is_some_and(|(index, _)| index <= after) {
+                changes.changes.pop();
+            }
+            files.push(changes);
+        }
+        Ok(Some(Self { last, files }))
+    }
+
+    /// Returns the next change, which may be of another window.
+    pub(super) fn next(&mut self) -> Result<Option<Change>, StorageError> {
+        let mut first: Option<((u64, u32), &mut FileChanges)> = None;
+        for file in &mut self.files {
+            if let Some(position) =
+                file.peek()?.filter(|own| first.as_ref().is_none_or(|(other, _)| own < other))
+            {
+                first = Some((position, file));
+            }
+        }
+        Ok(first.and_then(|(_, file)| file.changes.pop()))
+    }
+}
+
+impl FileChanges {
+    /// Returns the index and the number of the next change.
+    fn peek(&mut self) -> Result<Option<(u64, u32)>, StorageError> {
+        while self.changes.is_empty()
+            && let Some(number) = self.blocks.next()
+        {
+            self.changes = changes_of(&self.table, number)?;
+            self.changes.reverse();
+        }
+        Ok(self.changes.last().map(|change| (change.index, change.seq)))
+    }
+}

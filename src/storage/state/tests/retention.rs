@@ -1,0 +1,212 @@
+//! Histories on the disk: each partition has its own time, and none ends that of another.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::fixture::{applied, send};
+use super::increments::{flip, open_with};
+use crate::disk::SimDisk;
+use crate::limits::{HISTORY_CLOCK_MARGIN_MS, HISTORY_EXPIRED_BYTES_MAX};
+use crate::state::{HistoryTrimmed, Page, Retention, State, StateMetrics, StateOptions};
+use crate::{Disk, Effect, Recorded};
+use tetrarch_runtime::Env;
+use tetrarch_runtime::clock::ManualClock;
+use tetrarch_runtime::metrics::Metrics;
+
+const LONG: &str = "long one:";
+const SHORT: &str = "shortone:";
+const VALUE_BYTES: usize = 256 * 1024;
+
+#[derive(Debug)]
+struct Times;
+
+impl Retention for Times {
+    fn promised_ms(&self, partition: &[u8]) -> Option<u64> {
+        Some(if partition == LONG.as_bytes() { 3_600_000 } else { 1_000 })
+    }
+
+    fn least_ms(&self) -> u64 {
+        0
+    }
+}
+
+fn open(disk: &SimDisk) -> State {
+    let state =
+        open_with(disk, StateOptions { history_bytes: 4 << 20, ..Default::default() }).unwrap();
+    state.allow_increments();
+    state.set_retention(Arc::new(Times));
+    state
+}
+
+/// Sets the only key of a partition to a value that is made of the index of its entry.
+fn write(state: &State, partition: &str, bytes: usize) -> u64 {
+    let (index, key) = (state.applied_index(1) + 1, Bytes::from(format!("{partition}key")));
+    let done = state.apply(1, |applying| {
+        let history = Some(Recorded { before: applying.get(&key)?, change_kind: 0 });
+        let value = Some(vec![index.to_le_bytes()[0]; bytes].into());
+        applying.put_effects(index, vec![Effect { key, value, history }]);
+        applying.set_applied(applied(index));
+        Ok(index)
+    });
+    done.unwrap()
+}
+
+/// Returns the indexes of a partition's changes.
+fn indexes(state: &State, partition: &str, mut after: u64) -> Result<Vec<u64>, HistoryTrimmed> {
+    let mut found = Vec::new();
+    while after < state.applied_index(1) {
+        let part = state.changes(1, after, partition.as_bytes(), 1 << 20).unwrap()?;
+        found.extend(part.changes.iter().map(|change| change.index));
+        after = part.upto;
+    }
+    Ok(found)
+}
+
+/// Writes far more than the memory holds to one partition, and a little to another; returns the indexes of that.
+fn fill(state: &State) -> Vec<u64> {
+    let rounds = HISTORY_EXPIRED_BYTES_MAX / VALUE_BYTES as u64 / 4;
+    let round = |_| {
+        (0..4).for_each(|_| _ = write(state, SHORT, VALUE_BYTES));
+        write(state, LONG, 10)
+    };
+    let long = (0..rounds).map(round).collect();
+    state.checkpoint(1).unwrap();
+    long
+}
+
+#[test]
+fn one_partition_does_not_end_the_history_of_another() {
+    let disk = SimDisk::new();
+    let state = open(&disk);
+    let long = fill(&state);
+    let (last, stored) = (state.applied_index(1), state.stats().history_disk_bytes);
+    assert_eq!(indexes(&state, SHORT, 0).unwrap().len(), 4 * long.len());
+    let values = (4 * long.len() * VALUE_BYTES) as u64;
+    assert!(stored < values * 21 / 10, "each change is written once: {stored}");
+    state.expire_history(1, BTreeMap::from([(1_000, last)]));
+    state.compact().unwrap();
+    assert!(state.stats().history_disk_bytes < HISTORY_EXPIRED_BYTES_MAX + 100_000);
+    let elsewhere = open(&SimDisk::new());
+    send(&state.current_checkpoint(1).unwrap(), &elsewhere);
+    drop(state);
+    disk.power_cut(1);
+    for state in [open(&disk), elsewhere] {
+        assert_eq!(indexes(&state, LONG, 0).as_ref(), Ok(&long));
+        let first = state.get_at(1, format!("{LONG}key").as_bytes(), long[1] - 1).unwrap().unwrap();
+        assert_eq!(first.value.unwrap(), vec![5; 10]);
+        let HistoryTrimmed { floor } = indexes(&state, SHORT, 0).unwrap_err();
+        assert_eq!(indexes(&state, "", 0), Err(HistoryTrimmed { floor }));
+        let no_key = (SHORT.as_bytes(), Some(SHORT.as_bytes()));
+        assert_eq!(state.changes_within(1, 0, no_key, 1).unwrap(), Err(HistoryTrimmed { floor }));
+        assert_eq!(indexes(&state, "", floor), Ok((floor + 1..=last).collect()));
+        let (from, bytes_max) = (Bytes::from(SHORT), usize::MAX);
+        let page = Page {
+            from,
+            to: None,
+            reverse: false,
+            at: Some(3),
+            limit: 9,
+            bytes_max,
+            keys_only: false,
+        };
+        assert_eq!(state.page(1, page).unwrap(), Err(HistoryTrimmed { floor }));
+    }
+}
+
+#[test]
+fn replaced_bytes_count_until_they_expire() {
+    let state = open(&SimDisk::new());
+    let replaced = |state: &State| {
+        state.replaced_bytes(1).get(SHORT.as_bytes()).map_or(0, |bytes| bytes / 1_012)
+    };
+    (0..11).for_each(|_| _ = write(&state, SHORT, 1_000));
+    assert_eq!(replaced(&state), 10, "the first write replaces nothing");
+    state.expire_history(1, BTreeMap::from([(1_000, 3)]));
+    assert_eq!(replaced(&state), 8);
+    state.checkpoint(1).unwrap();
+    assert_eq!(replaced(&state), 8);
+    state.expire_history(1, BTreeMap::from([(1_000, 9)]));
+    assert_eq!(replaced(&state), 2);
+}
+
+#[test]
+fn full_disk_ends_the_oldest_history_and_expiry_frees_it() {
+    let disk = SimDisk::new();
+    let state = open(&disk);
+    fill(&state);
+    disk.set_budget(Some(0));
+    let before = state.applied_index(1);
+    (0..20).for_each(|_| _ = write(&state, SHORT, VALUE_BYTES));
+    assert!(state.stats().history_bytes <= 4 << 20);
+    indexes(&state, SHORT, before).unwrap_err();
+    state.compact().unwrap();
+    assert_eq!(state.stats().history_disk_bytes, 0);
+    drop(state);
+    indexes(&open(&disk), LONG, 0).unwrap_err();
+}
+
+#[test]
+fn damaged_history_file_ends_the_history_and_not_the_replica() {
+    let disk = SimDisk::new();
+    let state = open(&disk);
+    let stored = (0..2).map(|_| (write(&state, LONG, 5_000), state.checkpoint(1).unwrap()).0);
+    let stored: Vec<u64> = stored.collect();
+    let names = state.current_checkpoint(1).unwrap().file_names();
+    let first = names.iter().find(|name| name.extension() == Some("history".as_ref())).unwrap();
+    let path = Path::new("checkpoints/g1").join(first);
+    flip(&disk, &path, |len| len / 2);
+    state.changes(1, 0, b"", 1).unwrap_err();
+    drop(state);
+    for _start in 0..2 {
+        let state = open(&disk);
+        assert_eq!(indexes(&state, LONG, 0), Err(HistoryTrimmed { floor: stored[0] }));
+        assert_eq!(indexes(&state, LONG, stored[0]), Ok(vec![stored[1]]));
+        assert!(!disk.exists(&path).unwrap());
+    }
+}
+
+#[test]
+fn wall_clock_ends_the_history_from_before_a_restart() {
+    let disk = SimDisk::new();
+    let open_at = |wall_ms| {
+        let clock = ManualClock::default();
+        clock.advance(std::time::Duration::from_millis(wall_ms));
+        let env = Env { clock: Arc::new(clock), ..Env::tokio() };
+        let (disk, metrics) = (Arc::new(disk.clone()), StateMetrics::new(&Metrics::default()));
+        let state = State::open(disk, None, StateOptions::default(), &env, metrics, &|_| {});
+        let state = state.unwrap();
+        state.allow_increments();
+        state.set_retention(Arc::new(Times));
+        state
+    };
+    let state = open_at(0);
+    (0..3).for_each(|_| _ = write(&state, LONG, 100));
+    state.checkpoint(1).unwrap();
+    drop(state);
+    let counted = |wall_ms| open_at(wall_ms).replaced_bytes(1).values().sum::<u64>();
+    assert!(counted(3_600_000) >= 200);
+    assert_eq!(counted(3_600_000 + HISTORY_CLOCK_MARGIN_MS), 0);
+}
+
+#[test]
+fn largest_history_makes_room_on_a_nearly_full_disk() {
+    let disk = SimDisk::new();
+    let long = fill(&open(&disk));
+    disk.set_budget(Some(1 << 20));
+    let reserve_bytes = (1 << 20) + HISTORY_EXPIRED_BYTES_MAX / 2;
+    let state = open_with(&disk, StateOptions { reserve_bytes, ..Default::default() }).unwrap();
+    state.set_retention(Arc::new(Times));
+    let stored = state.stats().history_disk_bytes;
+    state.compact().unwrap();
+    let left = state.stats().history_disk_bytes;
+    assert!(
+        stored / 2 < left && left <= stored - HISTORY_EXPIRED_BYTES_MAX / 2,
+        "{left} of {stored}"
+    );
+    assert_eq!(indexes(&state, LONG, 0), Ok(long));
+    let HistoryTrimmed { floor } = indexes(&state, SHORT, 0).unwrap_err();
+    assert!(!indexes(&state, SHORT, floor).unwrap().is_empty());
+}
