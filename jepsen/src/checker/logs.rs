@@ -102,9 +102,13 @@ const ALLOWED: &[(&[&str], &str)] = &[
     ),
 ];
 
-/// What a node prints when it refuses to open a file that was damaged on purpose; allowed only
-/// then.
-const REFUSES_DAMAGE: &[&str] = &["error: ", ": corrupt at offset "];
+/// What a node prints when it refuses to open a file that was damaged on purpose, or does without it;
+/// allowed only then.
+const NOTICES_DAMAGE: &[&[&str]] = &[
+    &["error: ", ": corrupt at offset "],
+    &["the checkpoint is damaged: the replica will be rebuilt"],
+    &["a history file cannot be read"],
+];
 
 /// Searches the logs of the nodes. `damaged` says that the run damaged files on purpose: a node may
 /// then refuse to start on one, with its name and offset.
@@ -145,7 +149,8 @@ impl Found {
     fn line(&mut self, node: u32, number: u64, line: &str) {
         self.lines += 1;
         let Some(kind) = judge(line) else { return };
-        let refuses = self.damaged && REFUSES_DAMAGE.iter().all(|text| line.contains(text));
+        let has_all = |texts: &&[&str]| texts.iter().all(|text| line.contains(text));
+        let refuses = self.damaged && NOTICES_DAMAGE.iter().any(has_all);
         let Some(kind) = kind.filter(|kind| *kind == "panic" || !refuses) else {
             self.allowed += 1;
             return;

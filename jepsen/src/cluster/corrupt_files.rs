@@ -173,7 +173,10 @@ fn files(data: &Path) -> io::Result<Vec<PathBuf>> {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             if path.is_dir() {
                 dirs.push(path);
-            } else if name.starts_with("segment-") || name.ends_with(".ckpt") {
+            } else if name.starts_with("segment-")
+                || name == "manifest"
+                || [".ckpt", ".rows", ".history"].iter().any(|kind| name.ends_with(kind))
+            {
                 found.push(path);
             }
         }
