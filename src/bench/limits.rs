@@ -112,3 +112,6 @@ pub const BENCH_TRACE_FLUSH: Duration = Duration::from_secs(1);
 
 /// The maximum number of keys that the load tool writes and later checks by sample.
 pub const BENCH_KEYS_MAX: u64 = 10_000_000;
+
+/// The same for the measurement of storage, which has one node: they take about 20 GB of its disk.
+pub const BENCH_STORAGE_KEYS_MAX: u64 = 100_000_000;

@@ -138,8 +138,13 @@ fn machine_us(stat: &str) -> Option<(u64, u64)> {
 }
 
 fn rss_kib(pid: u32) -> Option<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
+    process_number(pid, "status", "VmRSS:")
+}
+
+/// Returns the number after a name in a file of a process in `/proc`.
+pub(crate) fn process_number(pid: u32, file: &str, name: &str) -> Option<u64> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
+    let line = text.lines().find(|line| line.starts_with(name))?;
     line.split_whitespace().nth(1)?.parse().ok()
 }
 

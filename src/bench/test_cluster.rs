@@ -178,6 +178,12 @@ impl TestCluster {
         self.order(self.victim(), order).await
     }
 
+    /// Kills the last site's node, starts it again, and waits until all nodes are ready.
+    pub(crate) async fn restart_last(&self) -> Result<(), LocalClusterError> {
+        self.down(true).await?;
+        self.down(false).await
+    }
+
     /// Kills the last site's node, or starts it again.
     async fn down(&self, down: bool) -> Result<(), LocalClusterError> {
         let mut children = self.children.lock().await;
@@ -190,6 +196,9 @@ impl TestCluster {
         }
         *child = NodeProcess::start(command)?;
         wait_ready(&self.clients, &mut children, &self.env).await?;
+        if !self.uses_fault_injection() {
+            return Ok(());
+        }
         let delay_ms = Some(self.options.rtt.as_secs_f64() * 1_000.0 / 2.0);
         self.order(self.victim(), LabOrder { delay_ms, ..LabOrder::default() }).await
     }

@@ -1,4 +1,4 @@
-//! A new cluster of three local nodes that is filled with keys, for the loads of a measurement.
+//! A new cluster of local nodes that is filled with keys, for the loads of a measurement.
 //!
 //! Promises: all reads are compared with the acknowledged writes. Relies on:
 //! [`super::etcd::clusters`] for the nodes, [`crate::fast_load`] for the load.
@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::etcd::clusters::{StoreCluster, TetrarchCluster};
+use super::etcd::clusters::{StoreCluster, TetrarchCluster, options};
 use crate::fast_load::driver::{Load, PhaseResult, SampleCheck, check, phase_after};
 use crate::fast_load::expected_values::ExpectedValues;
 use crate::fast_load::tetrarch::ClientBehaviour;
+use crate::test_cluster::TestClusterOptions;
 use tetrarch_local_cluster::Protection;
 use tetrarch_runtime::Env;
 
@@ -90,9 +91,18 @@ impl FilledCluster {
         protection: Protection,
         env: &Env,
     ) -> Result<Self, String> {
-        let cluster =
-            TetrarchCluster::start(root, settings.groups, behaviour, protection, env).await?;
-        let cluster = Box::new(cluster);
+        let options = TestClusterOptions { protection, ..options(root, settings.groups) };
+        Self::with_options(options, settings, behaviour, env).await
+    }
+
+    /// Starts nodes with these options and writes all keys.
+    pub(super) async fn with_options(
+        options: TestClusterOptions,
+        settings: RowSettings,
+        behaviour: ClientBehaviour,
+        env: &Env,
+    ) -> Result<Self, String> {
+        let cluster = Box::new(TetrarchCluster::with_options(options, behaviour, env).await?);
         let expected = ExpectedValues::new("growth/", settings.keys, settings.value_bytes);
         let pids = cluster.pids().await;
         let bytes = u64::try_from(settings.value_bytes).unwrap_or(u64::MAX);
@@ -117,6 +127,20 @@ impl FilledCluster {
     /// Returns the processes of the nodes.
     pub(super) fn pids(&self) -> &[u32] {
         &self.pids
+    }
+
+    /// Returns the process with which the first node was started.
+    pub(super) fn pid(&self) -> u32 {
+        self.pids.first().copied().unwrap_or(0)
+    }
+
+    pub(super) fn cluster(&self) -> &TetrarchCluster {
+        &self.cluster
+    }
+
+    /// Stops the nodes.
+    pub(super) async fn stop(self) {
+        self.cluster.stop().await;
     }
 
     /// Returns how many keys a second were written while the cluster was filled.

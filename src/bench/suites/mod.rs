@@ -8,4 +8,5 @@ pub mod growth;
 pub mod replay;
 pub mod run_lists;
 pub mod security;
+pub mod storage;
 pub mod trace_file;

@@ -1,4 +1,5 @@
-//! `tetrarch bench growth`: measures scaling by groups, value size, connections and keys.
+//! `tetrarch bench growth`: measures scaling by groups, value size, connections and keys, or the
+//! cost of storage.
 //!
 //! Promises: the table goes to standard output. The exit code is 1 when a read returned a wrong
 //! value.
@@ -16,6 +17,7 @@ use super::{command_line, duration, fail_on_wrong_reads, finish, note_debug_buil
 use tetrarch_bench::limits;
 use tetrarch_bench::suites::filled_cluster::LoadResult;
 use tetrarch_bench::suites::growth::{Axis, GrowthReport, Row, Settings, measure};
+use tetrarch_bench::suites::storage::{self, Figure, Part};
 use tetrarch_runtime::Env;
 
 #[derive(Debug, Args)]
@@ -23,15 +25,20 @@ pub(crate) struct GrowthArgs {
     /// The dimensions to vary: groups, values, connections, keys [default: all].
     #[arg(long, value_delimiter = ',', value_parser = axis)]
     by: Vec<Axis>,
+    /// Measures the cost of storage on one node instead, for about 45 minutes: writes, keys, keyed,
+    /// deletion [default: all].
+    #[arg(long, value_delimiter = ',', value_parser = part, num_args = 0..=1, value_name = "PARTS", conflicts_with = "by")]
+    storage: Option<Vec<Part>>,
     /// Few sizes and short loads, as a functional test.
     #[arg(long)]
     quick: bool,
-    /// The duration of each load [default: 10s; 2s with --quick].
+    /// The duration of each load [default: 10s; 2s with --quick; 5m and 20m with --storage].
     #[arg(long, value_parser = duration)]
     duration: Option<Duration>,
-    /// The maximum number of keys: 10,000,000 need several GiB of memory and disk.
-    #[arg(long, default_value_t = 1_000_000)]
-    keys_max: u64,
+    /// The maximum number of keys: 10,000,000 need several GiB of memory and disk [default: 1000000;
+    /// 30000000 with --storage].
+    #[arg(long)]
+    keys_max: Option<u64>,
     /// The data directory of the nodes: use the disk to be measured.
     #[arg(long, default_value = "./bench-growth", value_name = "DIR")]
     data: PathBuf,
@@ -46,18 +53,32 @@ fn axis(name: &str) -> Result<Axis, String> {
     axis.ok_or_else(|| format!("choose among {}", Axis::ALL.map(Axis::name).join(", ")))
 }
 
-pub(crate) async fn run(args: GrowthArgs, env: &Env) -> Result<(), CommandError> {
-    let (least, max) = (1_000, limits::BENCH_KEYS_MAX);
-    if !(least..=max).contains(&args.keys_max) {
+/// Parses the name of a part of the measurement of storage.
+fn part(name: &str) -> Result<Part, String> {
+    let part = Part::ALL.into_iter().find(|part| part.name() == name);
+    part.ok_or_else(|| format!("choose among {}", Part::ALL.map(Part::name).join(", ")))
+}
+
+pub(crate) async fn run(mut args: GrowthArgs, env: &Env) -> Result<(), CommandError> {
+    let max = if args.storage.is_some() {
+        limits::BENCH_STORAGE_KEYS_MAX
+    } else {
+        limits::BENCH_KEYS_MAX
+    };
+    let least = 1_000;
+    if args.keys_max.is_some_and(|keys| !(least..=max).contains(&keys)) {
         return Err(CommandError::usage(format!("--keys-max must be from {least} to {max}")));
     }
     note_debug_build();
+    if let Some(parts) = args.storage.take() {
+        return run_storage(args, parts, env).await;
+    }
     let seconds = Duration::from_secs(if args.quick { 2 } else { 10 });
     let settings = Settings {
         axes: if args.by.is_empty() { Axis::ALL.to_vec() } else { args.by },
         quick: args.quick,
         seconds: args.duration.unwrap_or(seconds),
-        keys_max: args.keys_max,
+        keys_max: args.keys_max.unwrap_or(1_000_000),
         root: args.data,
         command: command_line(),
     };
@@ -69,6 +90,35 @@ pub(crate) async fn run(args: GrowthArgs, env: &Env) -> Result<(), CommandError>
         show(&report);
     }
     fail_on_wrong_reads(report.rows.iter().map(|row| row.wrong).sum())
+}
+
+async fn run_storage(args: GrowthArgs, parts: Vec<Part>, env: &Env) -> Result<(), CommandError> {
+    let settings = storage::Settings {
+        parts: if parts.is_empty() { Part::ALL.to_vec() } else { parts },
+        quick: args.quick,
+        duration: args.duration,
+        keys: args.keys_max.unwrap_or(if args.quick { 30_000 } else { 30_000_000 }),
+        root: args.data,
+        command: command_line(),
+    };
+    let progress_bar = RunProgressBar::new();
+    let report = finish(storage::measure(&settings, env, &progress_bar), &progress_bar).await?;
+    if args.json {
+        print::json(&json!(report));
+    } else {
+        let mut table = Table::new();
+        table.load_preset(presets::NOTHING).set_header(["part", "case", "what", ""]);
+        for Figure { part, case, what, value } in &report.figures {
+            table.add_row([part, case, what, &format!("{value:.1}")]);
+        }
+        table
+            .column_iter_mut()
+            .skip(3)
+            .for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+        print::lines(table);
+        report.remarks.iter().for_each(print::note);
+    }
+    fail_on_wrong_reads(report.wrong)
 }
 
 const HEADERS: [&str; 17] = [

@@ -152,6 +152,11 @@ impl TetrarchCluster {
         self.clients.first().expect("there are three of them")
     }
 
+    /// Returns a client that knows all nodes.
+    pub(crate) const fn client(&self) -> &Client {
+        &self.all
+    }
+
     /// Returns the processes and their links.
     pub(crate) const fn nodes(&self) -> &TestCluster {
         &self.cluster
