@@ -233,6 +233,7 @@ fn view(namespace: &service::NamespaceView) -> wire::NamespaceView {
         history: duration_text(namespace.history),
         keys: namespace.keys,
         bytes: namespace.bytes,
+        history_bytes: namespace.history_bytes,
         groups: namespace.groups,
         data_type: namespace.data_type.map(|data_type| data_type.name().to_owned()),
         topology: namespace.topology.as_ref().map(topology::to_wire),

@@ -149,6 +149,24 @@ impl Command {
         }
     }
 
+    /// Returns whether a node with a full disk takes the command: it removes data, or may be needed for that.
+    /// Leases do not expire there, since they cannot be renewed.
+    pub fn frees_space(&self) -> bool {
+        let deletes = |op: &KeyOp| op.op == WriteOp::Delete;
+        match self {
+            Self::SetOwnership { .. } | Self::Catalog(_) => true,
+            Self::Maintenance(work) => {
+                work.expired_leases.is_empty() && work.remote_expired.is_empty()
+            }
+            _ => self.request().is_some_and(|request| match &request.action {
+                Action::Key(_, op) => deletes(op),
+                Action::Many(_, ops) => ops.iter().all(deletes),
+                Action::Catalog(_) | Action::Lease(LeaseOp::Revoke { .. }) => true,
+                Action::Txn(..) | Action::Lease(_) | Action::Lock(..) => false,
+            }),
+        }
+    }
+
     /// Estimates the encoded length, so that the buffer is allocated once.
     fn bytes(&self) -> usize {
         match self {

@@ -306,6 +306,7 @@ impl Service {
             history: Duration::from_millis(entry.history_ms),
             keys,
             bytes,
+            history_bytes: self.coordinator.usage.history_bytes(entry.id),
             groups: u64::try_from(groups).unwrap_or(u64::MAX),
             data_type: entry.data_type,
             topology: (entry.mode == Mode::Eventual).then(|| entry.topology.clone()),

@@ -255,6 +255,7 @@ impl Service {
                 layout: entry.layout,
                 keys,
                 bytes,
+                history_bytes: self.coordinator.usage.history_bytes(entry.id).unwrap_or(0),
                 quota: entry.quota,
                 links: crate::health::listed_links(catalog, entry),
                 restored_from: catalog.restore_of(name).map(|one| one.target.source.backup.clone()),

@@ -115,6 +115,8 @@ pub struct NamespaceView {
     pub keys: Option<u64>,
     /// The bytes of its keys and values, about a second old; `None` while they are unknown.
     pub bytes: Option<u64>,
+    /// The bytes of its history that count for its quota; `None` if none do.
+    pub history_bytes: Option<u64>,
     /// The number of groups that hold its keys.
     pub groups: u64,
     /// The epoch of the catalog that this reflects.

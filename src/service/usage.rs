@@ -70,12 +70,20 @@ impl UsageSource for Groups {
 /// The usage of a namespace: bytes, keys.
 pub type NamespaceSize = (u64, u64);
 
+/// What the history of a namespace adds to its usage.
+#[derive(Clone, Copy, Debug)]
+struct CountedHistory {
+    bytes: u64,
+    /// The bytes of keys and history together, if they reach the quota.
+    full: Option<u64>,
+}
+
 /// The usage of the namespaces, as far as this node knows it. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Usage {
     known: Arc<watch::Sender<BTreeMap<NamespaceId, NamespaceSize>>>,
-    /// The namespaces that have reached their quota with their history, and the bytes that count.
-    full_with_history: Arc<RwLock<BTreeMap<NamespaceId, u64>>>,
+    /// The namespaces whose history counts for their quota.
+    histories: Arc<RwLock<BTreeMap<NamespaceId, CountedHistory>>>,
     /// The namespaces whose usage was requested, and the number of ticks for which it is still
     /// summed up.
     requested: Arc<Mutex<BTreeMap<NamespaceId, u32>>>,
@@ -94,7 +102,12 @@ impl Usage {
 
     /// Returns the bytes of a namespace's keys and history if the history makes them reach its quota.
     pub fn full_with_history(&self, namespace: NamespaceId) -> Option<u64> {
-        self.full_with_history.read().get(&namespace).copied()
+        self.histories.read().get(&namespace)?.full
+    }
+
+    /// Returns the bytes of a namespace's history that count for its quota; `None` if none do.
+    pub fn history_bytes(&self, namespace: NamespaceId) -> Option<u64> {
+        Some(self.histories.read().get(&namespace)?.bytes)
     }
 
     /// Replaces all sums, without any history.
@@ -105,9 +118,9 @@ impl Usage {
     fn set_with_history(
         &self,
         known: BTreeMap<NamespaceId, NamespaceSize>,
-        full: BTreeMap<NamespaceId, u64>,
+        histories: BTreeMap<NamespaceId, CountedHistory>,
     ) {
-        *self.full_with_history.write() = full;
+        *self.histories.write() = histories;
         self.known.send_replace(known);
     }
 
@@ -171,12 +184,12 @@ async fn refresh(source: &dyn UsageSource, usage: &Usage) {
     let sums = reports.sums();
     let of = |id: NamespaceId| (id, sums.get(&id).copied().unwrap_or_default());
     let histories = reports.histories();
-    let full = catalog.namespaces.values().filter_map(|entry| {
-        let history = histories.get(&entry.id)?.checked_sub(HISTORY_FREE_BYTES)?;
-        let used = history.saturating_add(of(entry.id).1.0);
-        (used >= entry.quota?).then_some((entry.id, used))
+    let counted = catalog.namespaces.values().filter_map(|entry| {
+        let bytes = histories.get(&entry.id)?.checked_sub(HISTORY_FREE_BYTES)?;
+        let used = bytes.saturating_add(of(entry.id).1.0);
+        Some((entry.id, CountedHistory { bytes, full: (used >= entry.quota?).then_some(used) }))
     });
-    usage.set_with_history(namespaces.into_iter().map(of).collect(), full.collect());
+    usage.set_with_history(namespaces.into_iter().map(of).collect(), counted.collect());
 }
 
 /// Refreshes the sums, for ever.
@@ -312,6 +325,7 @@ mod tests {
                 (usage.full_with_history(DEFAULT), usage.of(DEFAULT)),
                 (full, Some((110, 3)))
             );
+            assert_eq!(usage.history_bytes(DEFAULT), history.checked_sub(HISTORY_FREE_BYTES));
         }
     }
 

@@ -79,6 +79,12 @@ pub enum StorageError {
 }
 
 impl StorageError {
+    /// Returns whether a text has the message of [`StorageError::Corrupt`]. Other nodes, also those of older
+    /// releases, send only that.
+    pub fn is_corruption_in(text: &str) -> bool {
+        text.contains(": corrupt at offset ")
+    }
+
     /// Wraps an error of the operating system; a full disk becomes [`StorageError::Full`].
     pub fn io(action: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
         let path = path.into();
@@ -109,5 +115,17 @@ impl From<StorageError> for io::Error {
             StorageError::Poisoned { .. } | StorageError::Index { .. } => io::ErrorKind::Other,
         };
         Self::new(kind, error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn corruption_is_recognized_by_its_message() {
+        let corrupt = StorageError::Corrupt { path: "a".into(), offset: 1, reason: "b".into() };
+        assert!(StorageError::is_corruption_in(&format!("refused: {corrupt}")));
+        assert!(!StorageError::is_corruption_in(&StorageError::NoGroup.to_string()));
     }
 }

@@ -64,6 +64,9 @@ pub const MERGE_SHORT_BYTES: u64 = 256 * 1024 * 1024;
 /// Increments of a group at which the next one waits for a short merge, and with it the writes.
 pub const INCREMENTS_MAX: usize = 64;
 
+/// Increments of a group at which the next one waits for a merge of any size.
+pub const INCREMENTS_LONG_MAX: usize = 4 * INCREMENTS_MAX;
+
 /// How often the merging threads look for work that no new file has announced.
 pub const MERGE_TICK: Duration = Duration::from_secs(1);
 
@@ -149,6 +152,14 @@ pub const HISTORY_EXPIRED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// Bytes of a history that are not given up for room on the disk, which they would hardly make.
 pub const HISTORY_KEPT_BYTES_MIN: u64 = 1024 * 1024;
+
+/// Most history files of a node, each of which takes a few hundred bytes of memory and a line of a
+/// manifest. A file usually has several mebibytes.
+pub const HISTORY_FILES_MAX: u64 = 128 * 1024;
+
+/// Bytes of a replaced value from which on a history file refers to the change that wrote it, if it has
+/// that change. Following the reference reads one more block.
+pub const HISTORY_REFERENCE_BYTES_MIN: usize = 1024;
 
 /// Segments of the log for which histories leave room on the disk.
 pub const RESERVE_SEGMENTS: u64 = 4;
@@ -243,6 +254,10 @@ pub const LOG_READ_GAP_BYTES: u32 = 32 * 1024;
 /// Zeros after which a segment that is being preallocated is synced: appends wait for the disk no
 /// longer than one such sync takes.
 pub const LOG_FILL_SYNC_BYTES: u64 = 256 * 1024;
+
+/// Average bytes of batches from which on a new segment is not filled with zeros: writing them would take
+/// longer than the slower syncs do.
+pub const LOG_LARGE_BATCH_BYTES: u64 = 64 * 1024;
 
 /// Rows of a digest after which its deadline is checked.
 pub const DIGEST_ROWS_PER_CHECK: u64 = 1024;

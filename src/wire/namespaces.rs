@@ -175,6 +175,10 @@ pub struct NamespaceView {
     pub keys: Option<u64>,
     /// The bytes of keys and values, about a second old; `null` while that is not known.
     pub bytes: Option<u64>,
+    /// The bytes of old values in the history that count for the quota too; left out if none do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub history_bytes: Option<u64>,
     /// The number of groups that hold it; 0 for an eventual namespace, which nodes hold without
     /// groups.
     pub groups: u64,

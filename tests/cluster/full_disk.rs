@@ -1,12 +1,15 @@
 //! A node with a full disk reports that and stops; the others serve; with free space it works
-//! again.
+//! again. A single node takes deletions that free the space.
 
+use reqwest::Method;
 use tempfile::TempDir;
 
 use crate::support::cluster::{Cluster, Shape};
+use crate::support::command::tetrarch;
 use crate::support::load::{Load, Plan};
 use crate::support::mount::Mount;
 use crate::support::seed::seeded;
+use crate::support::wait::wait_until;
 use crate::support::write_log::Reading;
 
 /// Enough to start, not enough for what is written then.
@@ -41,6 +44,40 @@ async fn full_disk_stops_one_node_without_loss() {
     let write_log = load.stop().await;
     write_log.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
     write_log.check(&cluster.api, &cluster.urls(&[2]), Reading::OwnCopy).await;
+    // The node must end before its file system is removed.
+    drop(cluster);
+    drop(disk);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletions_free_the_full_disk_of_a_single_node() {
+    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let Some(disk) = Mount::tmpfs(dir.path(), "small", 64) else { return };
+    let data_dirs = [(1, disk.at.join("data"))].into();
+    let flags = vec!["--segment-mib", "9", "--checkpoint-after-mib", "1"];
+    let shape = Shape { flags, data_dirs, groups: Some(2), ..Shape::one_node() };
+    let cluster = Cluster::start(&shape).await;
+    let (api, url) = (&cluster.api, cluster.url(1));
+    let put = async |key: &str| {
+        let request = api.request(Method::PUT, &format!("{url}/v1/ns/default/keys/{key}"));
+        api.send(request.header("request-timeout", "1s").body(vec![7; 100_000])).await.unwrap()
+    };
+    let mut keys = 0;
+    let refusal = loop {
+        match put(&format!("k/{keys}")).await {
+            answer if answer.status == 201 => keys += 1,
+            answer => break answer.text(),
+        }
+    };
+    assert!(keys > 200 && refusal.contains("takes only deletions"), "{keys} keys: {refusal}");
+    let request = api.request(Method::DELETE, &format!("{url}/v1/ns/default/keys?prefix=k/"));
+    let answer = api.send(request.header("kv-confirm", "prefix")).await.unwrap();
+    assert_eq!(answer.status, 200, "{}", answer.text());
+    wait_until("the node takes writes again", async || match put("again").await {
+        answer if answer.status < 300 => Ok(()),
+        answer => Err(answer.text()),
+    })
+    .await;
     // The node must end before its file system is removed.
     drop(cluster);
     drop(disk);

@@ -174,6 +174,8 @@ async fn history_counts_for_the_quota() {
     })
     .await;
     assert!(refusal.contains("the old values in its history"), "{refusal}");
+    let described = cluster.api.get_path(&cluster.url(1), "/v1/namespaces/small").await.unwrap();
+    assert!(described.text().contains("history_bytes"), "{}", described.text());
     checkpoint(&cluster).await;
     assert_eq!(put("same").await.status, 507);
     assert!(send(&cluster, Method::DELETE, "small/keys/other", Bytes::new()).await.status < 300);

@@ -387,7 +387,12 @@ impl Groups {
         deadline: Moment,
     ) -> Result<Proposed, ProposeError> {
         let group = self.group(group).ok_or(ProposeError::NotHere)?;
-        if self.config.log.is_overloaded() || self.config.state.is_overloaded() {
+        let frees_space = || {
+            self.config.log.takes_only_deletions()
+                && tetrarch_model::Command::decode(&command).is_ok_and(|found| found.frees_space())
+        };
+        if (self.config.log.is_overloaded() && !frees_space()) || self.config.state.is_overloaded()
+        {
             return Err(ProposeError::Overloaded);
         }
         group.proposals().propose(&self.config.env, command, deadline).await

@@ -314,7 +314,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
 /// Checks a checkpoint that its receiver has called corrupt, and stops the node if it is. Every further
 /// transfer would fail too; the next start mends the damage.
 pub(super) async fn verify_if_refused(checkpoint: &Checkpoint, tasks: &Tasks, refusal: String) {
-    if !refusal.contains("corrupt at offset") {
+    if !tetrarch_storage::StorageError::is_corruption_in(&refusal) {
         return;
     }
     let checkpoint = checkpoint.clone();

@@ -46,7 +46,10 @@ fn disk_trouble(facts: &Facts, node: NodeId, machine: &MachineReport) -> Option<
         subject: node.into(),
         title: format!("The disk of node {node} is in trouble"),
         since_ms: Some(facts.at(*age)),
-        effect: format!("Other nodes lead the groups of this node: {reason}."),
+        effect: format!(
+            "Other nodes lead the groups of this node, if they can; otherwise writes to these groups \
+             fail: {reason}."
+        ),
         remedy:
             "Free disk space, or look for what keeps the disk busy. The node leads again when its \
                  disk has been well for 10 seconds."

@@ -109,6 +109,8 @@ pub struct NamespaceFacts {
     pub keys: Option<u64>,
     /// The bytes of keys and values, if they are known.
     pub bytes: Option<u64>,
+    /// The bytes of its history that count for the quota.
+    pub history_bytes: u64,
     /// The bytes above which writes are refused.
     pub quota: Option<u64>,
     /// The id of the backup from which it is being restored.

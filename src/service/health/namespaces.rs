@@ -65,6 +65,7 @@ fn restoring(namespace: &NamespaceFacts) -> Option<Problem> {
 
 fn quota(namespace: &NamespaceFacts) -> Option<Problem> {
     let (bytes, quota) = namespace.bytes.zip(namespace.quota)?;
+    let bytes = bytes.saturating_add(namespace.history_bytes);
     let percent = u128::from(bytes) * 100 / u128::from(quota.max(1));
     if percent < u128::from(HEALTH_QUOTA_PERCENT) {
         return None;
@@ -86,7 +87,13 @@ fn quota(namespace: &NamespaceFacts) -> Option<Problem> {
                 "Writes will be refused with 507."
             }
         ),
-        remedy: "Delete keys, or raise the quota.".to_owned(),
+        remedy: match namespace.history_bytes {
+            0 => "Delete keys, or raise the quota.".to_owned(),
+            old => format!(
+                "{} are old values in the history: shorten the history, or raise the quota.",
+                size(old)
+            ),
+        },
         command: Some(format!("tetrarch ns set {name} --quota {}", quota.saturating_mul(2))),
     })
 }

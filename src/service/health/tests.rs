@@ -92,6 +92,7 @@ pub(super) fn healthy() -> Facts {
         reports: (1..=3).map(report).collect(),
         clock_leads: (1..=3).map(|id| (NodeId(id), 0)).collect(),
         namespaces: vec![NamespaceFacts {
+            history_bytes: 0,
             restored_from: None,
             links: None,
             id: NamespaceId(1),

@@ -408,7 +408,9 @@ impl RetryLoop<'_> {
     fn deadline_error(&self, group: Option<GroupId>) -> ServiceError {
         let kind = match (self.last.as_deref(), group) {
             (Some(ForwardError::Overloaded), _) => {
-                ErrorKind::Overloaded { reason: "the leader is overloaded".into() }
+                let reason = "the leader is overloaded, or its disk is full and it takes only \
+                              deletions: `tetrarch cluster status` shows a full disk";
+                ErrorKind::Overloaded { reason: reason.into() }
             }
             (_, None) => ErrorKind::Unavailable { reason: "this node knows no catalog yet".into() },
             (Some(ForwardError::NotCaughtUp), _) => {

@@ -21,7 +21,7 @@ use super::history_file::HistoryTables;
 use super::manifest::{FileEntry, MANIFEST, Manifest};
 use super::open_files::OpenFiles;
 use super::rows_file::{NextRow, write_base, write_increment};
-use super::stored_file::{StoredFile, remove_quietly};
+use super::stored_file::{SUSPECT, StoredFile, remove_quietly};
 use super::{
     Applied, Checkpoint, CheckpointFile, CheckpointReceiver, HistoryFile, Parts, RowsFile, Table,
     Writer,
@@ -162,8 +162,10 @@ impl CheckpointStore {
                 Err(error @ StorageError::Corrupt { .. }) => drop(damaged.insert(group, error)),
                 Err(error) => return Err(error),
             }
-            let leftovers = found.into_leftovers();
-            if !leftovers.is_empty() || damaged.contains_key(&group) {
+            let mut leftovers = found.into_leftovers();
+            // The check may just have created this file.
+            leftovers.extend(damaged.contains_key(&group).then(|| directory(group).join(SUSPECT)));
+            if !leftovers.is_empty() {
                 store.leftovers.lock().insert(group, leftovers);
             }
         }
@@ -267,6 +269,7 @@ impl CheckpointStore {
         let stored = self.files.new_file(group, HISTORY_FILE)?;
         let mut writer = Writer::create(stored.disk(), stored.path().into(), group, header)?;
         writer.set_block_bytes(CHECKPOINT_BLOCK_BYTES_MAX);
+        writer.bypass_cache();
         write(&mut writer)?;
         writer.finish()?;
         self.files.history.open(stored)

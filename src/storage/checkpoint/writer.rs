@@ -34,6 +34,8 @@ pub(crate) struct Writer {
     totals: RowTotals,
     in_history: bool,
     block_bytes: usize,
+    /// Whether synced bytes stay in the page cache.
+    is_cached: bool,
 }
 
 impl Writer {
@@ -63,6 +65,7 @@ impl Writer {
             totals,
             in_history,
             block_bytes: CHECKPOINT_BLOCK_BYTES,
+            is_cached: true,
         };
         let header = format::encode_header(group, &writer.applied);
         writer.write(&header)?;
@@ -73,6 +76,11 @@ impl Writer {
     /// Sets the target size of blocks, within its limits.
     pub(crate) fn set_block_bytes(&mut self, bytes: usize) {
         self.block_bytes = bytes.clamp(CHECKPOINT_BLOCK_BYTES, CHECKPOINT_BLOCK_BYTES_MAX);
+    }
+
+    /// Drops the bytes from the page cache once they are synced, for a file that is seldom read.
+    pub(crate) const fn bypass_cache(&mut self) {
+        self.is_cached = false;
     }
 
     /// Adds a row. Keys must ascend and be below [`HISTORY`].
@@ -176,6 +184,11 @@ impl Writer {
         {
             return Ok(());
         }
-        self.file.sync().map_err(|e| StorageError::io("sync checkpoint", &self.path, e))
+        self.file.sync().map_err(|e| StorageError::io("sync checkpoint", &self.path, e))?;
+        if !self.is_cached {
+            // This is only advice.
+            drop(self.file.forget());
+        }
+        Ok(())
     }
 }

@@ -81,6 +81,12 @@ pub trait DiskFile: Send + Sync + Debug + 'static {
         Ok(())
     }
 
+    /// Extends the file with zeros for which the disk reserves space, without writing them. Returns false
+    /// if the file system cannot do that.
+    fn allocate(&self, _len: u64) -> io::Result<bool> {
+        Ok(false)
+    }
+
     /// Returns the length in bytes.
     fn len(&self) -> io::Result<u64>;
 

@@ -120,6 +120,7 @@ impl Log {
             fsyncs: AtomicU64::new(0),
             batches: AtomicU64::new(0),
             spares: AtomicUsize::new(0),
+            segment_room: 0.into(),
             is_shrinking: false.into(),
         });
         let (pool, position) = (recovered.pool, recovered.position);

@@ -4,7 +4,8 @@
 //! file, so a segment has its full size before it is used. Filling keeps the disk busy for a while.
 //! A separate thread does it in small pieces, and no faster than the current segment fills up, so
 //! that appends do not wait for it. Without a thread (tests, simulations) the writer fills the file
-//! itself.
+//! itself. While batches are large, the zeros would cost more than they save: the thread then only
+//! reserves the space.
 //!
 //! Promises: a returned file is complete and synced, but its name is not. One file is filled at a
 //! time.
@@ -50,6 +51,8 @@ struct PreallocationLimit {
     target: Mutex<FillTarget>,
     moved: Condvar,
     stop: AtomicBool,
+    /// Whether the space is only reserved, where the file system can do that.
+    skips_zeros: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -166,6 +169,13 @@ impl Preallocator {
         Ok(None)
     }
 
+    /// Sets whether the thread only reserves the rest of a file.
+    pub(super) fn skip_zeros(&self, skips: bool) {
+        if let Some(thread) = &self.background {
+            thread.limit.skips_zeros.store(skips, Ordering::Relaxed);
+        }
+    }
+
     /// Returns whether a file is filled as far as the last target allows.
     pub(super) fn is_target_reached(&self) -> bool {
         self.background.as_ref().is_none_or(|thread| thread.limit.is_reached())
@@ -217,7 +227,12 @@ fn fill_in_background(
 ) -> Result<PathBuf, StorageError> {
     let mut file = PreallocatedFile::begin(disk, path)?;
     while file.filled < bytes && limit.wait(file.filled) {
-        if let Err(error) = file.fill(file.filled + LOG_FILL_SYNC_BYTES, bytes) {
+        let reserved = match limit.skips_zeros.load(Ordering::Relaxed) {
+            true => file.reserve(bytes),
+            false => Ok(()),
+        };
+        let target = file.filled + LOG_FILL_SYNC_BYTES;
+        if let Err(error) = reserved.and_then(|()| file.fill(target, bytes)) {
             remove(disk, &file.path)?;
             return Err(error);
         }
@@ -239,6 +254,16 @@ impl PreallocatedFile {
             .open(&path, OpenMode::Create)
             .map_err(|error| StorageError::io("create log spare", &path, error))?;
         Ok(Self { path, file, filled: 0, synced: 0 })
+    }
+
+    /// Completes the file without writing zeros, if the file system can do that.
+    fn reserve(&mut self, bytes: u64) -> Result<(), StorageError> {
+        let failed = |error| StorageError::io("preallocate log segment", &self.path, error);
+        if self.file.allocate(bytes).map_err(failed)? {
+            self.file.sync().map_err(failed)?;
+            (self.filled, self.synced) = (bytes, bytes);
+        }
+        Ok(())
     }
 
     fn fill(&mut self, target: u64, bytes: u64) -> Result<(), StorageError> {
@@ -269,6 +294,22 @@ mod tests {
     fn wait_until(condition: impl Fn() -> bool) {
         while !condition() {
             std::thread::yield_now();
+        }
+    }
+
+    #[test]
+    fn file_without_written_zeros_is_complete() {
+        let dir = tempfile::tempdir().unwrap();
+        let real = crate::disk::RealDisk::new(dir.path()).unwrap();
+        for disk in [Arc::new(real) as Arc<dyn Disk>, Arc::new(SimDisk::new())] {
+            let mut preallocator = Preallocator::new(Arc::clone(&disk), 4 * STEP);
+            preallocator.start_thread(&Tasks::default());
+            preallocator.skip_zeros(true);
+            assert_eq!(preallocator.advance(0, || "spare".into()).unwrap(), None);
+            let path = preallocator.wait(|| unreachable!("the thread has a file")).unwrap();
+            let mut content = vec![1; 5 * ZEROS.len()];
+            let read = disk.open(&path, OpenMode::Read).unwrap().read_at(0, &mut content).unwrap();
+            assert_eq!(content[..read], ZEROS.repeat(4));
         }
     }
 

@@ -133,8 +133,9 @@ impl SegmentPool {
 
     /// Continues to fill the next file up to `target` bytes, unless the pool has one. Returns
     /// whether that is done: a thread may still be filling, and find no space.
-    pub(super) fn prepare(&mut self, target: u64) -> Result<bool, StorageError> {
+    pub(super) fn prepare(&mut self, target: u64, skips_zeros: bool) -> Result<bool, StorageError> {
         if self.free.is_empty() {
+            self.preallocator.skip_zeros(skips_zeros);
             let next_path = || next_path(&self.dir, &mut self.next_number);
             self.free.extend(self.preallocator.advance(target, next_path)?);
         }

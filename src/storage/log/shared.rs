@@ -25,6 +25,8 @@ pub(super) struct Shared {
     pub(super) fsyncs: AtomicU64,
     pub(super) batches: AtomicU64,
     pub(super) spares: AtomicUsize,
+    /// The unused bytes of the present segment.
+    pub(super) segment_room: AtomicU64,
     /// Whether the writer gives space back.
     pub(super) is_shrinking: AtomicBool,
 }

@@ -6,6 +6,16 @@ use super::Log;
 use crate::GroupId;
 
 impl Log {
+    /// Returns whether the disk has no room for the next segment, but the present one still has room for
+    /// entries that free space.
+    pub fn takes_only_deletions(&self) -> bool {
+        let queue = self.shared.queue.lock();
+        let needed = (queue.queue_bytes + self.shared.chunk_max()) as u64;
+        queue.full
+            && queue.poisoned.is_none()
+            && self.shared.segment_room.load(Ordering::Relaxed) > needed
+    }
+
     /// Returns the first index of a group's newest durable entries that have at most so many bytes together;
     /// `None` if it has no entries.
     pub fn tail_start(&self, group: GroupId, bytes: u64) -> Option<u64> {

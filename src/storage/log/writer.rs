@@ -19,7 +19,7 @@ use super::segment::{Segment, SegmentPool};
 use super::shared::Shared;
 use super::write_queue::QueuedWrite;
 use crate::StorageError;
-use crate::limits::LOG_ROOM_RETRY;
+use crate::limits::{LOG_LARGE_BATCH_BYTES, LOG_ROOM_RETRY};
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Moment, Rng, Tasks, causes};
 
@@ -33,6 +33,8 @@ pub(super) struct Writer {
     salt: u64,
     offset: u64,
     lsn: u64,
+    /// The moving average of the bytes of about 16 batches.
+    batch_bytes: u64,
     /// The oldest segment that is needed, as the last durable batch says.
     floor: u64,
     buffer: Vec<u8>,
@@ -68,6 +70,7 @@ impl Writer {
             salt,
             offset,
             lsn,
+            batch_bytes: 0,
             floor,
             buffer: Vec::new(),
             starts: Vec::new(),
@@ -156,6 +159,7 @@ impl Writer {
         self.add_to_index(&records);
         self.offset += need;
         self.lsn += 1;
+        self.batch_bytes = (15 * self.batch_bytes + need) / 16;
         self.shared.flushed.store(self.lsn, Ordering::Release);
         self.shared.batches.fetch_add(1, Ordering::Relaxed);
         #[allow(clippy::cast_precision_loss, reason = "metrics need no exact values")]
@@ -249,7 +253,8 @@ impl Writer {
         if self.out_of_room.is_none_or(|again| now >= again) {
             // The next segment is complete well before this one is full: it is ready in time, and
             // the zeros are spread over many batches.
-            match self.pool.prepare(self.offset + self.offset / 2) {
+            let has_large_batches = self.batch_bytes >= LOG_LARGE_BATCH_BYTES;
+            match self.pool.prepare(self.offset + self.offset / 2, has_large_batches) {
                 // New work is refused until the thread has found space.
                 Ok(false) if self.out_of_room.is_some() => {
                     self.out_of_room = Some(now + LOG_ROOM_RETRY);
@@ -258,9 +263,11 @@ impl Writer {
                     self.out_of_room = None;
                     self.shared.queue.lock().full = false;
                 }
-                Err(error @ StorageError::Full { .. }) => {
+                Err(StorageError::Full { .. }) => {
                     if self.out_of_room.is_none() {
-                        tracing::error!(%error, "no room for the next log segment; refusing new work");
+                        tracing::error!(
+                            "the disk has no room for the next log segment: this node takes only deletions until it has; make room, or delete keys"
+                        );
                     }
                     self.out_of_room = Some(now + LOG_ROOM_RETRY);
                     self.shared.queue.lock().full = true;
@@ -340,6 +347,7 @@ impl Writer {
         self.shared.metrics.segments.set(i64::try_from(segments).unwrap_or(i64::MAX));
         self.shared.metrics.spares.set(i64::try_from(self.pool.len()).unwrap_or(i64::MAX));
         self.shared.spares.store(self.pool.len(), Ordering::Relaxed);
+        self.shared.segment_room.store(self.segment.len - self.offset, Ordering::Relaxed);
     }
 }
 

@@ -6,6 +6,9 @@
 //! change  key: prefix | 0x81 | index u64 | number u32   value: note u8 | flags u8 (1: before, 2: after) | key length u32 | before length u32 | key | before | after
 //! ```
 //!
+//! In a history file the flag 4 says that `before` is index u64 | number u32 of an earlier change in that
+//! file, whose `after` is the value.
+//!
 //! Integers are big-endian. The prefix is empty in a checkpoint. A clean stop writes
 //! `state.history` before its marker. That file has the format of a checkpoint without rows. Its
 //! prefix is 0x80 and the group id, and it has only the changes that are not in the group's
@@ -30,6 +33,7 @@ const TEMPORARY: &str = "state.history.tmp";
 const CHANGE: u8 = HISTORY + 1;
 const BEFORE: u8 = 1;
 const AFTER: u8 = 2;
+const REFERS: u8 = 4;
 
 /// An immutable copy of a history, by reference.
 #[derive(Debug)]
@@ -61,7 +65,7 @@ impl FrozenHistory {
         for change in changes.take_while(|change| change.index <= up_to) {
             key.truncate(prefix.len());
             key.put_slice(&change_key(change.index, change.seq));
-            encode(change, &mut value);
+            encode(change, None, &mut value);
             writer.push_history(&key, &value)?;
         }
         Ok(())
@@ -78,23 +82,64 @@ pub(super) fn change_key(index: u64, seq: u32) -> [u8; 13] {
     key
 }
 
-/// Returns the changes in a block of a history file.
-pub(super) fn changes_of(table: &Table, number: usize) -> Result<Vec<Change>, StorageError> {
-    let change = |(key, value): (Bytes, Bytes)| match decode(&key, value) {
-        Some(HistoryRow::Change(change)) => Ok(change),
-        _ => Err(table.corrupt(number, "a row of the history is not valid")),
-    };
-    table.block(number)?.into_iter().map(change).collect()
+/// The index of a change, and its number in that entry.
+pub(super) type Position = (u64, u32);
+
+/// Removes a position from the front of some bytes.
+pub(super) fn take_position(bytes: &mut Bytes) -> Option<Position> {
+    bytes.try_get_u64().ok().zip(bytes.try_get_u32().ok())
 }
 
-/// Encodes the value of a change's row.
-pub(super) fn encode(change: &Change, out: &mut BytesMut) {
+/// A change as a history file has it.
+#[derive(Debug)]
+pub(super) struct StoredChange {
+    change: Change,
+    /// The change in the same file whose new value this one replaces, if it does not have the value itself.
+    earlier: Option<Position>,
+}
+
+impl StoredChange {
+    /// Reads the changes in a block of a history file.
+    pub(super) fn of_block(table: &Table, number: usize) -> Result<Vec<Self>, StorageError> {
+        let change = |(key, value): (Bytes, Bytes)| match decode(&key, value) {
+            Some(HistoryRow::Change(change)) => Ok(Self { change, earlier: None }),
+            Some(HistoryRow::Referring(change, at)) => Ok(Self { change, earlier: Some(at) }),
+            _ => Err(table.corrupt(number, "a row of the history is not valid")),
+        };
+        table.block(number)?.into_iter().map(change).collect()
+    }
+
+    /// Reads a change that a history file must have.
+    pub(super) fn at(table: &Table, position: Position) -> Result<Self, StorageError> {
+        let number = table.history_block_of(&change_key(position.0, position.1));
+        let mut changes = Self::of_block(table, number)?.into_iter();
+        let found = changes.find(|found| found.position() == position);
+        found.ok_or_else(|| table.corrupt(number, "a change is missing"))
+    }
+
+    pub(super) const fn position(&self) -> Position {
+        (self.change.index, self.change.seq)
+    }
+
+    /// Returns the change with both its values.
+    pub(super) fn complete(self, table: &Table) -> Result<Change, StorageError> {
+        let Some(earlier) = self.earlier else { return Ok(self.change) };
+        // A copy does not keep the other block in memory.
+        let before = Self::at(table, earlier)?.change.after.as_deref().map(Bytes::copy_from_slice);
+        Ok(Change { before, ..self.change })
+    }
+}
+
+/// Encodes the value of a change's row. With `earlier`, that position takes the place of the old value.
+pub(super) fn encode(change: &Change, earlier: Option<Position>, out: &mut BytesMut) {
     let length = |len: usize| u32::try_from(len).expect("keys and values are far below 4 GiB");
-    let (before, after) = (change.before.as_deref(), change.after.as_deref());
+    let reference = earlier.map(|(index, seq)| change_key(index, seq));
+    let reference = reference.as_ref().map(|[_, position @ ..]| &position[..]);
+    let (before, after) = (reference.or(change.before.as_deref()), change.after.as_deref());
     let flag = |part: Option<&[u8]>, flag| if part.is_some() { flag } else { 0 };
     out.clear();
     out.put_u8(change.change_kind);
-    out.put_u8(flag(before, BEFORE) | flag(after, AFTER));
+    out.put_u8(flag(before, BEFORE) | flag(after, AFTER) | flag(reference, REFERS));
     out.put_u32(length(change.key.len()));
     out.put_u32(length(before.map_or(0, <[u8]>::len)));
     out.put_slice(&change.key);
@@ -106,6 +151,8 @@ pub(super) fn encode(change: &Change, out: &mut BytesMut) {
 enum HistoryRow {
     Floor(u64),
     Change(Change),
+    /// A change without its old value, and the change that has it.
+    Referring(Change, Position),
 }
 
 /// Decodes a row whose key has no prefix any more; returns `None` if it is not valid.
@@ -123,7 +170,12 @@ fn decode(mut key: &[u8], mut value: Bytes) -> Option<HistoryRow> {
             let (key, before) = (value.split_to(key_len), value.split_to(before_len));
             let part = |bytes, flag| (flags & flag != 0).then_some(bytes);
             let (before, after) = (part(before, BEFORE), part(value, AFTER));
-            Some(HistoryRow::Change(Change { index, seq, key, before, after, change_kind }))
+            let mut change = Change { index, seq, key, before, after, change_kind };
+            if flags & REFERS == 0 {
+                return Some(HistoryRow::Change(change));
+            }
+            let earlier = take_position(&mut change.before.take()?)?;
+            Some(HistoryRow::Referring(change, earlier))
         }
         _ => None,
     }
@@ -140,6 +192,7 @@ pub(super) fn of_checkpoint(table: &Table, bytes_max: usize) -> Result<History, 
             match decode(&key, value).ok_or_else(wrong)? {
                 HistoryRow::Floor(floor) => history = History::starting_at(floor.min(applied)),
                 HistoryRow::Change(change) => history.push(change),
+                HistoryRow::Referring(..) => return Err(wrong()),
             }
         }
         while history.bytes() > bytes_max && history.forget_oldest().is_some() {}
@@ -213,6 +266,7 @@ fn read_stop(
                     drop(layers.history.trim(floor));
                 }
                 HistoryRow::Change(change) => layers.history.push(change),
+                HistoryRow::Referring(..) => return Err(wrong()),
             }
             while layers.history.bytes() > bytes_max && layers.history.forget_oldest().is_some() {}
         }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::limits::{
-    HISTORY_BYTES, INDEX_CACHE_BYTES, MEMTABLE_BYTES, MEMTABLE_BYTES_MAX, VERIFY_AT_START_BYTES,
+    HISTORY_BYTES, HISTORY_FILES_MAX, INDEX_CACHE_BYTES, MEMTABLE_BYTES, MEMTABLE_BYTES_MAX,
+    VERIFY_AT_START_BYTES,
 };
 
 /// Limits of the state.
@@ -21,6 +22,8 @@ pub struct StateOptions {
     pub history_bytes: usize,
     /// Free bytes of the disk below which histories are given up.
     pub reserve_bytes: u64,
+    /// History files above which histories are given up.
+    pub history_files_max: u64,
     /// Bytes of checkpoints whose checksums are checked before serving after an unclean stop. The
     /// rest is checked in the background.
     pub verify_at_start_bytes: u64,
@@ -38,6 +41,7 @@ impl Default for StateOptions {
             index_cache_bytes: INDEX_CACHE_BYTES,
             history_bytes: HISTORY_BYTES,
             reserve_bytes: 0,
+            history_files_max: HISTORY_FILES_MAX,
             verify_at_start_bytes: VERIFY_AT_START_BYTES,
             opens_without_damaged: false,
             copies_checkpoints: false,

@@ -4,8 +4,8 @@
 //! to which index changes are that old. After a start the caller cannot tell that for a while; then the
 //! wall clock and the times in the files do.
 //!
-//! Promises: a history file is removed only when all its changes have expired or the disk is nearly full,
-//! and only the partitions that it had get a higher floor.
+//! Promises: a history file is removed only when all its changes have expired, the disk is nearly full or
+//! the node has too many files, and only the partitions that it had get a higher floor.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -156,11 +156,22 @@ impl Inner {
         }
     }
 
-    /// Gives up the oldest changes of the largest history while the disk is short. On a full disk the log
-    /// would take no command, not even one that shortens a history.
+    /// Gives up the oldest changes of the largest history while the node has too many files, or the disk
+    /// is short. On a full disk the log would take no command, not even one that shortens a history.
     pub(super) fn free_history_space(&self, groups: &[Arc<Group>]) -> Result<(), StorageError> {
         if !self.checkpoints.has_increments() {
             return Ok(());
+        }
+        let checkpoints = groups.iter().filter_map(|group| self.checkpoints.current(group.id));
+        let files: u64 = checkpoints.map(|found| found.parts().history.len() as u64).sum();
+        if let Some(surplus @ 1..) = files.checked_sub(self.options.history_files_max)
+            && let Some(largest) = largest_history(groups, |_| 1)
+        {
+            tracing::warn!(
+                files,
+                "the node has too many history files: dropping the oldest changes of the history with the most; shorten histories"
+            );
+            self.give_up(&largest, surplus)?;
         }
         let Ok(free) = self.disk.free_bytes() else { return Ok(()) };
         let in_memory = self.history_bytes.load(Ordering::Relaxed) as u64 / 4 * 5;
@@ -168,25 +179,40 @@ impl Inner {
         if missing == 0 {
             return Ok(());
         }
-        let largest = |group| Some((largest_history(group)?, group));
-        let largest = groups.iter().map(|group| &**group).filter_map(largest);
-        let Some(((_, partition), group)) = largest.max_by_key(|((bytes, _), _)| *bytes) else {
-            // No checkpoint could be written with the history in memory, and so no log be purged.
-            let room = free.saturating_sub(CHECKPOINT_SPARE_BYTES) / 5 * 4;
-            let room = usize::try_from(room.max(HISTORY_KEPT_BYTES_MIN)).unwrap_or(usize::MAX);
+        let largest = largest_history(groups, |file| file.bytes);
+        if let Some(largest) = largest.filter(|found| found.size > HISTORY_KEPT_BYTES_MIN) {
+            tracing::warn!(
+                group = largest.group.id,
+                free,
+                "the disk is nearly full: dropping the oldest changes of the largest history; make room, or shorten histories"
+            );
+            return self.give_up(&largest, missing);
+        }
+        // No checkpoint could be written with the history in memory, and so no log be purged.
+        let room = free.saturating_sub(CHECKPOINT_SPARE_BYTES) / 5 * 4;
+        let room = usize::try_from(room.max(HISTORY_KEPT_BYTES_MIN)).unwrap_or(usize::MAX);
+        if self.history_bytes.load(Ordering::Relaxed) > room {
+            tracing::warn!(
+                free,
+                "the disk is nearly full: dropping the oldest changes of all namespaces in the groups with the longest histories; make room"
+            );
             self.forget_history_above(room);
-            return Ok(());
-        };
+        }
+        Ok(())
+    }
+
+    /// Removes the oldest files of a history, until their sizes add up to `wanted`.
+    fn give_up(&self, history: &StoredHistory<'_>, wanted: u64) -> Result<(), StorageError> {
+        let StoredHistory { group, partition, size_of, .. } = history;
         self.remove_history(group, |checkpoint, floor| {
             let (mut expiry, mut freed) = (self.expiry(group, floor), 0);
             let files = checkpoint.parts().history.iter();
-            let files = files.filter(|file| file.partitions.contains_key(&partition));
+            let files = files.filter(|file| file.partitions.contains_key(partition));
             let last = files.take_while(|file| {
-                freed += file.bytes;
-                freed - file.bytes < missing
+                freed += size_of(file);
+                freed - size_of(file) < wanted
             });
             expiry.given_up = last.last().map(|file| (partition.clone(), file.index));
-            tracing::warn!(group = group.id, free, "the disk is nearly full: dropping the oldest changes of the largest history; make room, or shorten histories");
             self.metrics.history_forgotten.inc();
             without_expired(checkpoint, &expiry, 0)
         })
@@ -234,14 +260,31 @@ impl Inner {
     }
 }
 
-/// Returns the bytes of the files of a group's largest history, and its partition; `None` if they are few.
-fn largest_history(group: &Group) -> Option<(u64, Bytes)> {
-    let (checkpoint, mut sizes) = (group.layers.read().base.clone()?, BTreeMap::new());
-    for file in &checkpoint.parts().history {
-        file.partitions.keys().for_each(|name| *sizes.entry(name).or_insert(0) += file.bytes);
-    }
-    let sizes = sizes.into_iter().map(|(name, bytes)| (bytes, name.clone()));
-    sizes.max().filter(|(bytes, _)| *bytes > HISTORY_KEPT_BYTES_MIN)
+/// The history files of one partition in one group.
+struct StoredHistory<'a> {
+    group: &'a Group,
+    partition: Bytes,
+    /// The sum of `size_of` over the files.
+    size: u64,
+    size_of: fn(&HistoryFile) -> u64,
+}
+
+/// Returns the largest history by a measure of its files.
+fn largest_history(
+    groups: &[Arc<Group>],
+    size_of: fn(&HistoryFile) -> u64,
+) -> Option<StoredHistory<'_>> {
+    let largest = groups.iter().filter_map(|group| {
+        let (checkpoint, mut sizes) = (group.layers.read().base.clone()?, BTreeMap::new());
+        for file in &checkpoint.parts().history {
+            file.partitions
+                .keys()
+                .for_each(|name| *sizes.entry(name).or_insert(0) += size_of(file));
+        }
+        let (partition, size) = sizes.into_iter().max_by_key(|(_, size)| *size)?;
+        Some(StoredHistory { group, partition: partition.clone(), size, size_of })
+    });
+    largest.max_by_key(|found| found.size)
 }
 
 /// Returns a checkpoint without the history files that have expired, except for the newest `allowed` bytes

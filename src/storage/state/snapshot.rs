@@ -16,7 +16,9 @@ use super::memtable::Memtable;
 use super::merge::{Merge, Source};
 use super::{Inner, State};
 use crate::checkpoint::{Applied, Checkpoint, HistoryFloors, Parts, RowTotals, Writer, write_base};
-use crate::limits::{CHECKPOINT_SPARE_BYTES, INCREMENTS_MAX, MERGE_SHORT_BYTES};
+use crate::limits::{
+    CHECKPOINT_SPARE_BYTES, INCREMENTS_LONG_MAX, INCREMENTS_MAX, MERGE_SHORT_BYTES,
+};
 use crate::window::Window;
 use crate::{GroupId, StorageError};
 use tetrarch_runtime::planted::{self, Bug};
@@ -186,11 +188,12 @@ impl Inner {
         if free < needed { Err(StorageError::NoRoom { needed, free }) } else { Ok(()) }
     }
 
-    /// Makes a short merge if a group has too many increments; a long one would hold up the writes of all
-    /// groups. The caller does not hold `moving`.
+    /// Makes a merge if a group has too many increments. A long one holds up the writes of all groups, and
+    /// is the last resort. The caller does not hold `moving`.
     pub(super) fn limit_increments(&self, group: &Group) -> Result<(), StorageError> {
         let files = group.layers.read().base.as_ref().map_or(0, |base| base.parts().rows.len());
-        if files > INCREMENTS_MAX { self.merge(group, MERGE_SHORT_BYTES).map(drop) } else { Ok(()) }
+        let bytes_max = if files > INCREMENTS_LONG_MAX { u64::MAX } else { MERGE_SHORT_BYTES };
+        if files > INCREMENTS_MAX { self.merge(group, bytes_max).map(drop) } else { Ok(()) }
     }
 
     /// Writes a checkpoint, also if the last one has the same index. The caller holds `moving`.

@@ -6,22 +6,25 @@
 //! ```
 //!
 //! A checkpoint adds one file for the partitions whose histories are kept about equally long, so that
-//! a long history does not keep a short one on the disk. Promises: each change is written once. Reads
-//! take a bounded amount of memory.
+//! a long history does not keep a short one on the disk. Promises: each change is written once, and a
+//! long value is not repeated as the old value of a change in the same file. Reads take a bounded amount of memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
 use super::Inner;
 use super::group::{Group, Layers};
 use super::history::{Change, Overlay, partition_of};
-use super::history_format::{FrozenHistory, change_key, changes_of, encode};
+use super::history_format::{
+    FrozenHistory, Position, StoredChange, change_key, encode, take_position,
+};
 use crate::StorageError;
 use crate::checkpoint::{
     Applied, Checkpoint, HistoryFile, PartitionSummary, Summary, Table, TableCursor, Writer,
 };
+use crate::limits::HISTORY_REFERENCE_BYTES_MIN;
 use crate::window::Window;
 
 impl Inner {
@@ -80,8 +83,15 @@ fn write_changes(writer: &mut Writer, changes: &[&Change]) -> Result<(), Storage
         }
         writer.push(of_key.first().map_or(&[], |first| first.0), &value)?;
     }
+    let mut long_values: BTreeMap<&[u8], &Change> = BTreeMap::new();
     for change in changes {
-        encode(change, &mut value);
+        // A change that was not recorded may lie between the two, so the values are compared.
+        let earlier =
+            long_values.remove(&change.key[..]).filter(|found| found.after == change.before);
+        if change.after.as_ref().is_some_and(|after| after.len() >= HISTORY_REFERENCE_BYTES_MIN) {
+            long_values.insert(&change.key, change);
+        }
+        encode(change, earlier.map(|found| (found.index, found.seq)), &mut value);
         writer.push_history(&change_key(change.index, change.seq), &value)?;
     }
     Ok(())
@@ -142,14 +152,10 @@ pub(super) fn add_to_overlay(
         while let Some((key, mut positions)) =
             keys.next()?.filter(|(key, _)| overlay.window().contains(key))
         {
-            let mut next = || positions.try_get_u64().ok().zip(positions.try_get_u32().ok());
-            let first = std::iter::from_fn(&mut next).find(|(index, _)| *index > at);
+            let mut positions = std::iter::from_fn(|| take_position(&mut positions));
+            let first = positions.find(|(index, _)| *index > at);
             let Some(position) = first.filter(|_| !overlay.has(&key)) else { continue };
-            let number = table.history_block_of(&change_key(position.0, position.1));
-            let found = changes_of(&table, number)?
-                .into_iter()
-                .find(|change| (change.index, change.seq) == position);
-            let change = found.ok_or_else(|| table.corrupt(number, "a change is missing"))?;
+            let change = StoredChange::at(&table, position)?.complete(&table)?;
             // Copies do not keep the block in memory, which also has the new value.
             let before = change.before.as_deref().map(Bytes::copy_from_slice);
             overlay.add(&Change {
@@ -176,7 +182,7 @@ struct FileChanges {
     table: Arc<Table>,
     blocks: std::ops::Range<usize>,
     /// The rest of the present block, the last change first.
-    changes: Vec<Change>,
+    changes: Vec<StoredChange>,
 }
 
 impl StoredChanges {
@@ -204,7 +210,7 @@ impl StoredChanges {
 
     /// Returns the next change, which may be of another window.
     pub(super) fn next(&mut self) -> Result<Option<Change>, StorageError> {
-        let mut first: Option<((u64, u32), &mut FileChanges)> = None;
+        let mut first: Option<(Position, &mut FileChanges)> = None;
         for file in &mut self.files {
             if let Some(position) =
                 file.peek()?.filter(|own| first.as_ref().is_none_or(|(other, _)| own < other))
@@ -212,19 +218,19 @@ impl StoredChanges {
                 first = Some((position, file));
             }
         }
-        Ok(first.and_then(|(_, file)| file.changes.pop()))
+        first.and_then(|(_, file)| Some(file.changes.pop()?.complete(&file.table))).transpose()
     }
 }
 
 impl FileChanges {
     /// Returns the index and the number of the next change.
-    fn peek(&mut self) -> Result<Option<(u64, u32)>, StorageError> {
+    fn peek(&mut self) -> Result<Option<Position>, StorageError> {
         while self.changes.is_empty()
             && let Some(number) = self.blocks.next()
         {
-            self.changes = changes_of(&self.table, number)?;
+            self.changes = StoredChange::of_block(&self.table, number)?;
             self.changes.reverse();
         }
-        Ok(self.changes.last().map(|change| (change.index, change.seq)))
+        Ok(self.changes.last().map(StoredChange::position))
     }
 }

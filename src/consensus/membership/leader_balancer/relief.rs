@@ -45,7 +45,7 @@ pub(super) async fn run(groups: Arc<Groups>) {
                 Some(trouble) => {
                     tracing::error!(
                         %trouble,
-                        "the disk is in trouble: transferring leadership to other nodes"
+                        "the disk is in trouble: transferring leadership to other nodes, if they can lead"
                     );
                 }
                 None => tracing::info!("the disk has recovered: this node may lead again"),

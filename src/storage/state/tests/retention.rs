@@ -67,7 +67,7 @@ fn indexes(state: &State, partition: &str, mut after: u64) -> Result<Vec<u64>, H
 
 /// Writes far more than the memory holds to one partition, and a little to another; returns the indexes of that.
 fn fill(state: &State) -> Vec<u64> {
-    let rounds = HISTORY_EXPIRED_BYTES_MAX / VALUE_BYTES as u64 / 4;
+    let rounds = HISTORY_EXPIRED_BYTES_MAX / VALUE_BYTES as u64 / 3;
     let round = |_| {
         (0..4).for_each(|_| _ = write(state, SHORT, VALUE_BYTES));
         write(state, LONG, 10)
@@ -85,7 +85,15 @@ fn one_partition_does_not_end_the_history_of_another() {
     let (last, stored) = (state.applied_index(1), state.stats().history_disk_bytes);
     assert_eq!(indexes(&state, SHORT, 0).unwrap().len(), 4 * long.len());
     let values = (4 * long.len() * VALUE_BYTES) as u64;
-    assert!(stored < values * 21 / 10, "each change is written once: {stored}");
+    assert!(stored < values * 15 / 10, "few values are written twice: {stored} for {values}");
+    for index in [2, 3, 4, 7] {
+        let value = |index: u8| Some(Bytes::from(vec![index; VALUE_BYTES]));
+        let changes = state.changes(1, u64::from(index) - 1, SHORT.as_bytes(), 1).unwrap().unwrap();
+        let change = &changes.changes[0];
+        assert!((&change.before, &change.after) == (&value(index - 1), &value(index)), "{index}");
+        let earlier = state.get_at(1, &change.key, u64::from(index) - 1).unwrap().unwrap();
+        assert!(earlier.value == value(index - 1), "{index}");
+    }
     state.expire_history(1, BTreeMap::from([(1_000, last)]));
     state.compact().unwrap();
     assert!(state.stats().history_disk_bytes < HISTORY_EXPIRED_BYTES_MAX + 100_000);
@@ -209,4 +217,20 @@ fn largest_history_makes_room_on_a_nearly_full_disk() {
     assert_eq!(indexes(&state, LONG, 0), Ok(long));
     let HistoryTrimmed { floor } = indexes(&state, SHORT, 0).unwrap_err();
     assert!(!indexes(&state, SHORT, floor).unwrap().is_empty());
+}
+
+#[test]
+fn history_with_the_most_files_makes_room_at_their_limit() {
+    let options = StateOptions { history_files_max: 4, ..Default::default() };
+    let state = open_with(&SimDisk::new(), options).unwrap();
+    state.allow_increments();
+    state.set_retention(Arc::new(Times));
+    for partition in [LONG, SHORT, SHORT, SHORT, SHORT, SHORT] {
+        write(&state, partition, 10);
+        state.checkpoint(1).unwrap();
+    }
+    state.compact().unwrap();
+    assert_eq!(indexes(&state, LONG, 0), Ok(vec![1]));
+    assert_eq!(indexes(&state, SHORT, 0), Err(HistoryTrimmed { floor: 3 }));
+    assert_eq!(indexes(&state, SHORT, 3), Ok(vec![4, 5, 6]));
 }
