@@ -7,19 +7,12 @@ use crate::StorageError;
 /// A row of one layer; `None` hides the rows of older layers.
 pub(crate) type Layered = (Bytes, Option<Bytes>);
 
-/// Encodes a change. A removed row is stored as well, because it hides that of an older layer.
-pub(crate) fn tag(value: Option<&Bytes>, out: &mut Vec<u8>) {
-    out.clear();
-    match value {
-        None => out.push(0),
-        Some(value) => {
-            out.push(1);
-            out.extend_from_slice(value);
-        }
-    }
+/// Encodes a change, in two parts. A removed row is stored as well, because it hides that of an older layer.
+pub(crate) fn tagged(value: Option<&Bytes>) -> [&[u8]; 2] {
+    value.map_or([&[0], &[]], |value| [&[1], value])
 }
 
-/// Decodes a change that [`tag`] has encoded.
+/// Decodes a change that [`tagged`] has encoded.
 pub(crate) fn untag(stored: &Bytes) -> Result<Option<Bytes>, StorageError> {
     match stored.first() {
         Some(0) => Ok(None),

@@ -297,7 +297,7 @@ mod tests {
         for (key, value) in rows {
             writer.push(key, value).unwrap();
         }
-        writer.push_history(&[HISTORY, 1], b"a change").unwrap();
+        writer.push_history(&[HISTORY, 1], &[b"a change"]).unwrap();
         let checkpoint = store.publish(writer.finish().unwrap()).unwrap();
         let mut stream = RowStream::open(&checkpoint).unwrap();
         let mut bytes = Vec::new();

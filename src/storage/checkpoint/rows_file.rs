@@ -12,7 +12,7 @@ use super::filter::{Filter, FilterBuilder, KeyHash};
 use super::stored_file::StoredFile;
 use super::{HISTORY, Table, Writer};
 use crate::StorageError;
-use crate::changed_row::{Layered, tag, untag};
+use crate::changed_row::{Layered, tagged, untag};
 use tetrarch_runtime::planted::{self, Bug};
 
 /// An open file with rows; cheap to clone.
@@ -80,7 +80,7 @@ pub(super) fn write_increment(
     rows: u64,
     next: &mut NextRow<'_>,
 ) -> Result<(), StorageError> {
-    let (mut filter, mut stored) = (FilterBuilder::for_keys(rows), Vec::new());
+    let mut filter = FilterBuilder::for_keys(rows);
     while let Some((key, value)) = next()? {
         if (planted::active(Bug::IncrementLosesDeletions) && value.is_none())
             || (planted::active(Bug::OnceNotInSnapshots) && key.first() == Some(&0x13))
@@ -88,8 +88,7 @@ pub(super) fn write_increment(
             continue;
         }
         filter.add(&key);
-        tag(value.as_ref(), &mut stored);
-        writer.push(&key, &stored)?;
+        writer.push_parts(&key, &tagged(value.as_ref()))?;
     }
-    writer.push_history(&[HISTORY], filter.bytes())
+    writer.push_history(&[HISTORY], &[filter.bytes()])
 }

@@ -25,10 +25,13 @@ pub(crate) struct Writer {
     path: PathBuf,
     group: GroupId,
     applied: Applied,
-    offset: u64,
+    /// The bytes that the file has.
+    written: u64,
     synced: u64,
+    /// The bytes that follow these.
     pending: BytesMut,
-    block: BytesMut,
+    /// Where the unfinished block starts in `pending`.
+    block_start: Option<usize>,
     // One entry for each block: about one byte for every forty bytes of rows.
     index: BytesMut,
     totals: RowTotals,
@@ -49,28 +52,22 @@ impl Writer {
         let file = disk
             .open(&path, OpenMode::Create)
             .map_err(|e| StorageError::io("create checkpoint", &path, e))?;
-        let block = BytesMut::with_capacity(CHECKPOINT_BLOCK_BYTES + BLOCK_HEAD);
-        let (pending, index, totals) = (BytesMut::new(), BytesMut::new(), RowTotals::default());
-        let (offset, synced, in_history) = (0, 0, false);
-        let mut writer = Self {
+        let pending = BytesMut::from(&format::encode_header(group, &applied)[..]);
+        Ok(Self {
             file,
             path,
             group,
             applied,
-            offset,
-            synced,
+            written: 0,
+            synced: 0,
             pending,
-            block,
-            index,
-            totals,
-            in_history,
+            block_start: None,
+            index: BytesMut::new(),
+            totals: RowTotals::default(),
+            in_history: false,
             block_bytes: CHECKPOINT_BLOCK_BYTES,
             is_cached: true,
-        };
-        let header = format::encode_header(group, &writer.applied);
-        writer.write(&header)?;
-        writer.start_block();
-        Ok(writer)
+        })
     }
 
     /// Sets the target size of blocks, within its limits.
@@ -85,101 +82,97 @@ impl Writer {
 
     /// Adds a row. Keys must ascend and be below [`HISTORY`].
     pub(crate) fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-        self.totals.add(key, value);
-        self.put(key, value)
+        self.push_parts(key, &[value])
+    }
+
+    /// Adds a row whose value is the concatenation of some parts.
+    pub(crate) fn push_parts(&mut self, key: &[u8], value: &[&[u8]]) -> Result<(), StorageError> {
+        let start = self.put(key, value)?;
+        self.totals.add(key, self.pending.split_at(start).1);
+        Ok(())
     }
 
     /// Adds a row of the history, after all other rows. Keys must ascend and start at [`HISTORY`].
-    pub(crate) fn push_history(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
+    pub(crate) fn push_history(&mut self, key: &[u8], value: &[&[u8]]) -> Result<(), StorageError> {
         assert!(key >= &[HISTORY][..], "keys of the history start at HISTORY");
         if !self.in_history {
             self.in_history = true;
-            if self.block.len() > BLOCK_HEAD {
-                self.end_block()?;
-            }
-        }
-        self.put(key, value)
-    }
-
-    fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-        if self.block.len() > BLOCK_HEAD
-            && self.block.len() + ROW_HEAD + key.len() + value.len() > self.block_bytes
-        {
             self.end_block()?;
         }
-        if self.block.len() == BLOCK_HEAD {
-            self.index.put_u64_le(self.offset);
+        self.put(key, value).map(drop)
+    }
+
+    /// Adds a row to a block; returns where its value starts in `pending`.
+    fn put(&mut self, key: &[u8], value: &[&[u8]]) -> Result<usize, StorageError> {
+        let value_bytes: usize = value.iter().map(|part| part.len()).sum();
+        let end = self.pending.len() + ROW_HEAD + key.len() + value_bytes;
+        if self.block_start.is_some_and(|start| end - start > self.block_bytes) {
+            self.end_block()?;
+        }
+        if self.block_start.is_none() {
+            self.index.put_u64_le(self.offset());
             self.index.put_u32_le(format::length(key.len()));
             self.index.put_slice(key);
+            self.block_start = Some(self.pending.len());
+            self.pending.put_bytes(0, BLOCK_HEAD);
         }
-        self.block.put_u32_le(format::length(key.len()));
-        self.block.put_u32_le(format::length(value.len()));
-        self.block.put_slice(key);
-        self.block.put_slice(value);
-        Ok(())
+        self.pending.put_u32_le(format::length(key.len()));
+        self.pending.put_u32_le(format::length(value_bytes));
+        self.pending.put_slice(key);
+        for part in value {
+            self.pending.put_slice(part);
+        }
+        Ok(self.pending.len() - value_bytes)
     }
 
     /// Writes the footer and syncs the file.
     pub(crate) fn finish(mut self) -> Result<CheckpointFile, StorageError> {
-        if self.block.len() > BLOCK_HEAD {
-            self.end_block()?;
-        }
-        let index = std::mem::take(&mut self.index);
+        self.end_block()?;
         let footer = Footer {
-            index_offset: self.offset,
+            index_offset: self.offset(),
             totals: self.totals,
-            index_crc: crc32c::crc32c(&index),
+            index_crc: crc32c::crc32c(&self.index),
         };
-        self.write(&index)?;
-        self.write(&format::encode_footer(&footer))?;
+        self.pending.put_slice(&self.index);
+        self.pending.put_slice(&format::encode_footer(&footer));
         self.write_pending()?;
         self.sync()?;
         Ok(CheckpointFile {
             path: self.path,
             group: self.group,
             applied: self.applied,
-            bytes: self.offset,
+            bytes: self.written,
         })
     }
 
-    fn start_block(&mut self) {
-        self.block.clear();
-        self.block.put_bytes(0, BLOCK_HEAD);
+    fn offset(&self) -> u64 {
+        self.written + self.pending.len() as u64
     }
 
+    /// Completes the head of the unfinished block, if there is one.
     #[allow(clippy::indexing_slicing, reason = "a started block has its head")]
     fn end_block(&mut self) -> Result<(), StorageError> {
-        let mut block = std::mem::take(&mut self.block);
-        let payload = &block[BLOCK_HEAD..];
-        let (len, crc) = (format::length(payload.len()), crc32c::crc32c(payload));
-        block[..4].copy_from_slice(&len.to_le_bytes());
-        block[4..BLOCK_HEAD].copy_from_slice(&crc.to_le_bytes());
-        self.write(&block)?;
-        self.block = block;
-        self.start_block();
-        Ok(())
-    }
-
-    fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
-        self.pending.put_slice(bytes);
-        self.offset += bytes.len() as u64;
+        let Some(start) = self.block_start.take() else { return Ok(()) };
+        let (mut head, payload) = self.pending[start..].split_at_mut(BLOCK_HEAD);
+        head.put_u32_le(format::length(payload.len()));
+        head.put_u32_le(crc32c::crc32c(payload));
         if self.pending.len() >= CHECKPOINT_WRITE_BYTES { self.write_pending() } else { Ok(()) }
     }
 
     fn write_pending(&mut self) -> Result<(), StorageError> {
-        let start = self.offset - self.pending.len() as u64;
         self.file
-            .write_at(start, &self.pending)
+            .write_at(self.written, &self.pending)
             .map_err(|e| StorageError::io("write checkpoint", &self.path, e))?;
+        self.written = self.offset();
         self.pending.clear();
-        if self.offset - self.synced >= CHECKPOINT_SYNC_BYTES {
+        if self.written - self.synced >= CHECKPOINT_SYNC_BYTES {
             self.sync()?;
         }
         Ok(())
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
-        self.synced = self.offset;
+        self.synced = self.written;
         if planted::active(Bug::PurgedBeforeSync) && self.path.extension() == Some("rows".as_ref())
         {
             return Ok(());

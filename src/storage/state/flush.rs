@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::group::Group;
 use super::{Handle, Inner};
 use crate::StorageError;
-use crate::changed_row::tag;
+use crate::changed_row::tagged;
 use crate::limits::{APPLY_DELAY_MAX, INCREMENT_BYTES_MIN};
 use crate::window::Window;
 use tetrarch_runtime::causes;
@@ -172,7 +172,10 @@ impl Inner {
                 (table, layers.delta)
             };
             for (key, value) in table.range(&Window::all()) {
-                tag(value.as_ref(), &mut stored);
+                stored.clear();
+                for part in tagged(value.as_ref()) {
+                    stored.extend_from_slice(part);
+                }
                 if let Some(previous) = self.engine.insert(group.id, &key, &stored)? {
                     delta.subtract(&key, &previous);
                 }

@@ -56,17 +56,15 @@ impl FrozenHistory {
         up_to: u64,
     ) -> Result<(), StorageError> {
         let mut key = BytesMut::new();
-        let mut value = BytesMut::new();
         key.put_slice(prefix);
         key.put_u8(HISTORY);
-        writer.push_history(&key, &self.floor.to_be_bytes())?;
+        writer.push_history(&key, &[&self.floor.to_be_bytes()])?;
         let after = after.max(self.floor);
         let changes = self.chunks.iter().flat_map(|chunk| chunk.since(after));
         for change in changes.take_while(|change| change.index <= up_to) {
             key.truncate(prefix.len());
             key.put_slice(&change_key(change.index, change.seq));
-            encode(change, None, &mut value);
-            writer.push_history(&key, &value)?;
+            write_change(writer, &key, change, None)?;
         }
         Ok(())
     }
@@ -130,21 +128,28 @@ impl StoredChange {
     }
 }
 
-/// Encodes the value of a change's row. With `earlier`, that position takes the place of the old value.
-pub(super) fn encode(change: &Change, earlier: Option<Position>, out: &mut BytesMut) {
+/// Writes the row of a change. With `earlier`, that position takes the place of the old value.
+pub(super) fn write_change(
+    writer: &mut Writer,
+    key: &[u8],
+    change: &Change,
+    earlier: Option<Position>,
+) -> Result<(), StorageError> {
     let length = |len: usize| u32::try_from(len).expect("keys and values are far below 4 GiB");
     let reference = earlier.map(|(index, seq)| change_key(index, seq));
     let reference = reference.as_ref().map(|[_, position @ ..]| &position[..]);
     let (before, after) = (reference.or(change.before.as_deref()), change.after.as_deref());
     let flag = |part: Option<&[u8]>, flag| if part.is_some() { flag } else { 0 };
-    out.clear();
+    let mut head = [0; 10];
+    let mut out = &mut head[..];
     out.put_u8(change.change_kind);
     out.put_u8(flag(before, BEFORE) | flag(after, AFTER) | flag(reference, REFERS));
     out.put_u32(length(change.key.len()));
     out.put_u32(length(before.map_or(0, <[u8]>::len)));
-    out.put_slice(&change.key);
-    out.put_slice(before.unwrap_or_default());
-    out.put_slice(after.unwrap_or_default());
+    writer.push_history(
+        key,
+        &[&head, &change.key, before.unwrap_or_default(), after.unwrap_or_default()],
+    )
 }
 
 /// A decoded row of a history.

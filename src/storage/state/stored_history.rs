@@ -18,7 +18,7 @@ use super::Inner;
 use super::group::{Group, Layers};
 use super::history::{Change, Overlay, partition_of};
 use super::history_format::{
-    FrozenHistory, Position, StoredChange, change_key, encode, take_position,
+    FrozenHistory, Position, StoredChange, change_key, take_position, write_change,
 };
 use crate::StorageError;
 use crate::checkpoint::{
@@ -91,8 +91,8 @@ fn write_changes(writer: &mut Writer, changes: &[&Change]) -> Result<(), Storage
         if change.after.as_ref().is_some_and(|after| after.len() >= HISTORY_REFERENCE_BYTES_MIN) {
             long_values.insert(&change.key, change);
         }
-        encode(change, earlier.map(|found| (found.index, found.seq)), &mut value);
-        writer.push_history(&change_key(change.index, change.seq), &value)?;
+        let earlier = earlier.map(|found| (found.index, found.seq));
+        write_change(writer, &change_key(change.index, change.seq), change, earlier)?;
     }
     Ok(())
 }

@@ -22,7 +22,7 @@ fn checkpoint(rows: &Rows, version: u8) -> Vec<u8> {
         writer.push(key, value).unwrap();
     }
     if version > 1 {
-        writer.push_history(&[HISTORY], &[0; 8]).unwrap();
+        writer.push_history(&[HISTORY], &[&[0; 8]]).unwrap();
     }
     let mut bytes = vec![0; usize::try_from(writer.finish().unwrap().bytes).unwrap()];
     disk.open(Path::new("file"), OpenMode::Read).unwrap().read_at(0, &mut bytes).unwrap();

@@ -15,7 +15,7 @@ fn table(rows: &[(Vec<u8>, Vec<u8>)]) -> Table {
         writer.push(key, value).unwrap();
     }
     for number in 0..40u8 {
-        writer.push_history(&[HISTORY, number], &[number; 90]).unwrap();
+        writer.push_history(&[HISTORY, number], &[&[number; 90]]).unwrap();
     }
     writer.finish().unwrap();
     Table::open(&*disk, Path::new("file")).unwrap()
