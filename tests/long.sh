@@ -86,6 +86,10 @@ part_planted() {
   for bug in quiet-lagging quiet-forgotten; do
     step "planted bug $bug" is_found_by "$bug" --lib quiesce::
   done
+  for bug in participant-aborts forget-too-early commit-after-abort finish-takes-any-intent read-ignores-lock \
+    lock-checked-after-read compared-keys-unlocked; do
+    step "planted bug $bug" is_found_by "$bug" --lib transactions::tests::simulation
+  done
   for bug in increment-loses-deletions purged-before-sync; do
     step "planted bug $bug, crash tests" is_found_by "$bug" --lib state::tests::with_log::
     step "planted bug $bug, power cuts" is_found_by "$bug" --test power_cut survive_a_power_cut

@@ -210,6 +210,8 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     tasks.spawn("maintenance", maintenance::run(Arc::clone(groups), lease_owners));
     tasks.spawn("usage", usage::run(Arc::clone(groups) as Arc<_>, node.usage()));
     tasks.spawn("mode switches", mode_switch::driver::run(node.service.clone()));
+    tasks
+        .spawn("transactions", tetrarch_service::transactions::resolver::run(node.service.clone()));
     tasks.spawn("learners", learners::run(Arc::clone(groups)));
     let founding_format = node.bootstrap.founding_format();
     tasks.spawn("placement", placement_driver::drive(Arc::clone(groups), record, founding_format));

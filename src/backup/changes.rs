@@ -32,12 +32,7 @@ pub(super) struct ChangesToMoment {
 
 /// Returns the namespaces without their usage, which changes with every write.
 pub(super) fn settings(namespaces: &[NamespaceView]) -> Vec<NamespaceView> {
-    let settings = |one: &NamespaceView| NamespaceView {
-        keys: None,
-        bytes: None,
-        history_bytes: None,
-        ..one.clone()
-    };
+    let settings = |one: &NamespaceView| NamespaceView { keys: None, bytes: None, ..one.clone() };
     namespaces.iter().map(settings).collect()
 }
 

@@ -19,6 +19,7 @@ use std::fmt;
 
 use tetrarch_client::Client;
 use tetrarch_runtime::Env;
+use tetrarch_wire::NamespaceView;
 
 use super::access::SavedAccess;
 use super::error::BackupError;
@@ -76,11 +77,12 @@ pub async fn create(
     env: &Env,
 ) -> Result<Manifest, BackupError> {
     let began_ms = Some(env.clock.wall_ms());
-    let policy = source.cut_policy;
+    let (policy, warn) = (source.cut_policy, source.warn);
     let mut reader = BackupReader::open(repository, source, env).await?;
     let cluster = reader.nodes.view.clone();
     let first = reader.namespaces().await?;
     reader.skip_unrecorded(&first);
+    warn_of_unrecorded(&first, warn);
     let (mut groups, mut followed) = (Vec::new(), Vec::new());
     let mut followed_at = env.clock.now();
     for group in cluster.groups.iter().filter(|group| group.id != SYSTEM_GROUP) {
@@ -92,14 +94,7 @@ pub async fn create(
     }
     let moment = match policy {
         CutPolicy::No => None,
-        _ => match reader.first_moment(&mut groups, followed).await {
-            Err(BackupError::Gone(_) | BackupError::Changing)
-                if policy == CutPolicy::IfPossible =>
-            {
-                None
-            }
-            moment => Some(moment?),
-        },
+        _ => if_possible(reader.first_moment(&mut groups, followed).await, policy, warn)?,
     };
     let mut namespaces = match &moment {
         Some(moment) => namespaces::of_moment(&first, &moment.namespaces)?,
@@ -143,6 +138,36 @@ pub async fn create(
     };
     repository.put_manifest(&manifest).await?;
     Ok(manifest)
+}
+
+/// Warns of the namespaces that have several groups, and no common moment.
+fn warn_of_unrecorded(namespaces: &[NamespaceView], warn: &dyn Fn(&str)) {
+    for spread in namespaces.iter().filter(|found| !is_recorded(found) && found.layout == "spread")
+    {
+        let name = &spread.name;
+        warn(&format!(
+            "namespace {name} has no history, so the backup may have a part of a transaction across its groups: if it gets any, run `tetrarch ns set {name} --history 5m`"
+        ));
+    }
+}
+
+/// Returns a moment, or `None` with a warning if the policy does without one that the cluster cannot give.
+fn if_possible<T>(
+    moment: Result<T, BackupError>,
+    policy: CutPolicy,
+    warn: &dyn Fn(&str),
+) -> Result<Option<T>, BackupError> {
+    match moment {
+        Err(error @ (BackupError::Gone(_) | BackupError::Changing))
+            if policy == CutPolicy::IfPossible =>
+        {
+            warn(&format!(
+                "each group has its own moment, so the backup may have a part of a transaction across groups: {error}"
+            ));
+            Ok(None)
+        }
+        moment => moment.map(Some),
+    }
 }
 
 /// Notes the namespaces that the backup lacks because a restore has closed them.

@@ -38,7 +38,7 @@ pub(super) enum BackupCommand {
         /// The most MiB that are read in a second [default: no limit].
         #[arg(long, value_name = "MIB", value_parser = size_in(MIB, 1..=1_000_000))]
         limit: Option<u64>,
-        /// All groups have their keys of one moment. Without it, each group has its own moment.
+        /// Fails unless all groups have their keys of one moment, instead of a warning.
         #[arg(long)]
         one_moment: bool,
         /// The time from one backup to the next. The cluster warns after twice this time [default: 24h].
@@ -95,7 +95,7 @@ async fn run_to_end(command: BackupCommand, env: &Env) -> Result<(), CommandErro
             let source = Source {
                 client: client.clone(),
                 bytes_per_second: limit,
-                cut_policy: if one_moment { CutPolicy::Required } else { CutPolicy::No },
+                cut_policy: if one_moment { CutPolicy::Required } else { CutPolicy::IfPossible },
                 progress: &|bytes, what| progress.set(bytes, what),
                 warn: &|text| progress.0.suspend(|| print_warning(text)),
             };

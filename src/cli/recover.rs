@@ -79,13 +79,18 @@ fn show(report: &RecoveryReport) {
     for namespace in &report.namespaces {
         print::lines(namespace.to_string());
     }
+    for transaction in &report.transactions {
+        print::lines(transaction.to_string());
+    }
     print::lines(report.access.to_string());
     for note in &report.notes {
         print::line(format!("note: {note}"));
     }
     print::lines(match report.is_complete() {
         true => "\nEvery acknowledged write is there.",
-        false => "\nAcknowledged writes may be missing, as listed above.",
+        false => {
+            "\nAcknowledged writes may be missing, as listed above. So may the part that a transaction has in such a group."
+        }
     });
 }
 

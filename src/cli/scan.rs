@@ -46,6 +46,9 @@ pub(super) struct ScanArgs {
     /// Groups keys that share the text between the prefix and this delimiter.
     #[arg(long, value_name = "TEXT")]
     delimiter: Option<String>,
+    /// Shows one state of all groups, with each transaction whole or not at all.
+    #[arg(long)]
+    snapshot: bool,
 }
 
 #[derive(Debug, Args)]
@@ -54,6 +57,9 @@ pub(super) struct CountArgs {
     namespace: NamespaceArgs,
     #[command(flatten)]
     range: RangeArgs,
+    /// Shows one state of all groups, with each transaction whole or not at all.
+    #[arg(long)]
+    snapshot: bool,
 }
 
 #[derive(Debug, Args)]
@@ -116,7 +122,8 @@ pub(super) async fn scan(args: ScanArgs, env: &Env) -> Result<(), CommandError> 
         delimiter: args.delimiter,
         ..args.range.request()
     };
-    let items = args.namespace.connection.client(env)?.scan(&args.namespace.ns, request);
+    let client = args.namespace.connection.client(env)?.with_snapshot_scans(args.snapshot);
+    let items = client.scan(&args.namespace.ns, request);
     let mut items = std::pin::pin!(items);
     while let Some(item) = items.next().await {
         match (item.map_err(|error| CommandError::read(&error))?, args.namespace.json) {
@@ -138,7 +145,7 @@ pub(super) async fn scan(args: ScanArgs, env: &Env) -> Result<(), CommandError> 
 }
 
 pub(super) async fn count(args: CountArgs, env: &Env) -> Result<(), CommandError> {
-    let client = args.namespace.connection.client(env)?;
+    let client = args.namespace.connection.client(env)?.with_snapshot_scans(args.snapshot);
     let count = client.count(&args.namespace.ns, &args.range.request()).await;
     let count = count.map_err(|error| CommandError::read(&error))?;
     if args.namespace.json {

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
+use serde::Deserialize;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::import::progress;
@@ -13,7 +15,7 @@ use super::key::NamespaceArgs;
 use super::{CommandError, print};
 use tetrarch_client::{BatchOp, Idempotency, Txn};
 use tetrarch_runtime::Env;
-use tetrarch_wire::{Outcome, TxnRequest};
+use tetrarch_wire::{Amount, Outcome};
 
 #[derive(Debug, Args)]
 pub(super) struct TxnArgs {
@@ -26,6 +28,9 @@ pub(super) struct TxnArgs {
     /// The idempotency key of the transaction: running the command again has no second effect.
     #[arg(long, value_name = "NAME")]
     idempotency_key: Option<String>,
+    /// Refuses keys of several groups, so that the transaction is one log entry.
+    #[arg(long)]
+    single_group: bool,
 }
 
 #[derive(Debug, Args)]
@@ -49,11 +54,12 @@ pub(super) async fn txn(args: TxnArgs, env: &Env) -> Result<(), CommandError> {
     let mut text = String::new();
     let read = open(&args.file)?.read_to_string(&mut text);
     read.map_err(|error| CommandError::file("read", &args.file, &error))?;
-    let request: TxnRequest = serde_json::from_str(&text)
+    let txn = Txn::from_json(&text)
         .map_err(|error| CommandError::usage(format!("the input is not a transaction: {error}")))?;
     let client = args.namespace.connection.client(env)?;
     let idempotency = args.idempotency_key.map_or(Idempotency::Generated, Idempotency::Key);
-    let txn = Txn::from(request).idempotency(idempotency);
+    let txn = txn.idempotency(idempotency);
+    let txn = if args.single_group { txn.single_group() } else { txn };
     let response = client.txn(&args.namespace.ns, &txn).await;
     let response = response.map_err(|error| CommandError::write(&error))?;
     let results: Vec<Value> = response.results.iter().map(|result| json!(result)).collect();
@@ -69,6 +75,34 @@ pub(super) async fn txn(args: TxnArgs, env: &Env) -> Result<(), CommandError> {
     Ok(())
 }
 
+/// The numbers of an operation, as they were written.
+#[derive(Debug, Default, Deserialize)]
+struct Amounts<'a> {
+    #[serde(borrow)]
+    add: Option<&'a RawValue>,
+    #[serde(borrow)]
+    max: Option<&'a RawValue>,
+    #[serde(borrow)]
+    min: Option<&'a RawValue>,
+}
+
+/// Reads a line of a batch. An amount that a float would round becomes text.
+fn batch_op(text: &str) -> Result<BatchOp, String> {
+    let mut line: BatchOp = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let Amounts { add, max, min } = serde_json::from_str(text).unwrap_or_default();
+    for (read, written) in
+        [(&mut line.op.add, add), (&mut line.op.max, max), (&mut line.op.min, min)]
+    {
+        let is_long = |digits: &&str| digits.len() > 15 && !digits.contains(['e', 'E']);
+        if let Some(digits) = written.map(RawValue::get).filter(is_long)
+            && matches!(read, Some(Amount::Number(number)) if number.is_f64())
+        {
+            *read = Some(Amount::Text(digits.to_owned()));
+        }
+    }
+    Ok(line)
+}
+
 pub(super) async fn batch(args: BatchArgs, env: &Env) -> Result<(), CommandError> {
     let input = open(&args.file)?;
     let client = args.namespace.connection.client(env)?;
@@ -78,7 +112,7 @@ pub(super) async fn batch(args: BatchArgs, env: &Env) -> Result<(), CommandError
         let line = line.map_err(|error| error.to_string());
         let parsed = line.and_then(|line| match line.trim() {
             "" => Ok(None),
-            text => serde_json::from_str::<BatchOp>(text).map(Some).map_err(|e| e.to_string()),
+            text => batch_op(text).map(Some),
         });
         match parsed {
             Ok(op) => Some(op),

@@ -201,6 +201,7 @@ pub struct Client {
     expected: Option<Arc<ExpectedCluster>>,
     /// The node from which the endpoints relay.
     relayed_to: Option<u64>,
+    scans_snapshots: bool,
 }
 
 #[derive(Debug)]
@@ -320,6 +321,7 @@ impl Client {
             on_duplicate: None,
             expected: None,
             relayed_to: None,
+            scans_snapshots: false,
         })
     }
 

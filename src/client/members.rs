@@ -38,6 +38,7 @@ async fn follow(inner: Weak<Inner>) {
         let Some(Credentials(authorization, expected)) = credentials else { continue };
         let (policy, http_version) = (RetryPolicy::default(), HttpVersion::Http1);
         pause = Client {
+            scans_snapshots: false,
             inner,
             policy,
             http_version,

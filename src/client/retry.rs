@@ -290,8 +290,10 @@ impl Client {
     fn choose(&self, call: &Call<'_>, now: Moment, avoid: Option<&str>) -> String {
         let selector = &self.inner.selector;
         let leader = match call.target {
-            Target::Key(ns, key) if !self.inner.options.pinned => selector.leader_for(ns, key, now),
-            Target::Key(..) | Target::AnyNode => None,
+            Target::Key(ns, key) | Target::FirstKey(ns, key) if !self.inner.options.pinned => {
+                selector.leader_for(ns, key, now)
+            }
+            _ => None,
         };
         leader
             .filter(|leader| avoid != Some(leader.as_str()) && self.may_go_to(leader, now))
@@ -303,7 +305,8 @@ impl Client {
     async fn refresh_routes(&self, call: &Call<'_>, deadline: Moment) {
         let inner = &self.inner;
         let now = inner.env.clock.now();
-        let for_key = matches!(call.target, Target::Key("default", _));
+        let for_key =
+            matches!(call.target, Target::Key("default", _) | Target::FirstKey("default", _));
         if !for_key || inner.options.pinned || !inner.selector.needs_refresh(now) {
             return;
         }

@@ -1,7 +1,7 @@
 //! Scans of many keys in order: page by page with retries, or as one stream.
 //!
-//! Promises: all pages of a scan, and all lines of a stream, show one snapshot, without later
-//! writes. Memory holds at most one page. A stream that ends early is an error, never a short
+//! Promises: all pages of a scan, and all lines of a stream, show one view, without later
+//! writes; see [`Client::with_snapshot_scans`]. Memory holds at most one page. A stream that ends early is an error, never a short
 //! result. Does not promise: that a scan which takes longer than the namespace's history can be
 //! completed ([`ClientError::Gone`]).
 //!
@@ -93,7 +93,14 @@ struct Deleted {
 }
 
 impl ScanRequest {
-    fn path(&self, ns: &str, fields: &str, limit: Option<u64>, cursor: Option<&str>) -> String {
+    fn path(
+        &self,
+        client: &Client,
+        ns: &str,
+        fields: &str,
+        limit: Option<u64>,
+        cursor: Option<&str>,
+    ) -> String {
         let mut query = Query::after(format!("{}/keys", space_path(ns)));
         if !self.prefix.is_empty() {
             query.add_bytes("prefix", &self.prefix);
@@ -109,6 +116,9 @@ impl ScanRequest {
         }
         if let Some(delimiter) = &self.delimiter {
             query.add("delimiter", delimiter);
+        }
+        if client.scans_snapshots {
+            query.add("snapshot", "1");
         }
         query.add("fields", fields);
         if let Some(limit) = limit {
@@ -126,6 +136,13 @@ impl ScanRequest {
 }
 
 impl Client {
+    /// Returns a client whose scans and counts show one state of all groups, with each transaction whole or
+    /// not at all. Such a scan pauses the cluster's writes for a moment if its range changes meanwhile.
+    #[must_use]
+    pub fn with_snapshot_scans(self, scans_snapshots: bool) -> Self {
+        Self { scans_snapshots, ..self }
+    }
+
     /// Reads one page of a scan, with at most `request.limit` items. `cursor` is the `next` of the
     /// previous page.
     ///
@@ -138,7 +155,7 @@ impl Client {
         request: &ScanRequest,
         cursor: Option<&str>,
     ) -> Result<Page, ClientError> {
-        let path = request.path(ns, request.fields(), request.limit, cursor);
+        let path = request.path(self, ns, request.fields(), request.limit, cursor);
         let body: PageBody = self.call(Call::read(path)).await?.json()?;
         let items = body.items.into_iter().filter_map(Fields::item).collect();
         Ok(Page { items, next: body.next, view: body.view })
@@ -180,7 +197,7 @@ impl Client {
     ) -> impl Stream<Item = Result<Item, ClientError>> + Send + 'static {
         let (client, ns) = (self.clone(), ns.to_owned());
         try_stream! {
-            let path = request.path(&ns, request.fields(), request.limit, None);
+            let path = request.path(&client, &ns, request.fields(), request.limit, None);
             let call = Call::read(path).header("accept", NDJSON).stream();
             let mut lines = Lines::of(client.call(call).await?)?;
             let mut seen = 0_u64;
@@ -210,7 +227,8 @@ impl Client {
     ///
     /// As [`Client::get`].
     pub async fn count(&self, ns: &str, request: &ScanRequest) -> Result<u64, ClientError> {
-        let answer = self.call(Call::read(request.path(ns, "count", request.limit, None))).await?;
+        let answer =
+            self.call(Call::read(request.path(self, ns, "count", request.limit, None))).await?;
         let body: PageBody = answer.json()?;
         body.count.ok_or(ClientError::Strange { endpoint: answer.endpoint, status: answer.status })
     }

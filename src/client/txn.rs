@@ -1,39 +1,57 @@
 //! Transactions: conditions on several keys, the operations when all hold, the operations
 //! otherwise.
 //!
-//! Promises: a transaction takes effect at one position in the group's log, or not at all. All keys
-//! must belong to one group: in a spread namespace, keys with the same `{tag}` do.
+//! Promises: a transaction takes effect whole or not at all, with any keys of a linearizable namespace.
 //!
 //! ```no_run
 //! # mod tetrarch { pub use ::tetrarch_client as client; pub use ::{tetrarch_runtime as runtime, tetrarch_wire as wire}; }
+//! use tetrarch::client::ops::CompareOp;
 //! use tetrarch::client::{Client, Txn, ops};
 //!
 //! # async fn tour(client: Client) -> Result<(), tetrarch::client::ClientError> {
 //! let transfer = Txn::new()
-//!     .when(ops::exists(b"{ada}/purse", true))
-//!     .then(ops::add(b"{ada}/purse", -5))
-//!     .then(ops::add(b"{ada}/chest", 5))
-//!     .or_else(ops::get(b"{ada}/chest"));
+//!     .when_number(b"accounts/a", CompareOp::Ge, 5)
+//!     .then(ops::add(b"accounts/a", -5))
+//!     .then(ops::add(b"accounts/b", 5))
+//!     .or_else(ops::get(b"accounts/a"));
 //! let done = client.txn("default", &transfer).await?;
-//! println!("moved: {}, at revision {}", done.succeeded, done.revision);
+//! println!("moved: {}", done.succeeded);
 //! # Ok(()) }
 //! ```
 
 use reqwest::Method;
 
-use super::call::{Call, Idempotency};
+use super::call::{Call, Idempotency, Target};
 use super::encoding::{from_text, space_path};
 use super::{Client, ClientError};
-use tetrarch_wire::{Op, TxnReply, TxnRequest};
+use tetrarch_wire::{Amount, Op, TxnReply, TxnRequest, TxnRequestOf};
 
 /// A transaction under construction.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Txn {
-    request: TxnRequest,
+    request: TxnRequestOf<Amount>,
+    /// The request that was read from JSON, and its text.
+    written: Option<(TxnRequestOf<Amount>, bytes::Bytes)>,
     idempotency: Idempotency,
+    is_single_group: bool,
 }
 
 impl Txn {
+    /// Reads a transaction from JSON. Its numbers are sent with all their digits, unless conditions or
+    /// operations are added.
+    ///
+    /// # Errors
+    ///
+    /// When the text is not a transaction.
+    pub fn from_json(text: &str) -> Result<Self, serde_json::Error> {
+        let request: TxnRequestOf<Amount> = serde_json::from_str(text)?;
+        Ok(Self { written: Some((request.clone(), text.to_owned().into())), ..Self::of(request) })
+    }
+
+    fn of(request: TxnRequestOf<Amount>) -> Self {
+        Self { request, written: None, idempotency: Idempotency::default(), is_single_group: false }
+    }
+
     /// Creates an empty transaction.
     #[must_use]
     pub fn new() -> Self {
@@ -43,8 +61,22 @@ impl Txn {
     /// Adds a condition; all conditions must hold.
     #[must_use]
     pub fn when(mut self, condition: tetrarch_wire::Condition) -> Self {
-        self.request.conditions.push(condition);
+        self.request.conditions.push(condition.with_value(|value| value.map(Amount::Text)));
         self
+    }
+
+    /// Adds the condition that a key's value is a number that compares so with `number`.
+    #[must_use]
+    pub fn when_number(mut self, key: &[u8], compare: ops::CompareOp, number: i64) -> Self {
+        let value = Some(Amount::Number(number.into()));
+        self.request.conditions.push(ops::value(key, compare, b"").with_value(|_| value));
+        self
+    }
+
+    /// Refuses keys of several groups with 422 `cross_group`, so that the transaction is one log entry.
+    #[must_use]
+    pub fn single_group(self) -> Self {
+        Self { is_single_group: true, ..self }
     }
 
     /// Adds an operation for the case that all conditions hold.
@@ -71,7 +103,15 @@ impl Txn {
 
 impl From<TxnRequest> for Txn {
     fn from(request: TxnRequest) -> Self {
-        Self { request, idempotency: Idempotency::default() }
+        let TxnRequest { conditions, then, otherwise } = request;
+        let branches = Self::of(TxnRequestOf { conditions: Vec::new(), then, otherwise });
+        conditions.into_iter().fold(branches, Self::when)
+    }
+}
+
+impl Default for Txn {
+    fn default() -> Self {
+        TxnRequest::default().into()
     }
 }
 
@@ -180,7 +220,8 @@ pub mod ops {
         Condition { etag: Some(etag.to_owned()), ..of(key) }
     }
 
-    /// Compares the key's value with these bytes; false for a missing key.
+    /// Compares the key's value with these bytes, by which `90` is greater than `500`; false for a
+    /// missing key. [`Txn::when_number`](super::Txn::when_number) compares numbers.
     pub fn value(key: &[u8], compare: CompareOp, value: &[u8]) -> Condition {
         let (value, value64) = value_to_text(value);
         Condition { value, value64, op: compare.name(), ..of(key) }
@@ -218,16 +259,21 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`]; 422 `cross_group` when the keys belong to several groups. An unmet
-    /// condition is not an error.
+    /// As [`Client::put`]; 422 `cross_group` for keys of several groups with [`Txn::single_group`], or
+    /// before an upgrade is finalized. An unmet condition is not an error.
     pub async fn txn(&self, ns: &str, txn: &Txn) -> Result<TxnReply, ClientError> {
         let request = &txn.request;
         let key = request.then.iter().chain(&request.otherwise).find_map(key_of);
         let repeat = txn.idempotency.repeat(&self.inner.env);
-        let mut call = Call::new(Method::POST, format!("{}/txn", space_path(ns)), repeat);
+        let query = if txn.is_single_group { "?single_group=1" } else { "" };
+        let mut call = Call::new(Method::POST, format!("{}/txn{query}", space_path(ns)), repeat);
         if let Some(key) = &key {
-            call = call.target(ns, key);
+            call.target = Target::FirstKey(ns, key);
         }
-        self.call(call.json(request)).await?.json()
+        let call = match txn.written.as_ref().filter(|(read, _)| read == request) {
+            Some((_, text)) => call.body(text.clone()).header("content-type", "application/json"),
+            None => call.json(request),
+        };
+        self.call(call).await?.json()
     }
 }

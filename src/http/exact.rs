@@ -41,9 +41,18 @@ struct ExactField<'a> {
     put: Option<&'a RawValue>,
 }
 
-/// The branches of a transaction.
+/// The member of a condition that may be a number.
+#[derive(Debug, Default, Deserialize)]
+struct ExactCondition<'a> {
+    #[serde(borrow, default)]
+    value: Option<&'a RawValue>,
+}
+
+/// The conditions and branches of a transaction.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct ExactTxn<'a> {
+    #[serde(borrow, default, rename = "if")]
+    conditions: Vec<ExactCondition<'a>>,
     #[serde(borrow, default)]
     pub(super) then: Vec<Exact<'a>>,
     #[serde(borrow, default, rename = "else")]
@@ -90,6 +99,11 @@ impl<'a> ExactTxn<'a> {
     /// Reads the operations of a transaction from its text.
     pub(super) fn of(text: &'a [u8]) -> Self {
         serde_json::from_slice(text).unwrap_or_default()
+    }
+
+    /// Returns the text of the value of the condition at a position.
+    pub(super) fn value(&self, position: usize) -> Option<&'a str> {
+        Some(self.conditions.get(position)?.value?.get())
     }
 }
 

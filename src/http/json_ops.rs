@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use tetrarch_model::{Cmp, KeyExpiry, Patch, ReturnRow, WriteOp};
+use tetrarch_model::{Cmp, Decimal, KeyExpiry, Patch, ReturnRow, WriteOp};
 use tetrarch_service::{Comparison, Condition, KeyRequest, KeyStep, KeyTest, Step};
 use tetrarch_wire::{self as wire, Op};
 
@@ -153,9 +153,12 @@ fn patch(op: Op, exact: &Exact<'_>) -> Result<Patch, HttpError> {
     }
 }
 
-/// Converts a condition of a transaction.
-pub(super) fn comparison(condition: wire::Condition) -> Result<Comparison, HttpError> {
-    let wire::Condition {
+/// Converts a condition of a transaction; `written` is the text of its `value`.
+pub(super) fn comparison(
+    condition: wire::ConditionOf<wire::Amount>,
+    written: Option<&str>,
+) -> Result<Comparison, HttpError> {
+    let wire::ConditionOf {
         key,
         key64,
         exists,
@@ -177,11 +180,22 @@ pub(super) fn comparison(condition: wire::Condition) -> Result<Comparison, HttpE
     }
     let ordered = op.is_some();
     let cmp = cmp(op.as_deref())?;
-    let value = bytes("value", value, value64)?;
+    let value = match value {
+        Some(wire::Amount::Number(number)) if value64.is_none() => {
+            Some(KeyTest::Number(cmp, compared_number(written, &number)?))
+        }
+        Some(wire::Amount::Number(_)) => {
+            return Err(HttpError::invalid("value or value64, not both"));
+        }
+        Some(wire::Amount::Text(text)) => {
+            bytes("value", Some(text), value64)?.map(|value| KeyTest::Value(cmp, value))
+        }
+        None => bytes("value", None, value64)?.map(|value| KeyTest::Value(cmp, value)),
+    };
     let test = match (exists, etag, value, revision, version, created) {
         (Some(exists), None, None, None, None, None) if !ordered => KeyTest::Exists(exists),
         (None, Some(tag), None, None, None, None) if !ordered => KeyTest::Tag(etag::single(&tag)?),
-        (None, None, Some(value), None, None, None) => KeyTest::Value(cmp, value),
+        (None, None, Some(test), None, None, None) => test,
         (None, None, None, Some(revision), None, None) => KeyTest::Revision(cmp, revision),
         (None, None, None, None, Some(version), None) => KeyTest::Version(cmp, version),
         (None, None, None, None, None, Some(created)) => KeyTest::Created(cmp, created),
@@ -192,6 +206,22 @@ pub(super) fn comparison(condition: wire::Condition) -> Result<Comparison, HttpE
         }
     };
     Ok(Comparison { key, test })
+}
+
+/// Returns the number of a condition with the digits that were written.
+fn compared_number(written: Option<&str>, read: &serde_json::Number) -> Result<Decimal, HttpError> {
+    let text = written.map_or_else(|| read.to_string(), str::to_owned);
+    // A number with an exponent is written out, unless that may round it.
+    let written_out = || {
+        let digits =
+            text.bytes().take_while(|byte| !b"eE".contains(byte)).filter(u8::is_ascii_digit);
+        read.as_f64().filter(|_| digits.count() <= 15)?.to_string().parse().ok()
+    };
+    text.parse().ok().or_else(written_out).ok_or_else(|| {
+        HttpError::invalid(format!(
+            "value: {text:.60} has more than 38 digits, or more than 18 after the point"
+        ))
+    })
 }
 
 fn cmp(op: Option<&str>) -> Result<Cmp, HttpError> {

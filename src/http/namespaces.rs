@@ -80,7 +80,7 @@ pub(super) async fn create(
 
 /// Reads a namespace.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}", operation_id = "get_namespace", tag = "namespaces",
-    responses((status = 200, description = "The namespace", body = wire::NamespaceView)))]
+    responses((status = 200, description = "The namespace", body = wire::NamespaceDocument)))]
 pub(super) async fn describe(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -89,7 +89,8 @@ pub(super) async fn describe(
     let (mut parts, _) = request.into_parts();
     let name = name_without_query(&mut parts).await?;
     let found = state.service.namespace(&name, request_ctx.context()).await?;
-    Ok(namespace_response(StatusCode::OK, &view(&found), false, state, request_ctx))
+    let document = wire::NamespaceDocument::new(view(&found), found.history_bytes);
+    Ok(namespace_response(StatusCode::OK, &document, false, state, request_ctx))
 }
 
 /// Changes the limits, quota, history or topology of a namespace.
@@ -233,7 +234,6 @@ fn view(namespace: &service::NamespaceView) -> wire::NamespaceView {
         history: duration_text(namespace.history),
         keys: namespace.keys,
         bytes: namespace.bytes,
-        history_bytes: namespace.history_bytes,
         groups: namespace.groups,
         data_type: namespace.data_type.map(|data_type| data_type.name().to_owned()),
         topology: namespace.topology.as_ref().map(topology::to_wire),

@@ -23,7 +23,7 @@ use tetrarch_service::overview::{Overview, health};
 use tetrarch_service::request_counts::{NamespaceRequests, RequestTimes, bucket_ends};
 use tetrarch_wire::{
     ClusterOverview, EventualSummary, LatencyView, NDJSON, NamespaceLoad, NamespaceSummary,
-    NodeLoad, OverviewDocument, ProblemView,
+    NodeLoad, OverviewDocument, ProblemView, TransactionLoad,
 };
 
 use super::parse::Query;
@@ -102,7 +102,13 @@ fn rendered(state: &ApiState, overview: &Overview, access: &Access) -> Bytes {
     let began = clock.now();
     let mut text = Vec::new();
     let tolerance = tolerance::view(&overview.facts.view);
-    line(&mut text, &OverviewDocument::new(document(overview, access), tolerance));
+    let mut whole = OverviewDocument::new(document(overview, access), tolerance);
+    whole.transactions.extend(overview.facts.reports.iter().filter_map(|(node, report)| {
+        let open = report.transactions?;
+        let (committed, conflicts) = (open.committed, open.conflicts);
+        Some(TransactionLoad { node: node.0, committed, conflicts, oldest_ms: open.oldest_ms })
+    }));
+    line(&mut text, &whole);
     overview.add_work(clock.now().since(began));
     text.into()
 }

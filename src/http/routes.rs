@@ -38,7 +38,7 @@ pub(super) const KEY64_ROUTE: &str = "/v1/ns/{ns}/key";
 /// The route of a range of keys.
 pub(super) const KEYS_ROUTE: &str = "/v1/ns/{ns}/keys";
 /// The route of transactions.
-const TXN_ROUTE: &str = "/v1/ns/{ns}/txn";
+pub(super) const TXN_ROUTE: &str = "/v1/ns/{ns}/txn";
 /// The route of batches.
 const BATCH_ROUTE: &str = "/v1/ns/{ns}/batch";
 

@@ -36,7 +36,8 @@ use super::server::response_head::cursor_room;
 use super::server::response_headers::{KvHeaders, with_origin};
 use super::{ApiState, RequestContext, eventual};
 use crate::parameters::query::{
-    CURSOR, DELIMITER, END, END64, FIELDS, Fields, LIMIT, PREFIX, PREFIX64, REVERSE, START, START64,
+    CURSOR, DELIMITER, END, END64, FIELDS, Fields, LIMIT, PREFIX, PREFIX64, REVERSE, SNAPSHOT,
+    START, START64,
 };
 use crate::parameters::sets;
 
@@ -149,7 +150,12 @@ fn parse_scan(parts: &Parts) -> Result<ScanParams, HttpError> {
         Fields::Key | Fields::Count => RowFields::Keys,
     };
     let reverse = query.flag(&REVERSE)?;
-    let request = ScanRequest { range, prefix_bytes, reverse, fields: show, delimiter, read };
+    let snapshot = query.flag(&SNAPSHOT)?;
+    if snapshot && read != ReadMode::Linearizable {
+        return Err(HttpError::invalid("snapshot=1 is linearizable: leave out read"));
+    }
+    let request =
+        ScanRequest { range, prefix_bytes, reverse, fields: show, delimiter, read, snapshot };
     Ok(ScanParams { request, fields, limit, cursor: query.get(&CURSOR)? })
 }
 

@@ -1,4 +1,4 @@
-//! `POST /v1/ns/{ns}/txn`: conditions, and operations for both outcomes, as one log entry.
+//! `POST /v1/ns/{ns}/txn`: conditions, and operations for both outcomes, as one atomic change.
 //!
 //! Promises: a condition that does not hold is a normal result (200, `succeeded: false`), not an
 //! error. An operation that fails aborts the whole transaction.
@@ -11,14 +11,14 @@ use crate::limits::TXN_BODY_BYTES_MAX;
 use tetrarch_model::{GroupId, KeyReply};
 use tetrarch_service::memory::txn_result_bytes;
 use tetrarch_service::{Condition, EntityTag, KeyStep, TxnRequest, TxnResult};
-use tetrarch_wire::{self as wire, KV_REVISION, OpResult};
+use tetrarch_wire::{self as wire, Amount, KV_REVISION, OpResult};
 
 use super::access::{check_known, check_txn, operations_of};
 use super::exact::{Exact, ExactTxn};
 use super::idempotency;
 use super::json_ops::{Verb, comparison, parse_op};
 use super::keys::envelope::{envelope, json, text_or_64};
-use super::parse::{etag, namespace_path, refuse_query};
+use super::parse::{Query, etag, namespace_path};
 use super::server::body::{parse_json, read_long_json};
 use super::server::error::HttpError;
 use super::server::memory::{hold, reserve_result};
@@ -26,6 +26,8 @@ use super::server::middleware::record_group;
 use super::server::parse_limits::{check_txn_ops, check_txn_text, reserve_parsing};
 use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext};
+use crate::parameters::query::SINGLE_GROUP;
+use crate::parameters::sets;
 
 /// Executes operations atomically, depending on conditions.
 #[utoipa::path(
@@ -43,7 +45,7 @@ pub(super) async fn txn(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, body) = request.into_parts();
-    refuse_query(parts.uri.query())?;
+    let is_single = Query::of(parts.uri.query(), sets::TXN.names())?.flag(&SINGLE_GROUP)?;
     let namespace = namespace_path(parts.uri.path())?;
     check_known(&request_ctx.access, &namespace)?;
     let body = read_long_json(&parts, body, TXN_BODY_BYTES_MAX, request_ctx, state).await?;
@@ -55,22 +57,28 @@ pub(super) async fn txn(
     request_ctx.audit.transaction(operations_of(&txn));
     check_txn(&request_ctx.access, &namespace, &txn)?;
     let memory = reserve_result(state, request_ctx, txn_result_bytes(&txn)).await?;
-    let done = state.service.txn(&namespace, txn, context).await?;
+    let done = match is_single {
+        true => state.service.txn_in_one_group(&namespace, txn, context).await?,
+        false => state.service.txn(&namespace, txn, context).await?,
+    };
     record_group(done.group);
     let ran = if done.reply.succeeded { then } else { otherwise };
-    let TxnResult { reply, group, index, leader, replayed } = done;
+    let TxnResult { reply, groups, seen, group, index, leader, replayed } = done;
     let kv_headers = KvHeaders {
         group: Some(group),
         index: Some(index),
         leader,
         served_by: leader,
+        seen,
         replayed,
         ..KvHeaders::default()
     };
-    let results = ran.iter().zip(reply.results);
+    let results = ran.iter().zip(groups.into_iter().zip(reply.results));
     let body = wire::TxnReply {
         succeeded: reply.succeeded,
-        results: results.map(|((verb, key), reply)| result(*verb, key, group, reply)).collect(),
+        results: results
+            .map(|((verb, key), (group, reply))| result(*verb, key, group, reply))
+            .collect(),
         revision: reply.revision,
         group: group.0,
         index,
@@ -87,16 +95,18 @@ type TxnOpName = Vec<(Verb, bytes::Bytes)>;
 /// Converts the transaction for the coordinator; also returns the names of the operations of both
 /// branches.
 fn parse_txn(
-    txn: wire::TxnRequest,
+    txn: wire::TxnRequestOf<Amount>,
     exact: &ExactTxn<'_>,
 ) -> Result<(TxnRequest, TxnOpName, TxnOpName), HttpError> {
-    let wire::TxnRequest { conditions, then, otherwise } = txn;
+    let wire::TxnRequestOf { conditions, then, otherwise } = txn;
     let count = conditions.len() + then.len() + otherwise.len();
     check_txn_ops(count)?;
     if count == 0 {
         return Err(HttpError::invalid("the transaction is empty"));
     }
-    let compare = conditions.into_iter().map(comparison).collect::<Result<Vec<_>, _>>()?;
+    let compare =
+        conditions.into_iter().enumerate().map(|(at, one)| comparison(one, exact.value(at)));
+    let compare = compare.collect::<Result<Vec<_>, _>>()?;
     let (then, then_named) = branch(then, &exact.then)?;
     let (or_else, else_named) = branch(otherwise, &exact.otherwise)?;
     Ok((TxnRequest { compare, then, or_else }, then_named, else_named))

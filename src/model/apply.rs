@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   apply ---> own
-//!         ---> request: right owner and epoch? already done?  then  key, many, txn | lease | lock
+//!         ---> request: right owner and epoch? already done? locked?  then  key, many, txn | lease | lock
+//!         ---> transaction: prepare, commit and settle across groups
 //!         ---> maintenance: expired leases, old idempotency records, rows of deleted namespaces
 //!   each writes to an `EntryWriteBatch` (this entry) over the `MetadataCache` (this batch of entries) over the `View`
 //! ```
@@ -29,6 +30,7 @@ mod lock;
 mod maintenance;
 pub(crate) mod metadata_cache;
 pub mod records;
+pub mod transaction;
 mod txn;
 mod write_batch;
 
@@ -40,7 +42,7 @@ use super::command::{Action, Command, Ownership, Request, RequestV2};
 use super::id::Slot;
 use super::lease::LeaseEvent;
 use super::limits::RESULT_BYTES_MAX;
-use super::op::{Patch, TxnOp, WriteOp};
+use super::op::{Patch, WriteOp};
 use super::reply::Reply;
 use super::rows::OWNED_KEY;
 use tetrarch_runtime::Effect;
@@ -118,7 +120,10 @@ pub fn apply(
 ) -> Result<Outcome, ApplyError> {
     match command {
         Command::SetOwnership { ranges, epoch } => {
-            own(metadata, view, Ownership { ranges: ranges.clone(), epoch: *epoch })
+            let outcome = own(metadata, view, Ownership { ranges: ranges.clone(), epoch: *epoch })?;
+            // Such an intent may still write what an older catalog has routed.
+            let waits = metadata.locks.get(view)?.has_older_than(*epoch);
+            Ok(Outcome { reply: if waits { Reply::Locked } else { Reply::Owned }, ..outcome })
         }
         Command::Request(request) | Command::RequestV2(RequestV2 { request, .. }) => {
             apply_request(metadata, view, index, command, request)
@@ -132,6 +137,11 @@ pub fn apply(
             let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
             lease_clock::record(&mut batch, record)?;
             Ok(batch.finish(Reply::None))
+        }
+        Command::Settle(asked) => {
+            let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
+            let reply = transaction::settle(&mut batch, asked)?;
+            Ok(batch.finish(reply))
         }
         Command::Inherited(change) => inherited::apply(view, change),
         Command::LastBackup(last) => Ok(last.store()),
@@ -162,23 +172,14 @@ fn apply_request(
     command: &Command,
     request: &Request,
 ) -> Result<Outcome, ApplyError> {
-    if matches!(request.action, Action::Catalog(_)) {
-        return Err(ApplyError::NotHere);
+    if let Action::Commit(_, asked) = &request.action {
+        transaction::forget(metadata, view, &asked.forget)?;
     }
-    let owned = metadata.owned(view)?;
-    if (request.epoch < owned.epoch || !owns_all(owned, &request.action))
-        && !planted::active(Bug::OldEpochRoute)
-    {
-        return Ok(Outcome::unchanged(Reply::NotOwner { epoch: owned.epoch }));
-    }
-    if request.idempotency_key.is_some()
-        && !(planted::active(Bug::CounterDoubled) && adds(&request.action))
-        && let Some(reply) = records::check(metadata, view, command)?
-    {
+    if let Some(reply) = refusal(metadata, view, command, request)? {
         return Ok(Outcome::unchanged(reply));
     }
     let mut batch = EntryWriteBatch::new(metadata, view, index, request.at_ms);
-    if let Command::RequestV2(RequestV2 { floor: floor @ 1.., .. }) = command {
+    if let Command::RequestV2(RequestV2 { floor, .. }) = command {
         batch.count_above(*floor)?;
     }
     batch.takes_values = !matches!(command, Command::RequestV2(asked) if asked.is_history_full);
@@ -204,15 +205,44 @@ fn apply_request(
         Action::Txn(space, txn) => Reply::Txn(txn::run(&mut batch, space, txn, result_bytes_max)?),
         Action::Lease(op) => Reply::Lease(lease::run(&mut batch, op)?),
         Action::Lock(space, op) => Reply::Lock(lock::run(&mut batch, space, op)?),
+        Action::Prepare(space, asked) => transaction::prepare(&mut batch, command, (space, asked))?,
+        Action::Commit(space, asked) => transaction::commit(&mut batch, space, asked)?,
         Action::Catalog(_) => return Err(ApplyError::NotHere),
     };
     if is_limited {
         records::shorten_reasons(&mut reply);
     }
-    if request.idempotency_key.is_some() && !reply.is_over_quota() {
+    let is_result =
+        !matches!(reply, Reply::Locked | Reply::TxnStatus(_) | Reply::ResultNotKept { .. });
+    if request.idempotency_key.is_some() && is_result && !reply.is_over_quota() {
         records::retain(&mut batch, command, &reply)?;
     }
     Ok(batch.finish(reply))
+}
+
+/// Returns the reply to a request that is not executed: for its route, its idempotency key, or a lock.
+fn refusal(
+    metadata: &mut MetadataCache,
+    view: &dyn View,
+    command: &Command,
+    request: &Request,
+) -> Result<Option<Reply>, ApplyError> {
+    if matches!(request.action, Action::Catalog(_)) {
+        return Err(ApplyError::NotHere);
+    }
+    let owned = metadata.owned(view)?;
+    if (request.epoch < owned.epoch || !owns_all(owned, &request.action))
+        && !planted::active(Bug::OldEpochRoute)
+    {
+        return Ok(Some(Reply::NotOwner { epoch: owned.epoch }));
+    }
+    if request.idempotency_key.is_some()
+        && !(planted::active(Bug::CounterDoubled) && adds(&request.action))
+        && let Some(reply) = records::check(metadata, view, command)?
+    {
+        return Ok(Some(reply));
+    }
+    Ok(transaction::is_blocked(metadata, view, request)?.then_some(Reply::Locked))
 }
 
 /// Returns whether an action adds to a number. Used by a planted bug.
@@ -227,13 +257,11 @@ fn owns_all(owned: &Ownership, action: &Action) -> bool {
     match action {
         Action::Key(_, op) => owns(op.slot),
         Action::Many(_, ops) => ops.iter().all(|op| owns(op.slot)),
-        Action::Txn(_, txn) => {
-            let slot_of = |op: &TxnOp| match op {
-                TxnOp::Write(op) => op.slot,
-                TxnOp::Get { slot, .. } => *slot,
-            };
-            txn.compare.iter().all(|compare| owns(compare.slot))
-                && txn.then.iter().chain(&txn.or_else).all(|op| owns(slot_of(op)))
+        Action::Txn(..) | Action::Prepare(..) | Action::Commit(..) => {
+            action.txn().is_some_and(|(_, txn)| {
+                txn.compare.iter().all(|compare| owns(compare.slot))
+                    && txn.then.iter().chain(&txn.or_else).all(|op| owns(op.slot()))
+            })
         }
         Action::Lease(op) => owns(op.id().slot()),
         Action::Lock(_, op) => owns(op.slot()),

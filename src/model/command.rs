@@ -17,6 +17,7 @@ use super::last_backup::LastBackup;
 use super::lease::LeaseId;
 use super::lease_clock::ClockRecord;
 use super::op::{KeyOp, LeaseOp, LockOp, NamespaceSpec, Patch, Txn, TxnOp, WriteOp};
+use super::transaction::{Commit, Prepare, Settle};
 
 /// One log entry of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +44,8 @@ pub enum Command<B = Bytes> {
     Inherited(InheritedChange),
     /// Records the last backup (group 0 only). Needs catalog format 3.
     LastBackup(LastBackup),
+    /// Brings transactions across groups to their end. Needs catalog format 3.
+    Settle(Settle),
 }
 
 /// The slots that a group owns, as `SetOwnership` stores them in a row.
@@ -116,6 +119,24 @@ pub enum Action<B = Bytes> {
     Lease(LeaseOp),
     /// Acquires or releases a lock.
     Lock(NamespaceSpec, LockOp<B>),
+    /// Prepares a part of a transaction across groups. Only in version 2.
+    Prepare(NamespaceSpec, Box<Prepare<B>>),
+    /// Decides a transaction across groups. Only in version 2.
+    Commit(NamespaceSpec, Box<Commit<B>>),
+}
+
+impl Action {
+    /// Returns the tests and steps of a transaction, or of the part that belongs to this group.
+    pub fn txn(&self) -> Option<(&NamespaceSpec, &Txn)> {
+        match self {
+            Self::Txn(space, txn) => Some((space, txn)),
+            Self::Prepare(space, asked) => Some((space, &asked.part.txn)),
+            Self::Commit(space, asked) => Some((space, &asked.part.txn)),
+            Self::Key(..) | Self::Many(..) | Self::Catalog(_) | Self::Lease(_) | Self::Lock(..) => {
+                None
+            }
+        }
+    }
 }
 
 /// Background work of a leader. The state machine has no clock: the leader names what has expired.
@@ -154,7 +175,7 @@ impl Command {
     pub fn frees_space(&self) -> bool {
         let deletes = |op: &KeyOp| op.op == WriteOp::Delete;
         match self {
-            Self::SetOwnership { .. } | Self::Catalog(_) => true,
+            Self::SetOwnership { .. } | Self::Catalog(_) | Self::Settle(_) => true,
             Self::Maintenance(work) => {
                 work.expired_leases.is_empty() && work.remote_expired.is_empty()
             }
@@ -162,7 +183,7 @@ impl Command {
                 Action::Key(_, op) => deletes(op),
                 Action::Many(_, ops) => ops.iter().all(deletes),
                 Action::Catalog(_) | Action::Lease(LeaseOp::Revoke { .. }) => true,
-                Action::Txn(..) | Action::Lease(_) | Action::Lock(..) => false,
+                _ => false,
             }),
         }
     }
@@ -170,7 +191,7 @@ impl Command {
     /// Estimates the encoded length, so that the buffer is allocated once.
     fn bytes(&self) -> usize {
         match self {
-            Self::SetOwnership { .. } => 0,
+            Self::SetOwnership { .. } | Self::Settle(_) => 0,
             Self::LeaseClock(record) => 8 * record.unused_marks.len(),
             Self::Inherited(change) => change.bytes(),
             Self::LastBackup(last) => last.place.len(),
@@ -195,6 +216,7 @@ impl Command {
             Command::LeaseClock(record) => Self::LeaseClock(record),
             Command::Inherited(change) => Self::Inherited(change),
             Command::LastBackup(last) => Self::LastBackup(last),
+            Command::Settle(asked) => Self::Settle(asked),
             Command::RequestV2(asked) => Self::RequestV2(RequestV2 {
                 request: asked.request.share(bytes),
                 user: asked.user.share(bytes),
@@ -217,19 +239,23 @@ impl Request {
         let action = match &self.action {
             Action::Key(_, op) => op_bytes(op),
             Action::Many(_, ops) => ops.iter().map(op_bytes).sum(),
-            Action::Txn(_, txn) => {
-                let tests: usize = txn.compare.iter().map(|c| c.key.len() + OP_BYTES_GUESS).sum();
-                let writes = txn.then.iter().chain(&txn.or_else).map(|op| match op {
-                    TxnOp::Write(op) => op_bytes(op),
-                    TxnOp::Get { key, .. } => key.len() + OP_BYTES_GUESS,
-                });
-                tests + writes.sum::<usize>()
+            Action::Txn(..) | Action::Prepare(..) | Action::Commit(..) => {
+                self.action.txn().map_or(0, |(_, txn)| txn_bytes(txn))
             }
             Action::Catalog(bytes) => bytes.len(),
             Action::Lease(_) | Action::Lock(..) => OP_BYTES_GUESS,
         };
         key_bytes + action + OP_BYTES_GUESS
     }
+}
+
+fn txn_bytes(txn: &Txn) -> usize {
+    let tests: usize = txn.compare.iter().map(|c| c.key.len() + OP_BYTES_GUESS).sum();
+    let writes = txn.then.iter().chain(&txn.or_else).map(|op| match op {
+        TxnOp::Write(op) => op_bytes(op),
+        TxnOp::Get { key, .. } => key.len() + OP_BYTES_GUESS,
+    });
+    tests + writes.sum::<usize>()
 }
 
 fn op_bytes(op: &KeyOp) -> usize {
@@ -253,6 +279,8 @@ impl IntoShared for Request<&[u8]> {
             Action::Catalog(bytes) => Action::Catalog(bytes.share(whole)),
             Action::Lease(op) => Action::Lease(op),
             Action::Lock(space, op) => Action::Lock(space, op.share(whole)),
+            Action::Prepare(space, asked) => Action::Prepare(space, asked.share(whole)),
+            Action::Commit(space, asked) => Action::Commit(space, asked.share(whole)),
         };
         Request { epoch, at_ms, idempotency_key: idempotency_key.share(whole), action }
     }

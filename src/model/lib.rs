@@ -30,6 +30,7 @@ pub mod reply;
 pub mod row;
 pub mod rows;
 pub mod sealed_text;
+pub mod transaction;
 pub mod usage;
 pub mod zone;
 

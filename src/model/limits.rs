@@ -57,6 +57,19 @@ pub const LEASES_MAX: u64 = 262_144;
 /// Removed keys and lock queue places after which a log entry expires no further lease.
 pub const MAINTENANCE_KEYS_MAX: u64 = 8192;
 
+/// Most intents of transactions across groups in a group: each command is compared with all of them.
+pub const INTENTS_MAX: usize = 1024;
+
+/// Locked keys and leases of a group from which on it takes no further intent. Their hashes are one row.
+pub const LOCKED_KEYS_MAX: usize = 16 * 1024;
+
+/// Most decisions of a group that are not forgotten. They are one row.
+pub const DECISIONS_MAX: usize = 4096;
+
+/// Aborted transactions that a group knows by their ids. It refuses all transactions that began before an
+/// older abort, and their coordinators try again.
+pub const ABORTS_KEPT: usize = 256;
+
 /// Most places in the queue of one lock, including its holder's: the queue is one row.
 pub const LOCK_QUEUE_MAX: usize = 256;
 

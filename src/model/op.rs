@@ -153,6 +153,19 @@ pub struct Txn<B = Bytes> {
     pub or_else: Vec<TxnOp<B>>,
 }
 
+impl Txn {
+    /// Returns the keys of all tests and steps.
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        let steps = self.then.iter().chain(&self.or_else).map(TxnOp::key);
+        self.compare.iter().map(|test| &test.key).chain(steps)
+    }
+
+    /// Returns the steps for the case that all tests pass, or that one fails.
+    pub fn steps(&self, succeeded: bool) -> &[TxnOp] {
+        if succeeded { &self.then } else { &self.or_else }
+    }
+}
+
 /// A test of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compare<B = Bytes> {
@@ -180,6 +193,8 @@ pub enum RowTest<B = Bytes> {
     Created(Cmp, u64),
     /// The number of writes since the key was created.
     Version(Cmp, u64),
+    /// The value as a decimal number; another value passes no test. Needs catalog format 3.
+    Number(Cmp, Decimal),
 }
 
 /// The comparison of the stored value with the given one.
@@ -225,6 +240,22 @@ pub enum TxnOp<B = Bytes> {
         /// The key.
         key: B,
     },
+}
+
+impl TxnOp {
+    /// Returns the key.
+    pub const fn key(&self) -> &Bytes {
+        match self {
+            Self::Write(KeyOp { key, .. }) | Self::Get { key, .. } => key,
+        }
+    }
+
+    /// Returns the key's slot.
+    pub const fn slot(&self) -> Slot {
+        match self {
+            Self::Write(KeyOp { slot, .. }) | Self::Get { slot, .. } => *slot,
+        }
+    }
 }
 
 /// An operation on a lease, at its owner group.
@@ -370,6 +401,7 @@ impl IntoShared for Compare<&[u8]> {
             RowTest::Revision(cmp, number) => RowTest::Revision(cmp, number),
             RowTest::Created(cmp, number) => RowTest::Created(cmp, number),
             RowTest::Version(cmp, number) => RowTest::Version(cmp, number),
+            RowTest::Number(cmp, number) => RowTest::Number(cmp, number),
         };
         Compare { slot: self.slot, key: self.key.share(whole), test }
     }

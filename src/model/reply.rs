@@ -12,6 +12,7 @@ use super::lease::LeaseId;
 use super::lock::LockQueueEntry;
 use super::rejection::WriteRejection;
 use super::row::Row;
+use super::transaction::TxnStatus;
 
 /// The deterministic result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +70,11 @@ pub enum Reply {
     /// The request has no user, and several users have made it with its idempotency key. The group
     /// cannot tell which of them repeats it. Nothing was changed. Only in version 2.
     SeveralRecords,
+    /// The command must wait for an intent of a transaction across groups. It has no effect, except that
+    /// `SetOwnership` has raised the epoch.
+    Locked,
+    /// The state of a transaction across groups.
+    TxnStatus(TxnStatus),
 }
 
 /// The result of a write of one key. In a namespace with a [floor](super::floor), its log indexes include
@@ -238,6 +244,8 @@ enum Wire<B> {
     RecordsFull { limit: u64 },
     RecordsExpired,
     SeveralRecords,
+    Locked,
+    TxnStatus(TxnStatus),
 }
 
 const WHAT: &str = "reply";
@@ -266,6 +274,8 @@ impl Reply {
             Self::RecordsFull { limit } => Wire::RecordsFull { limit: *limit },
             Self::RecordsExpired => Wire::RecordsExpired,
             Self::SeveralRecords => Wire::SeveralRecords,
+            Self::Locked => Wire::Locked,
+            Self::TxnStatus(status) => Wire::TxnStatus(status.clone()),
         };
         codec::seal_whole(&wire, wire.bytes())
     }
@@ -280,6 +290,11 @@ impl Reply {
             return Ok(Self::Replayed { index, reply: Box::new(reply) });
         }
         Self::of(wire, bytes)
+    }
+
+    /// Returns whether these are the bytes of [`Reply::Locked`], without decoding a longer reply.
+    pub fn is_locked(bytes: &Bytes) -> bool {
+        bytes.len() == 2 && Self::decode(bytes) == Ok(Self::Locked)
     }
 
     /// Returns the results of the single keys.
@@ -326,6 +341,8 @@ impl Reply {
             Wire::RecordsFull { limit } => Self::RecordsFull { limit },
             Wire::RecordsExpired => Self::RecordsExpired,
             Wire::SeveralRecords => Self::SeveralRecords,
+            Wire::Locked => Self::Locked,
+            Wire::TxnStatus(status) => Self::TxnStatus(status),
             Wire::Replayed { .. } => {
                 let reason = "a replayed reply within another".to_owned();
                 return Err(CodecError::Malformed { what: WHAT, reason });
@@ -356,7 +373,9 @@ impl Wire<Bytes> {
             | Self::ResultNotKept { .. }
             | Self::RecordsFull { .. }
             | Self::RecordsExpired
-            | Self::SeveralRecords => 0,
+            | Self::SeveralRecords
+            | Self::Locked
+            | Self::TxnStatus(_) => 0,
         }
     }
 }

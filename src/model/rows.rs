@@ -12,6 +12,9 @@
 //! | `0x03` | totals of the group | |
 //! | `0x04` | offset of the log index in restored namespaces | |
 //! | `0x05` | last backup (group 0) | |
+//! | `0x06` | locks of all intents | |
+//! | `0x07` | decisions of transactions across groups | |
+//! | `0x08` | aborted transactions | |
 //! | `0x10` | data | namespace 8, key |
 //! | `0x11` | usage of a namespace | namespace 8 |
 //! | `0x12` | lock | namespace 8, name |
@@ -28,6 +31,7 @@
 //! | `0x1e` | list of the records of 32 log indexes | index divided by 32, 8 |
 //! | `0x1f` | counts of the records | none for the group, or namespace 8 |
 //! | `0x28` | idempotency record from before a mode switch (group 0) | namespace 8, hash 0, 8 or 16 |
+//! | `0x29` | intent of a transaction across groups | id 16 |
 //!
 //! Kinds are never reused. Kinds from `0x80` on belong to `storage`.
 
@@ -35,6 +39,7 @@ use bytes::Bytes;
 
 use super::id::NamespaceId;
 use super::lease::LeaseId;
+use super::transaction::TxnId;
 
 /// Row key of the group's [`Ownership`](super::Ownership).
 pub const OWNED_KEY: &[u8] = &[0x01];
@@ -50,6 +55,15 @@ pub const OFFSET_KEY: &[u8] = &[0x04];
 
 /// Row key of the [`LastBackup`](super::LastBackup) (group 0 only).
 pub const LAST_BACKUP_KEY: &[u8] = &[0x05];
+
+/// Row key of the group's [`LockTable`](super::transaction::LockTable).
+pub const LOCKS_KEY: &[u8] = &[0x06];
+
+/// Row key of the group's [`Decisions`](super::transaction::Decisions). It follows [`LOCKS_KEY`] directly.
+pub const DECISIONS_KEY: &[u8] = &[0x07];
+
+/// Row key of the transactions that the group has aborted.
+pub const ABORTS_KEY: &[u8] = &[0x08];
 
 /// Kind byte of users' keys.
 pub const DATA: u8 = 0x10;
@@ -83,6 +97,8 @@ pub const RECORD_LIST: u8 = 0x1e;
 pub const RECORD_COUNTS: u8 = 0x1f;
 /// Kind byte of the idempotency records from before a mode switch.
 pub const INHERITED: u8 = 0x28;
+/// Kind byte of the intents of transactions across groups.
+pub const INTENT: u8 = 0x29;
 
 pub(crate) fn numbered(kind: u8, number: u64, rest: &[u8]) -> Bytes {
     let mut row_key = Vec::with_capacity(1 + 8 + rest.len());
@@ -208,6 +224,11 @@ pub fn split_attached_key(row_key: &[u8]) -> Option<(LeaseId, &[u8])> {
 /// Returns the range `[from, to)` of the dependents of a lease.
 pub fn attached_rows(id: LeaseId) -> (Bytes, Bytes) {
     (numbered(ATTACHED, id.0, &[]), after(ATTACHED, id.0))
+}
+
+/// Returns the row key of an intent.
+pub fn intent_key(id: TxnId) -> Bytes {
+    [&[INTENT][..], &id.0].concat().into()
 }
 
 /// Returns the row key of a deleted namespace's purge progress.

@@ -23,6 +23,7 @@ mod salvage;
 mod shards;
 mod source;
 mod survivor;
+mod transactions;
 mod write;
 
 pub use access::AccessReport;
@@ -36,3 +37,4 @@ pub use loss::{EventualLoss, GroupLoss, Missing, RecoveryReport, SourceReport, W
 pub use owner::{DirectoryOwner, Origin};
 pub use plan::{RecoveryPlan, RecoveryRequest};
 pub use salvage::{KeyBound, KeyName, LostKeys, LostRange, OlderValues, UncertainKey};
+pub use transactions::TransactionLoss;

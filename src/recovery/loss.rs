@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::{AccessReport, Damage, LostKeys};
+use super::{AccessReport, Damage, LostKeys, TransactionLoss};
 
 /// What a recovery keeps, and what may be missing.
 #[derive(Clone, Debug, Serialize)]
@@ -22,6 +22,8 @@ pub struct RecoveryReport {
     pub groups: Vec<GroupLoss>,
     /// The eventual namespaces.
     pub namespaces: Vec<EventualLoss>,
+    /// The open transactions across groups that cannot be completed.
+    pub transactions: Vec<TransactionLoss>,
     /// Who can use the new cluster.
     pub access: AccessReport,
     /// Other things that an operator has to know.

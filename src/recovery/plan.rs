@@ -11,6 +11,7 @@ use super::loss::{GroupLoss, Missing, RecoveryReport, SourceReport};
 use super::numbers::number_above;
 use super::source::Source;
 use super::survivor::{Findings, Survivor, UnknownNamespaces, best, eventual_loss, group_loss};
+use super::transactions::OpenTransactions;
 use super::{AccessReport, Damage, RecoveryError, write};
 use tetrarch_consensus::membership::identity::BootstrapRecord;
 use tetrarch_consensus::membership::rollback_detector::noted_lsns;
@@ -44,6 +45,7 @@ pub struct RecoveryPlan {
     /// From where each group is taken; `None` for a group that is lost.
     pub(super) sources: BTreeMap<GroupId, Option<Source>>,
     pub(super) origin: LogOrigin,
+    pub(super) transactions: OpenTransactions,
     pub(super) env: Env,
     report: RecoveryReport,
 }
@@ -87,15 +89,14 @@ impl RecoveryPlan {
         let origin = log_origin(replicas, old.recoveries() + skipped)?;
         let node = node.or_else(|| survivors.first().map(|survivor| survivor.node));
         let only = only_node(&old, node.ok_or(RecoveryError::NoCatalog)?, env);
-        let mut found =
-            Findings { unknown: UnknownNamespaces::new(), highest: highest_floor(&old) };
+        let mut found = Findings { highest: highest_floor(&old), ..Findings::default() };
         let (mut sources, mut groups) = (BTreeMap::new(), Vec::new());
         for group in old.groups.keys() {
             let source = Source::choose(&survivors, *group);
             groups.push(group_loss(&old, &survivors, *group, source.as_ref(), &mut found)?);
             sources.insert(*group, source);
         }
-        let Findings { unknown, highest } = found;
+        let Findings { unknown, highest, transactions } = found;
         let (cluster, ids) = (ClusterId(env.rng.next()), unknown.keys().copied().collect());
         let mut catalog = old
             .recovered(cluster, origin.recoveries, only.clone(), &ids)
@@ -117,12 +118,24 @@ impl RecoveryPlan {
             node: only.node.0,
             from: source_reports.collect(),
             access: AccessReport::of(&catalog, has_whole_catalog(&groups)),
+            transactions: transactions.losses(&old, &groups),
             groups,
             namespaces,
             notes: notes(&catalog, &unknown),
         };
         let env = env.clone();
-        Ok(Self { data_dir, directories, only, catalog, old, sources, origin, env, report })
+        Ok(Self {
+            data_dir,
+            directories,
+            only,
+            catalog,
+            old,
+            sources,
+            origin,
+            transactions,
+            env,
+            report,
+        })
     }
 
     /// Returns what is kept and what may be missing.

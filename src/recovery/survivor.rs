@@ -11,7 +11,9 @@ use std::ops::Bound;
 
 use super::directory::NodeDirectory;
 use super::loss::{EventualLoss, GroupLoss, Missing, WriterReport};
+use super::salvage::GroupRows;
 use super::source::Source;
+use super::transactions::OpenTransactions;
 use super::{Damage, LostKeys, RecoveryError, shards};
 use tetrarch_consensus::raft::offline::{EntryId, LastVote, OfflineReplica};
 use tetrarch_eventual::{not_received, storage_group_id};
@@ -26,10 +28,12 @@ use tetrarch_storage::{State, StorageError};
 pub(super) type UnknownNamespaces = BTreeMap<NamespaceId, u64>;
 
 /// What the rows of the groups tell, which the catalog may not know.
+#[derive(Default)]
 pub(super) struct Findings {
     pub(super) unknown: UnknownNamespaces,
     /// The highest revision or fencing token above a floor.
     pub(super) highest: u64,
+    pub(super) transactions: OpenTransactions,
 }
 
 /// A directory with what it knows of the groups.
@@ -153,6 +157,7 @@ pub(super) fn group_loss(
     };
     let context = newest.directory.context(Some(catalog));
     let (state, doubts) = source.build(&opened(survivors), group, context)?;
+    findings.transactions.add(GroupRows { state, group })?;
     let keys = count_keys(catalog, state, group, findings)?;
     let (node, kept_to) = (Some(source.base.node.0), last);
     let loss =
@@ -177,7 +182,7 @@ fn count_keys(
     catalog: &Catalog,
     state: &State,
     group: GroupId,
-    Findings { unknown, highest }: &mut Findings,
+    Findings { unknown, highest, .. }: &mut Findings,
 ) -> Result<u64, RecoveryError> {
     let read = state.get(group.0, rows::OFFSET_KEY)?;
     let offset = read.value.as_ref().map(IndexOffset::decode).transpose();

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::RecoveryError;
 use super::numbers::NewStart;
 use super::plan::{LogOrigin, RecoveryPlan, highest_floor};
+use super::salvage::GroupRows;
 use super::shards::{Merged, merge};
 use tetrarch_consensus::membership::identity::{BootstrapRecord, FoundingMember, Identity};
 use tetrarch_consensus::raft::offline::{self, EntryId};
@@ -123,6 +124,12 @@ impl RecoveryPlan {
             };
             let effects = self.effects(state, *group)?;
             offline::start_over(state, *group, self.first_entry(), effects).map_err(failed)?;
+            // The keys that transactions write get the numbers of the new cluster.
+            let rows = GroupRows { state, group: *group };
+            let settled = self.transactions.settle(&self.old, rows, self.first_entry().index)?;
+            for Effect { key, value, .. } in settled {
+                rows.put(&key, value)?;
+            }
             state.checkpoint(group.0).map_err(failed)?;
         }
         Ok(())

@@ -108,6 +108,24 @@ pub enum Bug {
     /// The age of a commit report counts from the last answer of a quorum to the leader, and not
     /// from the start of a check of its leadership.
     AgeTrustsLeaderLease,
+    /// A participant removes an old intent without asking the home.
+    ParticipantAborts,
+    /// A decision is forgotten before the participants have finished.
+    ForgetTooEarly,
+    /// A home commits a transaction that it has aborted.
+    CommitAfterAbort,
+    /// A participant applies an intent that the decision does not name.
+    FinishTakesAnyIntent,
+    /// A read does not wait for the intent that has locked its key.
+    ReadIgnoresLock,
+    /// A read returns the row from before its wait for an intent.
+    LockCheckedAfterRead,
+    /// The keys of conditions are not locked.
+    ComparedKeysUnlocked,
+    /// A scan with `snapshot=1` takes the first index of each group.
+    SnapshotUnvalidated,
+    /// A cut may lie between the decision of a transaction and its end.
+    CutAcceptsIntents,
 }
 
 #[cfg(not(feature = "planted-bugs"))]
@@ -164,7 +182,7 @@ mod switches {
 
     const SETTING: &str = "TETRARCH_PLANTED_BUG";
 
-    const NAMES: [(&str, Bug); 46] = [
+    const NAMES: [(&str, Bug); 55] = [
         ("stale-read", Bug::StaleRead),
         ("read-index-without-quorum", Bug::ReadIndexWithoutQuorum),
         ("lease-read-ungated", Bug::LeaseReadUngated),
@@ -211,6 +229,15 @@ mod switches {
         ("shorter-log-campaigns", Bug::ShorterLogCampaigns),
         ("forward-never-released", Bug::ForwardNeverReleased),
         ("age-trusts-leader-lease", Bug::AgeTrustsLeaderLease),
+        ("participant-aborts", Bug::ParticipantAborts),
+        ("forget-too-early", Bug::ForgetTooEarly),
+        ("commit-after-abort", Bug::CommitAfterAbort),
+        ("finish-takes-any-intent", Bug::FinishTakesAnyIntent),
+        ("read-ignores-lock", Bug::ReadIgnoresLock),
+        ("lock-checked-after-read", Bug::LockCheckedAfterRead),
+        ("compared-keys-unlocked", Bug::ComparedKeysUnlocked),
+        ("snapshot-unvalidated", Bug::SnapshotUnvalidated),
+        ("cut-accepts-intents", Bug::CutAcceptsIntents),
     ];
 
     type Chosen = Result<Vec<(&'static str, Bug)>, String>;

@@ -11,15 +11,18 @@
 //!
 //! Promises: every write that was acknowledged before some moment during the call is within the cut, and no
 //! write is that began after that moment. This follows from the two equal readings alone: all first readings end
-//! before the second ones begin, and what was not changed at both was not changed in between. Holding the writes
-//! only makes equal readings likely. Relies on: linearizable read indexes (`replica_read`).
+//! before the second ones begin, and what was not changed at both was not changed in between. No participant of a
+//! committed transaction still has its intent at that moment. Holding the writes only makes all that likely.
+//! Relies on: linearizable read indexes (`replica_read`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
+use tetrarch_model::transaction::TxnId;
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_runtime::planted::{self, Bug};
 
 use super::error::{ErrorKind, ServiceError};
 use super::limits::{CUT_READINGS_MAX, CUT_READS_MAX};
@@ -67,14 +70,31 @@ impl Service {
         let mut before = self.indexes(ids, context).await?;
         for _ in 1..CUT_READINGS_MAX {
             let wall_ms = self.env().clock.wall_ms();
+            let is_whole = self.has_only_whole_transactions(&before, context).await?;
             let groups = self.indexes(ids, context).await?;
-            if groups == before {
+            if groups == before && is_whole {
                 return Ok(Cut { wall_ms, groups });
             }
             before = groups;
             self.hold(&held, true).await;
         }
         Err(unstable(&unheld))
+    }
+
+    /// Returns whether no committed transaction has an intent, at these indexes or later ones.
+    async fn has_only_whole_transactions(
+        &self,
+        indexes: &BTreeMap<GroupId, u64>,
+        context: &Context,
+    ) -> Result<bool, ServiceError> {
+        let read = |(group, index)| self.query_context.open_transactions_of(group, index, context);
+        let reads = stream::iter(indexes.clone()).map(read).buffer_unordered(CUT_READS_MAX);
+        let tables: Vec<_> = reads.try_collect().await?;
+        let committed: BTreeSet<TxnId> =
+            tables.iter().flat_map(|(_, decisions, _)| decisions).map(|it| it.id).collect();
+        let mut intents = tables.iter().flat_map(|(table, ..)| &table.locks);
+        Ok(intents.all(|locks| !committed.contains(&locks.id))
+            || planted::active(Bug::CutAcceptsIntents))
     }
 
     /// Holds the writes of all nodes, or releases them; returns the nodes that did not confirm it.
@@ -86,7 +106,8 @@ impl Service {
         responses.into_iter().filter(|(_, is_done)| !is_done).map(|(node, _)| node).collect()
     }
 
-    async fn indexes(
+    /// Returns the read index of each group.
+    pub(crate) async fn indexes(
         &self,
         groups: &[GroupId],
         context: &Context,
@@ -103,7 +124,7 @@ impl Service {
 
 fn unstable(unheld: &[NodeId]) -> ServiceError {
     let why = match unheld {
-        [] => "leaders change".to_owned(),
+        [] => "leaders change, or a transaction is not finished".to_owned(),
         nodes => {
             let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
             format!("these nodes did not hold back their writes: {}", names.join(", "))

@@ -119,7 +119,8 @@ pub enum ErrorKind {
     },
     /// The keys of a transaction belong to several groups.
     #[error(
-        "the keys belong to {} groups: give them a common {{tag}}, or use an ordered namespace",
+        "the keys belong to {} groups, which needs a finalized upgrade (`tetrarch cluster finalize`) and no \
+         single_group=1; a common {{tag}} or an ordered namespace keeps keys in one group",
         groups.len()
     )]
     CrossGroup {

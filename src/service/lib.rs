@@ -50,6 +50,7 @@ mod restore;
 mod routing;
 mod scan;
 mod session;
+pub mod transactions;
 mod upgrade;
 pub mod usage;
 mod waits;
@@ -201,6 +202,7 @@ struct Coordinator {
     large_key_reads: tokio::sync::Semaphore,
     switch_progress: mode_switch::JobProgress,
     follower_reads: AtomicBool,
+    transactions: transactions::Transactions,
 }
 
 impl fmt::Debug for Coordinator {
@@ -261,6 +263,7 @@ impl Service {
             large_key_reads: tokio::sync::Semaphore::new(limits::LARGE_KEY_READS_MAX),
             switch_progress: mode_switch::JobProgress::default(),
             follower_reads: AtomicBool::new(FOLLOWER_READS),
+            transactions: transactions::Transactions::default(),
         };
         Self { coordinator: Arc::new(coordinator), query_context }
     }

@@ -295,6 +295,46 @@ pub const ACCESS_CONFIRM_PAUSE: Duration = Duration::from_secs(2);
 /// catalog causes a check at once.
 pub const ACCESS_CHECK_MAX: Duration = Duration::from_secs(60);
 
+/// How often a leader looks at the intents and decisions of transactions across groups.
+pub const TXN_RESOLVER_TICK: Duration = Duration::from_millis(100);
+
+/// How often it does while it has none.
+pub const TXN_RESOLVER_IDLE_TICK: Duration = Duration::from_millis(250);
+
+/// The age of an intent or a decision at which its coordinator is asked whether it still works on it, and
+/// the time between two such questions.
+pub const TXN_ASK_AFTER: Duration = Duration::from_millis(500);
+
+/// How long a coordinator may take to answer that, besides two round trips.
+pub const TXN_ASK_MAX: Duration = Duration::from_millis(500);
+
+/// Most transactions that a node resolves at a time.
+pub const TXN_RESOLVING_MAX: usize = 1024;
+
+/// How long one attempt to end a transaction in the background takes at most.
+pub const TXN_SETTLE_MAX: Duration = Duration::from_secs(5);
+
+/// Most finished transactions of one home that a node remembers in order to remove their decisions.
+pub const TXN_FORGET_MAX: usize = 1024;
+
+/// Most commands that wait for locks at a node.
+pub const TXN_WAITERS_MAX: usize = 8192;
+
+/// How often a request that waits for a lock checks that its group has the same leader.
+pub const TXN_LOCK_RECHECK: Duration = Duration::from_millis(100);
+
+/// The pause before a command is proposed again that a lease has kept from its keys.
+pub const TXN_LOCK_RETRY: Duration = Duration::from_millis(10);
+
+/// The age of an intent from which on it is a problem of the cluster.
+pub const HEALTH_INTENT_AGE: Duration = Duration::from_secs(10);
+
+/// The pause of a node after a cut for scans, as a multiple of the time for which it has held the writes.
+pub const SNAPSHOT_CUT_PAUSE_FACTOR: u32 = 9;
+
+/// The longest such pause.
+pub const SNAPSHOT_CUT_PAUSE_MAX: Duration = Duration::from_secs(1);
+
 /// Most times that the indexes of all groups are read for a cut.
 pub const CUT_READINGS_MAX: u32 = 20;
 

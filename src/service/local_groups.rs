@@ -67,6 +67,9 @@ pub trait LocalGroups: LocalReader {
     /// Reads a row of the local replica.
     fn get(&self, group: GroupId, key: &[u8]) -> Result<LocalRow, ReadError>;
 
+    /// Returns whether the local replica may have intents or decisions of transactions across groups.
+    fn has_transactions(&self, group: GroupId) -> bool;
+
     /// Returns the leader, as far as the local replica knows it.
     fn leader(&self, group: GroupId) -> Option<NodeId>;
 
@@ -146,6 +149,10 @@ impl LocalGroups for Groups {
     fn get(&self, group: GroupId, key: &[u8]) -> Result<LocalRow, ReadError> {
         let read = Self::get(self, group, key)?;
         Ok(LocalRow { value: read.value, index: read.index })
+    }
+
+    fn has_transactions(&self, group: GroupId) -> bool {
+        self.group(group).is_some_and(|group| group.has_transactions())
     }
 
     fn leader(&self, group: GroupId) -> Option<NodeId> {

@@ -1,8 +1,11 @@
-//! The metrics of the service: forwarded requests, and how often a request had to wait.
+//! The metrics of the service: forwarded requests, waits, and transactions across groups.
+
+use std::sync::atomic::AtomicU64;
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
 
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
 
@@ -21,6 +24,44 @@ struct ForwardLabel {
     result: &'static str,
 }
 
+/// The metrics of transactions across groups.
+#[derive(Clone, Debug)]
+pub(crate) struct TransactionMetrics {
+    pub(crate) committed: Counter,
+    pub(crate) conflicts: Counter,
+    pub(crate) resolved: Counter,
+    pub(crate) intents: Gauge,
+    pub(crate) oldest_seconds: Gauge<f64, AtomicU64>,
+}
+
+impl TransactionMetrics {
+    fn new(metrics: &Metrics) -> Self {
+        metrics.register(|r| Self {
+            committed: r.add(
+                "txn_across_groups",
+                "Transactions across groups that this node has committed and finished",
+                Counter::default(),
+            ),
+            conflicts: r.add(
+                "txn_conflicts",
+                "Commands that met the lock of a transaction at a group led here",
+                Counter::default(),
+            ),
+            resolved: r.add(
+                "txn_resolved",
+                "Intents that this node has ended because their coordinator had left them",
+                Counter::default(),
+            ),
+            intents: r.add("txn_intents", "Intents in the groups led here", Gauge::default()),
+            oldest_seconds: r.add(
+                "txn_oldest_seconds",
+                "Age of the oldest intent in the groups led here",
+                Gauge::default(),
+            ),
+        })
+    }
+}
+
 /// The metrics of the service.
 #[derive(Clone, Debug)]
 pub struct ServiceMetrics {
@@ -30,6 +71,7 @@ pub struct ServiceMetrics {
     waits: Counter,
     overviews: Counter,
     pub(crate) memory: MemoryMetrics,
+    pub(crate) transactions: TransactionMetrics,
 }
 
 impl ServiceMetrics {
@@ -54,6 +96,7 @@ impl ServiceMetrics {
             waits,
             overviews,
             memory: metrics.register(MemoryMetrics::new),
+            transactions: TransactionMetrics::new(metrics),
         }
     }
 

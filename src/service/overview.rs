@@ -310,7 +310,7 @@ fn differs(now: &Facts, before: &Facts) -> bool {
     let requests = |facts: &Facts| {
         let reports = facts.reports.iter();
         reports
-            .map(|(node, report)| (*node, Overview::requests(report).count()))
+            .map(|(node, report)| (*node, Overview::requests(report).count(), report.transactions))
             .collect::<Vec<_>>()
     };
     let moves = |facts: &Facts| facts.view.placement.as_ref().map(|p| (p.left, p.changes.clone()));

@@ -205,10 +205,11 @@ pub enum KeyTest {
     Created(Cmp, u64),
     /// The number of its writes since its creation.
     Version(Cmp, u64),
+    /// Its value as a decimal number; the comparison with another value fails.
+    Number(Cmp, tetrarch_model::Decimal),
 }
 
 /// A transaction: comparisons, and the steps for when all of them hold and for when one does not.
-/// It is one log entry of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TxnRequest {
     /// The comparisons.

@@ -51,9 +51,13 @@ pub struct WriteResult {
 pub struct TxnResult {
     /// The result. Never one with a denied operation: that is an error.
     pub reply: TxnReply,
-    /// The group of all its keys.
+    /// The group of each result's key.
+    pub groups: Vec<GroupId>,
+    /// Its indexes in the other groups, if its keys belong to several.
+    pub seen: Option<crate::Session>,
+    /// The group that has decided it.
     pub group: GroupId,
-    /// Its index in the group.
+    /// Its index in that group.
     pub index: u64,
     /// The leader of the group.
     pub leader: Option<NodeId>,

@@ -22,16 +22,15 @@ use tetrarch_consensus::{
     GroupStatus, PendingUpgrade, PlacementReport, ProposeError, ReadError, Role,
 };
 use tetrarch_model::{
-    ClusterId, Command, GroupId, Incarnation, LeaseId, NodeId, OWNED_KEY, Ownership, Slot,
-    SlotRange,
+    ClusterId, GroupId, Incarnation, LeaseId, NodeId, OWNED_KEY, Ownership, Slot, SlotRange,
 };
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand};
 use tetrarch_runtime::metrics::Metrics;
-use tetrarch_runtime::{Clock, Env, Moment, Tasks};
+use tetrarch_runtime::{Clock, Env, Moment, Rng, Tasks};
 use tetrarch_storage::state::{Change, Digest};
 use tetrarch_storage::{Checkpoint, StorageError};
 
-use machine::{AllRows, Group};
+use machine::AllRows;
 use transport::FakeTransport;
 
 use super::{LocalGroups, LocalRow, Service, ServiceMetrics, ServiceParts};
@@ -51,6 +50,7 @@ mod eventual;
 mod held_catalog;
 mod histories;
 mod machine;
+mod proposals;
 mod transport;
 
 /// The state of a node that has stopped applying entries.
@@ -90,6 +90,10 @@ struct State {
     forwards: Vec<NodeId>,
     age: Option<Duration>,
     pending_upgrade: PendingUpgrade,
+    /// The source of delays, repetitions and losses of commands, while there are any.
+    disturbance: Option<Arc<Rng>>,
+    /// The number of times that each node was killed.
+    kills: BTreeMap<NodeId, u64>,
 }
 
 /// The state that all nodes share.
@@ -138,6 +142,8 @@ impl World {
                 forwards: Vec::new(),
                 age: Some(Duration::from_millis(20)),
                 pending_upgrade: PendingUpgrade::default(),
+                disturbance: None,
+                kills: BTreeMap::new(),
             }),
             leader: watch::Sender::new(Some(NodeId(1))),
             catalog: watch::Sender::new(Some(Arc::new(catalog))),
@@ -158,7 +164,11 @@ impl World {
             node,
             local_groups,
             eventual: Arc::new(super::eventual::NoLocalShards::default()),
-            transport: Arc::new(FakeTransport { world: Arc::clone(self), node }),
+            transport: Arc::new(FakeTransport {
+                world: Arc::clone(self),
+                node,
+                life: self.life(node),
+            }),
             metrics: ServiceMetrics::new(&Metrics::default()),
             health: Box::new(|| None),
             machine: Box::new(crate::health::MachineReport::default),
@@ -275,9 +285,11 @@ impl World {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct FakeLocalGroups {
     node: NodeId,
+    /// The kills of the node before it was made.
+    life: u64,
     hosts: bool,
     world: Arc<World>,
     /// The clock of the node, by which its deadlines are measured.
@@ -286,7 +298,13 @@ struct FakeLocalGroups {
 
 impl FakeLocalGroups {
     fn new(world: &Arc<World>, node: NodeId, hosts: bool, env: &Env) -> Arc<Self> {
-        Arc::new(Self { node, hosts, world: Arc::clone(world), clock: Arc::clone(&env.clock) })
+        Arc::new(Self {
+            node,
+            life: world.life(node),
+            hosts,
+            world: Arc::clone(world),
+            clock: Arc::clone(&env.clock),
+        })
     }
 
     fn applied_here(&self) -> u64 {
@@ -296,47 +314,11 @@ impl FakeLocalGroups {
 
     fn leads(&self) -> Result<(), Option<NodeId>> {
         let leader = *self.world.leader.borrow();
-        if leader == Some(self.node) { Ok(()) } else { Err(leader) }
-    }
-}
-
-impl FakeLocalGroups {
-    /// Applies the command at once.
-    fn propose_now(&self, group: GroupId, command: &Bytes) -> Result<(Bytes, u64), ProposeError> {
-        if !self.hosts {
-            return Err(ProposeError::NotHere);
+        if leader == Some(self.node) && self.world.life(self.node) == self.life {
+            Ok(())
+        } else {
+            Err(leader)
         }
-        self.leads().map_err(|leader| ProposeError::NotLeader { leader })?;
-        let mut state = self.world.state.lock();
-        if state.silent == Some(group) {
-            return Err(ProposeError::Overloaded);
-        }
-        if let Some(error) = state.refuse_next.pop() {
-            return Err(error);
-        }
-        state.proposals += 1;
-        state.index += 1;
-        let index = state.index;
-        let command = Command::decode(command).unwrap();
-        // Without a catalog there is no node from which one could be requested.
-        let known = self.world.catalog.borrow().clone();
-        let mut catalog = known.as_deref().cloned().unwrap_or_else(Catalog::unfounded);
-        let State { rows, history, .. } = &mut *state;
-        let reply = Group { rows, history, id: group, index }.apply(&command, &mut catalog);
-        if known.is_some_and(|known| known.epoch != catalog.epoch) {
-            self.world.catalog.send_replace(Some(Arc::new(catalog)));
-        }
-        drop(state);
-        self.world.newest.send_replace(index);
-        self.world.applied.send_modify(|times| *times += 1);
-        {
-            let mut state = self.world.state.lock();
-            if state.lose_next > 0 {
-                state.lose_next -= 1;
-                return Err(ProposeError::Unknown { reason: "the leader was deposed".into() });
-            }
-        }
-        Ok((reply.encode(), index))
     }
 }
 
@@ -348,6 +330,10 @@ impl LocalGroups for FakeLocalGroups {
         command: Bytes,
         _: Moment,
     ) -> Result<(Bytes, u64), ProposeError> {
+        let disturbance = self.world.state.lock().disturbance.clone();
+        if let Some(rng) = disturbance {
+            return self.propose_disturbed(&rng, group, command).await;
+        }
         let done = self.propose_now(group, &command);
         // The response never arrives in the same poll in which the command is submitted.
         tokio::task::yield_now().await;
@@ -395,6 +381,10 @@ impl LocalGroups for FakeLocalGroups {
             None => (state.index, &state.rows),
         };
         Ok(LocalRow { value: rows.get(&(group, Bytes::copy_from_slice(key))).cloned(), index })
+    }
+
+    fn has_transactions(&self, _: GroupId) -> bool {
+        self.hosts
     }
 
     fn leader(&self, _: GroupId) -> Option<NodeId> {

@@ -63,10 +63,13 @@ pub use limits::{LimitView, LimitsView};
 pub use members::{MEMBERS_PATH, MembersView};
 pub use mode_switch::{SwitchObstacle, SwitchRequest, SwitchSurvey, SwitchView};
 pub use namespaces::{
-    LinkMode, NamespaceChange, NamespaceCreate, NamespaceDeleted, NamespaceLimits, NamespaceView,
-    NamespacesView, SiteLink, Topology,
+    LinkMode, NamespaceChange, NamespaceCreate, NamespaceDeleted, NamespaceDocument,
+    NamespaceLimits, NamespaceView, NamespacesView, SiteLink, Topology,
 };
-pub use ops::{Amount, Condition, FieldOp, FieldOps, KvOp, Op, OpResult, TxnReply, TxnRequest};
+pub use ops::{
+    Amount, Condition, ConditionOf, FieldOp, FieldOps, KvOp, Op, OpResult, TxnReply, TxnRequest,
+    TxnRequestOf,
+};
 pub use overview::{
     BackupView, ClusterOverview, EventualSummary, LatencyView, NamespaceLoad, NamespaceSummary,
     NodeLoad, ProblemView,
@@ -84,7 +87,7 @@ pub use scans::{
     PrefixDeleted, ScanEnd, ScanItem, ScanName, ScanPage, StreamError, WatchEvent, WatchPoll,
     WatchRow,
 };
-pub use tolerance::{OverviewDocument, StatusDocument, ToleranceView};
+pub use tolerance::{OverviewDocument, StatusDocument, ToleranceView, TransactionLoad};
 pub use trace::{TRACE_VERSION, TraceEnd, TraceHead, TraceLine, TraceMissed, TraceRecord};
 
 /// The id of the node's cluster, on the response of `/livez`.

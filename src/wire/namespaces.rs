@@ -175,10 +175,6 @@ pub struct NamespaceView {
     pub keys: Option<u64>,
     /// The bytes of keys and values, about a second old; `null` while that is not known.
     pub bytes: Option<u64>,
-    /// The bytes of old values in the history that count for the quota too; left out if none do.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
-    pub history_bytes: Option<u64>,
     /// The number of groups that hold it; 0 for an eventual namespace, which nodes hold without
     /// groups.
     pub groups: u64,
@@ -198,4 +194,25 @@ pub struct NamespacesView {
 pub struct NamespaceDeleted {
     /// Always `deleting`: the name is free at once, and the data is removed in the background.
     pub state: String,
+}
+
+/// A namespace with the part of its history that counts for its quota.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct NamespaceDocument {
+    /// Its settings and its size.
+    #[serde(flatten)]
+    pub view: NamespaceView,
+    /// The bytes of old values in the history that count for the quota too; left out if none do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub history_bytes: Option<u64>,
+}
+
+impl NamespaceDocument {
+    /// Returns the document with these parts.
+    pub const fn new(view: NamespaceView, history_bytes: Option<u64>) -> Self {
+        Self { view, history_bytes }
+    }
 }

@@ -14,7 +14,7 @@ use serde_with::skip_serializing_none;
 /// A number in an operation: a JSON number, or text if JSON parsers would round it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(untagged)]
+#[serde(untagged, expecting = "expected a number or a string")]
 pub enum Amount {
     /// A JSON number.
     #[cfg_attr(feature = "openapi", schema(value_type = f64))]
@@ -192,13 +192,19 @@ pub struct Op {
     pub fields: Option<FieldOps>,
 }
 
+/// A condition whose `value` is text.
+pub type Condition = ConditionOf<String>;
+
+/// A transaction whose conditions have only text as their `value`.
+pub type TxnRequest = TxnRequestOf<String>;
+
 /// One condition of a transaction: a key (`key` or `key64`) and exactly one of `exists`, `etag`,
 /// `value`, `value64`, `revision`, `version` and `created`.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub struct Condition {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Condition, bound = ""))]
+#[serde(deny_unknown_fields, bound(deserialize = "V: Deserialize<'de>"))]
+pub struct ConditionOf<V> {
     /// The key.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false, min_length = 1, max_length = 4096))]
@@ -215,10 +221,11 @@ pub struct Condition {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 64))]
     pub etag: Option<String>,
-    /// The text to compare the key's value with.
+    /// What the key's value is compared with: text by its bytes, a JSON number as a number. No
+    /// comparison with a number holds for a value that is not one.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
-    pub value: Option<String>,
+    #[cfg_attr(feature = "openapi", schema(nullable = false, value_type = Option<Amount>))]
+    pub value: Option<V>,
     /// The value to compare with, in base64 or base64url.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
@@ -241,15 +248,25 @@ pub struct Condition {
     pub op: Option<String>,
 }
 
+impl<V> ConditionOf<V> {
+    /// Returns the condition with another `value`.
+    pub fn with_value<W>(self, new: impl FnOnce(Option<V>) -> Option<W>) -> ConditionOf<W> {
+        let Self { key, key64, exists, etag, value, value64, revision, version, created, op } =
+            self;
+        let value = new(value);
+        ConditionOf { key, key64, exists, etag, value, value64, revision, version, created, op }
+    }
+}
+
 /// The body of `POST /v1/ns/{ns}/txn`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub struct TxnRequest {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = TxnRequest, bound = ""))]
+#[serde(deny_unknown_fields, bound(deserialize = "V: Deserialize<'de>"))]
+pub struct TxnRequestOf<V> {
     /// The conditions: `then` is executed if all hold, `else` otherwise.
     #[serde(default, rename = "if", skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(feature = "openapi", schema(max_items = 128))]
-    pub conditions: Vec<Condition>,
+    #[cfg_attr(feature = "openapi", schema(max_items = 128, value_type = Vec<Condition>))]
+    pub conditions: Vec<ConditionOf<V>>,
     /// The operations to execute if all conditions hold.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "openapi", schema(max_items = 128))]
@@ -289,9 +306,9 @@ pub struct TxnReply {
     pub succeeded: bool,
     /// One result for each operation, in order.
     pub results: Vec<OpResult>,
-    /// The revision of the transaction.
+    /// The revision of the transaction in `group`.
     pub revision: u64,
-    /// The group that executed it.
+    /// The group that executed it; of several, the one that decided it.
     pub group: u64,
     /// Its position in the group's order.
     pub index: u64,

@@ -51,11 +51,28 @@ pub struct OverviewDocument {
     /// What it can lose; `null` while the answering node knows no catalog.
     #[serde(default)]
     pub fault_tolerance: Option<ToleranceView>,
+    /// The transactions across groups at each node that reports them.
+    #[serde(default)]
+    pub transactions: Vec<TransactionLoad>,
+}
+
+/// The transactions across groups at a node. Counts are those since it started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct TransactionLoad {
+    /// The node.
+    pub node: u64,
+    /// Transactions that it has coordinated to their commit.
+    pub committed: u64,
+    /// Commands that had to wait for a lock in a group that it led.
+    pub conflicts: u64,
+    /// For how many milliseconds the oldest open transaction has had locks in a group that it leads.
+    pub oldest_ms: Option<u64>,
 }
 
 impl OverviewDocument {
     /// Returns the document with these parts.
     pub const fn new(overview: ClusterOverview, fault_tolerance: Option<ToleranceView>) -> Self {
-        Self { overview, fault_tolerance }
+        Self { overview, fault_tolerance, transactions: Vec::new() }
     }
 }

@@ -5,7 +5,6 @@ use reqwest::Method;
 use tempfile::TempDir;
 
 use crate::support::cluster::{Cluster, Shape};
-use crate::support::command::tetrarch;
 use crate::support::load::{Load, Plan};
 use crate::support::mount::Mount;
 use crate::support::seed::seeded;

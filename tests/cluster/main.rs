@@ -71,5 +71,6 @@ mod storage;
 mod switching;
 mod tls;
 mod tls_hostile;
+mod transactions;
 mod upgrade;
 mod watchers;

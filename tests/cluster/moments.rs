@@ -328,7 +328,7 @@ async fn restore_takes_the_newest_sources_of_the_chosen_cluster() {
     for mut archive in archives {
         archive.kill().await.unwrap();
     }
-    assert_eq!(last_moments(&dir).await.len(), 2, "each archive has continued its backup");
+    assert_eq!(last_moments(&dir).await.len(), 3, "an archive has made a second backup");
     let verified = run(&["backup", "verify", &dir]).await.stdout;
     assert_eq!(verified.matches("is whole").count(), 3, "{verified}");
 

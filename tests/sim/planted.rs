@@ -90,6 +90,16 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
         message: "an increment was applied twice",
     },
     Detection {
+        bug: "snapshot-unvalidated",
+        scenario: "transactions::snapshots_have_whole_transfers",
+        message: "half a transfer",
+    },
+    Detection {
+        bug: "cut-accepts-intents",
+        scenario: "transactions::snapshots_have_whole_transfers",
+        message: "half a transfer",
+    },
+    Detection {
         bug: "counter-doubled",
         scenario: "increments::increments_are_exact_across_leader_failures",
         message: "an increment was applied twice",

@@ -154,6 +154,7 @@ pub struct Group {
     /// Linearizable reads since the start.
     reads: AtomicU64,
     requests: Arc<RequestCounters>,
+    has_transactions: Arc<AtomicBool>,
     /// Held during a leadership transfer: a second transfer would release the held proposals too
     /// early.
     transfer_lock: tokio::sync::Mutex<()>,
@@ -184,6 +185,7 @@ impl Group {
         let behind = network.behind.clone();
         let (followers, appended) = (network.followers.clone(), Arc::clone(&log.appended));
         let (state_users, requests) = (machine.users(), machine.requests());
+        let has_transactions = machine.has_transactions();
         let raft = Raft::new(node.0, config, network, log, machine).await?;
         followers.attach(&raft, appended);
         let quiesce_state = Arc::new(QuiesceState::new(id, raft.clone(), lease));
@@ -225,6 +227,7 @@ impl Group {
             campaign_gate: CampaignGate::default(),
             reads: AtomicU64::new(0),
             requests,
+            has_transactions,
             transfer_lock: tokio::sync::Mutex::default(),
         })
     }
@@ -326,6 +329,11 @@ impl Group {
     /// Counts the requests that make up the group's load.
     pub fn requests(&self) -> &RequestCounters {
         &self.requests
+    }
+
+    /// Returns whether the replica may have intents or decisions of transactions across groups.
+    pub fn has_transactions(&self) -> bool {
+        self.has_transactions.load(Ordering::Acquire)
     }
 
     /// Returns the number of linearizable reads since the start.

@@ -29,7 +29,7 @@ use crate::limits::{
 use crate::membership::leader_balancer::known::KnownLeader;
 use crate::metrics::ConsensusMetrics;
 use crate::quiesce::replica_state::QuiesceState;
-use tetrarch_model::NodeId;
+use tetrarch_model::{Command, NodeId};
 use tetrarch_runtime::Env;
 use tetrarch_runtime::clock::Moment;
 use tetrarch_runtime::planted::{self, Bug};
@@ -43,15 +43,6 @@ pub struct Proposed {
     pub index: u64,
     /// The term of the leader that committed it.
     pub term: u64,
-}
-
-/// The reasons for which proposals are held back now.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Holds {
-    /// The leadership of the group is transferred.
-    transfer: bool,
-    /// The indexes of all groups are read until then at the latest (`write_hold`).
-    cut_until: Option<Moment>,
 }
 
 const WAITING: u8 = 0;
@@ -76,7 +67,10 @@ struct ProposalReply {
 pub struct ProposalQueue {
     queue: mpsc::Sender<QueuedProposal>,
     bytes: Arc<Semaphore>,
-    holds: watch::Sender<Holds>,
+    /// Whether the leadership of the group is transferred.
+    is_paused: watch::Sender<bool>,
+    /// Until when at the latest the indexes of all groups are read (`write_hold`).
+    held_until: watch::Sender<Option<Moment>>,
     closed: AtomicBool,
     metrics: ConsensusMetrics,
 }
@@ -91,7 +85,7 @@ impl ProposalQueue {
         metrics: ConsensusMetrics,
     ) -> Self {
         let (queue, waiting) = mpsc::channel(PROPOSAL_QUEUE_QUEUE_MAX);
-        let (holds, held) = watch::channel(Holds::default());
+        let (is_paused, paused) = watch::channel(false);
         let batcher = ProposalBatcher {
             raft,
             quiesce_state,
@@ -100,11 +94,12 @@ impl ProposalQueue {
             metrics: metrics.clone(),
             pace: Arc::default(),
         };
-        env.tasks.spawn("proposal queue", batcher.run(waiting, held));
+        env.tasks.spawn("proposal queue", batcher.run(waiting, paused));
         Self {
             queue,
             bytes: Arc::new(Semaphore::new(limits::PROPOSAL_QUEUE_BYTES_MAX)),
-            holds,
+            is_paused,
+            held_until: watch::Sender::default(),
             closed: AtomicBool::new(false),
             metrics,
         }
@@ -143,6 +138,9 @@ impl ProposalQueue {
         let Ok(permit) = self.bytes.clone().try_acquire_many_owned(size) else {
             return Err(ProposeError::Overloaded);
         };
+        if self.held_until.borrow().is_some() {
+            Box::pin(self.wait_while_held(env, &command, deadline)).await?;
+        }
         let (reply_to, answered) = oneshot::channel();
         let stage = Arc::new(AtomicU8::new(WAITING));
         let reply_to = ProposalReply { send: reply_to, _permit: permit };
@@ -162,14 +160,40 @@ impl ProposalQueue {
         }
     }
 
-    /// Holds back proposals from now on, or releases them. Used during a leadership transfer.
-    pub fn pause(&self, paused: bool) {
-        self.holds.send_modify(|holds| holds.transfer = paused);
+    /// Waits until writes are not held back for a cut. The commands that end transactions pass, since a cut
+    /// waits for them.
+    async fn wait_while_held(
+        &self,
+        env: &Env,
+        command: &Bytes,
+        deadline: Moment,
+    ) -> Result<(), ProposeError> {
+        if matches!(Command::decode(command), Ok(Command::Settle(_))) {
+            return Ok(());
+        }
+        let mut held = self.held_until.subscribe();
+        loop {
+            let (until, now) = (*held.borrow_and_update(), env.clock.now());
+            let Some(until) = until.filter(|until| *until > now) else {
+                self.held_until.send_if_modified(|held| held.take_if(|at| *at <= now).is_some());
+                return Ok(());
+            };
+            if now >= deadline {
+                return Err(ProposeError::TimedOut);
+            }
+            // The loop finds out which of the two has happened.
+            drop(tokio::time::timeout(until.min(deadline).since(now), held.changed()).await);
+        }
     }
 
-    /// Holds back proposals until a moment, or no longer.
+    /// Holds back proposals from now on, or releases them. Used during a leadership transfer.
+    pub fn pause(&self, paused: bool) {
+        self.is_paused.send_replace(paused);
+    }
+
+    /// Holds back new proposals until a moment, or no longer.
     pub fn pause_until(&self, until: Option<Moment>) {
-        self.holds.send_modify(|holds| holds.cut_until = until);
+        self.held_until.send_replace(until);
     }
 
     /// Rejects all proposals from now on: this node no longer has the group.
@@ -204,12 +228,12 @@ impl ProposalBatcher {
     async fn run(
         self,
         mut waiting: mpsc::Receiver<QueuedProposal>,
-        mut holds: watch::Receiver<Holds>,
+        mut is_paused: watch::Receiver<bool>,
     ) {
         let slots = Arc::new(Semaphore::new(PROPOSAL_QUEUE_BATCHES_MAX));
         let mut batch = Vec::with_capacity(PROPOSAL_QUEUE_BATCH_ENTRIES_MAX);
         loop {
-            if self.released(&mut holds).await.is_err() {
+            if is_paused.wait_for(|paused| !paused).await.is_err() {
                 return;
             }
             if waiting.recv_many(&mut batch, PROPOSAL_QUEUE_BATCH_ENTRIES_MAX).await == 0 {
@@ -224,7 +248,7 @@ impl ProposalBatcher {
             batch.extend(std::iter::from_fn(|| waiting.try_recv().ok()).take(room));
             // A pause that began while the queue was empty also applies to proposals that have just
             // arrived.
-            if self.released(&mut holds).await.is_err() {
+            if is_paused.wait_for(|paused| !paused).await.is_err() {
                 return;
             }
             // While the disk hangs, openraft may not even reject proposals that arrive after a
@@ -241,25 +265,6 @@ impl ProposalBatcher {
             // batch.
             self.quiesce_state.ensure_awake().await;
             self.submit(&mut batch, permit).await;
-        }
-    }
-
-    /// Waits until proposals are not held back; fails when the queue is gone.
-    async fn released(
-        &self,
-        holds: &mut watch::Receiver<Holds>,
-    ) -> Result<(), watch::error::RecvError> {
-        loop {
-            let Holds { transfer, cut_until } = *holds.borrow_and_update();
-            let left = cut_until.map(|until| until.since(self.env.clock.now()));
-            let left = left.filter(|left| !left.is_zero());
-            if !transfer && left.is_none() {
-                return Ok(());
-            }
-            tokio::select! {
-                changed = holds.changed() => changed?,
-                () = tokio::time::sleep(left.unwrap_or_default()), if left.is_some() => {}
-            }
         }
     }
 

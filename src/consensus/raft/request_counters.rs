@@ -24,8 +24,8 @@ pub struct RequestCounters {
 pub(super) fn writes_of(command: &Command, bytes: usize) -> u64 {
     let operations = match command.request().map(|request| &request.action) {
         Some(Action::Many(_, operations)) => operations.len(),
-        Some(Action::Txn(_, txn)) => txn.then.len().max(txn.or_else.len()),
-        _ => 1,
+        Some(action) => action.txn().map_or(1, |(_, txn)| txn.then.len().max(txn.or_else.len())),
+        None => 1,
     };
     (operations.max(1) + bytes / LOAD_BYTES_PER_REQUEST) as u64
 }

@@ -10,6 +10,7 @@
 use std::io;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt};
@@ -54,6 +55,7 @@ pub struct StateMachine {
     leases: Arc<LeaseTable>,
     in_use: TaskTrackerToken,
     requests: Arc<RequestCounters>,
+    has_transactions: Arc<AtomicBool>,
     /// While it holds `true` nothing is applied.
     #[cfg(test)]
     pub(crate) held: Option<watch::Receiver<bool>>,
@@ -83,6 +85,7 @@ impl StateMachine {
             leases,
             in_use: TaskTracker::new().token(),
             requests: Arc::default(),
+            has_transactions: Arc::default(),
             #[cfg(test)]
             held: None,
         };
@@ -98,6 +101,11 @@ impl StateMachine {
     /// Returns the counters to which this state machine adds the writes that it applies.
     pub(super) fn requests(&self) -> Arc<RequestCounters> {
         Arc::clone(&self.requests)
+    }
+
+    /// Returns the flag that says whether the group has intents or decisions, as of its applied index.
+    pub(super) fn has_transactions(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.has_transactions)
     }
 
     fn load(&mut self) -> Result<(), io::Error> {
@@ -120,6 +128,9 @@ impl StateMachine {
         }
         let rows = StoredRows { state: &self.state, group: self.group };
         self.leases.load(model::leases(&rows).map_err(invalid)?);
+        let tables =
+            rows.scan(model::rows::LOCKS_KEY, model::rows::ABORTS_KEY, 1).map_err(invalid)?;
+        self.has_transactions.store(!tables.is_empty(), Ordering::Release);
         Ok(())
     }
 
@@ -179,7 +190,7 @@ impl StateMachine {
                     replies.push(reply.encode());
                 }
             }
-            applying.put_effects(last.log_id.index, cache.flush());
+            flush(&mut cache, applying, last.log_id.index, &self.has_transactions)?;
             let metadata = codec::encode_applied_state(log_id, &membership);
             applying.set_applied(Applied { index: last.log_id.index, metadata });
             // Published before the applied index is visible, so that a task that waits for an index
@@ -199,6 +210,22 @@ impl StateMachine {
         self.membership = membership;
         Ok(replies)
     }
+}
+
+/// Stores what the cache has of a batch, and publishes whether the group has open transactions.
+fn flush(
+    cache: &mut MetadataCache,
+    applying: &mut Applying<'_>,
+    index: u64,
+    has_transactions: &AtomicBool,
+) -> Result<(), StorageError> {
+    let changed = cache.has_transactions(&BatchRows(applying));
+    if let Some(has) = changed.map_err(|error| StorageError::Index { reason: error.to_string() })? {
+        // A reader that sees `false` before this batch is visible waits for the group's lock.
+        has_transactions.store(has, Ordering::Release);
+    }
+    applying.put_effects(index, cache.flush());
+    Ok(())
 }
 
 /// The position of a command in the log.
@@ -418,6 +445,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: Checkpoint,
     ) -> Result<(), io::Error> {
         let (state, group) = (self.state.clone(), self.group);
+        // The new rows are visible before they are loaded.
+        self.has_transactions.store(true, Ordering::Release);
         self.tasks.blocking(move || state.install(group.0, snapshot)).await?;
         self.load()?;
         // Not before: a task that waits for an index finds its leases and its catalog.

@@ -4,7 +4,8 @@
 //! changed in between (`service::cut`). Under load that happens only while no leader accepts writes.
 //!
 //! Promises: proposals wait at most `WRITE_HOLD_MAX` and a few round trips after the last request, also when
-//! the node that asked is lost. The system group is never held. Nothing relies on the hold: a leader that does not know of it only
+//! the node that asked is lost. The system group is never held, nor are the commands that end
+//! transactions across groups. Nothing relies on the hold: a leader that does not know of it only
 //! makes another try necessary.
 
 use std::time::Duration;

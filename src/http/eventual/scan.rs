@@ -29,7 +29,7 @@ use super::super::scan::{link, prefix_to_delete, range_of, room_in_link, short_l
 use super::super::server::concurrency_limits::Place;
 use super::super::server::error::HttpError;
 use super::{EventualRequest, read_query, render};
-use crate::parameters::query::{CURSOR, DELIMITER, FIELDS, Fields, LIMIT, REVERSE};
+use crate::parameters::query::{CURSOR, DELIMITER, FIELDS, Fields, LIMIT, REVERSE, SNAPSHOT};
 use crate::parameters::sets;
 use crate::server::json_text::JsonText;
 use crate::server::memory::hold;
@@ -43,6 +43,9 @@ pub(in super::super) async fn list(
     parts: &Parts,
 ) -> Result<Response, HttpError> {
     let query = Query::of(parts.uri.query(), sets::SCAN.eventual_names())?;
+    if query.flag(&SNAPSHOT)? {
+        return Err(super::unsupported("snapshot=1 is for linearizable namespaces: leave it out"));
+    }
     let (range, prefix_bytes) = range_of(&query)?;
     let fields = query.get(&FIELDS)?.unwrap_or_default();
     let need = read_query(&query)?;

@@ -68,7 +68,7 @@ fn operation_needs_exactly_one_verb() {
 
 #[test]
 fn a_condition_has_one_key_and_one_test() {
-    let read = |json: &str| comparison(serde_json::from_str(json).unwrap());
+    let read = |json: &str| comparison(serde_json::from_str(json).unwrap(), None);
     for json in [
         r#"{"key":"a","exists":false}"#,
         r#"{"key64":"YQ","etag":"\"3-7\""}"#,

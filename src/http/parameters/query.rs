@@ -61,8 +61,14 @@ pub(crate) const ACK: QueryParameter<u64> = number("ack")
     .min(1)
     .eventual_only();
 
+// Transactions.
+pub(crate) const SINGLE_GROUP: QueryParameter<bool> = flag("single_group")
+    .describe("`1`: refuses keys of several groups with `cross_group`, so that the transaction is one log entry.");
+
 // Scans and watches.
 pub(crate) const REVERSE: QueryParameter<bool> = flag("reverse").describe("`1`: in reverse order.");
+pub(crate) const SNAPSHOT: QueryParameter<bool> = flag("snapshot")
+    .describe("`1`: shows one state of all groups, with each transaction whole or not at all.");
 pub(crate) const LIMIT: QueryParameter<usize> = custom("limit", parse_limit)
     .describe("Maximum number of items on a page.")
     .integer()

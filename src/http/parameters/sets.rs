@@ -53,6 +53,7 @@ sets! {
         headers::TRIED_ELSEWHERE,
         headers::CONTEXT,
     ];
+    TXN for "txn" => [query::SINGLE_GROUP, headers::IDEMPOTENCY_KEY];
     SCAN for "scan" => [
         query::PREFIX,
         query::PREFIX64,
@@ -64,6 +65,7 @@ sets! {
         query::LIMIT,
         query::FIELDS,
         query::DELIMITER,
+        query::SNAPSHOT,
         query::CURSOR,
         query::READ
             .describe("`linearizable` (the default), `stale` or `session`.")
@@ -128,7 +130,7 @@ sets! {
     // The handler ignores other parameters.
     READYZ for "readyz" => [query::SERVES];
     IDEMPOTENT for
-        "txn", "batch", "acquire_lock", "grant_lease", "end_lease", "create_namespace",
+        "batch", "acquire_lock", "grant_lease", "end_lease", "create_namespace",
         "change_namespace", "delete_namespace", "begin_switch", "cancel_switch", "finish_restore",
         "abort_restore"
         => [headers::IDEMPOTENCY_KEY];

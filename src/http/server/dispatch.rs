@@ -1,7 +1,7 @@
 //! Dispatches requests: to the router, or on a fast path for the most frequent ones.
 //!
 //! Why it exists: matching a path and boxing a handler with its layers costs as much as reading or
-//! writing a key. GET and PUT of one key call the same handlers directly, behind the same
+//! writing a key. GET and PUT of one key, and transactions, call the same handlers directly, behind the same
 //! middleware.
 //!
 //! Promises: the response is the same on both paths. Relies on: `routes` for the entry of the fast
@@ -28,7 +28,8 @@ use crate::ApiState;
 use crate::access::authorize;
 use crate::access::lasting::if_still_allowed;
 use crate::keys::{read, write};
-use crate::routes::{KEY_ROUTE, RouteEntry, entry};
+use crate::routes::{KEY_ROUTE, RouteEntry, TXN_ROUTE, entry};
+use crate::txn::txn;
 
 /// The HTTP service that answers the requests of a listener. Cheap to clone, since each request
 /// does.
@@ -101,6 +102,9 @@ impl HttpService {
                             let read = read::get_key(state, &request_ctx, request).await;
                             if_still_allowed(read, state, &request_ctx)
                         }
+                        Ok(()) if request.method() == Method::POST => {
+                            Box::pin(txn(state, &request_ctx, request)).await
+                        }
                         Ok(()) => write::put_key(state, &request_ctx, request).await,
                     };
                     rendered(result, state, &request_ctx)
@@ -124,12 +128,14 @@ impl HttpService {
 
 /// Returns the route of a request that takes the fast path.
 fn fast_path_route(request: &Request) -> Option<&'static RouteEntry> {
-    if !matches!(*request.method(), Method::GET | Method::PUT) {
-        return None;
-    }
     let (namespace, rest) = request.uri().path().strip_prefix("/v1/ns/")?.split_once('/')?;
-    let key = rest.strip_prefix("keys/")?;
-    (!namespace.is_empty() && !key.is_empty()).then(|| entry(KEY_ROUTE))?
+    let route = match *request.method() {
+        _ if namespace.is_empty() => return None,
+        Method::GET | Method::PUT if !rest.strip_prefix("keys/")?.is_empty() => KEY_ROUTE,
+        Method::POST if rest == "txn" => TXN_ROUTE,
+        _ => return None,
+    };
+    entry(route)
 }
 
 impl From<Router> for HttpService {
@@ -158,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fast_path_takes_only_key_reads_and_puts() {
+    fn fast_path_takes_only_the_frequent_requests() {
         let goes = |method: &str, uri: &str| {
             fast_path_route(
                 &Request::builder().method(method).uri(uri).body(Body::empty()).unwrap(),
@@ -167,7 +173,9 @@ mod tests {
         };
         assert!(goes("GET", "/v1/ns/default/keys/a/b?read=stale"));
         assert!(goes("PUT", "/v1/ns/default/keys/%2F"));
+        assert!(goes("POST", "/v1/ns/default/txn?single_group=1"));
         for (method, uri) in [
+            ("POST", "/v1/ns/default/txn/"),
             ("HEAD", "/v1/ns/default/keys/a"),
             ("DELETE", "/v1/ns/default/keys/a"),
             ("GET", "/v1/ns/default/keys"),

@@ -226,7 +226,35 @@ async fn transaction_executes_one_branch() {
         assert_eq!((answer.status, answer.problem().code.as_str()), (status, code), "{body}");
     }
     let apart: Vec<Value> = (0..20).map(|n| json!({"get": format!("k{n}")})).collect();
-    let refused = api.request("POST", uri, json!({ "then": apart }).to_string()).await;
+    let body = json!({ "then": apart }).to_string();
+    assert_eq!(api.request("POST", uri, body.clone()).await.status, 200);
+    let refused = api.request("POST", &format!("{uri}?single_group=1"), body).await;
     assert_eq!((refused.status, refused.problem().code.as_str()), (422, "cross_group"));
     assert!(refused.problem().groups.is_some_and(|groups| groups.len() > 1));
+}
+
+#[tokio::test]
+async fn json_number_compares_as_a_number() {
+    let api = TestApi::new(8);
+    for (key, value) in [("balance", "90"), ("long", "9007199254740993"), ("text", "many")] {
+        api.request("PUT", &format!("/v1/ns/default/keys/{key}"), value).await;
+    }
+    for (key, op, value, holds) in [
+        ("balance", "ge", "500", false),
+        ("balance", "ge", r#""500""#, true),
+        ("balance", "eq", "90.00", true),
+        ("balance", "eq", "9e1", true),
+        ("balance", "gt", "-100", true),
+        ("long", "gt", "9007199254740992.5", true),
+        ("text", "ne", "1", false),
+        ("missing", "le", "0", false),
+    ] {
+        let body = format!(r#"{{"if":[{{"key":"{key}","op":"{op}","value":{value}}}]}}"#);
+        let answer = api.request("POST", "/v1/ns/default/txn", body.clone()).await;
+        assert_eq!(
+            serde_json::from_slice::<Value>(&answer.body).unwrap()["succeeded"],
+            holds,
+            "{body}"
+        );
+    }
 }

@@ -3,7 +3,7 @@
 function overview() {
   const { doc } = state;
   if (!doc) return [notice()];
-  return [notice(), verdict(doc), problems(doc), groupsAndNodes(doc), moves(doc), namespaces(doc)];
+  return [notice(), verdict(doc), problems(doc), groupsAndNodes(doc), moves(doc), namespaces(doc), transactions(doc)];
 }
 
 /** Tells that the page has no connection, and where else to look. */
@@ -118,4 +118,20 @@ function namespaces(doc) {
       el("tr", {}, el("th", { scope: "col" }, "namespace"), el("th", { scope: "col" }, "consistency"),
         ["keys", "size", "reads/s", "writes/s", "failures/s", "p99 below"].map((name) => el("th.number", { scope: "col" }, name))),
       doc.namespaces.map(row))));
+}
+
+/**
+ * Shows the transactions across groups, if there have been any.
+ * @param {{ transactions?: { committed: number, conflicts: number, oldest_ms: number | null }[] }} doc
+ */
+function transactions({ transactions: nodes = [] }) {
+  const ages = nodes.flatMap((node) => node.oldest_ms ?? []);
+  if (ages.length === 0 && nodes.every((node) => node.committed + node.conflicts === 0)) return null;
+  const rate = (/** @type {"committed" | "conflicts"} */ kind) => `${number(transactionRate(kind))}/s`;
+  const oldest = ages.length > 0 ? seconds(Math.max(1, ...ages) / 1000) : "none";
+  return el("section.sheet", { key: "transactions", "aria-label": "Transactions across groups" },
+    el("header", {}, el("h2", {}, "Transactions across groups"), el("span.faint.small", {}, "mean of the last 10 s")),
+    el("div.table", {}, el("table", {},
+      el("tr", {}, ["committed", "conflicts", "oldest open one"].map((name) => el("th.number", { scope: "col" }, name))),
+      el("tr", {}, cells(rate("committed"), rate("conflicts"), oldest)))));
 }

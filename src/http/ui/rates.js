@@ -7,7 +7,8 @@ const samples = [];
 
 /** Remembers what a document counts. */
 function addSample(doc) {
-  samples.push({ at: doc.wall_ms, load: new Map((doc.load ?? []).map((node) => [node.node, node])), ends: doc.bucket_ends ?? [] });
+  const byNode = (list) => new Map((list ?? []).map((node) => [node.node, node]));
+  samples.push({ at: doc.wall_ms, load: byNode(doc.load), transactions: byNode(doc.transactions), ends: doc.bucket_ends ?? [] });
   if (samples.length > SAMPLES_MAX) samples.shift();
 }
 
@@ -44,6 +45,19 @@ function requests(index = samples.length - 1, { node, namespace } = {}) {
     failures: total.failures * scale,
     p99: percentile(total.buckets, last.ends, 0.99),
   };
+}
+
+/**
+ * Returns how fast a count of the transactions across groups has grown in the last period, per second.
+ * @param {"committed" | "conflicts"} kind
+ * @returns {number | null}
+ */
+function transactionRate(kind) {
+  const [first, last] = [before(samples.length - 1), samples.at(-1)];
+  if (!first || !last || last.at <= first.at) return null;
+  let sum = 0;
+  for (const [id, now] of last.transactions) sum += Math.max(0, now[kind] - (first.transactions.get(id) ?? now)[kind]);
+  return (sum * 1000) / (last.at - first.at);
 }
 
 /** Returns the upper end of the bucket that holds a percentile, in seconds. */

@@ -9,7 +9,6 @@ use super::write_batch::EntryWriteBatch;
 use super::{ApplyError, CHANGE_EXPIRE, key, lock};
 use crate::codec;
 use crate::lease::{LeaseId, LeaseRow, LeaseUser};
-use crate::limits::LEASE_KEYS_MAX;
 use crate::op::LeaseOp;
 use crate::rejection::WriteRejection;
 use crate::reply::LeaseReply;
@@ -82,8 +81,8 @@ fn grant(
 /// Ends a lease. Returns how many keys and lock queue places were removed with it.
 pub(super) fn end(batch: &mut EntryWriteBatch<'_>, id: LeaseId) -> Result<u64, ApplyError> {
     let (from, to) = attached_rows(id);
-    let max = usize::try_from(LEASE_KEYS_MAX).unwrap_or(usize::MAX);
-    let rows = batch.view.scan(&from, &to, max)?;
+    // Prepared transactions may have added some beyond `LEASE_KEYS_MAX`.
+    let rows = batch.view.scan(&from, &to, usize::MAX)?;
     let mut keys = 0;
     for (attached, ordered) in rows {
         // An earlier step of this entry may have removed it.

@@ -10,6 +10,7 @@
 
 use bytes::Bytes;
 
+use super::transaction::postpones_expiry;
 use super::write_batch::EntryWriteBatch;
 use super::{ApplyError, View, idempotency, lease, records};
 use crate::command::Maintenance;
@@ -33,7 +34,9 @@ pub(super) fn run(
     let mut reply = MaintenanceReply::default();
     for &(id, renewed) in &asked.expired_leases {
         let over = |row: &LeaseRow| !row.remote && row.renewed == renewed;
-        if batch.lease(id)?.as_ref().is_some_and(over) {
+        if let Some(row) = batch.lease(id)?.filter(over)
+            && !postpones_expiry(batch, id, &row)?
+        {
             if reply.keys >= MAINTENANCE_KEYS_MAX {
                 reply.more = true;
                 break;
@@ -43,7 +46,9 @@ pub(super) fn run(
         }
     }
     for &id in &asked.remote_expired {
-        if batch.lease(id)?.is_some_and(|row| row.remote) {
+        if let Some(row) = batch.lease(id)?.filter(|row| row.remote)
+            && !postpones_expiry(batch, id, &row)?
+        {
             if reply.keys >= MAINTENANCE_KEYS_MAX {
                 reply.more = true;
                 break;
@@ -58,7 +63,10 @@ pub(super) fn run(
     let (expired, more) = records::expire(batch, asked.idempotency_up_to)?;
     reply.forgotten += expired;
     reply.more |= more;
-    if let Some((namespace, rows)) = asked.purge {
+    // An intent may still write keys.
+    if let Some((namespace, rows)) = asked.purge
+        && batch.metadata.locks.get(batch.view)?.locks.iter().all(|it| it.namespace != namespace)
+    {
         purge(batch, namespace, rows.min(PURGE_ROWS_MAX), &mut reply)?;
     }
     Ok(reply)

@@ -9,13 +9,19 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::records::CountsCache;
 use super::{ApplyError, View};
+use crate::codec;
 use crate::command::Ownership;
 use crate::floor::IndexOffset;
 use crate::id::NamespaceId;
-use crate::rows::{OFFSET_KEY, OWNED_KEY, TOTALS_KEY, usage_key};
+use crate::rows::{
+    ABORTS_KEY, DECISIONS_KEY, LOCKS_KEY, OFFSET_KEY, OWNED_KEY, TOTALS_KEY, usage_key,
+};
+use crate::transaction::{Aborts, Decisions, LockTable, decode_table};
 use crate::usage::{GroupTotals, NamespaceUsage};
 use tetrarch_runtime::Effect;
 
@@ -27,6 +33,57 @@ pub struct MetadataCache {
     totals: Option<CachedRow<GroupTotals>>,
     offset: Option<CachedRow<IndexOffset>>,
     pub(super) records: CountsCache,
+    pub(super) locks: CachedTable<LockTable>,
+    pub(super) decisions: CachedTable<Decisions>,
+    pub(super) aborts: CachedTable<Aborts>,
+}
+
+/// A row of the transactions across groups, which is absent while it has its default value.
+pub(super) trait Table: Default + PartialEq + Serialize + DeserializeOwned {
+    const KEY: &'static [u8];
+}
+
+impl Table for LockTable {
+    const KEY: &'static [u8] = LOCKS_KEY;
+}
+
+impl Table for Decisions {
+    const KEY: &'static [u8] = DECISIONS_KEY;
+}
+
+impl Table for Aborts {
+    const KEY: &'static [u8] = ABORTS_KEY;
+}
+
+/// Such a row, once it was read.
+#[derive(Debug, Default)]
+pub(super) struct CachedTable<T> {
+    now: Option<T>,
+    is_changed: bool,
+}
+
+impl<T: Table> CachedTable<T> {
+    pub(super) fn get(&mut self, view: &dyn View) -> Result<&T, ApplyError> {
+        self.load(view).map(|table| &*table)
+    }
+
+    pub(super) fn get_mut(&mut self, view: &dyn View) -> Result<&mut T, ApplyError> {
+        self.is_changed = true;
+        self.load(view)
+    }
+
+    fn load(&mut self, view: &dyn View) -> Result<&mut T, ApplyError> {
+        if self.now.is_none() {
+            self.now = Some(decode_table(view.get(T::KEY)?.as_ref())?);
+        }
+        Ok(self.now.get_or_insert_default())
+    }
+
+    fn flush(&mut self) -> Option<Effect> {
+        let now = self.now.as_ref().filter(|_| std::mem::take(&mut self.is_changed))?;
+        let row = (*now != T::default()).then(|| codec::seal(now, &[]));
+        Some(Effect::plain(Bytes::from_static(T::KEY), row))
+    }
 }
 
 /// A row as it was read, and as it is now.
@@ -111,6 +168,14 @@ impl MetadataCache {
         Ok(self.offset.insert(CachedRow { stored, now: now.max(least) }).now)
     }
 
+    /// Returns whether the group has intents or decisions, if the batch has changed that.
+    pub fn has_transactions(&mut self, view: &dyn View) -> Result<Option<bool>, ApplyError> {
+        if !self.locks.is_changed && !self.decisions.is_changed {
+            return Ok(None);
+        }
+        Ok(Some(!self.locks.get(view)?.locks.is_empty() || !self.decisions.get(view)?.is_empty()))
+    }
+
     /// Returns the changed rows, to be written before the applied index advances. Usage and totals
     /// that are all zero have no row, so that it makes no difference whether one was written in
     /// between.
@@ -137,6 +202,9 @@ impl MetadataCache {
             effects.push(Effect::plain(Bytes::from_static(OFFSET_KEY), Some(page.now.encode())));
         }
         self.records.flush(&mut effects);
+        effects.extend(
+            [self.locks.flush(), self.decisions.flush(), self.aborts.flush()].into_iter().flatten(),
+        );
         effects
     }
 }

@@ -241,25 +241,42 @@ fn add_to_list(batch: &mut EntryWriteBatch<'_>, entry: &ListEntry) -> Result<(),
     Ok(())
 }
 
-/// Shortens the reasons of rejected patches, so that every rejection is small.
-pub(super) fn shorten_reasons(reply: &mut Reply) {
-    let shorten = |rejection: &mut WriteRejection| {
-        if let WriteRejection::Patch { reason, .. } = rejection {
-            let mut ends = (0..=REJECTION_REASON_BYTES_MAX.min(reason.len())).rev();
-            reason.truncate(ends.find(|end| reason.is_char_boundary(*end)).unwrap_or(0));
+/// Stores the result of a prepared part, unless another request has used its idempotency key meanwhile.
+pub(super) fn retain_unless_taken(
+    batch: &mut EntryWriteBatch<'_>,
+    command: &Command,
+    reply: &Reply,
+) -> Result<(), ApplyError> {
+    let Command::RequestV2(RequestV2 { request, user, .. }) = command else { return Ok(()) };
+    match &request.idempotency_key {
+        Some(key) if batch.get(&row_key(key, user.as_deref()))?.is_none() => {
+            retain(batch, command, reply)
         }
-    };
+        _ => Ok(()),
+    }
+}
+
+/// Shortens the reason of a rejected patch, so that every rejection is small.
+pub(super) fn shorten_reason(rejection: &mut WriteRejection) {
+    if let WriteRejection::Patch { reason, .. } = rejection {
+        let mut ends = (0..=REJECTION_REASON_BYTES_MAX.min(reason.len())).rev();
+        reason.truncate(ends.find(|end| reason.is_char_boundary(*end)).unwrap_or(0));
+    }
+}
+
+/// Does that for all rejections in a reply.
+pub(super) fn shorten_reasons(reply: &mut Reply) {
     let replies = match reply {
         Reply::Key(reply) => std::slice::from_mut(reply),
         Reply::Many(replies) => replies,
         Reply::Txn(reply) => {
-            return reply.failed.iter_mut().for_each(|(_, failed)| shorten(failed));
+            return reply.failed.iter_mut().for_each(|(_, failed)| shorten_reason(failed));
         }
         _ => return,
     };
     for reply in replies {
         if let KeyReply::Rejected(rejection) = reply {
-            shorten(rejection);
+            shorten_reason(rejection);
         }
     }
 }

@@ -4,8 +4,11 @@
 //! transaction has one revision. The quota is checked once, at the end, since a later step may free
 //! the bytes that an earlier one added.
 
+use std::cmp::Ordering;
+
 use super::write_batch::EntryWriteBatch;
 use super::{ApplyError, key};
+use crate::number::Decimal;
 use crate::op::{Compare, NamespaceSpec, RowTest, Txn, TxnOp, WriteIndex};
 use crate::rejection::WriteRejection;
 use crate::reply::{KeyReply, TxnReply};
@@ -19,22 +22,10 @@ pub(super) fn run(
     txn: &Txn,
     result_bytes_max: usize,
 ) -> Result<TxnReply, ApplyError> {
-    let mut succeeded = true;
-    for compare in &txn.compare {
-        succeeded = succeeded && holds(batch, space, compare)?;
-    }
-    let steps = if succeeded { &txn.then } else { &txn.or_else };
+    let succeeded = all_hold(batch, space, txn)?;
     let revision = batch.next_revision(space)?;
-    let before = batch.usage(space.id)?;
-    let (results, failed) = run_steps(batch, space, steps, revision, result_bytes_max)?;
-    let usage = batch.usage(space.id)?;
-    let over = |limit: &u64| usage.bytes > before.bytes && usage.bytes > *limit;
-    let failed = failed.or_else(|| {
-        let limit = space.quota.filter(over)?;
-        let writes = |step: &TxnOp| matches!(step, TxnOp::Write(_));
-        let last = steps.iter().rposition(writes).unwrap_or_default();
-        Some((last, WriteRejection::Quota { used: before.bytes, limit }))
-    });
+    let Branch { results, failed } =
+        run_branch(batch, space, txn.steps(succeeded), result_bytes_max)?;
     let at = batch.index;
     let changed = failed.is_none() && results.iter().any(KeyReply::is_change);
     if failed.is_some() {
@@ -45,8 +36,41 @@ pub(super) fn run(
     Ok(TxnReply { succeeded, results, at, revision, failed })
 }
 
-/// The results of the steps, up to the one that was rejected.
-type Steps = (Vec<KeyReply>, Option<(usize, WriteRejection)>);
+/// Returns whether all tests of a transaction pass.
+pub(super) fn all_hold(
+    batch: &EntryWriteBatch<'_>,
+    space: &NamespaceSpec,
+    txn: &Txn,
+) -> Result<bool, ApplyError> {
+    txn.compare.iter().try_fold(true, |all, compare| Ok(all && holds(batch, space, compare)?))
+}
+
+/// The results of the steps of a branch, up to the one that was rejected.
+pub(super) struct Branch {
+    pub(super) results: Vec<KeyReply>,
+    pub(super) failed: Option<(usize, WriteRejection)>,
+}
+
+/// Does the steps of a branch and checks the quota. The caller undoes them if one has failed.
+pub(super) fn run_branch(
+    batch: &mut EntryWriteBatch<'_>,
+    space: &NamespaceSpec,
+    steps: &[TxnOp],
+    result_bytes_max: usize,
+) -> Result<Branch, ApplyError> {
+    let revision = batch.next_revision(space)?;
+    let before = batch.usage(space.id)?;
+    let Branch { results, failed } = run_steps(batch, space, steps, revision, result_bytes_max)?;
+    let usage = batch.usage(space.id)?;
+    let over = |limit: &u64| usage.bytes > before.bytes && usage.bytes > *limit;
+    let failed = failed.or_else(|| {
+        let limit = space.quota.filter(over)?;
+        let writes = |step: &TxnOp| matches!(step, TxnOp::Write(_));
+        let last = steps.iter().rposition(writes).unwrap_or_default();
+        Some((last, WriteRejection::Quota { used: before.bytes, limit }))
+    });
+    Ok(Branch { results, failed })
+}
 
 fn run_steps(
     batch: &mut EntryWriteBatch<'_>,
@@ -54,7 +78,7 @@ fn run_steps(
     steps: &[TxnOp],
     revision: u64,
     result_bytes_max: usize,
-) -> Result<Steps, ApplyError> {
+) -> Result<Branch, ApplyError> {
     let unlimited = NamespaceSpec { quota: None, ..*space };
     let mut results = Vec::with_capacity(steps.len());
     let mut result_bytes = 0;
@@ -80,9 +104,9 @@ fn run_steps(
                 continue;
             }
         };
-        return Ok((results, Some((position, rejection))));
+        return Ok(Branch { results, failed: Some((position, rejection)) });
     }
-    Ok((results, None))
+    Ok(Branch { results, failed: None })
 }
 
 fn holds(
@@ -101,5 +125,9 @@ fn holds(
         RowTest::Revision(cmp, given) => cmp.holds(&number(|row| row.revision), given),
         RowTest::Created(cmp, given) => cmp.holds(&number(|row| row.created), given),
         RowTest::Version(cmp, given) => cmp.holds(&number(|row| row.version), given),
+        RowTest::Number(cmp, given) => {
+            let stored = row.and_then(|row| Decimal::parse(&row.value).ok());
+            stored.is_some_and(|stored| cmp.holds(&stored.compare(*given), &Ordering::Equal))
+        }
     })
 }

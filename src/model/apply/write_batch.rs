@@ -39,6 +39,8 @@ pub(super) struct EntryWriteBatch<'a> {
     pub(super) at_ms: u64,
     /// Whether keys may get values; if not, they can only be deleted.
     pub(super) takes_values: bool,
+    /// Whether the limits of leases and of their keys apply.
+    pub(super) limits_leases: bool,
     /// The budget for the entry's patches. Undone changes are not refunded, since they took their
     /// time.
     pub(super) patching: Budget,
@@ -101,17 +103,20 @@ impl<'a> EntryWriteBatch<'a> {
             number: index,
             floor: 0,
             takes_values: true,
+            limits_leases: true,
             at_ms,
             patching: Budget::default(),
             changes: Changes::default(),
         }
     }
 
-    /// Gives the entry a number above the floor of its namespace.
+    /// Gives the entry a number above the floor of its namespace; 0 is no floor.
     pub(super) fn count_above(&mut self, floor: u64) -> Result<(), ApplyError> {
-        let least = IndexOffset::above(floor, self.index);
-        self.number = self.metadata.raise_offset(self.view, least)?.number(self.index);
-        self.floor = floor;
+        (self.number, self.floor) = (self.index, floor);
+        if floor > 0 {
+            let least = IndexOffset::above(floor, self.index);
+            self.number = self.metadata.raise_offset(self.view, least)?.number(self.index);
+        }
         Ok(())
     }
 
@@ -263,7 +268,7 @@ impl<'a> EntryWriteBatch<'a> {
 
     /// Checks that the group may have one more lease.
     pub(super) fn check_lease_limit(&mut self) -> Result<Result<(), WriteRejection>, ApplyError> {
-        let full = self.totals()?.leases >= LEASES_MAX;
+        let full = self.limits_leases && self.totals()?.leases >= LEASES_MAX;
         Ok(if full { Err(WriteRejection::TooManyLeases { limit: LEASES_MAX }) } else { Ok(()) })
     }
 
@@ -278,7 +283,7 @@ impl<'a> EntryWriteBatch<'a> {
             return Ok(Err(WriteRejection::NoLease(id)));
         }
         if let Some(row) = self.lease(id)? {
-            let full = row.keys >= LEASE_KEYS_MAX;
+            let full = self.limits_leases && row.keys >= LEASE_KEYS_MAX;
             let rejection = WriteRejection::TooManyKeys { limit: LEASE_KEYS_MAX };
             return Ok(if full { Err(rejection) } else { Ok(LeaseReference { id, row }) });
         }

@@ -24,7 +24,6 @@ use bytes::Bytes;
 use self::doubts::Certainty;
 use self::ranges::{KeyRange, of_kind};
 use self::recount::recount;
-use self::rows::invalid;
 use crate::numbers::number_above;
 use tetrarch_model::floor::{FLOOR_MIN, IndexOffset};
 use tetrarch_model::recovery::UNSEEN_ENTRIES_MAX;
@@ -38,7 +37,7 @@ use tetrarch_storage::StorageError;
 pub(crate) use doubts::{Doubts, OlderRange};
 pub(crate) use replay::Replay;
 pub use report::{KeyBound, KeyName, LostKeys, LostRange, OlderValues, UncertainKey};
-pub(crate) use rows::GroupRows;
+pub(crate) use rows::{GroupRows, invalid};
 
 /// What is known of the cluster besides the rows of a group.
 #[derive(Clone, Copy, Debug)]

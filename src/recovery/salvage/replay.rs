@@ -8,6 +8,8 @@
 //!
 //! Promises: a row that is called known is the one that the lost cluster had.
 
+mod intents;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -18,11 +20,12 @@ use super::doubts::Doubts;
 use super::ranges::{after, of_kind};
 use super::rows::{GroupRows, invalid};
 use tetrarch_model::floor::IndexOffset;
+use tetrarch_model::transaction::TxnId;
 use tetrarch_model::{
     Action, Command, Compare, KeyExpiry, KeyOp, KeyReply, LeaseId, LeaseOp, LeaseRow, LockOp,
-    Maintenance, MetadataCache, NamespaceId, NamespaceSpec, Ownership, Precondition, Request,
-    RequestV2, ReturnRow, RowTest, ScopedIdempotencyKey, Txn, TxnOp, WriteOp, end_of_prefix,
-    records, rows,
+    Maintenance, MetadataCache, NamespaceId, NamespaceSpec, Ownership, Precondition, Reply,
+    Request, RequestV2, ReturnRow, RowTest, ScopedIdempotencyKey, Txn, TxnOp, WriteOp,
+    end_of_prefix, records, rows,
 };
 use tetrarch_storage::StorageError;
 
@@ -36,6 +39,10 @@ pub(crate) struct Replay<'a> {
     unsettled: BTreeSet<(NamespaceId, Bytes)>,
     /// The highest number in an ETag, until a lost offset of the group is replaced.
     highest: Option<u64>,
+    /// The transactions across groups of which the log has had a command.
+    met: BTreeSet<TxnId>,
+    /// Whether there may be an intent that the lost cluster has refused.
+    has_doubtful_intent: bool,
 }
 
 /// The rows that a request may change, each with what is known of the outcome.
@@ -48,7 +55,16 @@ impl<'a> Replay<'a> {
         doubts: Doubts,
         highest: u64,
     ) -> Self {
-        Self { group, context, doubts, unsettled: BTreeSet::new(), highest: Some(highest) }
+        let (unsettled, met) = (BTreeSet::new(), BTreeSet::new());
+        Self {
+            group,
+            context,
+            doubts,
+            unsettled,
+            highest: Some(highest),
+            met,
+            has_doubtful_intent: false,
+        }
     }
 
     /// Returns the command to apply in place of the one at an index; `None` to apply nothing.
@@ -58,19 +74,27 @@ impl<'a> Replay<'a> {
         bytes: Bytes,
     ) -> Result<Option<Bytes>, StorageError> {
         let command = Command::decode(&bytes).map_err(invalid)?;
-        if let Command::Maintenance(work) = &command {
-            self.note_expiry(work)?;
+        match command {
+            Command::Maintenance(ref work) => self.note_expiry(work)?,
+            Command::Settle(asked) => return self.settle(index, asked).map(Some),
+            _ => {}
         }
         let Some(request) = command.request() else { return Ok(Some(bytes)) };
         let owned = self.group.decoded(rows::OWNED_KEY, Ownership::decode)?.unwrap_or_default();
         if request.epoch < owned.epoch || matches!(request.action, Action::Catalog(_)) {
             return Ok(Some(bytes));
         }
+        if let Action::Prepare(_, asked) = &request.action {
+            // Its `Finish` tells whether the lost cluster had the intent.
+            self.met.insert(asked.part.id);
+            self.has_doubtful_intent |= self.admission(request) != Known;
+            return Ok(Some(bytes));
+        }
         let id = request.idempotency_key.as_ref().map(|key| (key.space, key.key.clone()));
         if id.as_ref().is_some_and(|id| self.unsettled.contains(id)) {
             // This attempt or the first one has taken effect.
             let targets = self.targets(&request.action, Lost)?;
-            self.note_doubts(&request.action, &targets);
+            self.note_doubts(writes(&request.action), &targets);
             return Ok(None);
         }
         let mut cache = MetadataCache::default();
@@ -79,7 +103,7 @@ impl<'a> Replay<'a> {
         }
         let admission = self.admission(request).max(self.numbering(index, &command)?);
         let targets = self.targets(&request.action, admission)?;
-        self.note_doubts(&request.action, &targets);
+        self.note_doubts(writes(&request.action), &targets);
         if targets.values().any(|certainty| *certainty != Known) {
             self.unsettled.extend(id);
         }
@@ -140,8 +164,11 @@ impl<'a> Replay<'a> {
                     }
                 }
             }
-            Action::Txn(space, txn) => {
-                let certainty = self.transaction(space, txn);
+            Action::Txn(space, _) | Action::Prepare(space, _) | Action::Commit(space, _) => {
+                let own = action.txn().map_or(Known, |(_, txn)| self.transaction(space, txn));
+                let is_admitted =
+                    matches!(action, Action::Txn(..)) || self.doubts.is_known(rows::ABORTS_KEY);
+                let certainty = own.max(if is_admitted { Known } else { Uncertain });
                 targets.extend(
                     writes(action).map(|op| (rows::data_key(space.id, &op.key), certainty)),
                 );
@@ -210,7 +237,9 @@ impl<'a> Replay<'a> {
         let key = rows::data_key(space.id, &compare.key);
         // A put over a lost key has begun to count its versions again.
         let may_differ = match compare.test {
-            RowTest::Exists(_) | RowTest::Tag(_) | RowTest::Value(..) => false,
+            RowTest::Exists(_) | RowTest::Tag(_) | RowTest::Value(..) | RowTest::Number(..) => {
+                false
+            }
             RowTest::Revision(..) => space.ordered,
             RowTest::Created(..) | RowTest::Version(..) => true,
         };
@@ -221,12 +250,12 @@ impl<'a> Replay<'a> {
     }
 
     /// Notes the rows whose change is not known.
-    fn note_doubts(&mut self, action: &Action, targets: &Targets) {
+    fn note_doubts<'b>(&mut self, mut writes: impl Iterator<Item = &'b KeyOp>, targets: &Targets) {
         let unknown = targets.iter().filter(|(_, certainty)| **certainty != Known);
         for (key, _) in unknown.clone() {
             self.doubts.doubt(key.clone());
         }
-        if unknown.count() > 0 && writes(action).any(has_ttl) {
+        if unknown.count() > 0 && writes.any(has_ttl) {
             self.doubts.doubt(Bytes::from_static(rows::TOTALS_KEY));
         }
     }
@@ -241,6 +270,9 @@ impl<'a> Replay<'a> {
         let mut cache = MetadataCache::default();
         let outcome = tetrarch_model::apply(&mut cache, &self.group, index, command);
         let outcome = outcome.map_err(invalid)?;
+        if outcome.reply == Reply::Locked && self.has_doubtful_intent {
+            targets.keys().for_each(|key| self.doubts.doubt(key.clone()));
+        }
         let mut changed: Vec<Bytes> = outcome.effects.into_iter().map(|it| it.key).collect();
         let action = command.request().map(|request| &request.action);
         if let Some(action @ (Action::Key(space, _) | Action::Many(space, _))) = action {
@@ -306,17 +338,19 @@ fn without_lost(mut command: Command, targets: &Targets) -> Option<Command> {
 
 /// Returns the writes of an action, those of both branches of a transaction included.
 fn writes(action: &Action) -> impl Iterator<Item = &KeyOp> {
-    let (ops, txn) = match action {
-        Action::Key(_, op) => (std::slice::from_ref(op), None),
-        Action::Many(_, ops) => (&ops[..], None),
-        Action::Txn(_, txn) => (&[][..], Some(txn)),
-        Action::Catalog(_) | Action::Lease(_) | Action::Lock(..) => (&[][..], None),
+    let ops = match action {
+        Action::Key(_, op) => std::slice::from_ref(op),
+        Action::Many(_, ops) => ops,
+        _ => &[],
     };
-    let steps = txn.into_iter().flat_map(|txn| txn.then.iter().chain(&txn.or_else));
-    ops.iter().chain(steps.filter_map(|step| match step {
+    ops.iter().chain(action.txn().into_iter().flat_map(|(_, txn)| writes_of(txn)))
+}
+
+fn writes_of(txn: &Txn) -> impl Iterator<Item = &KeyOp> {
+    txn.then.iter().chain(&txn.or_else).filter_map(|step| match step {
         TxnOp::Write(op) => Some(op),
         TxnOp::Get { .. } => None,
-    }))
+    })
 }
 
 const fn has_ttl(op: &KeyOp) -> bool {

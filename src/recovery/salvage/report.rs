@@ -195,7 +195,7 @@ impl LostKeys {
 }
 
 impl KeyName {
-    fn of(key: &[u8]) -> Self {
+    pub(crate) fn of(key: &[u8]) -> Self {
         let key_hex = key.iter().fold(String::new(), |mut text, byte| {
             write!(text, "{byte:02x}").expect("memory takes all");
             text

@@ -73,6 +73,6 @@ impl View for GroupRows<'_> {
 }
 
 /// Returns the error for a row or a command that cannot be decoded or applied.
-pub(super) fn invalid(error: impl std::error::Error) -> StorageError {
+pub(crate) fn invalid(error: impl std::error::Error) -> StorageError {
     StorageError::Index { reason: error.to_string() }
 }

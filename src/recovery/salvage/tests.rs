@@ -1,6 +1,7 @@
 //! Applies random logs to whole and to damaged rows, and compares the results.
 
 mod floors;
+mod intents;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -256,7 +257,9 @@ fn check_known(damaged: &Replica, whole: &Replica, doubts: &Doubts, namespace: N
     known
 }
 
-fn random_logs(seeds: std::ops::Range<u64>) {
+type DrawCommand = fn(&Rng, NamespaceSpec, &Replica, &[(u64, Command)]) -> Command;
+
+fn random_logs(seeds: std::ops::Range<u64>, draw: DrawCommand) {
     let (mut known, mut known_of_two, rounds) = (0, 0, seeds.end - seeds.start);
     for seed in seeds {
         println!("seed {seed}");
@@ -267,7 +270,7 @@ fn random_logs(seeds: std::ops::Range<u64>) {
         let [whole, one, other] = [(); 3].map(|()| Replica::new(&catalog));
         let mut log = Vec::new();
         for index in 2..110 {
-            let command = random_command(&rng, space, &whole, &log);
+            let command = draw(&rng, space, &whole, &log);
             whole.apply(index, &command);
             log.push((index, command));
         }
@@ -287,13 +290,13 @@ fn random_logs(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn keys_that_are_not_named_are_those_of_the_whole_replica() {
-    random_logs(0..150);
+    random_logs(0..150, random_command);
 }
 
 #[test]
 #[ignore = "long: 5,000 random logs"]
 fn keys_that_are_not_named_are_right_in_many_logs() {
-    random_logs(150..5_000);
+    random_logs(150..5_000, random_command);
 }
 
 /// Returns a replica with the keys `a` to `e`, and the range of `b` to `d`.

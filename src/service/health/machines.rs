@@ -1,4 +1,4 @@
-//! Problems of disks, logs, certificates and backups.
+//! Problems of disks, logs, certificates, open transactions and backups.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tetrarch_model::NodeId;
 use super::report::ms;
 use super::text::{size, time};
 use super::{BackupReport, Facts, MachineReport, Problem, Severity, Subject};
-use crate::limits::{HEALTH_CERTIFICATE, HEALTH_DISK_FREE_PERCENT};
+use crate::limits::{HEALTH_CERTIFICATE, HEALTH_DISK_FREE_PERCENT, HEALTH_INTENT_AGE};
 
 pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
     let mut found = Vec::new();
@@ -17,6 +17,8 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
         found.extend(disk_trouble(facts, *node, machine));
         found.extend(disk_space(*node, machine));
         found.extend(certificate(facts, *node, machine));
+        found
+            .extend(report.transactions.and_then(|open| old_intent(facts, *node, open.oldest_ms?)));
     }
     found.extend(backup(facts));
     found
@@ -54,6 +56,19 @@ fn disk_trouble(facts: &Facts, node: NodeId, machine: &MachineReport) -> Option<
             "Free disk space, or look for what keeps the disk busy. The node leads again when its \
                  disk has been well for 10 seconds."
                 .to_owned(),
+        command: None,
+    })
+}
+
+fn old_intent(facts: &Facts, node: NodeId, age: u64) -> Option<Problem> {
+    (age >= ms(HEALTH_INTENT_AGE)).then(|| Problem {
+        code: "transaction_open",
+        severity: Severity::Warning,
+        subject: node.into(),
+        title: format!("A transaction keeps keys locked at node {node}"),
+        since_ms: Some(facts.at(age)),
+        effect: "Requests for its keys wait, and fail at their deadline. Backups have no common moment.".to_owned(),
+        remedy: "Bring back the majority of each group. The transaction ends as soon as all its groups have a leader.".to_owned(),
         command: None,
     })
 }

@@ -47,6 +47,20 @@ pub struct HealthReport {
     /// that lack its writes. The list follows that byte.
     #[serde(skip)]
     pub not_handed_over: Vec<(NamespaceId, BTreeSet<NodeId>)>,
+    /// Its transactions across groups, which follow that list; `None` from a released node.
+    #[serde(skip)]
+    pub transactions: Option<TransactionHealth>,
+}
+
+/// The transactions across groups at a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransactionHealth {
+    /// Those that it has coordinated to their commit since its start.
+    pub committed: u64,
+    /// The commands that have met a lock in a group that it led, since its start.
+    pub conflicts: u64,
+    /// The age in milliseconds of the oldest intent in the groups that it leads.
+    pub oldest_ms: Option<u64>,
 }
 
 /// What only the layers above the service know of a node.
@@ -108,18 +122,23 @@ pub type DescribeMachine = Box<dyn Fn() -> MachineReport + Send + Sync>;
 
 impl HealthReport {
     pub(crate) fn encode(&self) -> Bytes {
-        let not_handed_over = codec::seal(&self.not_handed_over, &[]);
-        codec::seal(self, &[&[u8::from(self.has_token_file)], &not_handed_over])
+        let lists = codec::seal(&(&self.not_handed_over, self.transactions), &[]);
+        codec::seal(self, &[&[u8::from(self.has_token_file)], &lists])
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         // A later release may append fields.
         let (report, later_fields) = codec::open(WHAT, bytes)?;
-        let not_handed_over = match later_fields.len() {
-            0 | 1 => Vec::new(),
+        let (not_handed_over, transactions) = match later_fields.len() {
+            0 | 1 => (Vec::new(), None),
             _ => codec::open(WHAT, &later_fields.slice(1..))?.0,
         };
-        Ok(Self { has_token_file: later_fields.first() == Some(&1), not_handed_over, ..report })
+        Ok(Self {
+            has_token_file: later_fields.first() == Some(&1),
+            not_handed_over,
+            transactions,
+            ..report
+        })
     }
 }
 
@@ -156,6 +175,11 @@ impl Coordinator {
             eventual,
             has_token_file: self.access_changes.has_token_file(),
             not_handed_over,
+            transactions: Some(TransactionHealth {
+                committed: self.metrics.transactions.committed.get(),
+                conflicts: self.metrics.transactions.conflicts.get(),
+                oldest_ms: self.transactions.oldest.lock().map(age),
+            }),
         }
     }
 }

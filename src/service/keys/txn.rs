@@ -1,9 +1,9 @@
-//! Executes transactions: each is one log entry of one group.
+//! Executes transactions: as one log entry if all keys belong to one group, or else through `transactions`.
 //!
-//! Promises: a transaction whose keys belong to several groups is rejected before anything is
-//! proposed, and the error names the groups; so is one that writes a key twice, or is too large for
-//! one entry. A transaction that cannot write stores no result. Relies on the group to compare, to
-//! execute all steps or none, and to limit the size of the result.
+//! Promises: a transaction that writes a key twice, or is too large, is rejected before anything is proposed.
+//! So is one across groups until an upgrade is finalized, or if its request forbids that; the error names the
+//! groups. A transaction that cannot write stores no result. Relies on the groups to compare, to execute all
+//! steps or none, and to limit the size of the result.
 
 use std::collections::BTreeSet;
 
@@ -20,11 +20,13 @@ use crate::request::{Comparison, Context, KeyStep, KeyTest, Step, TxnRequest};
 use crate::response::TxnResult;
 use crate::routing::retry::{RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
+use crate::transactions::coordinate::Transaction;
+use crate::transactions::plan;
 use crate::{Coordinator, Service, check_key};
 
 impl Service {
-    /// Compares, and executes one list of operations or the other, atomically. Dropping the future
-    /// does not cancel the transaction.
+    /// Compares, and executes one list of operations or the other, atomically. The transaction may take effect
+    /// after the future was dropped.
     ///
     /// # Errors
     ///
@@ -37,14 +39,76 @@ impl Service {
         context: Context,
     ) -> Result<TxnResult, ServiceError> {
         check_bounds(&request)?;
-        let routes = self.coordinator.linearizable_routing_table(namespace, &context).await?;
-        for KeyStep { key, step } in request.then.iter().chain(&request.or_else) {
-            if let Step::Write(write) = step {
-                self.check_remote_lease(&routes, namespace, key, &write.op, &context).await?;
+        let coordinator = &self.coordinator;
+        let routes = coordinator.linearizable_routing_table(namespace, &context).await?;
+        let entry = routes.writable(namespace)?;
+        let parts = plan::parts(&routes, entry, &request)?;
+        let (home, others) = match parts.split_first() {
+            Some((home, others)) if !others.is_empty() && routes.catalog.allows_commands_2() => {
+                (home, others)
+            }
+            _ => return self.txn_in_one_group(namespace, request, context).await,
+        };
+        let key = context.key_of_user().filter(|_| !request.only_reads());
+        if !request.only_reads() {
+            coordinator.check_inherited(entry, &context)?;
+        }
+        // The error names the step of the whole transaction.
+        coordinator.txn_of(&routes, namespace, home.group, &request)?;
+        if let Err(error) = self.check_remote_leases(&routes, namespace, &request, &context).await {
+            // The participant of a committed transaction has its record only when it has finished.
+            let Some(key) =
+                key.as_ref().filter(|_| matches!(error.kind, ErrorKind::NoLease { .. }))
+            else {
+                return Err(error);
+            };
+            if !self.has_record(Target::Slot(home.slot), entry.id, key, &context).await? {
+                return Err(error);
             }
         }
-        let mut steps = request.then.iter().chain(&request.or_else);
-        let only_reads = steps.all(|step| matches!(step.step, Step::Get));
+        let transaction = Transaction {
+            coordinator,
+            name: namespace,
+            namespace: entry.id,
+            home,
+            others,
+            key: key.as_ref(),
+            only_reads: request.only_reads(),
+            context: &context,
+        };
+        Box::pin(transaction.run()).await
+    }
+
+    async fn check_remote_leases(
+        &self,
+        routes: &RoutingTable,
+        namespace: &str,
+        request: &TxnRequest,
+        context: &Context,
+    ) -> Result<(), ServiceError> {
+        for KeyStep { key, step } in request.then.iter().chain(&request.or_else) {
+            if let Step::Write(write) = step {
+                self.check_remote_lease(routes, namespace, key, &write.op, context).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Executes a transaction as one log entry.
+    ///
+    /// # Errors
+    ///
+    /// `CrossGroup` if its keys belong to several groups, and those of [`Service::txn`].
+    pub async fn txn_in_one_group(
+        &self,
+        namespace: &str,
+        request: TxnRequest,
+        context: Context,
+    ) -> Result<TxnResult, ServiceError> {
+        check_bounds(&request)?;
+        let routes = self.coordinator.linearizable_routing_table(namespace, &context).await?;
+        self.check_remote_leases(&routes, namespace, &request, &context).await?;
+        let only_reads = request.only_reads();
         let key = context.key_of_user().filter(|_| !only_reads);
         let router = |routes: &RoutingTable| {
             let entry = routes.writable(namespace)?;
@@ -69,12 +133,20 @@ impl Service {
             let error = self.coordinator.add_quota_usage(error).with_replayed(replayed);
             return Err(ServiceError { op: Some(op), ..error });
         }
-        Ok(TxnResult { reply, group, index, leader: Some(by), replayed })
+        let groups = vec![group; reply.results.len()];
+        Ok(TxnResult { reply, groups, seen: None, group, index, leader: Some(by), replayed })
+    }
+}
+
+impl TxnRequest {
+    fn only_reads(&self) -> bool {
+        self.then.iter().chain(&self.or_else).all(|step| matches!(step.step, Step::Get))
     }
 }
 
 impl Coordinator {
-    fn txn_of(
+    /// Returns a transaction as a group takes it.
+    pub(crate) fn txn_of(
         &self,
         routes: &RoutingTable,
         namespace: &str,
@@ -82,6 +154,12 @@ impl Coordinator {
         request: &TxnRequest,
     ) -> Result<Txn, ServiceError> {
         let entry = routes.namespace(namespace)?;
+        let is_numeric = |comparison: &Comparison| matches!(comparison.test, KeyTest::Number(..));
+        if !routes.catalog.allows_commands_2() && request.compare.iter().any(is_numeric) {
+            let reason = "a number as the value of a condition needs all nodes of the cluster to run this \
+                          release, and the upgrade to be finalized: see `tetrarch cluster status`";
+            return Err(ErrorKind::Invalid { reason: reason.to_owned() }.into());
+        }
         let slot = |key: &Bytes| slot_of(entry.id, entry.layout, key);
         let ops = |steps: &[KeyStep]| -> Result<Vec<TxnOp>, ServiceError> {
             let op = |(at, KeyStep { key, step }): (usize, &KeyStep)| match step {
@@ -114,6 +192,7 @@ fn test_of(test: &KeyTest, group: GroupId) -> RowTest {
         KeyTest::Revision(cmp, revision) => RowTest::Revision(*cmp, *revision),
         KeyTest::Created(cmp, revision) => RowTest::Created(*cmp, *revision),
         KeyTest::Version(cmp, version) => RowTest::Version(*cmp, *version),
+        KeyTest::Number(cmp, number) => RowTest::Number(*cmp, *number),
     }
 }
 

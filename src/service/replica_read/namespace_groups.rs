@@ -22,6 +22,8 @@ pub(crate) struct NamespaceGroups {
     pub(crate) recorded: bool,
     /// The epoch since which all changes are recorded, if they are.
     pub(crate) recorded_since: u64,
+    /// Whether a transaction may have keys of several of the groups.
+    pub(crate) has_intents: bool,
     pub(crate) cluster: u64,
     /// The epoch of the catalog that this reflects.
     pub(crate) epoch: u64,
@@ -50,9 +52,11 @@ impl NamespaceGroups {
                 .map(|(id, _)| *id)
                 .collect(),
         };
+        let has_intents = groups.len() > 1 && catalog.allows_commands_2();
         let restored =
             groups.iter().map(|group| (*group, catalog.restores.min_index(entry.id, *group)));
         Self {
+            has_intents,
             restored: restored.filter(|(_, index)| *index > 0).collect(),
             name: name.to_owned(),
             id: entry.id,

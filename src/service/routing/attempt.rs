@@ -66,7 +66,7 @@ impl Attempt {
                 false => context.deadline,
             };
             let execution = LocalExecution { coordinator, group, epoch, deadline };
-            return classify(routed, execute_local(execution, &routed.request).await);
+            return classify(routed, execute_local(execution, &routed.request, None).await);
         }
         let margin = coordinator.transport.time_limit(&[node], FORWARD_MARGIN, 1);
         let forwarded = Forwarded {

@@ -5,12 +5,14 @@
 //! before it was deleted or changed, and admits clients that have lost their rights.
 //! Promises: once [`Coordinator::raise_epoch`] has returned, none
 //! of the given groups executes a write or serves a linearizable read that was routed by a catalog
-//! older than the epoch. Relies on the groups to store the minimum epoch in a row of theirs, on
+//! older than the epoch: it also waits for the intents of transactions across groups. Relies on the groups to store the minimum epoch in a row of theirs, on
 //! their read barrier to cover what replicas have applied, and on repeated requests being harmless.
 
 use futures_util::StreamExt;
 
 use crate::limits::EPOCH_FENCE_PARALLEL_MAX;
+use tetrarch_model::rows::LOCKS_KEY;
+use tetrarch_model::transaction::LockTable;
 use tetrarch_model::{Command, GroupId, OWNED_KEY, Ownership};
 use tetrarch_placement::{Catalog, Layout, NamespaceEntry, slot_of};
 
@@ -52,7 +54,13 @@ impl Coordinator {
     ) -> Result<(), ServiceError> {
         // The fence completes a change that is made, whatever its client may do by now.
         let context = &Context::new(context.deadline, context.request_id.clone());
-        let missing = groups.into_iter().filter(|group| self.min_epoch(*group) < epoch);
+        let has_older_intent = |group| {
+            let locks = self.table::<LockTable>(group, LOCKS_KEY);
+            locks.is_ok_and(|(locks, _)| locks.has_older_than(epoch))
+        };
+        let missing = groups
+            .into_iter()
+            .filter(|group| self.min_epoch(*group) < epoch || has_older_intent(*group));
         let mut raised = futures_util::stream::iter(missing)
             .map(|group| self.raise_group_epoch(group, epoch, context))
             .buffer_unordered(EPOCH_FENCE_PARALLEL_MAX);

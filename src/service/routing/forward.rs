@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use tetrarch_consensus::rpc_channels::FORWARD;
 use tetrarch_model::codec::{self, CodecError};
+use tetrarch_model::transaction::TxnId;
 use tetrarch_model::{GroupId, LeaseId, NodeId, Slot};
 use tetrarch_peer::PeerError;
 
@@ -35,6 +36,8 @@ pub(crate) enum GroupRequest {
     /// Reads the row of a lease after a barrier, with the approximate remaining time. Only the
     /// leader can.
     Lease(LeaseId),
+    /// Asks a node whether it still coordinates a transaction across groups.
+    IsCoordinated(TxnId),
 }
 
 /// A request to read a row.
@@ -86,7 +89,7 @@ impl GroupRequest {
         match self {
             Self::Read(row_read) => !matches!(row_read.staleness, StalenessBound::Linearizable),
             Self::LockWait(_) => true,
-            Self::Propose(_) | Self::ReadIndex | Self::Lease(_) => false,
+            Self::Propose(_) | Self::ReadIndex | Self::Lease(_) | Self::IsCoordinated(_) => false,
         }
     }
 }
@@ -117,6 +120,8 @@ pub(crate) enum GroupResponse {
     ReadIndex { index: u64 },
     /// The encoded row of a lease, and its approximate remaining time.
     Lease { index: u64, row: Option<Bytes>, remaining: Option<Duration> },
+    /// Whether the node coordinates the transaction.
+    IsCoordinated(bool),
 }
 
 /// The reason why a request was not executed. All but `Unknown` are certain.
@@ -145,6 +150,9 @@ pub(crate) enum ForwardError {
     NotCaughtUp,
     /// The replica may be older than the staleness bound.
     TooStale,
+    /// The deadline passed while a transaction across groups had locked a key. Sent only if the catalog allows
+    /// commands 2.
+    Locked,
 }
 
 /// Describes the last rejection of a request to a group.
@@ -159,6 +167,9 @@ pub(crate) fn describe(group: GroupId, last: Option<&ForwardError>) -> String {
         Some(ForwardError::NotCaughtUp) => format!("no replica of group {group} has caught up"),
         Some(ForwardError::TooStale) => {
             format!("no replica of group {group} is within the staleness bound")
+        }
+        Some(ForwardError::Locked) => {
+            format!("a key in group {group} was locked by other transactions until the deadline")
         }
         Some(ForwardError::Overloaded) => format!("group {group} is overloaded"),
         Some(
@@ -187,6 +198,7 @@ enum GroupRequestHeader {
     ReadIndex,
     LockWait { slot: Slot, token: u64, after: u64 },
     Lease { id: u64 },
+    IsCoordinated(TxnId),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -197,6 +209,7 @@ enum ResponseHeader {
     Rejected(ForwardError),
     ReadIndex { index: u64 },
     Lease { index: u64, found: bool, remaining_ms: Option<u64> },
+    IsCoordinated(bool),
 }
 
 const WHAT_REQUEST: &str = "forwarded request";
@@ -262,6 +275,7 @@ impl GroupRequest {
                 (GroupRequestHeader::LockWait { slot: *slot, token: *token, after: *after }, key)
             }
             Self::Lease(id) => (GroupRequestHeader::Lease { id: id.0 }, &[]),
+            Self::IsCoordinated(id) => (GroupRequestHeader::IsCoordinated(*id), &[]),
         }
     }
 
@@ -281,6 +295,7 @@ impl GroupRequest {
             }
             GroupRequestHeader::ReadIndex => Self::ReadIndex,
             GroupRequestHeader::Lease { id } => Self::Lease(LeaseId(id)),
+            GroupRequestHeader::IsCoordinated(id) => Self::IsCoordinated(id),
         };
         codec::no_tail(WHAT_REQUEST, &tail)?;
         Ok(request)
@@ -309,6 +324,7 @@ pub(crate) fn encode_response(response: &Result<GroupResponse, ForwardError>) ->
                 ResponseHeader::Lease { index: *index, found: row.is_some(), remaining_ms };
             (header, row.as_deref().unwrap_or_default())
         }
+        Ok(GroupResponse::IsCoordinated(is)) => (ResponseHeader::IsCoordinated(*is), &[]),
         Err(rejection) => (ResponseHeader::Rejected(rejection.clone()), &[]),
     };
     codec::seal(&header, &[tail])
@@ -338,6 +354,7 @@ pub(crate) fn decode_response(
             Ok(GroupResponse::Lease { index, row: None, remaining })
         }
         ResponseHeader::ReadIndex { index } => Ok(GroupResponse::ReadIndex { index }),
+        ResponseHeader::IsCoordinated(is) => Ok(GroupResponse::IsCoordinated(is)),
         ResponseHeader::Rejected(rejection) => Err(rejection),
     };
     codec::no_tail(WHAT_RESPONSE, &tail)?;
@@ -396,6 +413,7 @@ mod tests {
                 min_index: 6,
             }),
             GroupRequest::Lease(LeaseId(1 << 60)),
+            GroupRequest::IsCoordinated(TxnId([7; 16])),
         ] {
             let forwarded = Forwarded {
                 group: GroupId(7),

@@ -20,6 +20,7 @@ use tetrarch_runtime::planted::{self, Bug};
 use super::forward::{
     ForwardError, GroupRequest, GroupResponse, LockWaitRequest, RowRead, StalenessBound,
 };
+use super::peer_memory::PeerMemory;
 use crate::Coordinator;
 use crate::keys::idempotency::large_replies;
 
@@ -32,13 +33,14 @@ pub(crate) struct LocalExecution<'a> {
     pub(crate) deadline: Moment,
 }
 
-/// Executes the request on this node. Cancel-safe: a dropped proposal continues by itself.
+/// Executes the request on this node; `memory` is that of a forwarded one. Cancel-safe: a dropped proposal continues by itself.
 pub(crate) async fn execute_local(
     execution: LocalExecution<'_>,
     request: &GroupRequest,
+    memory: Option<&mut PeerMemory<'_>>,
 ) -> Result<GroupResponse, ForwardError> {
     match request {
-        GroupRequest::Propose(command) => execution.propose(command.clone()).await,
+        GroupRequest::Propose(command) => execution.propose(command, memory).await,
         GroupRequest::Read(row_read) => execution.read(row_read).await,
         GroupRequest::ReadIndex => {
             let index =
@@ -48,19 +50,21 @@ pub(crate) async fn execute_local(
         // Boxed, because they are rare, and would make the future of every request larger.
         GroupRequest::LockWait(wait) => execution.lock_wait(wait).boxed().await,
         GroupRequest::Lease(id) => execution.lease(*id).boxed().await,
+        GroupRequest::IsCoordinated(id) => {
+            Ok(GroupResponse::IsCoordinated(execution.coordinator.transactions.is_running(*id)))
+        }
     }
 }
 
 impl LocalExecution<'_> {
-    async fn propose(&self, command: Bytes) -> Result<GroupResponse, ForwardError> {
-        let Self { coordinator, group, deadline, .. } = *self;
-        // When the client disconnects, this future is dropped and the write is still executed.
-        match coordinator.groups.propose(group, command, deadline).await {
-            Ok((reply, index)) => {
-                Ok(GroupResponse::Applied { index, reply: large_replies::limit(reply)? })
-            }
-            Err(error) => Err(propose_rejection(error)),
-        }
+    async fn propose(
+        &self,
+        command: &Bytes,
+        memory: Option<&mut PeerMemory<'_>>,
+    ) -> Result<GroupResponse, ForwardError> {
+        // When the client disconnects, this future is dropped and a submitted write is still executed.
+        let (reply, index) = self.propose_behind_locks(command, memory).await?;
+        Ok(GroupResponse::Applied { index, reply: large_replies::limit(reply)? })
     }
 
     async fn barrier(&self) -> Result<u64, ForwardError> {
@@ -77,19 +81,21 @@ impl LocalExecution<'_> {
         match row_read.staleness {
             StalenessBound::Linearizable => {
                 self.barrier().await?;
-                self.row(row_read, None)
+                self.committed_row(row_read, None).await
             }
             StalenessBound::Stale => {
                 let (started, age) = read_age();
-                let response = self.row(row_read, age)?;
+                // The row may lack a transaction that has committed at any time.
+                let is_locked = self.writer_of(&row_read.key)?.is_some();
+                let response = self.row(row_read, age.filter(|_| !is_locked))?;
                 Ok(add_elapsed(response, clock.now().since(started)))
             }
             StalenessBound::BoundedStaleness(bound_ms) => {
                 let (started, age) = read_age();
                 let bound = Duration::from_millis(bound_ms);
                 if age.is_some_and(|age| age <= bound) {
-                    let response =
-                        add_elapsed(self.row(row_read, age)?, clock.now().since(started));
+                    let response = self.committed_row(row_read, age).await?;
+                    let response = add_elapsed(response, clock.now().since(started));
                     if matches!(response, GroupResponse::Read { age: Some(age), .. } if age <= bound)
                     {
                         return Ok(response);
@@ -99,9 +105,25 @@ impl LocalExecution<'_> {
                     return Err(ForwardError::TooStale);
                 }
                 self.barrier().await?;
-                self.row(row_read, Some(Duration::ZERO))
+                self.committed_row(row_read, Some(Duration::ZERO)).await
             }
         }
+    }
+
+    /// Returns the row after the transaction that has locked it, which may have committed at its home. A later
+    /// intent is of a transaction that commits after this call began.
+    pub(crate) async fn committed_row(
+        &self,
+        row_read: &RowRead,
+        age: Option<Duration>,
+    ) -> Result<GroupResponse, ForwardError> {
+        let early = planted::active(Bug::LockCheckedAfterRead).then(|| self.row(row_read, age));
+        if let Some(id) = self.writer_of(&row_read.key)?
+            && !planted::active(Bug::ReadIgnoresLock)
+        {
+            self.wait_for_intent(id).boxed().await?;
+        }
+        early.unwrap_or_else(|| self.row(row_read, age))
     }
 
     /// Returns the row as the local replica has it.
@@ -201,7 +223,7 @@ fn internal_error(error: &dyn std::fmt::Display) -> ForwardError {
     ForwardError::Internal { reason: error.to_string() }
 }
 
-fn propose_rejection(error: ProposeError) -> ForwardError {
+pub(crate) fn propose_rejection(error: ProposeError) -> ForwardError {
     match error {
         ProposeError::NotHere => ForwardError::NotHere,
         ProposeError::NotLeader { leader } => ForwardError::NotLeader { leader },

@@ -8,7 +8,7 @@ pub(crate) mod forward;
 pub(crate) mod leaders;
 pub(crate) mod local;
 pub(crate) mod ownership_cache;
-mod peer_memory;
+pub(crate) mod peer_memory;
 pub(crate) mod read_index;
 pub(crate) mod retry;
 pub(crate) mod route;

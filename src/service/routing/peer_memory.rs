@@ -18,7 +18,7 @@ use crate::replica_read::{ReplicaQuery, RowFields};
 
 /// The memory of one call of another node.
 #[derive(Debug)]
-pub(super) struct PeerMemory<'a> {
+pub(crate) struct PeerMemory<'a> {
     budget: &'a MemoryBudget,
     reservation: Option<Reservation>,
 }
@@ -29,7 +29,7 @@ impl<'a> PeerMemory<'a> {
     }
 
     /// Replaces the reservation by one of this many bytes; waits for at most half of `remaining`.
-    pub(super) async fn reserve(
+    pub(crate) async fn reserve(
         &mut self,
         bytes: usize,
         remaining: Duration,
@@ -40,6 +40,14 @@ impl<'a> PeerMemory<'a> {
             self.reservation = Some(self.budget.reserve_for(Purpose::Peer, bytes, wait).await?);
         }
         Ok(())
+    }
+
+    /// Keeps at most so many bytes reserved; returns how many were.
+    pub(crate) fn shrink_to(&mut self, bytes: usize) -> usize {
+        let Some(reserved) = &mut self.reservation else { return 0 };
+        let before = reserved.bytes();
+        reserved.shrink_to(bytes);
+        before
     }
 
     /// Reserves the row of a read without waiting. Returns its length if there is no room for it.

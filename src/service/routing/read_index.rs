@@ -89,7 +89,8 @@ pub(crate) async fn read_as_follower(
     if !planted::active(Bug::FollowerReadUnapplied) {
         coordinator.groups.wait_applied(group, index.max(row_read.min_index), until).await.ok()?;
     }
-    execution.row(row_read, None).ok()
+    // A follower that hears no more of its leader must not wait for a lock until the deadline.
+    LocalExecution { deadline: until, ..execution }.committed_row(row_read, None).await.ok()
 }
 
 impl Coordinator {

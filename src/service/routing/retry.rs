@@ -255,9 +255,12 @@ impl RetryLoop<'_> {
             AttemptResult::Next(rejection) => rejection,
         };
         let took = remaining.saturating_sub(self.remaining());
-        if matches!(rejection, ForwardError::Unknown { .. }) && took >= READ_ATTEMPT_MAX * patience
+        let is_unanswered = matches!(rejection, ForwardError::Unknown { .. });
+        // Another attempt loses its place in the queue for a lock, so it waits longer.
+        if (is_unanswered && took >= READ_ATTEMPT_MAX * patience)
+            || rejection == ForwardError::Locked
         {
-            self.patience *= 2;
+            self.patience = patience.saturating_mul(2);
         }
         // Other replicas would reject the request too: the catalog of this node is too old.
         let newer = matches!(rejection, ForwardError::NotOwner { .. });
@@ -347,8 +350,10 @@ impl RetryLoop<'_> {
         let is_expected =
             leaders.is_suspected(node) && self.rotation.tried().iter().any(has_answered);
         self.rotation.record_rejection(node, hint);
-        // If the leader is overloaded, the rejections of the other nodes explain nothing.
-        if self.last.as_deref() != Some(&ForwardError::Overloaded) && !is_expected {
+        // After such an answer of the leader, the rejections of the other nodes explain nothing.
+        let is_explained =
+            matches!(self.last.as_deref(), Some(ForwardError::Overloaded | ForwardError::Locked));
+        if !is_explained && !is_expected {
             self.last = Some(Box::new(rejection));
         }
     }

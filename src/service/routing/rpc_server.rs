@@ -79,7 +79,7 @@ impl ServiceRpcServer {
                 reserved.map_err(|_exhausted| ForwardError::Overloaded)?;
                 forwarded.remaining = deadline.since(clock.now());
             }
-            let response = self.execute(&forwarded).await?;
+            let response = self.execute(&forwarded, memory).await?;
             match memory.lacks_room_for(&response) {
                 Some(needed) => bytes = needed,
                 None => return Ok(response),
@@ -87,7 +87,11 @@ impl ServiceRpcServer {
         }
     }
 
-    async fn execute(&self, forwarded: &Forwarded) -> Result<GroupResponse, ForwardError> {
+    async fn execute(
+        &self,
+        forwarded: &Forwarded,
+        memory: &mut PeerMemory<'_>,
+    ) -> Result<GroupResponse, ForwardError> {
         if forwarded.hops > HOPS_MAX {
             let reason = format!("forwarded {} times", forwarded.hops);
             return Err(ForwardError::Malformed { reason });
@@ -114,7 +118,7 @@ impl ServiceRpcServer {
         let is_write = forwarded.request.is_write();
         match tokio::time::timeout(
             forwarded.remaining + 2 * PROPOSAL_GRACE,
-            execute_local(execution, &forwarded.request),
+            execute_local(execution, &forwarded.request, Some(memory)),
         )
         .await
         {

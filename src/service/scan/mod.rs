@@ -8,7 +8,7 @@
 //! Promises: every page of a cursor, and all of a stream, are of one view: for each group the state
 //! at one index. In an ordered namespace that is one instant. In a spread namespace the index of
 //! each group is not older than anything acknowledged before the scan began (unless a weaker read
-//! was requested), but the indexes of two groups are of no common instant. A trimmed view is an
+//! was requested), but the indexes of two groups are of a common instant only in a snapshot. A trimmed view is an
 //! error, never a mixture. In a namespace without history there are no views: each page shows the
 //! current rows.
 
@@ -24,7 +24,7 @@ mod tests;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 
 use crate::limits::{SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PARALLEL_MAX};
 use tetrarch_model::{GroupId, Row, split_data_key};
@@ -64,6 +64,8 @@ pub struct ScanRequest {
     pub delimiter: Option<Bytes>,
     /// The consistency of the first page.
     pub read: ReadMode,
+    /// Whether the view is one state of all groups; it is then linearizable.
+    pub snapshot: bool,
 }
 
 /// A key with its row, or a group of keys with a common prefix.
@@ -132,7 +134,7 @@ impl Service {
             };
             let mut merge = match cursor {
                 Some(text) => scan.resume(text, limit)?,
-                None => scan.begin(limit, &context).await?,
+                None => scan.merge(self.scan_start(&scan, &context).await?, limit),
             };
             let bytes = merge.bytes_max(limit, SCAN_PAGE_BYTES_MAX);
             let memory = self.reserve_for_scan(bytes, &context).await?;
@@ -163,15 +165,29 @@ impl Service {
                 namespace: &namespace,
                 request: &request,
             };
+            let start = self.scan_start(&scan, &context).await?;
             let (counted, epoch) = if request.delimiter.is_some() {
-                scan.count_items(&context).await?
+                scan.count_items(start, &context).await?
             } else {
-                scan.count_rows(&context).await?
+                scan.count_rows(start, &context).await?
             };
             if self.query_context.is_current(&namespace, epoch, context.deadline).await? {
                 return Ok(counted);
             }
         }
+    }
+
+    /// Returns the state that a new scan shows.
+    async fn scan_start(
+        &self,
+        scan: &Scan<'_>,
+        context: &Context,
+    ) -> Result<ScanStart, ServiceError> {
+        if !scan.request.snapshot {
+            return scan.min_indexes(context).await.map(ScanStart::Now);
+        }
+        let range = scan.request.range.row_bounds(scan.namespace.id);
+        self.snapshot(scan.namespace, &range, context).boxed().await.map(ScanStart::View)
     }
 
     /// Reserves the memory of a scan; waits for at most half of the remaining time.
@@ -232,7 +248,7 @@ impl Scan<'_> {
         let (skip, delimiter) = plan
             .grouping
             .map_or((0, Bytes::new()), |grouping| (grouping.skip as u64, grouping.delimiter));
-        let reverse = [u8::from(plan.reverse)];
+        let reverse = [u8::from(plan.reverse) | u8::from(self.request.snapshot) << 1];
         query_hash(&[&plan.from, &plan.to, &reverse, &skip.to_be_bytes(), &delimiter])
     }
 
@@ -242,12 +258,11 @@ impl Scan<'_> {
         hint: usize,
         context: &Context,
     ) -> Result<MergeScan, ServiceError> {
-        let min_indexes = self.min_indexes(context).await?;
-        Ok(MergeScan::new(
-            Arc::clone(&self.query_context.reader),
-            self.plan(hint),
-            ScanStart::Now(min_indexes),
-        ))
+        Ok(self.merge(ScanStart::Now(self.min_indexes(context).await?), hint))
+    }
+
+    fn merge(&self, start: ScanStart, hint: usize) -> MergeScan {
+        MergeScan::new(Arc::clone(&self.query_context.reader), self.plan(hint), start)
     }
 
     /// Continues the scan from a row key.
@@ -308,19 +323,34 @@ impl Scan<'_> {
         let reader = &self.query_context.reader;
         let mut responses = futures_util::stream::iter(groups)
             .map(|group| async move {
-                (group, read_index(reader.as_ref(), group, context.deadline).await)
+                let index = read_index(reader.as_ref(), group, context.deadline)
+                    .await
+                    .map_err(scan_error)?;
+                if !self.namespace.has_intents {
+                    return Ok((group, index));
+                }
+                let after = self.query_context.index_after_intents(
+                    (group, index),
+                    self.namespace.id,
+                    context,
+                );
+                after.await.map(|index| (group, index))
             })
             .buffer_unordered(4 * SCAN_PARALLEL_MAX);
         let mut min_indexes = Vector::new();
-        while let Some((group, index)) = responses.next().await {
-            min_indexes.insert(group, index.map_err(scan_error)?.max(seen(group)));
+        while let Some((group, index)) = responses.next().await.transpose()? {
+            min_indexes.insert(group, index.max(seen(group)));
         }
         Ok(min_indexes)
     }
 
     /// Counts items; returns the newest epoch in the responses too.
-    async fn count_items(&self, context: &Context) -> Result<(CountResult, u64), ServiceError> {
-        let mut merge = self.begin(usize::MAX, context).await?;
+    async fn count_items(
+        &self,
+        start: ScanStart,
+        context: &Context,
+    ) -> Result<(CountResult, u64), ServiceError> {
+        let mut merge = self.merge(start, usize::MAX);
         let mut count = 0;
         loop {
             let taken = merge.take(SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, context.deadline).await;
@@ -334,8 +364,13 @@ impl Scan<'_> {
     }
 
     /// Counts rows at their replicas; returns the newest epoch in the responses too.
-    async fn count_rows(&self, context: &Context) -> Result<(CountResult, u64), ServiceError> {
-        let min_indexes = self.min_indexes(context).await?;
+    async fn count_rows(
+        &self,
+        start: ScanStart,
+        context: &Context,
+    ) -> Result<(CountResult, u64), ServiceError> {
+        let is_fixed = matches!(start, ScanStart::View(_));
+        let (ScanStart::Now(min_indexes) | ScanStart::View(min_indexes)) = start;
         let plan = self.plan(0);
         let views = self.namespace.recorded;
         let counts = min_indexes.into_iter().map(|(group, at_least)| {
@@ -343,7 +378,7 @@ impl Scan<'_> {
                 from: plan.from.clone(),
                 to: plan.to.clone(),
                 reverse: false,
-                at: None,
+                at: is_fixed.then_some(at_least),
                 at_least,
                 limit: 0,
                 bytes_max: 0,

@@ -42,7 +42,7 @@ impl Service {
             let query_context = Arc::clone(&self.query_context);
             let scan =
                 Scan { query_context: &query_context, namespace: &namespace, request: &request };
-            let merge = scan.begin(usize::MAX, &context).await?;
+            let merge = scan.merge(self.scan_start(&scan, &context).await?, usize::MAX);
             let budget = self.memory().clone();
             let memory = budget.charge_for(Purpose::Scan, 0);
             let mut stream =

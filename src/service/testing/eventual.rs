@@ -29,7 +29,11 @@ impl World {
             node,
             local_groups,
             eventual: Arc::new((shards, streams)),
-            transport: Arc::new(FakeTransport { world: Arc::clone(self), node }),
+            transport: Arc::new(FakeTransport {
+                world: Arc::clone(self),
+                node,
+                life: self.life(node),
+            }),
             metrics: ServiceMetrics::new(&Metrics::default()),
             health: Box::new(|| None),
             machine: Box::new(crate::health::MachineReport::default),

@@ -19,6 +19,8 @@ use tetrarch_runtime::Moment;
 pub(super) struct FakeTransport {
     pub(super) world: Arc<World>,
     pub(super) node: NodeId,
+    /// The kills of the node before it was made.
+    pub(super) life: u64,
 }
 
 impl World {
@@ -46,6 +48,9 @@ impl Transport for FakeTransport {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, PeerError> {
+        if self.world.life(self.node) != self.life {
+            return Err(PeerError::NotSent { reason: "the node is dead".into() });
+        }
         let round_trip = self.world.state.lock().round_trip;
         if !round_trip.is_zero() {
             tokio::time::sleep(round_trip.min(timeout)).await;

@@ -17,7 +17,7 @@ fn numbered(steps: Vec<KeyStep>) -> Vec<BatchOp> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn txn_across_groups_is_refused() {
+async fn txn_in_one_group_refuses_keys_of_two() {
     let world = World::new();
     let service = world.service(1, true);
     let txn = |keys: [&str; 2]| {
@@ -25,7 +25,7 @@ async fn txn_across_groups_is_refused() {
         let request = TxnRequest { then, ..TxnRequest::default() };
         let context = within(&service, 1_000);
         let service = service.clone();
-        async move { service.txn("default", request, context).await }
+        async move { service.txn_in_one_group("default", request, context).await }
     };
     let error = txn(["a", "b"]).await.unwrap_err();
     let ErrorKind::CrossGroup { groups } = &error.kind else { panic!("{error}") };

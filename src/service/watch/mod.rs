@@ -153,7 +153,7 @@ impl Service {
 
     /// Makes every group reject requests that were routed before the history was enabled: a node
     /// with an older catalog would not have its writes recorded.
-    async fn wait_for_history_enabled(
+    pub(crate) async fn wait_for_history_enabled(
         &self,
         namespace: &NamespaceGroups,
         context: &Context,
@@ -224,6 +224,7 @@ fn scan_of(range: &KeyRange) -> ScanRequest {
         fields: RowFields::Rows,
         delimiter: None,
         read: ReadMode::Linearizable,
+        snapshot: false,
     }
 }
 

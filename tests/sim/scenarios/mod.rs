@@ -27,6 +27,7 @@ mod leases;
 mod locks;
 mod namespaces;
 mod reads;
+mod transactions;
 mod watches;
 
 use std::process::Command;
@@ -169,6 +170,16 @@ fn same_seed_repeats_a_scenario() {
         output.lines().find(|line| line.starts_with(PASSED)).unwrap().to_owned()
     };
     assert_eq!(result(), result());
+}
+
+#[test]
+#[ignore = "long: a node fails during a transaction, with `TETRARCH_TXN_SEEDS` seeds"]
+fn transactions_pass_with_many_seeds() {
+    let test = "scenarios::transactions::a_role_that_the_seed_chooses_may_fail";
+    let seeds =
+        (0..tetrarch_testkit::number("TETRARCH_TXN_SEEDS", 1_000)).map(|n| seed().wrapping_add(n));
+    let failures: Vec<_> = seeds.filter_map(|seed| run_in_child(test, seed, None).err()).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
 #[test]

@@ -80,7 +80,7 @@ impl RoutedRequest {
 impl Coordinator {
     /// Returns an index that a group has committed. If it is too old, the group refuses the proposal,
     /// and its response has a new one.
-    pub(super) fn known_index(&self, group: GroupId) -> u64 {
+    pub(crate) fn known_index(&self, group: GroupId) -> u64 {
         let known = self.known_indexes.0.lock().get(&group).copied();
         match known {
             Some((index, at)) if self.env.clock.now().since(at) < KNOWN_INDEX_AGE_MAX => index,

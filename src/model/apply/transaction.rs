@@ -1,0 +1,324 @@
+//! Applies the commands of transactions across groups; [`crate::transaction`] describes the protocol.
+//!
+//! Promises: no command changes a key, or ends a lease, that an intent has locked, and none reads a key that an
+//! intent may write. So `Finish` does what `Prepare` has tried, and cannot fail: it ignores the quota and the
+//! limits of leases, which can be exceeded by what is prepared at one time.
+
+use bytes::Bytes;
+
+use super::txn::{self, Branch};
+use super::write_batch::EntryWriteBatch;
+use super::{ApplyError, MetadataCache, View, key, records};
+use crate::codec;
+use crate::command::{Action, Command, Request, RequestV2};
+use crate::lease::{LeaseId, LeaseRow};
+use crate::limits::{ABORTS_KEPT, DECISIONS_MAX, INTENTS_MAX, LOCKED_KEYS_MAX, RESULT_BYTES_MAX};
+use crate::op::{NamespaceSpec, TxnOp, WriteOp};
+use crate::patch::Budget;
+use crate::rejection::WriteRejection;
+use crate::reply::{KeyReply, Reply, TxnReply};
+use crate::rows::{ABORTS_KEY, DECISIONS_KEY, INTENT, LOCKS_KEY, data_key, intent_key, kind_rows};
+use crate::transaction::{
+    Commit, Decision, Footprint, Intent, KeyHash, Locks, Prepare, Settle, Trial, TxnId, TxnPart,
+    TxnStatus, Vote,
+};
+use tetrarch_runtime::Effect;
+use tetrarch_runtime::planted::{self, Bug};
+
+/// Returns whether a request must wait for an intent of another transaction.
+pub(super) fn is_blocked(
+    metadata: &mut MetadataCache,
+    view: &dyn View,
+    request: &Request,
+) -> Result<bool, ApplyError> {
+    let table = metadata.locks.get(view)?;
+    let is_exempt = match &request.action {
+        _ if table.locks.is_empty() => true,
+        Action::Prepare(_, asked) => table.locks.iter().any(|locks| locks.id == asked.part.id),
+        Action::Commit(_, asked) => asked.vote.is_none(),
+        _ => false,
+    };
+    Ok(!is_exempt && table.blocks(&Footprint::of(request)))
+}
+
+/// Returns whether an expired lease must wait for intents. It then gets no new ones.
+pub(super) fn postpones_expiry(
+    batch: &mut EntryWriteBatch<'_>,
+    id: LeaseId,
+    row: &LeaseRow,
+) -> Result<bool, ApplyError> {
+    let table = batch.metadata.locks.get(batch.view)?;
+    let is_used = table.locks.iter().any(|locks| locks.keys.has(KeyHash::of_lease(id)));
+    if is_used || table.ending.iter().any(|(ending, _)| *ending == id) {
+        let ending = &mut batch.metadata.locks.get_mut(batch.view)?.ending;
+        ending.retain(|(other, _)| *other != id);
+        ending.extend(is_used.then_some((id, row.renewed)));
+    }
+    Ok(is_used)
+}
+
+/// Locks the keys of a part and stores its intent. A repetition gets the same intent.
+pub(super) fn prepare(
+    batch: &mut EntryWriteBatch<'_>,
+    command: &Command,
+    (space, asked): (&NamespaceSpec, &Prepare),
+) -> Result<Reply, ApplyError> {
+    let Some(request) = command.request() else { return Err(ApplyError::NotHere) };
+    let TxnPart { id, coordinator, ref txn, .. } = asked.part;
+    if let Some(row) = batch.get(&intent_key(id))? {
+        // `Finish` runs the stored command, whose limits may differ from those of the repetition.
+        let stored = Intent::decode(&row)?;
+        let (space, asked) = stored.prepared().ok_or(ApplyError::NotHere)?;
+        let vote = vote(batch, space, &asked.part)?;
+        return Ok(Reply::TxnStatus(TxnStatus::Prepared { intent: stored.index, vote }));
+    }
+    let vote = vote(batch, space, &asked.part)?;
+    let table = batch.metadata.locks.get(batch.view)?;
+    let count = |keys: &Footprint| keys.writes.len() + keys.reads.len();
+    let locked: usize = table.locks.iter().map(|locks| count(&locks.keys)).sum();
+    if table.locks.len() >= INTENTS_MAX || locked >= LOCKED_KEYS_MAX {
+        return Ok(Reply::TxnStatus(TxnStatus::Full));
+    }
+    let mut keys = Footprint::of(request);
+    // The end of a lease deletes its keys.
+    let mut leases = Vec::new();
+    for name in txn.keys() {
+        leases.extend(key::read(batch, &data_key(space.id, name))?.and_then(|(_, row)| row.lease));
+    }
+    keys.add_leases(leases);
+    if uses_ending_lease(batch, &keys)? {
+        return Ok(Reply::Locked);
+    }
+    let (home, namespace, epoch, intent) = (asked.home, space.id, request.epoch, batch.index);
+    let locks = Locks { id, coordinator, home, namespace, epoch, intent, keys };
+    batch.metadata.locks.get_mut(batch.view)?.locks.push(locks);
+    batch.put(intent_key(id), Some(codec::seal(&intent, &[&command.encode()])));
+    Ok(Reply::TxnStatus(TxnStatus::Prepared { intent, vote }))
+}
+
+/// Tests a part and tries its branches.
+fn vote(
+    batch: &mut EntryWriteBatch<'_>,
+    space: &NamespaceSpec,
+    part: &TxnPart,
+) -> Result<Vote, ApplyError> {
+    let is_unmet = !txn::all_hold(batch, space, &part.txn)?;
+    let mut vote = Vote { is_unmet, ..Vote::default() };
+    for (trial, succeeded) in vote.trials.iter_mut().zip([true, false]) {
+        if !(succeeded && is_unmet) {
+            *trial = run_branch(batch, space, part, succeeded, RESULT_BYTES_MAX)?.1;
+            batch.clear();
+        }
+    }
+    Ok(vote)
+}
+
+/// Returns whether one of these leases has expired, and drops the marks of leases that were renewed or replaced.
+fn uses_ending_lease(
+    batch: &mut EntryWriteBatch<'_>,
+    keys: &Footprint,
+) -> Result<bool, ApplyError> {
+    let mut ending = Vec::new();
+    for (id, renewed) in batch.metadata.locks.get(batch.view)?.ending.clone() {
+        ending.extend(batch.lease(id)?.filter(|row| row.renewed == renewed).map(|_| (id, renewed)));
+    }
+    let is_used = ending.iter().any(|(id, _)| keys.has(KeyHash::of_lease(*id)));
+    batch.metadata.locks.get_mut(batch.view)?.ending = ending;
+    Ok(is_used)
+}
+
+/// Does the steps of a part's branch, whatever the quota is. The caller undoes them if one has failed.
+fn run_branch(
+    batch: &mut EntryWriteBatch<'_>,
+    space: &NamespaceSpec,
+    part: &TxnPart,
+    succeeded: bool,
+    result_bytes_max: usize,
+) -> Result<(Vec<KeyReply>, Trial), ApplyError> {
+    let [then, or_else] = &part.positions;
+    let positions = if succeeded { then } else { or_else };
+    // Each run of a branch gets the same budget.
+    batch.patching = Budget::default();
+    let position = |at: usize| positions.get(at).map_or(at, |position| usize::from(*position));
+    let (steps, before) = (part.txn.steps(succeeded), batch.usage(space.id)?.bytes);
+    let unlimited = NamespaceSpec { quota: None, ..*space };
+    let Branch { results, failed } = txn::run_branch(batch, &unlimited, steps, result_bytes_max)?;
+    let failed = failed.map(|(at, mut rejection)| {
+        records::shorten_reason(&mut rejection);
+        if let WriteRejection::ResultTooLarge { limit } = &mut rejection {
+            *limit = RESULT_BYTES_MAX as u64;
+        }
+        (position(at), rejection)
+    });
+    let writes = |step: &TxnOp| matches!(step, TxnOp::Write(op) if op.op != WriteOp::Delete);
+    let trial = Trial {
+        failed,
+        result_bytes: results.iter().map(KeyReply::value_bytes).sum(),
+        growth: batch.usage(space.id)?.bytes.wrapping_sub(before).cast_signed(),
+        last_result: results.iter().rposition(|it| it.value_bytes() > 0).map_or(0, position),
+        last_write: steps.iter().rposition(writes).map_or(0, position),
+    };
+    Ok((results, trial))
+}
+
+/// Decides a transaction at its home, and applies the home's part.
+pub(super) fn commit(
+    batch: &mut EntryWriteBatch<'_>,
+    space: &NamespaceSpec,
+    asked: &Commit,
+) -> Result<Reply, ApplyError> {
+    let Commit { part, known_index, vote, intents, .. } = asked;
+    let Some(Vote { is_unmet, trials: [then, or_else] }) = vote else {
+        return Ok(Reply::ResultNotKept { index: batch.index, changed: true });
+    };
+    let aborts = batch.metadata.aborts.get(batch.view)?;
+    if (*known_index < aborts.dropped || aborts.newest.iter().any(|(id, _)| *id == part.id))
+        && !planted::active(Bug::CommitAfterAbort)
+    {
+        return Ok(Reply::TxnStatus(TxnStatus::Aborted));
+    }
+    let decisions = batch.metadata.decisions.get(batch.view)?;
+    if let Some(decision) = decisions.iter().find(|decision| decision.id == part.id) {
+        return Ok(Reply::TxnStatus(TxnStatus::Committed(decision.clone())));
+    }
+    if decisions.len() >= DECISIONS_MAX {
+        return Ok(Reply::TxnStatus(TxnStatus::Full));
+    }
+    let succeeded = !is_unmet && txn::all_hold(batch, space, &part.txn)?;
+    let others = if succeeded { then } else { or_else };
+    let used = batch.usage(space.id)?.bytes;
+    let (mut results, mut trial) = run_branch(batch, space, part, succeeded, RESULT_BYTES_MAX)?;
+    trial.add(others.clone());
+    let too_large = WriteRejection::ResultTooLarge { limit: RESULT_BYTES_MAX as u64 };
+    let too_large =
+        (trial.result_bytes > RESULT_BYTES_MAX).then_some((trial.last_result, too_large));
+    let exceeded = space
+        .quota
+        .filter(|limit| trial.growth > 0 && used.saturating_add_signed(trial.growth) > *limit);
+    let over_quota =
+        exceeded.map(|limit| (trial.last_write, WriteRejection::Quota { used, limit }));
+    let failed = trial.failed.or(too_large).or(over_quota);
+    if failed.is_some() {
+        batch.clear();
+        results.clear();
+    } else {
+        let (id, coordinator, intents) = (part.id, part.coordinator, intents.clone());
+        let decision = Decision { id, coordinator, succeeded, intents };
+        batch.metadata.decisions.get_mut(batch.view)?.push(decision);
+    }
+    Ok(Reply::Txn(TxnReply { succeeded, results, at: batch.index, revision: batch.number, failed }))
+}
+
+/// Removes decisions.
+pub(super) fn forget(
+    metadata: &mut MetadataCache,
+    view: &dyn View,
+    ids: &[TxnId],
+) -> Result<(), ApplyError> {
+    if !ids.is_empty() {
+        metadata.decisions.get_mut(view)?.retain(|decision| !ids.contains(&decision.id));
+    }
+    Ok(())
+}
+
+/// Applies a command that brings transactions to their end.
+pub(super) fn settle(batch: &mut EntryWriteBatch<'_>, asked: &Settle) -> Result<Reply, ApplyError> {
+    let status = match *asked {
+        Settle::Finish { id, intent, succeeded } => {
+            let is_named = |found: &Intent| {
+                found.index == intent || planted::active(Bug::FinishTakesAnyIntent)
+            };
+            let Some(found) = take_intent(batch, id)?.filter(is_named) else {
+                return Ok(Reply::TxnStatus(TxnStatus::Absent));
+            };
+            let reply = finish(batch, &found.command, succeeded)?;
+            records::retain_unless_taken(batch, &found.command, &reply)?;
+            return Ok(reply);
+        }
+        Settle::Release(id) => take_intent(batch, id).map(|_| TxnStatus::Absent)?,
+        Settle::Resolve(id) => resolve(batch, id)?,
+        Settle::Forget(ref ids) => {
+            forget(batch.metadata, batch.view, ids).map(|()| TxnStatus::Absent)?
+        }
+    };
+    Ok(Reply::TxnStatus(status))
+}
+
+/// Removes an intent with its locks, and returns it.
+fn take_intent(batch: &mut EntryWriteBatch<'_>, id: TxnId) -> Result<Option<Intent>, ApplyError> {
+    batch.metadata.locks.get_mut(batch.view)?.locks.retain(|locks| locks.id != id);
+    let Some(row) = batch.get(&intent_key(id))? else { return Ok(None) };
+    batch.put(intent_key(id), None);
+    Ok(Some(Intent::decode(&row)?))
+}
+
+/// Applies a branch of a prepared part.
+fn finish(
+    batch: &mut EntryWriteBatch<'_>,
+    prepared: &Command,
+    succeeded: bool,
+) -> Result<Reply, ApplyError> {
+    let Command::RequestV2(RequestV2 { request, floor, .. }) = prepared else {
+        return Err(ApplyError::NotHere);
+    };
+    let Action::Prepare(space, asked) = &request.action else { return Err(ApplyError::NotHere) };
+    batch.count_above(*floor)?;
+    (batch.at_ms, batch.limits_leases) = (request.at_ms, false);
+    // A step fails only where `recover` replays the log over rows of which some are lost.
+    let (results, Trial { failed, .. }) =
+        run_branch(batch, space, &asked.part, succeeded, usize::MAX)?;
+    Ok(Reply::Txn(TxnReply { succeeded, results, at: batch.index, revision: batch.number, failed }))
+}
+
+fn resolve(batch: &mut EntryWriteBatch<'_>, id: TxnId) -> Result<TxnStatus, ApplyError> {
+    let decisions = batch.metadata.decisions.get(batch.view)?;
+    if let Some(decision) = decisions.iter().find(|decision| decision.id == id) {
+        return Ok(TxnStatus::Committed(decision.clone()));
+    }
+    let aborts = batch.metadata.aborts.get_mut(batch.view)?;
+    if aborts.newest.iter().all(|(aborted, _)| *aborted != id) {
+        aborts.newest.push((id, batch.index));
+    }
+    if aborts.newest.len() > ABORTS_KEPT {
+        aborts.dropped = aborts.newest.remove(0).1;
+    }
+    Ok(TxnStatus::Aborted)
+}
+
+/// Returns the intents of a group.
+///
+/// # Errors
+///
+/// When the rows cannot be read.
+pub fn intents(view: &dyn View) -> Result<Vec<Intent>, ApplyError> {
+    let (from, to) = kind_rows(INTENT);
+    view.scan(&from, &to, usize::MAX)?.iter().map(|(_, row)| Ok(Intent::decode(row)?)).collect()
+}
+
+/// Returns the changes that end all transactions of a group for a new cluster, as one entry at `index`.
+/// `branch_of` says whether an intent is committed, and with which branch.
+///
+/// # Errors
+///
+/// When the rows cannot be read.
+pub fn settle_all(
+    view: &dyn View,
+    index: u64,
+    branch_of: impl Fn(TxnId, u64) -> Option<bool>,
+) -> Result<Vec<Effect>, ApplyError> {
+    let mut metadata = MetadataCache::default();
+    let mut batch = EntryWriteBatch::new(&mut metadata, view, index, 0);
+    for intent in intents(view)? {
+        let Some((_, asked)) = intent.prepared() else { continue };
+        batch.put(intent_key(asked.part.id), None);
+        if let Some(succeeded) = branch_of(asked.part.id, intent.index) {
+            finish(&mut batch, &intent.command, succeeded)?;
+        }
+    }
+    for table in [LOCKS_KEY, DECISIONS_KEY, ABORTS_KEY] {
+        batch.put(Bytes::from_static(table), None);
+    }
+    let mut effects = batch.finish(Reply::None).effects;
+    effects.extend(metadata.flush());
+    Ok(effects)
+}

@@ -1,0 +1,117 @@
+//! Logs with transactions across groups, and the end of those that are open.
+
+use super::*;
+use crate::transactions::OpenTransactions;
+use crate::{GroupLoss, Missing};
+use tetrarch_model::apply::transaction::intents;
+use tetrarch_model::transaction::{Commit, Prepare, Settle, TxnId, TxnPart, Vote};
+
+fn part(id: TxnId, tested: u8, written: KeyOp) -> TxnPart {
+    let compare =
+        vec![Compare { slot: SLOT, key: vec![tested].into(), test: RowTest::Exists(true) }];
+    let txn = Txn { compare, then: vec![TxnOp::Write(written)], or_else: Vec::new() };
+    TxnPart { id, coordinator: NodeId(1), txn, positions: [vec![0], Vec::new()] }
+}
+
+fn version_2(action: Action) -> Command {
+    let (request, user, quoted_key) = (request(action), None, None);
+    let (known_index, floor, is_history_full) = (0, 0, false);
+    Command::RequestV2(RequestV2 {
+        request,
+        user,
+        slot: SLOT,
+        known_index,
+        quoted_key,
+        floor,
+        is_history_full,
+    })
+}
+
+fn prepare_of(space: NamespaceSpec, part: TxnPart) -> Command {
+    version_2(Action::Prepare(space, Box::new(Prepare { part, home: SLOT, waits: true })))
+}
+
+fn commit_of(space: NamespaceSpec, part: TxnPart, intents: Vec<(Slot, u64)>) -> Command {
+    let (vote, forget) = (Some(Vote::default()), Vec::new());
+    version_2(Action::Commit(
+        space,
+        Box::new(Commit { part, known_index: 0, vote, intents, forget }),
+    ))
+}
+
+fn with_transactions(
+    rng: &Rng,
+    space: NamespaceSpec,
+    whole: &Replica,
+    log: &[(u64, Command)],
+) -> Command {
+    let key = || b'a' + u8::try_from(rng.below(KEYS.into())).unwrap();
+    let op = if rng.below(2) == 0 { append() } else { put("new", KeyExpiry::None) };
+    let part = part(
+        TxnId(u128::from(rng.next()).to_be_bytes()),
+        key(),
+        key_op(&[key()], Precondition::None, op),
+    );
+    let open = intents(&whole.rows()).unwrap().into_iter().min_by_key(|intent| intent.index);
+    let open = open.map(|intent| (intent.prepared().unwrap().1.part.id, intent.index));
+    match (rng.below(12), open) {
+        (0 | 1, _) if log.len() < 95 => prepare_of(space, part),
+        (2, _) => commit_of(space, part, Vec::new()),
+        (3, Some((id, _))) => Command::Settle(Settle::Release(id)),
+        (draw, Some((id, intent))) if draw < 6 || log.len() >= 95 => {
+            Command::Settle(Settle::Finish { id, intent, succeeded: true })
+        }
+        _ => random_command(rng, space, whole, log),
+    }
+}
+
+#[test]
+fn keys_that_are_not_named_are_right_beside_intents() {
+    random_logs(0..150, with_transactions);
+}
+
+#[test]
+fn open_transactions_are_ended_and_named_if_in_doubt() {
+    let catalog = catalog(Layout::Spread);
+    let (space, (replica, _)) = (space(&catalog), five_keys(&catalog, "1"));
+    let change =
+        |id: u8, key: u8| part(TxnId([id; 16]), key, key_op(&[key], Precondition::None, append()));
+    replica.apply(3, &prepare_of(space, change(1, b'a')));
+    replica.apply(4, &prepare_of(space, change(2, b'b')));
+    replica.apply(5, &commit_of(space, change(1, b'c'), vec![(SLOT, 3)]));
+    replica.apply(6, &commit_of(space, change(3, b'd'), vec![(SLOT, 90)]));
+    let mut open = OpenTransactions::default();
+    open.add(replica.rows()).unwrap();
+    let named = |missing, kept_to| {
+        let (complete_to, node, reason) = (None, None, String::new());
+        let loss = GroupLoss {
+            group: GROUP.0,
+            missing,
+            complete_to,
+            kept_to,
+            node,
+            keys: 5,
+            reason,
+            lost: None,
+        };
+        open.losses(&catalog, &[loss])
+            .iter()
+            .map(|loss| loss.to_string().split_off(45))
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(named(Missing::Nothing, Some(90)), [""; 0]);
+    assert_eq!(
+        named(Missing::Later, Some(6)),
+        [
+            "may have committed, but its decision is lost: its part in group 1 is left out (namespace default, keys \"b\")",
+            "is committed, but its part in group 1 may be missing"
+        ]
+    );
+    for effect in open.settle(&catalog, replica.rows(), 7).unwrap() {
+        replica.rows().put(&effect.key, effect.value).unwrap();
+    }
+    assert_eq!(values(&replica), ["a=1+", "b=1", "c=1+", "d=1+", "e=1"]);
+    assert!(intents(&replica.rows()).unwrap().is_empty());
+    assert_eq!(replica.rows().row(keys::LOCKS_KEY).unwrap(), None);
+    check_consistent(&replica, space.id);
+}

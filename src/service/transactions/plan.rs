@@ -1,0 +1,89 @@
+//! Divides a transaction among the groups of its keys, and joins their results. Pure.
+
+use std::collections::BTreeMap;
+
+use tetrarch_model::{GroupId, KeyReply, Slot};
+use tetrarch_placement::{NamespaceEntry, slot_of};
+
+use crate::error::ServiceError;
+use crate::request::{KeyStep, TxnRequest};
+use crate::routing::route::RoutingTable;
+use crate::{check_key, no_catalog};
+
+/// The tests and steps of a transaction whose keys belong to one group.
+#[derive(Debug)]
+pub(crate) struct Part {
+    pub(crate) group: GroupId,
+    /// The lowest slot of its keys.
+    pub(crate) slot: Slot,
+    pub(crate) request: TxnRequest,
+    /// The position of each step in the whole branch, for `then` and for `else`.
+    pub(crate) positions: [Vec<u8>; 2],
+}
+
+impl Part {
+    /// Returns the positions of the steps of a branch.
+    pub(super) fn positions(&self, succeeded: bool) -> impl Iterator<Item = usize> {
+        let [then, or_else] = &self.positions;
+        if succeeded { then } else { or_else }.iter().copied().map(usize::from)
+    }
+}
+
+/// Returns the parts of a transaction in the order of their slots. The first one is the home. Transactions wait
+/// for groups in the reverse order, so they cannot wait for each other in a cycle.
+pub(crate) fn parts(
+    routes: &RoutingTable,
+    entry: &NamespaceEntry,
+    request: &TxnRequest,
+) -> Result<Vec<Part>, ServiceError> {
+    let mut parts: BTreeMap<GroupId, Part> = BTreeMap::new();
+    for comparison in &request.compare {
+        part_of(&mut parts, routes, entry, &comparison.key)?
+            .request
+            .compare
+            .push(comparison.clone());
+    }
+    for (succeeded, steps) in [(true, &request.then), (false, &request.or_else)] {
+        for (position, step) in (0..=u8::MAX).zip(steps) {
+            let Part { request, positions: [then, or_else], .. } =
+                part_of(&mut parts, routes, entry, &step.key)?;
+            let (steps, positions): (&mut Vec<KeyStep>, _) =
+                if succeeded { (&mut request.then, then) } else { (&mut request.or_else, or_else) };
+            steps.push(step.clone());
+            positions.push(position);
+        }
+    }
+    let mut parts: Vec<Part> = parts.into_values().collect();
+    parts.sort_unstable_by_key(|part| part.slot);
+    Ok(parts)
+}
+
+const _: () = assert!(crate::limits::TXN_OPS_MAX <= 256, "a position has one byte");
+
+fn part_of<'a>(
+    parts: &'a mut BTreeMap<GroupId, Part>,
+    routes: &RoutingTable,
+    entry: &NamespaceEntry,
+    key: &[u8],
+) -> Result<&'a mut Part, ServiceError> {
+    check_key(key, entry.limits)?;
+    let slot = slot_of(entry.id, entry.layout, key);
+    let group = routes.group(slot).ok_or_else(no_catalog)?;
+    let new =
+        || Part { group, slot, request: TxnRequest::default(), positions: Default::default() };
+    let part = parts.entry(group).or_insert_with(new);
+    part.slot = part.slot.min(slot);
+    Ok(part)
+}
+
+/// Returns the results of all parts in the order of the branch, and the group of each.
+pub(super) fn joined<'a>(
+    succeeded: bool,
+    results: impl Iterator<Item = (&'a Part, Vec<KeyReply>)>,
+) -> (Vec<KeyReply>, Vec<GroupId>) {
+    let mut all = BTreeMap::new();
+    for (part, results) in results {
+        all.extend(part.positions(succeeded).zip(results.into_iter().map(|one| (one, part.group))));
+    }
+    all.into_values().unzip()
+}
