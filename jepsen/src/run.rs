@@ -164,6 +164,9 @@ fn evidence(
         needed: workload.needed(),
         ok_during_faults: options.until_ok.unwrap_or(0),
         missing: cluster.missing().to_vec(),
+        resolved: workload
+            .crosses_groups()
+            .then(|| logs::resolved_transactions(&cluster.log_files())),
         ..Evidence::default()
     }
 }

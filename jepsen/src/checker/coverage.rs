@@ -7,7 +7,8 @@
 //! Promises: `valid` means that faults of each named kind were in force; that enough operations of
 //! each kind succeeded, some of them during a fault; that leaders changed if nodes were killed or
 //! paused; that replicas moved if nodes joined or left; that every case of the workload and every
-//! schedule occurred; and that every final read succeeded.
+//! schedule occurred; and that every final read succeeded. If nodes died during transactions across
+//! groups, one of these must have been ended in place of its coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +25,8 @@ const NAME: &str = "coverage";
 const SETTLE_TIME: u64 = 5_000_000_000;
 /// Faults after which a leader must have changed.
 const LEADER_CHANGING: &[&str] = &["kill", "pause", "power"];
+/// Faults that end nodes without a warning.
+const KILLING: &[&str] = &["kill", "power"];
 /// Operations that are at most one in so many need not have succeeded during a fault.
 const OPTIONAL: u64 = 20;
 /// Events of the nemesis that are no faults.
@@ -67,6 +70,8 @@ pub struct Evidence {
     pub variations: VariationsCount,
     /// The number of responses over HTTP/2, if the clients had to use it.
     pub http2_responses: Option<u64>,
+    /// The transactions that were ended in place of their coordinators, if the workload has any across groups.
+    pub resolved: Option<u64>,
 }
 
 /// Checks the coverage of a run.
@@ -121,7 +126,7 @@ pub fn coverage(history: &History, evidence: &Evidence) -> Verdict {
         "faults_failed": counted(&windows, Outcome::Failed), "operations": by_f,
         "leader_changes": evidence.leader_changes, "moves": evidence.moves, "missing": evidence.missing,
         "final_reads": evidence.final_reads.ok, "load": load, "cases": evidence.cases,
-        "http2_responses": evidence.http2_responses,
+        "http2_responses": evidence.http2_responses, "resolved": evidence.resolved,
     });
     let verdict = if gaps.is_empty() {
         Verdict::valid(NAME, summary_sentence(&installed, evidence))
@@ -149,6 +154,9 @@ fn check_observations(
     let missed: Vec<String> = missed.map(|(case, _)| format!("`{case}`")).collect();
     if !missed.is_empty() {
         gaps.push(format!("these cases never occurred: {}", missed.join(", ")));
+    }
+    if evidence.resolved == Some(0) && KILLING.iter().any(|name| installed.contains_key(name)) {
+        gaps.push("no transaction of a dead coordinator was resolved".to_owned());
     }
     if evidence.http2_responses == Some(0) {
         gaps.push("no response came over HTTP/2".to_owned());
@@ -336,6 +344,17 @@ mod tests {
         for (responses, is_valid) in [(None, true), (Some(1), true), (Some(0), false)] {
             let evidence = Evidence { http2_responses: responses, ..Evidence::default() };
             let verdict = coverage(&Script::default().history(), &evidence);
+            assert_eq!(verdict.validity == Validity::Valid, is_valid, "{}", verdict.reason);
+        }
+    }
+
+    #[test]
+    fn kills_need_a_resolved_transaction() {
+        let mut script = Script::default();
+        nemesis(&mut script, "start-kill", "installed");
+        for (resolved, is_valid) in [(None, true), (Some(1), true), (Some(0), false)] {
+            let verdict =
+                coverage(&script.history(), &Evidence { resolved, ..Evidence::default() });
             assert_eq!(verdict.validity == Validity::Valid, is_valid, "{}", verdict.reason);
         }
     }

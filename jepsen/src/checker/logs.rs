@@ -16,6 +16,9 @@ const SHOWN: usize = 12;
 /// The maximum length of a line in the verdict.
 const LINE_SHOWN: usize = 400;
 
+/// What a node logs when it ends a transaction in place of its coordinator.
+const RESOLVED: &str = "ended a transaction that its coordinator has left";
+
 /// Texts that no log may contain, with the kind of their anomaly. All are in lower case; the first
 /// match determines the kind.
 const BAD: &[(&str, &str)] = &[
@@ -213,6 +216,13 @@ fn plain(line: &str) -> String {
         }
     }
     text
+}
+
+/// Returns the number of transactions that nodes have ended in place of their coordinators.
+pub fn resolved_transactions(files: &[(u32, PathBuf)]) -> u64 {
+    let files = files.iter().filter_map(|(_, path)| std::fs::File::open(path).ok());
+    let lines = files.flat_map(|file| BufReader::new(file).split(b'\n').map_while(Result::ok));
+    lines.filter(|line| String::from_utf8_lossy(line).contains(RESOLVED)).count() as u64
 }
 
 #[cfg(test)]

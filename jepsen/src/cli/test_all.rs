@@ -116,8 +116,9 @@ pub(super) async fn test_all(args: TestAllArgs) -> Result<Validity, String> {
 /// Lets the run of a workload with cases go on until it has had all of them, which a fixed time
 /// does not ensure.
 fn with_all_cases(mut options: TestOptions) -> TestOptions {
-    let cases = workload::by_name(&options.workload).map(|it| it.cases(&History::default()));
-    if options.until_ok.is_none() && cases.is_some_and(|cases| !cases.is_empty()) {
+    let has_cases = workload::by_name(&options.workload)
+        .is_some_and(|it| !it.cases(&History::default()).is_empty() || it.crosses_groups());
+    if options.until_ok.is_none() && has_cases {
         options.until_ok = Some(1);
         options.time_limit = options.time_limit.saturating_mul(CASES_TIME_FACTOR);
     }

@@ -164,6 +164,17 @@ pub const CASES: &[SelfTestCase] = &[
     SelfTestCase::new("apply-twice", "entries are applied twice after a start")
         .by("append", "kill:one")
         .seconds(15),
+    SelfTestCase::new(
+        "participant-aborts",
+        "a participant drops an old intent without asking the home",
+    )
+    .by("bank-spread", "kill:one")
+    .seconds(25),
+    SelfTestCase::new("read-ignores-lock", "a read does not wait for a committed transaction")
+        .by("append-spread", "packet")
+        .seconds(20),
+    SelfTestCase::new("snapshot-unvalidated", "a snapshot takes the first index of each group")
+        .by("bank-spread", "none"),
     SelfTestCase::new("once-lost-on-failover", "a new leader knows no earlier idempotency keys")
         .by("idempotency", "kill:leaders")
         .seconds(20),

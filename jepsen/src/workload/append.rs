@@ -9,15 +9,19 @@
 //! entry: a PATCH by `append` for each append, a `get` for each read. The fourth reads all keys
 //! first, and then writes whole lists under the condition that no ETag has changed, as a client
 //! without patches does.
+//!
+//! In `append-spread` the keys have no tags, so that transactions span groups. A single operation is a plain
+//! GET or PATCH there, and some transactions of reads are scans with `snapshot=1`.
 
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use reqwest::Method;
 use serde_json::{Value as Json, json};
 
 use super::requests;
-use crate::api::{Api, ApiError, Outcome, RepeatPolicy, Reply};
+use crate::api::{Api, ApiError, Outcome, RepeatPolicy, Reply, Request};
 use crate::checker::Checker;
 use crate::checker::cycles::Cycles;
 use crate::completion::{Completion, OperationOutcome};
@@ -26,6 +30,8 @@ use crate::workload::{ClientId, Task, Workload};
 
 /// The number of tags in use; each tag determines a group.
 const TAGS: i64 = 32;
+/// Those of `append-spread`: few, so that transactions meet each other's locks.
+const SPREAD_TAGS: i64 = 3;
 /// The number of keys in use for each tag.
 const KEYS: usize = 3;
 /// The number of appends after which a key is replaced by a new one.
@@ -50,6 +56,13 @@ struct State {
 #[derive(Debug, Default)]
 pub struct Append {
     state: Mutex<State>,
+    is_spread: bool,
+}
+
+/// The namespace of a run, and how its keys are named.
+struct Space {
+    name: String,
+    is_spread: bool,
 }
 
 /// `[:append k v]` or `[:r k nil]`.
@@ -76,14 +89,27 @@ impl Op {
     }
 }
 
-/// Returns the name of a key: keys of a tag are in one group.
-fn name(key: i64) -> String {
-    format!("{{t{}}}k{key}", key % TAGS)
+impl Space {
+    /// Returns the beginning of the names of all keys with the tag of this one.
+    fn prefix(&self, key: i64) -> String {
+        if self.is_spread { format!("t{}/", key % TAGS) } else { format!("{{t{}}}", key % TAGS) }
+    }
+
+    fn key(&self, key: i64) -> String {
+        format!("{}k{key}", self.prefix(key))
+    }
+}
+
+impl Append {
+    /// Creates `append-spread`.
+    pub fn spread() -> Self {
+        Self { is_spread: true, ..Self::default() }
+    }
 }
 
 impl State {
-    fn draw(&mut self, rng: &mut fastrand::Rng) -> Vec<Op> {
-        let tag = rng.i64(0..TAGS);
+    fn draw(&mut self, tags: i64, rng: &mut fastrand::Rng) -> Vec<Op> {
+        let tag = rng.i64(0..tags);
         let made = &mut self.made;
         let mut make = || {
             *made += 1;
@@ -112,7 +138,11 @@ impl State {
 #[async_trait]
 impl Workload for Append {
     fn name(&self) -> &'static str {
-        "append"
+        if self.is_spread { "append-spread" } else { "append" }
+    }
+
+    fn crosses_groups(&self) -> bool {
+        self.is_spread
     }
 
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
@@ -120,7 +150,7 @@ impl Workload for Append {
     }
 
     fn next(&self, _: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
-        let ops = self.state.lock().draw(rng);
+        let ops = self.state.lock().draw(if self.is_spread { SPREAD_TAGS } else { TAGS }, rng);
         Some(Task {
             f: "txn".into(),
             value: Value::list(ops.iter().map(|op| op.value(Value::Nil))),
@@ -137,10 +167,14 @@ impl Workload for Append {
         let Some(ops) = ops else { return requests::refused(node, "not-a-transaction") };
         let writes = ops.iter().any(|op| op.append.is_some());
         let first = ops.iter().find_map(|op| op.append).unwrap_or_default();
-        if writes && first % 4 == 0 && client.thread.is_multiple_of(2) {
-            step_by_step(api, node, &ops).await
-        } else {
-            at_once(api, node, &ops, writes).await
+        let space = &Space { name: api.unique_name("append"), is_spread: self.is_spread };
+        match ops[..] {
+            [op] if self.is_spread => alone(api, node, space, op).await,
+            [op, _, _] if self.is_spread && !writes => scan(api, node, space, op.key, &ops).await,
+            _ if writes && first % 4 == 0 && client.thread.is_multiple_of(2) => {
+                step_by_step(api, node, space, &ops).await
+            }
+            _ => at_once(api, node, space, &ops, writes).await,
         }
     }
 
@@ -163,17 +197,57 @@ impl Workload for Append {
     }
 }
 
+/// Sends one operation as a GET or a PATCH.
+async fn alone(api: &Api, node: u32, space: &Space, op: Op) -> Completion {
+    let path = requests::key(&space.name, &space.key(op.key));
+    if let Some(element) = op.append {
+        let reply = api
+            .send(node, requests::operate(path, &json!({"append": format!("{element},")})))
+            .await;
+        return Completion { value: Value::list([op.value(Value::Nil)]), ..reply.completion() };
+    }
+    let reply = api.send(node, Request::new(Method::GET, path)).await;
+    let list = match reply.outcome {
+        _ if requests::absent(&reply) => Some(Vec::new()),
+        Outcome::Applied => requests::numbers(&reply.text()),
+        _ => return requests::harmless(reply.completion()),
+    };
+    let Some(list) = list else { return strange(reply.completion()) };
+    Completion {
+        outcome: OperationOutcome::Ok,
+        value: Value::list([op.value(list.into())]),
+        ..reply.completion()
+    }
+}
+
+/// Reads lists by a scan of the keys with the tag of `key`.
+async fn scan(api: &Api, node: u32, space: &Space, key: i64, ops: &[Op]) -> Completion {
+    let (rows, reply) = match requests::snapshot(api, node, &space.name, &space.prefix(key)).await {
+        Ok(found) => found,
+        Err(completion) => return *completion,
+    };
+    let read = |op: &Op| {
+        let row =
+            rows.iter().find(|row| row.get("key").is_some_and(|name| *name == space.key(op.key)));
+        let text = row.map_or(Some(""), |row| row.get("value")?.as_str())?;
+        Some(op.value(requests::numbers(text)?.into()))
+    };
+    match ops.iter().map(read).collect() {
+        Some(lists) => Completion { value: Value::List(lists), ..reply.completion() },
+        None => strange(reply.completion()),
+    }
+}
+
 /// Sends the whole transaction as one request.
-async fn at_once(api: &Api, node: u32, ops: &[Op], writes: bool) -> Completion {
+async fn at_once(api: &Api, node: u32, space: &Space, ops: &[Op], writes: bool) -> Completion {
     let then: Vec<Json> = ops
         .iter()
         .map(|op| match op.append {
-            Some(element) => json!({"patch": name(op.key), "append": format!("{element},")}),
-            None => json!({"get": name(op.key)}),
+            Some(element) => json!({"patch": space.key(op.key), "append": format!("{element},")}),
+            None => json!({"get": space.key(op.key)}),
         })
         .collect();
-    let reply =
-        api.send(node, requests::txn(&api.unique_name("append"), &json!({ "then": then }))).await;
+    let reply = api.send(node, requests::txn(&space.name, &json!({ "then": then }))).await;
     let mut completion = reply.completion();
     completion.value = Value::list(ops.iter().map(|op| op.value(Value::Nil)));
     if reply.outcome == Outcome::Applied {
@@ -187,20 +261,19 @@ async fn at_once(api: &Api, node: u32, ops: &[Op], writes: bool) -> Completion {
 }
 
 /// Reads all keys, then writes under the condition that nothing has changed.
-async fn step_by_step(api: &Api, node: u32, ops: &[Op]) -> Completion {
+async fn step_by_step(api: &Api, node: u32, space: &Space, ops: &[Op]) -> Completion {
     let mut keys: Vec<i64> = ops.iter().map(|op| op.key).collect();
     keys.sort_unstable();
     keys.dedup();
-    let gets: Vec<Json> = keys.iter().map(|key| json!({"get": name(*key)})).collect();
-    let space = api.unique_name("append");
-    let reply = api.send(node, requests::txn(&space, &json!({ "then": gets }))).await;
+    let gets: Vec<Json> = keys.iter().map(|key| json!({"get": space.key(*key)})).collect();
+    let reply = api.send(node, requests::txn(&space.name, &json!({ "then": gets }))).await;
     if reply.outcome != Outcome::Applied {
         // Nothing was written yet.
         return Completion { log_position: None, ..requests::harmless(reply.completion()) };
     }
     let Some(found) = lists(&reply, keys.len()) else { return strange(reply.completion()) };
     let tests: Vec<Json> =
-        keys.iter().zip(&found).map(|(key, (_, etag))| unchanged(*key, etag)).collect();
+        keys.iter().zip(&found).map(|(key, (_, etag))| unchanged(&space.key(*key), etag)).collect();
     let mut now: BTreeMap<i64, Vec<i64>> =
         keys.iter().copied().zip(found.into_iter().map(|(list, _)| list)).collect();
     let mut results = Vec::new();
@@ -210,11 +283,12 @@ async fn step_by_step(api: &Api, node: u32, ops: &[Op]) -> Completion {
         if let Some(element) = op.append {
             list.push(element);
             let text: String = list.iter().map(|element| format!("{element},")).collect();
-            puts.push(json!({"put": name(op.key), "value": text}));
+            puts.push(json!({"put": space.key(op.key), "value": text}));
         }
         results.push(op.value(list.clone().into()));
     }
-    let reply = api.send(node, requests::txn(&space, &json!({"if": tests, "then": puts}))).await;
+    let reply =
+        api.send(node, requests::txn(&space.name, &json!({"if": tests, "then": puts}))).await;
     let mut completion = Completion { value: Value::list(results), ..reply.completion() };
     completion.extra.insert("how".into(), "read-then-write".into());
     if completion.outcome != OperationOutcome::Ok {
@@ -226,10 +300,10 @@ async fn step_by_step(api: &Api, node: u32, ops: &[Op]) -> Completion {
     completion
 }
 
-fn unchanged(key: i64, etag: &Option<String>) -> Json {
+fn unchanged(key: &str, etag: &Option<String>) -> Json {
     match etag {
-        Some(etag) => json!({"key": name(key), "etag": etag}),
-        None => json!({"key": name(key), "exists": false}),
+        Some(etag) => json!({"key": key, "etag": etag}),
+        None => json!({"key": key, "exists": false}),
     }
 }
 

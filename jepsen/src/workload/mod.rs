@@ -125,6 +125,12 @@ pub trait Workload: Send + Sync {
         BTreeMap::new()
     }
 
+    /// Returns whether its transactions have keys of several groups. A run in which nodes die must then
+    /// have had one whose coordinator left it.
+    fn crosses_groups(&self) -> bool {
+        false
+    }
+
     /// Returns whether a run with `--until-ok` may end with this history, if its coverage is
     /// sufficient.
     fn may_end(&self, _history: &History) -> bool {
@@ -138,8 +144,10 @@ pub fn all() -> Vec<Box<dyn Workload>> {
         Box::new(register::Register::default()),
         Box::new(set::Set::default()),
         Box::new(append::Append::default()),
+        Box::new(append::Append::spread()),
         Box::new(counter::Counter::default()),
         Box::new(bank::Bank::default()),
+        Box::new(bank::Bank::spread()),
         Box::new(idempotency::Idempotency::default()),
         Box::new(watch::Watch::default()),
         Box::new(lease::Lease::default()),

@@ -77,11 +77,31 @@ pub(super) async fn rows(
     space: &str,
     prefix: &str,
 ) -> Result<(Vec<Json>, Reply), Box<Completion>> {
+    pages(api, node, space, prefix, "").await
+}
+
+/// Does the same with one state of all groups.
+pub(super) async fn snapshot(
+    api: &Api,
+    node: u32,
+    space: &str,
+    prefix: &str,
+) -> Result<(Vec<Json>, Reply), Box<Completion>> {
+    pages(api, node, space, prefix, "&snapshot=1").await
+}
+
+async fn pages(
+    api: &Api,
+    node: u32,
+    space: &str,
+    prefix: &str,
+    options: &str,
+) -> Result<(Vec<Json>, Reply), Box<Completion>> {
     let prefix = prefix.replace('{', "%7B").replace('}', "%7D");
     let mut rows = Vec::new();
     let mut cursor = String::new();
     loop {
-        let path = format!("/v1/ns/{space}/keys?prefix={prefix}&limit={PAGE}{cursor}");
+        let path = format!("/v1/ns/{space}/keys?prefix={prefix}&limit={PAGE}{options}{cursor}");
         let reply = api.send(node, Request::new(Method::GET, path)).await;
         if reply.outcome != Outcome::Applied {
             return Err(Box::new(harmless(reply.completion())));

@@ -8,15 +8,20 @@
 //! Promises: there are four banks of eight accounts, as `[bank …]`; all keys of a bank share a tag,
 //! hence a group. A transfer reads its source account, then writes under the condition that this
 //! account has not changed.
+//!
+//! In `bank-spread` the keys have no tags. Half of its transfers have a numeric condition instead, some reads
+//! are scans with `snapshot=1`, and single requests read an account and add nothing to it. Its reads have no
+//! position in one log, so only their totals are checked.
 
 pub mod check;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use reqwest::Method;
 use serde_json::{Value as Json, json};
 
 use super::requests;
-use crate::api::{Api, ApiError, Outcome, RepeatPolicy, Reply};
+use crate::api::{Api, ApiError, Outcome, RepeatPolicy, Reply, Request};
 use crate::checker::Checker;
 use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
@@ -36,20 +41,41 @@ const MOST: i64 = 30;
 #[derive(Debug, Default)]
 pub struct Bank {
     transfers: Mutex<i64>,
+    is_spread: bool,
 }
 
 /// The accounts and the amount of a transfer.
 #[derive(Clone, Copy)]
 struct Transfer {
-    bank: i64,
     from: i64,
     to: i64,
     amount: i64,
     id: i64,
 }
 
-fn account(bank: i64, account: i64) -> String {
-    format!("{{b{bank}}}a{account}")
+/// The namespace of a bank, and the beginning of its keys.
+struct Keys {
+    space: String,
+    prefix: String,
+    is_spread: bool,
+}
+
+impl Keys {
+    fn account(&self, account: i64) -> String {
+        format!("{}a{account}", self.prefix)
+    }
+}
+
+impl Bank {
+    /// Creates `bank-spread`.
+    pub fn spread() -> Self {
+        Self { is_spread: true, ..Self::default() }
+    }
+
+    fn keys(&self, api: &Api, bank: i64) -> Keys {
+        let prefix = if self.is_spread { format!("b{bank}/") } else { format!("{{b{bank}}}") };
+        Keys { space: api.unique_name("bank"), prefix, is_spread: self.is_spread }
+    }
 }
 
 fn word(name: &str) -> Value {
@@ -59,7 +85,11 @@ fn word(name: &str) -> Value {
 #[async_trait]
 impl Workload for Bank {
     fn name(&self) -> &'static str {
-        "bank"
+        if self.is_spread { "bank-spread" } else { "bank" }
+    }
+
+    fn crosses_groups(&self) -> bool {
+        self.is_spread
     }
 
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
@@ -67,7 +97,7 @@ impl Workload for Bank {
         requests::namespace(api, &space, json!({})).await?;
         for bank in 0..BANKS {
             for number in 0..ACCOUNTS {
-                let path = requests::key(&space, &account(bank, number));
+                let path = requests::key(&space, &self.keys(api, bank).account(number));
                 requests::value(api, &path, &START.to_string()).await?;
             }
         }
@@ -76,7 +106,12 @@ impl Workload for Bank {
 
     fn next(&self, _: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
         let bank = rng.i64(0..BANKS);
-        if rng.bool() {
+        if self.is_spread && rng.u8(..5) == 0 {
+            return Some(Task {
+                f: "touch".into(),
+                value: Value::keyed(bank, rng.i64(0..ACCOUNTS)),
+            });
+        } else if rng.bool() {
             return Some(Task { f: "read".into(), value: Value::keyed(bank, Value::Nil) });
         }
         let from = rng.i64(0..ACCOUNTS);
@@ -96,19 +131,23 @@ impl Workload for Bank {
         RepeatPolicy::Always
     }
 
-    async fn invoke(&self, api: &Api, node: u32, _: ClientId, task: &Task) -> Completion {
+    async fn invoke(&self, api: &Api, node: u32, client: ClientId, task: &Task) -> Completion {
         let Some((bank, argument)) = task.value.as_keyed() else {
             return requests::refused(node, "not-a-bank-task");
         };
         let bank = bank.as_int().unwrap_or_default();
-        let mut completion = match (task.f.as_str(), moved(bank, argument)) {
+        let keys = &self.keys(api, bank);
+        let mut completion = match (task.f.as_str(), moved(argument)) {
             ("transfer", Some(transfer)) => {
-                let done = send(api, node, transfer).await;
+                let done = send(api, node, keys, transfer).await;
                 Completion { value: argument.clone(), ..done }
             }
-            ("audit", _) => audit(api, node, bank).await,
-            _ => read(api, node, bank).await,
+            ("touch", _) => touch(api, node, keys, argument).await,
+            ("audit", _) => audit(api, node, keys).await,
+            _ if self.is_spread && client.thread.is_multiple_of(4) => scan(api, node, keys).await,
+            _ => read(api, node, keys).await,
         };
+        completion.log_position.take_if(|_| self.is_spread);
         completion.value = Value::keyed(bank, completion.value);
         completion
     }
@@ -131,42 +170,62 @@ impl Workload for Bank {
     }
 }
 
-fn moved(bank: i64, value: &Value) -> Option<Transfer> {
+fn moved(value: &Value) -> Option<Transfer> {
     let Value::Map(pairs) = value else { return None };
     let field = |name: &str| {
         let found = pairs.iter().find(|(key, _)| key.as_text() == Some(name));
         found.and_then(|(_, value)| value.as_int())
     };
     let (from, to, amount) = (field("from")?, field("to")?, field("amount")?);
-    Some(Transfer { bank, from, to, amount, id: field("id")? })
+    Some(Transfer { from, to, amount, id: field("id")? })
 }
 
-async fn send(api: &Api, node: u32, transfer: Transfer) -> Completion {
-    let space = api.unique_name("bank");
-    let source = account(transfer.bank, transfer.from);
-    let read = requests::txn(&space, &json!({"then": [{"get": source}]}));
-    let reply = api.send(node, read).await;
+/// Returns the condition that an account is unchanged, if it has enough for a transfer.
+async fn unchanged(
+    api: &Api,
+    node: u32,
+    keys: &Keys,
+    transfer: Transfer,
+) -> Result<Json, Box<Completion>> {
+    let source = keys.account(transfer.from);
+    let reply =
+        api.send(node, requests::txn(&keys.space, &json!({"then": [{"get": source}]}))).await;
     if reply.outcome != Outcome::Applied {
         // Nothing was written yet.
-        return Completion { log_position: None, ..requests::harmless(reply.completion()) };
+        return Err(Box::new(Completion {
+            log_position: None,
+            ..requests::harmless(reply.completion())
+        }));
     }
-    let Some((balance, etag)) = balances(&reply).and_then(|found| found.into_iter().next()) else {
-        return requests::refused(node, "unreadable-balance");
+    match balances(&reply).and_then(|found| found.into_iter().next()) {
+        Some((balance, etag)) if balance >= transfer.amount => {
+            Ok(json!({"key": source, "etag": etag}))
+        }
+        Some(_) => Err(Box::new(requests::refused(node, "no-funds"))),
+        None => Err(Box::new(requests::refused(node, "unreadable-balance"))),
+    }
+}
+
+async fn send(api: &Api, node: u32, keys: &Keys, transfer: Transfer) -> Completion {
+    let source = keys.account(transfer.from);
+    let condition = match keys.is_spread && transfer.id % 2 == 0 {
+        true => json!({"key": source, "op": "ge", "value": transfer.amount}),
+        false => match unchanged(api, node, keys, transfer).await {
+            Ok(condition) => condition,
+            Err(completion) => return *completion,
+        },
     };
-    if balance < transfer.amount {
-        return requests::refused(node, "no-funds");
-    }
-    let row = format!("{{b{}}}t{}", transfer.bank, transfer.id);
+    let row = format!("{}t{}", keys.prefix, transfer.id);
     let text = format!("{},{},{},", transfer.from, transfer.to, transfer.amount);
     let body = json!({
-        "if": [{"key": source, "etag": etag}],
+        "if": [condition],
         "then": [
             {"patch": source, "add": -transfer.amount},
-            {"patch": account(transfer.bank, transfer.to), "add": transfer.amount},
+            {"patch": keys.account(transfer.to), "add": transfer.amount},
             {"put": row, "value": text},
         ],
     });
-    let reply = api.send(node, requests::txn(&space, &body)).await;
+    let reply = api.send(node, requests::txn(&keys.space, &body)).await;
     let mut completion = reply.completion();
     if completion.outcome == OperationOutcome::Ok
         && reply.json().get("succeeded") != Some(&Json::Bool(true))
@@ -177,12 +236,38 @@ async fn send(api: &Api, node: u32, transfer: Transfer) -> Completion {
     completion
 }
 
+/// Reads an account, and rewrites it by a single write.
+async fn touch(api: &Api, node: u32, keys: &Keys, account: &Value) -> Completion {
+    let path = requests::key(&keys.space, &keys.account(account.as_int().unwrap_or_default()));
+    let read = api.send(node, Request::new(Method::GET, path.clone())).await;
+    let completion = match read.outcome {
+        Outcome::Applied => {
+            api.send(node, requests::operate(path, &json!({"add": 0}))).await.completion()
+        }
+        _ => requests::harmless(read.completion()),
+    };
+    Completion { value: account.clone(), ..completion }
+}
+
+/// Reads all balances by a scan of one state.
+async fn scan(api: &Api, node: u32, keys: &Keys) -> Completion {
+    let (rows, reply) =
+        match requests::snapshot(api, node, &keys.space, &format!("{}a", keys.prefix)).await {
+            Ok(found) => found,
+            Err(completion) => return *completion,
+        };
+    let balance = |row: &Json| row.get("value")?.as_str()?.parse::<i64>().ok();
+    let pairs = (0..)
+        .zip(&rows)
+        .map(|(number, row)| (Value::Int(number), balance(row).map_or(Value::Nil, Value::Int)));
+    Completion { value: Value::Map(pairs.collect()), ..reply.completion() }
+}
+
 /// Reads all balances in one transaction, hence from one state.
-async fn read(api: &Api, node: u32, bank: i64) -> Completion {
+async fn read(api: &Api, node: u32, keys: &Keys) -> Completion {
     let gets: Vec<Json> =
-        (0..ACCOUNTS).map(|number| json!({"get": account(bank, number)})).collect();
-    let reply =
-        api.send(node, requests::txn(&api.unique_name("bank"), &json!({ "then": gets }))).await;
+        (0..ACCOUNTS).map(|number| json!({"get": keys.account(number)})).collect();
+    let reply = api.send(node, requests::txn(&keys.space, &json!({ "then": gets }))).await;
     let completion = requests::harmless(reply.completion());
     if completion.outcome != OperationOutcome::Ok {
         return completion;
@@ -195,17 +280,20 @@ async fn read(api: &Api, node: u32, bank: i64) -> Completion {
 }
 
 /// Reads balances and transfers from one view: `{:balances {0 100 …} :transfers [[id index] …]}`.
-async fn audit(api: &Api, node: u32, bank: i64) -> Completion {
-    let (rows, reply) =
-        match requests::rows(api, node, &api.unique_name("bank"), &format!("{{b{bank}}}")).await {
-            Ok(found) => found,
-            Err(completion) => return *completion,
-        };
+async fn audit(api: &Api, node: u32, keys: &Keys) -> Completion {
+    let found = match keys.is_spread {
+        true => requests::snapshot(api, node, &keys.space, &keys.prefix).await,
+        false => requests::rows(api, node, &keys.space, &keys.prefix).await,
+    };
+    let (rows, reply) = match found {
+        Ok(found) => found,
+        Err(completion) => return *completion,
+    };
     let mut balances = Vec::new();
     let mut transfers = Vec::new();
     for row in &rows {
         let text = |field: &str| row.get(field).and_then(Json::as_str).unwrap_or_default();
-        let name = text("key").split_once('}').map_or("", |(_, name)| name);
+        let name = text("key").strip_prefix(&keys.prefix).unwrap_or_default();
         let index = text("etag").trim_matches('"').rsplit('-').next().map(str::parse::<i64>);
         match (name.split_at_checked(1), index) {
             (Some(("a", number)), _) => {
