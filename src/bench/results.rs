@@ -156,6 +156,8 @@ pub struct Run {
     pub profile_fields_lost: Option<u64>,
     /// The number of sold pieces that exceeded the stock.
     pub invariant_breaks: Option<u64>,
+    /// The final balances, compared with the transfers.
+    pub money: Option<crate::oracle::counters::MoneyFigures>,
     /// The concurrent values.
     pub siblings: Option<Siblings>,
     /// The time from the last write (or the end of the fault, if that was later) until all nodes

@@ -54,6 +54,13 @@ impl LoadConnection for EtcdConnection {
         Ok(self.caller.get(key.as_bytes()).await?.map(|found| found.value))
     }
 
+    async fn transfer(&mut self, from: &str, to: &str) -> Result<(), OperationError> {
+        // etcd cannot add to a number: a real transfer would need a read before this.
+        self.add(from, b"-1");
+        self.add(to, b"1");
+        self.send().await.map(drop)
+    }
+
     fn add(&mut self, key: &str, value: &[u8]) {
         messages::write_txn_put(&mut self.batch, key.as_bytes(), value);
     }

@@ -58,6 +58,11 @@ pub trait LoadConnection: Send {
     /// Reads a key, linearizably.
     async fn get(&mut self, key: &str) -> Result<Option<&[u8]>, OperationError>;
 
+    /// Changes two keys in one transaction, as a transfer between them does.
+    async fn transfer(&mut self, _from: &str, _to: &str) -> Result<(), OperationError> {
+        Err(OperationError::NotApplied("this store has no transactions".to_owned()))
+    }
+
     /// Adds a write to the next batch.
     fn add(&mut self, _key: &str, _value: &[u8]) {}
 

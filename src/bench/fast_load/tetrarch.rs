@@ -310,6 +310,25 @@ impl LoadConnection for TetrarchConnection {
         }
     }
 
+    async fn transfer(&mut self, from: &str, to: &str) -> Result<(), OperationError> {
+        self.update_leaders().await;
+        let (site, shared) = (self.site_for(from), &self.shared);
+        // The names of accounts need no escapes.
+        let body =
+            format!(r#"{{"then":[{{"patch":"{from}","add":-1}},{{"patch":"{to}","add":1}}]}}"#);
+        self.connections.get_mut(site).expect(CONNECTED).prepare(&NodeRequest {
+            method: &Method::POST,
+            path: format_args!("{}/txn", shared.path),
+            idempotency_key: shared.idempotency_key(),
+            content_type: Some("application/json"),
+            body: Some(body.as_bytes()),
+        });
+        self.request(site).await?;
+        // The response names the leader of the home, which need not have the first key.
+        self.outdated = false;
+        Ok(())
+    }
+
     fn add(&mut self, key: &str, value: &[u8]) {
         let text =
             std::str::from_utf8(value).expect("loads write text, which JSON carries as it is");

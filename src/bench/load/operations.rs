@@ -8,11 +8,14 @@
 //!   put in, out   GET, PUT If-Match, again        GET, PUT with context     mv: union, PUT; set: edit
 //!   set field     GET, PUT If-Match, again        GET, PUT with context     map: merge patch
 //!   sell          GET, PUT If-Match, again        GET, PUT with context     counter: GET, add -1
+//!   transfer      one transaction                 add, for each account     counter: the same
 //! ```
 //!
 //! Promises: the oracle records every change before it is sent; an operation ends within
 //! `BENCH_OP_MAX` and has a limited number of tries. Relies on: [`Target`] for which requests may
 //! be repeated.
+
+mod sums;
 
 use std::sync::Arc;
 
@@ -129,6 +132,7 @@ impl WorkloadRunner {
             Op::TakeOut(key) => self.take_out(site, key, pick).await,
             Op::SetField(key, field) => self.set_field(site, key, field).await,
             Op::Sell(key) => self.sell(site, key).await,
+            Op::Transfer(from, to) => self.transfer(site, from, to).await,
         };
         let (changed, result) = match attempts.result {
             Ok(None) => (false, Ok(())),
@@ -221,55 +225,6 @@ impl WorkloadRunner {
             Some(PendingWrite { value: Self::value(number, bytes), entry })
         })
         .await
-    }
-
-    async fn add(&self, site: u64, key: u64, amount: i64) -> ConditionalResult {
-        self.oracle.sums.begin();
-        let attempts = if self.mode == Mode::Counter {
-            direct_result(self.target.change(site, &self.key(key), &Change::Add(amount)).await)
-        } else {
-            let sum = |view: &ReadView| {
-                let value = (integer_of(view) + amount).to_string();
-                Some(PendingWrite { value: value.into(), entry: OracleEntry::Outside })
-            };
-            self.read_modify_write(site, key, &sum).await
-        };
-        self.finish_counter(key, amount, &attempts);
-        attempts
-    }
-
-    async fn sell(&self, site: u64, key: u64) -> ConditionalResult {
-        self.oracle.sums.begin();
-        let attempts = if self.mode == Mode::Counter {
-            match self.target.read(site, &self.key(key)).await {
-                Ok(view) if integer_of(&view) <= 0 => no_change(),
-                Ok(_) => {
-                    direct_result(self.target.change(site, &self.key(key), &Change::Add(-1)).await)
-                }
-                Err(error) => direct_result(Err(error)),
-            }
-        } else {
-            let modify = |view: &ReadView| {
-                let remaining = integer_of(view);
-                (remaining > 0).then(|| PendingWrite {
-                    value: (remaining - 1).to_string().into(),
-                    entry: OracleEntry::Outside,
-                })
-            };
-            self.read_modify_write(site, key, &modify).await
-        };
-        self.finish_counter(key, -1, &attempts);
-        attempts
-    }
-
-    fn finish_counter(&self, key: u64, amount: i64, attempts: &ConditionalResult) {
-        let nothing = OperationError::NotApplied("there was nothing to sell".to_owned());
-        let result = match &attempts.result {
-            Ok(Some(ack)) => Ok(ack),
-            Ok(None) => Err(&nothing),
-            Err(error) => Err(error),
-        };
-        self.oracle.sums.end(key, amount, result);
     }
 
     async fn put_in(&self, site: u64, cart: u64) -> ConditionalResult {

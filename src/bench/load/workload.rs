@@ -1,8 +1,8 @@
 //! The workloads, and the choice of the next operation.
 //!
 //! Why it exists: writes per second alone do not show the effect of lost writes on applications.
-//! Besides the mixes of YCSB there are four classic examples: a counter, a shopping cart, a profile
-//! that several users edit, and a stock that must not be oversold. [`super::operations`] executes
+//! Besides the mixes of YCSB there are five classic examples: a counter, a shopping cart, a profile
+//! that several users edit, a stock that must not be oversold, and transfers of money. [`super::operations`] executes
 //! them in each mode.
 //!
 //! Promises: the same seed chooses the same operations in the same order, separately for each site.
@@ -37,6 +37,8 @@ pub enum Workload {
     Profile,
     /// Sales from a stock that must not go below zero.
     Inventory,
+    /// Transfers of one unit between accounts, whose total must stay zero.
+    Transfer,
 }
 
 /// There is no workload with this name.
@@ -48,7 +50,7 @@ pub struct UnknownWorkload {
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::YcsbA,
         Self::YcsbB,
         Self::YcsbC,
@@ -58,6 +60,7 @@ impl Workload {
         Self::Cart,
         Self::Profile,
         Self::Inventory,
+        Self::Transfer,
     ];
 
     /// Returns its name in reports and on the command line.
@@ -72,6 +75,7 @@ impl Workload {
             Self::Cart => "cart",
             Self::Profile => "profile",
             Self::Inventory => "inventory",
+            Self::Transfer => "transfer",
         }
     }
 
@@ -82,7 +86,7 @@ impl Workload {
             Self::YcsbB | Self::YcsbD => 0.95,
             Self::YcsbC => 1.0,
             Self::Cart => 0.05,
-            Self::Counter | Self::Profile | Self::Inventory => 0.0,
+            Self::Counter | Self::Profile | Self::Inventory | Self::Transfer => 0.0,
         }
     }
 
@@ -100,8 +104,10 @@ impl Workload {
     pub const fn fits(self, mode: Mode) -> bool {
         match mode {
             Mode::Linearizable | Mode::LinearizableSession | Mode::Lww | Mode::LwwAck2 => true,
-            Mode::Mv => !matches!(self, Self::Counter | Self::Profile | Self::Inventory),
-            Mode::Counter => matches!(self, Self::Counter | Self::Inventory),
+            Mode::Mv => {
+                !matches!(self, Self::Counter | Self::Profile | Self::Inventory | Self::Transfer)
+            }
+            Mode::Counter => matches!(self, Self::Counter | Self::Inventory | Self::Transfer),
             Mode::Set => matches!(self, Self::Cart),
             Mode::Map => matches!(self, Self::Profile),
         }
@@ -161,6 +167,8 @@ pub enum Op {
     SetField(u64, u64),
     /// Sells one piece, if there is one.
     Sell(u64),
+    /// Moves one unit to another account.
+    Transfer(u64, u64),
 }
 
 impl Op {
@@ -175,6 +183,7 @@ impl Op {
             | Self::PutIn(key)
             | Self::TakeOut(key)
             | Self::SetField(key, _)
+            | Self::Transfer(key, _)
             | Self::Sell(key) => key,
         }
     }
@@ -191,6 +200,7 @@ impl Op {
             Self::TakeOut(_) => "take-out",
             Self::SetField(..) => "set-field",
             Self::Sell(_) => "sell",
+            Self::Transfer(..) => "transfer",
         }
     }
 }
@@ -231,6 +241,10 @@ impl OperationPicker {
             Workload::Cart => Op::TakeOut(key),
             Workload::Profile => Op::SetField(key, site.saturating_sub(1) % PROFILE_FIELDS),
             Workload::Inventory => Op::Sell(key),
+            Workload::Transfer => {
+                let others = self.keys.keys().saturating_sub(1).max(1);
+                Op::Transfer(key, (key + 1 + rng.below(others)) % self.keys.keys())
+            }
         }
     }
 

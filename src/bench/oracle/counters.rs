@@ -5,8 +5,24 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
+use serde::{Deserialize, Serialize};
+
 use super::WriteOutcome;
 use crate::targets::{OperationError, WriteAck};
+
+/// The final balances, compared with the acknowledged transfers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MoneyFigures {
+    /// The units that were moved.
+    pub moved: u64,
+    /// The units that accounts have too many.
+    pub created: u64,
+    /// The units that accounts lack.
+    pub destroyed: u64,
+    /// The sum of all balances, which began as 0.
+    pub total: i64,
+}
 
 /// The additions to one key.
 #[derive(Debug, Default)]
@@ -41,16 +57,24 @@ impl CounterOracle {
 
     /// Records the result of an addition.
     pub fn end(&self, key: u64, amount: i64, result: Result<&WriteAck, &OperationError>) {
+        self.note(key, amount, WriteOutcome::of(result));
+        self.count(WriteOutcome::of(result));
+    }
+
+    /// Records what an operation has added to one of its keys.
+    pub fn note(&self, key: u64, amount: i64, outcome: WriteOutcome) {
         let at = usize::try_from(key).unwrap_or(usize::MAX);
         let sum = self.keys.get(at).expect("a key's number is below the number of keys");
-        match WriteOutcome::of(result) {
-            WriteOutcome::Acked => {
-                sum.acked.fetch_add(amount, Ordering::Relaxed);
-                self.acked.fetch_add(1, Ordering::Relaxed);
-            }
+        match outcome {
+            WriteOutcome::Acked => drop(sum.acked.fetch_add(amount, Ordering::Relaxed)),
             WriteOutcome::Unknown => drop(sum.unknown.fetch_add(1, Ordering::Relaxed)),
             WriteOutcome::NotApplied => {}
         }
+    }
+
+    /// Records the end of an operation.
+    pub fn count(&self, outcome: WriteOutcome) {
+        self.acked.fetch_add(u64::from(outcome == WriteOutcome::Acked), Ordering::Relaxed);
         self.open.fetch_sub(1, Ordering::Relaxed);
     }
 

@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | ycsb | the acknowledged write with the highest revision is there | all sites return the same; each acknowledged write is current, superseded or lost, by receipt; reads return the current ones; the lost ones are those that follow from what each client had read |
 //! | counter | the sum is exact, except for additions with an unknown outcome | the difference is the error |
+//! | transfer | each balance is exact, as a counter is | what accounts have too much is created, what they lack is destroyed |
 //! | cart, profile, inventory | nothing is lost, reappears or is oversold | counted |
 //!
 //! Promises: the first few wrong results are described as text.
@@ -17,6 +18,7 @@ mod tests;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 
+use super::counters::MoneyFigures;
 use super::lost_writes::trace;
 use super::values::{ReadAge, Write};
 use crate::limits::{BENCH_CHECK_CONCURRENCY, BENCH_EXAMPLES_MAX, BENCH_FATES_MAX};
@@ -49,6 +51,7 @@ struct Findings {
     cart: CartFigures,
     fields_lost: u64,
     oversold: u64,
+    money: MoneyFigures,
     followed: usize,
     /// Writes with numbers up to this one were made before the load.
     filled: u64,
@@ -126,6 +129,7 @@ async fn check_key(
     let is_used = match runner.workload {
         Workload::Cart => runner.oracle.carts.is_used(key),
         Workload::Counter | Workload::Inventory => runner.oracle.sums.of(key) != (0, 0),
+        Workload::Transfer => true,
         Workload::Profile => {
             let mut cells = (0..PROFILE_FIELDS).map(|field| key * PROFILE_FIELDS + field);
             cells.any(|cell| !runner.oracle.values.cell(cell).lock().writes().is_empty())
@@ -146,7 +150,9 @@ async fn check_key(
         }
     }
     match runner.workload {
-        Workload::Counter | Workload::Inventory => sum(runner, key, &view, &mut findings.lock()),
+        Workload::Counter | Workload::Inventory | Workload::Transfer => {
+            sum(runner, key, &view, &mut findings.lock());
+        }
         Workload::Cart => cart(runner, key, &view, &mut findings.lock()),
         Workload::Profile => profile(runner, key, &view, &mut findings.lock()),
         _ if runner.mode.is_strong() => newest(runner, key, &view, &mut findings.lock()),
@@ -261,6 +267,9 @@ fn sum(runner: &WorkloadRunner, key: u64, view: &ReadView, findings: &mut Findin
     findings.sum.unknown += unknown;
     findings.added += added.unsigned_abs();
     findings.verified.blurred += u64::from(unknown > 0);
+    let side =
+        if actual > added { &mut findings.money.created } else { &mut findings.money.destroyed };
+    *side += actual.abs_diff(added).saturating_sub(unknown);
     if runner.mode.is_strong() || runner.mode == Mode::Counter {
         let right = actual.abs_diff(added) <= unknown;
         findings.check(right, || {
@@ -350,6 +359,11 @@ async fn finish(runner: &WorkloadRunner, findings: &mut Findings, run: &mut Run)
             if runner.workload == Workload::Inventory {
                 run.invariant_breaks = Some(findings.oversold);
             }
+        }
+        Workload::Transfer => {
+            let (moved, total) = (runner.oracle.sums.acked(), findings.sum.actual);
+            run.money = Some(MoneyFigures { moved, total, ..findings.money });
+            return;
         }
         Workload::Cart => run.cart = Some(findings.cart.clone()),
         Workload::Profile => run.profile_fields_lost = Some(findings.fields_lost),

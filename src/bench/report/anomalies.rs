@@ -1,4 +1,4 @@
-//! The section about anomalies of applications: wrong counters, carts, profiles and stocks.
+//! The section about anomalies of applications: wrong counters, carts, profiles, stocks and balances.
 //!
 //! Promises: each mode is listed with every distance that was measured, even without an anomaly.
 
@@ -8,6 +8,7 @@ use super::faults::bar;
 use super::format::{count, part, share};
 use super::not_measured;
 use super::selection::{colour, label, valid_runs};
+use crate::oracle::counters::MoneyFigures;
 use crate::results::{Report, Run};
 
 /// Returns the section.
@@ -17,6 +18,7 @@ pub(super) fn section(report: &Report) -> Markup {
         (counters(report))
         (carts(report))
         (others(report))
+        (money(report))
     }
 }
 
@@ -114,6 +116,31 @@ fn others(report: &Report) -> Markup {
                         td.n { (run.workload) } td.n { (run.keys) }
                         td.n { (dash(run.profile_fields_lost)) } td.n { (dash(run.invariant_breaks)) }
                         (bar(wrong(run), longest, &colour(&label(run))))
+                    }
+                }
+            } }
+        }
+    }
+}
+
+fn money(report: &Report) -> Markup {
+    let runs: Vec<_> = valid_runs(report).filter_map(|run| Some((run, run.money?))).collect();
+    if runs.is_empty() {
+        return not_measured("Transfers");
+    }
+    let wrong = |money: &MoneyFigures| part(money.created + money.destroyed, money.moved);
+    let longest = runs.iter().map(|(_, money)| wrong(money)).fold(0.0, f64::max);
+    html! {
+        div.card {
+            p { b { "Transfers" } span.soft { " · money that accounts have too much or too little at the end; their total should be 0" } }
+            div.wide { table {
+                (head("", &["moved", "created", "destroyed", "total", "transfer p50"]))
+                @for (run, money) in &runs {
+                    tr {
+                        (leading_cells(run))
+                        td.n { (money.moved) } td.n { (money.created) } td.n { (money.destroyed) } td.n { (money.total) }
+                        td.n { @if let Some(op) = run.writes() { (format!("{:.1} ms", op.latency.p50)) } }
+                        (bar(wrong(money), longest, &colour(&label(run))))
                     }
                 }
             } }

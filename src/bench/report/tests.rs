@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::oracle::counters::MoneyFigures;
 use crate::results::{
     Availability, Build, CartFigures, Generator, Latency, Load, Loss, Machine, OpFigures, Run,
     Second, SecondAtSite, Siblings, Staleness, SumFigures, VERSION, Verified, Visibility,
@@ -139,6 +140,8 @@ fn full() -> Report {
         runs.push(Run { profile_fields_lost: Some(lost), ..run(mode, "profile", 80, 300.0) });
     }
     runs.push(Run { invariant_breaks: Some(9), ..run("counter", "inventory", 80, 150.0) });
+    let money = Some(MoneyFigures { moved: 500, created: 12, destroyed: 9, total: 3 });
+    runs.push(Run { money, ..run("lww", "transfer", 80, 150.0) });
     for duration in [10, 30] {
         runs.extend(["linearizable", "lww"].map(|mode| through_a_partition(mode, duration)));
     }
@@ -188,11 +191,11 @@ fn full_report_has_all_charts_and_tables() {
         "Through a fault: 4 pictures, 13 rows, 0 missing",
         "When others see a write: 4 pictures, 0 rows, 0 missing",
         "Loss by the rate of operations: 1 pictures, 0 rows, 0 missing",
-        "What an application notices: 0 pictures, 30 rows, 0 missing",
+        "What an application notices: 0 pictures, 32 rows, 0 missing",
         "Until all agree: 1 pictures, 24 rows, 0 missing",
         "Bytes between nodes: 0 pictures, 52 rows, 1 missing",
         "One trace, every mode: 0 pictures, 6 rows, 0 missing",
-        "Every run: 0 pictures, 56 rows, 0 missing",
+        "Every run: 0 pictures, 57 rows, 0 missing",
         "How it was measured: 0 pictures, 7 rows, 0 missing",
     ];
     assert_eq!(structure(&page), expected);

@@ -74,6 +74,7 @@ pub fn quick(options: &RunListOptions) -> Vec<RunSpec> {
         add(Workload::Cart, &[Lww, Mv, Set]);
         add(Workload::Profile, &[Lww, Map]);
         add(Workload::Inventory, &[Linearizable, Counter]);
+        add(Workload::Transfer, if rtt > 0 { &[Linearizable, Lww] } else { &[] });
     }
     let partition = options.seconds.map_or(Duration::from_secs(12), |duration| duration * 3);
     for mode in [Linearizable, Lww] {
@@ -152,7 +153,7 @@ fn topologies(duration: Duration) -> impl Iterator<Item = RunSpec> {
 }
 
 fn spec(mode: Mode, workload: Workload, rtt_ms: u64, fault: Fault, duration: Duration) -> RunSpec {
-    let sums = matches!(workload, Workload::Counter | Workload::Inventory);
+    let sums = matches!(workload, Workload::Counter | Workload::Inventory | Workload::Transfer);
     let rate = if sums { RATE_OF_SUMS } else { RATE };
     RunSpec {
         rtt: Duration::from_millis(rtt_ms),

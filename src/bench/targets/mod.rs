@@ -186,6 +186,16 @@ pub trait Target: Send + Sync + Debug {
         change: &Change,
     ) -> Result<WriteAck, OperationError>;
 
+    /// Subtracts one from a key and adds it to another, in one transaction.
+    async fn transfer(
+        &self,
+        _site: u64,
+        _from: &str,
+        _to: &str,
+    ) -> Result<WriteAck, OperationError> {
+        Err(OperationError::not_applied("this store cannot add in a transaction"))
+    }
+
     /// Waits, for a limited time, until a site returns a write or a later one. Not called for a
     /// store whose writes have no [`WriteAck::proof`].
     async fn wait_until_visible(

@@ -18,8 +18,8 @@ use super::{
 use crate::limits::BENCH_OP_MAX;
 use crate::mode::Mode;
 use tetrarch_client::{
-    Client, ClientError, ClientOptions, GetResponse, Patch, ReadMode, WriteOptions, WriteResponse,
-    from_text,
+    Client, ClientError, ClientOptions, GetResponse, Patch, ReadMode, Txn, WriteOptions,
+    WriteResponse, from_text, ops,
 };
 use tetrarch_local_cluster::{Credentials, CredentialsError};
 use tetrarch_runtime::Env;
@@ -158,6 +158,12 @@ impl Target for TetrarchTarget {
         let options = self.options(Replaces::Anything);
         let call = self.client(site).patch_with(&self.namespace, key.as_bytes(), &patch, &options);
         call.await.map(write_ack).map_err(|error| failed(&error))
+    }
+
+    async fn transfer(&self, site: u64, from: &str, to: &str) -> Result<WriteAck, OperationError> {
+        let txn = Txn::new().then(ops::add(from.as_bytes(), -1)).then(ops::add(to.as_bytes(), 1));
+        let done = self.client(site).txn(&self.namespace, &txn).await;
+        done.map(|_| WriteAck::default()).map_err(|error| failed(&error))
     }
 
     async fn wait_until_visible(

@@ -34,7 +34,7 @@ pub(crate) struct LoadArgs {
     /// set or map.
     #[arg(long, default_value = "linearizable")]
     mode: Mode,
-    /// The workload: ycsb-a, ycsb-b, ycsb-c, ycsb-d, ycsb-f, counter, cart, profile or inventory.
+    /// The workload: ycsb-a, ycsb-b, ycsb-c, ycsb-d, ycsb-f, counter, cart, profile, inventory or transfer.
     #[arg(long, default_value = "ycsb-a")]
     workload: Workload,
     /// Operations per second of all sites together, independent of the response times.

@@ -72,7 +72,7 @@ pub(crate) struct EtcdArgs {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_value_t = HTTP2_BY_DEFAULT, default_missing_value = "true", action = ArgAction::Set)]
     http2: bool,
-    /// Only these phases: idle, single, put, open, get, batch, fill, kill, stop, no-replica, quiesced
+    /// Only these phases: idle, single, put, open, get, batch, transfer, fill, kill, stop, no-replica, quiesced
     /// [default: all].
     #[arg(long, value_delimiter = ',', value_parser = phase)]
     phases: Vec<ComparisonPhase>,

@@ -63,6 +63,9 @@ fn row(run: &Run) -> Vec<String> {
     let gone = run.cart.as_ref().map(|cart| format!("{}/{}", cart.lost, cart.resurrected));
     let gone = gone.or_else(|| run.profile_fields_lost.map(|lost| format!("{lost}/-")));
     let gone = gone.or_else(|| run.invariant_breaks.map(|sold| format!("{sold} oversold")));
+    let money = run.money.as_ref();
+    let gone =
+        gone.or_else(|| money.map(|money| format!("-{}/+{}", money.destroyed, money.created)));
     let wrong = match &run.trouble {
         Some(_) => "failed".to_owned(),
         None => format!("{} of {}", run.verified.wrong, run.verified.checked),

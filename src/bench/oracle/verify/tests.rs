@@ -131,6 +131,16 @@ impl Target for Memory {
         Err(OperationError::NotApplied(format!("{change:?} is of no use here")))
     }
 
+    async fn transfer(&self, _: u64, from: &str, to: &str) -> Result<WriteAck, OperationError> {
+        for (key, amount) in [(from, -1), (to, 1)] {
+            let stored = self.values.lock().get(key).map(|stored| stored.value.clone());
+            let balance =
+                stored.map_or(0, |text| std::str::from_utf8(&text).unwrap().parse().unwrap());
+            self.put(key, (balance + amount).to_string().into(), Replaces::Anything)?;
+        }
+        Ok(WriteAck::default())
+    }
+
     async fn fate(&self, _key: &str, name: &str) -> Result<Option<Fate>, OperationError> {
         Ok(Some(self.fates.lock().get(name).copied().unwrap_or(Fate::Current)))
     }
@@ -177,13 +187,14 @@ async fn verified_run(memory: Memory, workload: Workload, oracle_bug: Option<Ora
     run
 }
 
-const ALL: [Workload; 6] = [
+const ALL: [Workload; 7] = [
     Workload::YcsbA,
     Workload::YcsbF,
     Workload::Counter,
     Workload::Cart,
     Workload::Profile,
     Workload::Inventory,
+    Workload::Transfer,
 ];
 
 #[tokio::test(start_paused = true)]
@@ -194,6 +205,15 @@ async fn correct_store_passes_every_workload() {
         assert_eq!(run.verified.wrong, 0, "{workload}: {:?}", run.verified);
         assert_eq!(run.verified.blurred, 0, "{workload}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_writer_wins_changes_the_total_of_money() {
+    let run =
+        verified_run(Memory { lww: true, ..Memory::default() }, Workload::Transfer, None).await;
+    let money = run.money.unwrap();
+    assert!(money.created > 0 && run.verified.wrong == 0, "{money:?}: {:?}", run.verified);
+    assert_eq!(money.total, money.created.cast_signed() - money.destroyed.cast_signed());
 }
 
 #[tokio::test(start_paused = true)]

@@ -18,24 +18,25 @@
 pub mod clusters;
 mod failover_gap;
 mod fault_phases;
+mod load_phases;
 pub mod settings;
 pub mod table;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use self::clusters::{EtcdApi, EtcdCluster, NODES, StoreCluster, TetrarchCluster};
+use self::load_phases::LoadPhases;
 use self::settings::{ComparisonPhase, ComparisonSettings};
 use self::table::{Measured, Pair, PeerReport, VERSION, table};
-use crate::fast_load::driver::{Load, PhaseResult, check, phase, total_cpu_us};
+use crate::fast_load::driver::{check, total_cpu_us};
 use crate::fast_load::expected_values::ExpectedValues;
 use crate::fast_load::tetrarch::ClientBehaviour;
 use crate::limits::{BENCH_HTTP2_CONNECTIONS, BENCH_PEER_TXN_OPS_MAX};
 use crate::progress::{Progress, ProgressEvent};
-use crate::resource_usage::{self, ResourceCounters};
+use crate::resource_usage;
 use crate::results::FILE;
 use crate::results_file::{ResultsFileError, read_report, write_report};
 use tetrarch_local_cluster::{Protection, processors_of_node};
@@ -175,6 +176,7 @@ fn empty_report(settings: &Settings, env: &Env) -> PeerReport {
             ),
             fault_phases::remark(),
             "No PUT carries an idempotency key: etcd has none.".to_owned(),
+            "A transfer adds to two numbers; for etcd, which cannot add, it is a transaction of two puts.".to_owned(),
             format!(
                 "A batch is one request with {BATCH} PUTs; for etcd, a transaction, which accepts at most \
                  {BENCH_PEER_TXN_OPS_MAX} by default."
@@ -282,98 +284,6 @@ impl Bench<'_> {
             return Err(format!("the load generator failed: {failure}"));
         }
         Ok(measured)
-    }
-}
-
-/// Measures the phases of one cluster that are loads.
-struct LoadPhases<'a> {
-    bench: &'a Bench<'a>,
-    name: &'a str,
-    cluster: &'a dyn StoreCluster,
-    expected: &'a Arc<ExpectedValues>,
-    pids: &'a [u32],
-}
-
-impl LoadPhases<'_> {
-    async fn phase(&self, load: Load, report: &mut PeerReport) -> Result<PhaseResult, String> {
-        let connections = self.cluster.connections(load.callers()).await?;
-        let result = phase(self.bench.env, connections, self.expected, self.pids, load).await;
-        report.wrong += result.wrong;
-        if result.failed() > 0 {
-            let why = result.first_error.as_deref().unwrap_or("no reason given");
-            let all = result.operations.total();
-            let text = format!("{}: {} of {all} failed: {why}", self.name, result.failed());
-            self.bench.progress.on_event(ProgressEvent::Remark(text.clone()));
-            report.remarks.push(text);
-        }
-        Ok(result)
-    }
-
-    async fn run(&self, measured: &mut Measured, report: &mut PeerReport) -> Result<(), String> {
-        let (conditions, name) = (&self.bench.settings.conditions, self.name);
-        let duration = conditions.duration;
-        let warmup = duration.min(Duration::from_secs(2));
-        let includes = |phase| conditions.includes(phase);
-        let report_step = |text: String| self.bench.report_step(format!("{name}: {text}"));
-        if includes(ComparisonPhase::Single) {
-            report_step("1 writer".to_owned());
-            self.phase(Load::Closed { callers: 1, puts: 100, duration: warmup / 2 }, report)
-                .await?;
-            let single =
-                self.phase(Load::Closed { callers: 1, puts: 100, duration }, report).await?;
-            measured.put_alone = Some(single.quantile_ms(0.5));
-        }
-        if includes(ComparisonPhase::Put) {
-            report_step(format!("{CONNECTIONS} writers"));
-            self.phase(Load::Closed { callers: CONNECTIONS, puts: 100, duration: warmup }, report)
-                .await?;
-            let put = self
-                .phase(Load::Closed { callers: CONNECTIONS, puts: 100, duration }, report)
-                .await?;
-            measured.put_per_s = Some(put.per_second());
-            measured.put_cpu_us = put.cpu_us_per_op();
-            measured.put_own_us = put.own_us_per_op();
-        }
-        if includes(ComparisonPhase::Open) {
-            report_step(format!("{} writes a second", conditions.rate));
-            let open = Load::Open { callers: CONNECTIONS, rate: conditions.rate, duration };
-            let open = self.phase(open, report).await?;
-            measured.put_p99_at_rate = Some(open.quantile_ms(0.99));
-        }
-        if includes(ComparisonPhase::Get) {
-            report_step(format!("{CONNECTIONS} readers"));
-            self.phase(Load::Closed { callers: CONNECTIONS, puts: 0, duration: warmup }, report)
-                .await?;
-            let get = self
-                .phase(Load::Closed { callers: CONNECTIONS, puts: 0, duration }, report)
-                .await?;
-            measured.get_per_s = Some(get.per_second());
-            measured.get_own_us = get.own_us_per_op();
-        }
-        if includes(ComparisonPhase::Batch) {
-            let size = self
-                .cluster
-                .connections(BATCHES)
-                .await?
-                .batch_max(conditions.value_bytes)
-                .min(BATCH);
-            // The JSON gateway of etcd is used without batches.
-            if size > 0 {
-                report_step(format!("batches of {size}"));
-                let batches =
-                    self.phase(Load::Batches { callers: BATCHES, size, duration }, report).await?;
-                measured.batch_per_s = Some(batches.per_second());
-            }
-        }
-        if includes(ComparisonPhase::Fill) {
-            report_step("filling".to_owned());
-            self.phase(Load::Fill { callers: CONNECTIONS, size: 1 }, report).await?;
-            let rss = ResourceCounters::read(&[], self.pids).await.rss_kib.into_iter().max();
-            #[allow(clippy::cast_precision_loss, reason = "a figure for display needs no more")]
-            let mib = rss.map(|kib| kib as f64 / 1_024.0);
-            measured.rss_mib = mib;
-        }
-        Ok(())
     }
 }
 

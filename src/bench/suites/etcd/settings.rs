@@ -26,6 +26,8 @@ pub enum ComparisonPhase {
     Get,
     /// Many writes in one request.
     Batch,
+    /// Transactions that change two keys.
+    Transfer,
     /// All keys, and the memory that they need.
     Fill,
     /// A node is killed.
@@ -41,13 +43,14 @@ pub enum ComparisonPhase {
 
 impl ComparisonPhase {
     /// All phases, in their order.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Idle,
         Self::Single,
         Self::Put,
         Self::Open,
         Self::Get,
         Self::Batch,
+        Self::Transfer,
         Self::Fill,
         Self::Kill,
         Self::Stop,
@@ -64,6 +67,7 @@ impl ComparisonPhase {
             Self::Open => "open",
             Self::Get => "get",
             Self::Batch => "batch",
+            Self::Transfer => "transfer",
             Self::Fill => "fill",
             Self::Kill => "kill",
             Self::Stop => "stop",

@@ -146,6 +146,24 @@ pub struct Measured {
     pub put_own_us: Option<f64>,
     /// The CPU time of the load generator for a GET, in microseconds.
     pub get_own_us: Option<f64>,
+    /// The figures of transactions that change two keys.
+    pub transfers: Transfers,
+}
+
+/// The figures of transactions that change two keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Transfers {
+    /// Transfers per second with many callers and many accounts.
+    pub per_s: Option<f64>,
+    /// The median latency of a single caller's transfers, divided by that of its PUTs.
+    pub alone_to_put: Option<f64>,
+    /// Transfers per second between few accounts.
+    pub hot_per_s: Option<f64>,
+    /// The longest of these, in milliseconds.
+    pub hot_longest_ms: Option<f64>,
+    /// Those of them that failed.
+    pub hot_failed: Option<f64>,
 }
 
 /// The longest gap of waiting clients after each fault, in milliseconds.
@@ -259,6 +277,18 @@ pub(super) fn table(pairs: &[Pair], rate: f64) -> Vec<Row> {
     rows.extend(waiting.map(|(what, metric, threshold)| {
         same_metric(&format!("gap of waiting clients: {what}"), "ms", metric, threshold)
     }));
+    rows.extend([
+        same_metric("transfers/s, 256 callers", "/s", |m| m.transfers.per_s, MinRatio(0.8, 1.5)),
+        same_metric(
+            "transfer p50 to PUT p50, 1 client",
+            "x",
+            |m| m.transfers.alone_to_put,
+            Unjudged,
+        ),
+        same_metric("hot keys: transfers/s", "/s", |m| m.transfers.hot_per_s, Unjudged),
+        same_metric("hot keys: longest transfer", "ms", |m| m.transfers.hot_longest_ms, Unjudged),
+        same_metric("hot keys: failed", "transfers", |m| m.transfers.hot_failed, Unjudged),
+    ]);
     rows
 }
 
