@@ -56,7 +56,7 @@ pub(super) enum Target<'a> {
     AnyNode,
     Key(&'a str, &'a [u8]),
     /// The same for a request that another group may answer.
-    FirstKey(&'a str, &'a [u8]),
+    OneOfKeys(&'a str, &'a [u8]),
 }
 
 /// A request before an endpoint is chosen.
@@ -149,7 +149,7 @@ impl<'a> Call<'a> {
 
     /// Rejects a request that no server would accept.
     pub(super) fn check(&self) -> Result<(), ClientError> {
-        if matches!(self.target, Target::Key(_, b"") | Target::FirstKey(_, b"")) {
+        if matches!(self.target, Target::Key(_, b"") | Target::OneOfKeys(_, b"")) {
             return Err(ClientError::Key);
         }
         if let Repeat::Keyed(key) = &self.repeat {

@@ -87,7 +87,7 @@ impl Known {
         if ns != "default" {
             return None;
         }
-        let slot = slot_of(DEFAULT_NAMESPACE, Layout::Spread, key).get();
+        let slot = default_slot(key);
         let after = self.ranges.partition_point(|(first, _, _)| *first <= slot);
         let (_, last, group) = self.ranges.get(after.checked_sub(1)?)?;
         (slot <= *last).then_some(*group)
@@ -264,4 +264,9 @@ impl EndpointSelector {
         known.outdated = known.ranges.is_empty();
         known.set_cluster(view.cluster.as_ref());
     }
+}
+
+/// Returns the slot of a key in the namespace `default`, the only one whose routes a client knows.
+pub(super) fn default_slot(key: &[u8]) -> u16 {
+    slot_of(DEFAULT_NAMESPACE, Layout::Spread, key).get()
 }

@@ -66,6 +66,11 @@ impl Leaders {
         (slot <= *last).then_some(*at)
     }
 
+    /// Returns the same for a transaction. The leader of its last slot has two of its three entries.
+    pub fn of_transaction(&self, keys: &[&[u8]]) -> Option<usize> {
+        self.of_key(keys.iter().max_by_key(|key| slot_of(self.namespace, self.layout, key))?)
+    }
+
     /// Whether the table has no leaders.
     pub fn is_empty(&self) -> bool {
         self.ranges.is_empty()

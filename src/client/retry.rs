@@ -290,7 +290,7 @@ impl Client {
     fn choose(&self, call: &Call<'_>, now: Moment, avoid: Option<&str>) -> String {
         let selector = &self.inner.selector;
         let leader = match call.target {
-            Target::Key(ns, key) | Target::FirstKey(ns, key) if !self.inner.options.pinned => {
+            Target::Key(ns, key) | Target::OneOfKeys(ns, key) if !self.inner.options.pinned => {
                 selector.leader_for(ns, key, now)
             }
             _ => None,
@@ -306,7 +306,7 @@ impl Client {
         let inner = &self.inner;
         let now = inner.env.clock.now();
         let for_key =
-            matches!(call.target, Target::Key("default", _) | Target::FirstKey("default", _));
+            matches!(call.target, Target::Key("default", _) | Target::OneOfKeys("default", _));
         if !for_key || inner.options.pinned || !inner.selector.needs_refresh(now) {
             return;
         }

@@ -23,6 +23,7 @@ use reqwest::Method;
 
 use super::call::{Call, Idempotency, Target};
 use super::encoding::{from_text, space_path};
+use super::endpoints::default_slot;
 use super::{Client, ClientError};
 use tetrarch_wire::{Amount, Op, TxnReply, TxnRequest, TxnRequestOf};
 
@@ -263,12 +264,14 @@ impl Client {
     /// before an upgrade is finalized. An unmet condition is not an error.
     pub async fn txn(&self, ns: &str, txn: &Txn) -> Result<TxnReply, ClientError> {
         let request = &txn.request;
-        let key = request.then.iter().chain(&request.otherwise).find_map(key_of);
+        // The leader of the last slot has two of the three entries of a transaction across groups.
+        let key = request.then.iter().chain(&request.otherwise).filter_map(key_of);
+        let key = key.max_by_key(|key| (key.is_empty(), default_slot(key)));
         let repeat = txn.idempotency.repeat(&self.inner.env);
         let query = if txn.is_single_group { "?single_group=1" } else { "" };
         let mut call = Call::new(Method::POST, format!("{}/txn{query}", space_path(ns)), repeat);
         if let Some(key) = &key {
-            call.target = Target::FirstKey(ns, key);
+            call.target = Target::OneOfKeys(ns, key);
         }
         let call = match txn.written.as_ref().filter(|(read, _)| read == request) {
             Some((_, text)) => call.body(text.clone()).header("content-type", "application/json"),

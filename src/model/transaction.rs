@@ -28,7 +28,7 @@ use crate::op::{KeyExpiry, KeyOp, LeaseOp, NamespaceSpec, Txn, TxnOp, WriteOp};
 use crate::rejection::WriteRejection;
 use tetrarch_runtime::planted::{self, Bug};
 
-/// The random id of one attempt of a transaction.
+/// The unique id of one attempt of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TxnId(pub [u8; 16]);
 

@@ -312,7 +312,9 @@ impl LoadConnection for TetrarchConnection {
 
     async fn transfer(&mut self, from: &str, to: &str) -> Result<(), OperationError> {
         self.update_leaders().await;
-        let (site, shared) = (self.site_for(from), &self.shared);
+        let leader = self.leaders.of_transaction(&[from.as_bytes(), to.as_bytes()]);
+        let site = leader.filter(|_| !self.shared.behaviour.pinned).unwrap_or(self.site);
+        let shared = &self.shared;
         // The names of accounts need no escapes.
         let body =
             format!(r#"{{"then":[{{"patch":"{from}","add":-1}},{{"patch":"{to}","add":1}}]}}"#);
@@ -324,7 +326,7 @@ impl LoadConnection for TetrarchConnection {
             body: Some(body.as_bytes()),
         });
         self.request(site).await?;
-        // The response names the leader of the home, which need not have the first key.
+        // The response names the leader of the home, which may be another node.
         self.outdated = false;
         Ok(())
     }

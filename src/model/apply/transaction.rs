@@ -82,7 +82,8 @@ pub(super) fn prepare(
     let mut keys = Footprint::of(request);
     // The end of a lease deletes its keys.
     let mut leases = Vec::new();
-    for name in txn.keys() {
+    let has_leases = batch.totals()?.leases > 0;
+    for name in txn.keys().filter(|_| has_leases) {
         leases.extend(key::read(batch, &data_key(space.id, name))?.and_then(|(_, row)| row.lease));
     }
     keys.add_leases(leases);
@@ -105,7 +106,7 @@ fn vote(
     let is_unmet = !txn::all_hold(batch, space, &part.txn)?;
     let mut vote = Vote { is_unmet, ..Vote::default() };
     for (trial, succeeded) in vote.trials.iter_mut().zip([true, false]) {
-        if !(succeeded && is_unmet) {
+        if !(part.txn.steps(succeeded).is_empty() || (succeeded && is_unmet)) {
             *trial = run_branch(batch, space, part, succeeded, RESULT_BYTES_MAX)?.1;
             batch.clear();
         }

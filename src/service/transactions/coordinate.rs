@@ -374,9 +374,7 @@ fn aborted() -> Failure {
 
 impl Attempt {
     fn begin(coordinator: &Arc<Coordinator>, home: Slot) -> Self {
-        let random = || u128::from(coordinator.env.rng.next());
-        let id = TxnId((random() << 64 | random()).to_be_bytes());
-        coordinator.transactions.running.lock().insert(id);
+        let id = coordinator.transactions.begin(&coordinator.env.rng);
         Self {
             coordinator: Arc::clone(coordinator),
             id,

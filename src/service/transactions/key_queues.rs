@@ -124,6 +124,7 @@ impl LocalExecution<'_> {
         let Self { coordinator, group, deadline, .. } = *self;
         let queues = &coordinator.transactions.queues;
         let is_contended = queues.count.load(Ordering::Relaxed) > 0
+            && queues.state.lock().groups.contains_key(&group)
             && self.keys_of(command).is_some_and(|(_, keys)| queues.has_waiter_for(group, &keys));
         if !is_contended {
             let proposed = coordinator.groups.propose(group, command.clone(), deadline).await;

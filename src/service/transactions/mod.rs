@@ -28,7 +28,7 @@ use serde::de::DeserializeOwned;
 use tetrarch_consensus::ReadError;
 use tetrarch_model::transaction::{Settle, TxnId, decode_table};
 use tetrarch_model::{Command, GroupId, Slot};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::{Moment, Rng};
 
 use self::key_queues::KeyQueues;
 use crate::error::ServiceError;
@@ -44,6 +44,8 @@ use crate::{Context, Coordinator};
 pub(crate) struct Transactions {
     /// The transactions that this node coordinates now.
     running: Mutex<BTreeSet<TxnId>>,
+    /// The id of the last one.
+    last_id: Mutex<Option<u128>>,
     /// The finished transactions whose homes still have their decisions, with a slot of each home.
     finished: Mutex<BTreeMap<GroupId, (Slot, Vec<TxnId>)>>,
     pub(crate) queues: KeyQueues,
@@ -53,6 +55,17 @@ pub(crate) struct Transactions {
 }
 
 impl Transactions {
+    /// Returns the id of a transaction that this node now works on. Ids count up from a random one, so that
+    /// the rows of intents are neighbours.
+    fn begin(&self, rng: &Rng) -> TxnId {
+        let mut last = self.last_id.lock();
+        let random = || u128::from(rng.next()) << 64 | u128::from(rng.next());
+        let next = last.map_or_else(random, |id| id.wrapping_add(1));
+        let id = TxnId(last.insert(next).to_be_bytes());
+        self.running.lock().insert(id);
+        id
+    }
+
     /// Returns whether this node still works on a transaction.
     pub(crate) fn is_running(&self, id: TxnId) -> bool {
         self.running.lock().contains(&id)
