@@ -20,12 +20,11 @@ use super::doubts::Doubts;
 use super::ranges::{after, of_kind};
 use super::rows::{GroupRows, invalid};
 use tetrarch_model::floor::IndexOffset;
-use tetrarch_model::transaction::TxnId;
 use tetrarch_model::{
     Action, Command, Compare, KeyExpiry, KeyOp, KeyReply, LeaseId, LeaseOp, LeaseRow, LockOp,
-    Maintenance, MetadataCache, NamespaceId, NamespaceSpec, Ownership, Precondition, Reply,
-    Request, RequestV2, ReturnRow, RowTest, ScopedIdempotencyKey, Txn, TxnOp, WriteOp,
-    end_of_prefix, records, rows,
+    Maintenance, MetadataCache, NamespaceId, NamespaceSpec, Ownership, Precondition, Request,
+    RequestV2, ReturnRow, RowTest, ScopedIdempotencyKey, Txn, TxnOp, WriteOp, end_of_prefix,
+    records, rows,
 };
 use tetrarch_storage::StorageError;
 
@@ -39,10 +38,7 @@ pub(crate) struct Replay<'a> {
     unsettled: BTreeSet<(NamespaceId, Bytes)>,
     /// The highest number in an ETag, until a lost offset of the group is replaced.
     highest: Option<u64>,
-    /// The transactions across groups of which the log has had a command.
-    met: BTreeSet<TxnId>,
-    /// Whether there may be an intent that the lost cluster has refused.
-    has_doubtful_intent: bool,
+    intents: intents::Intents,
 }
 
 /// The rows that a request may change, each with what is known of the outcome.
@@ -55,16 +51,8 @@ impl<'a> Replay<'a> {
         doubts: Doubts,
         highest: u64,
     ) -> Self {
-        let (unsettled, met) = (BTreeSet::new(), BTreeSet::new());
-        Self {
-            group,
-            context,
-            doubts,
-            unsettled,
-            highest: Some(highest),
-            met,
-            has_doubtful_intent: false,
-        }
+        let (unsettled, intents) = (BTreeSet::new(), intents::Intents::default());
+        Self { group, context, doubts, unsettled, highest: Some(highest), intents }
     }
 
     /// Returns the command to apply in place of the one at an index; `None` to apply nothing.
@@ -84,10 +72,8 @@ impl<'a> Replay<'a> {
         if request.epoch < owned.epoch || matches!(request.action, Action::Catalog(_)) {
             return Ok(Some(bytes));
         }
-        if let Action::Prepare(_, asked) = &request.action {
-            // Its `Finish` tells whether the lost cluster had the intent.
-            self.met.insert(asked.part.id);
-            self.has_doubtful_intent |= self.admission(request) != Known;
+        if let Action::Prepare(space, asked) = &request.action {
+            self.prepare(request, asked.part.id, space, &asked.part.txn)?;
             return Ok(Some(bytes));
         }
         let id = request.idempotency_key.as_ref().map(|key| (key.space, key.key.clone()));
@@ -112,14 +98,14 @@ impl<'a> Replay<'a> {
         Ok(Some(command.encode()))
     }
 
-    /// Returns whether it is known that the group did not refuse a request for its epoch or its
-    /// idempotency key.
+    /// Returns whether it is known that the group did not refuse a request for its epoch, its
+    /// idempotency key or a lock.
     fn admission(&self, request: &Request) -> Certainty {
         // The lost epoch of the group is not above that of the catalog.
         let is_newest = self.context.catalog.is_some_and(|catalog| request.epoch >= catalog.epoch);
         let is_routed = is_newest || self.doubts.is_known(rows::OWNED_KEY);
         let is_new = request.idempotency_key.as_ref().is_none_or(|key| self.has_no_record(key));
-        if is_routed && is_new { Known } else { Uncertain }
+        if is_routed && is_new && !self.intents.are_doubtful { Known } else { Uncertain }
     }
 
     fn has_no_record(&self, key: &ScopedIdempotencyKey) -> bool {
@@ -270,9 +256,6 @@ impl<'a> Replay<'a> {
         let mut cache = MetadataCache::default();
         let outcome = tetrarch_model::apply(&mut cache, &self.group, index, command);
         let outcome = outcome.map_err(invalid)?;
-        if outcome.reply == Reply::Locked && self.has_doubtful_intent {
-            targets.keys().for_each(|key| self.doubts.doubt(key.clone()));
-        }
         let mut changed: Vec<Bytes> = outcome.effects.into_iter().map(|it| it.key).collect();
         let action = command.request().map(|request| &request.action);
         if let Some(action @ (Action::Key(space, _) | Action::Many(space, _))) = action {
@@ -301,7 +284,10 @@ impl<'a> Replay<'a> {
             let may_lack_renewal = self.doubts.touches(&locks)
                 || self.doubts.marks.range(locks).next().is_some()
                 || self.doubts.is_in_lost(&key);
-            if !self.doubts.is_known(&key) || (may_lack_renewal && lease.renewed != *renewed) {
+            if self.intents.are_doubtful
+                || !self.doubts.is_known(&key)
+                || (may_lack_renewal && lease.renewed != *renewed)
+            {
                 self.dependents(*id)?.into_iter().for_each(|key| self.doubts.doubt(key));
                 self.doubts.doubt(key);
             }

@@ -259,7 +259,7 @@ fn check_known(damaged: &Replica, whole: &Replica, doubts: &Doubts, namespace: N
 
 type DrawCommand = fn(&Rng, NamespaceSpec, &Replica, &[(u64, Command)]) -> Command;
 
-fn random_logs(seeds: std::ops::Range<u64>, draw: DrawCommand) {
+fn random_logs(seeds: std::ops::Range<u64>, draw: DrawCommand, known_least: u64) {
     let (mut known, mut known_of_two, rounds) = (0, 0, seeds.end - seeds.start);
     for seed in seeds {
         println!("seed {seed}");
@@ -285,18 +285,18 @@ fn random_logs(seeds: std::ops::Range<u64>, draw: DrawCommand) {
         known_of_two += check_known(&one, &whole, &doubts, space.id);
         check_consistent(&one, space.id);
     }
-    assert!(known > rounds * u64::from(KEYS) / 2 && known_of_two > known, "{known} {known_of_two}");
+    assert!(known > rounds * known_least && known_of_two > known, "{known} {known_of_two}");
 }
 
 #[test]
 fn keys_that_are_not_named_are_those_of_the_whole_replica() {
-    random_logs(0..150, random_command);
+    random_logs(0..150, random_command, u64::from(KEYS) / 2);
 }
 
 #[test]
 #[ignore = "long: 5,000 random logs"]
 fn keys_that_are_not_named_are_right_in_many_logs() {
-    random_logs(150..5_000, random_command);
+    random_logs(150..5_000, random_command, u64::from(KEYS) / 2);
 }
 
 /// Returns a replica with the keys `a` to `e`, and the range of `b` to `d`.

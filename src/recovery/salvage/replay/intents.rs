@@ -1,13 +1,46 @@
-//! Replays the end of a transaction across groups over rows of which some are lost.
+//! Replays transactions across groups over rows of which some are lost.
+//!
+//! Locks decide which commands take effect. So every later change is uncertain once the locks may differ from
+//! those of the lost cluster.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Known, Lost, Replay, Targets, invalid, of_kind, writes_of};
-use tetrarch_model::transaction::{Intent, KeyHash, LockTable, Settle, TxnId, decode_table};
-use tetrarch_model::{Command, Txn, rows};
+use super::{Known, Lost, Replay, Targets, Uncertain, invalid, of_kind, writes_of};
+use tetrarch_model::transaction::{Intent, LockTable, Settle, TxnId, decode_table};
+use tetrarch_model::{Command, NamespaceSpec, Request, Txn, rows};
 use tetrarch_storage::StorageError;
 
+/// What the replay has seen of transactions across groups.
+#[derive(Debug, Default)]
+pub(super) struct Intents {
+    /// The transactions of which the log has had a command, with the rows that they have yet to write.
+    met: BTreeMap<TxnId, Vec<Bytes>>,
+    /// Whether the locks may differ from those of the lost cluster.
+    pub(super) are_doubtful: bool,
+}
+
 impl Replay<'_> {
+    /// Notes a `Prepare`, which is always applied.
+    pub(super) fn prepare(
+        &mut self,
+        request: &Request,
+        id: TxnId,
+        space: &NamespaceSpec,
+        txn: &Txn,
+    ) -> Result<(), StorageError> {
+        let written = writes_of(txn).map(|op| rows::data_key(space.id, &op.key));
+        self.intents.met.entry(id).or_insert_with(|| written.collect());
+        // An intent also locks the leases of its keys.
+        let leases = of_kind(rows::LEASE);
+        let has_leases = self.doubts.touches(&leases)
+            || !tetrarch_model::leases(&self.group).map_err(invalid)?.is_empty();
+        let lacks_key = txn.keys().any(|key| !self.doubts.is_known(&rows::data_key(space.id, key)));
+        self.intents.are_doubtful |= self.admission(request) != Known || (has_leases && lacks_key);
+        Ok(())
+    }
+
     /// Returns the command to apply in place of one that ends transactions.
     pub(super) fn settle(&mut self, index: u64, asked: Settle) -> Result<Bytes, StorageError> {
         let (id, finish) = match asked {
@@ -16,21 +49,26 @@ impl Replay<'_> {
             Settle::Resolve(_) | Settle::Forget(_) => return Ok(Command::Settle(asked).encode()),
         };
         let intent = self.group.decoded(&rows::intent_key(id), Intent::decode)?;
-        if self.met.insert(id) {
-            self.note_older_intent(id, finish.is_some() && intent.is_none())?;
+        let unwritten = self.intents.met.insert(id, Vec::new());
+        if unwritten.is_none() && self.may_lack_older_intent(id, intent.is_some())? {
+            self.doubt_all()?;
         }
         let named = intent.as_ref().zip(finish).filter(|(intent, (at, _))| intent.index == *at);
         let command = Command::Settle(asked);
         let Some(((space, prepared), succeeded)) =
             named.and_then(|(intent, (_, succeeded))| Some((intent.prepared()?, succeeded)))
         else {
+            for key in unwritten.into_iter().flatten().filter(|_| finish.is_some()) {
+                self.doubts.doubt(key);
+            }
             return Ok(command.encode());
         };
         let then = prepared.part.txn.steps(succeeded).to_vec();
         let branch = Txn { compare: Vec::new(), then, or_else: Vec::new() };
         let numbering =
             intent.as_ref().map_or(Ok(Known), |it| self.numbering(index, &it.command))?;
-        let certainty = self.transaction(space, &branch).max(numbering);
+        let order = if self.intents.are_doubtful { Uncertain } else { Known };
+        let certainty = self.transaction(space, &branch).max(numbering).max(order);
         let targets: Targets =
             writes_of(&branch).map(|op| (rows::data_key(space.id, &op.key), certainty)).collect();
         self.note_doubts(writes_of(&branch), &targets);
@@ -41,33 +79,33 @@ impl Replay<'_> {
         Ok(command.encode())
     }
 
-    /// Notes what depends on an intent from before the checkpoint, if its locks or its row are lost.
-    fn note_older_intent(&mut self, id: TxnId, lacks_writes: bool) -> Result<(), StorageError> {
-        let table: LockTable =
-            decode_table(self.group.row(rows::LOCKS_KEY)?.as_ref()).map_err(invalid)?;
-        let locks = table.locks.into_iter().find(|locks| locks.id == id);
-        let lacks_locks = locks.is_none() && !self.doubts.is_known(rows::LOCKS_KEY);
-        if lacks_locks {
-            // The lost cluster may have refused any write so far.
-            for key in self.doubts.written.clone() {
-                self.doubts.doubt(key);
+    /// Returns whether the locks or the row of an intent from before the checkpoint may be lost.
+    fn may_lack_older_intent(&self, id: TxnId, has_row: bool) -> Result<bool, StorageError> {
+        let row = self.group.row(rows::LOCKS_KEY)?;
+        let table: LockTable = decode_table(row.as_ref()).map_err(invalid)?;
+        Ok(match table.locks.iter().any(|locks| locks.id == id) {
+            true => !has_row,
+            false => {
+                !self.doubts.is_known(rows::LOCKS_KEY)
+                    && (has_row || !self.doubts.is_known(&rows::intent_key(id)))
             }
-        }
-        if !lacks_writes
-            || self.doubts.is_known(&rows::intent_key(id))
-            || (locks.is_none() && !lacks_locks)
-        {
-            return Ok(());
-        }
-        let Self { group, doubts, .. } = self;
-        group.for_each(&of_kind(rows::DATA), &mut |key, _row| {
-            let key = Bytes::copy_from_slice(&key);
-            if rows::split_data_key(&key).is_some_and(|(namespace, key)| {
-                locks.as_ref().is_none_or(|locks| locks.keys.writes(KeyHash::of(namespace, key)))
-            }) {
-                doubts.doubt(key);
-            }
-            Ok(())
         })
+    }
+
+    /// Notes that any key or lock may have been changed, created or deleted.
+    fn doubt_all(&mut self) -> Result<(), StorageError> {
+        self.intents.are_doubtful = true;
+        let Self { group, doubts, .. } = self;
+        for range in [rows::DATA, rows::LOCK].map(of_kind) {
+            doubts.marks.retain(|key, _| !range.contains(key));
+            doubts.clear(range.clone());
+            doubts.lost.push(range.clone());
+            group.for_each(&range, &mut |key, _row| {
+                doubts.set(Bytes::copy_from_slice(&key), Uncertain);
+                Ok(())
+            })?;
+        }
+        doubts.lost.sort_by(|one, other| one.start.cmp(&other.start));
+        Ok(())
     }
 }

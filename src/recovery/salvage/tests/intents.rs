@@ -67,7 +67,7 @@ fn with_transactions(
 
 #[test]
 fn keys_that_are_not_named_are_right_beside_intents() {
-    random_logs(0..150, with_transactions);
+    random_logs(0..150, with_transactions, u64::from(KEYS) / 4);
 }
 
 #[test]
