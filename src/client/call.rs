@@ -59,6 +59,16 @@ pub(super) enum Target<'a> {
     OneOfKeys(&'a str, &'a [u8]),
 }
 
+impl<'a> Target<'a> {
+    /// Returns the namespace and the key whose leader should get the request.
+    pub(super) const fn key(self) -> Option<(&'a str, &'a [u8])> {
+        match self {
+            Self::Key(ns, key) | Self::OneOfKeys(ns, key) => Some((ns, key)),
+            Self::AnyNode => None,
+        }
+    }
+}
+
 /// A request before an endpoint is chosen.
 #[derive(Clone, Debug)]
 pub(super) struct Call<'a> {

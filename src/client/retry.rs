@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use reqwest::{Method, header};
 use serde::de::DeserializeOwned;
 
-use super::call::{Call, Repeat, Target};
+use super::call::{Call, Repeat};
 use super::endpoints::Advertised;
 use super::error::reason;
 use super::http_client::{HttpClient, SendError};
@@ -289,12 +289,8 @@ impl Client {
 
     fn choose(&self, call: &Call<'_>, now: Moment, avoid: Option<&str>) -> String {
         let selector = &self.inner.selector;
-        let leader = match call.target {
-            Target::Key(ns, key) | Target::OneOfKeys(ns, key) if !self.inner.options.pinned => {
-                selector.leader_for(ns, key, now)
-            }
-            _ => None,
-        };
+        let key = call.target.key().filter(|_| !self.inner.options.pinned);
+        let leader = key.and_then(|(ns, key)| selector.leader_for(ns, key, now));
         leader
             .filter(|leader| avoid != Some(leader.as_str()) && self.may_go_to(leader, now))
             .unwrap_or_else(|| selector.next_endpoint(now, avoid))
@@ -305,8 +301,7 @@ impl Client {
     async fn refresh_routes(&self, call: &Call<'_>, deadline: Moment) {
         let inner = &self.inner;
         let now = inner.env.clock.now();
-        let for_key =
-            matches!(call.target, Target::Key("default", _) | Target::OneOfKeys("default", _));
+        let for_key = matches!(call.target.key(), Some(("default", _)));
         if !for_key || inner.options.pinned || !inner.selector.needs_refresh(now) {
             return;
         }
