@@ -1,8 +1,8 @@
 //! Reads what has changed in the groups after their rows were read, up to one moment of all groups.
 //!
 //! Promises: the changes of a group follow each other without a gap. A write is included exactly if it belongs
-//! to the moment, which the cluster determines (`POST /v1/cluster/cut`). Nodes record no changes of namespaces
-//! without history: these keep the keys that were read with the rows.
+//! to the moment, which the cluster determines (`POST /v1/cluster/cut`). A namespace whose changes were not all
+//! recorded keeps the keys that were read with the rows.
 
 use std::collections::BTreeMap;
 
@@ -48,6 +48,15 @@ impl BackupReader<'_> {
     ) -> Result<ChangesToMoment, BackupError> {
         let (cut, namespaces) = self.cut().await?;
         self.skip_unrecorded(&namespaces);
+        self.changes_to(cut, namespaces, from).await
+    }
+
+    async fn changes_to(
+        &mut self,
+        cut: CutView,
+        namespaces: Vec<NamespaceView>,
+        from: &BTreeMap<u64, u64>,
+    ) -> Result<ChangesToMoment, BackupError> {
         let (mut changes, mut gone) = (Vec::new(), Vec::new());
         for at in cut.groups {
             // A lower index is that of another cluster.
@@ -113,12 +122,15 @@ impl BackupReader<'_> {
     /// of a group, its rows are read again.
     pub(super) async fn first_moment(
         &mut self,
+        first: &[NamespaceView],
         groups: &mut [GroupRows],
         mut followed: Vec<GroupChanges>,
     ) -> Result<ChangesToMoment, BackupError> {
         let mut tries = 1;
         loop {
-            let gone = match self.moment(&indexes(groups, &followed)).await {
+            let (cut, namespaces) = self.cut().await?;
+            self.follow_recorded(first, &namespaces);
+            let gone = match self.changes_to(cut, namespaces, &indexes(groups, &followed)).await {
                 Err(BackupError::Gone(gone)) if tries < MOMENT_TRIES => gone,
                 Ok(mut moment) => {
                     followed.append(&mut moment.changes);

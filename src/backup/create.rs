@@ -19,7 +19,6 @@ use std::fmt;
 
 use tetrarch_client::Client;
 use tetrarch_runtime::Env;
-use tetrarch_wire::NamespaceView;
 
 use super::access::SavedAccess;
 use super::error::BackupError;
@@ -39,7 +38,8 @@ const SYSTEM_GROUP: u64 = 0;
 pub enum CutPolicy {
     /// Each group has a moment of its own.
     No,
-    /// They have one moment, unless the cluster loses the changes that this needs.
+    /// They have one moment. Only a cluster without transactions across groups may do without one, if it loses
+    /// the changes that this needs.
     IfPossible,
     /// They have one moment, or the backup fails.
     Required,
@@ -81,8 +81,10 @@ pub async fn create(
     let mut reader = BackupReader::open(repository, source, env).await?;
     let cluster = reader.nodes.view.clone();
     let first = reader.namespaces().await?;
-    reader.skip_unrecorded(&first);
-    warn_of_unrecorded(&first, warn);
+    if policy != CutPolicy::No {
+        reader.has_transactions = reader.takes_transactions().await?;
+    }
+    reader.follow_recorded(&first, &[]);
     let (mut groups, mut followed) = (Vec::new(), Vec::new());
     let mut followed_at = env.clock.now();
     for group in cluster.groups.iter().filter(|group| group.id != SYSTEM_GROUP) {
@@ -94,7 +96,14 @@ pub async fn create(
     }
     let moment = match policy {
         CutPolicy::No => None,
-        _ => if_possible(reader.first_moment(&mut groups, followed).await, policy, warn)?,
+        _ => {
+            let moment = reader.first_moment(&first, &mut groups, followed).await;
+            if reader.takes_transactions().await? != reader.has_transactions {
+                return Err(BackupError::Finalized);
+            }
+            let is_required = policy == CutPolicy::Required || reader.has_transactions;
+            if_possible(moment, is_required, warn)?
+        }
     };
     let mut namespaces = match &moment {
         Some(moment) => namespaces::of_moment(&first, &moment.namespaces)?,
@@ -140,30 +149,15 @@ pub async fn create(
     Ok(manifest)
 }
 
-/// Warns of the namespaces that have several groups, and no common moment.
-fn warn_of_unrecorded(namespaces: &[NamespaceView], warn: &dyn Fn(&str)) {
-    for spread in namespaces.iter().filter(|found| !is_recorded(found) && found.layout == "spread")
-    {
-        let name = &spread.name;
-        warn(&format!(
-            "namespace {name} has no history, so the backup may have a part of a transaction across its groups: if it gets any, run `tetrarch ns set {name} --history 5m`"
-        ));
-    }
-}
-
-/// Returns a moment, or `None` with a warning if the policy does without one that the cluster cannot give.
+/// Returns a moment, or `None` with a warning if the cluster cannot give one and none is required.
 fn if_possible<T>(
     moment: Result<T, BackupError>,
-    policy: CutPolicy,
+    is_required: bool,
     warn: &dyn Fn(&str),
 ) -> Result<Option<T>, BackupError> {
     match moment {
-        Err(error @ (BackupError::Gone(_) | BackupError::Changing))
-            if policy == CutPolicy::IfPossible =>
-        {
-            warn(&format!(
-                "each group has its own moment, so the backup may have a part of a transaction across groups: {error}"
-            ));
+        Err(error @ (BackupError::Gone(_) | BackupError::Changing)) if !is_required => {
+            warn(&format!("each group has its own moment: {error}"));
             Ok(None)
         }
         moment => moment.map(Some),

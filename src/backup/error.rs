@@ -146,6 +146,9 @@ pub enum BackupError {
     /// Namespaces change all the time.
     #[error("namespaces were created, changed or deleted meanwhile: run the command again")]
     Changing,
+    /// The cluster has begun to take transactions across groups meanwhile.
+    #[error("an upgrade of the cluster was finalized meanwhile: run the command again")]
+    Finalized,
     /// The cluster no longer has the changes of some groups.
     #[error(
         "there is no common moment: the nodes no longer have all changes of the groups {0:?} since these were \

@@ -38,9 +38,14 @@ pub(super) enum BackupCommand {
         /// The most MiB that are read in a second [default: no limit].
         #[arg(long, value_name = "MIB", value_parser = size_in(MIB, 1..=1_000_000))]
         limit: Option<u64>,
-        /// Fails unless all groups have their keys of one moment, instead of a warning.
+        /// Fails unless all groups have their keys of one moment. This is the default once an upgrade from
+        /// 0.2.0 is finalized.
         #[arg(long)]
         one_moment: bool,
+        /// Reads each group at a moment of its own, which needs no history and pauses no writes. The backup
+        /// may then have a part of a transaction across groups.
+        #[arg(long, conflicts_with = "one_moment")]
+        own_moments: bool,
         /// The time from one backup to the next. The cluster warns after twice this time [default: 24h].
         #[arg(long, value_name = "TIME", value_parser = duration_in(MS, 1_000..=366 * 86_400_000))]
         expect_every: Option<Duration>,
@@ -87,7 +92,7 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
 
 async fn run_to_end(command: BackupCommand, env: &Env) -> Result<(), CommandError> {
     match command {
-        BackupCommand::Create { cluster, limit, one_moment, expect_every, place } => {
+        BackupCommand::Create { cluster, limit, one_moment, own_moments, expect_every, place } => {
             let client = cluster.connection.client(env)?;
             let place = Place::parse(&place).map_err(usage_error)?;
             let repository = open_to_change(&place, Change::Add, env).await.map_err(failed)?;
@@ -95,7 +100,11 @@ async fn run_to_end(command: BackupCommand, env: &Env) -> Result<(), CommandErro
             let source = Source {
                 client: client.clone(),
                 bytes_per_second: limit,
-                cut_policy: if one_moment { CutPolicy::Required } else { CutPolicy::IfPossible },
+                cut_policy: match (one_moment, own_moments) {
+                    (true, _) => CutPolicy::Required,
+                    (_, true) => CutPolicy::No,
+                    _ => CutPolicy::IfPossible,
+                },
                 progress: &|bytes, what| progress.set(bytes, what),
                 warn: &|text| progress.0.suspend(|| print_warning(text)),
             };

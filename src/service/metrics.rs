@@ -52,10 +52,10 @@ impl TransactionMetrics {
                 "Intents that this node has ended because their coordinator had left them",
                 Counter::default(),
             ),
-            intents: r.add("txn_intents", "Intents in the groups led here", Gauge::default()),
+            intents: r.add("txn_intents", "Intents in the replicas here", Gauge::default()),
             oldest_seconds: r.add(
                 "txn_oldest_seconds",
-                "Age of the oldest intent in the groups led here",
+                "Age of the oldest intent in the replicas here",
                 Gauge::default(),
             ),
         })

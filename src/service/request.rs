@@ -15,7 +15,7 @@ use tetrarch_model::eventual::DataType;
 use tetrarch_model::{
     Cmp, GroupId, LeaseId, NamespaceSpec, Precondition, ReturnRow, WriteIndex, WriteOp,
 };
-use tetrarch_placement::{Layout, Mode, NamespaceEntry, NamespaceLimits, Topology};
+use tetrarch_placement::{Catalog, Layout, Mode, NamespaceEntry, NamespaceLimits, Topology};
 use tetrarch_runtime::Moment;
 
 use super::access::{Access, Admission};
@@ -312,11 +312,13 @@ pub struct NamespaceChange {
 }
 
 /// Returns the specification of a namespace that groups take in commands.
-pub(super) fn namespace_spec(entry: &NamespaceEntry) -> NamespaceSpec {
+pub(super) fn namespace_spec(catalog: &Catalog, entry: &NamespaceEntry) -> NamespaceSpec {
+    // A backup needs the changes to have whole transactions across groups, also without a history.
+    let has_transactions = entry.layout == Layout::Spread && catalog.allows_commands_2();
     NamespaceSpec {
         id: entry.id,
         ordered: entry.layout == Layout::Ordered,
-        recorded: entry.history_ms > 0,
+        recorded: entry.history_ms > 0 || has_transactions,
         quota: entry.quota,
         value_bytes_max: entry.limits.value_bytes_max,
     }

@@ -145,7 +145,28 @@ async fn backups_and_moments_have_whole_transfers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn recovery_ends_the_open_transfers() {
+async fn backups_without_history_have_whole_transfers() {
+    let location = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let dir = location.path().display().to_string();
+    let cluster = Cluster::start(&Shape { groups: Some(6), ..Shape::one_node() }).await;
+    let at = cluster.url(1);
+    run(&["ns", "set", "default", "--history", "0s", "--endpoint", &at]).await;
+    let (bank, mut ids) = (Bank::open(&cluster).await, Vec::new());
+    for _ in 0..3 {
+        bank.goes_on().await;
+        ids.push(run(&["backup", "create", "--endpoint", &at, &dir]).await);
+    }
+    drop(bank);
+    for (number, id) in ids.iter().enumerate() {
+        let (name, rename) = (format!("copy{number}"), format!("default=copy{number}"));
+        run(&["backup", "restore", "--ns", &rename, "--endpoint", &at, &dir, id.trim()]).await;
+        run(&["ns", "set", &name, "--history", "1m", "--endpoint", &at]).await;
+        balances(cluster.url(1), &name).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_under_load_keeps_the_total() {
     let mut cluster = Cluster::start(&Shape { groups: Some(4), ..Shape::one_node() }).await;
     let bank = Bank::open(&cluster).await;
     bank.goes_on().await;

@@ -63,6 +63,8 @@ pub(crate) struct BackupReader<'a> {
     known: BTreeSet<LeaseId>,
     /// The namespaces whose changes the nodes do not record.
     unrecorded: BTreeSet<u64>,
+    /// Whether the cluster took transactions across groups when the backup began.
+    pub(crate) has_transactions: bool,
     /// The number of stored keys, by group and namespace.
     pub(super) key_counts: BTreeMap<u64, BTreeMap<u64, u64>>,
     /// What the backup is known to lack.
@@ -85,6 +87,7 @@ impl<'a> BackupReader<'a> {
             used: BTreeSet::new(),
             known: BTreeSet::new(),
             unrecorded: BTreeSet::new(),
+            has_transactions: false,
             key_counts: BTreeMap::new(),
             gaps: Vec::new(),
         })
@@ -93,6 +96,13 @@ impl<'a> BackupReader<'a> {
     /// Lists the namespaces.
     pub(crate) async fn namespaces(&self) -> Result<Vec<NamespaceView>, BackupError> {
         patiently("cannot list the namespaces", self.env, || self.client().namespaces()).await
+    }
+
+    /// Returns whether the cluster takes transactions across groups: they came with the restores that close
+    /// namespaces.
+    pub(super) async fn takes_transactions(&self) -> Result<bool, BackupError> {
+        let what = "cannot read what the cluster supports";
+        Ok(patiently(what, self.env, || self.client().restores()).await?.supported)
     }
 
     /// Tells the user of something that does not end the backup.
@@ -109,6 +119,16 @@ impl<'a> BackupReader<'a> {
     /// Ignores the changes of namespaces without history from now on: not all of them are recorded.
     pub(crate) fn skip_unrecorded(&mut self, namespaces: &[NamespaceView]) {
         let without = namespaces.iter().filter(|namespace| !is_recorded(namespace));
+        self.unrecorded = without.map(|namespace| namespace.id).collect();
+    }
+
+    /// Follows only the changes that were all recorded between two lists of the namespaces. A cluster with
+    /// transactions across groups records those of every spread namespace, also without a history.
+    pub(crate) fn follow_recorded(&mut self, first: &[NamespaceView], last: &[NamespaceView]) {
+        let is_followed = |one: &NamespaceView| {
+            is_recorded(one) || (self.has_transactions && one.layout == "spread")
+        };
+        let without = first.iter().chain(last).filter(|namespace| !is_followed(namespace));
         self.unrecorded = without.map(|namespace| namespace.id).collect();
     }
 

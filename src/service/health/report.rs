@@ -59,7 +59,7 @@ pub struct TransactionHealth {
     pub committed: u64,
     /// The commands that have met a lock in a group that it led, since its start.
     pub conflicts: u64,
-    /// The age in milliseconds of the oldest intent in the groups that it leads.
+    /// The age in milliseconds of the oldest intent in its replicas.
     pub oldest_ms: Option<u64>,
 }
 

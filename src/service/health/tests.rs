@@ -4,6 +4,7 @@ use tetrarch_consensus::Role;
 use tetrarch_model::{ClusterId, Incarnation, Slot, SlotRange};
 use tetrarch_placement::NodeState;
 
+use super::report::TransactionHealth;
 use super::*;
 use crate::cluster::{GroupInfo, ReplicaInfo};
 use crate::limits::{HEALTH_ELECTION_MAX, HEALTH_LAG_ENTRIES};
@@ -169,6 +170,16 @@ fn one_dead_node_of_three_is_a_warning() {
          would stop them."
     );
     assert_eq!(problem.command.as_deref(), Some("tetrarch cluster replace 3 --with NEW_NODE"));
+}
+
+#[test]
+fn an_old_intent_is_a_problem() {
+    let mut facts = healthy();
+    for (oldest_ms, found) in [(9_999, &[][..]), (10_000, &["transaction_open"])] {
+        let health = TransactionHealth { committed: 0, conflicts: 0, oldest_ms: Some(oldest_ms) };
+        report(&mut facts, 2).transactions = Some(health);
+        assert_eq!(codes(&facts), found);
+    }
 }
 
 #[test]

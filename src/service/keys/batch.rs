@@ -330,7 +330,7 @@ impl Batch {
         let coordinator = &self.service.coordinator;
         let entry = routes.writable(&self.namespace)?;
         let slot = ops.first().map(|op| op.slot).ok_or_else(crate::no_catalog)?;
-        let action = Action::Many(coordinator.namespace_spec(entry), ops);
+        let action = Action::Many(coordinator.namespace_spec(routes, entry), ops);
         coordinator.proposal(routes, Target::Slot(slot), entry.id, action, None)
     }
 }

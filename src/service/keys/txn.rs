@@ -117,7 +117,7 @@ impl Service {
             }
             let (group, slot) = single_group(routes, entry, &request)?;
             let txn = self.coordinator.txn_of(routes, namespace, group, &request)?;
-            let action = Action::Txn(self.coordinator.namespace_spec(entry), txn);
+            let action = Action::Txn(self.coordinator.namespace_spec(routes, entry), txn);
             let target = Target::Slot(slot);
             let routed =
                 self.coordinator.proposal(routes, target, entry.id, action, key.as_ref())?;

@@ -83,7 +83,7 @@ impl Service {
             let (entry, op) = self.coordinator.key_op(routes, namespace, &key, &request)?;
             self.coordinator.check_inherited(entry, &context)?;
             let target = Target::Slot(op.slot);
-            let action = Action::Key(self.coordinator.namespace_spec(entry), op);
+            let action = Action::Key(self.coordinator.namespace_spec(routes, entry), op);
             self.coordinator.proposal(routes, target, entry.id, action, idempotency_key.as_ref())
         };
         let result =
@@ -151,8 +151,12 @@ impl Coordinator {
     /// Returns the specification of a namespace that groups take in commands. A namespace that has
     /// reached its quota gets the quota 0, so that no group lets it grow: the group checks this,
     /// since it knows what a write replaces and what was executed before.
-    pub(crate) fn namespace_spec(&self, entry: &NamespaceEntry) -> NamespaceSpec {
-        let spec = namespace_spec(entry);
+    pub(crate) fn namespace_spec(
+        &self,
+        routes: &RoutingTable,
+        entry: &NamespaceEntry,
+    ) -> NamespaceSpec {
+        let spec = namespace_spec(&routes.catalog, entry);
         let used = || self.usage.of(entry.id).map_or(0, |(used, _keys)| used);
         match entry.quota {
             Some(limit) if used() >= limit => NamespaceSpec { quota: Some(0), ..spec },

@@ -155,8 +155,10 @@ impl Service {
         self.coordinator.wait_for_catalog(context).await?;
         let router = |routes: &RoutingTable| {
             let NamespaceSlot { namespace: id, slot } = lock_slot(routes, namespace, name)?;
-            let action =
-                Action::Lock(namespace_spec(routes.writable(namespace)?), op(slot, name.clone()));
+            let action = Action::Lock(
+                namespace_spec(&routes.catalog, routes.writable(namespace)?),
+                op(slot, name.clone()),
+            );
             self.coordinator.proposal(routes, Target::Slot(slot), id, action, Some(idempotency_key))
         };
         execute_with_retry(&self.coordinator, context, &router).await?.proposal_result()

@@ -139,7 +139,7 @@ impl CopyJob<'_> {
             };
             let ops: Vec<KeyOp> = rows.iter().map(op).collect();
             let slot = ops.first().map(|op| op.slot).ok_or_else(no_catalog)?;
-            let action = Action::Many(namespace_spec(to), ops);
+            let action = Action::Many(namespace_spec(&routes.catalog, to), ops);
             let routed = coordinator.proposal(routes, Target::Slot(slot), to.id, action, None)?;
             // Writing the same rows again has no further effect.
             Ok(RoutedRequest { repeatable: true, ..routed })

@@ -252,7 +252,7 @@ impl Transaction<'_> {
                 txn,
                 positions: part.positions.clone(),
             };
-            let action = action(coordinator.namespace_spec(entry), own);
+            let action = action(coordinator.namespace_spec(routes, entry), own);
             let mut routed = coordinator.proposal(
                 routes,
                 Target::Slot(part.slot),

@@ -27,7 +27,7 @@ use crate::routing::forward::{Forwarded, GroupRequest, GroupResponse};
 use crate::routing::leaders::RemoteAttempt;
 use crate::{Context, Coordinator, Service};
 
-/// An intent or a decision in a group that this node leads.
+/// An intent or a decision in a replica of this node.
 #[derive(Clone, Copy, Debug)]
 struct Open {
     coordinator: NodeId,
@@ -66,7 +66,8 @@ pub async fn run(service: Service) {
             let age = ages.entry(*key).or_insert(Age { since: now, asked: now });
             let is_due = now.since(age.asked) >= TXN_ASK_AFTER
                 || (age.asked < now && node.leaders.is_suspected(found.coordinator));
-            if is_due && running.len() < TXN_RESOLVING_MAX && busy.insert(*key) {
+            let is_leader = node.groups.leader(key.0) == Some(node.node);
+            if is_due && is_leader && running.len() < TXN_RESOLVING_MAX && busy.insert(*key) {
                 age.asked = now;
                 let (key, found) = (*key, *found);
                 running.push(Box::pin(async move {
@@ -107,14 +108,14 @@ impl Coordinator {
         metrics.oldest_seconds.set(oldest.map_or(0.0, |oldest| now.since(oldest).as_secs_f64()));
     }
 
-    /// Returns the intents and decisions of the groups that this node leads.
+    /// Returns the intents and decisions of the replicas here. Followers report them too, since the group may
+    /// have no leader.
     fn open_transactions(&self) -> BTreeMap<(GroupId, TxnId), Open> {
         let mut open = BTreeMap::new();
         let Some(routes) = self.routing_table() else { return open };
         for (&group, entry) in &routes.catalog.groups {
             let Some(slot) = entry.ranges.first().map(|range| range.first) else { continue };
-            if !self.groups.has_transactions(group) || self.groups.leader(group) != Some(self.node)
-            {
+            if !self.groups.has_transactions(group) {
                 continue;
             }
             // A replica that cannot be read has left, or stops the node.
