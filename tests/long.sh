@@ -90,6 +90,7 @@ part_planted() {
     lock-checked-after-read compared-keys-unlocked; do
     step "planted bug $bug" is_found_by "$bug" --lib transactions::tests::simulation
   done
+  step "planted bug fence-unseals" is_found_by fence-unseals --lib reshard::
   for bug in increment-loses-deletions purged-before-sync; do
     step "planted bug $bug, crash tests" is_found_by "$bug" --lib state::tests::with_log::
     step "planted bug $bug, power cuts" is_found_by "$bug" --test power_cut survive_a_power_cut

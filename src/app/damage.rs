@@ -4,6 +4,7 @@ use super::error::AppError;
 use tetrarch_consensus::raft::rebuild;
 use tetrarch_model::{CATALOG_KEY, GroupId, NodeId};
 use tetrarch_placement::Catalog;
+use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_storage::State;
 
 /// Fails unless other nodes can supply every damaged checkpoint.
@@ -11,10 +12,7 @@ pub(super) fn check(state: &State, node: NodeId) -> Result<(), AppError> {
     let stored = state.get(GroupId::SYSTEM.0, CATALOG_KEY)?.value;
     let catalog = stored.and_then(|bytes| Catalog::decode(&bytes).ok());
     for (group, reason) in state.damaged() {
-        if !catalog
-            .as_ref()
-            .is_some_and(|catalog| rebuild::is_possible(catalog, GroupId(group), node))
-        {
+        if !catalog.as_ref().is_some_and(|catalog| may_pass(catalog, GroupId(group), node)) {
             return Err(AppError::Damaged { reason });
         }
         tracing::error!(
@@ -24,4 +22,15 @@ pub(super) fn check(state: &State, node: NodeId) -> Result<(), AppError> {
         );
     }
     Ok(())
+}
+
+/// Returns whether the node can do without the checkpoint. The catalog is that of a checkpoint too, and may not
+/// know the children of a later resharding.
+fn may_pass(catalog: &Catalog, group: GroupId, node: NodeId) -> bool {
+    let is_later = group.0 < EVENTUAL_GROUP_BASE && catalog.hosted_group(group).is_none();
+    let has_other_replicas =
+        catalog.allows_commands_2() && catalog.replicas > 1 && catalog.present_nodes().count() > 1;
+    rebuild::is_possible(catalog, group, node)
+        || catalog.is_dropped(group)
+        || (is_later && has_other_replicas)
 }

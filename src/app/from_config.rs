@@ -25,6 +25,7 @@ pub(super) fn about(config: &Config, streams: &Arc<Streams>) -> SelfDescription 
     SelfDescription {
         attributes: NodeAttributes { zone: config.zone.clone(), is_reader: config.is_reader },
         finalize_after: config.finalize_after,
+        founds_auto_groups: matches!(&config.entry, ClusterEntry::Found(new) if !new.is_groups_given),
         has_handed_over: Box::new(move || streams.has_handed_over()),
     }
 }
@@ -67,7 +68,7 @@ pub(super) fn warn_of_other_settings(config: &Config, record: &BootstrapRecord) 
                 setting,
                 wanted,
                 has,
-                "the setting has no effect: the cluster was created with another value and keeps it"
+                "the setting has no effect: the cluster was created with another value; `tetrarch cluster set` changes it"
             );
         }
     }

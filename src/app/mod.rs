@@ -215,6 +215,7 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     tasks.spawn("learners", learners::run(Arc::clone(groups)));
     let founding_format = node.bootstrap.founding_format();
     tasks.spawn("placement", placement_driver::drive(Arc::clone(groups), record, founding_format));
+    tasks.spawn("resharding", tetrarch_consensus::resharding::run(Arc::clone(groups)));
     tasks.spawn("used log", used_log::record(Arc::clone(groups), Arc::clone(&node.disk)));
     tasks.spawn("peers", node.track_peers());
     tasks.spawn("quiesce", quiesce::driver::run(Arc::clone(groups)));

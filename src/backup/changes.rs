@@ -209,7 +209,7 @@ impl BackupReader<'_> {
             if !errors.iter().any(may_pass) || !patience.pause(self.env).await {
                 return Err(self.nodes.unreadable(group, errors));
             }
-            self.nodes.start_over().await;
+            self.nodes.start_over_for(group).await?;
         }
     }
 }

@@ -24,7 +24,7 @@ use super::access::SavedAccess;
 use super::error::BackupError;
 use super::gaps::Gap;
 use super::id::new_id;
-use super::limits::FOLLOW_EVERY;
+use super::limits::{FOLLOW_EVERY, RESHARDED_RESTARTS_MAX};
 use super::manifest::{FORMAT, Manifest};
 use super::repository::Repository;
 pub(crate) use patience::{Patience, may_pass, patiently};
@@ -76,9 +76,35 @@ pub async fn create(
     source: Source<'_>,
     env: &Env,
 ) -> Result<Manifest, BackupError> {
-    let began_ms = Some(env.clock.wall_ms());
-    let (policy, warn) = (source.cut_policy, source.warn);
-    let mut reader = BackupReader::open(repository, source, env).await?;
+    let ids = |reader: &BackupReader<'_>| -> Vec<u64> {
+        reader.nodes.view.groups.iter().map(|it| it.id).collect()
+    };
+    let mut restarts = 0;
+    loop {
+        let began_ms = env.clock.wall_ms();
+        let mut reader = BackupReader::open(repository, source.clone(), env).await?;
+        let groups = ids(&reader);
+        let error = match read_all(&mut reader, &source, began_ms).await {
+            Ok(manifest) => return repository.put_manifest(&manifest).await.map(|()| manifest),
+            Err(error) => error,
+        };
+        reader.nodes.refresh().await;
+        restarts += 1;
+        if ids(&reader) == groups || restarts > RESHARDED_RESTARTS_MAX {
+            return Err(error);
+        }
+        reader.finish_uploads().await?;
+        (source.warn)("groups were split or merged meanwhile: the backup begins again");
+    }
+}
+
+/// Stores the data of the groups that the reader knows, and returns the manifest.
+async fn read_all(
+    reader: &mut BackupReader<'_>,
+    source: &Source<'_>,
+    began_ms: u64,
+) -> Result<Manifest, BackupError> {
+    let (policy, warn, env) = (source.cut_policy, source.warn, reader.env);
     let cluster = reader.nodes.view.clone();
     let first = reader.namespaces().await?;
     if policy != CutPolicy::No {
@@ -128,8 +154,8 @@ pub async fn create(
         let gap = Gap::of_namespace(name, "which was replaced meanwhile");
         reader.add_gap(gap, ": make another backup");
     }
-    note_unfinished_restores(&mut reader).await;
-    let manifest = Manifest {
+    note_unfinished_restores(reader).await;
+    Ok(Manifest {
         format: FORMAT,
         id: new_id(env),
         release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -140,13 +166,11 @@ pub async fn create(
         eventual,
         late_leases,
         access: SavedAccess::read_patiently(reader.client(), env).await?,
-        gaps: reader.gaps,
-        began_ms,
+        gaps: std::mem::take(&mut reader.gaps),
+        began_ms: Some(began_ms),
         moment_ms: moment.as_ref().map(|moment| moment.wall_ms),
         changes: moment.map(|moment| moment.changes).unwrap_or_default(),
-    };
-    repository.put_manifest(&manifest).await?;
-    Ok(manifest)
+    })
 }
 
 /// Returns a moment, or `None` with a warning if the cluster cannot give one and none is required.

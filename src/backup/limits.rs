@@ -207,3 +207,7 @@ pub const ARCHIVE_CHECK_STEPS: u32 = 60;
 
 /// Time after which a command says that it waits for a call on a directory.
 pub const DIRECTORY_WAIT_QUIET_MAX: Duration = Duration::from_secs(5);
+
+/// Most times that a backup begins again because groups were split or merged. A change of their number may take
+/// several operations.
+pub const RESHARDED_RESTARTS_MAX: u32 = 32;

@@ -75,6 +75,8 @@ pub struct RunSpec {
     pub nodes: Option<u64>,
     /// The load.
     pub load: Load,
+    /// Whether the run measures the highest throughput of its mode.
+    pub is_peak: bool,
     /// A recorded trace that replaces random operations.
     pub trace: Option<Arc<Replay>>,
     /// The number of keys.
@@ -104,6 +106,7 @@ impl RunSpec {
             nodes: None,
             load,
             trace: None,
+            is_peak: false,
             keys: workload.keys(),
             value_bytes: 128,
             reads: workload.reads(),
@@ -136,6 +139,9 @@ impl RunSpec {
         }
         if let Some(nodes) = self.nodes {
             name.push_str(&nodes.to_string());
+        }
+        if self.is_peak {
+            name.push_str(PEAK);
         }
         name
     }
@@ -180,6 +186,9 @@ impl RunSpec {
 
 /// The name of a recorded trace among the workloads.
 pub const TRACE: &str = "trace";
+
+/// The end of the name of a run that measures the highest throughput.
+pub const PEAK: &str = "/peak";
 
 /// When a fault of a given duration begins: late enough to measure the time before it.
 const CUT_FROM: Duration = Duration::from_secs(3);

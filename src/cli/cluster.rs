@@ -3,6 +3,7 @@
 mod departures;
 mod last_backup;
 mod problems;
+mod resharding;
 mod tolerance;
 
 use std::time::Duration;
@@ -15,10 +16,11 @@ use super::{CommandError, ConnectionArgs, cluster_grid, print};
 use crate::units::MIB;
 use tetrarch_client::{Client, ClientError};
 use tetrarch_model::zone;
+use tetrarch_placement::limits::GROUPS_SET_MAX;
 use tetrarch_runtime::Env;
 use tetrarch_wire::{
     ChangeReply, ClusterOverview, FinalizeRequest, GroupExplanation, MoveRequest, OverviewDocument,
-    SettingsChange, SettingsView,
+    ReshardingView, SettingsChange, SettingsView,
 };
 
 /// The width without a terminal.
@@ -102,9 +104,10 @@ pub(super) enum ClusterCommand {
     Explain {
         #[command(flatten)]
         connection: ConnectionArgs,
-        /// The group's number, as `tetrarch cluster status` shows it.
+        /// The group's number, as `tetrarch cluster status` shows it. Without one, the number of groups is
+        /// explained.
         #[arg(value_name = "GROUP")]
-        group: u64,
+        group: Option<u64>,
         /// Prints the response as one JSON line.
         #[arg(long)]
         json: bool,
@@ -125,6 +128,10 @@ pub(super) enum ClusterCommand {
     Set {
         #[command(flatten)]
         connection: ConnectionArgs,
+        /// Splits and merges the groups to this number, 1 to 1024, while the cluster serves; `auto` for one for
+        /// each node that may lead.
+        #[arg(long, value_name = "N", value_parser = number_or_auto)]
+        groups: Option<Choice<u64>>,
         /// The copies of each key, 1 to 7.
         #[arg(long, value_name = "N")]
         replicas: Option<u64>,
@@ -147,7 +154,7 @@ pub(super) enum ClusterCommand {
 
 /// Returns whether `cluster set` changes a setting, or only shows them.
 pub(super) fn is_change(set: &clap::ArgMatches) -> bool {
-    let settings = ["replicas", "replace_after", "leader_zone", "copy_mib_per_s"];
+    let settings = ["groups", "replicas", "replace_after", "leader_zone", "copy_mib_per_s"];
     settings.iter().any(|setting| set.contains_id(setting))
 }
 
@@ -159,6 +166,14 @@ fn time_or_never(text: &str) -> Result<Choice<u64>, String> {
     match text {
         "never" => Ok(Choice(None)),
         time => super::duration(time).map(|time| Choice(Some(time.as_secs().max(1)))),
+    }
+}
+
+fn number_or_auto(text: &str) -> Result<Choice<u64>, String> {
+    match text.parse() {
+        _ if text == "auto" => Ok(Choice(None)),
+        Ok(groups @ 1..=GROUPS_SET_MAX) => Ok(Choice(Some(groups))),
+        _ => Err(format!("give a number from 1 to {GROUPS_SET_MAX}, or auto")),
     }
 }
 
@@ -215,6 +230,7 @@ pub(super) async fn run(command: ClusterCommand, env: &Env) -> Result<(), Comman
         }
         ClusterCommand::Set {
             connection,
+            groups,
             replicas,
             replace_after,
             leader_zone,
@@ -227,7 +243,7 @@ pub(super) async fn run(command: ClusterCommand, env: &Env) -> Result<(), Comman
                 leader_zone: leader_zone.map(|choice| choice.0),
                 copy_bytes_per_s: copy_mib_per_s.map(|choice| choice.0),
             };
-            set(&connection.client(env)?, &change, json).await
+            set(&connection.client(env)?, &change, groups, json).await
         }
     }
 }
@@ -254,13 +270,27 @@ fn accepted(
     Ok(())
 }
 
-async fn explain(client: &Client, group: u64, json: bool) -> Result<(), CommandError> {
+async fn explain(client: &Client, group: Option<u64>, json: bool) -> Result<(), CommandError> {
+    let Some(group) = group else {
+        let view = client.resharding().await.map_err(|error| CommandError::read(&error))?;
+        match json {
+            true => print::json(&json!(view)),
+            false => print::lines(format!(
+                "{}groups: {}",
+                resharding::draw(&view),
+                resharding::advice(&view)
+            )),
+        }
+        return Ok(());
+    };
     let explained = client.explain_group(group).await;
     let explained = explained.map_err(|error| CommandError::read(&error))?;
     if json {
         print::json(&json!(explained));
     } else {
         print::lines(explanation(&explained));
+        let view = client.overview_document().await.ok().flatten().and_then(|all| all.resharding);
+        view.inspect(|view| print::line(format!("  groups: {}", resharding::advice(view))));
     }
     Ok(())
 }
@@ -279,10 +309,18 @@ fn explanation(explained: &GroupExplanation) -> String {
     lines.join("\n")
 }
 
-async fn set(client: &Client, change: &SettingsChange, json: bool) -> Result<(), CommandError> {
+async fn set(
+    client: &Client,
+    change: &SettingsChange,
+    groups: Option<Choice<u64>>,
+    json: bool,
+) -> Result<(), CommandError> {
     if *change != SettingsChange::default() {
         let changed = client.change_cluster_settings(change).await;
         changed.map_err(|error| CommandError::write(&error))?;
+    }
+    if let Some(Choice(groups)) = groups {
+        client.set_groups(groups).await.map_err(|error| CommandError::write(&error))?;
     }
     if let Some(Some(zone)) = &change.leader_zone
         && let Ok(status) = client.cluster_status().await
@@ -291,8 +329,15 @@ async fn set(client: &Client, change: &SettingsChange, json: bool) -> Result<(),
         print::note(format!("warning: {warning}"));
     }
     let now = client.cluster_settings().await.map_err(|error| CommandError::read(&error))?;
+    let groups = known_groups(client).await?;
+    let wanted =
+        groups.as_ref().map(|view| if view.auto { json!("auto") } else { json!(view.wanted) });
     if json {
-        print::json(&json!(now));
+        let mut all = json!(now);
+        all.as_object_mut()
+            .into_iter()
+            .for_each(|all| all.extend(wanted.clone().map(|it| ("groups".to_owned(), it))));
+        print::json(&all);
         return Ok(());
     }
     let SettingsView { replicas, replace_after_s, leader_zone, copy_bytes_per_s } = now;
@@ -302,7 +347,24 @@ async fn set(client: &Client, change: &SettingsChange, json: bool) -> Result<(),
     print::line(format!("replace-after   {after}"));
     print::line(format!("leader-zone     {}", leader_zone.as_deref().unwrap_or("any")));
     print::line(format!("copy-mib-per-s  {rate}"));
+    if let Some(view) = groups {
+        print::line(format!(
+            "groups          {}",
+            if view.auto { "auto".to_owned() } else { view.wanted.to_string() }
+        ));
+        if view.state != "done" {
+            print::note("the groups change in the background; `tetrarch cluster status --watch` shows the progress".to_owned());
+        }
+    }
     Ok(())
+}
+
+/// Returns the number of groups; `None` from a node of release 0.2.0.
+async fn known_groups(client: &Client) -> Result<Option<ReshardingView>, CommandError> {
+    match client.resharding().await {
+        Err(error) if error.code() == Some("not_found") => Ok(None),
+        view => view.map(Some).map_err(|error| CommandError::read(&error)),
+    }
 }
 
 fn width() -> usize {
@@ -330,13 +392,16 @@ async fn status_text(client: &Client, json: bool) -> Result<String, CommandError
         return as_json(&document);
     }
     let tolerance = document.fault_tolerance.as_ref().map(tolerance::draw).unwrap_or_default();
+    let resharding = document.resharding.as_ref().map(resharding::draw).unwrap_or_default();
     let overview = document.overview;
     let uses_tls = client.endpoints().iter().any(|url| url.starts_with("https://"));
     let scheme = if uses_tls { "https" } else { "http" };
     let grid = cluster_grid::draw(&overview.status, scheme, width());
     let problems = problems::draw(&overview, width());
     let backup = backup.unwrap_or_default();
-    Ok(format!("{}\n{tolerance}{backup}{problems}", grid.trim_end()).trim_end().to_owned())
+    Ok(format!("{}\n{resharding}{tolerance}{backup}{problems}", grid.trim_end())
+        .trim_end()
+        .to_owned())
 }
 
 fn as_json(view: &impl Serialize) -> Result<String, CommandError> {

@@ -24,8 +24,9 @@ use tetrarch_wire::{
     ClusterOverview, ClusterStatus, ClusterView, CutView, FINALIZE_PATH, FinalizeRequest,
     GROUPS_PATH, GroupExplanation, JoinRequest, LAB_PATH, LIMITS_PATH, LabOrder, LimitsView,
     MOVE_PATH, MoveRequest, NODES_PATH, NewNode, OVERVIEW_PATH, OverviewDocument, REMOVE_PATH,
-    REPLACE_PATH, ROUTE_PATH, RemoveOrder, RemoveRequest, ReplaceOrder, ReplaceRequest, RouteView,
-    SETTINGS_PATH, SettingsChange, SettingsView,
+    REPLACE_PATH, RESHARDING_PATH, ROUTE_PATH, RemoveOrder, RemoveRequest, ReplaceOrder,
+    ReplaceRequest, ReshardOrder, ReshardingView, RouteView, SETTINGS_PATH, SettingsChange,
+    SettingsView,
 };
 
 impl Client {
@@ -234,6 +235,25 @@ impl Client {
     ) -> Result<ChangeReply, ClientError> {
         let call = Call::new(Method::PATCH, SETTINGS_PATH.to_owned(), Repeat::Free).json(change);
         self.call(call).await?.json()
+    }
+
+    /// The number of groups, and how far its change has come.
+    ///
+    /// # Errors
+    ///
+    /// When no endpoint answered, or the node runs release 0.2.0.
+    pub async fn resharding(&self) -> Result<ReshardingView, ClientError> {
+        self.call(Call::read(RESHARDING_PATH.to_owned())).await?.json()
+    }
+
+    /// Splits and merges the groups to this number in the background; with `None` their number follows the nodes.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::put`].
+    pub async fn set_groups(&self, groups: Option<u64>) -> Result<ChangeReply, ClientError> {
+        let call = Call::new(Method::PUT, RESHARDING_PATH.to_owned(), Repeat::Free);
+        self.call(call.json(&ReshardOrder { groups })).await?.json()
     }
 
     /// Why a group lies and is led where it is.

@@ -59,7 +59,11 @@ impl Collector for GroupCollector {
             "Idempotency records in the groups of this node",
             groups.idempotency_records(),
         )?;
-        let statuses = groups.statuses();
+        let mut statuses = groups.statuses();
+        // Children that are being filled and retired parents need no leader that an alert could miss.
+        if let Some(catalog) = &*groups.catalog().borrow() {
+            statuses.retain(|status| catalog.groups.contains_key(&status.group));
+        }
         for (name, help, read) in GROUP_GAUGES {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             for status in &statuses {

@@ -12,7 +12,8 @@
 //! `membership::leader_balancer` which node should lead them, and `membership::replica_moves` moves
 //! replicas between nodes. `maintenance` is the background work of a leader: it ends leases,
 //! deletes old idempotency records, purges deleted namespaces and truncates the log. `quiesce`
-//! stops the heartbeats of idle groups. `takeover` replaces the leaders of a lost node.
+//! stops the heartbeats of idle groups. `takeover` replaces the leaders of a lost node. `resharding` splits and
+//! merges groups.
 //!
 //! Promises: no acknowledged write is lost while a majority of each group keeps its disks; a failed
 //! flush stops the node. Relies on: `storage` for durable logs and state, `peer` for the transport,
@@ -29,6 +30,7 @@ pub mod quiesce;
 pub mod raft;
 pub mod reads;
 pub mod refusals;
+pub mod resharding;
 pub mod rpc_channels;
 pub mod rpc_server;
 pub mod sent_commit;
@@ -46,5 +48,6 @@ pub use membership::placement_view::PlacementReport;
 pub use raft::groups::{Groups, GroupsConfig};
 pub use raft::proposal_queue::Proposed;
 pub use raft::status::{GroupStatus, Role};
+pub use reads::follower_vote::FollowerVote;
 pub use reads::newest_commits::ConfirmedCommit;
 pub use rpc_channels::{BACKUP_READ, FORWARD, HEALTH_REPORT, MODE_SWITCH, REPLICA_READ, STATUS};

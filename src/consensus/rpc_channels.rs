@@ -48,6 +48,8 @@ pub const TAKEOVER: Channel = Channel(25);
 pub const REBUILD_REQUEST: Channel = Channel(26);
 /// That checkpoint (bulk).
 pub const REBUILD_CHECKPOINT: Channel = Channel(27);
+/// The requests of a resharding. Used only once an upgrade is finalized.
+pub const RESHARD: Channel = Channel(28);
 /// A client's request, forwarded to the leader (of the service).
 pub const FORWARD: Channel = Channel(16);
 /// A node's own view of the cluster (of the service).

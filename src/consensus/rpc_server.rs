@@ -226,6 +226,9 @@ impl PeerRequestHandler for ConsensusRpcServer {
             REMOTE_LEASES => maintenance::remote_leases::answer(self.groups()?, &body).await,
             NAMESPACE_USAGE => maintenance::usage_reports::answer(self.groups()?, &body),
             REBUILD_REQUEST => rebuild::answer(self.groups()?, from, &body).await,
+            rpc_channels::RESHARD => {
+                Box::pin(crate::resharding::answer(self.groups()?, &body)).await
+            }
             TAKEOVER => takeover::answer(self.groups()?, &body),
             QUIESCE => quiesce::driver::answer(self.groups()?, from, &body),
             Channel(other) => {

@@ -33,7 +33,9 @@ pub(super) async fn cluster(
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
     let view = state.service.cluster().await;
-    let document = StatusDocument::new(cluster_json::cluster(&view), tolerance::view(&view));
+    let mut document = StatusDocument::new(cluster_json::cluster(&view), tolerance::view(&view));
+    document.resharding =
+        view.placement.as_ref().map(|info| super::resharding::view(&info.resharding));
     Ok(answer(state, request_ctx, document))
 }
 

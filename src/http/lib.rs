@@ -46,6 +46,7 @@ mod parameters;
 mod parse;
 mod placement;
 mod probes;
+mod resharding;
 mod restores;
 mod routes;
 mod scan;

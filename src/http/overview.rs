@@ -108,6 +108,8 @@ fn rendered(state: &ApiState, overview: &Overview, access: &Access) -> Bytes {
         let (committed, conflicts) = (open.committed, open.conflicts);
         Some(TransactionLoad { node: node.0, committed, conflicts, oldest_ms: open.oldest_ms })
     }));
+    let placement = overview.facts.view.placement.as_ref();
+    whole.resharding = placement.map(|info| super::resharding::view(&info.resharding));
     line(&mut text, &whole);
     overview.add_work(clock.now().since(began));
     text.into()

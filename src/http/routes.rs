@@ -28,7 +28,7 @@ use super::server::concurrency_limits::LimitClass;
 use super::server::error::{HttpError, rendered};
 use super::{
     ApiState, RequestContext, admin, auth, batch, group_rows, last_backup, leases, limits_endpoint,
-    locks, openapi, overview, placement, probes, restores, scan, trace, txn, ui, watch,
+    locks, openapi, overview, placement, probes, resharding, restores, scan, trace, txn, ui, watch,
 };
 
 /// The route of a key in the path.
@@ -190,6 +190,9 @@ table! {
     CANCEL_REMOVAL_PATH, Request: post placement::cancel_removal => Need::Cluster;
     FINALIZE_PATH, Request: post placement::finalize => Need::Cluster;
     MOVE_PATH, Request: post placement::move_replica => Need::Cluster;
+    tetrarch_wire::RESHARDING_PATH, Request:
+        get resharding::read => Need::User,
+        put resharding::set => Need::Cluster;
     SETTINGS_PATH, Request:
         get placement::settings => Need::User,
         patch placement::change_settings => Need::Cluster;

@@ -5,6 +5,7 @@
 //!         ---> request: right owner and epoch? already done? locked?  then  key, many, txn | lease | lock
 //!         ---> transaction: prepare, commit and settle across groups
 //!         ---> maintenance: expired leases, old idempotency records, rows of deleted namespaces
+//!         ---> reshard: seal a parent, fill a child
 //!   each writes to an `EntryWriteBatch` (this entry) over the `MetadataCache` (this batch of entries) over the `View`
 //! ```
 //!
@@ -30,6 +31,7 @@ mod lock;
 mod maintenance;
 pub(crate) mod metadata_cache;
 pub mod records;
+pub mod reshard;
 pub mod transaction;
 mod txn;
 mod write_batch;
@@ -128,6 +130,16 @@ pub fn apply(
         Command::Request(request) | Command::RequestV2(RequestV2 { request, .. }) => {
             apply_request(metadata, view, index, command, request)
         }
+        Command::Maintenance(_) | Command::LeaseClock(_)
+            if metadata.seal.get(view)?.sealed_at().is_some() =>
+        {
+            Ok(Outcome::unchanged(Reply::NotOwner { epoch: metadata.owned(view)?.epoch }))
+        }
+        // Only the group that serves the slots knows their intents and decisions.
+        Command::Settle(_) if is_out_of_service(metadata, view)? => {
+            Ok(Outcome::unchanged(Reply::NotOwner { epoch: metadata.owned(view)?.epoch }))
+        }
+        Command::Reshard(step) => reshard::apply(metadata, view, index, step),
         Command::Maintenance(maintenance) => {
             let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
             let reply = maintenance::run(&mut batch, maintenance)?;
@@ -149,13 +161,24 @@ pub fn apply(
     }
 }
 
-/// Stores a new ownership unless one of the same or a newer epoch is stored.
+/// Returns whether the group is a sealed parent, or a child that is still being filled.
+fn is_out_of_service(metadata: &mut MetadataCache, view: &dyn View) -> Result<bool, ApplyError> {
+    Ok(metadata.owned(view)?.ranges.is_empty()
+        && (metadata.seal.get(view)?.operation > 0 || !metadata.imports.get(view)?.0.is_empty()))
+}
+
+/// Stores a new ownership unless one of the same or a newer epoch is stored. Once a group has been a parent,
+/// only a seal and its removal change its slots.
 fn own(
     metadata: &mut MetadataCache,
     view: &dyn View,
-    wanted: Ownership,
+    mut wanted: Ownership,
 ) -> Result<Outcome, ApplyError> {
+    let is_parent = metadata.seal.get(view)?.operation > 0 && !planted::active(Bug::FenceUnseals);
     let known = metadata.owned(view)?;
+    if is_parent && *known != Ownership::default() {
+        wanted.ranges.clone_from(&known.ranges);
+    }
     // Epoch 0 precedes every catalog: the group has no ownership yet.
     if known.epoch >= wanted.epoch && *known != Ownership::default() {
         return Ok(Outcome::unchanged(Reply::Owned));

@@ -17,6 +17,7 @@ use super::last_backup::LastBackup;
 use super::lease::LeaseId;
 use super::lease_clock::ClockRecord;
 use super::op::{KeyOp, LeaseOp, LockOp, NamespaceSpec, Patch, Txn, TxnOp, WriteOp};
+use super::reshard::Reshard;
 use super::transaction::{Commit, Prepare, Settle};
 
 /// One log entry of a group.
@@ -46,6 +47,8 @@ pub enum Command<B = Bytes> {
     LastBackup(LastBackup),
     /// Brings transactions across groups to their end. Needs catalog format 3.
     Settle(Settle),
+    /// A step of a resharding. Needs catalog format 3.
+    Reshard(Reshard),
 }
 
 /// The slots that a group owns, as `SetOwnership` stores them in a row.
@@ -176,6 +179,7 @@ impl Command {
         let deletes = |op: &KeyOp| op.op == WriteOp::Delete;
         match self {
             Self::SetOwnership { .. } | Self::Catalog(_) | Self::Settle(_) => true,
+            Self::Reshard(step) => matches!(step, Reshard::Unseal { .. }),
             Self::Maintenance(work) => {
                 work.expired_leases.is_empty() && work.remote_expired.is_empty()
             }
@@ -194,6 +198,7 @@ impl Command {
             Self::SetOwnership { .. } | Self::Settle(_) => 0,
             Self::LeaseClock(record) => 8 * record.unused_marks.len(),
             Self::Inherited(change) => change.bytes(),
+            Self::Reshard(step) => step.bytes(),
             Self::LastBackup(last) => last.place.len(),
             Self::Catalog(bytes) => bytes.len(),
             Self::Request(request) => request.bytes(),
@@ -217,6 +222,7 @@ impl Command {
             Command::Inherited(change) => Self::Inherited(change),
             Command::LastBackup(last) => Self::LastBackup(last),
             Command::Settle(asked) => Self::Settle(asked),
+            Command::Reshard(step) => Self::Reshard(step),
             Command::RequestV2(asked) => Self::RequestV2(RequestV2 {
                 request: asked.request.share(bytes),
                 user: asked.user.share(bytes),
@@ -299,6 +305,13 @@ impl Ownership {
     /// Returns whether the group owns the slot.
     pub fn owns(&self, slot: Slot) -> bool {
         self.ranges.iter().any(|range| range.contains(slot))
+    }
+
+    /// Returns the number of owned slots.
+    pub fn slots(&self) -> u64 {
+        let slots =
+            |range: &SlotRange| u64::from(range.last.get().saturating_sub(range.first.get())) + 1;
+        self.ranges.iter().map(slots).sum()
     }
 
     /// Returns the bytes of the ownership row.

@@ -118,6 +118,11 @@ impl SlotRange {
     pub fn contains(&self, slot: Slot) -> bool {
         self.first <= slot && slot <= self.last
     }
+
+    /// Returns whether two ranges have a slot in common.
+    pub fn overlaps(&self, other: Self) -> bool {
+        self.first <= other.last && other.first <= self.last
+    }
 }
 
 #[cfg(test)]

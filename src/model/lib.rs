@@ -27,6 +27,7 @@ mod patch;
 pub mod recovery;
 pub mod rejection;
 pub mod reply;
+pub mod reshard;
 pub mod row;
 pub mod rows;
 pub mod sealed_text;

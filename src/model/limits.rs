@@ -101,3 +101,10 @@ pub const REPLICAS_MAX: u64 = 7;
 
 /// Longest name of a zone, in bytes.
 pub const ZONE_BYTES_MAX: usize = 64;
+
+/// Longest reply that an idempotency record takes along in a resharding, in bytes: a value and its metadata.
+pub const MOVED_REPLY_BYTES_MAX: usize = 1024 * 1024 + 8192;
+
+/// The slots for which a group from a resharding may have [`LEASES_MAX`] leases: those of one of twelve groups.
+/// A merge so never lowers the limit of a cluster with that many.
+pub const LEASES_MAX_SLOTS: u64 = 1366;

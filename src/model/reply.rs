@@ -11,6 +11,7 @@ use super::codec::{self, CodecError, IntoShared};
 use super::lease::LeaseId;
 use super::lock::LockQueueEntry;
 use super::rejection::WriteRejection;
+use super::reshard::ReshardReply;
 use super::row::Row;
 use super::transaction::TxnStatus;
 
@@ -75,6 +76,8 @@ pub enum Reply {
     Locked,
     /// The state of a transaction across groups.
     TxnStatus(TxnStatus),
+    /// Result of a step of a resharding.
+    Reshard(ReshardReply),
 }
 
 /// The result of a write of one key. In a namespace with a [floor](super::floor), its log indexes include
@@ -246,6 +249,7 @@ enum Wire<B> {
     SeveralRecords,
     Locked,
     TxnStatus(TxnStatus),
+    Reshard(ReshardReply),
 }
 
 const WHAT: &str = "reply";
@@ -276,6 +280,7 @@ impl Reply {
             Self::SeveralRecords => Wire::SeveralRecords,
             Self::Locked => Wire::Locked,
             Self::TxnStatus(status) => Wire::TxnStatus(status.clone()),
+            Self::Reshard(reply) => Wire::Reshard(reply.clone()),
         };
         codec::seal_whole(&wire, wire.bytes())
     }
@@ -343,6 +348,7 @@ impl Reply {
             Wire::SeveralRecords => Self::SeveralRecords,
             Wire::Locked => Self::Locked,
             Wire::TxnStatus(status) => Self::TxnStatus(status),
+            Wire::Reshard(reply) => Self::Reshard(reply),
             Wire::Replayed { .. } => {
                 let reason = "a replayed reply within another".to_owned();
                 return Err(CodecError::Malformed { what: WHAT, reason });
@@ -375,7 +381,8 @@ impl Wire<Bytes> {
             | Self::RecordsExpired
             | Self::SeveralRecords
             | Self::Locked
-            | Self::TxnStatus(_) => 0,
+            | Self::TxnStatus(_)
+            | Self::Reshard(_) => 0,
         }
     }
 }

@@ -15,6 +15,8 @@
 //! | `0x06` | locks of all intents | |
 //! | `0x07` | decisions of transactions across groups | |
 //! | `0x08` | aborted transactions | |
+//! | `0x09` | seal of a parent in a resharding | |
+//! | `0x0a` | imports of a child in a resharding | |
 //! | `0x10` | data | namespace 8, key |
 //! | `0x11` | usage of a namespace | namespace 8 |
 //! | `0x12` | lock | namespace 8, name |
@@ -64,6 +66,12 @@ pub const DECISIONS_KEY: &[u8] = &[0x07];
 
 /// Row key of the transactions that the group has aborted.
 pub const ABORTS_KEY: &[u8] = &[0x08];
+
+/// Row key of the group's [`SealState`](super::reshard::SealState).
+pub const SEAL_KEY: &[u8] = &[0x09];
+
+/// Row key of the group's [`Imports`](super::reshard::Imports).
+pub const IMPORTS_KEY: &[u8] = &[0x0a];
 
 /// Kind byte of users' keys.
 pub const DATA: u8 = 0x10;

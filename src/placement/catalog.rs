@@ -14,6 +14,7 @@ use super::departures::Departure;
 use super::floors::Floor;
 use super::mode_switch::ModeSwitch;
 use super::placement_state::PlacementState;
+use super::resharding::Resharding;
 use super::restore::Restores;
 use super::topology::Topology;
 use crate::limits::{HISTORY_MS_DEFAULT, VALUE_BYTES_MAX};
@@ -31,7 +32,7 @@ pub struct Catalog {
     pub epoch: u64,
     /// Every node that was ever added: no id is assigned twice.
     pub nodes: BTreeMap<NodeId, NodeEntry>,
-    /// Every group. Group 0 has an entry too, without slots.
+    /// Every group that serves. Group 0 has an entry too, without slots.
     pub groups: BTreeMap<GroupId, GroupEntry>,
     /// Every namespace, by its name.
     pub namespaces: BTreeMap<String, NamespaceEntry>,
@@ -56,6 +57,9 @@ pub struct Catalog {
     /// What is known of leaving nodes, where it differs from the default. Empty before format 3.
     #[serde(skip)]
     pub departures: BTreeMap<NodeId, Departure>,
+    /// What splits and merges groups. Empty before format 3.
+    #[serde(skip)]
+    pub resharding: Resharding,
     /// The format to which the catalog was finalized; it counts only once `placement` is set.
     #[serde(skip)]
     pub finalized_format: u8,
@@ -203,8 +207,8 @@ const WHAT: &str = "catalog";
 /// and sends what an older one does not know only after
 /// [`CatalogCommand::Finalize`](super::CatalogCommand::Finalize) has changed the catalog to the
 /// format that goes with it. Release 0.1.0 knows format 1, and release 0.2.0 format 2. Format 3 adds
-/// [`AccessState::created`], [`Catalog::floors`], [`Catalog::restores`] and
-/// [`Catalog::departures`], and allows version 2 of the commands and rows of groups.
+/// [`AccessState::created`], [`Catalog::floors`], [`Catalog::restores`], [`Catalog::departures`] and
+/// [`Catalog::resharding`], and allows version 2 of the commands and rows of groups.
 pub const CATALOG_FORMAT: u64 = 3;
 
 /// The first format that allows version 2 of the commands and rows of groups.
@@ -238,6 +242,7 @@ impl Catalog {
             floors: BTreeMap::new(),
             restores: Restores::default(),
             departures: BTreeMap::new(),
+            resharding: Resharding::default(),
             finalized_format: VERSION_WITH_PLACEMENT,
         }
     }
@@ -271,6 +276,7 @@ impl Catalog {
                     &self.floors,
                     &self.restores,
                     &self.departures,
+                    &self.resharding,
                 );
                 codec::seal_as(self.finalized_format, &fields)
             }
@@ -296,11 +302,13 @@ impl Catalog {
             if version == VERSION_WITH_PLACEMENT {
                 codec::open_as(version, WHAT, bytes)?
             } else {
-                let ((catalog, placement, access, created, floors, restores, departures), tail) =
-                    codec::open_as(version, WHAT, bytes)?;
+                let (
+                    (catalog, placement, access, created, floors, restores, departures, resharding),
+                    tail,
+                ) = codec::open_as(version, WHAT, bytes)?;
                 (
                     (
-                        Self { floors, restores, departures, ..catalog },
+                        Self { floors, restores, departures, resharding, ..catalog },
                         placement,
                         AccessState { created, ..access },
                     ),

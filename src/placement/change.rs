@@ -82,6 +82,7 @@ impl Catalog {
             CatalogCommand::Placement(command) => self.apply_to_placement(command),
             CatalogCommand::Access(command) => self.apply_to_access(command),
             CatalogCommand::Restore(command) => self.apply_to_restores(command),
+            CatalogCommand::Reshard(command) => self.apply_to_resharding(command),
             CatalogCommand::Finalize { format } => Ok(self.finalize(*format)),
             CatalogCommand::Authorized { by, command } => {
                 return self.apply_authorized(by, command);
@@ -93,6 +94,7 @@ impl Catalog {
             Ok(Change::Made) => {
                 self.finish_replacement();
                 self.remove_unused_floors();
+                self.abort_hindered_resharding();
                 self.epoch += 1;
                 self.reply(command, true)
             }
@@ -177,6 +179,7 @@ impl Catalog {
             | CatalogCommand::Join { .. }
             | CatalogCommand::ActivateReader { .. }
             | CatalogCommand::FoundInZones { .. }
+            | CatalogCommand::Reshard(_)
             | CatalogCommand::FoundInFormat { .. } => Ok(Change::None),
         }
     }

@@ -14,6 +14,7 @@ use super::authorized::Proof;
 use super::catalog::{CATALOG_FORMAT, Layout, Mode, NamespaceEntry, NamespaceLimits};
 use super::mode_switch::{ModeSwitchStep, ModeSwitchTarget};
 use super::placement_state::{NodeAttributes, ReplicaChange};
+use super::resharding::ReshardCommand;
 use super::restore::RestoreCommand;
 use super::topology::Topology;
 use tetrarch_model::codec::{self, CodecError};
@@ -198,6 +199,8 @@ pub enum CatalogCommand {
         /// The reader.
         node: NodeId,
     },
+    /// Splits and merges groups. Needs format 3.
+    Reshard(ReshardCommand),
 }
 
 /// A change that moves replicas. The catalog must have format 2.

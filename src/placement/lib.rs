@@ -31,6 +31,7 @@ pub mod planner;
 pub mod rebalance;
 mod recovery;
 mod replica_changes;
+pub mod resharding;
 pub mod restore;
 pub mod slots;
 mod succession;
@@ -59,6 +60,7 @@ pub use rebalance::{
 };
 pub use recovery::OnlyNode;
 pub use replica_changes::NOT_FINALIZED;
+pub use resharding::{GroupCount, Lineage, Operation, ReshardCommand, Resharding};
 pub use slots::{SlotTable, ranges, slot_of};
 pub use tolerance::{FaultTolerance, GroupVoters, ZoneTolerance};
 pub use topology::{LinkMode, SiteLink, Topology};

@@ -114,3 +114,24 @@ pub const ACCESS_LABEL_BYTES_MAX: usize = 128;
 
 /// Longest prefix of keys in a rule, in bytes.
 pub const ACCESS_PREFIX_BYTES_MAX: usize = 256;
+
+/// Most groups that a running cluster can be set to.
+pub const GROUPS_SET_MAX: u64 = 1024;
+
+/// Most parents of one resharding. Each has a copier with buffers of its own.
+pub const RESHARD_PARENTS_MAX: usize = 64;
+
+/// Most reshardings whose parents still serve old cursors.
+pub const LINEAGES_MAX: usize = 1024;
+
+/// How long all nodes must have answered before the groups follow their number: nodes often come in a row.
+pub const AUTO_GROUPS_STABLE_MS: u64 = 15_000;
+
+/// The average size above which groups are split, in bytes: a new replica takes two minutes by default.
+pub const GROUP_BYTES_MAX: u64 = 8 << 30;
+
+/// The average load above which groups are split: 100,000 writes a second, which keep an apply task busy.
+pub const GROUP_LOAD_MAX: u64 = 100_000 * crate::planner::WRITE_COST_US;
+
+/// Most groups for each node that load alone causes.
+pub const BUSY_GROUPS_PER_NODE_MAX: u64 = 4;

@@ -109,7 +109,7 @@ impl Catalog {
             return Some(0);
         };
         let added = placement.counts_from.get(&group).and_then(|nodes| nodes.get(&node)).copied();
-        let is_original = || self.groups.get(&group).is_some_and(|e| e.replicas.contains(&node));
+        let is_original = || self.hosted_group(group).is_some_and(|e| e.replicas.contains(&node));
         added.or_else(|| is_original().then_some(0))
     }
 
@@ -137,7 +137,7 @@ impl Catalog {
         if group == GroupId::SYSTEM {
             return true;
         }
-        let Some(entry) = self.groups.get(&group) else { return false };
+        let Some(entry) = self.hosted_group(group) else { return false };
         entry.replicas.contains(&node)
             || match &self.placement {
                 Some(placement) => {
@@ -159,7 +159,7 @@ impl Catalog {
     /// Returns the nodes that a group should have as learners when no change of it is planned: all
     /// other nodes for the system group, the readers for the others.
     pub fn learners(&self, group: GroupId) -> BTreeSet<NodeId> {
-        let Some(entry) = self.groups.get(&group) else { return BTreeSet::new() };
+        let Some(entry) = self.hosted_group(group) else { return BTreeSet::new() };
         self.present_nodes()
             .map(|(node, _)| node)
             .filter(|node| !entry.replicas.contains(node))

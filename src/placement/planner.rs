@@ -101,6 +101,11 @@ pub(crate) fn plan_replicas(catalog: &Catalog, facts: &ClusterFacts) -> Vec<Acti
     actions
 }
 
+/// Returns the nodes that hold voters and stay, except those that were silent for too long.
+pub(crate) fn eligible_nodes(catalog: &Catalog, facts: &ClusterFacts) -> BTreeSet<NodeId> {
+    Planner::new(catalog, facts).map(|planner| planner.eligible).unwrap_or_default()
+}
+
 /// Returns how many voters a group should have with the nodes that stay and are not lost.
 pub fn copies_wanted(catalog: &Catalog, facts: &ClusterFacts, group: GroupId) -> usize {
     let held = || catalog.groups.get(&group).map_or(0, |entry| entry.replicas.len());
@@ -307,7 +312,8 @@ impl<'a> Planner<'a> {
             places -= 1;
             self.begin(*group, change, &mut actions);
         }
-        while !needs_repair && places > 0 {
+        // A move would abort a resharding.
+        while !needs_repair && places > 0 && catalog.running_operation().is_none() {
             let Some((group, change)) = self.separate().or_else(|| self.balance()) else { break };
             places -= 1;
             self.begin(group, change, &mut actions);

@@ -59,6 +59,8 @@ impl Catalog {
         }
         next.restores.forget_progress();
         next.departures.clear();
+        next.resharding.operation = None;
+        next.resharding.lineage.clear();
         next.cluster = cluster;
         assert!(recoveries > self.recoveries(), "each recovery has a number of its own");
         for entry in next.nodes.values_mut() {

@@ -80,7 +80,15 @@ impl NodeDirectory {
         {
             return Err(RecoveryError::UnknownGroup(wanted));
         }
-        for group in groups.into_iter().filter(|id| selection.group.is_none_or(|only| only == id.0))
+        // Parents and children of a resharding have the same keys.
+        let serves = |id: &_| {
+            catalog
+                .as_ref()
+                .is_none_or(|it| it.resharding.highest_group == 0 || it.groups.contains_key(id))
+        };
+        for group in groups
+            .into_iter()
+            .filter(|id| selection.group.map_or_else(|| serves(id), |only| only == id.0))
         {
             self.apply_log(&state, group, self.context(catalog.as_ref()))?;
             let range = data_rows(namespace, &selection.prefix);

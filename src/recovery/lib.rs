@@ -19,6 +19,7 @@ mod numbers;
 mod owner;
 mod plan;
 mod readable;
+mod resharding;
 mod salvage;
 mod shards;
 mod source;

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use super::directory::{NodeDirectory, stored_catalog};
 use super::loss::{GroupLoss, Missing, RecoveryReport, SourceReport};
 use super::numbers::number_above;
+use super::resharding::{self, Refills, ReshardOutcome};
 use super::source::Source;
 use super::survivor::{Findings, Survivor, UnknownNamespaces, best, eventual_loss, group_loss};
 use super::transactions::OpenTransactions;
@@ -44,6 +45,8 @@ pub struct RecoveryPlan {
     pub(super) old: Catalog,
     /// From where each group is taken; `None` for a group that is lost.
     pub(super) sources: BTreeMap<GroupId, Option<Source>>,
+    /// The children of a resharding that are filled from their parents.
+    pub(super) refills: Refills,
     pub(super) origin: LogOrigin,
     pub(super) transactions: OpenTransactions,
     pub(super) env: Env,
@@ -82,7 +85,9 @@ impl RecoveryPlan {
         for (directory, damage) in directories.iter().zip(&mut damage) {
             survivors.extend(Survivor::read(directory, damage)?);
         }
-        let old = old_catalog(&survivors)?;
+        let mut old = old_catalog(&survivors)?;
+        let ReshardOutcome { refills, notes: resharded } =
+            resharding::decide(&mut old, &survivors)?;
         let replicas = survivors.iter().flat_map(|survivor| survivor.replicas.values());
         let is_any_lost = old.groups.keys().any(|group| best(&survivors, *group).is_none());
         let skipped = if is_any_lost { SKIPPED_FOR_LOST_GROUP } else { 0 };
@@ -107,21 +112,19 @@ impl RecoveryPlan {
             namespaces.push(eventual_loss(&old, &survivors, name, entry, &mut damage)?);
         }
         drop(survivors);
-        let source_reports =
-            directories.iter().zip(damage).map(|(directory, damage)| SourceReport {
-                directory: directory.root.display().to_string(),
-                node: directory.node().map_or(0, |node| node.0),
-                damage,
-            });
         let report = RecoveryReport {
             cluster: cluster.to_string(),
             node: only.node.0,
-            from: source_reports.collect(),
+            from: directories
+                .iter()
+                .zip(damage)
+                .map(|(from, damage)| source_report(from, damage))
+                .collect(),
             access: AccessReport::of(&catalog, has_whole_catalog(&groups)),
             transactions: transactions.losses(&old, &groups),
             groups,
             namespaces,
-            notes: notes(&catalog, &unknown),
+            notes: [notes(&catalog, &unknown), resharded].concat(),
         };
         let env = env.clone();
         Ok(Self {
@@ -131,6 +134,7 @@ impl RecoveryPlan {
             catalog,
             old,
             sources,
+            refills,
             origin,
             transactions,
             env,
@@ -277,6 +281,11 @@ fn notes(catalog: &Catalog, unknown: &UnknownNamespaces) -> Vec<String> {
         )
     });
     unknown.chain(linked).collect()
+}
+
+fn source_report(directory: &NodeDirectory, damage: Vec<Damage>) -> SourceReport {
+    let node = directory.node().map_or(0, |node| node.0);
+    SourceReport { directory: directory.root.display().to_string(), node, damage }
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::RecoveryError;
 use super::numbers::NewStart;
 use super::plan::{LogOrigin, RecoveryPlan, highest_floor};
+use super::resharding::refill;
 use super::salvage::GroupRows;
 use super::shards::{Merged, merge};
 use tetrarch_consensus::membership::identity::{BootstrapRecord, FoundingMember, Identity};
@@ -114,8 +115,23 @@ impl RecoveryPlan {
         let states = self.open_states(disk)?;
         let opened: Vec<_> = self.directories.iter().zip(&states).collect();
         let Some((first, first_state)) = opened.first() else { return Ok(()) };
+        let mut built = std::collections::BTreeMap::new();
         for (group, source) in &self.sources {
-            let state = if let Some(source) = source {
+            let state = if let Some((range, parents)) = self.refills.get(group) {
+                first_state.drop_group(group.0)?;
+                // Above all indexes of the parents, and below those of the new cluster.
+                let base = self.first_entry().index - tetrarch_model::reshard::BASE_DISTANCE;
+                for (parent, source) in parents {
+                    let state = match built.get(parent) {
+                        Some(state) => *state,
+                        None => source.build(&opened, *parent, first.context(Some(&self.old)))?.0,
+                    };
+                    let child = GroupRows { state: first_state, group: *group };
+                    refill(&self.old, GroupRows { state, group: *parent }, child, *range, base)?;
+                    built.entry(*parent).or_insert(state);
+                }
+                first_state
+            } else if let Some(source) = source {
                 source.build(&opened, *group, first.context(Some(&self.old)))?.0
             } else {
                 // A lost group begins without rows, also where some of them are readable.
@@ -149,6 +165,11 @@ impl RecoveryPlan {
         if group == GroupId::SYSTEM {
             let key = Bytes::from_static(CATALOG_KEY);
             effects.push(Effect::plain(key, Some(self.catalog.encode())));
+        }
+        // A parent of a resharding serves again: its leader claims the slots that the catalog gives it.
+        if state.get(group.0, rows::SEAL_KEY)?.value.is_some() {
+            let removed = [rows::SEAL_KEY, rows::OWNED_KEY];
+            effects.extend(removed.map(|key| Effect::plain(Bytes::from_static(key), None)));
         }
         let read = state.get(group.0, rows::OFFSET_KEY)?;
         let stored = read.value.as_ref().map(IndexOffset::decode).transpose().map_err(damaged)?;

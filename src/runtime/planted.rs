@@ -126,6 +126,24 @@ pub enum Bug {
     SnapshotUnvalidated,
     /// A cut may lie between the decision of a transaction and its end.
     CutAcceptsIntents,
+    /// A fence gives a sealed parent its slots again.
+    FenceUnseals,
+    /// A group that does not own a lease reports it as ended.
+    SealedParentEndsLeases,
+    /// A sealed parent serves new scans.
+    ViewOfSealedParent,
+    /// A copier does not send the rows again that change behind it.
+    CopyMissesChanges,
+    /// Children lack the idempotency records of their parents.
+    RecordsNotCopied,
+    /// A node reads from a parent although the session has seen a child.
+    SessionIgnoresChildren,
+    /// A watch goes on with the children before it has delivered their parents.
+    WatchSkipsParents,
+    /// A batch keeps its division after the groups have changed.
+    BatchNotRegrouped,
+    /// A leader takes a request for a read index as a confirmation, also from a follower with which it is no quorum.
+    ConfirmedByAnyFollower,
 }
 
 #[cfg(not(feature = "planted-bugs"))]
@@ -238,6 +256,15 @@ mod switches {
         ("compared-keys-unlocked", Bug::ComparedKeysUnlocked),
         ("snapshot-unvalidated", Bug::SnapshotUnvalidated),
         ("cut-accepts-intents", Bug::CutAcceptsIntents),
+        ("fence-unseals", Bug::FenceUnseals),
+        ("sealed-parent-ends-leases", Bug::SealedParentEndsLeases),
+        ("view-of-sealed-parent", Bug::ViewOfSealedParent),
+        ("copy-misses-changes", Bug::CopyMissesChanges),
+        ("records-not-copied", Bug::RecordsNotCopied),
+        ("session-ignores-children", Bug::SessionIgnoresChildren),
+        ("watch-skips-parents", Bug::WatchSkipsParents),
+        ("batch-not-regrouped", Bug::BatchNotRegrouped),
+        ("confirmed-by-any-follower", Bug::ConfirmedByAnyFollower),
     ];
 
     type Chosen = Result<Vec<(&'static str, Bug)>, String>;

@@ -116,6 +116,11 @@ impl Service {
     /// Waits until the local replica of a group has every write that was acknowledged before.
     async fn wait_for_newest(&self, group: GroupId, context: &Context) -> Result<(), ServiceError> {
         let coordinator = &self.coordinator;
+        if self.catalog().is_some_and(|it| it.retired(group).is_some() || it.is_dropped(group)) {
+            let reason =
+                format!("a resharding has replaced group {group}: see the status of the cluster");
+            return Err(ErrorKind::Refused { code: RejectionCode::UnknownGroup, reason }.into());
+        }
         if coordinator.groups.watch_leader(group).is_none() {
             return Err(not_here(self.node(), group));
         }

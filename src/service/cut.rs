@@ -29,6 +29,7 @@ use super::limits::{CUT_READINGS_MAX, CUT_READS_MAX};
 use super::replica_read::{read_index, scan_error};
 use super::request::Context;
 use super::{Service, no_catalog};
+use crate::resharding::across_resharding;
 
 /// One index of each group but the system group, all of one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +47,10 @@ impl Service {
     ///
     /// `Unavailable` when a group has no majority, or leaders change all the time.
     pub async fn cut(&self, context: &Context) -> Result<Cut, ServiceError> {
+        across_resharding!(self.coordinator, context, self.cut_of_present_groups(context).await)
+    }
+
+    async fn cut_of_present_groups(&self, context: &Context) -> Result<Cut, ServiceError> {
         let catalog = self.catalog().ok_or_else(no_catalog)?;
         let nodes: Vec<NodeId> = catalog.present_nodes().map(|(node, _)| node).collect();
         let ids: Vec<GroupId> =

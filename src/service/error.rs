@@ -250,6 +250,10 @@ pub enum ErrorKind {
         /// The missing precondition.
         reason: String,
     },
+    /// The groups that the request needs are being split or merged. The service repeats such a request until its
+    /// deadline.
+    #[error("the groups are being split or merged: repeat the request")]
+    Resharded,
     /// A queue is full.
     #[error("{reason}")]
     Overloaded {
@@ -329,6 +333,7 @@ impl ServiceError {
             | ErrorKind::TooLarge { .. }
             | ErrorKind::Refused { .. }
             | ErrorKind::Unavailable { .. }
+            | ErrorKind::Resharded
             | ErrorKind::Overloaded { .. }
             | ErrorKind::NamespaceExists { .. }
             | ErrorKind::Quota { .. }
@@ -420,7 +425,7 @@ impl ServiceError {
             ErrorKind::HistoryOff { .. } => ErrorCode::WatchOff,
             ErrorKind::TooManyWatches { .. } => ErrorCode::TooManyWatches,
             ErrorKind::Rejected { code, .. } => *code,
-            ErrorKind::Unavailable { .. } => ErrorCode::Unavailable,
+            ErrorKind::Unavailable { .. } | ErrorKind::Resharded => ErrorCode::Unavailable,
             ErrorKind::Overloaded { .. } => ErrorCode::Overloaded,
             ErrorKind::OutcomeUnknown { .. } => ErrorCode::Undetermined,
             ErrorKind::Internal { .. } => ErrorCode::Internal,

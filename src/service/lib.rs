@@ -45,6 +45,7 @@ mod readiness;
 mod replica_read;
 mod request;
 pub mod request_counts;
+mod resharding;
 mod response;
 mod restore;
 mod routing;
@@ -93,6 +94,7 @@ pub use request::{
     KeyTest, LockLifetime, LockRequest, NamespaceChange, NamespaceRequest, ReadMode, RequestId,
     Step, TxnRequest,
 };
+pub use resharding::ReshardingInfo;
 pub use response::{
     BatchOpResult, BatchResult, LeaseGranted, LeaseRevoked, LeaseView, LockAcquired, LockView,
     NamespaceChangeResult, NamespaceRemoved, NamespaceView, ReadResult, Route, TxnResult,

@@ -53,6 +53,9 @@ pub const RETRY_PAUSE_FIRST: Duration = Duration::from_millis(50);
 /// The longest such pause.
 pub const RETRY_PAUSE_MAX: Duration = Duration::from_millis(400);
 
+/// The first pause of a request whose groups were just replaced: the new ones serve one commit later.
+pub const RESHARDED_PAUSE: Duration = Duration::from_millis(5);
+
 /// The interval at which a node without a replica looks for the successor of a suspected leader.
 pub const LEADER_SEARCH_EVERY: Duration = Duration::from_millis(50);
 

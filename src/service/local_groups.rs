@@ -12,8 +12,9 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use tetrarch_consensus::membership::{finalization, placement_view};
+use tetrarch_consensus::resharding::{self, ReshardProgress};
 use tetrarch_consensus::{
-    GroupStatus, Groups, PendingUpgrade, PlacementReport, ProposeError, ReadError,
+    FollowerVote, GroupStatus, Groups, PendingUpgrade, PlacementReport, ProposeError, ReadError,
 };
 use tetrarch_model::{GroupId, LeaseId, NodeId};
 use tetrarch_placement::Catalog;
@@ -94,6 +95,16 @@ pub trait LocalGroups: LocalReader {
 
     /// Asks the driver of replica changes, wherever it runs; `None` if it does not answer.
     async fn placement(&self) -> Option<PlacementReport>;
+
+    /// Asks the driver of resharding, wherever it runs; `None` if it does not answer.
+    async fn reshard_progress(self: Arc<Self>) -> Option<ReshardProgress>;
+
+    /// Returns the newest vote of the local replica.
+    fn vote(&self, group: GroupId) -> Option<FollowerVote>;
+
+    /// Returns a read index without a round trip, if this leader and the follower that has sent its vote are a
+    /// quorum.
+    fn read_index_by_vote(&self, group: GroupId, vote: FollowerVote) -> Option<u64>;
 
     /// Asks all nodes what the upgrade waits for that is not finalized.
     async fn pending_upgrade(&self, catalog: &Catalog) -> PendingUpgrade;
@@ -187,6 +198,18 @@ impl LocalGroups for Groups {
 
     async fn placement(&self) -> Option<PlacementReport> {
         placement_view::ask(self).await
+    }
+
+    async fn reshard_progress(self: Arc<Self>) -> Option<ReshardProgress> {
+        resharding::progress(&self).await
+    }
+
+    fn vote(&self, group: GroupId) -> Option<FollowerVote> {
+        self.group(group)?.follower_vote()
+    }
+
+    fn read_index_by_vote(&self, group: GroupId, vote: FollowerVote) -> Option<u64> {
+        self.group(group)?.read_index_by_vote(vote)
     }
 
     async fn pending_upgrade(&self, catalog: &Catalog) -> PendingUpgrade {

@@ -18,6 +18,7 @@ use tetrarch_placement::{
 
 use super::error::{ErrorKind, ServiceError};
 use super::request::Context;
+use super::resharding::ReshardingInfo;
 use super::upgrade::UpgradeInfo;
 use super::waits::ChangeWait;
 use super::{Service, no_catalog};
@@ -37,6 +38,8 @@ pub struct PlacementInfo {
     pub waits: Vec<ChangeWait>,
     /// How long it took to compute what is left: in a large cluster this takes many plans.
     pub planning: Duration,
+    /// The number of groups, and how it changes.
+    pub resharding: ReshardingInfo,
 }
 
 /// The settings of the cluster that decide about replicas and leaders.
@@ -219,5 +222,6 @@ async fn moves(
         waits_for,
         waits,
         planning,
+        resharding: service.resharding_in(&catalog).await,
     }
 }

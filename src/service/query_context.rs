@@ -10,6 +10,7 @@ use tetrarch_placement::Catalog;
 use tetrarch_runtime::{Env, Moment};
 
 use super::access::changes_epoch::EpochReader;
+use super::cursor::Vector;
 use super::error::{ErrorKind, ServiceError};
 use super::local_groups::LocalGroups;
 use super::replica_read::ReplicaReader;
@@ -76,7 +77,26 @@ impl QueryContext {
         Ok(self.namespace_groups(&namespace.name, deadline).await?.id == namespace.id)
     }
 
-    async fn catalog_at(&self, epoch: u64, deadline: Moment) -> Result<Arc<Catalog>, ServiceError> {
+    /// Fetches the newest catalog if a cursor names a group that this node does not route to yet; returns whether
+    /// the groups have changed.
+    pub(super) async fn catch_up_with(
+        &self,
+        vector: &Vector,
+        namespace: &NamespaceGroups,
+        deadline: Moment,
+    ) -> Result<bool, ServiceError> {
+        if vector.keys().next_back() <= namespace.groups.last() {
+            return Ok(false);
+        }
+        let catalog = self.catalog_refresher.catalog(deadline).await?;
+        Ok(NamespaceGroups::of(&catalog, &namespace.name)?.groups != namespace.groups)
+    }
+
+    pub(super) async fn catalog_at(
+        &self,
+        epoch: u64,
+        deadline: Moment,
+    ) -> Result<Arc<Catalog>, ServiceError> {
         let mut watch = self.local_groups.catalog();
         let wanted = |catalog: &Option<Arc<Catalog>>| {
             catalog.as_ref().is_some_and(|c| c.is_founded() && c.epoch >= epoch)

@@ -18,6 +18,8 @@ pub struct ReadResult {
     pub row: Option<Row>,
     /// The key's group.
     pub group: GroupId,
+    /// The group that the key's ETags name.
+    pub tag_group: GroupId,
     /// The index of the group that the response reflects, exactly.
     pub index: u64,
     /// How the key was read.
@@ -38,6 +40,8 @@ pub struct WriteResult {
     pub reply: KeyReply,
     /// The key's group.
     pub group: GroupId,
+    /// The group that the key's ETags name.
+    pub tag_group: GroupId,
     /// The index of the write in its group; for a replayed write, the index of the first execution.
     pub index: u64,
     /// The leader of the group: the node that executed the write.
@@ -51,7 +55,7 @@ pub struct WriteResult {
 pub struct TxnResult {
     /// The result. Never one with a denied operation: that is an error.
     pub reply: TxnReply,
-    /// The group of each result's key.
+    /// The group in the ETag of each result.
     pub groups: Vec<GroupId>,
     /// Its indexes in the other groups, if its keys belong to several.
     pub seen: Option<crate::Session>,
@@ -75,6 +79,8 @@ pub struct BatchOpResult {
     pub reply: KeyReply,
     /// The key's group.
     pub group: GroupId,
+    /// The group that the key's ETags name.
+    pub tag_group: GroupId,
     /// The index of the write, or the index that the read reflects.
     pub index: u64,
     /// Whether an earlier request with this idempotency key had executed it.

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use tetrarch_consensus::{
-    GroupStatus, PendingUpgrade, PlacementReport, ProposeError, ReadError, Role,
+    FollowerVote, GroupStatus, PendingUpgrade, PlacementReport, ProposeError, ReadError, Role,
 };
 use tetrarch_model::{
     ClusterId, GroupId, Incarnation, LeaseId, NodeId, OWNED_KEY, Ownership, Slot, SlotRange,
@@ -414,6 +414,20 @@ impl LocalGroups for FakeLocalGroups {
     fn count_forwarded(&self, _group: GroupId, _from: NodeId, _command: &Bytes) {}
 
     async fn placement(&self) -> Option<PlacementReport> {
+        None
+    }
+
+    async fn reshard_progress(
+        self: Arc<Self>,
+    ) -> Option<tetrarch_consensus::resharding::ReshardProgress> {
+        None
+    }
+
+    fn vote(&self, _: GroupId) -> Option<FollowerVote> {
+        None
+    }
+
+    fn read_index_by_vote(&self, _: GroupId, _: FollowerVote) -> Option<u64> {
         None
     }
 

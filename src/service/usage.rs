@@ -176,6 +176,8 @@ async fn refresh(source: &dyn UsageSource, usage: &Usage) {
             reports.record_reports(response);
         }
     }
+    // Parents and children of a resharding have the same keys.
+    reports.groups.retain(|group, _| catalog.groups.contains_key(group));
     if reports.is_incomplete(&catalog) {
         // A partial sum would admit too much, and an outdated one could reject writes for ever.
         usage.set(BTreeMap::new());

@@ -28,6 +28,7 @@ mod ops;
 mod overview;
 mod placement;
 mod readiness;
+mod resharding;
 mod restores;
 mod scans;
 mod tolerance;
@@ -79,6 +80,7 @@ pub use placement::{
     PlacementView, RemoveRequest, ReplicaReason, SettingsChange, SettingsView, UpgradeView,
 };
 pub use readiness::{Readiness, Serves};
+pub use resharding::{RESHARDING_PATH, ReshardOrder, ReshardingView};
 pub use restores::{
     RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreProgress, RestoreRun,
     RestoreSource, RestoreTarget, RestoresView, UnfinishedRestore,

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::resharding::ReshardingView;
 use super::{ClusterOverview, ClusterStatus};
 
 /// What the cluster can lose, in addition to the nodes that do not answer, so that every group keeps a
@@ -31,12 +32,15 @@ pub struct StatusDocument {
     /// What it can lose; `null` while the answering node knows no catalog.
     #[serde(default)]
     pub fault_tolerance: Option<ToleranceView>,
+    /// The number of groups, and how it changes; `null` while the leader of the system group does not answer.
+    #[serde(default)]
+    pub resharding: Option<ReshardingView>,
 }
 
 impl StatusDocument {
     /// Returns the document with these parts.
     pub const fn new(status: ClusterStatus, fault_tolerance: Option<ToleranceView>) -> Self {
-        Self { status, fault_tolerance }
+        Self { status, fault_tolerance, resharding: None }
     }
 }
 
@@ -51,6 +55,9 @@ pub struct OverviewDocument {
     /// What it can lose; `null` while the answering node knows no catalog.
     #[serde(default)]
     pub fault_tolerance: Option<ToleranceView>,
+    /// The number of groups, and how it changes; `null` while the leader of the system group does not answer.
+    #[serde(default)]
+    pub resharding: Option<ReshardingView>,
     /// The transactions across groups at each node that reports them.
     #[serde(default)]
     pub transactions: Vec<TransactionLoad>,
@@ -66,13 +73,13 @@ pub struct TransactionLoad {
     pub committed: u64,
     /// Commands that had to wait for a lock in a group that it led.
     pub conflicts: u64,
-    /// For how many milliseconds the oldest open transaction has had locks in a group that it leads.
+    /// For how many milliseconds the oldest open transaction has had locks in one of its replicas.
     pub oldest_ms: Option<u64>,
 }
 
 impl OverviewDocument {
     /// Returns the document with these parts.
     pub const fn new(overview: ClusterOverview, fault_tolerance: Option<ToleranceView>) -> Self {
-        Self { overview, fault_tolerance, transactions: Vec::new() }
+        Self { overview, fault_tolerance, resharding: None, transactions: Vec::new() }
     }
 }

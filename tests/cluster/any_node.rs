@@ -29,10 +29,10 @@ async fn each_leads_a_third(cluster: &Cluster) {
     for node in cluster.ids() {
         let view = cluster.wait_leaders_home(node).await;
         let data: Vec<_> = view.groups.iter().filter(|group| group.id != 0).collect();
-        assert_eq!(data.len(), 12, "four groups for each node");
+        assert_eq!(data.len(), 3, "one group for each node");
         for id in cluster.ids() {
             let led = data.iter().filter(|group| group.leader == Some(id)).count();
-            assert_eq!(led, 4, "groups led by node {id} as node {node} sees it");
+            assert_eq!(led, 1, "groups led by node {id} as node {node} sees it");
         }
         let mut slots: Vec<[u16; 2]> = data.iter().flat_map(|g| g.slots.clone()).collect();
         slots.sort_unstable();

@@ -62,6 +62,7 @@ mod released_client;
 mod released_data;
 mod replace;
 mod replay;
+mod resharding;
 mod restores;
 mod s3_server;
 mod salvage;

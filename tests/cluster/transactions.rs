@@ -22,13 +22,13 @@ const ACCOUNTS: i64 = 40;
 const START: i64 = 100;
 const CALLERS: u64 = 8;
 
-async fn run(args: &[&str]) -> String {
+pub(super) async fn run(args: &[&str]) -> String {
     let ran = tetrarch(args).await;
     assert!(ran.success, "{args:?}: {}{}", ran.stdout, ran.stderr);
     ran.stdout
 }
 
-fn client(endpoints: Vec<String>) -> Client {
+pub(super) fn client(endpoints: Vec<String>) -> Client {
     let options = ClientOptions { endpoints, timeout: Duration::from_secs(30), pinned: false };
     Client::new(options, &Env::system()).unwrap()
 }
@@ -38,13 +38,13 @@ fn account(number: i64) -> Vec<u8> {
 }
 
 /// Callers that transfer money until this is dropped.
-struct Bank {
+pub(super) struct Bank {
     _callers: JoinSet<()>,
     transfers: Arc<AtomicU64>,
 }
 
 impl Bank {
-    async fn open(cluster: &Cluster) -> Self {
+    pub(super) async fn open(cluster: &Cluster) -> Self {
         let (client, transfers) = (client(cluster.all_urls()), Arc::new(AtomicU64::new(0)));
         let open = (0..ACCOUNTS)
             .fold(Txn::new(), |txn, number| txn.then(ops::add(&account(number), START)));
@@ -70,7 +70,7 @@ impl Bank {
         Self { _callers: callers, transfers }
     }
 
-    async fn goes_on(&self) {
+    pub(super) async fn goes_on(&self) {
         let wanted = self.transfers.load(Ordering::SeqCst) + 2 * CALLERS;
         wait_until("there are more transfers", async || {
             match self.transfers.load(Ordering::SeqCst) {
@@ -83,7 +83,7 @@ impl Bank {
 }
 
 /// Checks the balances of a namespace, and returns them.
-async fn balances(url: String, namespace: &str) -> Vec<i64> {
+pub(super) async fn balances(url: String, namespace: &str) -> Vec<i64> {
     let items = client(vec![url]).with_snapshot_scans(true).scan(namespace, ScanRequest::default());
     let balance = |item| match item {
         Item::Row(row) => String::from_utf8_lossy(&row.value.unwrap()).parse::<i64>().unwrap(),

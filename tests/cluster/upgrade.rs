@@ -91,6 +91,7 @@ async fn rolling_upgrade_from_0_2_0_fails_no_request() {
             println!("  node {node} is {direction}");
             if to.is_none() && node < 3 {
                 refused(&cluster, &["finalize"], "an older release").await;
+                refused(&cluster, &["set", "--groups", "3"], "finalize").await;
                 let waits = |upgrade: Option<&UpgradeView>| {
                     upgrade.is_some_and(|upgrade| upgrade.waits_for.is_some())
                 };
@@ -103,6 +104,10 @@ async fn rolling_upgrade_from_0_2_0_fails_no_request() {
     accepted(&cluster, &["finalize"]).await;
     wait_upgrade(&cluster, "no upgrade is pending", |upgrade| upgrade.is_none()).await;
     additions.add_and_repeat(&cluster).await;
+    clients.progress(ROUNDS).await;
+    crate::resharding::reshard(&cluster, 3).await;
+    additions.add_and_repeat(&cluster).await;
+    crate::transactions::Bank::open(&cluster).await.goes_on().await;
     clients.progress(ROUNDS).await;
     clients.stop_and_check(&cluster).await;
 }

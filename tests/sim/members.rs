@@ -57,6 +57,8 @@ pub struct Members {
     removed: BTreeSet<u64>,
     /// By node: groups that it had to give up at some time.
     given_up: BTreeMap<u64, BTreeSet<u64>>,
+    /// Groups that a resharding has ended.
+    dropped: BTreeSet<u64>,
     changes: BTreeMap<GroupId, ReplicaChange>,
     /// The changes of replicas that were planned.
     pub planned: Vec<(GroupId, ReplicaChange)>,
@@ -85,6 +87,9 @@ impl Members {
             let elsewhere = catalog.groups.keys().copied().filter(is_elsewhere);
             self.given_up.entry(node.0).or_default().extend(elsewhere.map(|group| group.0));
         }
+        let dropped =
+            (1..=catalog.resharding.highest_group).filter(|it| catalog.is_dropped(GroupId(*it)));
+        self.dropped.extend(dropped);
         let now = catalog.placement.as_ref().map(|placement| placement.changes.clone());
         let now = now.unwrap_or_default();
         let is_new = |group: &GroupId, change: &ReplicaChange| {
@@ -102,7 +107,12 @@ impl Members {
 
     /// Returns the groups that a node had to give up at some time.
     pub fn given_up(&self, node: u64) -> BTreeSet<u64> {
-        self.given_up.get(&node).cloned().unwrap_or_default()
+        self.given_up.get(&node).into_iter().flatten().chain(&self.dropped).copied().collect()
+    }
+
+    /// Returns whether a resharding has ended a group.
+    pub fn is_dropped(&self, group: u64) -> bool {
+        self.dropped.contains(&group)
     }
 
     /// Returns the number of changes.

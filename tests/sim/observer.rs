@@ -148,7 +148,10 @@ impl Observer {
         for node_run in self.world.node_runs() {
             let Some(node) = node_run.up() else { continue };
             let groups = node.groups();
-            for group in groups.all() {
+            // Other nodes have deleted their replicas of a group that a resharding has ended.
+            let is_kept =
+                |group: &Arc<Group>| !self.world.member_history().is_dropped(group.id().0);
+            for group in groups.all().into_iter().filter(is_kept).collect::<Vec<_>>() {
                 let (log, state) = (groups.log().clone(), groups.state().clone());
                 let status = group.status();
                 let mut replica = Replica {

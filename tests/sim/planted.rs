@@ -104,6 +104,46 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
         scenario: "increments::increments_are_exact_across_leader_failures",
         message: "an increment was applied twice",
     },
+    Detection {
+        bug: "sealed-parent-ends-leases",
+        scenario: "resharding::a_node_that_misses_the_commit_shows_nothing_old",
+        message: "keys of a living lease are gone",
+    },
+    Detection {
+        bug: "view-of-sealed-parent",
+        scenario: "resharding::a_node_that_misses_the_commit_shows_nothing_old",
+        message: "a scan shows a sealed parent",
+    },
+    Detection {
+        bug: "copy-misses-changes",
+        scenario: "resharding::splits_and_merges_fail_no_request",
+        message: "panicked at tests/sim/scenarios/",
+    },
+    Detection {
+        bug: "records-not-copied",
+        scenario: "resharding::splits_and_merges_fail_no_request",
+        message: "executed twice",
+    },
+    Detection {
+        bug: "session-ignores-children",
+        scenario: "resharding::a_session_never_goes_back_to_a_parent",
+        message: "a session has read from a parent",
+    },
+    Detection {
+        bug: "watch-skips-parents",
+        scenario: "resharding::splits_and_merges_fail_no_request",
+        message: "the watch has a gap",
+    },
+    Detection {
+        bug: "batch-not-regrouped",
+        scenario: "resharding::splits_and_merges_fail_no_request",
+        message: "a write of a batch has failed",
+    },
+    Detection {
+        bug: "confirmed-by-any-follower",
+        scenario: "reads::a_follower_in_a_minority_serves_no_stale_read",
+        message: "a stale read",
+    },
 ];
 
 #[test]

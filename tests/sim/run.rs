@@ -219,7 +219,8 @@ pub async fn eventually(condition: impl Fn() -> bool) -> bool {
 
 /// Returns whether every group has a leader that owns its slots.
 pub fn have_leaders(world: &World) -> bool {
-    (0..=world.plan.groups).all(|group| {
+    let Some(catalog) = world.catalog() else { return false };
+    catalog.groups.keys().all(|&GroupId(group)| {
         let leader = world.leader(group).and_then(|id| world.node_run(id)?.up());
         let owned = |node: Arc<Node>| {
             let row = node.groups().state().get(group, tetrarch::model::OWNED_KEY).ok()?;

@@ -347,12 +347,14 @@ impl World {
     /// Records that a node's log was written and synced. A voter must not have deleted its log.
     pub fn driven(&self, node_run: &NodeRun, log: &Log) {
         let id = node_run.id;
-        let deleted = {
+        let mut deleted = {
             let (mirrors, voters) = &mut *self.mirrors.lock();
             mirrors.entry(id).or_default().refresh(log, voters)
         };
         if !deleted.is_empty() {
             self.observe_committed_voters();
+            self.observe_members();
+            deleted.retain(|group| !self.members.lock().is_dropped(*group));
         }
         let voters = &self.mirrors.lock().1;
         if let Some(group) = deleted.into_iter().find(|group| voters.is_voter(*group, id)) {

@@ -78,6 +78,11 @@ impl Voters {
         if placement.is_none() && replicas.is_some() {
             unfinished.push("no node says what moves: the system group has no leader".to_owned());
         }
+        if let Some(resharding) = view.get("resharding").filter(|it| it.is_object())
+            && resharding.get("state").and_then(Json::as_str) != Some("done")
+        {
+            unfinished.push(format!("groups are still being split or merged: {resharding}"));
+        }
         for node in nodes {
             if let (Some(id), Some(state)) = (number(node), state(node))
                 && !AT_REST.contains(&&*state)
@@ -125,7 +130,10 @@ impl Voters {
     /// longer belongs to the cluster, and what the cluster is still changing.
     fn lacking(&self, now: &Self) -> Vec<Anomaly> {
         let anomaly = |kind: &str, words| Anomaly { kind: kind.into(), words, events: Vec::new() };
-        let lacking = self.groups.iter().filter_map(|(group, before)| {
+        // A resharding gives its groups higher ids.
+        let is_resharded = now.groups.keys().last() > self.groups.keys().last();
+        let groups = if is_resharded { &now.groups } else { &self.groups };
+        let lacking = groups.iter().filter_map(|(group, before)| {
             let voters = now.groups.get(group).cloned().unwrap_or_default();
             let gone: Vec<&u64> = voters.intersection(&now.gone).collect();
             let wanted = now.wanted(*group);

@@ -379,7 +379,7 @@ impl Cluster {
     }
 
     /// Returns the URLs of the nodes that run and stay.
-    async fn running_urls(&self) -> Vec<String> {
+    pub(super) async fn running_urls(&self) -> Vec<String> {
         let mut urls = Vec::new();
         for (_, test_node) in self.test_nodes() {
             let mut test_node = test_node.lock().await;

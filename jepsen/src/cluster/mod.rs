@@ -17,6 +17,7 @@ mod node;
 mod prerequisites;
 mod process;
 mod release;
+mod resharding;
 mod secure_files;
 mod shim;
 mod start;

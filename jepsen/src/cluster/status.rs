@@ -31,8 +31,19 @@ pub(super) struct View {
     /// What the cluster is changing by itself; `None` for a server that moves no replicas.
     #[serde(default)]
     pub(super) placement: Option<PlacementView>,
+    /// `None` for a server whose groups never change.
+    #[serde(default)]
+    pub(super) resharding: Option<ReshardingView>,
     pub(super) nodes: Vec<NodeView>,
     pub(super) groups: Vec<GroupView>,
+}
+
+/// The number of groups, and how it changes.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct ReshardingView {
+    pub(super) groups: u64,
+    pub(super) children: Vec<u64>,
+    pub(super) waits_for: Option<String>,
 }
 
 /// The changes of replicas.
@@ -180,6 +191,12 @@ impl StatusClient {
         self.ask(asked.json(&body)).await
     }
 
+    /// Orders a number of groups.
+    pub(super) async fn set_groups(&self, url: &str, groups: u64) -> Result<(), ChangeError> {
+        let asked = self.http.request(Method::PUT, format!("{url}/v1/cluster/resharding"));
+        self.ask(asked.json(&json!({ "groups": groups }))).await
+    }
+
     async fn ask(&self, request: reqwest::RequestBuilder) -> Result<(), ChangeError> {
         let timeout = format!("{}ms", CHANGE_WITHIN.as_millis());
         let asked = request.timeout(CHANGE_WITHIN).header("request-timeout", timeout);
@@ -237,6 +254,7 @@ mod tests {
             epoch: 1,
             moves_left: 0,
             placement: None,
+            resharding: None,
             nodes: Vec::new(),
             groups: vec![GroupView {
                 id: 3,

@@ -31,7 +31,7 @@ pub const MOVING: &[&str] = &[JOIN, "leave", "replace", "move"];
 const REPLACED_WITHIN: Duration = Duration::from_secs(60);
 
 /// Returns the effect of a change that the cluster has accepted or not.
-fn effect(value: Value, result: Result<(), InjectError>) -> FaultEffect {
+pub(super) fn effect(value: Value, result: Result<(), InjectError>) -> FaultEffect {
     match result {
         Ok(()) => FaultEffect::installed(value),
         Err(InjectError::Skipped(why)) => FaultEffect::skipped(value, why),

@@ -16,6 +16,7 @@ mod packet;
 mod partition;
 mod processes;
 mod registry;
+mod reshard;
 mod schedule;
 mod slow;
 mod targets;
@@ -33,6 +34,7 @@ use crate::history::{Event, Kind, Process, Value};
 
 pub use membership::MOVING;
 pub use registry::{FaultKind, FaultRequirements, faults, parse};
+pub use reshard::RESHARD;
 pub use schedule::{Goal, Plan, SLOW, Timing};
 pub use upgrade::UPGRADE;
 

@@ -6,6 +6,7 @@ use super::membership::{Join, Leave, Move, Replace};
 use super::packet::Packet;
 use super::partition::Partition;
 use super::processes::{Kill, Pause, Restarts, Transfer};
+use super::reshard::{self, RESHARD, Reshard};
 use super::schedule::{Plan, PlannedFault};
 use super::slow::Slow;
 use super::upgrade::{UPGRADE, UPGRADES, Upgrade};
@@ -160,6 +161,13 @@ static FAULTS: &[FaultKind] = &[
         requirements: NOTHING,
         variants: &[],
         make: |_| Box::new(Move::default()),
+    },
+    FaultKind {
+        name: RESHARD,
+        what: "splits and merges the groups: alone, or with a kill or partition at a random step",
+        requirements: NOTHING,
+        variants: reshard::VARIANTS,
+        make: |variant| Box::new(Reshard::new(variant)),
     },
 ];
 

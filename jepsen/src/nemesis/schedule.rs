@@ -284,7 +284,7 @@ impl Plan {
             SLOW => 0,
             // A node can leave only if enough others are left.
             JOIN => 1,
-            name if MOVING.contains(&name) => 2,
+            name if name == super::RESHARD || MOVING.contains(&name) => 2,
             _ => 3,
         });
         let make = |planned: &PlannedFault| {

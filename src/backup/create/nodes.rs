@@ -79,6 +79,13 @@ impl Nodes {
         self.failed.clear();
     }
 
+    /// Does the same, and fails with `Gone` if a resharding has replaced the group.
+    pub(crate) async fn start_over_for(&mut self, group: u64) -> Result<(), BackupError> {
+        self.start_over().await;
+        let is_listed = self.view.groups.iter().any(|known| known.id == group);
+        if is_listed { Ok(()) } else { Err(BackupError::Gone(vec![group])) }
+    }
+
     /// Records that a route has failed.
     pub(crate) fn note_failure(&mut self, route: &Route, error: Option<&ClientError>) {
         let Some(node) = route.node else { return };

@@ -54,7 +54,7 @@ impl BackupReader<'_> {
             if !(has_broken || errors.iter().any(may_pass)) || !patience.pause(self.env).await {
                 return Err(self.nodes.unreadable(group, errors));
             }
-            self.nodes.start_over().await;
+            self.nodes.start_over_for(group).await?;
         }
     }
 

@@ -9,11 +9,39 @@ use super::faults::bar;
 use super::format::{self, count, digits, ms, or_dash, part, share};
 use super::not_measured;
 use super::selection::{
-    baseline_runs, cells, colour, fault_free_runs, is_mesh, label, labels, usual_load, workloads,
+    baseline_runs, cells, colour, fault_free_runs, is_mesh, is_peak, label, labels, usual_load,
+    valid_runs, workloads,
 };
 use crate::results::{Report, Run, Totals};
 use crate::run_spec::TRACE;
 use crate::stats::{median, per_second};
+
+/// Returns the highest throughput of each mode.
+pub(super) fn peaks(report: &Report) -> Markup {
+    let runs = || valid_runs(report).filter(|run| is_peak(run));
+    let found = cells(runs(), |run| Some(per_second(run.totals().ok, run.seconds)));
+    let highest = found.values().copied().fold(0.0, f64::max);
+    html! {
+        h2 { "The highest throughput" }
+        @if found.is_empty() { (not_measured("The highest throughput")) } @else {
+            div.card {
+                p.soft { "Each connection sends its next request after the response. The load generator checks every operation, and shares the machine." }
+                div.wide { table {
+                    tr { th { "mode" } th { "workload" } th { "load" } th.n { "operations/s" } th {} }
+                    @for mode in labels(runs()) {
+                        @if let Some(run) = runs().find(|run| label(run) == mode) {
+                            @let value = found.get(&(mode.clone(), run.rtt_ms)).copied().unwrap_or(0.0);
+                            tr {
+                                td { (mode) } td { (run.workload) } td { (super::method::load(run.load)) }
+                                td.n { (digits(value)) } (bar(value, highest, &colour(&mode)))
+                            }
+                        }
+                    }
+                } }
+            }
+        }
+    }
+}
 
 /// Returns the bytes between nodes for one operation.
 pub(super) fn bytes(report: &Report) -> Markup {

@@ -82,6 +82,10 @@ fn p99(run: &Run) -> Option<f64> {
     run.writes().filter(|op| op.latency.count > 0).map(|op| op.latency.p99)
 }
 
+fn p50(run: &Run) -> Option<f64> {
+    run.writes().filter(|op| op.latency.count > 0).map(|op| op.latency.p50)
+}
+
 /// Returns latency and losses by distance, one row for each workload.
 ///
 /// # Errors
@@ -106,7 +110,7 @@ pub(super) fn section(report: &Report) -> Result<Markup, PageError> {
     Ok(html! {
         h2 { "The price and the loss" }
         p.soft {
-            "Left: how long a write takes, 99 of 100, by the time from one site to another and back. Right: \
+            "First how long a write takes, half of them and 99 of 100, by the time from one site to another and back. Then \
              which share of the acknowledged writes was lost. " b { "Direct" } " loss: never seen by a later \
              writer, and not what is shown. " b { "Effective" } " loss: without effect on what is shown, also \
              through a chain of writers who built on something else. Dashed: what the model expects."
@@ -126,6 +130,8 @@ fn row(report: &Report, workload: &str) -> Result<Option<Markup>, PageError> {
     }
     let kind = LossKind::of(runs());
     let loss = kind.lines(runs(), rtt);
+    let medians = lines(runs(), rtt, p50);
+    let first = Chart { lines: &medians, x: BY_MS, y: LONG_MS, shade: None, size: HALF }.draw()?;
     let left = Chart { lines: &latency, x: BY_MS, y: LONG_MS, shade: None, size: HALF }.draw()?;
     let right = Chart { lines: &loss, x: BY_MS, y: SHARE, shade: None, size: HALF }.draw()?;
     let load = load.map(super::method::load).unwrap_or_default();
@@ -133,7 +139,8 @@ fn row(report: &Report, workload: &str) -> Result<Option<Markup>, PageError> {
         div.card {
             p { b { (workload) } span.soft { " · " (load) } }
             (legend(latency.iter().chain(&loss)))
-            div.pair {
+            div.pair.three {
+                div { p.small { "Write latency, median, logarithmic" } (first) }
                 div { p.small { "Write latency, p99, logarithmic" } (left) }
                 div {
                     p.small { (kind.title()) ", share of acknowledged writes" }

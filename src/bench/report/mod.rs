@@ -18,6 +18,7 @@ mod faults;
 mod format;
 mod latency_and_loss;
 mod method;
+mod scale;
 mod selection;
 
 use std::io;
@@ -26,6 +27,7 @@ use std::path::{Path, PathBuf};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 pub use self::conclusion::conclusion;
+pub use self::scale::scale_page;
 use super::results::Report;
 
 /// The name of the page in the output directory.
@@ -58,6 +60,7 @@ pub fn page(report: &Report) -> Result<String, PageError> {
     let body = html! {
         (method::banner(report))
         (latency_and_loss::section(report)?)
+        (costs::peaks(report))
         (faults::availability(report)?)
         (latency_and_loss::visibility(report)?)
         (latency_and_loss::by_rate(report)?)
@@ -68,19 +71,23 @@ pub fn page(report: &Report) -> Result<String, PageError> {
         (costs::all(report))
         (method::section(report))
     };
+    Ok(document("Tetrarch: latency and lost writes", &body))
+}
+
+fn document(title: &str, body: &Markup) -> String {
     let markup = html! {
         (DOCTYPE)
         html lang="en" {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
-                title { "Tetrarch: latency and lost writes" }
+                title { (title) }
                 style { (PreEscaped(STYLE)) }
             }
             body { (body) }
         }
     };
-    Ok(markup.into_string())
+    markup.into_string()
 }
 
 /// Writes the page atomically.

@@ -24,7 +24,12 @@ pub(super) fn baseline_runs(report: &Report) -> impl Iterator<Item = &Run> + Clo
 
 /// Returns the runs with figures and without faults, for any number of nodes and any topology.
 pub(super) fn fault_free_runs(report: &Report) -> impl Iterator<Item = &Run> + Clone {
-    valid_runs(report).filter(|run| run.fault == "none" || run.fault.is_empty())
+    valid_runs(report).filter(|run| (run.fault == "none" || run.fault.is_empty()) && !is_peak(run))
+}
+
+/// Returns whether a run has measured the highest throughput of its mode.
+pub(super) fn is_peak(run: &Run) -> bool {
+    run.name.ends_with(crate::run_spec::PEAK)
 }
 
 /// Returns whether each node had links to all others.

@@ -67,7 +67,7 @@ impl Axis {
     /// Returns the sizes that are measured.
     const fn sizes(self, quick: bool) -> &'static [u64] {
         match (self, quick) {
-            (Self::Groups, false) => &[3, GROUPS, 24, 100, 1_000],
+            (Self::Groups, false) => &[GROUPS, 6, 24, 100, 1_000],
             (Self::Groups, true) => &[GROUPS, 100],
             (Self::Values, false) => &[16, 128, 1_024, 16_384, 131_072, 1_048_576],
             (Self::Values, true) => &[16, 1_024, 65_536],

@@ -7,6 +7,7 @@ pub mod filled_cluster;
 pub mod growth;
 pub mod replay;
 pub mod run_lists;
+pub mod scale;
 pub mod security;
 pub mod storage;
 pub mod trace_file;

@@ -11,6 +11,7 @@ use super::replay::Replay;
 use crate::fault::Fault;
 use crate::load::workload::Workload;
 use crate::mode::Mode;
+use crate::results::Load;
 use crate::run_spec::{RunSpec, Topology, open};
 
 /// The options of a list.
@@ -80,6 +81,7 @@ pub fn quick(options: &RunListOptions) -> Vec<RunSpec> {
     for mode in [Linearizable, Lww] {
         runs.push(spec(mode, Workload::YcsbA, 10, Fault::Partition, partition));
     }
+    runs.extend(peaks(options.seconds.unwrap_or(Duration::from_millis(1_500))));
     apply_options(runs, options)
 }
 
@@ -130,8 +132,21 @@ pub fn full(options: &RunListOptions) -> Vec<RunSpec> {
         runs.extend(LENGTHS.map(|seconds| cut(mode, seconds)));
     }
     runs.extend(topologies(duration));
+    runs.extend(peaks(duration.min(Duration::from_secs(10))));
     apply_options(runs, options)
 }
+
+/// Returns a closed load for each mode, with the first workload that fits it.
+fn peaks(duration: Duration) -> impl Iterator<Item = RunSpec> {
+    Mode::ALL.into_iter().filter_map(move |mode| {
+        let workload = Workload::ALL.into_iter().find(|workload| workload.fits(mode))?;
+        let load = Load::Closed { connections: PEAK_CONNECTIONS };
+        Some(RunSpec { load, is_peak: true, ..spec(mode, workload, 0, Fault::None, duration) })
+    })
+}
+
+/// The connections of all sites that measure the highest throughput.
+const PEAK_CONNECTIONS: u64 = 128;
 
 /// The durations of these partitions, in seconds.
 const LENGTHS: [u64; 3] = [5, 15, 30];
@@ -191,6 +206,7 @@ fn apply_options(runs: Vec<RunSpec>, options: &RunListOptions) -> Vec<RunSpec> {
     }
     let mut selected: Vec<RunSpec> = runs
         .into_iter()
+        .filter(|run| !run.is_peak || options.rate.is_none())
         .filter(|run| {
             is_selected(&options.modes, &run.mode) && is_selected(&options.workloads, &run.workload)
         })

@@ -14,6 +14,7 @@ mod progress;
 pub(super) mod record;
 pub(super) mod replay;
 pub(super) mod report;
+pub(super) mod scale;
 pub(super) mod security;
 mod table;
 
@@ -45,6 +46,8 @@ pub(super) enum BenchCommand {
     Elections(elections::ElectionsArgs),
     /// Measures scaling by groups, value size, connections and keys, on nodes that it starts.
     Growth(growth::GrowthArgs),
+    /// Measures what a write costs the busiest of 3, 6 and 9 nodes, beside etcd.
+    Scale(scale::ScaleArgs),
     /// Measures what tokens and TLS cost, on nodes that it starts.
     Security(security::SecurityArgs),
     /// Records the requests of a live namespace to a file, without values.
@@ -64,6 +67,7 @@ pub(super) async fn run(command: BenchCommand, env: &Env) -> Result<(), CommandE
         BenchCommand::Peer(command) => peer::run(command, env).await,
         BenchCommand::Elections(args) => elections::run(args, env).await,
         BenchCommand::Growth(args) => growth::run(args, env).await,
+        BenchCommand::Scale(args) => scale::run(args, env).await,
         BenchCommand::Security(args) => security::run(args, env).await,
         BenchCommand::Record(args) => record::run(args, env).await,
         BenchCommand::Replay(args) => replay::run(args, env).await,

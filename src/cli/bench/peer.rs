@@ -57,7 +57,7 @@ pub(crate) struct EtcdArgs {
     /// The size of a value: bytes, or with a unit such as 4KiB.
     #[arg(long, default_value_t = 128, value_parser = value_size)]
     value_size: usize,
-    /// The groups of the Tetrarch cluster.
+    /// The groups of the Tetrarch cluster; the default is that of the server, one a node.
     #[arg(long, default_value_t = GROUPS)]
     groups: u64,
     /// The groups of the second measurement of idle nodes; 0 skips it [default: 1000; 0 with
@@ -183,7 +183,9 @@ fn show(report: &PeerReport) {
     table.load_preset(presets::NOTHING).set_header(["", "tetrarch", &peer, "ratio"]);
     // Phases that were not selected have no line.
     let known = |row: &&Row| row.ours.median.is_some() || row.peer.median.is_some();
-    for row in report.rows.iter().filter(known) {
+    let (plain, others): (Vec<_>, Vec<_>) =
+        report.rows.iter().filter(known).partition(|row| row.what.starts_with("plain"));
+    for row in plain.into_iter().chain(others) {
         table.add_row(cells(row));
     }
     for column in table.column_iter_mut().skip(1) {

@@ -13,8 +13,5 @@ pub const QUIESCE_AFTER: Duration = Duration::from_secs(2);
 /// The interval of the quiesce heartbeats, unless a heartbeat interval is set.
 pub const QUIESCE_HEARTBEAT: Duration = Duration::from_millis(300);
 
-/// The smallest default number of groups: each of the first twelve nodes can lead one.
-pub const GROUPS_MIN: u64 = 12;
-
 /// Shortest time from one scheduled backup to the next.
 pub const BACKUP_EVERY_MIN: Duration = Duration::from_secs(1);

@@ -20,7 +20,6 @@ use std::time::Duration;
 use super::LogFormat;
 use super::checks::SettingsResolver;
 use super::declaration::{Declaration, declare_settings, name_of_key};
-use super::limits::GROUPS_MIN;
 use super::parsers::{
     Requirement, backup_interval, backup_place, count, duration_or_never, host_names, idle_time,
     log_filter, log_format, number, origins, path, requirement, segment_size, socket_address,
@@ -131,8 +130,8 @@ declare_settings! {
     /// finalize`, or never; the longest time of all nodes counts [default].
     finalize_after: Option<Duration> = duration_or_never, "TIME|never", default "24h";
 
-    /// The number of groups of a new cluster [default: 2 a node, at least 12].
-    groups: Option<u64> = number(1..=u64::from(Slot::COUNT)), "N", example GROUPS_MIN;
+    /// The number of groups of a new cluster [default: one a node, and it follows their number].
+    groups: Option<u64> = number(1..=u64::from(Slot::COUNT)), "N", example 3;
 
     /// The copies of each key in a new cluster, once there are enough nodes [default].
     replicas: Option<String> = text, "N", example REPLICAS_DEFAULT;

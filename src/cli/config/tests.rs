@@ -43,7 +43,7 @@ fn with(more: &[(&'static str, &'static str)]) -> Result<Config, ConfigError> {
 fn a_founding_node_needs_only_four_settings() {
     let config = with(&[]).unwrap();
     let ClusterEntry::Found(founding) = &config.entry else { panic!("{config:?}") };
-    assert_eq!((founding.groups, founding.replicas), (12, 3));
+    assert_eq!((founding.groups, founding.replicas), (3, 3));
     assert_eq!(config.advertise.as_deref(), Some("127.0.0.1:7102"));
     assert_eq!(config.heartbeat(300), Duration::from_millis(300));
     assert_eq!(config.heartbeat(301), Duration::from_secs(1));
@@ -55,7 +55,7 @@ fn a_founding_node_needs_only_four_settings() {
 fn a_cluster_of_one_founding_node_can_grow() {
     let config = with(&[("founders", "2=127.0.0.1:7102")]).unwrap();
     let ClusterEntry::Found(founding) = &config.entry else { panic!("{config:?}") };
-    assert_eq!((founding.groups, founding.replicas), (12, 3));
+    assert_eq!((founding.groups, founding.replicas), (1, 3));
 }
 
 #[test]

@@ -25,8 +25,8 @@ use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::raft::state_machine::StoredRows;
 use tetrarch_model::{
-    self as model, ClockReading, ClockRecord, Command, GroupId, LeaseEvent, LeaseId, LeaseState,
-    MaintenanceReply, Ownership, Reply, StoredClock,
+    ClockReading, ClockRecord, Command, GroupId, LeaseEvent, LeaseId, LeaseState, MaintenanceReply,
+    Ownership, Reply, StoredClock,
 };
 use tetrarch_placement::{Catalog, SlotTable};
 use tetrarch_runtime::Moment;
@@ -131,7 +131,9 @@ impl MaintenanceDriver {
         if check_due {
             self.check(&catalog);
         }
-        if collect_due && !catalog.deleted_namespaces.is_empty() && !self.collecting {
+        // The children of a resharding may have rows that the parents have purged.
+        let may_collect = !self.collecting && catalog.running_operation().is_none();
+        if collect_due && !catalog.deleted_namespaces.is_empty() && may_collect {
             self.collect_purged(catalog);
         }
         if trim_due {
@@ -149,7 +151,7 @@ impl MaintenanceDriver {
             .group_states
             .entry(id)
             .or_insert_with(|| GroupMaintenance::new(clock.now(), Arc::clone(group.deadlines())));
-        let facts = LocalReplica { groups: &self.groups, group };
+        let facts = LocalReplica::new(&self.groups, group, catalog);
         state.observe(&facts, &*clock);
         if let Some(record) = state.next_record(catalog) {
             self.running.push(Box::pin(propose_record(Arc::clone(&self.groups), id, record)));
@@ -166,7 +168,8 @@ impl MaintenanceDriver {
                 if let (Some(state), Some(group)) =
                     (self.group_states.get_mut(&id), self.groups.group(id))
                 {
-                    let facts = LocalReplica { groups: &self.groups, group: &group };
+                    let facts =
+                        LocalReplica { groups: &self.groups, group: &group, is_resharded: false };
                     state.record_finished(&facts, &record, index);
                 }
             }
@@ -312,6 +315,18 @@ async fn propose_record(groups: Arc<Groups>, group: GroupId, record: ClockRecord
 struct LocalReplica<'a> {
     groups: &'a Groups,
     group: &'a Group,
+    /// Whether the cluster has ever begun a resharding.
+    is_resharded: bool,
+}
+
+impl<'a> LocalReplica<'a> {
+    fn new(groups: &'a Groups, group: &'a Group, catalog: &Catalog) -> Self {
+        Self { groups, group, is_resharded: catalog.resharding.founding_groups > 0 }
+    }
+
+    fn rows(&self) -> StoredRows<'a> {
+        StoredRows { state: self.groups.state(), group: self.group.id() }
+    }
 }
 
 impl ReplicaFacts for LocalReplica<'_> {
@@ -320,10 +335,18 @@ impl ReplicaFacts for LocalReplica<'_> {
     }
 
     fn led_term(&self) -> Option<u64> {
-        self.group.leader_term()
+        // A sealed parent and a child that is being filled must not change their rows.
+        let serves = || self.rows().ownership().is_some_and(|owned| !owned.ranges.is_empty());
+        self.group
+            .leader_term()
+            .filter(|_| !self.is_resharded || self.group() == GroupId::SYSTEM || serves())
     }
 
     fn applied(&self) -> Option<u64> {
+        // The entries of a child count as new when it begins to serve.
+        if self.is_resharded && self.group() != GroupId::SYSTEM {
+            self.rows().ownership()?;
+        }
         self.groups.state().applied(self.group.id().0).map(|applied| applied.index)
     }
 
@@ -344,16 +367,15 @@ impl ReplicaFacts for LocalReplica<'_> {
     }
 
     fn clock_reading(&self) -> Option<ClockReading> {
-        ClockReading::read(&StoredRows { state: self.groups.state(), group: self.group.id() }).ok()
+        ClockReading::read(&self.rows()).ok()
     }
 
     fn stored_clock(&self) -> Option<StoredClock> {
-        StoredClock::read(&StoredRows { state: self.groups.state(), group: self.group.id() }).ok()
+        StoredClock::read(&self.rows()).ok()
     }
 
     fn ownership(&self) -> Option<Ownership> {
-        let read = self.groups.get(self.group.id(), model::OWNED_KEY).ok()?;
-        read.value.and_then(|bytes| Ownership::decode(&bytes).ok())
+        self.rows().ownership()
     }
 
     fn oldest_idempotency_record(&self) -> Option<u64> {

@@ -17,9 +17,11 @@ use bytes::Bytes;
 use crate::maintenance::limits::LEASE_CHECK_MAX;
 use crate::raft::codec;
 use crate::raft::groups::Groups;
+use crate::raft::state_machine::StoredRows;
 use crate::rpc_channels::REMOTE_LEASES;
 use tetrarch_model::{GroupId, LeaseId, NodeId};
 use tetrarch_peer::{Priority, Rejected};
+use tetrarch_runtime::planted::{self, Bug};
 
 /// The error when no leader of the owner group answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -116,7 +118,18 @@ async fn expired_locally(groups: &Groups, owner: GroupId, ids: &[LeaseId]) -> Op
     let deadline = groups.env().clock.now() + LEASE_CHECK_MAX;
     group.barrier(deadline).await.ok()?;
     let leases = groups.leases(owner)?;
-    Some(ids.iter().filter(|id| leases.get(**id).is_none()).copied().collect())
+    // After a resharding another group may own them, or this one may have a remote row of its own lease.
+    let owned = StoredRows { state: groups.state(), group: owner }.ownership().unwrap_or_default();
+    if !ids.iter().all(|id| owned.owns(id.slot())) && !planted::active(Bug::SealedParentEndsLeases)
+    {
+        return None;
+    }
+    Some(
+        ids.iter()
+            .filter(|id| leases.get(**id).is_none_or(|lease| lease.remote))
+            .copied()
+            .collect(),
+    )
 }
 
 /// Answers a peer that has remote leases of a group led here.

@@ -19,7 +19,7 @@ use super::replica_moves::propose;
 use crate::limits::FOUND_REPORTS_MAX;
 use crate::raft::groups::Groups;
 use tetrarch_model::NodeId;
-use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand};
+use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand, ReshardCommand};
 use tetrarch_runtime::{Moment, causes};
 use tetrarch_storage::StorageError;
 
@@ -130,7 +130,11 @@ impl Finalizer {
             );
         }
         let format = if silent.is_empty() { observations.common_format() } else { 1 };
-        propose(groups, &first_catalog(&self.record, format, zones)).await;
+        if propose(groups, &first_catalog(&self.record, format, zones)).await
+            && format == CATALOG_FORMAT
+        {
+            set_first_groups(groups).await;
+        }
     }
 
     /// Finalizes the upgrade if its time has come, or if there is no older release to go back to.
@@ -146,14 +150,19 @@ impl Finalizer {
         if lacks_founder || !pending.older.is_empty() {
             self.treat_as_upgrade(groups).await;
         }
-        if pending.ms_left == Some(0) {
+        let is_upgraded = pending.ms_left == Some(0);
+        if is_upgraded {
             tracing::info!(format = CATALOG_FORMAT, "all nodes run the new release: finalizing");
         } else if pending.obstacle(None).is_none() && self.founders_knew_format(groups).await {
             tracing::info!(format = CATALOG_FORMAT, "all founders have answered: finalizing");
         } else {
             return;
         }
-        propose(groups, &CatalogCommand::Finalize { format: CATALOG_FORMAT }).await;
+        if propose(groups, &CatalogCommand::Finalize { format: CATALOG_FORMAT }).await
+            && !is_upgraded
+        {
+            set_first_groups(groups).await;
+        }
     }
 
     /// Returns whether every founder confirms that it knew the newest format when it founded the
@@ -207,6 +216,13 @@ impl Finalizer {
                 );
             })
             .ok()
+    }
+}
+
+/// Makes the number of groups of a new cluster automatic, unless the settings name one.
+async fn set_first_groups(groups: &Groups) {
+    if groups.about().founds_auto_groups {
+        propose(groups, &CatalogCommand::Reshard(ReshardCommand::SetGroups(None))).await;
     }
 }
 

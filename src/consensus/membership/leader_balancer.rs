@@ -90,7 +90,7 @@ fn led(groups: &Groups, failed: &LeadingSince, led_since: &LeadingSince) -> Vec<
     let away =
         groups.all().into_iter().filter(|group| group.is_leader() && !group.is_transferring());
     away.filter_map(|group| {
-        let preferred = catalog.groups.get(&group.id())?.preferred;
+        let preferred = catalog.hosted_group(group.id())?.preferred;
         let state = catalog.nodes.get(&preferred)?.state;
         if !groups.fitness().is_fit(now, preferred)
             || groups.transport().suspicion(preferred).is_some()

@@ -3,7 +3,8 @@
 //! The founding replicas of a group initialize it with the same members: the preferred one at once,
 //! the others only if the preferred one does not. The leader of a group that owns no slots yet
 //! proposes the catalog's ranges as its first command. A replica that the catalog no longer places
-//! here is stopped and deleted, and so is what an earlier run has left of one.
+//! here is stopped and deleted, and so is what an earlier run has left of one. The children of a
+//! resharding have no founders: each replica is seeded.
 //!
 //! Promises: no replica is deleted because of a catalog that is older than the start of the node. After
 //! a crash the node may have an older catalog than the one by which it has received a replica.
@@ -23,6 +24,7 @@ use crate::raft::check_quorum::has_lost_quorum;
 use crate::raft::group::Group;
 use crate::raft::groups::{Groups, OpenError};
 use crate::raft::rebuild;
+use crate::resharding;
 use tetrarch_model::{self as model, Command, GroupId, NodeId};
 use tetrarch_placement::{Catalog, GroupEntry};
 use tetrarch_runtime::causes;
@@ -90,7 +92,11 @@ async fn reconcile(
 ) -> Result<bool, OpenError> {
     let node = groups.node();
     let (mut is_settled, mut is_reconciled) = (true, true);
-    for (id, entry) in &catalog.groups {
+    if !discard_dropped(groups, catalog, may_delete).await {
+        is_settled = false;
+    }
+    owned.retain(|id| catalog.groups.contains_key(id));
+    for (ref id, entry) in catalog.hosted() {
         let is_system = *id == GroupId::SYSTEM;
         let is_moving = catalog.change_of(*id).is_some_and(|change| change.remove == Some(node));
         let is_dropped = is_moving && planted::active(Bug::ReplicaDroppedEarly);
@@ -114,9 +120,11 @@ async fn reconcile(
             is_settled = false;
             continue;
         }
+        resharding::seed(groups, catalog, *id)
+            .map_err(|source| OpenError::Storage { group: *id, source })?;
         let group = groups.open(*id).await?;
         is_settled &= groups.update_counts(&group);
-        if !is_system && owned.contains(id) {
+        if !is_system && (owned.contains(id) || !catalog.groups.contains_key(id)) {
             continue;
         }
         if entry.founders.contains(&node) && is_uninitialized(&group) {
@@ -141,6 +149,24 @@ async fn reconcile(
         groups.set_reconciled_epoch(catalog.epoch);
     }
     Ok(is_settled)
+}
+
+/// Deletes the replicas of groups that a resharding has dropped; returns whether none is left.
+async fn discard_dropped(groups: &Groups, catalog: &Catalog, may_delete: bool) -> bool {
+    if catalog.resharding.highest_group == 0 {
+        return true;
+    }
+    let state = groups.state();
+    let stored =
+        groups.log().groups().into_iter().chain(state.groups()).chain(state.damaged().into_keys());
+    let mut ids: BTreeSet<GroupId> = stored.map(GroupId).collect();
+    ids.retain(|id| {
+        catalog.is_dropped(*id) && (groups.group(*id).is_some() || has_stored_data(groups, *id))
+    });
+    for id in ids.iter().filter(|_| may_delete) {
+        discard(groups, *id).await;
+    }
+    ids.is_empty()
 }
 
 /// Returns whether the group itself, not only the catalog, has removed this node.

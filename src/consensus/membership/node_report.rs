@@ -27,6 +27,8 @@ pub struct SelfDescription {
     /// How long every node must have run before an upgrade is finalized without a request; `None`
     /// for ever.
     pub finalize_after: Option<Duration>,
+    /// Whether a cluster that it founds has an automatic number of groups.
+    pub founds_auto_groups: bool,
     /// Returns whether other nodes have all writes of eventual namespaces that this one accepted.
     pub has_handed_over: Box<dyn Fn() -> bool + Send + Sync>,
 }
@@ -36,6 +38,7 @@ impl Default for SelfDescription {
         Self {
             attributes: NodeAttributes::default(),
             finalize_after: None,
+            founds_auto_groups: false,
             has_handed_over: Box::new(|| true),
         }
     }

@@ -65,6 +65,14 @@ impl Observations {
         for (node, report) in reports {
             self.record(now, node, report);
         }
+        // Groups that a resharding has replaced.
+        let reports: Option<Vec<_>> =
+            self.nodes.values().map(|node| node.report.as_ref().ok()).collect();
+        if let Some(reports) = reports {
+            let held: std::collections::BTreeSet<GroupId> =
+                reports.iter().flat_map(|report| &report.replicas).map(|it| it.group).collect();
+            self.groups.retain(|group, _| held.contains(group));
+        }
     }
 
     /// Records the answer of a node to the request for its report.

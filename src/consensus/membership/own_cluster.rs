@@ -117,6 +117,7 @@ fn is_own_change(own: NodeId, change: &CatalogCommand) -> bool {
         CatalogCommand::Found { .. }
         | CatalogCommand::FoundInFormat { .. }
         | CatalogCommand::FoundInZones { .. }
+        | CatalogCommand::Reshard(_)
         | CatalogCommand::Finalize { .. } => true,
         CatalogCommand::AddNode { node, .. }
         | CatalogCommand::SetAddress { node, .. }

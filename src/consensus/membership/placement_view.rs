@@ -38,6 +38,11 @@ pub struct PlacementView {
 }
 
 impl PlacementView {
+    /// Returns the facts of the last report.
+    pub(crate) fn facts(&self) -> ClusterFacts {
+        self.report.lock().as_ref().map(|report| report.facts.clone()).unwrap_or_default()
+    }
+
     /// Replaces the report; `None` when this node no longer leads the system group.
     pub(super) fn publish(&self, report: Option<PlacementReport>) {
         *self.report.lock() = report;

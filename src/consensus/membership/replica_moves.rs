@@ -175,7 +175,7 @@ impl OlderMoves {
 }
 
 /// Proposes a change of the catalog, and logs why it failed; returns whether it was made.
-pub(super) async fn propose(groups: &Groups, command: &CatalogCommand) -> bool {
+pub(crate) async fn propose(groups: &Groups, command: &CatalogCommand) -> bool {
     let deadline = groups.env().clock.now() + CATALOG_PROPOSE_MAX;
     let bytes = Command::Catalog(command.encode()).encode();
     match groups.propose(GroupId::SYSTEM, bytes, deadline).await {

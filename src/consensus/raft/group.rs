@@ -39,6 +39,7 @@ use crate::reads::check_leader::LeadershipChecker;
 use crate::reads::read_barrier::Barrier;
 use crate::reads::staleness::StalenessTracker;
 use crate::reads::vote_tracker::VoteTracker;
+use crate::resharding::changed_rows::ChangedRows;
 use crate::sent_commit::SentCommit;
 use crate::wanted_commit::WantedCommit;
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
@@ -155,6 +156,7 @@ pub struct Group {
     reads: AtomicU64,
     requests: Arc<RequestCounters>,
     has_transactions: Arc<AtomicBool>,
+    changed_rows: Arc<ChangedRows>,
     /// Held during a leadership transfer: a second transfer would release the held proposals too
     /// early.
     transfer_lock: tokio::sync::Mutex<()>,
@@ -185,7 +187,7 @@ impl Group {
         let behind = network.behind.clone();
         let (followers, appended) = (network.followers.clone(), Arc::clone(&log.appended));
         let (state_users, requests) = (machine.users(), machine.requests());
-        let has_transactions = machine.has_transactions();
+        let (has_transactions, changed_rows) = (machine.has_transactions(), machine.changed_rows());
         let raft = Raft::new(node.0, config, network, log, machine).await?;
         followers.attach(&raft, appended);
         let quiesce_state = Arc::new(QuiesceState::new(id, raft.clone(), lease));
@@ -228,6 +230,7 @@ impl Group {
             reads: AtomicU64::new(0),
             requests,
             has_transactions,
+            changed_rows,
             transfer_lock: tokio::sync::Mutex::default(),
         })
     }
@@ -265,6 +268,11 @@ impl Group {
     /// Tracks the maximum staleness of local reads.
     pub(crate) fn staleness(&self) -> &StalenessTracker {
         &self.staleness
+    }
+
+    /// The rows that have changed behind the copier of a resharding.
+    pub(crate) fn changed_rows(&self) -> &ChangedRows {
+        &self.changed_rows
     }
 
     /// Sends the followers this commit index without delay.

@@ -35,6 +35,7 @@ use crate::quiesce::service::QuiesceService;
 use crate::reads::check_leader::LeadershipChecker;
 use crate::reads::confirmations::Confirmations;
 use crate::reads::newest_commits::NewestCommits;
+use crate::resharding::ReshardTasks;
 use crate::takeover::Takeovers;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
@@ -113,11 +114,12 @@ pub struct Groups {
     pub(crate) confirmations: Confirmations,
     pub(crate) newest_commits: NewestCommits,
     pub(crate) takeovers: Takeovers,
+    pub(crate) reshard_tasks: ReshardTasks,
     fitness: Fitness,
     /// The newest epoch to which the replicas here correspond.
     reconciled_epoch: AtomicU64,
     placement_view: PlacementView,
-    pub(super) pace: CopyPace,
+    pub(crate) pace: CopyPace,
     started: Moment,
 }
 
@@ -146,6 +148,7 @@ impl Groups {
             confirmations: Confirmations::default(),
             newest_commits: NewestCommits::default(),
             takeovers: Takeovers::default(),
+            reshard_tasks: ReshardTasks::default(),
             fitness: Fitness::default(),
             reconciled_epoch: AtomicU64::new(0),
             placement_view: PlacementView::default(),

@@ -17,6 +17,7 @@ pub mod offline;
 pub mod proposal_queue;
 pub mod rebuild;
 mod request_counters;
+mod rows;
 pub mod state_machine;
 pub mod status;
 pub mod types;

@@ -233,6 +233,28 @@ pub fn start_over(
     })
 }
 
+/// Gives a replica without a state an empty one at an index, with these voters and no leader.
+///
+/// # Errors
+///
+/// When the state cannot be written.
+pub fn seed(
+    state: &State,
+    group: GroupId,
+    index: u64,
+    voters: &[NodeId],
+) -> Result<(), StorageError> {
+    let voters: BTreeSet<u64> = voters.iter().map(|node| node.0).collect();
+    let membership = Membership::new_with_defaults(vec![voters.clone()], voters);
+    let log_id = Some(codec::log_id(0, 0, index));
+    let membership = EncodedMembership::new(StoredMembership::new(log_id, membership));
+    let metadata = codec::encode_applied_state(log_id, &membership);
+    state.apply(group.0, |applying| {
+        applying.set_applied(Applied { index, metadata });
+        Ok(())
+    })
+}
+
 /// Begins a group's log behind the entry that [`start_over`] has set. Durable once the log is closed.
 pub fn begin_log(log: &Log, group: GroupId, first: EntryId) {
     let log_id = first.log_id();

@@ -31,7 +31,7 @@ use tetrarch_storage::log::EncodedLogId;
 
 /// Returns whether other nodes can supply the checkpoint of a group that this node has lost.
 pub fn is_possible(catalog: &Catalog, group: GroupId, node: NodeId) -> bool {
-    let replicas = catalog.groups.get(&group).map(|entry| &entry.replicas);
+    let replicas = catalog.hosted_group(group).map(|entry| &entry.replicas);
     catalog.allows_commands_2()
         && group != GroupId::SYSTEM
         && replicas.is_some_and(|replicas| replicas.iter().any(|replica| *replica != node))
@@ -61,7 +61,7 @@ pub async fn run(groups: Arc<Groups>) {
         let warns = round >= 8 && round.is_power_of_two();
         let catalog = groups.catalog().borrow().clone();
         if let Some(catalog) = catalog {
-            ids.retain(|id| catalog.groups.contains_key(id));
+            ids.retain(|id| !catalog.is_dropped(*id));
             for id in ids.iter().filter(|id| catalog.assigns_replica(**id, groups.node())) {
                 request(&groups, &catalog, *id, warns).await;
             }
@@ -73,7 +73,7 @@ pub async fn run(groups: Arc<Groups>) {
 
 /// Asks the other replicas in turn, until one has sent its checkpoint.
 async fn request(groups: &Groups, catalog: &Catalog, id: GroupId, warns: bool) {
-    let replicas = catalog.groups.get(&id).into_iter().flat_map(|entry| &entry.replicas);
+    let replicas = catalog.hosted_group(id).into_iter().flat_map(|entry| &entry.replicas);
     for &node in replicas.filter(|node| **node != groups.node()) {
         let body = codec::encode(&(id, purged(groups, id).unwrap_or(0)));
         match groups

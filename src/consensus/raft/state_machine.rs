@@ -8,7 +8,6 @@
 //! Relies on: `model::apply` and `placement::Catalog`, which are deterministic; `storage::state`.
 
 use std::io;
-use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -22,14 +21,17 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::codec::{self, AppliedState, EncodedMembership};
 use super::request_counters::{RequestCounters, writes_of};
+use super::rows::BatchRows;
+pub(crate) use super::rows::StoredRows;
 use super::types::{
     CommandReply, Entry, EntryPayload, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
 use crate::limits::APPLY_BATCH_ENTRIES;
 use crate::maintenance::lease_table::LeaseTable;
+use crate::resharding::changed_rows::ChangedRows;
 use tetrarch_model::{
     self as model, Action, Command, GroupId, MetadataCache, Outcome, Reply, Request, RequestV2,
-    View, ViewError,
+    View,
 };
 use tetrarch_placement::{Catalog, CatalogCommand};
 use tetrarch_runtime::Tasks;
@@ -56,6 +58,7 @@ pub struct StateMachine {
     in_use: TaskTrackerToken,
     requests: Arc<RequestCounters>,
     has_transactions: Arc<AtomicBool>,
+    changed_rows: Arc<ChangedRows>,
     /// While it holds `true` nothing is applied.
     #[cfg(test)]
     pub(crate) held: Option<watch::Receiver<bool>>,
@@ -86,6 +89,7 @@ impl StateMachine {
             in_use: TaskTracker::new().token(),
             requests: Arc::default(),
             has_transactions: Arc::default(),
+            changed_rows: Arc::default(),
             #[cfg(test)]
             held: None,
         };
@@ -106,6 +110,11 @@ impl StateMachine {
     /// Returns the flag that says whether the group has intents or decisions, as of its applied index.
     pub(super) fn has_transactions(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.has_transactions)
+    }
+
+    /// Returns what notes the changed rows for a resharding.
+    pub(super) fn changed_rows(&self) -> Arc<ChangedRows> {
+        Arc::clone(&self.changed_rows)
     }
 
     fn load(&mut self) -> Result<(), io::Error> {
@@ -173,6 +182,7 @@ impl StateMachine {
                             index,
                             term_start: planted::since(group.0, term, index),
                             requests: &self.requests,
+                            changed_rows: &self.changed_rows,
                         };
                         if planted::active(Bug::ApplyTwice)
                             && !is_system
@@ -235,6 +245,7 @@ struct EntryPosition<'a> {
     /// The index at which its leader's entries began, for a planted bug.
     term_start: u64,
     requests: &'a RequestCounters,
+    changed_rows: &'a ChangedRows,
 }
 
 impl EntryPosition<'_> {
@@ -264,6 +275,7 @@ impl EntryPosition<'_> {
             _ => model::apply(cache, &BatchRows(applying), self.index, &command)
                 .map_err(|error| self.stop(&error))?,
         };
+        self.changed_rows.note(&outcome.effects);
         applying.put_effects(self.index, std::mem::take(&mut outcome.effects));
         Ok(outcome)
     }
@@ -329,38 +341,6 @@ impl EntryPosition<'_> {
     fn stop(&self, error: &dyn std::error::Error) -> StorageError {
         let Self { group, index, .. } = self;
         StorageError::Index { reason: format!("group {group}, entry {index}: {error}") }
-    }
-}
-
-/// The rows that `model` may read while it applies a batch.
-struct BatchRows<'a, 'b>(&'a Applying<'b>);
-
-impl View for BatchRows<'_, '_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
-        self.0.get(key).map_err(|error| ViewError(error.to_string()))
-    }
-
-    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>, ViewError> {
-        self.0.scan(from, to, limit).map_err(|error| ViewError(error.to_string()))
-    }
-}
-
-/// The applied rows of a group, for readers.
-pub(crate) struct StoredRows<'a> {
-    pub(crate) state: &'a State,
-    pub(crate) group: GroupId,
-}
-
-impl View for StoredRows<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
-        let read = self.state.get(self.group.0, key);
-        read.map(|read| read.value).map_err(|error| ViewError(error.to_string()))
-    }
-
-    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>, ViewError> {
-        let (from, to) = (Bound::Included(from), Bound::Excluded(to));
-        let found = self.state.scan(self.group.0, from, to, limit);
-        found.map(|(rows, _)| rows).map_err(|error| ViewError(error.to_string()))
     }
 }
 
@@ -447,7 +427,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let (state, group) = (self.state.clone(), self.group);
         // The new rows are visible before they are loaded.
         self.has_transactions.store(true, Ordering::Release);
+        self.changed_rows.note_snapshot();
         self.tasks.blocking(move || state.install(group.0, snapshot)).await?;
+        self.changed_rows.note_snapshot();
         self.load()?;
         // Not before: a task that waits for an index finds its leases and its catalog.
         self.state.announce(group.0);

@@ -3,6 +3,7 @@
 pub mod check_leader;
 pub mod commit_reports;
 pub(crate) mod confirmations;
+pub mod follower_vote;
 pub(crate) mod history;
 pub mod newest_commits;
 pub mod read_barrier;

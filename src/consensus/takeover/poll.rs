@@ -117,7 +117,7 @@ impl LocalReplica {
             return Eligibility::Vote;
         }
         let catalog = groups.catalog().borrow().clone();
-        let preferred = catalog.and_then(|all| Some(all.groups.get(&self.group.id())?.preferred));
+        let preferred = catalog.and_then(|all| Some(all.hosted_group(self.group.id())?.preferred));
         if preferred == Some(node) { Eligibility::Preferred } else { Eligibility::Campaign }
     }
 }

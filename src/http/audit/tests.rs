@@ -69,6 +69,7 @@ async fn an_administrative_record_names_its_object() {
         (("POST", "/v1/namespaces"), json!({"name": "payroll", "quota": 7})),
         (("PUT", "/v1/auth/users/ann"), json!({"roles": ["reader"]})),
         (("PATCH", "/v1/cluster/settings"), json!({"replace_after_s": 600})),
+        (("PUT", "/v1/cluster/resharding"), json!({"groups": 8})),
     ] {
         let record = node.record("admin", request, &details.to_string()).await;
         assert_eq!(

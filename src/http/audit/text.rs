@@ -23,6 +23,7 @@ pub(super) const BODY_FIELDS: &[&str] = &[
     "every_s",
     "from",
     "group",
+    "groups",
     "history",
     "id",
     "incarnation",

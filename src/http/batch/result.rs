@@ -182,7 +182,7 @@ pub(in super::super) fn empty(n: u64, status: StatusCode) -> BatchResult {
 
 /// Returns the result of an operation that a group executed.
 pub(super) fn success(number: u64, done: BatchOpResult) -> BatchResult {
-    let BatchOpResult { reply, group, replayed, .. } = done;
+    let BatchOpResult { reply, tag_group: group, replayed, .. } = done;
     let tag = |at| Some(etag::text(EntityTag { group, at }));
     let result = match reply {
         KeyReply::Put { created, at, revision, .. } => {

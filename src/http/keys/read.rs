@@ -96,7 +96,7 @@ pub(crate) async fn get_key(
     let bytes_of = |got: &ReadResult| got.row.as_ref().map_or(0, |row| row.value.len());
     let (got, memory) = read_within(state, request_ctx, read, bytes_of).await?;
     record_group(got.group);
-    let ReadResult { row, group, index, read, staleness, served_by, leader } = got;
+    let ReadResult { row, group, tag_group, index, read, staleness, served_by, leader } = got;
     let kv_headers = KvHeaders {
         group: Some(group),
         index: Some(index),
@@ -106,13 +106,13 @@ pub(crate) async fn get_key(
         ..KvHeaders::default()
     };
     let Some(row) = row else { return Err(HttpError::no_key(kv_headers)) };
-    let (form, tag) = (accept.form(content_type(&row)), tag(group, &row));
+    let (form, tag) = (accept.form(content_type(&row)), tag(tag_group, &row));
     let mut response = match conditions.evaluate_conditions(tag, form, row.modified_ms) {
-        PreconditionOutcome::Send => hold(state, row_response(&key, group, &row, form), memory),
+        PreconditionOutcome::Send => hold(state, row_response(&key, tag_group, &row, form), memory),
         PreconditionOutcome::NotModified => {
             let mut response = Response::new(Body::empty());
             *response.status_mut() = StatusCode::NOT_MODIFIED;
-            row_headers(response.headers_mut(), group, &row);
+            row_headers(response.headers_mut(), tag_group, &row);
             response
         }
         PreconditionOutcome::Unmet => {

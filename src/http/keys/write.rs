@@ -82,7 +82,7 @@ pub(crate) async fn put_key(
     let KeyReply::Put { created, at, revision, row } = result.reply.clone() else {
         return Err(unexpected_reply(&result));
     };
-    let tag = EntityTag { group: result.group, at };
+    let tag = EntityTag { group: result.tag_group, at };
     let mut response = if preference.previous {
         let changed = changed(&key, &result, Some(tag), revision, created, row);
         json(StatusCode::OK, &changed)
@@ -197,7 +197,7 @@ pub(crate) async fn patch_key(
     let KeyReply::Patched { revision, row, .. } = result.reply.clone() else {
         return Err(unexpected_reply(&result));
     };
-    let response = row_response(&key, result.group, &row, accept.form(content_type(&row)));
+    let response = row_response(&key, result.tag_group, &row, accept.form(content_type(&row)));
     Ok(with_headers(hold(state, response, memory), state, request_ctx, &result, revision))
 }
 
@@ -228,7 +228,7 @@ impl ReturnPreference {
     fn representation(&self, key: &[u8], result: &WriteResult, row: Option<Row>) -> Response {
         let Some(row) = row.filter(|_| self.representation) else { return empty() };
         let form = self.accept.form(content_type(&row));
-        let mut response = row_response(key, result.group, &row, form);
+        let mut response = row_response(key, result.tag_group, &row, form);
         let applied = HeaderValue::from_static("return=representation");
         response.headers_mut().insert("preference-applied", applied);
         response
@@ -243,7 +243,7 @@ fn changed(
     created: bool,
     before: Option<Row>,
 ) -> Changed {
-    let previous = before.map(|row| envelope(key, result.group, &row, true));
+    let previous = before.map(|row| envelope(key, result.tag_group, &row, true));
     let (key, key64) = text_or_64(key);
     Changed { key, key64, etag: tag.map(etag::text), revision, created, previous }
 }

@@ -95,6 +95,8 @@ use crate::parameters::query::{NAME64, TARGET_KEY64};
         super::placement::move_replica,
         super::placement::settings,
         super::placement::change_settings,
+        super::resharding::read,
+        super::resharding::set,
         super::placement::explain,
         super::group_rows::rows,
         super::group_rows::changes,

@@ -3,7 +3,7 @@
 function overview() {
   const { doc } = state;
   if (!doc) return [notice()];
-  return [notice(), verdict(doc), problems(doc), groupsAndNodes(doc), moves(doc), namespaces(doc), transactions(doc)];
+  return [notice(), verdict(doc), problems(doc), groupsAndNodes(doc), moves(doc), resharding(doc), namespaces(doc), transactions(doc)];
 }
 
 /** Tells that the page has no connection, and where else to look. */
@@ -84,6 +84,26 @@ function moves({ placement, nodes }) {
     el("header", {}, el("h2", {}, "Being moved"), left && el("span.faint.small", {}, `left: ${left}`)),
     el("ul", {}, changes.map(move)),
     placement.waits_for && el("p", {}, `Waiting: ${placement.waits_for}`));
+}
+
+/**
+ * Shows how far the groups are split or merged, unless the cluster has the wanted ones.
+ * @param {{ resharding?: { state: string, groups: number, wanted: number, parents: number[], children: number[],
+ *   copied_bytes: number, total_bytes: number, waits_for: string | null, last_abort: string | null } | null }} doc
+ */
+function resharding({ resharding: view }) {
+  if (!view || view.state === "done") return null;
+  /** @type {Record<string, string>} */
+  const steps = {
+    copying: `Copying ${view.parents.join(", ")} to ${view.children.join(", ")}: ${bytes(view.copied_bytes)} of about ${bytes(view.total_bytes)}.`,
+    undoing: "Going back to the old groups.",
+    waiting: view.waits_for ? `Waiting: ${view.waits_for}.` : "Waiting.",
+  };
+  return el("section.sheet", { key: "resharding", "aria-label": "Resharding" },
+    el("header", {}, el("h2", {}, "Resharding"), el("span.faint.small", {}, `from ${view.groups} to ${plural(view.wanted, "group")}`)),
+    el("p", {}, steps[view.state] ?? "The progress is not known."),
+    view.state === "copying" && el("progress", { max: Math.max(view.total_bytes, 1), value: view.copied_bytes, "aria-label": "Copied" }),
+    view.last_abort && el("p.faint", {}, `The last attempt was given up: ${view.last_abort}.`));
 }
 
 /** Returns why a replica moves. */

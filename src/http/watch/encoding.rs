@@ -264,7 +264,7 @@ fn encoded_bytes_max(change: &Watched) -> usize {
 fn changed(change: &Watched) -> wire::WatchEvent {
     let (key, key64) = text_or_64(&change.key);
     let row = change.row.as_ref().map(|row| {
-        let full = envelope(&[], change.group, row, true);
+        let full = envelope(&[], change.tag_group, row, true);
         WatchRow {
             value: full.value,
             value64: full.value64,
@@ -278,7 +278,7 @@ fn changed(change: &Watched) -> wire::WatchEvent {
         }
     });
     let previous =
-        change.previous.as_ref().map(|row| envelope(&change.key, change.group, row, true));
+        change.previous.as_ref().map(|row| envelope(&change.key, change.tag_group, row, true));
     wire::WatchEvent {
         kind: change.kind.name().to_owned(),
         key,

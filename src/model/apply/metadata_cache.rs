@@ -18,8 +18,10 @@ use crate::codec;
 use crate::command::Ownership;
 use crate::floor::IndexOffset;
 use crate::id::NamespaceId;
+use crate::reshard::{GroupUsage, Imports, SealState};
 use crate::rows::{
-    ABORTS_KEY, DECISIONS_KEY, LOCKS_KEY, OFFSET_KEY, OWNED_KEY, TOTALS_KEY, usage_key,
+    ABORTS_KEY, DECISIONS_KEY, FIGURES, IMPORTS_KEY, LOCKS_KEY, OFFSET_KEY, OWNED_KEY, SEAL_KEY,
+    TOTALS_KEY, kind_rows, split_usage_key, usage_key,
 };
 use crate::transaction::{Aborts, Decisions, LockTable, decode_table};
 use crate::usage::{GroupTotals, NamespaceUsage};
@@ -36,9 +38,11 @@ pub struct MetadataCache {
     pub(super) locks: CachedTable<LockTable>,
     pub(super) decisions: CachedTable<Decisions>,
     pub(super) aborts: CachedTable<Aborts>,
+    pub(super) seal: CachedTable<SealState>,
+    pub(super) imports: CachedTable<Imports>,
 }
 
-/// A row of the transactions across groups, which is absent while it has its default value.
+/// A row of the transactions across groups or of a resharding, which is absent while it has its default value.
 pub(super) trait Table: Default + PartialEq + Serialize + DeserializeOwned {
     const KEY: &'static [u8];
 }
@@ -53,6 +57,14 @@ impl Table for Decisions {
 
 impl Table for Aborts {
     const KEY: &'static [u8] = ABORTS_KEY;
+}
+
+impl Table for SealState {
+    const KEY: &'static [u8] = SEAL_KEY;
+}
+
+impl Table for Imports {
+    const KEY: &'static [u8] = IMPORTS_KEY;
 }
 
 /// Such a row, once it was read.
@@ -126,6 +138,17 @@ impl MetadataCache {
         };
         self.usage.insert(namespace, CachedRow { stored, now: stored });
         Ok(stored)
+    }
+
+    /// Returns the usage of every namespace that has any.
+    pub(crate) fn all_usage(&self, view: &dyn View) -> Result<GroupUsage, ApplyError> {
+        let ((from, to), mut all) = (kind_rows(FIGURES), GroupUsage::new());
+        for (key, row) in view.scan(&from, &to, usize::MAX)? {
+            all.extend(split_usage_key(&key).zip(Some(NamespaceUsage::decode(&row)?)));
+        }
+        all.extend(self.usage.iter().map(|(namespace, cached)| (*namespace, cached.now)));
+        all.retain(|_, usage| *usage != NamespaceUsage::default());
+        Ok(all)
     }
 
     /// Sets the usage of a namespace. The caller has read it before.
@@ -205,6 +228,7 @@ impl MetadataCache {
         effects.extend(
             [self.locks.flush(), self.decisions.flush(), self.aborts.flush()].into_iter().flatten(),
         );
+        effects.extend([self.seal.flush(), self.imports.flush()].into_iter().flatten());
         effects
     }
 }

@@ -18,6 +18,7 @@
 //! memory.
 
 mod format;
+mod moved;
 mod removal;
 
 use bytes::Bytes;
@@ -37,6 +38,7 @@ use crate::reply::{KeyReply, Reply};
 use crate::rows::end_of_prefix;
 
 pub(super) use format::CountsCache;
+pub(super) use moved::{convert, expired, export, import, raise_expired};
 pub(super) use removal::{expire, oldest, purge};
 
 /// Returns the reply to a request that must not be applied because of its idempotency key: it was
@@ -79,10 +81,7 @@ pub fn check(
 
 /// Returns the most records that a namespace may have in a group.
 fn records_max(owned: &Ownership) -> u64 {
-    let ranges = owned.ranges.iter();
-    let slots =
-        ranges.map(|range| u64::from(range.last.get().saturating_sub(range.first.get())) + 1);
-    NAMESPACE_RECORDS_MIN.max(NAMESPACE_RECORDS_PER_SLOT * slots.sum::<u64>())
+    NAMESPACE_RECORDS_MIN.max(NAMESPACE_RECORDS_PER_SLOT * owned.slots())
 }
 
 fn find(
@@ -97,6 +96,11 @@ fn find(
         && fingerprint(row)? == key.fingerprint
     {
         return replay(view, key, row).map(Some);
+    }
+    if counts.newest_imported > counts.expired
+        && let Some(row) = view.get(&id.displaced(key.fingerprint).row_key())?
+    {
+        return replay(view, key, &row).map(Some);
     }
     // Authentication may have been switched on or off since the first attempt. A record of the other
     // kind counts only if it is of the same request.

@@ -17,6 +17,7 @@ use crate::op::{NamespaceSpec, TxnOp, WriteOp};
 use crate::patch::Budget;
 use crate::rejection::WriteRejection;
 use crate::reply::{KeyReply, Reply, TxnReply};
+use crate::reshard::SealStage;
 use crate::rows::{ABORTS_KEY, DECISIONS_KEY, INTENT, LOCKS_KEY, data_key, intent_key, kind_rows};
 use crate::transaction::{
     Commit, Decision, Footprint, Intent, KeyHash, Locks, Prepare, Settle, Trial, TxnId, TxnPart,
@@ -76,7 +77,8 @@ pub(super) fn prepare(
     let table = batch.metadata.locks.get(batch.view)?;
     let count = |keys: &Footprint| keys.writes.len() + keys.reads.len();
     let locked: usize = table.locks.iter().map(|locks| count(&locks.keys)).sum();
-    if table.locks.len() >= INTENTS_MAX || locked >= LOCKED_KEYS_MAX {
+    let is_full = table.locks.len() >= INTENTS_MAX || locked >= LOCKED_KEYS_MAX;
+    if is_full || batch.metadata.seal.get(batch.view)?.stage != SealStage::Open {
         return Ok(Reply::TxnStatus(TxnStatus::Full));
     }
     let mut keys = Footprint::of(request);

@@ -15,7 +15,7 @@ use crate::command::Ownership;
 use crate::floor::{FLOOR_MIN, IndexOffset};
 use crate::id::{NamespaceId, Slot};
 use crate::lease::{LeaseEvent, LeaseId, LeaseRow, LeaseState};
-use crate::limits::{LEASE_KEYS_MAX, LEASES_MAX};
+use crate::limits::{LEASE_KEYS_MAX, LEASES_MAX, LEASES_MAX_SLOTS};
 use crate::op::NamespaceSpec;
 use crate::patch::Budget;
 use crate::rejection::WriteRejection;
@@ -268,8 +268,12 @@ impl<'a> EntryWriteBatch<'a> {
 
     /// Checks that the group may have one more lease.
     pub(super) fn check_lease_limit(&mut self) -> Result<Result<(), WriteRejection>, ApplyError> {
-        let full = self.limits_leases && self.totals()?.leases >= LEASES_MAX;
-        Ok(if full { Err(WriteRejection::TooManyLeases { limit: LEASES_MAX }) } else { Ok(()) })
+        let (leases, mut limit) = (self.totals()?.leases, LEASES_MAX);
+        if leases >= limit && !self.metadata.imports.get(self.view)?.0.is_empty() {
+            limit *= self.owned()?.slots().div_ceil(LEASES_MAX_SLOTS).max(1);
+        }
+        let full = self.limits_leases && leases >= limit;
+        Ok(if full { Err(WriteRejection::TooManyLeases { limit }) } else { Ok(()) })
     }
 
     /// Checks that a key or lock may depend on a granted lease. A remote lease is accepted without
@@ -283,6 +287,10 @@ impl<'a> EntryWriteBatch<'a> {
             return Ok(Err(WriteRejection::NoLease(id)));
         }
         if let Some(row) = self.lease(id)? {
+            // A merge has brought dependents of a lease that has ended to its owner group.
+            if row.remote && self.owned()?.owns(id.slot()) {
+                return Ok(Err(WriteRejection::NoLease(id)));
+            }
             let full = self.limits_leases && row.keys >= LEASE_KEYS_MAX;
             let rejection = WriteRejection::TooManyKeys { limit: LEASE_KEYS_MAX };
             return Ok(if full { Err(rejection) } else { Ok(LeaseReference { id, row }) });
@@ -341,6 +349,21 @@ impl<'a> EntryWriteBatch<'a> {
         self.set_lease(id, Some(row))?;
         self.put(attached_key(id, row_key), Some(codec::seal(&ordered, &[])));
         Ok(id)
+    }
+
+    /// Makes an imported row depend on a lease, which counts as remote until it is imported itself.
+    pub(super) fn attach_imported(
+        &mut self,
+        id: LeaseId,
+        row_key: &[u8],
+        ordered: bool,
+    ) -> Result<(), ApplyError> {
+        let index = self.index;
+        let remote = LeaseRow { ttl_ms: 0, granted: index, renewed: index, remote: true, keys: 0 };
+        let row = self.lease(id)?.unwrap_or(remote);
+        self.set_lease(id, Some(LeaseRow { keys: row.keys + 1, ..row }))?;
+        self.put(attached_key(id, row_key), Some(codec::seal(&ordered, &[])));
+        Ok(())
     }
 
     /// Ends a row's dependence on a lease. A single-key lease ends with it, and a remote one with

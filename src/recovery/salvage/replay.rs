@@ -69,7 +69,10 @@ impl<'a> Replay<'a> {
         }
         let Some(request) = command.request() else { return Ok(Some(bytes)) };
         let owned = self.group.decoded(rows::OWNED_KEY, Ownership::decode)?.unwrap_or_default();
-        if request.epoch < owned.epoch || matches!(request.action, Action::Catalog(_)) {
+        let is_sealed = owned.ranges.is_empty()
+            && self.group.state.get(self.group.group.0, rows::SEAL_KEY)?.value.is_some();
+        if request.epoch < owned.epoch || is_sealed || matches!(request.action, Action::Catalog(_))
+        {
             return Ok(Some(bytes));
         }
         if let Action::Prepare(space, asked) = &request.action {

@@ -27,6 +27,7 @@ use crate::health::HealthReport;
 use crate::limits::EPOCH_FENCE_PARALLEL_MAX;
 use crate::replica_read::{read_index, scan_error};
 use crate::request::Context;
+use crate::resharding::across_resharding;
 use crate::routing::epoch_fence::groups_with_keys;
 use crate::routing::retry::wait_until;
 use crate::{Service, internal};
@@ -191,6 +192,10 @@ impl Service {
     ///
     /// `Unavailable` when one has none in time.
     pub async fn check_groups_respond(&self, context: &Context) -> Result<(), ServiceError> {
+        across_resharding!(self.coordinator, context, self.ask_all_groups(context).await)
+    }
+
+    async fn ask_all_groups(&self, context: &Context) -> Result<(), ServiceError> {
         let routes = self.coordinator.wait_for_catalog(context).await?;
         let reader = self.query_context.reader.as_ref();
         let ask =

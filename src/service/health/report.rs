@@ -151,6 +151,7 @@ impl Coordinator {
         let others = routes.catalog.present_nodes().map(|(node, _)| node);
         let lost = others.filter(|node| *node != self.node && !self.transport.is_connected(*node));
         let hosted = self.groups.statuses().into_iter().map(|status| status.group);
+        let hosted = hosted.filter(|group| routes.catalog.groups.contains_key(group));
         let unconfirmed = hosted.filter_map(|group| {
             let age = self.groups.confirmation_age(group);
             let is_recent = age.is_some_and(|age| age < HEALTH_CONFIRMED_RECENTLY);

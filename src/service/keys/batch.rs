@@ -12,6 +12,8 @@
 //! of the request and its number, so a repetition may be divided differently. Does not promise:
 //! anything between operations on different keys. Relies on the group to apply each entry.
 
+mod entries;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -25,22 +27,18 @@ use crate::limits::{
     BATCH_ENTRY_BYTES_MAX, BATCH_ENTRY_OPS_MAX, BATCH_IDEMPOTENT_PARALLEL_MAX, BATCH_PORTION,
     BATCH_UNCERTAIN_KEY_MAX,
 };
-use tetrarch_model::limits::RESULT_BYTES_MAX;
 use tetrarch_model::{
-    Action, Command, GroupId, KeyOp, KeyReply, NamespaceId, NamespaceSpec, Patch, Reply, Request,
-    ReturnRow, Slot, WriteOp,
+    Action, Command, GroupId, KeyOp, KeyReply, NamespaceId, NamespaceSpec, Request, Slot, WriteOp,
 };
-use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_placement::{NamespaceEntry, slot_of};
 use tetrarch_runtime::clock::Moment;
 
-use super::write::{ProposalResult, check_reply, op_bytes};
+use super::write::op_bytes;
 use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::memory::ReadAllowance;
 use crate::request::{BatchOp, Context, KeyRequest, ReadMode, Step};
 use crate::response::{BatchOpResult, BatchResult, ReadResult};
-use crate::routing::retry::{Routed, RoutedRequest, execute_routed};
-use crate::routing::route::{RoutingTable, Target};
+use crate::routing::route::RoutingTable;
 use crate::{Service, check_key};
 
 /// A batch in one namespace, which runs in portions.
@@ -88,14 +86,6 @@ impl IndexedOp {
 /// The position of an operation in the portion, with its result.
 type IndexedResult = (usize, BatchResult);
 
-/// The replies to the writes of one log entry.
-struct EntryResult {
-    group: GroupId,
-    index: u64,
-    replayed: bool,
-    replies: Vec<KeyReply>,
-}
-
 impl Batch {
     /// Returns the same batch, whose reads keep no more than this allowance.
     pub fn with_allowance(&self, allowance: Arc<ReadAllowance>) -> Self {
@@ -135,7 +125,9 @@ impl Batch {
                 }
             }
         }
-        let groups = groups.into_values().map(|ops| self.run_group(ops, &context));
+        let groups = groups
+            .into_values()
+            .map(|ops| self.run_group(ops, routes.catalog.newest_group(), &context));
         for (at, result) in join_all(groups).await.into_iter().flatten() {
             if let Some(slot) = results.get_mut(at) {
                 *slot = Some(result);
@@ -152,13 +144,18 @@ impl Batch {
     }
 
     /// Runs the operations of one group, one stage after the other.
-    async fn run_group(&self, ops: Vec<IndexedOp>, context: &Context) -> Vec<IndexedResult> {
+    async fn run_group(
+        &self,
+        ops: Vec<IndexedOp>,
+        newest: GroupId,
+        context: &Context,
+    ) -> Vec<IndexedResult> {
         let mut results = Vec::with_capacity(ops.len());
         for mut stage in stages(ops) {
             let held = self.take_blocked(&mut stage);
             results.extend(held.into_iter().map(|op| (op.at, Err(blocked_by_unknown_outcome()))));
             let keys: Vec<(usize, u64)> = stage.iter().map(|op| (op.at, op.key_hash)).collect();
-            let done = self.run_stage(stage, context).await;
+            let done = self.run_stage(stage, newest, context).await;
             for (at, result) in &done {
                 let unknown = result.as_ref().is_err_and(|e| e.outcome() == Outcome::Unknown);
                 if unknown && let Some((_, key)) = keys.iter().find(|(known, _)| known == at) {
@@ -182,7 +179,12 @@ impl Batch {
         stage.extract_if(.., |op| uncertain_keys.contains_key(&op.key_hash)).collect()
     }
 
-    async fn run_stage(&self, stage: Vec<IndexedOp>, context: &Context) -> Vec<IndexedResult> {
+    async fn run_stage(
+        &self,
+        stage: Vec<IndexedOp>,
+        newest: GroupId,
+        context: &Context,
+    ) -> Vec<IndexedResult> {
         let mut writes = Vec::new();
         let mut gets = Vec::new();
         for IndexedOp { at, op: BatchOp { number, step, earlier }, .. } in stage {
@@ -196,7 +198,7 @@ impl Batch {
         let writes = async {
             match &context.idempotency_key {
                 Some(_) => self.write_each(writes, context).await,
-                None => self.write_all(writes, context).await,
+                None => self.write_all(writes, newest, context).await,
             }
         };
         let (mut results, read) = tokio::join!(writes, join_all(gets));
@@ -212,6 +214,7 @@ impl Batch {
         let result = got.map(|got| BatchOpResult {
             reply: KeyReply::Found(got.row),
             group: got.group,
+            tag_group: got.tag_group,
             index: got.index,
             replayed: false,
         });
@@ -231,6 +234,7 @@ impl Batch {
             let result = written.map(|written| BatchOpResult {
                 reply: written.reply,
                 group: written.group,
+                tag_group: written.tag_group,
                 index: written.index,
                 replayed: written.replayed,
             });
@@ -238,115 +242,6 @@ impl Batch {
         });
         stream::iter(each).buffer_unordered(BATCH_IDEMPOTENT_PARALLEL_MAX).collect().await
     }
-
-    /// Writes all operations in one entry, except those that this node rejects, for a request
-    /// without an idempotency key. Large results need several entries.
-    async fn write_all(&self, writes: Vec<IndexedWrite>, context: &Context) -> Vec<IndexedResult> {
-        let coordinator = &self.service.coordinator;
-        let routes = match coordinator.linearizable_routing_table(&self.namespace, context).await {
-            Ok(routes) => routes,
-            Err(error) => {
-                return writes.into_iter().map(|write| (write.at, Err(error.clone()))).collect();
-            }
-        };
-        let mut results = Vec::with_capacity(writes.len());
-        let mut admitted = Vec::with_capacity(writes.len());
-        let mut ops = Vec::with_capacity(writes.len());
-        for write in writes {
-            match self.check_write(&routes, &write, context).await {
-                Ok(op) => {
-                    ops.push(op);
-                    admitted.push(write);
-                }
-                Err(error) => results.push((write.at, Err(error))),
-            }
-        }
-        let mut open = admitted.as_slice();
-        while !open.is_empty() {
-            let writes = first_entry(&routes, open);
-            // The later entries, which are rare, are routed from their writes.
-            let first = Some(std::mem::take(&mut ops)).filter(|ops| ops.len() == writes.len());
-            let first = first.and_then(|ops| self.route(&routes, ops).ok());
-            let first = first.map(|routed| (Arc::clone(&routes), routed));
-            let before = results.len();
-            match self.propose(writes, first, context).await {
-                Ok(EntryResult { group, index, replayed, replies }) => {
-                    for (write, reply) in writes.iter().zip(replies) {
-                        let result = op_result(&self.namespace, group, index, replayed, reply);
-                        let result = result.map_err(|error| coordinator.add_quota_usage(error));
-                        results.push((write.at, result));
-                    }
-                }
-                Err(error) => {
-                    results.extend(writes.iter().map(|write| (write.at, Err(error.clone()))));
-                }
-            }
-            open = open.get(results.len() - before..).unwrap_or_default();
-        }
-        results
-    }
-
-    /// Returns a write as its group takes it, or why this node rejects it.
-    async fn check_write(
-        &self,
-        routes: &RoutingTable,
-        write: &IndexedWrite,
-        context: &Context,
-    ) -> Result<KeyOp, ServiceError> {
-        let IndexedWrite { key, request, .. } = write;
-        self.service.check_remote_lease(routes, &self.namespace, key, &request.op, context).await?;
-        Ok(self.service.coordinator.key_op(routes, &self.namespace, key, request)?.1)
-    }
-
-    /// Proposes writes, which `first` may have routed already. The group makes at least the first.
-    async fn propose(
-        &self,
-        writes: &[IndexedWrite],
-        first: Option<Routed>,
-        context: &Context,
-    ) -> Result<EntryResult, ServiceError> {
-        let coordinator = &self.service.coordinator;
-        let router = |routes: &RoutingTable| {
-            let mut ops = Vec::with_capacity(writes.len());
-            for write in writes {
-                ops.push(
-                    coordinator.key_op(routes, &self.namespace, &write.key, &write.request)?.1,
-                );
-            }
-            self.route(routes, ops)
-        };
-        let result =
-            execute_routed(coordinator, context, &router, first).await?.proposal_result()?;
-        let ProposalResult { group, index, replayed, .. } = result;
-        match result.reply {
-            Reply::Many(replies) if (1..=writes.len()).contains(&replies.len()) => {
-                Ok(EntryResult { group, index, replayed, replies })
-            }
-            _ => Err(result.unexpected()),
-        }
-    }
-
-    fn route(&self, routes: &RoutingTable, ops: Vec<KeyOp>) -> Result<RoutedRequest, ServiceError> {
-        let coordinator = &self.service.coordinator;
-        let entry = routes.writable(&self.namespace)?;
-        let slot = ops.first().map(|op| op.slot).ok_or_else(crate::no_catalog)?;
-        let action = Action::Many(coordinator.namespace_spec(routes, entry), ops);
-        coordinator.proposal(routes, Target::Slot(slot), entry.id, action, None)
-    }
-}
-
-/// Returns the writes for one entry. Until the upgrade is finalized the group does not limit the size
-/// of its reply, so only a few of them may return a value of unknown length.
-fn first_entry<'a>(routes: &RoutingTable, writes: &'a [IndexedWrite]) -> &'a [IndexedWrite] {
-    if routes.catalog.allows_commands_2() {
-        return writes;
-    }
-    let returns_value = |request: &KeyRequest| match &request.op {
-        WriteOp::Patch { patch } => !matches!(patch, Patch::Number(_)),
-        WriteOp::Put { .. } | WriteOp::Delete => request.return_row != ReturnRow::Nothing,
-    };
-    let mut large = writes.iter().enumerate().filter(|(_, write)| returns_value(&write.request));
-    large.nth(RESULT_BYTES_MAX / VALUE_BYTES_MAX).map_or(writes, |(at, _)| writes.split_at(at).0)
 }
 
 fn group_of(
@@ -366,18 +261,6 @@ struct IndexedWrite {
     key: Bytes,
     request: KeyRequest,
     earlier: Option<WriteOp>,
-}
-
-fn op_result(
-    namespace: &str,
-    group: GroupId,
-    index: u64,
-    replayed: bool,
-    reply: KeyReply,
-) -> BatchResult {
-    let reply = check_reply(namespace, group, reply)
-        .map_err(|error| error.with_group(group, None).with_replayed(replayed))?;
-    Ok(BatchOpResult { reply, group, index, replayed })
 }
 
 fn blocked_by_unknown_outcome() -> ServiceError {

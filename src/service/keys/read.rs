@@ -58,7 +58,8 @@ impl Service {
             .map(|bytes| Row::decode(&bytes))
             .transpose()
             .map_err(|error| internal(group, &error.to_string()))?;
-        Ok(ReadResult { row, group, index, read, staleness: age, served_by: by, leader })
+        let tag_group = self.coordinator.tag_group(namespace, &key, group);
+        Ok(ReadResult { row, group, tag_group, index, read, staleness: age, served_by: by, leader })
     }
 
     /// Reads a row, from the local replica if its state meets the requested consistency.
@@ -68,6 +69,7 @@ impl Service {
         context: &Context,
     ) -> Result<GroupResult, ServiceError> {
         let coordinator = &self.coordinator;
+        coordinator.catch_up_with_session(context).await?;
         let routes = coordinator.wait_for_catalog(context).await?;
         // A newer catalog may contain a namespace that this one does not: the retry loop handles
         // that.

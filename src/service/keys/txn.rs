@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::limits::{TXN_BYTES_MAX, TXN_OPS_MAX};
+use crate::resharding::{TagGroups, across_resharding};
 use tetrarch_model::{Action, Compare, GroupId, Reply, RowTest, Slot, Txn, TxnOp};
 use tetrarch_placement::{NamespaceEntry, slot_of};
 
@@ -39,30 +40,41 @@ impl Service {
         context: Context,
     ) -> Result<TxnResult, ServiceError> {
         check_bounds(&request)?;
+        let attempt = || self.txn_by_groups(namespace, &request, &context);
+        across_resharding!(self.coordinator, &context, attempt().await)
+    }
+
+    /// Executes a transaction as long as the groups stay as they are.
+    async fn txn_by_groups(
+        &self,
+        namespace: &str,
+        request: &TxnRequest,
+        context: &Context,
+    ) -> Result<TxnResult, ServiceError> {
         let coordinator = &self.coordinator;
-        let routes = coordinator.linearizable_routing_table(namespace, &context).await?;
+        let routes = coordinator.linearizable_routing_table(namespace, context).await?;
         let entry = routes.writable(namespace)?;
-        let parts = plan::parts(&routes, entry, &request)?;
+        let parts = plan::parts(&routes, entry, request)?;
         let (home, others) = match parts.split_first() {
             Some((home, others)) if !others.is_empty() && routes.catalog.allows_commands_2() => {
                 (home, others)
             }
-            _ => return self.txn_in_one_group(namespace, request, context).await,
+            _ => return self.txn_in_one_entry(&routes, namespace, request, context).await,
         };
         let key = context.key_of_user().filter(|_| !request.only_reads());
         if !request.only_reads() {
-            coordinator.check_inherited(entry, &context)?;
+            coordinator.check_inherited(entry, context)?;
         }
         // The error names the step of the whole transaction.
-        coordinator.txn_of(&routes, namespace, home.group, &request)?;
-        if let Err(error) = self.check_remote_leases(&routes, namespace, &request, &context).await {
+        coordinator.txn_of(&routes, namespace, request)?;
+        if let Err(error) = self.check_remote_leases(&routes, namespace, request, context).await {
             // The participant of a committed transaction has its record only when it has finished.
             let Some(key) =
                 key.as_ref().filter(|_| matches!(error.kind, ErrorKind::NoLease { .. }))
             else {
                 return Err(error);
             };
-            if !self.has_record(Target::Slot(home.slot), entry.id, key, &context).await? {
+            if !self.has_record(Target::Slot(home.slot), entry.id, key, context).await? {
                 return Err(error);
             }
         }
@@ -74,7 +86,7 @@ impl Service {
             others,
             key: key.as_ref(),
             only_reads: request.only_reads(),
-            context: &context,
+            context,
         };
         Box::pin(transaction.run()).await
     }
@@ -106,17 +118,31 @@ impl Service {
         context: Context,
     ) -> Result<TxnResult, ServiceError> {
         check_bounds(&request)?;
-        let routes = self.coordinator.linearizable_routing_table(namespace, &context).await?;
-        self.check_remote_leases(&routes, namespace, &request, &context).await?;
+        let attempt = async || {
+            let routes = self.coordinator.linearizable_routing_table(namespace, &context).await?;
+            self.txn_in_one_entry(&routes, namespace, &request, &context).await
+        };
+        across_resharding!(self.coordinator, &context, attempt().await)
+    }
+
+    async fn txn_in_one_entry(
+        &self,
+        checked: &RoutingTable,
+        namespace: &str,
+        request: &TxnRequest,
+        context: &Context,
+    ) -> Result<TxnResult, ServiceError> {
+        self.check_remote_leases(checked, namespace, request, context).await?;
         let only_reads = request.only_reads();
         let key = context.key_of_user().filter(|_| !only_reads);
         let router = |routes: &RoutingTable| {
+            routes.check_same_groups(checked)?;
             let entry = routes.writable(namespace)?;
             if !only_reads {
-                self.coordinator.check_inherited(entry, &context)?;
+                self.coordinator.check_inherited(entry, context)?;
             }
-            let (group, slot) = single_group(routes, entry, &request)?;
-            let txn = self.coordinator.txn_of(routes, namespace, group, &request)?;
+            let slot = lowest_slot(routes, entry, request)?;
+            let txn = self.coordinator.txn_of(routes, namespace, request)?;
             let action = Action::Txn(self.coordinator.namespace_spec(routes, entry), txn);
             let target = Target::Slot(slot);
             let routed =
@@ -124,23 +150,39 @@ impl Service {
             Ok(RoutedRequest { repeatable: routed.repeatable || only_reads, ..routed })
         };
         let result =
-            execute_with_retry(&self.coordinator, &context, &router).await?.proposal_result()?;
+            execute_with_retry(&self.coordinator, context, &router).await?.proposal_result()?;
         let ProposalResult { group, by, index, replayed, .. } = result;
         let Reply::Txn(mut reply) = result.reply else { return Err(result.unexpected()) };
+        let tags = TagGroups::of(&checked.catalog, checked.namespace(namespace)?);
+        let steps = if reply.succeeded { &request.then } else { &request.or_else };
+        let groups: Vec<GroupId> = steps.iter().map(|step| tags.of_key(&step.key, group)).collect();
         if let Some((op, rejection)) = reply.failed.take() {
-            let error = ServiceError::from(rejection_kind(namespace, group, rejection))
+            let tag_group = groups.get(op).copied().unwrap_or(group);
+            let error = ServiceError::from(rejection_kind(namespace, tag_group, rejection))
                 .with_group(group, Some(by));
             let error = self.coordinator.add_quota_usage(error).with_replayed(replayed);
             return Err(ServiceError { op: Some(op), ..error });
         }
-        let groups = vec![group; reply.results.len()];
+        // Before a merge the transaction had several parts, and this is the record of one.
+        if replayed && reply.results.len() != groups.len() {
+            let error = ServiceError::from(ErrorKind::ResultNotKept {
+                changed: request.writes_if(reply.succeeded),
+            });
+            return Err(error.with_group(group, Some(by)).with_replayed(true));
+        }
         Ok(TxnResult { reply, groups, seen: None, group, index, leader: Some(by), replayed })
     }
 }
 
 impl TxnRequest {
     fn only_reads(&self) -> bool {
-        self.then.iter().chain(&self.or_else).all(|step| matches!(step.step, Step::Get))
+        !self.writes_if(true) && !self.writes_if(false)
+    }
+
+    /// Returns whether the branch for this result of the conditions has a write.
+    pub(crate) fn writes_if(&self, succeeded: bool) -> bool {
+        let steps = if succeeded { &self.then } else { &self.or_else };
+        steps.iter().any(|step| !matches!(step.step, Step::Get))
     }
 }
 
@@ -150,7 +192,6 @@ impl Coordinator {
         &self,
         routes: &RoutingTable,
         namespace: &str,
-        group: GroupId,
         request: &TxnRequest,
     ) -> Result<Txn, ServiceError> {
         let entry = routes.namespace(namespace)?;
@@ -174,7 +215,7 @@ impl Coordinator {
         let compare = |Comparison { key, test }: &Comparison| Compare {
             slot: slot(key),
             key: key.clone(),
-            test: test_of(test, group),
+            test: test_of(test, routes.tag_group(slot(key)).unwrap_or(GroupId::SYSTEM)),
         };
         Ok(Txn {
             compare: request.compare.iter().map(compare).collect(),
@@ -201,12 +242,13 @@ fn keys(request: &TxnRequest) -> impl Iterator<Item = &Bytes> {
     request.compare.iter().map(|comparison| &comparison.key).chain(steps)
 }
 
-/// Returns the group of all keys, and a slot of it.
-fn single_group(
+/// Returns the lowest slot of the keys, if all belong to one group. The group of that slot has the idempotency
+/// record, however the groups change.
+fn lowest_slot(
     routes: &RoutingTable,
     entry: &NamespaceEntry,
     request: &TxnRequest,
-) -> Result<(GroupId, Slot), ServiceError> {
+) -> Result<Slot, ServiceError> {
     let mut groups = BTreeSet::new();
     let mut target = None;
     for key in keys(request) {
@@ -214,7 +256,7 @@ fn single_group(
         let slot = slot_of(entry.id, entry.layout, key);
         let group = routes.group(slot).ok_or_else(crate::no_catalog)?;
         groups.insert(group);
-        target = Some((group, slot));
+        target = Some(target.map_or(slot, |lowest| slot.min(lowest)));
     }
     if groups.len() > 1 {
         return Err(ErrorKind::CrossGroup { groups: groups.into_iter().collect() }.into());

@@ -18,6 +18,7 @@ use crate::error::{ErrorKind, ServiceError};
 use crate::locks::lease::NamespaceSlot;
 use crate::locks::lease::check_ttl_is_known;
 use crate::request::{Context, EntityTag, KeyRequest, namespace_spec};
+use crate::resharding::across_resharding;
 use crate::response::WriteResult;
 use crate::routing::forward::GroupResponse;
 use crate::routing::retry::{GroupResult, execute_with_retry};
@@ -76,27 +77,45 @@ impl Service {
         request: KeyRequest,
         context: Context,
     ) -> Result<WriteResult, ServiceError> {
-        let routes = self.coordinator.linearizable_routing_table(namespace, &context).await?;
-        self.check_remote_lease(&routes, namespace, &key, &request.op, &context).await?;
-        let idempotency_key = context.key_of_user();
-        let router = |routes: &RoutingTable| {
-            let (entry, op) = self.coordinator.key_op(routes, namespace, &key, &request)?;
-            self.coordinator.check_inherited(entry, &context)?;
-            let target = Target::Slot(op.slot);
-            let action = Action::Key(self.coordinator.namespace_spec(routes, entry), op);
-            self.coordinator.proposal(routes, target, entry.id, action, idempotency_key.as_ref())
-        };
-        let result =
-            execute_with_retry(&self.coordinator, &context, &router).await?.proposal_result()?;
+        let result = across_resharding!(
+            self.coordinator,
+            &context,
+            self.propose_write(namespace, &key, &request, &context).await
+        )?;
         let ProposalResult { group, by, index, replayed, .. } = result;
         let Reply::Key(reply) = result.reply else { return Err(result.unexpected()) };
-        let reply = check_reply(namespace, group, reply).map_err(|error| {
+        let tag_group = self.coordinator.tag_group(namespace, &key, group);
+        let reply = check_reply(namespace, tag_group, reply).map_err(|error| {
             self.coordinator
                 .add_quota_usage(error)
                 .with_group(group, Some(by))
                 .with_replayed(replayed)
         })?;
-        Ok(WriteResult { reply, group, index, leader: Some(by), replayed })
+        Ok(WriteResult { reply, group, tag_group, index, leader: Some(by), replayed })
+    }
+
+    async fn propose_write(
+        &self,
+        namespace: &str,
+        key: &Bytes,
+        request: &KeyRequest,
+        context: &Context,
+    ) -> Result<ProposalResult, ServiceError> {
+        let checked = self.coordinator.linearizable_routing_table(namespace, context).await?;
+        self.check_remote_lease(&checked, namespace, key, &request.op, context).await?;
+        let idempotency_key = context.key_of_user();
+        let router = |routes: &RoutingTable| {
+            // Only a lease of another group was checked.
+            if matches!(request.op, WriteOp::Put { expiry: KeyExpiry::Lease(_), .. }) {
+                routes.check_same_groups(&checked)?;
+            }
+            let (entry, op) = self.coordinator.key_op(routes, namespace, key, request)?;
+            self.coordinator.check_inherited(entry, context)?;
+            let target = Target::Slot(op.slot);
+            let action = Action::Key(self.coordinator.namespace_spec(routes, entry), op);
+            self.coordinator.proposal(routes, target, entry.id, action, idempotency_key.as_ref())
+        };
+        execute_with_retry(&self.coordinator, context, &router).await?.proposal_result()
     }
 
     /// Rejects an attached lease of another group that has ended. A lease of the key's own group is
@@ -137,7 +156,7 @@ impl Coordinator {
             check_ttl_is_known(routes, ttl_ms)?;
         }
         let slot = slot_of(entry.id, entry.layout, key);
-        let group = routes.group(slot).ok_or_else(crate::no_catalog)?;
+        let group = routes.tag_group(slot).ok_or_else(crate::no_catalog)?;
         let op = KeyOp {
             slot,
             key: key.clone(),

@@ -38,6 +38,7 @@ use crate::limits::{
 };
 use crate::replica_read::{PageQuery, ReplicaQuery, RowFields, read_index, read_page, scan_error};
 use crate::request::Context;
+use crate::resharding::across_resharding;
 use crate::routing::forward::{GroupResponse, RowRead, StalenessBound};
 use crate::routing::route::RoutingTable;
 use crate::{Service, internal};
@@ -243,19 +244,24 @@ impl Service {
         let attached = |routes: Arc<RoutingTable>, is_newest| async move {
             self.attached(id, key_rights, decisive, (&routes, is_newest), context).await
         };
-        let known = self.coordinator.wait_for_catalog(context).await?;
-        // The holder of a lease without an owner can renew it while other groups have no leader.
-        if needs_part && attached(Arc::clone(&known), false).await? == decisive {
-            return Ok(true);
-        }
-        let epoch = known.catalog.epoch;
-        let (newest, mut found) =
-            try_join(self.newest_routes(context), attached(known, true)).await?;
-        if newest.catalog.epoch != epoch {
-            // The test may have lacked a namespace or a group.
-            found = attached(newest, true).await?;
-        }
-        Ok(found == Attached::Allowed || (found == Attached::Nothing && !has_owner))
+        let attempt = async || {
+            let known = self.coordinator.wait_for_catalog(context).await?;
+            // The holder of a lease without an owner can renew it while other groups have no leader.
+            if needs_part && attached(Arc::clone(&known), false).await? == decisive {
+                return Ok(true);
+            }
+            let epoch = known.catalog.epoch;
+            let (newest, mut found) =
+                try_join(self.newest_routes(context), attached(known, true)).await?;
+            if newest.catalog.epoch != epoch {
+                // The test may have lacked a namespace or a group.
+                found = attached(newest, true).await?;
+            }
+            Ok::<_, ServiceError>(
+                found == Attached::Allowed || (found == Attached::Nothing && !has_owner),
+            )
+        };
+        across_resharding!(self.coordinator, context, attempt().await)
     }
 
     /// Tests what is attached to a lease in all groups of a catalog.

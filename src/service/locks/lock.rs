@@ -57,7 +57,16 @@ impl Service {
                 self.check_lease_exists(&routes, id, target, Some(&idempotency_key), &context)
                     .await?;
                 let waiter = LockWaiter::new(self.clone(), namespace, name, id, None);
-                return waiter.acquire(&request, &idempotency_key, &context).await;
+                let acquired = waiter.acquire(&request, &idempotency_key, &context).await?;
+                // A split may have separated the lock from a lease that its group was to check.
+                if let Some(now) = self
+                    .coordinator
+                    .routing_table()
+                    .filter(|now| now.check_same_groups(&routes).is_err())
+                {
+                    self.check_lease_exists(&now, id, target, None, &context).await?;
+                }
+                return Ok(acquired);
             }
             LockLifetime::Ttl(ttl) => ttl,
         };

@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::limits::{SWITCH_PAGE_BYTES, SWITCH_PAGE_KEYS, SWITCH_STEP_MAX};
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::{RowFields, scan_error};
+use crate::resharding::TagGroups;
 use crate::scan::merge::MergeScan;
 use crate::scan::{Item, Scan, ScanRequest, item};
 use crate::{Context, ReadMode, Service};
@@ -33,7 +34,7 @@ pub(super) enum KeyReader {
     /// Keys of a shard, from this key on; `None` when there are no more.
     Shard { shard: Shard, from: Option<Bytes> },
     /// Keys of the groups.
-    Groups(Box<MergeScan>),
+    Groups(Box<MergeScan>, TagGroups),
 }
 
 impl KeyReader {
@@ -66,7 +67,7 @@ impl KeyReader {
             namespace: &namespace,
             request: &request,
         };
-        Ok(Self::Groups(Box::new(scan.begin(SWITCH_PAGE_KEYS, &context).await?)))
+        Ok(Self::Groups(Box::new(scan.begin(SWITCH_PAGE_KEYS, &context).await?), namespace.tags))
     }
 
     /// Returns the next keys; empty at the end.
@@ -95,12 +96,12 @@ impl KeyReader {
                 }
                 Ok(Vec::new())
             }
-            Self::Groups(merge) => {
+            Self::Groups(merge, tags) => {
                 let deadline = service.coordinator.env.clock.now() + SWITCH_STEP_MAX;
                 let taken = merge.take(SWITCH_PAGE_KEYS, SWITCH_PAGE_BYTES, deadline).await;
                 let mut found = Vec::new();
                 for merged in taken.map_err(scan_error)? {
-                    if let Item::Key { key, row: Some(row), .. } = item(merged)? {
+                    if let Item::Key { key, row: Some(row), .. } = item(merged, *tags)? {
                         found.push((key, StoredKey::Row(row)));
                     }
                 }

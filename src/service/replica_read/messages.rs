@@ -159,6 +159,8 @@ pub(crate) enum ReplicaRejection {
     },
     /// Another failure.
     Failed(String),
+    /// The group is a sealed parent, or a child that does not serve yet. Needs catalog format 3.
+    NotOwner,
 }
 
 /// A query, as it is sent to another node.

@@ -56,6 +56,12 @@ pub(super) enum ReplicaReadError {
         /// The last reason.
         reason: String,
     },
+    /// A resharding is replacing the group, or has not yet let it serve.
+    #[error("group {group} is being split or merged")]
+    NotOwner {
+        /// The group.
+        group: GroupId,
+    },
     /// A response was invalid.
     #[error("group {group}: {reason}")]
     Broken {
@@ -76,6 +82,7 @@ pub(super) fn scan_error(error: ReplicaReadError) -> ServiceError {
             (ErrorKind::CursorGone { expired, reason, restart: None }, group)
         }
         ReplicaReadError::Unavailable { group, .. } => (ErrorKind::Unavailable { reason }, group),
+        ReplicaReadError::NotOwner { group } => (ErrorKind::Resharded, group),
         ReplicaReadError::Broken { group, .. } => (ErrorKind::Internal { reason }, group),
     };
     ServiceError::from(kind).with_group(group, None)

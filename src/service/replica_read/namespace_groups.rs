@@ -4,9 +4,10 @@
 
 use crate::cursor::{CursorScope, Vector};
 use crate::error::ServiceError;
+use crate::resharding::TagGroups;
 use crate::restore::missing_namespace;
 use crate::routing::route::eventual;
-use tetrarch_model::{GroupId, NamespaceId};
+use tetrarch_model::{GroupId, NamespaceId, Slot, SlotRange};
 use tetrarch_placement::{Catalog, Layout, Mode, NamespaceEntry, slot_of};
 
 /// A namespace and its groups.
@@ -24,6 +25,9 @@ pub(crate) struct NamespaceGroups {
     pub(crate) recorded_since: u64,
     /// Whether a transaction may have keys of several of the groups.
     pub(crate) has_intents: bool,
+    /// The only slot of an ordered namespace.
+    pub(crate) slot: Option<Slot>,
+    pub(crate) tags: TagGroups,
     pub(crate) cluster: u64,
     /// The epoch of the catalog that this reflects.
     pub(crate) epoch: u64,
@@ -57,6 +61,8 @@ impl NamespaceGroups {
             groups.iter().map(|group| (*group, catalog.restores.min_index(entry.id, *group)));
         Self {
             has_intents,
+            slot: (entry.layout == Layout::Ordered).then(|| slot_of(entry.id, entry.layout, b"")),
+            tags: TagGroups::of(catalog, entry),
             restored: restored.filter(|(_, index)| *index > 0).collect(),
             name: name.to_owned(),
             id: entry.id,
@@ -71,6 +77,37 @@ impl NamespaceGroups {
     pub(crate) fn scope(&self) -> CursorScope {
         let (cluster, id) = (self.cluster, self.id);
         CursorScope { cluster, namespace: id, recorded_since: self.recorded_since }
+    }
+
+    /// Returns whether the namespace may have keys in these slots.
+    pub(crate) fn has_keys_in(&self, range: SlotRange) -> bool {
+        self.slot.is_none_or(|slot| range.contains(slot))
+    }
+
+    /// Returns the groups that the namespace had before each resharding whose parents are still there, the newest
+    /// first.
+    pub(crate) fn earlier_groups<'a>(
+        &'a self,
+        catalog: &'a Catalog,
+    ) -> impl Iterator<Item = Vec<GroupId>> + 'a {
+        let known = catalog.resharding.lineage.iter().rev();
+        known.scan(self.groups.clone(), |groups, past| {
+            if groups.iter().any(|group| past.children.contains_key(group)) {
+                groups.retain(|group| !past.children.contains_key(group));
+                let parents = past.parents.iter();
+                let own = parents
+                    .filter(|(_, (entry, _))| entry.range().is_some_and(|it| self.has_keys_in(it)));
+                groups.extend(own.map(|(group, _)| *group));
+                groups.sort_unstable();
+            }
+            Some(groups.clone())
+        })
+    }
+
+    /// Returns whether the vector has the present groups, or earlier ones that can still be read.
+    pub(crate) fn covers_any(&self, catalog: &Catalog, vector: &Vector) -> bool {
+        self.covers(vector)
+            || self.earlier_groups(catalog).any(|groups| groups.iter().eq(vector.keys()))
     }
 
     /// Returns whether the vector has exactly these groups.

@@ -41,13 +41,14 @@ struct ReplicaPass {
     floor: Option<u64>,
     reason: Option<String>,
     hint: Option<NodeId>,
+    is_not_owner: bool,
 }
 
 impl RoutedReplicaReader {
     fn order(&self, group: GroupId, query: &ReplicaQuery, hint: Option<NodeId>) -> Vec<NodeId> {
         let catalog = self.local_groups.catalog().borrow().clone();
         let Some(catalog) = catalog else { return Vec::new() };
-        let Some(entry) = catalog.groups.get(&group) else { return Vec::new() };
+        let Some(entry) = catalog.hosted_group(group) else { return Vec::new() };
         let mut order: Vec<NodeId> = Vec::new();
         if matches!(query, ReplicaQuery::ReadIndex) {
             order.extend(hint.into_iter().chain(self.leaders.known(group)));
@@ -119,6 +120,7 @@ impl ReplicaPass {
                 self.floor = Some(self.floor.map_or(floor, |known| known.min(floor)));
             }
             ReplicaRejection::NotHere => {}
+            ReplicaRejection::NotOwner => self.is_not_owner = true,
             ReplicaRejection::NotLeader(leader) => {
                 self.hint = leader.or(self.hint);
                 self.reason = Some(format!("node {node} does not lead the group"));
@@ -155,6 +157,11 @@ impl ReplicaReader for RoutedReplicaReader {
                 }
                 let timeout = remaining.min(limit + waits);
                 match self.attempt(node, group, &query, timeout).await {
+                    ReplicaResponse::Rejected(ReplicaRejection::NotOwner)
+                        if matches!(query, ReplicaQuery::ReadIndex) =>
+                    {
+                        return Err(ReplicaReadError::NotOwner { group });
+                    }
                     ReplicaResponse::Rejected(rejection) => pass.note(node, rejection),
                     response => {
                         if matches!(query, ReplicaQuery::ReadIndex) {
@@ -167,6 +174,13 @@ impl ReplicaReader for RoutedReplicaReader {
                 if remaining.saturating_sub(self.remaining_time(deadline)) >= limit + waits {
                     limit *= 2;
                 }
+            }
+            if pass.is_not_owner {
+                return Err(ReplicaReadError::NotOwner { group });
+            }
+            if self.local_groups.catalog().borrow().as_ref().is_some_and(|it| it.is_dropped(group))
+            {
+                return Err(ReplicaReadError::Gone { group, floor: u64::MAX - 1, all: true });
             }
             let out_of_time =
                 self.remaining_time(deadline).is_zero() || self.env.tasks.is_stopping();

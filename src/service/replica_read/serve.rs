@@ -12,8 +12,10 @@ use crate::limits::{
     CHANGE_BUFFER_RESPONSE_BYTES, COUNT_ROWS_MAX, REPLICA_READ_LAG_WAIT_MAX, SCAN_PAGE_BYTES_MAX,
 };
 use crate::local_groups::LocalGroups;
+use crate::resharding::sealed_at;
 use tetrarch_consensus::ReadError;
 use tetrarch_model::{GroupId, OWNED_KEY, Ownership, Row};
+use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, Moment};
 use tetrarch_storage::state::HistoryTrimmed;
 
@@ -34,7 +36,10 @@ pub(crate) async fn serve_query(
 ) -> ReplicaResponse {
     let response = match query {
         ReplicaQuery::ReadIndex => {
-            groups.barrier(group, deadline).await.map(ReplicaResponse::Index).map_err(rejection)
+            groups.barrier(group, deadline).await.map_err(rejection).and_then(|index| {
+                check_activated(&**groups, group)?;
+                check_unsealed(&**groups, group, u64::MAX).map(|()| ReplicaResponse::Index(index))
+            })
         }
         ReplicaQuery::Page(query) => {
             rows(groups, env, group, query, deadline, false).await.map(ReplicaResponse::Page)
@@ -66,6 +71,9 @@ async fn rows(
     let needed = query.at.unwrap_or(0).max(query.at_least);
     let timeout = REPLICA_READ_LAG_WAIT_MAX.min(deadline.since(env.clock.now()));
     wait_applied(groups, group, needed, timeout).await?;
+    check_activated(&**groups, group)?;
+    // No row has such a key. A watch asks for this epoch while it reads the last changes of a parent.
+    let asks_only_for_epoch = query.from.first() == Some(&u8::MAX);
     let here = Arc::clone(groups);
     let mut found = env
         .tasks
@@ -91,7 +99,34 @@ async fn rows(
         .map_err(|gone| ReplicaRejection::Gone { floor: gone.floor })?;
     // Read after the rows: a namespace that is deleted at this epoch may have lost some of them.
     found.epoch = epoch(groups, group)?;
+    if !asks_only_for_epoch {
+        check_unsealed(&**groups, group, found.at)?;
+    }
     Ok(found)
+}
+
+/// Refuses a child that may still lack rows of its parents.
+fn check_activated(groups: &dyn LocalGroups, group: GroupId) -> Result<(), ReplicaRejection> {
+    let founding = groups.catalog().borrow().as_ref().map_or(0, |it| it.resharding.founding_groups);
+    let is_child = founding > 0 && group.0 > founding;
+    match is_child && groups.get(group, OWNED_KEY).map_err(rejection)?.value.is_none() {
+        true => Err(ReplicaRejection::NotOwner),
+        false => Ok(()),
+    }
+}
+
+/// Refuses a state of a parent from its seal on: its children may have newer rows.
+fn check_unsealed(
+    groups: &dyn LocalGroups,
+    group: GroupId,
+    at: u64,
+) -> Result<(), ReplicaRejection> {
+    match sealed_at(groups, group).is_some_and(|seal| seal <= at)
+        && !planted::active(Bug::ViewOfSealedParent)
+    {
+        true => Err(ReplicaRejection::NotOwner),
+        false => Ok(()),
+    }
 }
 
 /// Removes the values of rows.

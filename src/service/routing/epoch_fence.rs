@@ -40,6 +40,15 @@ pub(crate) fn holders_of(catalog: &Catalog, entry: &NamespaceEntry) -> Vec<Group
     }
 }
 
+/// The result of a fence.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fenced {
+    Yes,
+    /// A resharding has replaced a group. A child that begins to serve after the fence of its parent has a later
+    /// epoch anyway.
+    Replaced,
+}
+
 impl Coordinator {
     /// Makes these groups reject everything that was routed by a catalog older than `epoch`.
     ///
@@ -52,6 +61,19 @@ impl Coordinator {
         epoch: u64,
         context: &Context,
     ) -> Result<(), ServiceError> {
+        let mut groups = groups;
+        while self.raise_epoch_of(groups, epoch, context).await? == Fenced::Replaced {
+            groups = groups_with_keys(&self.routing_table().ok_or_else(no_catalog)?.catalog);
+        }
+        Ok(())
+    }
+
+    async fn raise_epoch_of(
+        &self,
+        groups: Vec<GroupId>,
+        epoch: u64,
+        context: &Context,
+    ) -> Result<Fenced, ServiceError> {
         // The fence completes a change that is made, whatever its client may do by now.
         let context = &Context::new(context.deadline, context.request_id.clone());
         let has_older_intent = |group| {
@@ -64,9 +86,9 @@ impl Coordinator {
         let mut raised = futures_util::stream::iter(missing)
             .map(|group| self.raise_group_epoch(group, epoch, context))
             .buffer_unordered(EPOCH_FENCE_PARALLEL_MAX);
-        let mut last = Ok(());
+        let mut last = Ok(Fenced::Yes);
         while let Some(result) = raised.next().await {
-            last = last.and(result);
+            last = last.and_then(|known| Ok(result?.max(known)));
         }
         last
     }
@@ -86,9 +108,10 @@ impl Coordinator {
         group: GroupId,
         epoch: u64,
         context: &Context,
-    ) -> Result<(), ServiceError> {
+    ) -> Result<Fenced, ServiceError> {
         let router = |routes: &RoutingTable| {
-            let (_, entry) = routes.group_entry(Target::Group(group)).ok_or_else(no_catalog)?;
+            let (_, entry) =
+                routes.group_entry(Target::Group(group)).ok_or(ErrorKind::Resharded)?;
             let command = Command::SetOwnership { ranges: entry.ranges.clone(), epoch };
             let request = GroupRequest::Propose(command.encode());
             Ok(RoutedRequest {
@@ -99,7 +122,14 @@ impl Coordinator {
             })
         };
         match execute_with_retry(self, context, &router).await {
-            Ok(_) => Ok(()),
+            Ok(_) => Ok(Fenced::Yes),
+            Err(_)
+                if self
+                    .routing_table()
+                    .is_some_and(|now| !now.catalog.groups.contains_key(&group)) =>
+            {
+                Ok(Fenced::Replaced)
+            }
             Err(error) => {
                 let reason = format!(
                     "the change is made, but group {group} may still serve what was before: {error}"

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use tetrarch_consensus::FollowerVote;
 use tetrarch_consensus::rpc_channels::FORWARD;
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::transaction::TxnId;
@@ -38,6 +39,8 @@ pub(crate) enum GroupRequest {
     Lease(LeaseId),
     /// Asks a node whether it still coordinates a transaction across groups.
     IsCoordinated(TxnId),
+    /// As `ReadIndex`, with the vote of the follower that asks. Needs catalog format 3.
+    ReadIndexByVote(FollowerVote),
 }
 
 /// A request to read a row.
@@ -89,7 +92,11 @@ impl GroupRequest {
         match self {
             Self::Read(row_read) => !matches!(row_read.staleness, StalenessBound::Linearizable),
             Self::LockWait(_) => true,
-            Self::Propose(_) | Self::ReadIndex | Self::Lease(_) | Self::IsCoordinated(_) => false,
+            Self::Propose(_)
+            | Self::ReadIndex
+            | Self::ReadIndexByVote(_)
+            | Self::Lease(_)
+            | Self::IsCoordinated(_) => false,
         }
     }
 }
@@ -199,6 +206,7 @@ enum GroupRequestHeader {
     LockWait { slot: Slot, token: u64, after: u64 },
     Lease { id: u64 },
     IsCoordinated(TxnId),
+    ReadIndexByVote(FollowerVote),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -271,6 +279,7 @@ impl GroupRequest {
                 (GroupRequestHeader::Read { slot, staleness, at_least }, key)
             }
             Self::ReadIndex => (GroupRequestHeader::ReadIndex, &[]),
+            Self::ReadIndexByVote(vote) => (GroupRequestHeader::ReadIndexByVote(*vote), &[]),
             Self::LockWait(LockWaitRequest { slot, key, token, min_index: after }) => {
                 (GroupRequestHeader::LockWait { slot: *slot, token: *token, after: *after }, key)
             }
@@ -294,6 +303,7 @@ impl GroupRequest {
                 }));
             }
             GroupRequestHeader::ReadIndex => Self::ReadIndex,
+            GroupRequestHeader::ReadIndexByVote(vote) => Self::ReadIndexByVote(vote),
             GroupRequestHeader::Lease { id } => Self::Lease(LeaseId(id)),
             GroupRequestHeader::IsCoordinated(id) => Self::IsCoordinated(id),
         };

@@ -233,7 +233,7 @@ impl Leaders {
 
     fn replicas(&self, group: GroupId) -> Vec<NodeId> {
         let catalog = self.groups.catalog().borrow().clone();
-        let replicas = catalog.and_then(|it| Some(it.groups.get(&group)?.replicas.clone()));
+        let replicas = catalog.and_then(|it| Some(it.hosted_group(group)?.replicas.clone()));
         replicas.unwrap_or_default()
     }
 }

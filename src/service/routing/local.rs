@@ -42,7 +42,13 @@ pub(crate) async fn execute_local(
     match request {
         GroupRequest::Propose(command) => execution.propose(command, memory).await,
         GroupRequest::Read(row_read) => execution.read(row_read).await,
-        GroupRequest::ReadIndex => {
+        GroupRequest::ReadIndex | GroupRequest::ReadIndexByVote(_) => {
+            if let GroupRequest::ReadIndexByVote(vote) = request
+                && let Some(index) =
+                    execution.coordinator.groups.read_index_by_vote(execution.group, *vote)
+            {
+                return Ok(GroupResponse::ReadIndex { index });
+            }
             let index =
                 execution.coordinator.groups.read_index(execution.group, execution.deadline).await;
             Ok(GroupResponse::ReadIndex { index: index.map_err(read_rejection)? })

@@ -5,7 +5,7 @@
 //! all reads of the group that wait at this moment), waits until its own replica has applied it,
 //! and reads locally. Promises: a request is sent after the reads that share it have arrived, so
 //! its response covers each of them. After any failure the read is forwarded to the leader instead.
-//! Relies on the leader's barrier for the index.
+//! Relies on the leader for the index; the request carries the vote that confirms it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -151,7 +151,15 @@ async fn run_round(coordinator: &Coordinator, group: GroupId) -> Option<u64> {
     let timeout = coordinator.transport.time_limit(&[leader], READ_INDEX_WAIT_MAX, 2);
     let attempt =
         RemoteAttempt { node: leader, group, leader: Some(leader), is_repeatable: true, timeout };
-    match coordinator.forward(attempt, Forwarded::read_index(group).encode()).await {
+    // The vote is read after all reads of this round have arrived.
+    let is_known =
+        coordinator.routing_table().is_some_and(|routes| routes.catalog.allows_commands_2());
+    let vote = coordinator.groups.vote(group).filter(|_| is_known);
+    let request = vote.map_or(GroupRequest::ReadIndex, GroupRequest::ReadIndexByVote);
+    match coordinator
+        .forward(attempt, Forwarded { request, ..Forwarded::read_index(group) }.encode())
+        .await
+    {
         Ok(GroupResponse::ReadIndex { index }) => Some(index),
         Ok(_) | Err(_) => None,
     }

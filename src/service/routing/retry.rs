@@ -21,7 +21,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::limits::{READ_ATTEMPT_MAX, RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX};
+use crate::limits::{READ_ATTEMPT_MAX, RESHARDED_PAUSE, RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX};
 use tetrarch_model::{GroupId, NodeId, Reply};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::Backoff;
@@ -87,6 +87,8 @@ struct RetryLoop<'a> {
     uncertain: Option<String>,
     /// The known index of the first attempt whose outcome is unknown, once the request is routed again.
     known_index: Option<u64>,
+    /// Whether no group has said yet that it does not own the slot.
+    is_first_refusal: bool,
     /// Whether the request is a write.
     writes: bool,
     /// The index that the session requires.
@@ -121,6 +123,7 @@ pub(crate) async fn execute_routed(
         last: None,
         uncertain: None,
         known_index: None,
+        is_first_refusal: true,
         writes: false,
         session_index: 0,
     };
@@ -146,6 +149,12 @@ impl RetryLoop<'_> {
             let is_current = |(routes, _): &Routed| routes.catalog.epoch == newest.catalog.epoch;
             if !current.as_ref().is_some_and(is_current) {
                 self.rotation = ReplicaRotation::default();
+                if current
+                    .as_ref()
+                    .is_some_and(|(routes, _)| newest.check_same_groups(routes).is_err())
+                {
+                    self.backoff = Backoff::new(RESHARDED_PAUSE, RETRY_PAUSE_MAX);
+                }
                 if let (Some(_), Some((_, routed))) = (&self.uncertain, &*current) {
                     self.known_index = routed.known_index();
                 }
@@ -266,6 +275,11 @@ impl RetryLoop<'_> {
         let newer = matches!(rejection, ForwardError::NotOwner { .. });
         self.record_rejection(group, node, rejection);
         if newer {
+            if self.is_first_refusal {
+                // A child owns its slots one commit after the catalog says so.
+                self.backoff = Backoff::new(RESHARDED_PAUSE, RETRY_PAUSE_MAX);
+                self.is_first_refusal = false;
+            }
             self.wait(Some(group)).await?;
             self.rotation = ReplicaRotation::default();
         }

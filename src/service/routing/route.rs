@@ -57,6 +57,14 @@ impl RoutingTable {
         self.table.group_of(slot)
     }
 
+    /// Returns the group that the ETags of a slot name.
+    pub(crate) fn tag_group(&self, slot: Slot) -> Option<GroupId> {
+        match self.catalog.resharding.founding_groups {
+            0 => self.group(slot),
+            groups => Some(tetrarch_placement::resharding::founding_group(groups, slot)),
+        }
+    }
+
     /// Returns a linearizable namespace that accepts writes: an error while its mode is being
     /// switched.
     pub(crate) fn writable(&self, name: &str) -> Result<&NamespaceEntry, ServiceError> {

@@ -8,6 +8,7 @@ use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::limits::{BATCH_PORTION, SCAN_PAGE_BYTES_MAX};
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::{RowFields, scan_error};
+use crate::resharding::across_resharding;
 use crate::session::Session;
 use crate::{BatchOp, Condition, Context, KeyRequest, KeyStep, ReadMode, Service, Step};
 use tetrarch_model::{KeyReply, ReturnRow, WriteOp};
@@ -52,7 +53,11 @@ impl Service {
         context: Context,
     ) -> Result<RangeDeleted, ServiceError> {
         let mut deleted = RangeDeleted { keys: 0, seen: Session::default() };
-        match self.delete_all(name, range, context, &mut deleted).await {
+        match across_resharding!(
+            self.coordinator,
+            &context,
+            self.delete_all(name, range.clone(), context.clone(), &mut deleted).await
+        ) {
             Ok(()) => Ok(deleted),
             Err(error) => Err(partial_failure(deleted.keys, error)),
         }
@@ -95,7 +100,7 @@ impl Service {
             }
             let mut ops = Vec::with_capacity(taken.len());
             for merged in taken {
-                if let Item::Key { key, .. } = item(merged)? {
+                if let Item::Key { key, .. } = item(merged, namespace.tags)? {
                     let precondition = Condition::None;
                     let request = KeyRequest {
                         precondition,

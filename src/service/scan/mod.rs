@@ -12,6 +12,7 @@
 //! error, never a mixture. In a namespace without history there are no views: each page shows the
 //! current rows.
 
+mod count;
 pub(crate) mod delete;
 pub(super) mod merge;
 pub(super) mod range;
@@ -35,10 +36,8 @@ use super::error::{ErrorKind, ServiceError};
 use super::memory::{Purpose, Reservation};
 use super::query_context::QueryContext;
 use super::replica_read::namespace_groups::NamespaceGroups;
-use super::replica_read::{
-    PageQuery, PrefixGrouping, ReplicaQuery, ReplicaReadError, ReplicaReader, RowFields,
-    read_index, read_page, scan_error,
-};
+use super::replica_read::{PrefixGrouping, RowFields, read_index, scan_error};
+use super::resharding::{TagGroups, across_resharding};
 use super::session::Session;
 use super::{Context, ReadMode, Service};
 
@@ -75,7 +74,7 @@ pub enum Item {
     Key {
         /// The key.
         key: Bytes,
-        /// The group that holds it.
+        /// The group that its ETag names.
         group: GroupId,
         /// Its row, without the value if only the other fields were requested; `None` when only
         /// keys were.
@@ -125,19 +124,31 @@ impl Service {
         context: Context,
     ) -> Result<ScanPage, ServiceError> {
         let limit = limit.clamp(1, SCAN_LIMIT_MAX);
+        across_resharding!(
+            self.coordinator,
+            &context,
+            self.scan_page(name, &request, limit, cursor, &context).await
+        )
+    }
+
+    async fn scan_page(
+        &self,
+        name: &str,
+        request: &ScanRequest,
+        limit: usize,
+        cursor: Option<&str>,
+        context: &Context,
+    ) -> Result<ScanPage, ServiceError> {
+        self.coordinator.catch_up_with_session(context).await?;
         loop {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
-            let scan = Scan {
-                query_context: &self.query_context,
-                namespace: &namespace,
-                request: &request,
-            };
+            let scan = Scan { query_context: &self.query_context, namespace: &namespace, request };
             let mut merge = match cursor {
-                Some(text) => scan.resume(text, limit)?,
-                None => scan.merge(self.scan_start(&scan, &context).await?, limit),
+                Some(text) => scan.resume(text, limit, context.deadline).await?,
+                None => scan.merge(self.scan_start(&scan, context).await?, limit),
             };
             let bytes = merge.bytes_max(limit, SCAN_PAGE_BYTES_MAX);
-            let memory = self.reserve_for_scan(bytes, &context).await?;
+            let memory = self.reserve_for_scan(bytes, context).await?;
             let page = scan.page(&mut merge, limit, memory, context.deadline).await?;
             if self.query_context.is_current(&namespace, merge.epoch(), context.deadline).await? {
                 return Ok(page);
@@ -158,18 +169,28 @@ impl Service {
     ) -> Result<CountResult, ServiceError> {
         let request = ScanRequest { fields: RowFields::Keys, ..request };
         let _memory = self.reserve_for_scan(SCAN_PAGE_BYTES_MAX, &context).await?;
+        across_resharding!(
+            self.coordinator,
+            &context,
+            self.count_once(name, &request, &context).await
+        )
+    }
+
+    async fn count_once(
+        &self,
+        name: &str,
+        request: &ScanRequest,
+        context: &Context,
+    ) -> Result<CountResult, ServiceError> {
+        self.coordinator.catch_up_with_session(context).await?;
         loop {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
-            let scan = Scan {
-                query_context: &self.query_context,
-                namespace: &namespace,
-                request: &request,
-            };
-            let start = self.scan_start(&scan, &context).await?;
+            let scan = Scan { query_context: &self.query_context, namespace: &namespace, request };
+            let start = self.scan_start(&scan, context).await?;
             let (counted, epoch) = if request.delimiter.is_some() {
-                scan.count_items(start, &context).await?
+                scan.count_items(start, context).await?
             } else {
-                scan.count_rows(start, &context).await?
+                scan.count_rows(start, context).await?
             };
             if self.query_context.is_current(&namespace, epoch, context.deadline).await? {
                 return Ok(counted);
@@ -238,7 +259,10 @@ impl Scan<'_> {
         let edge = items.last().filter(|_| more).and_then(|last| edge_of(last, reverse));
         let view = merge.view();
         let next = edge.map(|edge| self.cursor(edge, &view).encode());
-        let items = items.into_iter().map(item).collect::<Result<_, _>>()?;
+        let items = items
+            .into_iter()
+            .map(|merged| item(merged, self.namespace.tags))
+            .collect::<Result<_, _>>()?;
         Ok(ScanPage { items, next, view: view.into_iter().collect(), memory })
     }
 
@@ -273,7 +297,12 @@ impl Scan<'_> {
         MergeScan::new(Arc::clone(&self.query_context.reader), plan, start)
     }
 
-    fn resume(&self, text: &str, hint: usize) -> Result<MergeScan, ServiceError> {
+    async fn resume(
+        &self,
+        text: &str,
+        hint: usize,
+        deadline: Moment,
+    ) -> Result<MergeScan, ServiceError> {
         let cursor = ScanCursor::decode(text, self.namespace.scope(), self.query())
             .map_err(|error| ErrorKind::InvalidCursor { reason: error.to_string() })?;
         let gone = |reason: &str| {
@@ -287,7 +316,14 @@ impl Scan<'_> {
         let same = cursor.scope.recorded_since == self.namespace.recorded_since;
         match (&cursor.view, self.namespace.recorded) {
             (Some(view), true) if same => {
-                let view = view.vector().filter(|view| self.namespace.covers(view));
+                let view = view.vector();
+                if let Some(view) = &view
+                    && self.query_context.catch_up_with(view, self.namespace, deadline).await?
+                {
+                    return Err(ErrorKind::Resharded.into());
+                }
+                let catalog = self.query_context.catalog_at(0, deadline).await?;
+                let view = view.filter(|view| self.namespace.covers_any(&catalog, view));
                 let view = view.ok_or_else(|| gone("the groups of the namespace have changed"))?;
                 Ok(self.continue_at(cursor.edge, ScanStart::View(view), hint))
             }
@@ -343,98 +379,10 @@ impl Scan<'_> {
         }
         Ok(min_indexes)
     }
-
-    /// Counts items; returns the newest epoch in the responses too.
-    async fn count_items(
-        &self,
-        start: ScanStart,
-        context: &Context,
-    ) -> Result<(CountResult, u64), ServiceError> {
-        let mut merge = self.merge(start, usize::MAX);
-        let mut count = 0;
-        loop {
-            let taken = merge.take(SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, context.deadline).await;
-            let taken = taken.map_err(scan_error)?;
-            if taken.is_empty() {
-                break;
-            }
-            count += taken.len() as u64;
-        }
-        Ok((CountResult { count, view: merge.view().into_iter().collect() }, merge.epoch()))
-    }
-
-    /// Counts rows at their replicas; returns the newest epoch in the responses too.
-    async fn count_rows(
-        &self,
-        start: ScanStart,
-        context: &Context,
-    ) -> Result<(CountResult, u64), ServiceError> {
-        let is_fixed = matches!(start, ScanStart::View(_));
-        let (ScanStart::Now(min_indexes) | ScanStart::View(min_indexes)) = start;
-        let plan = self.plan(0);
-        let views = self.namespace.recorded;
-        let counts = min_indexes.into_iter().map(|(group, at_least)| {
-            let query = PageQuery {
-                from: plan.from.clone(),
-                to: plan.to.clone(),
-                reverse: false,
-                at: is_fixed.then_some(at_least),
-                at_least,
-                limit: 0,
-                bytes_max: 0,
-                fields: RowFields::Keys,
-                grouping: None,
-            };
-            count_group(self.query_context.reader.as_ref(), group, query, views, context.deadline)
-        });
-        let mut counts = futures_util::stream::iter(counts).buffer_unordered(SCAN_PARALLEL_MAX);
-        let (mut count, mut epoch, mut view) = (0, 0, Session::default());
-        while let Some(counted) = counts.next().await {
-            let GroupCount { group, rows, at, epoch: newest } = counted.map_err(scan_error)?;
-            count += rows;
-            epoch = epoch.max(newest);
-            view.note(group, at);
-        }
-        Ok((CountResult { count, view }, epoch))
-    }
-}
-
-/// The number of rows that one group has in a range.
-struct GroupCount {
-    group: GroupId,
-    rows: u64,
-    /// The index at which the last page was read.
-    at: u64,
-    /// The minimum epoch of the group.
-    epoch: u64,
-}
-
-async fn count_group(
-    reader: &dyn ReplicaReader,
-    group: GroupId,
-    mut query: PageQuery,
-    views: bool,
-    deadline: Moment,
-) -> Result<GroupCount, ReplicaReadError> {
-    let mut count = 0;
-    loop {
-        let response =
-            read_page(reader, group, ReplicaQuery::Count(query.clone()), deadline).await?;
-        count += response.count;
-        if views {
-            query.at = Some(response.at);
-        } else {
-            query.at_least = response.at;
-        }
-        let Some(next) = response.next else {
-            return Ok(GroupCount { group, rows: count, at: response.at, epoch: response.epoch });
-        };
-        query.from = next;
-    }
 }
 
 /// Returns the item for a merged row.
-pub(super) fn item(merged: MergedItem) -> Result<Item, ServiceError> {
+pub(super) fn item(merged: MergedItem, tags: TagGroups) -> Result<Item, ServiceError> {
     let MergedItem { group, item } = merged;
     let broken = |reason: &str| {
         ServiceError::from(ErrorKind::Internal { reason: reason.to_owned() })
@@ -444,6 +392,7 @@ pub(super) fn item(merged: MergedItem) -> Result<Item, ServiceError> {
         split_data_key(&item.key).ok_or_else(|| broken("a scan found a row that is not a key"))?;
     let key = item.key.slice_ref(key);
     let Some(bytes) = item.row else { return Ok(Item::Folded { prefix: key }) };
+    let group = tags.of_key(&key, group);
     if bytes.is_empty() {
         return Ok(Item::Key { key, group, row: None });
     }

@@ -8,13 +8,16 @@ use std::sync::Arc;
 use tetrarch_runtime::Moment;
 
 use super::merge::MergeScan;
+use super::merge::{ScanStart, edge_of};
 use super::{Item, Scan, ScanRequest, item};
 use crate::error::{ErrorKind, ServiceError};
+use crate::limits::RESHARDED_PAUSE;
 use crate::limits::{MEMORY_SMALL_BYTES, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX};
 use crate::memory::{MemoryBudget, Purpose, Reservation};
 use crate::query_context::QueryContext;
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::scan_error;
+use crate::resharding::across_resharding;
 use crate::session::Session;
 use crate::{Context, Service};
 
@@ -37,16 +40,37 @@ impl Service {
         request: ScanRequest,
         context: Context,
     ) -> Result<ScanStream, ServiceError> {
+        across_resharding!(
+            self.coordinator,
+            &context,
+            self.begin_stream(name, &request, &context).await
+        )
+    }
+
+    async fn begin_stream(
+        &self,
+        name: &str,
+        request: &ScanRequest,
+        context: &Context,
+    ) -> Result<ScanStream, ServiceError> {
+        self.coordinator.catch_up_with_session(context).await?;
         loop {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
             let query_context = Arc::clone(&self.query_context);
-            let scan =
-                Scan { query_context: &query_context, namespace: &namespace, request: &request };
-            let merge = scan.merge(self.scan_start(&scan, &context).await?, usize::MAX);
+            let scan = Scan { query_context: &query_context, namespace: &namespace, request };
+            let merge = scan.merge(self.scan_start(&scan, context).await?, usize::MAX);
             let budget = self.memory().clone();
             let memory = budget.charge_for(Purpose::Scan, 0);
-            let mut stream =
-                ScanStream { query_context, namespace, merge, ready: None, budget, memory };
+            let mut stream = ScanStream {
+                query_context,
+                namespace,
+                merge,
+                request: request.clone(),
+                edge: None,
+                ready: None,
+                budget,
+                memory,
+            };
             let first = stream.take_items(context.deadline).await?;
             if stream.is_current(context.deadline).await? {
                 stream.ready = Some(first);
@@ -62,6 +86,9 @@ pub struct ScanStream {
     query_context: Arc<QueryContext>,
     namespace: NamespaceGroups,
     merge: MergeScan,
+    request: ScanRequest,
+    /// The row key at which the next portion begins, once there was a first one.
+    edge: Option<bytes::Bytes>,
     ready: Option<Portion>,
     budget: MemoryBudget,
     /// The memory of the rows that were read ahead.
@@ -79,7 +106,17 @@ impl ScanStream {
             return Ok(ready);
         }
         let deadline = self.query_context.env.clock.now() + SCAN_CHUNK_WAIT_MAX;
-        let portion = self.take_items(deadline).await?;
+        let portion = loop {
+            match self.take_items(deadline).await {
+                // Only a scan without a view reads the present state of its groups.
+                Err(ServiceError { kind: ErrorKind::Resharded, .. })
+                    if self.query_context.env.clock.now() < deadline =>
+                {
+                    self.continue_in_present_groups(deadline).await?;
+                }
+                portion => break portion?,
+            }
+        };
         // The rows of a deleted namespace are purged while it is read: their end is not the end of
         // the scan.
         if self.is_current(deadline).await? {
@@ -91,6 +128,23 @@ impl ScanStream {
     /// The index of each group.
     pub fn view(&self) -> Session {
         self.merge.view().into_iter().collect()
+    }
+
+    async fn continue_in_present_groups(&mut self, deadline: Moment) -> Result<(), ServiceError> {
+        tokio::time::sleep(RESHARDED_PAUSE).await;
+        let namespace = self.query_context.namespace_groups(&self.namespace.name, deadline).await?;
+        let is_same = namespace.id == self.namespace.id && !self.namespace.recorded;
+        let edge = self.edge.clone().filter(|_| is_same).ok_or(ErrorKind::Resharded)?;
+        self.namespace.groups = namespace.groups;
+        self.namespace.tags = namespace.tags;
+        let scan = Scan {
+            query_context: &self.query_context,
+            namespace: &self.namespace,
+            request: &self.request,
+        };
+        let start = ScanStart::Now(self.namespace.groups.iter().map(|group| (*group, 0)).collect());
+        self.merge = scan.continue_at(edge, start, usize::MAX);
+        Ok(())
     }
 
     async fn is_current(&self, deadline: Moment) -> Result<bool, ServiceError> {
@@ -108,6 +162,8 @@ impl ScanStream {
         }
         let taken = self.merge.take(SCAN_LIMIT_MAX, PORTION_BYTES, deadline).await;
         let taken = taken.map_err(scan_error)?;
+        self.edge =
+            taken.last().and_then(|last| edge_of(last, self.request.reverse)).or(self.edge.take());
         let portion = self.memory.split_exactly(taken.iter().map(|it| it.item.bytes()).sum());
         self.memory.resize(self.merge.buffered_bytes());
         // The client may take long to ask for the next portion.
@@ -115,6 +171,12 @@ impl ScanStream {
             self.merge.forget_buffered();
             self.memory.resize(0);
         }
-        Ok((taken.into_iter().map(item).collect::<Result<_, _>>()?, portion))
+        Ok((
+            taken
+                .into_iter()
+                .map(|merged| item(merged, self.namespace.tags))
+                .collect::<Result<_, _>>()?,
+            portion,
+        ))
     }
 }

@@ -61,6 +61,11 @@ impl Session {
         }
     }
 
+    /// Returns the highest id of a group that the session has seen.
+    pub(crate) fn newest_group(&self) -> Option<GroupId> {
+        self.groups.range(..GroupId(FIRST_CLUSTER)).next_back().map(|(group, _)| *group)
+    }
+
     /// Records the origin.
     pub fn note_origin(&mut self, origin: SessionOrigin) {
         self.note(origin.group, origin.index);

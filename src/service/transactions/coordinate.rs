@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use tetrarch_model::transaction::{Commit, Prepare, Settle, TxnId, TxnPart, TxnStatus, Vote};
-use tetrarch_model::{Action, NamespaceId, NamespaceSpec, Reply, Slot, TxnReply};
+use tetrarch_model::{Action, GroupId, NamespaceId, NamespaceSpec, Reply, Slot, TxnReply};
 use tetrarch_runtime::Backoff;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -168,14 +168,32 @@ impl Transaction<'_> {
         };
         let (home, mut reply) = decided?;
         if let Some((op, rejection)) = reply.failed.take() {
-            let has_step = |part: &&Part| part.positions(reply.succeeded).any(|at| at == op);
-            let group = self.others.iter().find(has_step).unwrap_or(self.home).group;
-            let error = ServiceError::from(rejection_kind(self.name, group, rejection));
+            let step = |part: &Part| {
+                Some((part.group, part.tag_groups(reply.succeeded).find(|(at, _)| *at == op)?.1))
+            };
+            let found = self.others.iter().chain([self.home]).find_map(step);
+            let (group, tag_group) = found.unwrap_or((self.home.group, self.home.group));
+            let error = ServiceError::from(rejection_kind(self.name, tag_group, rejection));
             let error = self.coordinator.add_quota_usage(error.with_group(group, None));
             return Err(ServiceError { op: Some(op), ..error.with_replayed(home.replayed) }.into());
         }
+        if home.replayed
+            && let Some(groups) = self.tag_groups_if_whole(&reply)
+            && prepared.iter().any(|it| matches!(it, Prepared::Intent(..)))
+        {
+            let ProposalResult { group, by, index, replayed, .. } = home;
+            return Ok(TxnResult {
+                reply,
+                groups,
+                seen: None,
+                group,
+                index,
+                leader: Some(by),
+                replayed,
+            });
+        }
         let others = match home.replayed {
-            true => self.replayed(prepared)?,
+            true => self.replayed(prepared, reply.succeeded)?,
             false => self.finish(&mut attempt, &intents, reply.succeeded).await?,
         };
         self.result(&home, reply, others)
@@ -245,7 +263,11 @@ impl Transaction<'_> {
                 let reason = "the namespace was replaced during the transaction".to_owned();
                 return Err(ErrorKind::Unavailable { reason }.into());
             }
-            let txn = coordinator.txn_of(routes, self.name, part.group, &part.request)?;
+            // A child does not know which transactions its parents have aborted.
+            if routes.group(part.slot) != Some(part.group) {
+                return Err(ErrorKind::Resharded.into());
+            }
+            let txn = coordinator.txn_of(routes, self.name, &part.request)?;
             let own = TxnPart {
                 id,
                 coordinator: coordinator.node,
@@ -321,16 +343,32 @@ impl Transaction<'_> {
         }
     }
 
+    /// Returns the groups in the ETags of all results, if the home has stored them all, as it has before a split.
+    fn tag_groups_if_whole(&self, reply: &TxnReply) -> Option<Vec<GroupId>> {
+        let parts = self.others.iter().chain([self.home]);
+        let mut all: Vec<_> = parts.flat_map(|part| part.tag_groups(reply.succeeded)).collect();
+        all.sort_unstable();
+        (all.len() == reply.results.len())
+            .then(|| all.into_iter().map(|(_, group)| group).collect())
+    }
+
     /// Returns the stored results of all participants.
-    fn replayed(&self, prepared: Vec<Prepared>) -> Result<Vec<ProposalResult>, Failure> {
+    fn replayed(
+        &self,
+        prepared: Vec<Prepared>,
+        succeeded: bool,
+    ) -> Result<Vec<ProposalResult>, Failure> {
         let stored = |prepared| match prepared {
             Prepared::Replayed(result) => Ok(result),
-            Prepared::Intent(..) => Err(ErrorKind::ResultNotKept { changed: true }),
+            Prepared::Intent(..) => Err(self.not_kept(succeeded).with_replayed(true).into()),
         };
-        let all: Result<Vec<_>, _> = prepared.into_iter().map(stored).collect();
-        all.map_err(|kind| {
-            ServiceError::from(kind).with_group(self.home.group, None).with_replayed(true).into()
-        })
+        prepared.into_iter().map(stored).collect()
+    }
+
+    fn not_kept(&self, succeeded: bool) -> ServiceError {
+        let changed =
+            self.others.iter().chain([self.home]).any(|part| part.request.writes_if(succeeded));
+        ServiceError::from(ErrorKind::ResultNotKept { changed }).with_group(self.home.group, None)
     }
 
     fn result(
@@ -355,14 +393,17 @@ impl Transaction<'_> {
             }
         }
         let groups;
-        (reply.results, groups) = joined(reply.succeeded, results.into_iter());
+        (reply.results, groups) = joined(reply.succeeded, results.into_iter())
+            .ok_or_else(|| self.not_kept(reply.succeeded).with_replayed(home.replayed))?;
         let ProposalResult { group, by, index, replayed, .. } = *home;
         Ok(TxnResult { reply, groups, seen: Some(seen), group, index, leader: Some(by), replayed })
     }
 }
 
 fn full() -> Failure {
-    let reason = "a group has too many open transactions across groups".to_owned();
+    let reason =
+        "a group has too many open transactions across groups, or is being split or merged"
+            .to_owned();
     Failure::Refused(ErrorKind::Overloaded { reason })
 }
 

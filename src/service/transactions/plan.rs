@@ -7,6 +7,7 @@ use tetrarch_placement::{NamespaceEntry, slot_of};
 
 use crate::error::ServiceError;
 use crate::request::{KeyStep, TxnRequest};
+use crate::resharding::TagGroups;
 use crate::routing::route::RoutingTable;
 use crate::{check_key, no_catalog};
 
@@ -19,6 +20,7 @@ pub(crate) struct Part {
     pub(crate) request: TxnRequest,
     /// The position of each step in the whole branch, for `then` and for `else`.
     pub(crate) positions: [Vec<u8>; 2],
+    tags: TagGroups,
 }
 
 impl Part {
@@ -26,6 +28,13 @@ impl Part {
     pub(super) fn positions(&self, succeeded: bool) -> impl Iterator<Item = usize> {
         let [then, or_else] = &self.positions;
         if succeeded { then } else { or_else }.iter().copied().map(usize::from)
+    }
+
+    /// Returns the position of each step of a branch, with the group that its ETag names.
+    pub(super) fn tag_groups(&self, succeeded: bool) -> impl Iterator<Item = (usize, GroupId)> {
+        let steps = if succeeded { &self.request.then } else { &self.request.or_else };
+        self.positions(succeeded)
+            .zip(steps.iter().map(|step| self.tags.of_key(&step.key, self.group)))
     }
 }
 
@@ -69,21 +78,32 @@ fn part_of<'a>(
     check_key(key, entry.limits)?;
     let slot = slot_of(entry.id, entry.layout, key);
     let group = routes.group(slot).ok_or_else(no_catalog)?;
-    let new =
-        || Part { group, slot, request: TxnRequest::default(), positions: Default::default() };
+    let new = || Part {
+        group,
+        slot,
+        request: TxnRequest::default(),
+        positions: Default::default(),
+        tags: TagGroups::of(&routes.catalog, entry),
+    };
     let part = parts.entry(group).or_insert_with(new);
     part.slot = part.slot.min(slot);
     Ok(part)
 }
 
-/// Returns the results of all parts in the order of the branch, and the group of each.
+/// Returns the results of all parts in the order of the branch, and the group in the ETag of each; `None` if they
+/// were stored for other parts, before a resharding.
 pub(super) fn joined<'a>(
     succeeded: bool,
     results: impl Iterator<Item = (&'a Part, Vec<KeyReply>)>,
-) -> (Vec<KeyReply>, Vec<GroupId>) {
+) -> Option<(Vec<KeyReply>, Vec<GroupId>)> {
     let mut all = BTreeMap::new();
     for (part, results) in results {
-        all.extend(part.positions(succeeded).zip(results.into_iter().map(|one| (one, part.group))));
+        if results.len() != part.positions(succeeded).count() {
+            return None;
+        }
+        all.extend(
+            part.tag_groups(succeeded).zip(results).map(|((at, group), one)| (at, (one, group))),
+        );
     }
-    all.into_values().unzip()
+    Some(all.into_values().unzip())
 }

@@ -66,6 +66,9 @@ impl Service {
         let reason = || "the scan has waited for a snapshot until its deadline".to_owned();
         let mut indexes = cut.map_err(|_elapsed| ErrorKind::Unavailable { reason: reason() })??;
         indexes.retain(|group, _| namespace.groups.contains(group));
+        if !namespace.covers(&indexes) {
+            return Err(ErrorKind::Resharded.into());
+        }
         Ok(indexes)
     }
 

@@ -73,6 +73,8 @@ pub struct Watched {
     pub key: Bytes,
     /// The key's group.
     pub group: GroupId,
+    /// The group that the key's ETags name.
+    pub tag_group: GroupId,
     /// The index of the log entry that changed the key.
     pub index: u64,
     /// Its number within the entry.

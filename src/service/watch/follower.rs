@@ -175,7 +175,8 @@ async fn follow_remote(hub: &WatchHub, followed: &FollowedGroup, source: Source)
                 tokio::time::sleep(REPLICA_READ_RETRY).await;
             }
         }
-        (Err(ReplicaReadError::Gone { floor, .. }), Some(position)) => {
+        // A dropped group is gone at once and for ever, which the watches are told once.
+        (Err(ReplicaReadError::Gone { floor, .. }), Some(position)) if floor > position => {
             followed.restart_buffer(floor);
             notify_all_watches(hub, followed, position, floor);
         }

@@ -29,6 +29,9 @@ use crate::limits::{
 use crate::local_groups::LocalGroups;
 use crate::replica_read::ChangesResponse;
 use crate::replica_read::namespace_groups::NamespaceGroups;
+use crate::resharding::sealed_at;
+use crate::routing::retry::wait_until;
+use tetrarch_consensus::ConfirmedCommit;
 use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::{Env, Moment};
@@ -81,17 +84,19 @@ pub(super) struct IdleBookmark {
     pub(super) catalog: Option<Arc<Catalog>>,
     /// The moment until which all followed groups count as confirmed.
     pub(super) confirmed_until: Option<Moment>,
-    texts: Mutex<BTreeMap<NamespaceId, Arc<str>>>,
+    /// By namespace and its newest group.
+    texts: Mutex<BTreeMap<(NamespaceId, Option<GroupId>), Arc<str>>>,
 }
 
 impl IdleBookmark {
     /// Returns the cursor of an idle watch of this namespace.
     pub(super) fn text(&self, namespace: &NamespaceGroups) -> Arc<str> {
         let mut texts = self.texts.lock();
-        let text = texts.entry(namespace.id).or_insert_with(|| {
-            let position = Position::at((*self.vector).clone());
-            position.cursor(namespace).encode().into()
-        });
+        let text =
+            texts.entry((namespace.id, namespace.groups.last().copied())).or_insert_with(|| {
+                let position = Position::at((*self.vector).clone());
+                position.cursor(namespace).encode().into()
+            });
         Arc::clone(text)
     }
 }
@@ -200,9 +205,23 @@ impl WatchHub {
         let hub = Arc::clone(self);
         self.env.tasks.spawn("watch ticks", async move {
             let phases = u32::try_from(hub.ticks.len()).unwrap_or(1);
+            let newest =
+                |catalog: &Option<Arc<Catalog>>| catalog.as_ref().map(|it| it.newest_group());
+            let mut seen = newest(&hub.local_groups.catalog().borrow());
             loop {
                 for sender in &hub.ticks {
-                    tokio::time::sleep(WATCH_BOOKMARK_EVERY / phases).await;
+                    let resharded =
+                        wait_until(hub.local_groups.catalog(), |now| newest(now) != seen);
+                    // The watches learn from a bookmark that they must go on in other groups.
+                    if tokio::time::timeout(WATCH_BOOKMARK_EVERY / phases, resharded).await.is_ok()
+                    {
+                        seen = newest(&hub.local_groups.catalog().borrow());
+                        let tick = hub.tick();
+                        for other in &hub.ticks {
+                            other.send_replace(Some(Arc::clone(&tick)));
+                        }
+                        continue;
+                    }
                     if sender.receiver_count() > 0 {
                         sender.send_replace(Some(hub.tick()));
                     }
@@ -227,7 +246,7 @@ impl WatchHub {
     /// Returns the moment before which all commits of a group are covered by its position, and
     /// tells its follower whether it lags.
     pub(super) fn confirmed_at(&self, followed: &FollowedGroup) -> Option<Moment> {
-        let (now, newest) = (self.env.clock.now(), self.local_groups.newest_commit(followed.group));
+        let (now, newest) = (self.env.clock.now(), self.newest_commit(followed.group));
         let mut confirmation = followed.confirmation.lock();
         confirmation.update(followed.reached(), newest, now);
         let is_lagging = confirmation.is_lagging(now);
@@ -235,6 +254,18 @@ impl WatchHub {
             .is_lagging
             .send_if_modified(|was| std::mem::replace(was, is_lagging) != is_lagging);
         confirmation.at()
+    }
+
+    /// Returns the newest commit of a group. That of a retired parent is its seal, for good. A sealed parent has none
+    /// while this node does not know whether its children take writes.
+    fn newest_commit(&self, group: GroupId) -> Option<ConfirmedCommit> {
+        let catalog = self.local_groups.catalog().borrow().clone();
+        if let Some((_, seal)) = catalog.as_ref().and_then(|catalog| catalog.retired(group)) {
+            return Some(ConfirmedCommit { index: *seal, at: self.env.clock.now() });
+        }
+        let is_planned = catalog.is_some_and(|catalog| catalog.resharding.operation.is_some());
+        let is_sealed = is_planned && sealed_at(&*self.local_groups, group).is_some();
+        self.local_groups.newest_commit(group).filter(|_| !is_sealed)
     }
 
     /// Returns how long a confirmation lasts: longer than an election.
@@ -288,17 +319,21 @@ pub(super) struct WatchRegistration {
 }
 
 impl WatchRegistration {
-    /// Follows these groups, and returns their positions. `Err` has a group that was not
+    /// Follows these groups and no others, and returns their positions. `Err` has a group that was not
     /// confirmed in time.
     pub(super) async fn follow(
         &mut self,
         groups: &[GroupId],
         deadline: Moment,
     ) -> Result<Vector, GroupId> {
+        let before = std::mem::take(&mut self.groups);
         for group in groups {
             let followed = self.followed_group(*group);
             followed.users.fetch_add(1, Ordering::SeqCst);
             self.groups.push(followed);
+        }
+        for followed in before {
+            followed.users.fetch_sub(1, Ordering::SeqCst);
         }
         let mut vector = Vector::new();
         for followed in &self.groups {
@@ -314,7 +349,7 @@ impl WatchRegistration {
         let hub = &self.hub;
         let mut position = followed.position.subscribe();
         while !hub.is_confirmed(followed) {
-            let newest = hub.local_groups.newest_commit(followed.group);
+            let newest = hub.newest_commit(followed.group);
             let is_silent = newest.is_some_and(|commit| !hub.is_recent(commit.at));
             let remaining = deadline.since(hub.env.clock.now());
             if is_silent || remaining.is_zero() || hub.closing.is_cancelled() {

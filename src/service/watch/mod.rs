@@ -16,6 +16,7 @@ mod change_notifier;
 mod confirmation;
 mod event;
 mod follower;
+mod handover;
 mod hub;
 mod index;
 pub(crate) mod limits;
@@ -40,6 +41,7 @@ use super::cursor::{Vector, WatchCursor};
 use super::error::{ErrorKind, ExpiredCursor, ServiceError};
 use super::replica_read::namespace_groups::NamespaceGroups;
 use super::replica_read::{ChangesQuery, ReplicaReadError, RowFields, read_changes, scan_error};
+use super::resharding::across_resharding;
 use super::scan::merge::{MergeScan, ScanStart};
 use super::scan::{KeyRange, Scan, ScanRequest};
 use super::{Context, ReadMode, Service};
@@ -94,9 +96,26 @@ impl Service {
         request: WatchRequest,
         context: Context,
     ) -> Result<Watch, ServiceError> {
-        let namespace = self.groups_at_min_epoch(name, &context).await?;
+        self.coordinator.catch_up_with_session(&context).await?;
+        across_resharding!(
+            self.coordinator,
+            &context,
+            self.begin_watch(name, request.clone(), context.clone()).await
+        )
+    }
+
+    async fn begin_watch(
+        &self,
+        name: &str,
+        request: WatchRequest,
+        context: Context,
+    ) -> Result<Watch, ServiceError> {
+        let mut namespace = self.groups_at_min_epoch(name, &context).await?;
         if !namespace.recorded {
             return Err(ErrorKind::HistoryOff { name: name.to_owned() }.into());
+        }
+        if let Some(groups) = self.earlier_groups(&namespace, &request, &context).await? {
+            namespace.groups = groups;
         }
         let hub = &self.query_context.hub;
         if hub.closing.is_cancelled() {
@@ -125,7 +144,31 @@ impl Service {
         let mut watch = start_watch(self, registration, namespace, request, position, initial);
         watch.reserved = reserved;
         watch.count_initial();
+        watch.plan_handover(&*self.query_context.catalog_at(0, context.deadline).await?);
         Ok(watch)
+    }
+
+    /// Returns the groups in which a watch begins, if a resharding has replaced them since.
+    async fn earlier_groups(
+        &self,
+        namespace: &NamespaceGroups,
+        request: &WatchRequest,
+        context: &Context,
+    ) -> Result<Option<Vec<GroupId>>, ServiceError> {
+        let catalog = self.query_context.catalog_at(0, context.deadline).await?;
+        let text = match &request.since {
+            Since::Start if !request.initial => {
+                return Ok(namespace.earlier_groups(&catalog).last());
+            }
+            Since::Cursor(text) => text,
+            Since::Now | Since::Start => return Ok(None),
+        };
+        let cursor = WatchCursor::decode(text, namespace.scope()).ok();
+        let Some(vector) = cursor.and_then(|cursor| cursor.at.vector()) else { return Ok(None) };
+        if self.query_context.catch_up_with(&vector, namespace, context.deadline).await? {
+            return Err(ErrorKind::Resharded.into());
+        }
+        Ok(namespace.covers_any(&catalog, &vector).then(|| vector.into_keys().collect()))
     }
 
     /// Returns the shares of the memory budget that the watches of this node use.
@@ -208,6 +251,7 @@ fn start_watch(
         read_at: Instant::now(),
         last_group: GroupId(0),
         seeking_since: None,
+        handover: None,
         ended: false,
     };
     // The watch itself reads the changes from before it was in the index.
@@ -278,6 +322,17 @@ impl WatchStart<'_> {
             .map_err(|error| invalid(error.to_string()))?;
         if cursor.scope.recorded_since != self.namespace.recorded_since {
             let reason = "the history was disabled and enabled since the cursor".to_owned();
+            let restart = Some(Position::at(now.clone()).cursor(self.namespace).encode());
+            return Err(
+                ErrorKind::CursorGone { expired: ExpiredCursor::History, reason, restart }.into()
+            );
+        }
+        let is_dropped =
+            |group: &GroupId| self.service.catalog().is_some_and(|it| it.is_dropped(*group));
+        if cursor.at.vector().is_some_and(|vector| vector.keys().any(is_dropped)) {
+            let reason =
+                "a resharding has replaced the groups of the cursor, and their history has expired"
+                    .to_owned();
             let restart = Some(Position::at(now.clone()).cursor(self.namespace).encode());
             return Err(
                 ErrorKind::CursorGone { expired: ExpiredCursor::History, reason, restart }.into()

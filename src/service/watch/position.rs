@@ -59,6 +59,11 @@ impl Position {
         of(&self.base).max(of(&self.own))
     }
 
+    /// Returns the entries that are delivered in part, with the number of their last delivered change.
+    pub(super) fn parts(&self) -> impl Iterator<Item = (GroupId, (u64, u32))> {
+        self.parts.iter().map(|(group, part)| (*group, *part))
+    }
+
     /// Returns whether a change is already delivered.
     pub(super) fn is_past(&self, group: GroupId, index: u64, seq: u32) -> bool {
         let part = self.parts.get(&group);

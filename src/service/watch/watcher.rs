@@ -35,6 +35,7 @@ use tetrarch_storage::state::{Change, HistoryTrimmed};
 use super::change_buffer::cost;
 use super::change_notifier::{ChangeNotifier, EntryRange};
 use super::event::{EndReason, Kind, Kinds, WatchEvent, Watched};
+use super::handover::Handover;
 use super::hub::{IdleBookmark, WatchHub, WatchRegistration};
 use super::limits::{WATCH_HOLD_MAX, WATCH_SEEK_ATTEMPT_MAX, WATCH_SEEK_BYTES};
 use super::memory::{WatchReservation, WatchShare};
@@ -74,6 +75,8 @@ pub struct Watch {
     pub(super) last_group: GroupId,
     /// The moment since which the next change is searched at other nodes.
     pub(super) seeking_since: Option<Moment>,
+    /// The children in which the watch goes on, once a resharding has replaced some of its groups.
+    pub(super) handover: Option<Box<Handover>>,
     pub(super) ended: bool,
 }
 
@@ -131,8 +134,18 @@ impl Watch {
                 continue;
             }
             self.reserved = None;
+            if self.is_handover_due() {
+                match Box::pin(self.hand_over()).await {
+                    Some(reason) => return Some(self.end(reason)),
+                    None => continue,
+                }
+            }
             if let Some((group, entries)) = self.notifier.take(self.last_group) {
                 self.last_group = group;
+                // Other watches may be in the children of its groups already, or still in their parents.
+                if self.namespace.groups.binary_search(&group).is_err() {
+                    continue;
+                }
                 if let Some(reason) = self.read_changes(&hub, group, entries).await {
                     return Some(self.end(reason));
                 }
@@ -232,7 +245,10 @@ impl Watch {
                 Ok(now) if !now.recorded || now.recorded_since != self.namespace.recorded_since => {
                     return self.end(EndReason::HistoryOff);
                 }
-                Ok(now) => self.namespace.epoch = now.epoch,
+                Ok(now) => {
+                    (self.namespace.epoch, self.namespace.tags) = (now.epoch, now.tags);
+                    self.plan_handover(catalog);
+                }
                 Err(_) => return self.end(EndReason::NamespaceDeleted),
             }
         }
@@ -292,7 +308,10 @@ impl Watch {
         }
         for merged in taken {
             let edge = edge_of(&merged, false).unwrap_or_else(|| self.bounds.1.clone());
-            let Ok(Item::Key { key, group, row: Some(row) }) = item(merged) else {
+            let group = merged.group;
+            let Ok(Item::Key { key, group: tag_group, row: Some(row) }) =
+                item(merged, self.namespace.tags)
+            else {
                 return Some(self.end(EndReason::Broken));
             };
             // The row of a restored namespace does not tell its log index.
@@ -301,6 +320,7 @@ impl Watch {
                 kind: Kind::Put,
                 key,
                 group,
+                tag_group,
                 index: if is_index { row.write_index } else { self.position.of_group(group) },
                 seq: 0,
                 row: Some(row),
@@ -443,6 +463,7 @@ impl Watch {
             kind,
             key: change.key.slice_ref(key),
             group,
+            tag_group: self.namespace.tags.of_key(key, group),
             index: change.index,
             seq: change.seq,
             row: row(&change.after)?,
@@ -456,7 +477,9 @@ impl Watch {
 fn reason_of(error: &ReplicaReadError) -> EndReason {
     match error {
         ReplicaReadError::Gone { .. } => EndReason::HistoryTrimmed,
-        ReplicaReadError::Unavailable { .. } => EndReason::Unavailable,
+        ReplicaReadError::Unavailable { .. } | ReplicaReadError::NotOwner { .. } => {
+            EndReason::Unavailable
+        }
         ReplicaReadError::Broken { .. } => EndReason::Broken,
     }
 }

@@ -27,6 +27,7 @@ mod leases;
 mod locks;
 mod namespaces;
 mod reads;
+mod resharding;
 mod transactions;
 mod watches;
 
@@ -175,9 +176,24 @@ fn same_seed_repeats_a_scenario() {
 #[test]
 #[ignore = "long: a node fails during a transaction, with `TETRARCH_TXN_SEEDS` seeds"]
 fn transactions_pass_with_many_seeds() {
-    let test = "scenarios::transactions::a_role_that_the_seed_chooses_may_fail";
-    let seeds =
-        (0..tetrarch_testkit::number("TETRARCH_TXN_SEEDS", 1_000)).map(|n| seed().wrapping_add(n));
+    check_seeds(
+        "scenarios::transactions::a_role_that_the_seed_chooses_may_fail",
+        "TETRARCH_TXN_SEEDS",
+    );
+}
+
+#[test]
+#[ignore = "long: a node fails during a resharding, with `TETRARCH_RESHARD_SEEDS` seeds"]
+fn reshardings_pass_with_many_seeds() {
+    check_seeds(
+        "scenarios::resharding::a_node_that_the_seed_chooses_may_fail",
+        "TETRARCH_RESHARD_SEEDS",
+    );
+}
+
+/// Runs a scenario with as many seeds as a variable says.
+fn check_seeds(test: &str, variable: &str) {
+    let seeds = (0..tetrarch_testkit::number(variable, 1_000)).map(|n| seed().wrapping_add(n));
     let failures: Vec<_> = seeds.filter_map(|seed| run_in_child(test, seed, None).err()).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }

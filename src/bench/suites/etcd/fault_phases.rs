@@ -6,8 +6,9 @@
 use std::time::Duration;
 
 use super::Bench;
-use super::clusters::{EtcdCluster, NODES, StoreCluster, TetrarchCluster, options};
+use super::clusters::{NODES, StoreCluster, TetrarchCluster, options};
 use super::failover_gap::{FailoverGaps, NodeFault, Situation, gaps};
+use super::members::EtcdCluster;
 use super::settings::ComparisonPhase;
 use super::table::{Measured, WaitingGaps};
 use crate::fast_load::tetrarch::ClientBehaviour;
@@ -89,7 +90,8 @@ impl Bench<'_> {
         let (settings, conditions) = (self.settings, &self.settings.conditions);
         if conditions.includes(ComparisonPhase::Stop) {
             let root = settings.root.join(format!("etcd-{pair}-faults"));
-            let cluster = EtcdCluster::start(&settings.program, root, conditions.api, self.env);
+            let cluster =
+                EtcdCluster::start(&settings.program, NODES, root, conditions.api, self.env);
             let cluster = Box::new(cluster.await?);
             let gaps = self.last_gaps(name, cluster, NodeFault::Stop, Situation::Busy).await?;
             (measured.gap_led_stop, measured.waiting.stop) = (gaps.led, gaps.waiting);

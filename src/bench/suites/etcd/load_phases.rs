@@ -7,6 +7,7 @@ use super::clusters::StoreCluster;
 use super::settings::ComparisonPhase;
 use super::table::{Measured, PeerReport, Transfers};
 use super::{BATCH, BATCHES, Bench, CONNECTIONS};
+use crate::fast_load::LoadConnections;
 use crate::fast_load::driver::{Load, PhaseResult, phase};
 use crate::fast_load::expected_values::ExpectedValues;
 use crate::progress::ProgressEvent;
@@ -30,7 +31,24 @@ pub(super) struct LoadPhases<'a> {
 
 impl LoadPhases<'_> {
     async fn phase(&self, load: Load, report: &mut PeerReport) -> Result<PhaseResult, String> {
-        let connections = self.cluster.connections(load.callers()).await?;
+        Ok(self.phase_on(self.cluster.connections(load.callers()).await?, load, report).await)
+    }
+
+    /// Returns the operations per second of plain clients; `None` for a store without them.
+    async fn plain(&self, puts: u64, report: &mut PeerReport) -> Result<Option<f64>, String> {
+        let Some(connections) = self.cluster.plain_connections().await? else { return Ok(None) };
+        self.bench.report_step(format!("{}: {CONNECTIONS} plain clients", self.name));
+        let duration = self.bench.settings.conditions.duration;
+        let load = Load::Closed { callers: CONNECTIONS, puts, duration };
+        Ok(Some(self.phase_on(connections, load, report).await.per_second()))
+    }
+
+    async fn phase_on(
+        &self,
+        connections: Arc<dyn LoadConnections>,
+        load: Load,
+        report: &mut PeerReport,
+    ) -> PhaseResult {
         let result = phase(self.bench.env, connections, self.expected, self.pids, load).await;
         report.wrong += result.wrong;
         if result.failed() > 0 {
@@ -40,7 +58,7 @@ impl LoadPhases<'_> {
             self.bench.progress.on_event(ProgressEvent::Remark(text.clone()));
             report.remarks.push(text);
         }
-        Ok(result)
+        result
     }
 
     pub(super) async fn run(
@@ -71,6 +89,7 @@ impl LoadPhases<'_> {
             measured.put_per_s = Some(put.per_second());
             measured.put_cpu_us = put.cpu_us_per_op();
             measured.put_own_us = put.own_us_per_op();
+            measured.plain_put_per_s = self.plain(100, report).await?;
         }
         if includes(ComparisonPhase::Open) {
             report_step(format!("{} writes a second", conditions.rate));
@@ -87,6 +106,7 @@ impl LoadPhases<'_> {
                 .await?;
             measured.get_per_s = Some(get.per_second());
             measured.get_own_us = get.own_us_per_op();
+            measured.plain_get_per_s = self.plain(0, report).await?;
         }
         if includes(ComparisonPhase::Batch) {
             let size = self

@@ -19,6 +19,7 @@ pub mod clusters;
 mod failover_gap;
 mod fault_phases;
 mod load_phases;
+pub(crate) mod members;
 pub mod settings;
 pub mod table;
 
@@ -27,8 +28,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use self::clusters::{EtcdApi, EtcdCluster, NODES, StoreCluster, TetrarchCluster};
+use self::clusters::{EtcdApi, NODES, StoreCluster, TetrarchCluster};
 use self::load_phases::LoadPhases;
+use self::members::EtcdCluster;
 use self::settings::{ComparisonPhase, ComparisonSettings};
 use self::table::{Measured, Pair, PeerReport, VERSION, table};
 use crate::fast_load::driver::{check, total_cpu_us};
@@ -110,7 +112,7 @@ pub async fn compare(
     progress: &dyn Progress,
 ) -> Result<(), String> {
     if report.pairs.len() < settings.pairs {
-        clusters::check_program(&settings.program).await?;
+        members::check_program(&settings.program).await?;
     }
     let bench = Bench { settings, env, progress };
     while report.pairs.len() < settings.pairs {
@@ -174,6 +176,8 @@ fn empty_report(settings: &Settings, env: &Env) -> PeerReport {
                  {BENCH_HTTP2_CONNECTIONS} such connections from each thread to each. Both ask as cheaply as the interface \
                  permits."
             ),
+            "Plain clients have an HTTP/1.1 connection each, to any node. They are compared with etcd's gRPC clients too."
+                .to_owned(),
             fault_phases::remark(),
             "No PUT carries an idempotency key: etcd has none.".to_owned(),
             "A transfer adds to two numbers; for etcd, which cannot add, it is a transaction of two puts.".to_owned(),
@@ -232,7 +236,8 @@ impl Bench<'_> {
         self.report_step(format!("{name}: starting"));
         let root = self.settings.root.join(format!("etcd-{pair}"));
         let api = self.settings.conditions.api;
-        let cluster = EtcdCluster::start(&self.settings.program, root, api, self.env).await?;
+        let cluster =
+            EtcdCluster::start(&self.settings.program, NODES, root, api, self.env).await?;
         let api_name = match api {
             EtcdApi::Grpc => "gRPC",
             EtcdApi::Json => "JSON gateway",

@@ -146,6 +146,10 @@ pub struct Measured {
     pub put_own_us: Option<f64>,
     /// The CPU time of the load generator for a GET, in microseconds.
     pub get_own_us: Option<f64>,
+    /// PUTs per second of HTTP/1.1 clients at any node.
+    pub plain_put_per_s: Option<f64>,
+    /// GETs per second of the same clients.
+    pub plain_get_per_s: Option<f64>,
     /// The figures of transactions that change two keys.
     pub transfers: Transfers,
 }
@@ -288,6 +292,20 @@ pub(super) fn table(pairs: &[Pair], rate: f64) -> Vec<Row> {
         same_metric("hot keys: transfers/s", "/s", |m| m.transfers.hot_per_s, Unjudged),
         same_metric("hot keys: longest transfer", "ms", |m| m.transfers.hot_longest_ms, Unjudged),
         same_metric("hot keys: failed", "transfers", |m| m.transfers.hot_failed, Unjudged),
+        row(
+            "plain clients: PUT/s",
+            "/s",
+            |m| m.plain_put_per_s,
+            |m| m.put_per_s,
+            MinRatio(2.5, 4.0),
+        ),
+        row(
+            "plain clients: GET/s",
+            "/s",
+            |m| m.plain_get_per_s,
+            |m| m.get_per_s,
+            MinRatio(2.0, 3.0),
+        ),
     ]);
     rows
 }

@@ -9,7 +9,6 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use super::{SettingsResolver, check_host_port};
-use crate::config::limits::GROUPS_MIN;
 use crate::config::settings::Values;
 use crate::config::{BootstrapSettings, ClusterEntry};
 use crate::units::number;
@@ -277,7 +276,7 @@ impl SettingsResolver {
             values.replicas.as_ref().and_then(|text| self.accept("replicas", number(text, &range)));
         BootstrapSettings {
             members: members.into_iter().collect(),
-            groups: groups.unwrap_or_else(|| default_groups(nodes).min(groups_max)),
+            groups: groups.unwrap_or_else(|| nodes.min(groups_max)),
             replicas: replicas.unwrap_or(REPLICAS_DEFAULT),
             is_groups_given: groups.is_some(),
             is_replicas_given: replicas.is_some(),
@@ -340,14 +339,6 @@ impl SettingsResolver {
         }
         Some(text)
     }
-}
-
-/// Returns the number of groups of a new cluster. Few groups let the writes of many clients share
-/// batches; two a node let another node take over a part of a dead node's load. The number is fixed
-/// when the cluster is founded, so a small cluster has some for the nodes that join later.
-const fn default_groups(nodes: u64) -> u64 {
-    let wanted = nodes.saturating_mul(2);
-    if wanted < GROUPS_MIN { GROUPS_MIN } else { wanted }
 }
 
 fn is_empty(dir: &Path) -> bool {

@@ -57,7 +57,7 @@ impl Group {
     ///
     /// See [`ReadError`].
     pub async fn read_index(&self, deadline: Moment) -> Result<ReadIndex, ReadError> {
-        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.count_read();
         loop {
             if !read_barrier::is_planted()
                 && let Some(claim) = self.claim()
@@ -75,6 +75,16 @@ impl Group {
                 return Ok(ReadIndex { index, applied: index });
             }
         }
+    }
+
+    /// Counts a linearizable read for the load of this leader.
+    pub(crate) fn count_read(&self) {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns this node.
+    pub(crate) const fn node(&self) -> tetrarch_model::NodeId {
+        self.node
     }
 
     /// Returns the index that a read must reflect if the peers confirm the leadership.

@@ -16,7 +16,7 @@ use crate::codec::{self, CodecError};
 use crate::command::ScopedIdempotencyKey;
 use crate::id::{NamespaceId, Slot};
 use crate::limits::RECORD_LIST_INDEXES;
-use crate::rows::{LARGE_REPLY, RECORD, RECORD_COUNTS, RECORD_LIST, numbered};
+use crate::rows::{LARGE_REPLY, RECORD, RECORD_COUNTS, RECORD_LIST, numbered, split_numbered};
 use tetrarch_runtime::Effect;
 
 const WHAT_RECORD: &str = "idempotency record";
@@ -36,6 +36,18 @@ impl RecordId {
     pub(super) fn of(key: &ScopedIdempotencyKey, user: Option<&[u8]>) -> Self {
         let user = user.map(|user| xxh3_64(user).to_be_bytes());
         Self { namespace: key.space, key: xxh3_128(&key.key).to_be_bytes(), user }
+    }
+
+    pub(super) fn of_row_key(row_key: &[u8]) -> Option<Self> {
+        let (namespace, rest) = split_numbered(RECORD, row_key)?;
+        let (key, user) = rest.split_first_chunk()?;
+        let user = if user.is_empty() { None } else { Some(user.try_into().ok()?) };
+        Some(Self { namespace: NamespaceId(namespace), key: *key, user })
+    }
+
+    /// Returns the id of an imported record whose key another request has taken.
+    pub(super) fn displaced(self, fingerprint: [u8; 16]) -> Self {
+        Self { key: xxh3_128(&[self.key, fingerprint].concat()).to_be_bytes(), ..self }
     }
 
     pub(super) fn row_key(&self) -> Bytes {
@@ -116,6 +128,8 @@ pub(super) struct GroupCounts {
     pub(super) newest_with_user: u64,
     /// The index of the newest record without a user.
     pub(super) newest_without_user: u64,
+    /// The index of the last import of a record from a parent.
+    pub(super) newest_imported: u64,
 }
 
 impl GroupCounts {

@@ -32,8 +32,13 @@ pub(in crate::apply) fn expire(
     let from = list_key(counts.expired + 1);
     let to = list_key(up_to.min(counts.newest()) + RECORD_LIST_INDEXES);
     let lists = batch.view.scan(&from, &to, RECORD_LISTS_AT_ONCE)?;
-    let (more, before) = (lists.len() == RECORD_LISTS_AT_ONCE, counts.records);
+    let (mut more, before) = (lists.len() == RECORD_LISTS_AT_ONCE, counts.records);
     for (key, mut list) in lists {
+        // The lists of a resharding have many records for each index.
+        if before - counts.records >= RECORD_LISTS_AT_ONCE as u64 * RECORD_LIST_INDEXES {
+            more = true;
+            break;
+        }
         while !list.is_empty() {
             let (entry, rest) = ListEntry::split_first(&list)?;
             if entry.index > up_to {

@@ -1,0 +1,98 @@
+//! `tetrarch bench scale`: measures what a write costs the busiest node as nodes are added.
+//!
+//! Promises: the table goes to standard output, and the chart to a page. The exit code is 1 when a read returned a
+//! wrong value; it does not depend on the figures.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use comfy_table::{CellAlignment, Table, presets};
+use serde_json::json;
+
+use super::super::{CommandError, print};
+use super::progress::RunProgressBar;
+use super::{command_line, duration, fail_on_wrong_reads, finish, note_debug_build};
+use tetrarch_bench::report::scale_page;
+use tetrarch_bench::suites::scale::{ScaleReport, Settings, measure};
+use tetrarch_runtime::Env;
+
+#[derive(Debug, Args)]
+pub(crate) struct ScaleArgs {
+    /// The path of etcd.
+    #[arg(long, default_value = "etcd", value_name = "PATH")]
+    etcd: PathBuf,
+    /// Measures Tetrarch alone.
+    #[arg(long, conflicts_with = "etcd")]
+    no_etcd: bool,
+    /// The sizes of the clusters.
+    #[arg(long, value_delimiter = ',', default_value = "3,6,9")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=30))]
+    nodes: Vec<u64>,
+    /// How often each cluster is measured.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
+    rounds: u8,
+    /// The duration of each load.
+    #[arg(long, default_value = "15s", value_parser = duration)]
+    duration: Duration,
+    /// The directory of the page and of the nodes: use the disk to be measured.
+    #[arg(long, default_value = "./bench-scale", value_name = "DIR")]
+    out: PathBuf,
+    /// Prints the report as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+#[allow(clippy::disallowed_methods, reason = "a report for people, not a node's data")]
+pub(crate) async fn run(args: ScaleArgs, env: &Env) -> Result<(), CommandError> {
+    note_debug_build();
+    let settings = Settings {
+        etcd: (!args.no_etcd).then_some(args.etcd),
+        nodes: args.nodes,
+        rounds: args.rounds.into(),
+        duration: args.duration,
+        root: args.out.join("nodes"),
+        command: command_line(),
+    };
+    let progress_bar = RunProgressBar::new();
+    let report = finish(measure(&settings, env, &progress_bar), &progress_bar).await?;
+    if args.json {
+        print::json(&json!(report));
+    } else {
+        show(&report);
+    }
+    let path = args.out.join("scale.html");
+    let page = scale_page(&report).map_err(|error| CommandError::failed(error.to_string()))?;
+    std::fs::write(&path, page).map_err(|error| {
+        CommandError::failed(format!("{} cannot be written: {error}", path.display()))
+    })?;
+    print::note(format!("The chart: {}", path.display()));
+    fail_on_wrong_reads(report.wrong)
+}
+
+fn show(report: &ScaleReport) {
+    let mut table = Table::new();
+    let headers =
+        ["store", "nodes", "busiest node, us a PUT", "PUT/s here", "projection, PUT/s a core"];
+    table.load_preset(presets::NOTHING).set_header(headers);
+    let figure = |value: Option<f64>, digits| {
+        value.map_or_else(|| "-".to_owned(), |it| format!("{it:.digits$}"))
+    };
+    for row in &report.rows {
+        table.add_row([
+            row.store.to_owned(),
+            row.nodes.to_string(),
+            figure(row.busiest_us.median, 1),
+            figure(row.put_per_s.median, 0),
+            figure(row.projected_per_s(), 0),
+        ]);
+    }
+    for column in table.column_iter_mut().skip(1) {
+        column.set_cell_alignment(CellAlignment::Right);
+    }
+    print::lines(table);
+    print::note(format!(
+        "Medians; {} PUTs failed; {} on {} cores. The projection is for separate machines: the PUTs that would fill one core of the busiest node.",
+        report.failed, report.build, report.machine.cores
+    ));
+}

@@ -1,0 +1,332 @@
+//! Copies the rows of a local replica of a parent to its children.
+//!
+//! The copier walks through the rows, and sends those again that change behind it, until the parent is sealed.
+//!
+//! Promises: a copier that reports its end has sent every row as the parent had it at its seal. It holds one
+//! portion of rows at a time. Relies on: `changed_rows`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::limits::{
+    CALL_MAX, CHANGED_BYTES_DUE, COPIER_TICK, IMPORT_MAX, LONG_ROUNDS_MAX, PORTION_BYTES_MAX,
+    PORTION_ROWS_MAX, SHORT_ROUND_MAX, SHRINKING_ROUNDS,
+};
+use super::messages::step;
+use crate::raft::group::Group;
+use crate::raft::groups::Groups;
+use crate::raft::state_machine::StoredRows;
+use tetrarch_model::apply::reshard::{Exporter, namespace_of};
+use tetrarch_model::reshard::{GroupUsage, Import, MovedRow, Reshard, ReshardReply, Summary};
+use tetrarch_model::{GroupId, NamespaceId, OWNED_KEY, SlotRange, View};
+use tetrarch_placement::{Catalog, Layout, slot_of};
+use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_storage::state::Page;
+
+/// Starts a copier unless it runs, and asks for its status.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct CopyOrder {
+    pub(super) operation: u64,
+    pub(super) parent: GroupId,
+    /// The index of the parent's seal, once there is one. The answer then waits for the end of the copy.
+    pub(super) seal: Option<u64>,
+}
+
+/// The status of a copier.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct CopyStatus {
+    /// Whether it has begun.
+    pub(super) has_begun: bool,
+    /// The bytes of the rows that it has walked through.
+    pub(super) bytes: u64,
+    /// Whether few changed rows are left.
+    pub(super) has_caught_up: bool,
+    /// Its result, once it has ended.
+    pub(super) end: Option<Result<CopyReport, String>>,
+}
+
+/// The result of a complete copy.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct CopyReport {
+    /// The usage of the sealed parent.
+    pub(super) usage: GroupUsage,
+    /// For each child an index at which it has all imports of this parent, and its usage then.
+    pub(super) children: BTreeMap<GroupId, (u64, GroupUsage)>,
+}
+
+/// The connection to a copier, which ends when this is dropped.
+#[derive(Debug)]
+pub(super) struct CopierHandle {
+    status: watch::Receiver<CopyStatus>,
+    seal: watch::Sender<Option<u64>>,
+}
+
+/// Executes an order. A node that does not know the operation yet reports no progress.
+pub(super) async fn order(groups: &Arc<Groups>, order: CopyOrder) -> CopyStatus {
+    let mut status = {
+        let mut copiers = groups.reshard_tasks.copiers.lock();
+        let key = (order.operation, order.parent);
+        if !copiers.contains_key(&key) {
+            copiers.extend(start(groups, order).map(|handle| (key, handle)));
+        }
+        let Some(handle) = copiers.get(&key) else { return CopyStatus::default() };
+        if order.seal.is_some() {
+            handle.seal.send_replace(order.seal);
+        }
+        handle.status.clone()
+    };
+    if order.seal.is_some() {
+        drop(tokio::time::timeout(CALL_MAX, status.wait_for(|status| status.end.is_some())).await);
+    }
+    status.borrow().clone()
+}
+
+fn start(groups: &Arc<Groups>, order: CopyOrder) -> Option<CopierHandle> {
+    let catalog = groups.catalog().borrow().clone()?;
+    let operation = catalog.running_operation().filter(|running| running.id == order.operation)?;
+    let (parent, slots) =
+        (groups.group(order.parent)?, catalog.groups.get(&order.parent)?.range()?);
+    // The exporter needs the ownership to tell the leases of the parent from remote ones.
+    groups.state().get(order.parent.0, OWNED_KEY).ok()?.value?;
+    let children = operation.children.iter().filter_map(|(id, entry)| {
+        let range = entry.range().filter(|range| range.overlaps(slots))?;
+        Some(Child { id: *id, range, sequence: 0 })
+    });
+    let (status, reported) =
+        watch::channel(CopyStatus { has_begun: true, ..CopyStatus::default() });
+    let (seal, sealed) = watch::channel(None);
+    let mut copier = Copier {
+        id: groups.env().rng.next(),
+        groups: Arc::clone(groups),
+        operation: operation.id,
+        parent,
+        children: children.collect(),
+        status,
+    };
+    groups.env().tasks.spawn("copier", async move {
+        let status = copier.status.clone();
+        copier.parent.changed_rows().begin(copier.operation);
+        tokio::select! {
+            end = copier.run(sealed) => status.send_modify(|status| status.end = Some(end)),
+            () = status.closed() => {}
+        }
+        copier.parent.changed_rows().end(copier.operation);
+    });
+    Some(CopierHandle { status: reported, seal })
+}
+
+struct Child {
+    id: GroupId,
+    range: SlotRange,
+    /// The number of imports that it has got.
+    sequence: u64,
+}
+
+struct Copier {
+    id: u64,
+    groups: Arc<Groups>,
+    operation: u64,
+    parent: Arc<Group>,
+    children: Vec<Child>,
+    status: watch::Sender<CopyStatus>,
+}
+
+/// Rows of the parent; `None` for one that was removed.
+type Rows = Vec<(Bytes, Option<Bytes>)>;
+
+impl Copier {
+    async fn run(
+        &mut self,
+        mut sealed: watch::Receiver<Option<u64>>,
+    ) -> Result<CopyReport, String> {
+        self.walk().await?;
+        let seal = self.follow(&mut sealed).await?;
+        let (parent, deadline) = (self.parent.id(), self.groups.env().clock.now() + CALL_MAX);
+        self.groups
+            .wait_applied(parent, seal, deadline)
+            .await
+            .map_err(|error| error.to_string())?;
+        self.send_changed().await?;
+        let ranges: Vec<SlotRange> = self.children.iter().map(|child| child.range).collect();
+        let (usage, summaries) = self
+            .export(None, move |exporter| {
+                let summaries = ranges
+                    .iter()
+                    .map(|range| exporter.summary(*range, seal).map(|it| (Vec::new(), Some(it))));
+                Ok((exporter.usage()?, summaries.collect::<Result<Vec<_>, _>>()?))
+            })
+            .await?;
+        // A replica that was removed or replaced meanwhile has shown other rows.
+        self.parent.changed_rows().take(self.operation)?;
+        if !self.groups.group(parent).is_some_and(|now| Arc::ptr_eq(&now, &self.parent)) {
+            return Err("its replica was removed".to_owned());
+        }
+        let children =
+            self.import(summaries).await?.into_iter().map(|(child, index, reply)| match reply {
+                ReshardReply::Imported(usage) => Ok((child, (index, usage))),
+                other => Err(format!("group {child} has answered {other:?}")),
+            });
+        Ok(CopyReport { usage, children: children.collect::<Result<_, _>>()? })
+    }
+
+    /// Sends the changed rows in rounds until the parent is sealed, and returns the index of the seal. Requests will
+    /// wait for as long as one round takes.
+    async fn follow(&mut self, sealed: &mut watch::Receiver<Option<u64>>) -> Result<u64, String> {
+        let (mut rounds, mut long_rounds) = (0_u64, 0);
+        loop {
+            if let Some(seal) = *sealed.borrow_and_update() {
+                return Ok(seal);
+            }
+            let began = self.groups.env().clock.now();
+            let portions = self.send_changed().await?;
+            let took = self.groups.env().clock.now().since(began);
+            rounds += 1;
+            let is_short = portions <= 1 || (rounds > SHRINKING_ROUNDS && took <= SHORT_ROUND_MAX);
+            self.status.send_modify(|status| status.has_caught_up = is_short);
+            long_rounds = if is_short { 0 } else { long_rounds + 1 };
+            if long_rounds > LONG_ROUNDS_MAX {
+                return Err(
+                    "its keys change faster than they are copied: reduce the writes for a while"
+                        .to_owned(),
+                );
+            }
+            if portions <= 1 {
+                drop(tokio::time::timeout(COPIER_TICK, sealed.changed()).await);
+            }
+        }
+    }
+
+    /// Sends all rows once.
+    async fn walk(&mut self) -> Result<(), String> {
+        let mut position = Some(Bytes::new());
+        while let Some(from) = position {
+            self.parent.changed_rows().set_position(self.operation, None);
+            let (limit, bytes_max) = (PORTION_ROWS_MAX, PORTION_BYTES_MAX);
+            let page = Page {
+                from,
+                to: None,
+                reverse: false,
+                at: None,
+                limit,
+                bytes_max,
+                keys_only: false,
+            };
+            let (groups, parent) = (Arc::clone(&self.groups), self.parent.id());
+            let page = self.groups.env().tasks.blocking(move || groups.page(parent, page)).await;
+            let page =
+                page.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+            let last = page.rows.last().filter(|_| page.more);
+            position = last.map(|(key, _)| [key, &[0][..]].concat().into());
+            let changed = self.parent.changed_rows().set_position(self.operation, position.clone());
+            let bytes: usize = page.rows.iter().map(|(key, row)| key.len() + row.len()).sum();
+            self.groups.pace.wait(bytes).await;
+            self.send(page.rows.into_iter().map(|(key, row)| (key, Some(row))).collect()).await?;
+            self.status.send_modify(|status| status.bytes += bytes as u64);
+            if changed >= CHANGED_BYTES_DUE {
+                self.send_changed().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the rows that have changed until now, and returns the number of portions.
+    async fn send_changed(&mut self) -> Result<usize, String> {
+        let mut keys: VecDeque<Bytes> =
+            self.parent.changed_rows().take(self.operation)?.into_iter().collect();
+        let mut portions = 0;
+        while !keys.is_empty() && !planted::active(Bug::CopyMissesChanges) {
+            let (groups, group) = (Arc::clone(&self.groups), self.parent.id());
+            let read = self.groups.env().tasks.blocking(move || {
+                let (view, mut rows, mut bytes) =
+                    (StoredRows { state: groups.state(), group }, Rows::new(), 0);
+                while rows.len() < PORTION_ROWS_MAX && bytes < PORTION_BYTES_MAX {
+                    let Some(key) = keys.pop_front() else { break };
+                    let row = view.get(&key).map_err(|error| error.to_string())?;
+                    bytes += key.len() + row.as_ref().map_or(0, Bytes::len);
+                    rows.push((key, row));
+                }
+                Ok::<_, String>((rows, keys))
+            });
+            let rows;
+            (rows, keys) = read.await?;
+            self.send(rows).await?;
+            portions += 1;
+        }
+        Ok(portions)
+    }
+
+    async fn send(&mut self, mut rows: Rows) -> Result<(), String> {
+        let newest = rows.iter().filter_map(|(key, _)| namespace_of(key)).max();
+        while !rows.is_empty() {
+            let mut children: Vec<(SlotRange, Vec<MovedRow>)> =
+                self.children.iter().map(|child| (child.range, Vec::new())).collect();
+            let export = self.export(newest, move |exporter| {
+                // A record may take a long reply along.
+                let mut bytes = 0;
+                while let Some((key, row)) = rows.pop_if(|_| bytes < 2 * PORTION_BYTES_MAX) {
+                    bytes += exporter.add(&key, row.as_ref(), &mut children)?;
+                }
+                Ok((children.into_iter().map(|(_, rows)| (rows, None)).collect(), rows))
+            });
+            let imports;
+            (imports, rows) = export.await?;
+            self.import(imports).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs a function with the exporter, by a catalog that knows the namespaces up to `newest`.
+    async fn export<T: Send + 'static>(
+        &self,
+        newest: Option<NamespaceId>,
+        work: impl FnOnce(Exporter<'_>) -> Result<T, tetrarch_model::ApplyError> + Send + 'static,
+    ) -> Result<T, String> {
+        let knows = |catalog: &Option<Arc<Catalog>>| {
+            catalog.as_ref().is_some_and(|catalog| newest < Some(catalog.next_namespace))
+        };
+        let mut catalog = self.groups.catalog();
+        let found = tokio::time::timeout(CALL_MAX, catalog.wait_for(knows)).await;
+        let found = found.ok().and_then(|found| found.ok()?.clone());
+        let catalog = found.ok_or("the catalog of its node is behind")?;
+        let (groups, group) = (Arc::clone(&self.groups), self.parent.id());
+        let run = move || {
+            let layouts: BTreeMap<_, _> =
+                catalog.entries().map(|entry| (entry.id, entry.layout)).collect();
+            let locate = |id, key: &[u8]| {
+                layouts
+                    .get(&id)
+                    .map(|layout| (slot_of(id, *layout, key), *layout == Layout::Ordered))
+            };
+            work(Exporter { view: &StoredRows { state: groups.state(), group }, locate: &locate })
+        };
+        self.groups.env().tasks.blocking(run).await.map_err(|error| error.to_string())
+    }
+
+    /// Sends each child its import, unless that is empty. Returns the indexes and replies.
+    async fn import(
+        &mut self,
+        imports: Vec<(Vec<MovedRow>, Option<Summary>)>,
+    ) -> Result<Vec<(GroupId, u64, ReshardReply)>, String> {
+        let (groups, parent, copier) = (&self.groups, self.parent.id(), self.id);
+        let deadline = groups.env().clock.now() + IMPORT_MAX;
+        let mut sent = Vec::new();
+        for (child, (rows, summary)) in self.children.iter_mut().zip(imports) {
+            if !rows.is_empty() || summary.is_some() {
+                let import = Import { parent, copier, sequence: child.sequence, rows, summary };
+                let (id, import) = (child.id, Reshard::Import(Box::new(import)));
+                child.sequence += 1;
+                sent.push(async move {
+                    step(groups, id, import, deadline)
+                        .await
+                        .map(|(index, reply)| (id, index, reply))
+                });
+            }
+        }
+        try_join_all(sent).await
+    }
+}

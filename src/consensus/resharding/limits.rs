@@ -1,0 +1,57 @@
+//! The limits and timers of resharding.
+
+use std::time::Duration;
+
+/// Most rows that a copier reads at once. A child applies them within a few milliseconds.
+pub(super) const PORTION_ROWS_MAX: usize = 1024;
+
+/// Most bytes that a copier reads at once, apart from the last row.
+pub(super) const PORTION_BYTES_MAX: usize = 512 * 1024;
+
+/// The bytes of changed row keys from which on a copier interrupts its walk to send these rows.
+pub(super) const CHANGED_BYTES_DUE: usize = 2 * 1024 * 1024;
+
+/// Most bytes of changed row keys of one parent. Above them the copier has fallen too far behind.
+pub(super) const CHANGED_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// The pause of a copier that has caught up.
+pub(super) const COPIER_TICK: Duration = Duration::from_millis(20);
+
+/// How long a copier tries one import, and the driver waits for a copier that does not answer.
+pub(super) const IMPORT_MAX: Duration = Duration::from_secs(15);
+
+/// Longest wait for one answer of another node, apart from its round trips.
+pub(super) const CALL_MAX: Duration = Duration::from_secs(2);
+
+/// The first and the longest pause before a command is proposed again.
+pub(super) const RETRY_FIRST: Duration = Duration::from_millis(2);
+pub(super) const RETRY_MAX: Duration = Duration::from_millis(200);
+
+/// Longest wait for the intents of the parents. Those of a dead coordinator end within two seconds.
+pub(super) const DRAIN_MAX: Duration = Duration::from_secs(3);
+
+/// Longest time from the seal to the commit, apart from round trips: requests wait meanwhile.
+pub(super) const SEALED_MAX: Duration = Duration::from_secs(2);
+
+/// The round trips that each of these two waits may take in addition.
+pub(super) const STEP_ROUND_TRIPS: u32 = 10;
+
+/// The interval of the driver during an operation, and at rest.
+pub(super) const DRIVER_TICK: Duration = Duration::from_millis(50);
+pub(super) const DRIVER_REST: Duration = Duration::from_secs(1);
+
+/// The first and the longest pause after an abort.
+pub(super) const ABORT_PAUSE_FIRST: Duration = Duration::from_secs(2);
+pub(super) const ABORT_PAUSE_MAX: Duration = Duration::from_secs(300);
+
+/// How long load or a shrunken size must suggest another number of groups before the cluster follows.
+pub(super) const SUGGESTION_STABLE: Duration = Duration::from_secs(600);
+
+/// Rounds of changed rows in which a copier tries to get down to one portion.
+pub(super) const SHRINKING_ROUNDS: u64 = 8;
+
+/// Longest round of several portions after which the parents may be sealed.
+pub(super) const SHORT_ROUND_MAX: Duration = Duration::from_millis(500);
+
+/// Most longer rounds in a row, after which the copy fails.
+pub(super) const LONG_ROUNDS_MAX: u64 = 32;

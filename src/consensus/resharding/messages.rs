@@ -1,0 +1,169 @@
+//! The requests of a resharding between nodes, and the proposal of a command to a group that is led anywhere.
+//!
+//! Promises: every request may be repeated.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::copier::{self, CopyOrder, CopyStatus};
+use super::limits::{CALL_MAX, RETRY_FIRST, RETRY_MAX};
+use crate::ProposeError;
+use crate::raft::codec;
+use crate::raft::groups::Groups;
+use crate::rpc_channels::RESHARD;
+use tetrarch_model::reshard::{Reshard, ReshardReply};
+use tetrarch_model::{Command, GroupId, NodeId, Reply};
+use tetrarch_peer::{Priority, Rejected};
+use tetrarch_runtime::{Backoff, Moment};
+
+/// What the driver does.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReshardProgress {
+    /// The stage.
+    pub stage: ReshardStage,
+    /// The bytes of rows that the copiers of the operation have walked through.
+    pub copied_bytes: u64,
+    /// About how many bytes the parents have.
+    pub total_bytes: u64,
+}
+
+/// The stage of the driver.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReshardStage {
+    /// The cluster has the wanted groups.
+    #[default]
+    Idle,
+    /// No operation can begin, for this reason.
+    Waiting(String),
+    /// Rows are being copied.
+    Copying,
+    /// The parents of an aborted operation are being unsealed.
+    Undoing,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Call {
+    Propose(GroupId, Bytes),
+    Copy(CopyOrder),
+    Progress,
+}
+
+/// The index and the reply of a proposal, or the leader that is known and why it has failed.
+type Proposed = Result<(u64, Bytes), (Option<NodeId>, String)>;
+
+/// Answers a request of another node.
+pub(crate) async fn answer(groups: &Arc<Groups>, body: &Bytes) -> Result<Bytes, Rejected> {
+    let call = codec::decode("request of a resharding", body);
+    Ok(execute(groups, call.map_err(|error| Rejected::new(error.to_string()))?).await)
+}
+
+async fn execute(groups: &Arc<Groups>, call: Call) -> Bytes {
+    match call {
+        Call::Propose(group, command) => codec::encode(&propose_here(groups, group, command).await),
+        Call::Copy(order) => codec::encode(&copier::order(groups, order).await),
+        Call::Progress => codec::encode(&*groups.reshard_tasks.progress.lock()),
+    }
+}
+
+async fn ask<T: DeserializeOwned>(
+    groups: &Arc<Groups>,
+    node: NodeId,
+    call: Call,
+) -> Result<T, String> {
+    let transport = groups.transport();
+    let answer = if node == groups.node() {
+        execute(groups, call).await
+    } else {
+        let timeout = transport.time_limit(&[node], CALL_MAX * 2, 4);
+        let answer =
+            transport.call(node, RESHARD, Priority::Data, codec::encode(&call), timeout).await;
+        answer.map_err(|error| format!("node {node}: {error}"))?
+    };
+    codec::decode("reply of a resharding", &answer).map_err(|error| error.to_string())
+}
+
+async fn propose_here(groups: &Groups, id: GroupId, command: Bytes) -> Proposed {
+    let deadline = groups.env().clock.now() + CALL_MAX;
+    match groups.propose(id, command, deadline).await {
+        Ok(proposed) => {
+            // A copier or a read may wait for this entry at a follower.
+            groups.group(id).inspect(|group| group.want_commit(proposed.index));
+            Ok((proposed.index, proposed.reply))
+        }
+        Err(ProposeError::NotLeader { leader }) => Err((leader, "it has no leader".to_owned())),
+        Err(error) => Err((None, error.to_string())),
+    }
+}
+
+/// Proposes a command that may be repeated, until it is applied. Returns its index and its reply.
+pub(super) async fn propose(
+    groups: &Arc<Groups>,
+    group: GroupId,
+    command: &Command,
+    deadline: Moment,
+) -> Result<(u64, Reply), String> {
+    let (command, mut last) = (command.encode(), "it does not answer".to_owned());
+    let attempts = async {
+        let (mut backoff, mut hint) = (Backoff::new(RETRY_FIRST, RETRY_MAX), groups.leader(group));
+        for turn in 0.. {
+            if let Some(node) = hint.or_else(|| replica_in_turn(groups, group, turn)) {
+                let asked = Box::pin(ask(groups, node, Call::Propose(group, command.clone())));
+                (hint, last) = match asked.await {
+                    Ok(Proposed::Ok(applied)) => return Some(applied),
+                    Ok(Err(failure)) => failure,
+                    Err(reason) => (None, reason),
+                };
+            }
+            tokio::time::sleep(backoff.pause()).await;
+            backoff.grow();
+        }
+        None
+    };
+    let applied = tokio::time::timeout(deadline.since(groups.env().clock.now()), attempts).await;
+    let (index, reply) = applied.ok().flatten().ok_or_else(|| format!("group {group}: {last}"))?;
+    Ok((index, Reply::decode(&reply).map_err(|error| error.to_string())?))
+}
+
+/// Returns the preferred leader of a group, and in later turns its other replicas that are connected.
+fn replica_in_turn(groups: &Groups, group: GroupId, turn: usize) -> Option<NodeId> {
+    let catalog = groups.catalog().borrow().clone()?;
+    let entry = catalog.hosted_group(group)?;
+    let nodes = std::iter::once(&entry.preferred).chain(&entry.replicas).copied();
+    let is_reachable =
+        |node: &NodeId| *node == groups.node() || groups.transport().is_connected(*node);
+    let nodes: Vec<NodeId> = nodes.filter(is_reachable).collect();
+    nodes.get(turn.checked_rem(nodes.len())?).copied()
+}
+
+/// Proposes a step of a resharding. A refusal is an error.
+pub(super) async fn step(
+    groups: &Arc<Groups>,
+    group: GroupId,
+    step: Reshard,
+    deadline: Moment,
+) -> Result<(u64, ReshardReply), String> {
+    match propose(groups, group, &Command::Reshard(step), deadline).await? {
+        (_, Reply::Reshard(ReshardReply::Refused(reason))) => {
+            Err(format!("group {group}: {reason}"))
+        }
+        (index, Reply::Reshard(reply)) => Ok((index, reply)),
+        (_, other) => Err(format!("group {group} has answered {other:?}")),
+    }
+}
+
+/// Gives an order to a copier, and returns its status.
+pub(super) async fn copy(
+    groups: &Arc<Groups>,
+    node: NodeId,
+    order: CopyOrder,
+) -> Result<CopyStatus, String> {
+    ask(groups, node, Call::Copy(order)).await
+}
+
+/// Asks the driver what it does, wherever it runs; `None` if it does not answer.
+pub async fn progress(groups: &Arc<Groups>) -> Option<ReshardProgress> {
+    ask(groups, groups.leader(GroupId::SYSTEM)?, Call::Progress).await.ok()?
+}

@@ -1,0 +1,58 @@
+//! Splits and merges groups while they serve: replaces adjacent parents by new children.
+//!
+//! ```text
+//!   plan -> seed -> copy -> drain -> seal -> copy the rest -> verify -> commit -> activate -> drop the parents
+//!                     '--------'--------'----------'------------'---> abort -> unseal -> drop the children
+//! ```
+//!
+//! The `driver` runs at the leader of the system group, and one `copier` for each parent at one of its replicas.
+//!
+//! Promises: at most one group serves a slot. The indexes of a slot only grow. A replica of a child that owns its
+//! slots has everything that its parents have committed. Relies on: the catalog, which alone decides between
+//! commit and abort.
+
+mod activation;
+pub(crate) mod changed_rows;
+mod copier;
+mod driver;
+mod limits;
+mod messages;
+
+use std::collections::BTreeMap;
+use std::io;
+
+use parking_lot::Mutex;
+
+use crate::raft::groups::Groups;
+use crate::raft::offline;
+use tetrarch_model::GroupId;
+use tetrarch_placement::Catalog;
+
+pub use driver::run;
+pub(crate) use messages::answer;
+pub use messages::{ReshardProgress, ReshardStage, progress};
+
+/// What this node does for reshardings.
+#[derive(Debug, Default)]
+pub(crate) struct ReshardTasks {
+    /// The copiers, by operation and parent.
+    copiers: Mutex<BTreeMap<(u64, GroupId), copier::CopierHandle>>,
+    /// Set while the driver runs here.
+    progress: Mutex<Option<ReshardProgress>>,
+}
+
+/// Gives a new replica of a child its first state: no rows, at the base of the operation. All replicas do the
+/// same, as founders begin a log with the same entry.
+pub(crate) fn seed(groups: &Groups, catalog: &Catalog, id: GroupId) -> Result<(), io::Error> {
+    let Some(operation) = &catalog.resharding.operation else { return Ok(()) };
+    let Some(child) = operation.children.get(&id) else { return Ok(()) };
+    let log = groups.log().state(id.0);
+    let has_begun = groups.group(id).is_some()
+        || groups.state().has_data(id.0)
+        || log.vote.is_some()
+        || log.purged.is_some();
+    if has_begun {
+        return Ok(());
+    }
+    Ok(offline::seed(groups.state(), id, operation.base, &child.replicas)?)
+}

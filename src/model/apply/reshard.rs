@@ -1,0 +1,232 @@
+//! Applies the commands of a resharding: seals a parent, and fills a child.
+//!
+//! Promises: a child with all imports has the keys, locks, leases and idempotency records of its slots as the
+//! sealed parents have them. Imports leave no history, and ignore quotas and limits. A lease ends no earlier
+//! than it would have in its parent.
+
+mod export;
+
+use bytes::Bytes;
+
+use super::write_batch::{EntryWriteBatch, cost};
+use super::{ApplyError, MetadataCache, Outcome, View, records};
+use crate::codec;
+use crate::command::Ownership;
+use crate::floor::IndexOffset;
+use crate::lease::{LeaseId, LeaseRow};
+use crate::lease_clock::ClockReading;
+use crate::lock::LockRow;
+use crate::reply::Reply;
+use crate::reshard::{
+    BASE_DISTANCE, Import, MovedLease, MovedRow, Reshard, ReshardReply, SealStage, SealState,
+    Summary,
+};
+use crate::row::Row;
+use crate::rows::{LEASE_CLOCK_KEY, OWNED_KEY, lease_mark_key, lease_user_key, split_data_key};
+
+pub use export::{Exporter, Locate, is_moved, namespace_of};
+
+/// The step in which a child keeps the ages of leases. The indexes below its base stand for these steps.
+const AGE_STEP_MS: u64 = 100;
+
+/// Applies a command.
+pub(super) fn apply(
+    metadata: &mut MetadataCache,
+    view: &dyn View,
+    index: u64,
+    command: &Reshard,
+) -> Result<Outcome, ApplyError> {
+    let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
+    let reply = match *command {
+        Reshard::Probe => ReshardReply::Done,
+        Reshard::Drain { operation } => seal(&mut batch, operation, None)?,
+        Reshard::Seal { operation, base } => seal(&mut batch, operation, Some(base))?,
+        Reshard::Unseal { operation } => unseal(&mut batch, operation)?,
+        Reshard::Import(ref asked) => {
+            let reply = import(&mut batch, asked)?;
+            if reply == ReshardReply::Done && asked.summary.is_some() {
+                let outcome = batch.finish(Reply::None);
+                let reply = Reply::Reshard(ReshardReply::Imported(metadata.all_usage(view)?));
+                return Ok(Outcome { reply, ..outcome });
+            }
+            reply
+        }
+    };
+    Ok(batch.finish(Reply::Reshard(reply)))
+}
+
+fn refused(reason: &str) -> ReshardReply {
+    ReshardReply::Refused(reason.to_owned())
+}
+
+/// Drains a parent, and seals it if there is a `base`.
+fn seal(
+    batch: &mut EntryWriteBatch<'_>,
+    operation: u64,
+    base: Option<u64>,
+) -> Result<ReshardReply, ApplyError> {
+    let state = batch.metadata.seal.get(batch.view)?;
+    match (operation.cmp(&state.operation), &state.stage) {
+        (std::cmp::Ordering::Equal, SealStage::Sealed { index, .. }) => {
+            return Ok(ReshardReply::Sealed(*index));
+        }
+        (std::cmp::Ordering::Equal, SealStage::Draining)
+        | (std::cmp::Ordering::Greater, SealStage::Open) => {}
+        _ => return Ok(refused("the operation is aborted")),
+    }
+    let Ownership { ranges, epoch } = batch.owned()?.clone();
+    if ranges.is_empty() {
+        return Ok(refused("the group does not own its slots yet"));
+    }
+    *batch.metadata.seal.get_mut(batch.view)? = SealState { operation, stage: SealStage::Draining };
+    if !batch.metadata.locks.get(batch.view)?.locks.is_empty() {
+        return Ok(ReshardReply::HasIntents);
+    }
+    let index = batch.index;
+    match base {
+        None => Ok(ReshardReply::Done),
+        Some(base) if index >= base => {
+            Ok(refused("the group has reached the first index of the new ones"))
+        }
+        Some(_) => {
+            batch.metadata.seal.get_mut(batch.view)?.stage = SealStage::Sealed { index, ranges };
+            set_ownership(batch, Ownership { ranges: Vec::new(), epoch });
+            Ok(ReshardReply::Sealed(index))
+        }
+    }
+}
+
+fn unseal(batch: &mut EntryWriteBatch<'_>, operation: u64) -> Result<ReshardReply, ApplyError> {
+    let state = batch.metadata.seal.get_mut(batch.view)?;
+    if operation >= state.operation {
+        let before = std::mem::replace(state, SealState { operation, stage: SealStage::Open });
+        if let SealStage::Sealed { ranges, .. } = before.stage {
+            let epoch = batch.owned()?.epoch;
+            set_ownership(batch, Ownership { ranges, epoch });
+        }
+    }
+    Ok(ReshardReply::Done)
+}
+
+fn set_ownership(batch: &mut EntryWriteBatch<'_>, owned: Ownership) {
+    batch.put(Bytes::from_static(OWNED_KEY), Some(owned.encode()));
+    batch.metadata.set_owned(owned);
+}
+
+fn import(batch: &mut EntryWriteBatch<'_>, asked: &Import) -> Result<ReshardReply, ApplyError> {
+    let known = batch.metadata.imports.get(batch.view)?.0.get(&asked.parent).copied();
+    let (copier, next) = known.unwrap_or((asked.copier, 0));
+    if copier == asked.copier && asked.sequence < next {
+        return Ok(ReshardReply::Done);
+    }
+    if copier != asked.copier || asked.sequence > next || *batch.owned()? != Ownership::default() {
+        return Ok(refused("the copy was interrupted"));
+    }
+    batch.metadata.imports.get_mut(batch.view)?.0.insert(asked.parent, (copier, next + 1));
+    batch.reserve(asked.rows.len());
+    let mut moved_records = Vec::new();
+    for row in &asked.rows {
+        match row {
+            MovedRow::Named { key, row, is_ordered } => {
+                import_named(batch, key, row.as_ref(), *is_ordered)?;
+            }
+            MovedRow::Lease(id, lease) => import_lease(batch, *id, lease.as_ref())?,
+            MovedRow::Record(key, row) => moved_records.push((key, row)),
+        }
+    }
+    records::import(batch, &moved_records)?;
+    if let Some(summary) = &asked.summary {
+        import_summary(batch, summary)?;
+    }
+    Ok(ReshardReply::Done)
+}
+
+/// Replaces a key or a lock, with its usage and its attachments.
+fn import_named(
+    batch: &mut EntryWriteBatch<'_>,
+    row_key: &Bytes,
+    row: Option<&Bytes>,
+    is_ordered: bool,
+) -> Result<(), ApplyError> {
+    let before = batch.get(row_key)?;
+    let (mut old, mut new) = (Vec::new(), Vec::new());
+    if let Some((namespace, key)) = split_data_key(row_key) {
+        let mut usage = batch.usage(namespace)?;
+        if let Some(before) = before.as_ref().map(Row::decode).transpose()? {
+            (usage.keys, usage.bytes) = (
+                usage.keys.saturating_sub(1),
+                usage.bytes.saturating_sub(cost(key, &before.value)),
+            );
+            old.extend(before.lease);
+        }
+        if let Some(row) = row.map(Row::decode).transpose()? {
+            (usage.keys, usage.bytes) = (usage.keys + 1, usage.bytes + cost(key, &row.value));
+            new.extend(row.lease);
+        }
+        batch.set_usage(namespace, usage);
+    } else {
+        for (row, leases) in [(before.as_ref(), &mut old), (row, &mut new)] {
+            let queue = row.map(LockRow::decode).transpose()?.map(|lock| lock.queue);
+            leases.extend(queue.into_iter().flatten().map(|entry| entry.lease));
+        }
+    }
+    for id in old.iter().filter(|id| !new.contains(id)) {
+        batch.detach(*id, row_key)?;
+    }
+    for id in new.iter().filter(|id| !old.contains(id)) {
+        batch.attach_imported(*id, row_key, is_ordered && split_data_key(row_key).is_some())?;
+    }
+    if before.is_some() || row.is_some() {
+        batch.put(row_key.clone(), row.cloned());
+    }
+    Ok(())
+}
+
+/// Replaces a lease that the child owns. One that has ended stays as a remote lease while other parents have
+/// sent rows that depend on it.
+fn import_lease(
+    batch: &mut EntryWriteBatch<'_>,
+    id: LeaseId,
+    lease: Option<&MovedLease>,
+) -> Result<(), ApplyError> {
+    let (keys, index) = (batch.lease(id)?.map_or(0, |row| row.keys), batch.index);
+    if !id.is_own() {
+        batch.put(lease_user_key(id), lease.and_then(|lease| lease.user.clone()));
+    }
+    let Some(lease) = lease else {
+        let remote = LeaseRow { ttl_ms: 0, granted: index, renewed: index, remote: true, keys };
+        return batch.set_lease(id, (keys > 0).then_some(remote));
+    };
+    let renewed = BASE_DISTANCE.saturating_sub(lease.age_ms / AGE_STEP_MS).max(1);
+    let reading = ClockReading { index, time_ms: BASE_DISTANCE * AGE_STEP_MS };
+    batch.put(Bytes::from_static(LEASE_CLOCK_KEY), Some(codec::seal(&reading, &[])));
+    batch.put(lease_mark_key(renewed), Some(codec::seal(&(renewed * AGE_STEP_MS), &[])));
+    let granted = if lease.is_renewed { 0 } else { renewed };
+    batch.set_lease(
+        id,
+        Some(LeaseRow { ttl_ms: lease.ttl_ms, granted, renewed, remote: false, keys }),
+    )
+}
+
+fn import_summary(batch: &mut EntryWriteBatch<'_>, summary: &Summary) -> Result<(), ApplyError> {
+    let mut totals = batch.totals()?;
+    totals.own_newest = totals.own_newest.max(summary.own_newest);
+    batch.set_totals(totals);
+    batch
+        .metadata
+        .raise_offset(batch.view, IndexOffset::above(summary.last_number, batch.index))?;
+    records::raise_expired(batch, summary.records_expired)?;
+    batch.metadata.decisions.get_mut(batch.view)?.extend(summary.decisions.iter().cloned());
+    // A child that is split again before it has removed a decision leaves it to several children.
+    let mut seen = std::collections::BTreeSet::new();
+    batch.metadata.decisions.get_mut(batch.view)?.retain(|decision| seen.insert(decision.id));
+    for (namespace, counter) in &summary.counters {
+        let mut usage = batch.usage(*namespace)?;
+        usage.counter = *counter;
+        batch.set_usage(*namespace, usage);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

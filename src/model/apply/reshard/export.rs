@@ -1,0 +1,156 @@
+//! Turns the rows of a parent into what its children import.
+//!
+//! Promises: the rows of deleted namespaces stay behind. The age of a lease is never overstated.
+
+use bytes::Bytes;
+
+use crate::apply::{ApplyError, MetadataCache, View, records};
+use crate::codec;
+use crate::floor::IndexOffset;
+use crate::id::{NamespaceId, Slot, SlotRange};
+use crate::lease::{LeaseId, LeaseRow};
+use crate::lease_clock::ClockReading;
+use crate::reshard::{GroupUsage, MovedLease, MovedRow, Summary};
+use crate::rows::{
+    DATA, IDEMPOTENCY, LEASE, LEASE_MARK, LOCK, RECORD, kind_rows, lease_mark_key, lease_user_key,
+    split_lease_key, split_numbered,
+};
+use tetrarch_runtime::planted::{self, Bug};
+
+/// Returns the slot of a key or lock, and whether its namespace is ordered; `None` if the namespace is deleted.
+pub type Locate<'a> = &'a dyn Fn(NamespaceId, &[u8]) -> Option<(Slot, bool)>;
+
+/// Returns whether children import the rows of this kind.
+pub fn is_moved(row_key: &[u8]) -> bool {
+    matches!(row_key.first(), Some(&(DATA | LOCK | IDEMPOTENCY | LEASE | RECORD)))
+}
+
+/// Returns the namespace of a row that children import, if it has one.
+pub fn namespace_of(row_key: &[u8]) -> Option<NamespaceId> {
+    let kind = *row_key.first().filter(|kind| **kind != LEASE && is_moved(row_key))?;
+    split_numbered(kind, row_key).map(|(number, _)| NamespaceId(number))
+}
+
+/// Exports the rows of one parent.
+#[derive(Clone, Copy)]
+pub struct Exporter<'a> {
+    /// The rows of the parent.
+    pub view: &'a dyn View,
+    /// The namespaces.
+    pub locate: Locate<'a>,
+}
+
+impl std::fmt::Debug for Exporter<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Exporter").finish_non_exhaustive()
+    }
+}
+
+impl Exporter<'_> {
+    /// Adds a row, or its removal, to the list of the child whose slots it belongs to. Returns the bytes that
+    /// the longest list has gained.
+    ///
+    /// # Errors
+    ///
+    /// When a row cannot be read.
+    pub fn add(
+        &self,
+        key: &Bytes,
+        row: Option<&Bytes>,
+        children: &mut [(SlotRange, Vec<MovedRow>)],
+    ) -> Result<usize, ApplyError> {
+        let mut send = |slot: Slot, moved: MovedRow| {
+            let bytes = moved.bytes();
+            if let Some((_, rows)) = children.iter_mut().find(|(range, _)| range.contains(slot)) {
+                rows.push(moved);
+            }
+            bytes
+        };
+        if let Some(id) = split_lease_key(key) {
+            let lease = row.map(LeaseRow::decode).transpose()?;
+            if self.owns(id)? {
+                let lease = lease.filter(|lease| !lease.remote);
+                let moved = lease.map(|lease| self.lease(id, &lease)).transpose()?;
+                return Ok(send(id.slot(), MovedRow::Lease(id, moved)));
+            }
+            return Ok(0);
+        }
+        let Some((namespace, name)) = namespace_of(key).zip(key.get(9..)) else { return Ok(0) };
+        let located = (self.locate)(namespace, name);
+        // The records of requests for leases belong to no namespace.
+        let keeps_record = (located.is_some() || namespace == NamespaceId(0))
+            && !planted::active(Bug::RecordsNotCopied);
+        Ok(match (key.first(), located, row) {
+            (Some(&(DATA | LOCK)), Some((slot, is_ordered)), _) => {
+                send(slot, MovedRow::Named { key: key.clone(), row: row.cloned(), is_ordered })
+            }
+            (Some(&RECORD), _, Some(row)) if keeps_record => {
+                let (slot, row) = records::export(self.view, namespace, row)?;
+                send(slot, MovedRow::Record(key.clone(), row))
+            }
+            // A record of version 1 has no slot.
+            (Some(&IDEMPOTENCY), _, Some(row)) if keeps_record => {
+                for (range, rows) in children {
+                    let converted = records::convert(namespace, name, row, range.first)?;
+                    rows.extend(converted.into_iter().map(|(key, row)| MovedRow::Record(key, row)));
+                }
+                row.len()
+            }
+            _ => 0,
+        })
+    }
+
+    /// Returns whether the parent owns a lease, or did so before its seal.
+    fn owns(&self, id: LeaseId) -> Result<bool, ApplyError> {
+        // In this order, because the parent may be sealed meanwhile.
+        let mut cache = MetadataCache::default();
+        if cache.owned(self.view)?.owns(id.slot()) {
+            return Ok(true);
+        }
+        Ok(match &cache.seal.get(self.view)?.stage {
+            crate::reshard::SealStage::Sealed { ranges, .. } => {
+                ranges.iter().any(|range| range.contains(id.slot()))
+            }
+            _ => false,
+        })
+    }
+
+    fn lease(&self, id: LeaseId, row: &LeaseRow) -> Result<MovedLease, ApplyError> {
+        let reading = ClockReading::read(self.view)?;
+        let marks = self.view.scan(&lease_mark_key(row.renewed), &kind_rows(LEASE_MARK).1, 1)?;
+        let start =
+            marks.first().map(|(_, time)| codec::open_whole("mark of the lease clock", time));
+        let age_ms = start.transpose()?.map_or(0, |start| reading.time_ms.saturating_sub(start));
+        let user = if id.is_own() { None } else { self.view.get(&lease_user_key(id))? };
+        Ok(MovedLease { ttl_ms: row.ttl_ms, age_ms, is_renewed: row.renewed != row.granted, user })
+    }
+
+    /// Returns the usage of the parent.
+    ///
+    /// # Errors
+    ///
+    /// When a row cannot be read.
+    pub fn usage(&self) -> Result<GroupUsage, ApplyError> {
+        MetadataCache::default().all_usage(self.view)
+    }
+
+    /// Returns the summary of a sealed parent for the child with these slots.
+    ///
+    /// # Errors
+    ///
+    /// When a row cannot be read.
+    pub fn summary(&self, child: SlotRange, index: u64) -> Result<Summary, ApplyError> {
+        let mut cache = MetadataCache::default();
+        let gets =
+            |namespace| (self.locate)(namespace, b"").is_some_and(|(slot, _)| child.contains(slot));
+        let usage = self.usage()?.into_iter().filter(|(id, usage)| usage.counter > 0 && gets(*id));
+        let offset = cache.raise_offset(self.view, IndexOffset(0))?;
+        Ok(Summary {
+            own_newest: cache.totals(self.view)?.own_newest,
+            last_number: if offset.0 == 0 { 0 } else { offset.number(index) },
+            records_expired: records::expired(self.view)?,
+            decisions: cache.decisions.get(self.view)?.clone(),
+            counters: usage.map(|(id, usage)| (id, usage.counter)).collect(),
+        })
+    }
+}

@@ -1,0 +1,89 @@
+//! Continues a watch in the children of a resharding.
+//!
+//! Promises: a watch delivers the changes of all parents up to their seals before any change of a child, which
+//! keeps the order of each key. Its cursor names either the parents of an operation or the children.
+
+use tetrarch_model::GroupId;
+use tetrarch_placement::Catalog;
+use tetrarch_runtime::planted::{self, Bug};
+
+use super::change_notifier::EntryRange;
+use super::event::EndReason;
+use super::position::Position;
+use super::watcher::Watch;
+use crate::cursor::Vector;
+use crate::limits::WATCH_SEEK_MAX;
+
+/// The next replacement of a watch's groups.
+#[derive(Debug)]
+pub(super) struct Handover {
+    /// The parents with the indexes of their seals.
+    seals: Vector,
+    /// The children with the indexes after which their changes begin.
+    starts: Vector,
+}
+
+impl Watch {
+    /// Looks for the oldest operation that has replaced groups of this watch, and has the rest of these read.
+    pub(super) fn plan_handover(&mut self, catalog: &Catalog) {
+        let namespace = &self.namespace;
+        let is_own = |group: &GroupId| namespace.groups.contains(group);
+        let past = catalog.resharding.lineage.iter().find(|past| past.parents.keys().any(is_own));
+        let Some(past) = past.filter(|_| self.handover.is_none()) else { return };
+        let parents = past.parents.iter().filter(|(group, _)| is_own(group));
+        let seals: Vector = parents.map(|(group, (_, seal))| (*group, *seal)).collect();
+        let children = past.children.iter().filter(|(_, (range, _))| namespace.has_keys_in(*range));
+        let starts = children.map(|(group, (_, start))| (*group, *start)).collect();
+        for (group, seal) in &seals {
+            let first = self.position.of_group(*group).saturating_add(1);
+            self.notifier.notify(*group, EntryRange { first, last: *seal });
+        }
+        if let Some(entry) =
+            catalog.namespace(&namespace.name).filter(|entry| entry.id == namespace.id)
+        {
+            self.namespace.tags = crate::resharding::TagGroups::of(catalog, entry);
+        }
+        self.handover = Some(Box::new(Handover { seals, starts }));
+    }
+
+    /// Returns whether the parents are delivered up to their seals.
+    pub(super) fn is_handover_due(&self) -> bool {
+        let is_delivered =
+            |(group, seal): (&GroupId, &u64)| self.position.of_group(*group) >= *seal;
+        let is_due = |next: &Handover| {
+            next.seals.iter().all(is_delivered) || planted::active(Bug::WatchSkipsParents)
+        };
+        self.handover.as_deref().is_some_and(is_due)
+    }
+
+    /// Replaces the parents by the children. Returns the reason if the watch must end.
+    pub(super) async fn hand_over(&mut self) -> Option<EndReason> {
+        let Handover { seals, starts } = *self.handover.take()?;
+        let staying = self.namespace.groups.iter().filter(|group| !seals.contains_key(group));
+        let mut vector: Vector =
+            staying.map(|group| (*group, self.position.of_group(*group))).collect();
+        vector.extend(starts);
+        self.namespace.groups = vector.keys().copied().collect();
+        self.position = self.position.moved_to(vector);
+        let hub = std::sync::Arc::clone(&self.registration.hub);
+        let deadline = hub.env.clock.now() + WATCH_SEEK_MAX;
+        if self.registration.follow(&self.namespace.groups, deadline).await.is_err() {
+            return Some(EndReason::Unavailable);
+        }
+        self.mark_all_groups();
+        let catalog = hub.local_groups.catalog().borrow().clone()?;
+        self.plan_handover(&catalog);
+        None
+    }
+}
+
+impl Position {
+    /// Returns this position with other groups. Entries that are delivered in part stay so.
+    fn moved_to(&self, vector: Vector) -> Self {
+        let mut moved = Self::at(vector.clone());
+        for (group, (index, seq)) in self.parts().filter(|(group, _)| vector.contains_key(group)) {
+            moved.reach_part(group, index, seq);
+        }
+        moved
+    }
+}
