@@ -10,6 +10,7 @@ use tetrarch_backup::time_text;
 
 use crate::grow::wait_rest;
 use crate::support::cluster::{Cluster, Shape};
+use crate::support::command::tetrarch;
 use crate::support::load::{Load, Plan};
 use crate::support::node::binary;
 use crate::support::seed::seeded;
@@ -47,8 +48,8 @@ pub(super) async fn reshard(cluster: &Cluster, groups: u64) {
 async fn later_moment(dir: &str) -> String {
     let now = time_text(Env::system().clock.wall_ms());
     wait_until("the archive has a later moment", async || {
-        let listed: Value =
-            serde_json::from_str(&run(&["backup", "list", "--json", dir]).await).unwrap();
+        let listed = tetrarch(&["backup", "list", "--json", dir]).await;
+        let listed: Value = serde_json::from_str(&listed.stdout).map_err(|_empty| listed.stderr)?;
         let moments = listed["backups"]
             .as_array()
             .unwrap()
@@ -65,28 +66,26 @@ async fn later_moment(dir: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_and_archives_go_on_across_reshardings() {
-    let location = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let dir = location.path().display().to_string();
+    let locations = [(); 2].map(|()| TempDir::with_prefix("tetrarch-test-").unwrap());
+    let [backups, points] = locations.each_ref().map(|it| it.path().display().to_string());
     let cluster = Cluster::start(&Shape { groups: Some(3), ..Shape::one_node() }).await;
     let (bank, at) = (Bank::open(&cluster).await, cluster.url(1));
-    let create = ["backup", "create", "--endpoint", &at, &dir];
-    let mut sources = vec![vec![run(&create).await.trim().to_owned()]];
     let mut archive = tokio::process::Command::from(binary());
-    archive.args(["backup", "archive", "--every", "200ms", "--endpoint", &at, &dir]);
+    archive.args(["backup", "archive", "--every", "200ms", "--endpoint", &at, &points]);
     let mut archive = archive.kill_on_drop(true).spawn().unwrap();
+    let mut sources = vec![vec![points.clone(), "--at".to_owned(), later_moment(&points).await]];
     for groups in [1, 4] {
         bank.goes_on().await;
+        let create = ["backup", "create", "--endpoint", &at, &backups];
         let (id, ()) = tokio::join!(run(&create), reshard(&cluster, groups));
-        sources.extend([
-            vec![id.trim().to_owned()],
-            vec!["--at".to_owned(), later_moment(&dir).await],
-        ]);
+        sources.push(vec![backups.clone(), id.trim().to_owned()]);
+        sources.push(vec![points.clone(), "--at".to_owned(), later_moment(&points).await]);
     }
     archive.kill().await.unwrap();
     drop(bank);
     for (number, source) in sources.iter().enumerate() {
         let (name, rename) = (format!("copy{number}"), format!("default=copy{number}"));
-        let mut args = vec!["backup", "restore", "--ns", &rename, "--endpoint", &at, &dir];
+        let mut args = vec!["backup", "restore", "--ns", &rename, "--endpoint", &at];
         args.extend(source.iter().map(String::as_str));
         run(&args).await;
         balances(cluster.url(1), &name).await;
@@ -99,8 +98,9 @@ async fn backups_and_archives_go_on_across_reshardings() {
 async fn kill_during_reshardings(rounds: u64) {
     let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape { groups: Some(2), ..Shape::one_node() }).await;
-    let bank = Bank::open(&cluster).await;
+    drop(Bank::open(&cluster).await);
     for round in 0..rounds {
+        let bank = Bank::resume(&cluster);
         bank.goes_on().await;
         let groups = [3, 1, 4, 2][usize::try_from(round % 4).unwrap()];
         order(&cluster, groups).await;

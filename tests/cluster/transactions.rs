@@ -45,10 +45,15 @@ pub(super) struct Bank {
 
 impl Bank {
     pub(super) async fn open(cluster: &Cluster) -> Self {
-        let (client, transfers) = (client(cluster.all_urls()), Arc::new(AtomicU64::new(0)));
         let open = (0..ACCOUNTS)
             .fold(Txn::new(), |txn, number| txn.then(ops::add(&account(number), START)));
-        client.txn("default", &open).await.unwrap();
+        client(cluster.all_urls()).txn("default", &open).await.unwrap();
+        Self::resume(cluster)
+    }
+
+    /// Starts callers with a new session.
+    pub(super) fn resume(cluster: &Cluster) -> Self {
+        let (client, transfers) = (client(cluster.all_urls()), Arc::new(AtomicU64::new(0)));
         let mut callers = JoinSet::new();
         for caller in 0..CALLERS {
             let (client, transfers) = (client.clone(), Arc::clone(&transfers));

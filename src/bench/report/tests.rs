@@ -187,7 +187,8 @@ fn structure(page: &str) -> Vec<String> {
 fn full_report_has_all_charts_and_tables() {
     let page = page(&full()).unwrap();
     let expected = [
-        "The price and the loss: 6 pictures, 0 rows, 0 missing",
+        "The price and the loss: 9 pictures, 0 rows, 0 missing",
+        "The highest throughput: 0 pictures, 0 rows, 1 missing",
         "Through a fault: 4 pictures, 13 rows, 0 missing",
         "When others see a write: 4 pictures, 0 rows, 0 missing",
         "Loss by the rate of operations: 1 pictures, 0 rows, 0 missing",
@@ -266,4 +267,13 @@ fn banner_lists_invalid_runs() {
     ] {
         assert!(banner.contains(text), "{text}: {banner}");
     }
+}
+
+#[test]
+fn peak_runs_have_only_their_own_section() {
+    let run =
+        Run { name: "lww/ycsb-a/rtt0/none/peak".into(), mode: "lww".into(), ..Run::default() };
+    let report = Report { runs: vec![run], ..Report::default() };
+    assert!(costs::peaks(&report).into_string().contains("<td>lww</td>"));
+    assert_eq!(selection::baseline_runs(&report).count(), 0);
 }

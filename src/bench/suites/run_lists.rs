@@ -63,8 +63,8 @@ const RTTS: [u64; 4] = [0, 10, 80, 200];
 /// Returns the runs that answer the main questions in a few minutes.
 pub fn quick(options: &RunListOptions) -> Vec<RunSpec> {
     use Mode::{Counter, Linearizable, LinearizableSession, Lww, LwwAck2, Map, Mv, Set};
-    let duration = options.seconds.unwrap_or(Duration::from_millis(3_500));
-    let mut runs = Vec::new();
+    let duration = options.seconds.unwrap_or(Duration::from_secs(3));
+    let mut runs: Vec<_> = peaks(duration / 3).collect();
     for rtt in [0, 80] {
         let mut add = |workload, modes: &[Mode]| {
             runs.extend(modes.iter().map(|mode| spec(*mode, workload, rtt, Fault::None, duration)));
@@ -77,11 +77,10 @@ pub fn quick(options: &RunListOptions) -> Vec<RunSpec> {
         add(Workload::Inventory, &[Linearizable, Counter]);
         add(Workload::Transfer, if rtt > 0 { &[Linearizable, Lww] } else { &[] });
     }
-    let partition = options.seconds.map_or(Duration::from_secs(12), |duration| duration * 3);
+    let partition = options.seconds.map_or(Duration::from_secs(10), |duration| duration * 3);
     for mode in [Linearizable, Lww] {
         runs.push(spec(mode, Workload::YcsbA, 10, Fault::Partition, partition));
     }
-    runs.extend(peaks(options.seconds.unwrap_or(Duration::from_millis(1_500))));
     apply_options(runs, options)
 }
 
@@ -141,7 +140,12 @@ fn peaks(duration: Duration) -> impl Iterator<Item = RunSpec> {
     Mode::ALL.into_iter().filter_map(move |mode| {
         let workload = Workload::ALL.into_iter().find(|workload| workload.fits(mode))?;
         let load = Load::Closed { connections: PEAK_CONNECTIONS };
-        Some(RunSpec { load, is_peak: true, ..spec(mode, workload, 0, Fault::None, duration) })
+        Some(RunSpec {
+            load,
+            is_peak: true,
+            warmup: duration / 4,
+            ..spec(mode, workload, 0, Fault::None, duration)
+        })
     })
 }
 

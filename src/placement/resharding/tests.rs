@@ -79,7 +79,7 @@ fn operations_end_at_equal_groups_from_any_number() {
 
 #[test]
 fn each_node_leads_one_automatic_group() {
-    let (mut catalog, mut facts) = founded(5, 12);
+    let (mut catalog, mut facts) = founded(3, 12);
     change(&mut catalog, ReshardCommand::SetGroups(None));
     while let Some(operation) = begin(&mut catalog, &facts) {
         commit(&mut catalog, &operation);
@@ -87,8 +87,8 @@ fn each_node_leads_one_automatic_group() {
     let mut leaders: Vec<u64> =
         catalog.groups.values().skip(1).map(|entry| entry.preferred.0).collect();
     leaders.sort_unstable();
-    assert_eq!(leaders, [1, 2, 3, 4, 5]);
-    facts.nodes.insert(NodeId(4), NodeFacts { silent_ms: u64::MAX, ..NodeFacts::default() });
+    assert_eq!(leaders, [1, 2, 3]);
+    facts.nodes.insert(NodeId(3), NodeFacts { silent_ms: u64::MAX, ..NodeFacts::default() });
     assert_eq!(next_operation(&catalog, &facts), NextOperation::None, "a node is only down");
 }
 

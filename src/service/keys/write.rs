@@ -70,28 +70,31 @@ impl Service {
     /// # Errors
     ///
     /// [`ServiceError::outcome`] shows whether the write took effect.
-    pub async fn write(
+    #[allow(clippy::manual_async_fn, reason = "an async function keeps its large arguments twice")]
+    pub fn write(
         &self,
         namespace: &str,
         key: Bytes,
         request: KeyRequest,
         context: Context,
-    ) -> Result<WriteResult, ServiceError> {
-        let result = across_resharding!(
-            self.coordinator,
-            &context,
-            self.propose_write(namespace, &key, &request, &context).await
-        )?;
-        let ProposalResult { group, by, index, replayed, .. } = result;
-        let Reply::Key(reply) = result.reply else { return Err(result.unexpected()) };
-        let tag_group = self.coordinator.tag_group(namespace, &key, group);
-        let reply = check_reply(namespace, tag_group, reply).map_err(|error| {
-            self.coordinator
-                .add_quota_usage(error)
-                .with_group(group, Some(by))
-                .with_replayed(replayed)
-        })?;
-        Ok(WriteResult { reply, group, tag_group, index, leader: Some(by), replayed })
+    ) -> impl Future<Output = Result<WriteResult, ServiceError>> {
+        async move {
+            let result = across_resharding!(
+                self.coordinator,
+                &context,
+                self.propose_write(namespace, &key, &request, &context).await
+            )?;
+            let ProposalResult { group, by, index, replayed, .. } = result;
+            let Reply::Key(reply) = result.reply else { return Err(result.unexpected()) };
+            let tag_group = self.coordinator.tag_group(namespace, &key, group);
+            let reply = check_reply(namespace, tag_group, reply).map_err(|error| {
+                self.coordinator
+                    .add_quota_usage(error)
+                    .with_group(group, Some(by))
+                    .with_replayed(replayed)
+            })?;
+            Ok(WriteResult { reply, group, tag_group, index, leader: Some(by), replayed })
+        }
     }
 
     async fn propose_write(
