@@ -36,7 +36,7 @@ use crate::failover::Failovers;
 use crate::generator::{Clients, Crashed, LoadOptions};
 use crate::history::{History, Recorder};
 use crate::isolation::{Isolation, Schedule};
-use crate::nemesis::{self, Deadline, FaultEffect, Goal, Plan, Timing};
+use crate::nemesis::{Deadline, FaultEffect, Goal, Plan, Timing};
 use crate::pacing::Pacing;
 use crate::progress::Progress;
 use crate::report::{self, LogFinding, RunSummary};
@@ -86,10 +86,10 @@ struct RunObservations {
 ///
 /// When the test could not be run at all; a run that found an anomaly is no error.
 pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished, RunError> {
-    let plan = nemesis::parse(&options.nemesis).map_err(RunError::Usage)?;
     let workload: Arc<dyn Workload> = workload::by_name(&options.workload)
         .ok_or_else(|| RunError::Usage(format!("there is no workload {}", options.workload)))?
         .into();
+    let plan = workload::plan_for(&*workload, &options.nemesis).map_err(RunError::Usage)?;
     let attached = matches!(options.target, Target::Attach(_));
     if attached && !plan.is_empty() {
         return Err(RunError::Usage(

@@ -78,6 +78,8 @@ pub enum Reply {
     TxnStatus(TxnStatus),
     /// Result of a step of a resharding.
     Reshard(ReshardReply),
+    /// The stored results of the parts of a transaction whose groups were merged, by their lowest slots.
+    TxnParts(Vec<(crate::Slot, TxnReply)>),
 }
 
 /// The result of a write of one key. In a namespace with a [floor](super::floor), its log indexes include
@@ -250,6 +252,7 @@ enum Wire<B> {
     Locked,
     TxnStatus(TxnStatus),
     Reshard(ReshardReply),
+    TxnParts(Vec<(crate::Slot, TxnReply<B>)>),
 }
 
 const WHAT: &str = "reply";
@@ -281,6 +284,7 @@ impl Reply {
             Self::Locked => Wire::Locked,
             Self::TxnStatus(status) => Wire::TxnStatus(status.clone()),
             Self::Reshard(reply) => Wire::Reshard(reply.clone()),
+            Self::TxnParts(parts) => Wire::TxnParts(parts.clone()),
         };
         codec::seal_whole(&wire, wire.bytes())
     }
@@ -324,6 +328,13 @@ impl Reply {
     }
 
     fn of(wire: Wire<&[u8]>, bytes: &Bytes) -> Result<Self, CodecError> {
+        let txn = |reply: TxnReply<&[u8]>| TxnReply {
+            succeeded: reply.succeeded,
+            results: reply.results.share(bytes),
+            at: reply.at,
+            revision: reply.revision,
+            failed: reply.failed,
+        };
         Ok(match wire {
             Wire::Owned => Self::Owned,
             Wire::NotOwner { epoch } => Self::NotOwner { epoch },
@@ -331,13 +342,10 @@ impl Reply {
             Wire::None => Self::None,
             Wire::Key(reply) => Self::Key(reply.share(bytes)),
             Wire::Many(replies) => Self::Many(replies.share(bytes)),
-            Wire::Txn(reply) => Self::Txn(TxnReply {
-                succeeded: reply.succeeded,
-                results: reply.results.share(bytes),
-                at: reply.at,
-                revision: reply.revision,
-                failed: reply.failed,
-            }),
+            Wire::Txn(reply) => Self::Txn(txn(reply)),
+            Wire::TxnParts(parts) => {
+                Self::TxnParts(parts.into_iter().map(|(slot, part)| (slot, txn(part))).collect())
+            }
             Wire::Lease(reply) => Self::Lease(reply),
             Wire::Lock(reply) => Self::Lock(reply),
             Wire::Maintenance(reply) => Self::Maintenance(reply),
@@ -369,6 +377,7 @@ impl Wire<Bytes> {
             Self::Key(reply) => reply.bytes(),
             Self::Many(replies) => all(replies),
             Self::Txn(reply) => all(&reply.results),
+            Self::TxnParts(parts) => parts.iter().map(|(_, part)| all(&part.results)).sum(),
             Self::Owned
             | Self::NotOwner { .. }
             | Self::None

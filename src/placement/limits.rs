@@ -121,6 +121,9 @@ pub const GROUPS_SET_MAX: u64 = 1024;
 /// Most parents of one resharding. Each has a copier with buffers of its own.
 pub const RESHARD_PARENTS_MAX: usize = 64;
 
+/// Most children of one resharding. All must have started within the time limit of the first import.
+pub const RESHARD_CHILDREN_MAX: usize = 64;
+
 /// Most reshardings whose parents still serve old cursors.
 pub const LINEAGES_MAX: usize = 1024;
 

@@ -158,7 +158,7 @@ impl Catalog {
         if !self.allows_commands_2() {
             return refuse(RejectionCode::NotFinalized, super::restore::NOT_FINALIZED);
         }
-        let before = self.resharding.clone();
+        let (before, wanted) = (self.resharding.clone(), self.groups_wanted());
         let is_running = |id: &u64| self.running_operation().is_some_and(|it| it.id == *id);
         match command {
             ReshardCommand::SetGroups(Some(groups)) if !(1..=GROUPS_SET_MAX).contains(groups) => {
@@ -183,13 +183,19 @@ impl Catalog {
                 return refuse(RejectionCode::NotPlanned, "the resharding has ended already");
             }
             ReshardCommand::Abort { operation, reason } if is_running(operation) => {
-                self.abort(reason)
+                self.abort(reason);
             }
             ReshardCommand::End(id) => {
                 self.resharding.operation.take_if(|it| it.id == *id && it.is_aborted);
             }
             ReshardCommand::DropParents(id) => self.resharding.lineage.retain(|past| past.id > *id),
             _ => {}
+        }
+        if matches!(command, ReshardCommand::SetGroups(_))
+            && self.groups_wanted() != wanted
+            && self.running_operation().is_some()
+        {
+            self.abort("another number of groups was ordered");
         }
         if let Some(mut placement) = self.placement.take() {
             placement.counts_from.retain(|group, _| self.hosted_group(*group).is_some());

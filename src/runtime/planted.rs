@@ -200,7 +200,7 @@ mod switches {
 
     const SETTING: &str = "TETRARCH_PLANTED_BUG";
 
-    const NAMES: [(&str, Bug); 55] = [
+    const NAMES: [(&str, Bug); 64] = [
         ("stale-read", Bug::StaleRead),
         ("read-index-without-quorum", Bug::ReadIndexWithoutQuorum),
         ("lease-read-ungated", Bug::LeaseReadUngated),

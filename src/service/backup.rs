@@ -117,8 +117,7 @@ impl Service {
     async fn wait_for_newest(&self, group: GroupId, context: &Context) -> Result<(), ServiceError> {
         let coordinator = &self.coordinator;
         if self.catalog().is_some_and(|it| it.retired(group).is_some() || it.is_dropped(group)) {
-            let reason =
-                format!("a resharding has replaced group {group}: see the status of the cluster");
+            let reason = format!("a resharding has replaced group {group}: run the command again");
             return Err(ErrorKind::Refused { code: RejectionCode::UnknownGroup, reason }.into());
         }
         if coordinator.groups.watch_leader(group).is_none() {

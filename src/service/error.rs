@@ -182,7 +182,7 @@ pub enum ErrorKind {
     /// switch.
     #[error(
         "the request was executed once and {}, but its result was too large to keep, or is from \
-         before a mode switch: read the keys to see their values",
+         before a mode switch or a resharding: read the keys to see their values",
         if *changed { "took effect" } else { "changed nothing" }
     )]
     ResultNotKept {

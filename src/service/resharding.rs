@@ -51,6 +51,10 @@ pub(crate) struct TagGroups {
 }
 
 impl TagGroups {
+    pub(crate) fn slot(&self, key: &[u8]) -> tetrarch_model::Slot {
+        slot_of(self.namespace, self.layout, key)
+    }
+
     pub(crate) const fn of(catalog: &Catalog, entry: &NamespaceEntry) -> Self {
         Self {
             founding_groups: catalog.resharding.founding_groups,

@@ -144,7 +144,7 @@ async fn many_kills_during_reshardings_keep_the_total() {
 #[ignore = "long: nine real processes"]
 async fn groups_follow_one_node_to_nine_and_back_to_three() {
     let mut rng = seeded();
-    let mut cluster = Cluster::start(&Shape { founders: 1, ..Shape::with_default_groups() }).await;
+    let mut cluster = Cluster::start(&Shape { groups: None, ..Shape::one_node() }).await;
     let load = Load::start(&cluster.api, &cluster.urls(&[1]), &Plan::spread(8), &mut rng);
     let mut present = 1;
     for size in [1, 3, 4, 9, 3] {

@@ -112,12 +112,12 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
     Detection {
         bug: "view-of-sealed-parent",
         scenario: "resharding::a_node_that_misses_the_commit_shows_nothing_old",
-        message: "a scan shows a sealed parent",
+        message: "keys of a living lease are gone",
     },
     Detection {
         bug: "copy-misses-changes",
         scenario: "resharding::splits_and_merges_fail_no_request",
-        message: "panicked at tests/sim/scenarios/",
+        message: "a scan lacks acknowledged writes",
     },
     Detection {
         bug: "records-not-copied",
@@ -136,7 +136,7 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
     },
     Detection {
         bug: "batch-not-regrouped",
-        scenario: "resharding::splits_and_merges_fail_no_request",
+        scenario: "resharding::a_batch_that_waits_for_a_split_is_divided_again",
         message: "a write of a batch has failed",
     },
     Detection {

@@ -243,9 +243,19 @@ fn has_write(txn: &[u8]) -> bool {
     steps.any(|step| step.get("get").or(step.get("get64")).is_none())
 }
 
+/// Returns a body without the group of a transaction, which is the present one after a resharding.
+fn without_group(mut body: String) -> String {
+    const MEMBER: &str = ",\"group\":";
+    if let Some(at) = body.rfind(MEMBER).filter(|_| body.starts_with("{\"succeeded\"")) {
+        let digits = body.bytes().skip(at + MEMBER.len()).take_while(u8::is_ascii_digit).count();
+        body.replace_range(at..at + MEMBER.len() + digits, "");
+    }
+    body
+}
+
 /// Returns `[status etag body replayed]`; a refusal has its error code instead of the body.
 fn response_fields(reply: &Reply) -> Value {
-    let text = reply.error.clone().unwrap_or_else(|| reply.text());
+    let text = reply.error.clone().unwrap_or_else(|| without_group(reply.text()));
     let shown: String = text.chars().take(BODY_SHOWN).collect();
     let body = if shown.len() < text.len() { format!("{shown}... {}", text.len()) } else { text };
     let is_replayed = reply.header("kv-replayed") == Some("?1");

@@ -131,6 +131,11 @@ impl Plan {
         Self { pacing: Some(pacing), ..self }
     }
 
+    /// Removes a kind of fault.
+    pub fn remove(&mut self, name: &str) {
+        self.planned_faults.retain(|planned| planned.kind.name != name);
+    }
+
     /// Returns the options that the cluster needs for all faults of the plan.
     pub fn requirements(&self) -> FaultRequirements {
         FaultRequirements {

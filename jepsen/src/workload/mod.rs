@@ -32,6 +32,7 @@ use crate::api::{Api, ApiError, RepeatPolicy};
 use crate::checker::Checker;
 use crate::completion::{Completion, OperationOutcome};
 use crate::history::{History, Value};
+use crate::nemesis;
 use crate::pacing::Readers;
 
 /// The next operation of a client.
@@ -62,6 +63,11 @@ pub trait Workload: Send + Sync {
     /// …).
     fn serve_flags(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// Returns whether its checker needs the groups to stay as they are.
+    fn needs_fixed_groups(&self) -> bool {
+        false
     }
 
     /// Creates the namespaces and initial values that the clients need. Called before any fault.
@@ -173,6 +179,22 @@ pub fn controls() -> Vec<Box<dyn Workload>> {
         Box::new(eventual::loss::Loss::blind()),
         Box::new(terms::Terms::failover()),
     ]
+}
+
+/// Parses a plan, and leaves out the faults that the workload cannot check.
+///
+/// # Errors
+///
+/// When the plan is invalid, or has only such faults.
+pub fn plan_for(workload: &dyn Workload, spec: &str) -> Result<nemesis::Plan, String> {
+    let mut plan = nemesis::parse(spec)?;
+    if workload.needs_fixed_groups() && !plan.is_empty() {
+        plan.remove(nemesis::RESHARD);
+        if plan.is_empty() {
+            return Err(format!("the workload {} needs fixed groups", workload.name()));
+        }
+    }
+    Ok(plan)
 }
 
 /// Creates a workload or control by its name on the command line.

@@ -4,12 +4,15 @@ use tetrarch_wire::ReshardingView;
 
 /// Returns the lines about a change of the groups; nothing at rest.
 pub(super) fn draw(view: &ReshardingView) -> String {
-    let ids = |groups: &[u64]| groups.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
     let step = match view.state.as_str() {
         "done" => return String::new(),
         "copying" => {
             let percent = (view.copied_bytes * 100).checked_div(view.total_bytes).unwrap_or(0);
-            format!("copying {} to {}, {percent} %", ids(&view.parents), ids(&view.children))
+            format!(
+                "{percent} % copied (parents: {}, children: {})",
+                view.parents.len(),
+                view.children.len()
+            )
         }
         "undoing" => "going back to the old groups".to_owned(),
         "waiting" => view
@@ -32,12 +35,14 @@ pub(super) fn draw(view: &ReshardingView) -> String {
 pub(super) fn advice(view: &ReshardingView) -> String {
     let ReshardingView { wanted, leaders, .. } = *view;
     let order = "`tetrarch cluster set --groups auto` changes that while the cluster serves";
-    if view.auto {
+    if view.groups != wanted {
+        format!("{} now, and {wanted} are wanted: see `tetrarch cluster status`", view.groups)
+    } else if view.auto {
         format!("their number follows the nodes that may lead: {wanted} for {leaders}")
     } else if wanted > leaders {
         format!(
             "{wanted} for {leaders} nodes that may lead. With one for each node more writes share a round of \
-             consensus, and a busy cluster takes up to half as many more: {order}"
+             consensus, and a busy cluster takes more writes a second: {order}"
         )
     } else if wanted < leaders {
         format!(
@@ -65,7 +70,7 @@ mod tests {
         assert_eq!(draw(&view), "");
         (view.state, view.parents, view.children) = ("copying".into(), vec![1, 2], vec![5]);
         (view.copied_bytes, view.total_bytes, view.last_abort) = (1, 4, Some("why".into()));
-        let text = "resharding from 3 to 4 groups: copying 1, 2 to 5, 25 %\n  the last attempt was given up: why\n";
+        let text = "resharding from 3 to 4 groups: 25 % copied (parents: 2, children: 1)\n  the last attempt was given up: why\n";
         assert_eq!(draw(&view), text);
     }
 }

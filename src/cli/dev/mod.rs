@@ -33,7 +33,7 @@ pub(super) struct DevArgs {
     /// The number of nodes [default: 3, or as in the data directory].
     #[arg(long)]
     nodes: Option<u64>,
-    /// The number of groups [default: 2 a node, at least 6].
+    /// The number of groups [default: one a node].
     #[arg(long)]
     groups: Option<u64>,
     /// Node N listens on this port plus N - 1 [default: 7101].

@@ -13,7 +13,7 @@ use crate::assign::{alternate_zones, assign_in_order};
 use crate::catalog::{Catalog, GroupEntry};
 use crate::limits::{
     AUTO_GROUPS_STABLE_MS, BUSY_GROUPS_PER_NODE_MAX, FREE_SPACE_PART, GROUP_BYTES_MAX,
-    GROUP_LOAD_MAX, GROUPS_SET_MAX, LINEAGES_MAX, RESHARD_PARENTS_MAX,
+    GROUP_LOAD_MAX, GROUPS_SET_MAX, LINEAGES_MAX, RESHARD_CHILDREN_MAX, RESHARD_PARENTS_MAX,
 };
 use crate::planner::{self, ClusterFacts};
 use crate::slots::{SlotTable, ranges};
@@ -113,6 +113,13 @@ pub fn next_operation(catalog: &Catalog, facts: &ClusterFacts) -> NextOperation 
             .for_each(|(range, _)| *range = SlotRange { first: low.first, last: high.last });
         parents = some.to_vec();
     }
+    // Further operations divide these children.
+    let joined = |part: &[(SlotRange, GroupId)]| {
+        let ((low, position), (high, _)) = (part.first()?, part.last()?);
+        Some((SlotRange { first: low.first, last: high.last }, *position))
+    };
+    let children: Ranges =
+        children.chunks(children.len().div_ceil(RESHARD_CHILDREN_MAX)).filter_map(joined).collect();
     let entries = assign(catalog, facts);
     let child = |(range, position): &(SlotRange, GroupId)| {
         let entry = entries.get(position)?.clone();
@@ -171,7 +178,10 @@ fn obstacle(catalog: &Catalog, facts: &ClusterFacts) -> Option<String> {
                     least_ms / 1000
                 ));
             }
-            _ => return Some(format!("node {node} does not answer, or its disk is in trouble")),
+            Some(known) if known.silent_ms == 0 => {
+                return Some(format!("node {node} has just started, or its disk is in trouble"));
+            }
+            _ => return Some(format!("node {node} does not answer")),
         }
     }
     let is_moving = catalog.placement.as_ref().is_some_and(|it| !it.changes.is_empty());
@@ -185,20 +195,44 @@ fn obstacle(catalog: &Catalog, facts: &ClusterFacts) -> Option<String> {
 }
 
 /// Returns the replicas of the wanted groups, by their positions.
-fn assign(catalog: &Catalog, facts: &ClusterFacts) -> BTreeMap<GroupId, GroupEntry> {
+pub(super) fn assign(catalog: &Catalog, facts: &ClusterFacts) -> BTreeMap<GroupId, GroupEntry> {
     let nodes = planner::eligible_nodes(catalog, facts);
     let zones: Vec<_> = nodes.iter().map(|node| (*node, catalog.zone(*node))).collect();
     if zones.is_empty() {
         return BTreeMap::new();
     }
-    let mut entries =
-        assign_in_order(&alternate_zones(&zones), catalog.groups_wanted(), catalog.replicas);
+    let order = alternate_zones(&zones);
+    let mut entries = assign_in_order(&order, catalog.groups_wanted(), catalog.replicas);
     let leaders = catalog.possible_leaders();
     for entry in entries.values_mut() {
+        entry.replicas = spread(catalog, &order, entry.preferred, entry.replicas.len());
         let inside = entry.replicas.iter().copied().find(|node| leaders.contains(node));
         entry.preferred = inside.unwrap_or(entry.preferred);
     }
     entries
+}
+
+/// Returns nodes from `first` on in the order, as far as no other node shares fewer regions and zones with them.
+fn spread(catalog: &Catalog, order: &[NodeId], first: NodeId, count: usize) -> Vec<NodeId> {
+    let mut chosen = vec![first];
+    while chosen.len() < count {
+        let shared = |node: &NodeId| {
+            let zone = catalog.zone(*node);
+            let region = |zone: &'_ str| zone.split('/').next().map(str::to_owned);
+            let others = || chosen.iter().map(|other| catalog.zone(*other));
+            (
+                others().filter(|it| region(it) == region(zone)).count(),
+                others().filter(|it| *it == zone).count(),
+            )
+        };
+        let ring = order.iter().cycle().skip_while(|node| **node != first).take(order.len());
+        let Some(next) = ring.copied().filter(|node| !chosen.contains(node)).min_by_key(shared)
+        else {
+            break;
+        };
+        chosen.push(next);
+    }
+    chosen
 }
 
 /// Returns the node whose disk has no room for its replicas of the children.

@@ -53,11 +53,23 @@ fn commit(catalog: &mut Catalog, operation: &Operation) -> bool {
 
 #[test]
 fn operations_end_at_equal_groups_from_any_number() {
-    for (from, to) in [(1, 9), (3, 4), (4, 3), (12, 3), (3, 12), (7, 1), (100, 101), (200, 2)] {
+    for (from, to) in [
+        (1, 9),
+        (3, 4),
+        (4, 3),
+        (12, 3),
+        (3, 12),
+        (7, 1),
+        (100, 101),
+        (200, 2),
+        (1, 1024),
+        (3, 1000),
+    ] {
         let (mut catalog, facts) = founded(3, from);
         change(&mut catalog, ReshardCommand::SetGroups(Some(to)));
         while let Some(operation) = begin(&mut catalog, &facts) {
             assert!(operation.parents.len() <= RESHARD_PARENTS_MAX);
+            assert!(operation.children.len() <= crate::limits::RESHARD_CHILDREN_MAX);
             let newest = catalog.newest_group();
             assert!(
                 commit(&mut catalog, &operation)
@@ -146,4 +158,31 @@ fn an_aborted_operation_is_never_committed_and_its_ids_are_gone() {
     assert!(catalog.assigns_replica(GroupId(1), NodeId(2)));
     change(&mut catalog, ReshardCommand::DropParents(second.id));
     assert!(catalog.is_dropped(GroupId(1)) && !catalog.assigns_replica(GroupId(1), NodeId(2)));
+}
+
+#[test]
+fn another_order_aborts_the_running_operation() {
+    let (mut catalog, facts) = founded(3, 3);
+    change(&mut catalog, ReshardCommand::SetGroups(Some(1)));
+    let operation = begin(&mut catalog, &facts).unwrap();
+    change(&mut catalog, ReshardCommand::SetGroups(Some(1)));
+    assert!(catalog.running_operation().is_some());
+    change(&mut catalog, ReshardCommand::SetGroups(Some(3)));
+    assert!(!commit(&mut catalog, &operation));
+}
+
+#[test]
+fn children_have_a_replica_in_each_zone() {
+    let (mut catalog, facts) = founded(7, 3);
+    for (node, zone) in (1..).map(NodeId).zip(["b", "c", "a", "b", "c", "a", "b"]) {
+        zone.clone_into(
+            &mut catalog.placement.get_or_insert_default().nodes.entry(node).or_default().zone,
+        );
+    }
+    change(&mut catalog, ReshardCommand::SetGroups(Some(7)));
+    for entry in policy::assign(&catalog, &facts).values().skip(1) {
+        let mut zones: Vec<&str> = entry.replicas.iter().map(|node| catalog.zone(*node)).collect();
+        zones.sort_unstable();
+        assert_eq!(zones, ["a", "b", "c"]);
+    }
 }

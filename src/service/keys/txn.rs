@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::limits::{TXN_BYTES_MAX, TXN_OPS_MAX};
 use crate::resharding::{TagGroups, across_resharding};
+use crate::transactions::replay::in_order;
 use tetrarch_model::{Action, Compare, GroupId, Reply, RowTest, Slot, Txn, TxnOp};
 use tetrarch_placement::{NamespaceEntry, slot_of};
 
@@ -163,12 +164,14 @@ impl Service {
             let error = self.coordinator.add_quota_usage(error).with_replayed(replayed);
             return Err(ServiceError { op: Some(op), ..error });
         }
-        // Before a merge the transaction had several parts, and this is the record of one.
-        if replayed && reply.results.len() != groups.len() {
-            let error = ServiceError::from(ErrorKind::ResultNotKept {
-                changed: request.writes_if(reply.succeeded),
-            });
-            return Err(error.with_group(group, Some(by)).with_replayed(true));
+        if replayed {
+            let slots: Vec<Slot> = steps.iter().map(|step| tags.slot(&step.key)).collect();
+            let changed = request.writes_if(reply.succeeded);
+            let lengths = result.part_lengths.unwrap_or_else(|| [reply.results.len()].into());
+            reply.results = in_order(&slots, &lengths, reply.results).ok_or_else(|| {
+                let error = ServiceError::from(ErrorKind::ResultNotKept { changed });
+                error.with_group(group, Some(by)).with_replayed(true)
+            })?;
         }
         Ok(TxnResult { reply, groups, seen: None, group, index, leader: Some(by), replayed })
     }

@@ -33,6 +33,8 @@ pub(crate) struct ProposalResult {
     pub(crate) index: u64,
     pub(crate) reply: Reply,
     pub(crate) replayed: bool,
+    /// The number of results of each part, if the reply joins those of a transaction from before a merge.
+    pub(crate) part_lengths: Option<Box<[usize]>>,
 }
 
 impl GroupResult {
@@ -51,9 +53,12 @@ impl GroupResult {
                 Err(error.with_group(group, Some(by)).with_replayed(true))
             }
             Reply::Replayed { index, reply } => {
-                Ok(ProposalResult { group, by, index, reply: *reply, replayed: true })
+                let (reply, part_lengths) = crate::transactions::replay::flattened(*reply);
+                Ok(ProposalResult { group, by, index, reply, replayed: true, part_lengths })
             }
-            reply => Ok(ProposalResult { group, by, index, reply, replayed: false }),
+            reply => {
+                Ok(ProposalResult { group, by, index, reply, replayed: false, part_lengths: None })
+            }
         }
     }
 }

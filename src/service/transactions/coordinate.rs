@@ -4,16 +4,18 @@
 //! surely had no effect, or if a second effect is impossible: the request has an idempotency key, or only reads.
 //! An attempt that fails, or whose client disconnects, ends its intents in the background.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 
 use tetrarch_model::transaction::{Commit, Prepare, Settle, TxnId, TxnPart, TxnStatus, Vote};
-use tetrarch_model::{Action, GroupId, NamespaceId, NamespaceSpec, Reply, Slot, TxnReply};
+use tetrarch_model::{Action, NamespaceId, NamespaceSpec, Reply, Slot, TxnReply};
 use tetrarch_runtime::Backoff;
 use tetrarch_runtime::planted::{self, Bug};
 
 use super::plan::{Part, joined};
+use super::replay::in_order;
 use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::keys::rejection::rejection_kind;
 use crate::keys::write::ProposalResult;
@@ -177,25 +179,10 @@ impl Transaction<'_> {
             let error = self.coordinator.add_quota_usage(error.with_group(group, None));
             return Err(ServiceError { op: Some(op), ..error.with_replayed(home.replayed) }.into());
         }
-        if home.replayed
-            && let Some(groups) = self.tag_groups_if_whole(&reply)
-            && prepared.iter().any(|it| matches!(it, Prepared::Intent(..)))
-        {
-            let ProposalResult { group, by, index, replayed, .. } = home;
-            return Ok(TxnResult {
-                reply,
-                groups,
-                seen: None,
-                group,
-                index,
-                leader: Some(by),
-                replayed,
-            });
+        if home.replayed {
+            return self.replayed(&home, reply, prepared);
         }
-        let others = match home.replayed {
-            true => self.replayed(prepared, reply.succeeded)?,
-            false => self.finish(&mut attempt, &intents, reply.succeeded).await?,
-        };
+        let others = self.finish(&mut attempt, &intents, reply.succeeded).await?;
         self.result(&home, reply, others)
     }
 
@@ -343,26 +330,42 @@ impl Transaction<'_> {
         }
     }
 
-    /// Returns the groups in the ETags of all results, if the home has stored them all, as it has before a split.
-    fn tag_groups_if_whole(&self, reply: &TxnReply) -> Option<Vec<GroupId>> {
-        let parts = self.others.iter().chain([self.home]);
-        let mut all: Vec<_> = parts.flat_map(|part| part.tag_groups(reply.succeeded)).collect();
-        all.sort_unstable();
-        (all.len() == reply.results.len())
-            .then(|| all.into_iter().map(|(_, group)| group).collect())
-    }
-
-    /// Returns the stored results of all participants.
+    /// Returns the stored result. A participant without a record has keys of another part of that time.
     fn replayed(
         &self,
+        home: &ProposalResult,
+        mut reply: TxnReply,
         prepared: Vec<Prepared>,
-        succeeded: bool,
-    ) -> Result<Vec<ProposalResult>, Failure> {
-        let stored = |prepared| match prepared {
-            Prepared::Replayed(result) => Ok(result),
-            Prepared::Intent(..) => Err(self.not_kept(succeeded).with_replayed(true).into()),
+    ) -> Result<TxnResult, Failure> {
+        let lengths_of = |result: &ProposalResult, all: usize| {
+            result.part_lengths.as_deref().unwrap_or(&[all]).to_vec()
         };
-        prepared.into_iter().map(stored).collect()
+        let (mut lengths, mut seen) = (lengths_of(home, reply.results.len()), Session::default());
+        for prepared in prepared {
+            if let Prepared::Replayed(result) = prepared
+                && let Reply::Txn(own) = &result.reply
+            {
+                seen.note(result.group, result.index);
+                lengths.extend(lengths_of(&result, own.results.len()));
+                reply.results.extend_from_slice(&own.results);
+            }
+        }
+        let (parts, succeeded) = (|| self.others.iter().chain([self.home]), reply.succeeded);
+        let slots: BTreeMap<_, _> = parts().flat_map(|part| part.slots(succeeded)).collect();
+        let groups: BTreeMap<_, _> = parts().flat_map(|part| part.tag_groups(succeeded)).collect();
+        reply.results = in_order(&Vec::from_iter(slots.into_values()), &lengths, reply.results)
+            .ok_or_else(|| self.not_kept(succeeded).with_replayed(true))?;
+        let (ProposalResult { group, by, index, replayed, .. }, groups) =
+            (home, groups.into_values().collect());
+        Ok(TxnResult {
+            reply,
+            groups,
+            seen: Some(seen),
+            group: *group,
+            index: *index,
+            leader: Some(*by),
+            replayed: *replayed,
+        })
     }
 
     fn not_kept(&self, succeeded: bool) -> ServiceError {

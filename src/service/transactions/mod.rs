@@ -13,6 +13,7 @@ pub(crate) mod coordinate;
 pub(crate) mod key_queues;
 mod open;
 pub(crate) mod plan;
+pub(crate) mod replay;
 pub mod resolver;
 pub(crate) mod snapshot;
 

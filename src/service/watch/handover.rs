@@ -64,7 +64,7 @@ impl Watch {
             staying.map(|group| (*group, self.position.of_group(*group))).collect();
         vector.extend(starts);
         self.namespace.groups = vector.keys().copied().collect();
-        self.position = self.position.moved_to(vector);
+        self.position = self.position.moved_to(&vector);
         let hub = std::sync::Arc::clone(&self.registration.hub);
         let deadline = hub.env.clock.now() + WATCH_SEEK_MAX;
         if self.registration.follow(&self.namespace.groups, deadline).await.is_err() {
@@ -79,7 +79,7 @@ impl Watch {
 
 impl Position {
     /// Returns this position with other groups. Entries that are delivered in part stay so.
-    fn moved_to(&self, vector: Vector) -> Self {
+    fn moved_to(&self, vector: &Vector) -> Self {
         let mut moved = Self::at(vector.clone());
         for (group, (index, seq)) in self.parts().filter(|(group, _)| vector.contains_key(group)) {
             moved.reach_part(group, index, seq);

@@ -84,9 +84,11 @@ pub(super) struct IdleBookmark {
     pub(super) catalog: Option<Arc<Catalog>>,
     /// The moment until which all followed groups count as confirmed.
     pub(super) confirmed_until: Option<Moment>,
-    /// By namespace and its newest group.
-    texts: Mutex<BTreeMap<(NamespaceId, Option<GroupId>), Arc<str>>>,
+    texts: Mutex<BTreeMap<TextKey, Arc<str>>>,
 }
+
+/// A namespace and its newest group.
+type TextKey = (NamespaceId, Option<GroupId>);
 
 impl IdleBookmark {
     /// Returns the cursor of an idle watch of this namespace.

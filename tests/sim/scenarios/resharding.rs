@@ -176,7 +176,7 @@ fn splits_and_merges_fail_no_request() {
 #[test]
 fn the_driver_may_fail_while_parents_are_sealed() {
     run(async |cluster| {
-        fail_at(cluster, [(2, cluster.world.leader(0).unwrap(), Step::Sealed)]).await
+        fail_at(cluster, [(2, cluster.world.leader(0).unwrap(), Step::Sealed)]).await;
     });
 }
 
@@ -259,14 +259,35 @@ fn a_time_to_live_goes_on_in_the_children() {
 }
 
 #[test]
-fn a_split_keeps_the_result_of_a_transaction() {
+fn splits_and_merges_keep_the_result_of_a_transaction() {
+    run(async |cluster| {
+        let mut sent = Vec::new();
+        for groups in [4, 1, 6, 2, 5] {
+            let steps: Vec<Value> =
+                (0..12).map(|at| json!({"patch": counter(at), "add": at})).collect();
+            let call = Call::post(TXN, &json!({"then": steps}))
+                .header("idempotency-key", &format!("to-{groups}"));
+            sent.push((cluster.expect(200, &call).await.json(), call));
+            order(cluster, groups).await;
+            wait_for_groups(cluster, groups).await;
+            for (first, call) in &sent {
+                assert_eq!(cluster.expect(200, call).await.json()["results"], first["results"]);
+            }
+        }
+    });
+}
+
+#[test]
+fn a_batch_that_waits_for_a_split_is_divided_again() {
     run_with(Plan { groups: 1, ..plan() }, async |cluster| {
-        let steps: Vec<Value> = (0..8).map(|at| json!({"patch": counter(at), "add": 1})).collect();
-        let call = Call::post(TXN, &json!({"then": steps})).header("idempotency-key", "once");
-        let first = cluster.expect(200, &call).await;
         order(cluster, 4).await;
-        wait_for_groups(cluster, 4).await;
-        assert_eq!(cluster.expect(200, &call).await.json()["results"], first.json()["results"]);
+        reach(cluster, Step::Sealed, GroupId(1)).await;
+        let lines: Vec<String> =
+            (0..16).map(|at| json!({"put": counter(at), "value": "v"}).to_string()).collect();
+        let call = Call::new(Method::POST, "/v1/ns/default/batch", &lines.join("\n"));
+        let done = cluster.send(1, &call.header("content-type", "application/x-ndjson")).await;
+        let written = done.map(|done| done.text().matches("\"etag\"").count());
+        assert_eq!(written, Some(16), "a write of a batch has failed");
     });
 }
 

@@ -290,6 +290,11 @@ impl Workload for WholeApi {
         "api"
     }
 
+    /// The model knows which keys and leases share a group.
+    fn needs_fixed_groups(&self) -> bool {
+        true
+    }
+
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
         let tokens = users::create(api).await?;
         self.tokens.get_or_init(|| tokens);

@@ -292,22 +292,18 @@ pub(super) fn table(pairs: &[Pair], rate: f64) -> Vec<Row> {
         same_metric("hot keys: transfers/s", "/s", |m| m.transfers.hot_per_s, Unjudged),
         same_metric("hot keys: longest transfer", "ms", |m| m.transfers.hot_longest_ms, Unjudged),
         same_metric("hot keys: failed", "transfers", |m| m.transfers.hot_failed, Unjudged),
-        row(
-            "plain clients: PUT/s",
-            "/s",
-            |m| m.plain_put_per_s,
-            |m| m.put_per_s,
-            MinRatio(2.5, 4.0),
-        ),
-        row(
-            "plain clients: GET/s",
-            "/s",
-            |m| m.plain_get_per_s,
-            |m| m.get_per_s,
-            MinRatio(2.0, 3.0),
-        ),
     ]);
+    rows.extend(plain_rows(pairs));
     rows
+}
+
+/// Returns the rows of plain clients, beside the only clients of etcd.
+fn plain_rows(pairs: &[Pair]) -> [Row; 2] {
+    let [put, get] = [(2.5, 4.0), (2.0, 3.0)].map(|(least, aim)| Threshold::MinRatio(least, aim));
+    [
+        row(pairs, "plain clients: PUT/s", "/s", |m| m.plain_put_per_s, |m| m.put_per_s, put),
+        row(pairs, "plain clients: GET/s", "/s", |m| m.plain_get_per_s, |m| m.get_per_s, get),
+    ]
 }
 
 fn row(

@@ -1,8 +1,10 @@
 //! Moves idempotency records from a parent to a child.
 //!
 //! Promises: a child keeps an imported record as long as one that it has made at the import. The parts of a
-//! transaction share one key: of those that meet in a child, the record of the lowest slot stays. Different
+//! transaction share one key: those that meet in a child become one record. Different
 //! requests with one key all keep their records.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
@@ -79,10 +81,8 @@ pub(in crate::apply) fn import(
         if stored(id)?.is_some_and(|known| known.fingerprint != new.fingerprint) {
             id = id.displaced(new.fingerprint);
         }
-        if let Some(known) = stored(id)? {
-            if new.slot < known.slot {
-                batch.put(id.row_key(), Some(row.clone()));
-            }
+        if let Some(known) = batch.get(&id.row_key())? {
+            batch.put(id.row_key(), Some(joined(&known, row)?));
             continue;
         }
         let counts = batch.metadata.records.group(view)?;
@@ -101,6 +101,28 @@ pub(in crate::apply) fn import(
         batch.put(list_key(index), Some([&before[..], &added].concat().into()));
     }
     Ok(())
+}
+
+/// Returns one record for two of the same request, with the header of the lower slot.
+fn joined(one: &Bytes, other: &Bytes) -> Result<Bytes, ApplyError> {
+    let mut both = [Record::decode(one)?, Record::decode(other)?];
+    both.sort_by_key(|(record, _)| record.slot);
+    let mut parts = BTreeMap::new();
+    for (record, bytes) in both.iter().filter(|(it, _)| matches!(it.reply, StoredReply::Here)) {
+        match Reply::decode(bytes)? {
+            Reply::Txn(reply) => parts.extend([(record.slot, reply)]),
+            Reply::TxnParts(all) => parts.extend(all),
+            _ => {}
+        }
+    }
+    let [(first, alone), _] = both;
+    let is_joined = parts.len() > 1 && parts.contains_key(&first.slot);
+    let bytes = Reply::TxnParts(parts.into_iter().collect()).encode();
+    Ok(first.encode(if is_joined && bytes.len() <= MOVED_REPLY_BYTES_MAX {
+        &bytes
+    } else {
+        &alone
+    }))
 }
 
 /// Returns the index of the newest record that has expired.

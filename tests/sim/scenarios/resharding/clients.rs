@@ -94,11 +94,7 @@ impl<'a> Clients<'a> {
             let to = (from + 1 + self.cluster.world.random_below(7)) % 8;
             let steps = json!([{"patch": format!("bank/{from}"), "add": -1}, {"patch": format!("bank/{to}"), "add": 1}]);
             let done = self.call(&Call::post(TXN, &json!({"then": steps}))).await;
-            assert!(
-                done.status == 200 || (self.has_faults && done.code() == "result_not_kept"),
-                "{}",
-                done.text()
-            );
+            assert_eq!(done.status, 200, "{}", done.text());
             sleep(PAUSE).await;
         }
     }
