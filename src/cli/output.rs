@@ -101,6 +101,7 @@ const PURPOSES: &[(&str, Purpose)] = &[
     ("bench peer etcd", Purpose::Read),
     ("bench elections", Purpose::Read),
     ("bench growth", Purpose::Read),
+    ("bench scale", Purpose::Read),
     ("bench security", Purpose::Read),
     ("bench record", Purpose::Read),
     ("bench replay", Purpose::Read),
