@@ -162,6 +162,11 @@ impl<'a> Clients<'a> {
             assert_eq!(polled.status, 200, "the cursor is refused: {}", polled.text());
             let polled = polled.json();
             for event in polled["events"].as_array().unwrap() {
+                if event["key"].is_null() {
+                    // A node that is cut off ends its watches, and the cursor goes on at another one.
+                    assert!(self.has_faults && event["reason"] == "unavailable", "{event}");
+                    continue;
+                }
                 let mut watched = self.watched.borrow_mut();
                 let last = watched.entry(event["key"].as_str().unwrap().to_owned()).or_default();
                 *last += 1;
