@@ -86,12 +86,6 @@ pub(super) async fn test_all(args: TestAllArgs) -> Result<Validity, String> {
                 found.lacks(workload, nemesis, why.clone(), true);
                 continue;
             }
-            if let Some(Err(why)) =
-                workload::by_name(workload).map(|it| workload::plan_for(&*it, nemesis))
-            {
-                found.lacks(workload, nemesis, why, true);
-                continue;
-            }
             let options = with_all_cases(args.run.options(workload, nemesis, seed + turn - 1));
             let progress = Progress::new(!args.run.json);
             let done = run::run(&options, &progress).await;

@@ -34,7 +34,7 @@ use crate::history::{Event, Kind, Process, Value};
 
 pub use membership::MOVING;
 pub use registry::{FaultKind, FaultRequirements, faults, parse};
-pub use reshard::RESHARD;
+pub use reshard::{RESHARD, RESHARD_ISOLATED};
 pub use schedule::{Goal, Plan, SLOW, Timing};
 pub use upgrade::UPGRADE;
 

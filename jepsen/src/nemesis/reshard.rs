@@ -1,6 +1,7 @@
 //! Splits and merges of the groups, alone or with a fault at a random step.
 //!
-//! Promises: `installed` means that a split or merge has begun. It continues after the end of the fault.
+//! Promises: `installed` means that a split or merge has begun, and that the kill or partition of the
+//! variant is in force. The split or merge continues after the end of the fault.
 
 use std::time::Duration;
 
@@ -17,8 +18,10 @@ use crate::history::Value;
 
 /// The name in plans.
 pub const RESHARD: &str = "reshard";
+/// The variant in which one node is cut off from all others.
+pub const RESHARD_ISOLATED: &str = "isolated";
 /// What happens meanwhile.
-pub(super) const VARIANTS: &[&str] = &["plain", "kill", "partition"];
+pub(super) const VARIANTS: &[&str] = &["plain", "kill", "partition", RESHARD_ISOLATED];
 
 /// About how long an operation with the data of a test takes, in milliseconds.
 const OPERATION_MS: u64 = 300;
@@ -52,13 +55,13 @@ impl Fault for Reshard {
         self.meanwhile = match variant {
             "kill" => Some(Box::new(Kill::new(rng.choice(["one", "one", "all"])))),
             "partition" => Some(Box::new(Partition::new(None))),
+            RESHARD_ISOLATED => Some(Box::new(Partition::new(Some("one")))),
             _ => None,
         };
-        if let Some(fault) = &mut self.meanwhile {
-            sleep(Duration::from_millis(rng.u64(..OPERATION_MS))).await;
-            fault.begin(cluster, rng).await;
-        }
-        FaultEffect::installed(map([("groups", groups.into()), ("with", keyword(variant))]))
+        let value = map([("groups", groups.into()), ("with", keyword(variant))]);
+        let Some(fault) = &mut self.meanwhile else { return FaultEffect::installed(value) };
+        sleep(Duration::from_millis(rng.u64(..OPERATION_MS))).await;
+        FaultEffect { value, outcome: fault.begin(cluster, rng).await.outcome }
     }
 
     async fn keep(&mut self, cluster: &Cluster, rng: &mut Rng) {

@@ -131,9 +131,11 @@ impl Plan {
         Self { pacing: Some(pacing), ..self }
     }
 
-    /// Removes a kind of fault.
-    pub fn remove(&mut self, name: &str) {
-        self.planned_faults.retain(|planned| planned.kind.name != name);
+    /// Sets the variant of a kind of fault, unless the plan names one.
+    pub fn prefer(&mut self, name: &str, variant: &'static str) {
+        for planned in self.planned_faults.iter_mut().filter(|it| it.kind.name == name) {
+            planned.variant.get_or_insert(variant);
+        }
     }
 
     /// Returns the options that the cluster needs for all faults of the plan.

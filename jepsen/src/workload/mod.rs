@@ -65,8 +65,8 @@ pub trait Workload: Send + Sync {
         Vec::new()
     }
 
-    /// Returns whether its checker needs the groups to stay as they are.
-    fn needs_fixed_groups(&self) -> bool {
+    /// Returns whether it proves nothing under faults unless a node misses writes for a while.
+    fn needs_absent_node(&self) -> bool {
         false
     }
 
@@ -181,18 +181,15 @@ pub fn controls() -> Vec<Box<dyn Workload>> {
     ]
 }
 
-/// Parses a plan, and leaves out the faults that the workload cannot check.
+/// Parses a plan, and chooses the variants that the workload needs where the plan names none.
 ///
 /// # Errors
 ///
-/// When the plan is invalid, or has only such faults.
+/// When the plan is invalid.
 pub fn plan_for(workload: &dyn Workload, spec: &str) -> Result<nemesis::Plan, String> {
     let mut plan = nemesis::parse(spec)?;
-    if workload.needs_fixed_groups() && !plan.is_empty() {
-        plan.remove(nemesis::RESHARD);
-        if plan.is_empty() {
-            return Err(format!("the workload {} needs fixed groups", workload.name()));
-        }
+    if workload.needs_absent_node() {
+        plan.prefer(nemesis::RESHARD, nemesis::RESHARD_ISOLATED);
     }
     Ok(plan)
 }

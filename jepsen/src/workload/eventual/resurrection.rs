@@ -77,6 +77,10 @@ impl Workload for Resurrection {
         vec![format!("--eventual-log-kib={LOG_KIB}")]
     }
 
+    fn needs_absent_node(&self) -> bool {
+        true
+    }
+
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
         self.spaces.make(api).await
     }

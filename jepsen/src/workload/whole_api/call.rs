@@ -29,8 +29,14 @@ pub(super) const YEAR_TTL: u64 = 365 * 24 * LONG_TTL;
 pub(super) struct Space {
     pub(super) name: String,
     pub(super) is_ordered: bool,
-    /// The group of its keys and locks.
+    /// The group that had the slot of its keys and locks when the cluster was founded. ETags name it.
     pub(super) group: u64,
+    /// The number of groups with which the cluster was founded; later groups have higher ids.
+    #[serde(default)]
+    pub(super) founding_groups: u64,
+    /// Whether groups may have been split or merged during the run. Only the checker sets it.
+    #[serde(skip)]
+    pub(super) is_resharded: bool,
     pub(super) value_bytes: usize,
     pub(super) quota: Option<usize>,
     pub(super) has_history: bool,
@@ -179,7 +185,11 @@ pub(super) enum Expiry {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Lease {
     pub(super) id: String,
+    /// [`Space::group`] for a lease in the slot of the keys, else the group that granted it.
     pub(super) group: u64,
+    /// Whether it was granted without `near`, so in any slot.
+    #[serde(default)]
+    pub(super) is_far: bool,
 }
 
 /// A patch. Documents are objects whose members are integers.
@@ -260,6 +270,18 @@ pub(super) struct Answer {
     pub(super) age: Option<u64>,
 }
 
+impl Space {
+    /// Returns whether a lease may be in the group of the keys at one time, and in another one later.
+    pub(super) const fn may_part_from(&self, lease: &Lease) -> bool {
+        self.is_resharded && lease.is_far
+    }
+
+    /// Returns whether a lease is always in the group of the keys.
+    pub(super) const fn holds(&self, lease: &Lease) -> bool {
+        lease.group == self.group && !self.may_part_from(lease)
+    }
+}
+
 impl Line {
     pub(super) fn key(&self) -> &str {
         match self {
@@ -321,6 +343,15 @@ impl Op {
             self,
             Self::Get(_) | Self::Scan(_) | Self::ReadLease(_) | Self::ReadLock(_) | Self::Settle
         )
+    }
+
+    /// Returns whether the group of a lease without `near` executes it, and not that of the keys.
+    pub(super) const fn is_far(&self) -> bool {
+        match self {
+            Self::Grant { is_near, .. } => !*is_near,
+            Self::Renew(lease) | Self::ReadLease(lease) | Self::Revoke(lease) => lease.is_far,
+            _ => false,
+        }
     }
 
     /// Returns the lease that it names; a transaction names at most one.

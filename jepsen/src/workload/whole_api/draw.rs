@@ -64,7 +64,9 @@ impl Hints {
         if call.user != User::Owner && call.op.lease().is_none() {
             return;
         }
-        let lease = call.op.lease().cloned().unwrap_or(Lease { id: id.to_owned(), group });
+        let is_far = call.op.is_far();
+        let group = if is_far { group } else { call.space.group };
+        let lease = call.op.lease().cloned().unwrap_or(Lease { id: id.to_owned(), group, is_far });
         if let Op::Acquire { name, .. } = &call.op {
             let token = seen.pointer("/body/token").and_then(Json::as_u64).unwrap_or_default();
             self.holders.insert(name.clone(), (token, lease.clone()));

@@ -6,9 +6,12 @@
 use reqwest::Method;
 use serde_json::{Value as Json, json};
 
-use super::call::{KEYS, Space};
+use super::call::{Change, Condition, Expiry, KEYS, Line, Space, Txn, Write};
 use super::request::escaped;
 use crate::api::Request;
+
+/// The name of the request that is valid in a cluster with one group.
+pub(super) const SEVERAL_GROUPS: &str = "several groups";
 
 /// The name of each request, and its error code.
 pub(super) const ALL: &[(&str, &str)] = &[
@@ -30,13 +33,24 @@ pub(super) const ALL: &[(&str, &str)] = &[
     ("patch of no kind", "unsupported_media_type"),
     ("two operations", "patch_invalid"),
     ("unknown step", "patch_invalid"),
-    ("several groups", "cross_group"),
+    (SEVERAL_GROUPS, "cross_group"),
     ("unconfirmed", "confirmation_missing"),
 ];
 
 /// Returns the error code of a request.
 pub(super) fn code(name: &str) -> Option<&'static str> {
     ALL.iter().find(|(known, _)| *known == name).map(|(_, code)| *code)
+}
+
+fn untagged_keys() -> impl Iterator<Item = String> {
+    (0..64).map(|number| format!("untagged-{number}"))
+}
+
+/// Returns the transaction that [`SEVERAL_GROUPS`] sends.
+pub(super) fn several_groups() -> Txn {
+    let change = Change::Put { value: "refused".into(), content_type: None, expiry: Expiry::Never };
+    let put = Line::Write(Write { key: KEYS[0].into(), change, condition: Condition::None });
+    Txn { then: untagged_keys().map(Line::Get).chain([put]).collect(), ..Txn::default() }
 }
 
 /// Returns a request by its name.
@@ -74,7 +88,7 @@ pub(super) fn request(name: &str, space: &Space) -> Request {
         "patch of no kind" => patch("text/plain", "1"),
         "two operations" => patch("application/kv-op+json", r#"{"add":1,"append":"x"}"#),
         "unknown step" => patch("application/json-patch+json", r#"[{"op":"swap","path":""}]"#),
-        "several groups" => txn((0..64).map(|number| format!("untagged-{number}")).collect()),
+        SEVERAL_GROUPS => txn(untagged_keys().collect()),
         _ => under(Method::DELETE, "keys?prefix=%7B"),
     }
 }

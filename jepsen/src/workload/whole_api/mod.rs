@@ -56,6 +56,8 @@ const OPERATIONS: u32 = 200;
 const LAST_READS: u32 = 12;
 /// The most open writes of a namespace.
 const WRITES_MAX: u32 = 5;
+/// The number of slots of a cluster.
+const SLOTS: u64 = 16_384;
 
 /// A namespace that exists.
 #[derive(Debug, Default)]
@@ -88,6 +90,8 @@ struct State {
     /// The end of the names of this run.
     run: String,
     is_current: bool,
+    /// The number of groups with keys before the first fault.
+    founding_groups: u64,
     /// The number of malformed requests so far.
     malformed: usize,
 }
@@ -134,6 +138,27 @@ async fn is_current(api: &Api) -> Result<bool, ApiError> {
     Ok(is_current)
 }
 
+/// Returns the number of groups with keys.
+async fn data_groups(api: &Api) -> Result<u64, ApiError> {
+    const PATH: &str = "/v1/cluster";
+    let node = api.nodes().first().copied().unwrap_or(1);
+    let view = repeat_until_ok(api, PATH, move |_| (node, Request::new(Method::GET, PATH))).await?;
+    let groups = view.json().get("groups").and_then(Json::as_array).map_or(0, Vec::len);
+    Ok(u64::try_from(groups).unwrap_or(u64::MAX).saturating_sub(1))
+}
+
+/// Returns the group that ETags name, from the response of `/v1/route`.
+fn founding_group(route: &Json, founding_groups: u64) -> Option<u64> {
+    let number = |path| route.pointer(path).and_then(Json::as_u64);
+    let (group, slot) = (number("/body/group")?, number("/body/slot")?);
+    // The founding groups have equal ranges of slots, in the order of their ids.
+    Some(if group <= founding_groups {
+        group
+    } else {
+        ((slot + 1) * founding_groups).div_ceil(SLOTS)
+    })
+}
+
 impl Namespace {
     /// Draws a call with the idempotency key of an earlier one: the same request, another request, or
     /// a request of another user.
@@ -167,7 +192,7 @@ impl Namespace {
         let Ok(answer) = sent else { return };
         self.hints.learn(call, answer);
         if let (Some(session), Some((group, index))) = (session, answer.position)
-            && group == self.space.group
+            && (group == self.space.group || !call.op.is_far())
             && answer.seen.get("code").is_none()
         {
             self.hints.session = Some((session, index));
@@ -195,6 +220,8 @@ impl State {
             name: format!("api{number}{}", self.run),
             is_ordered: number.is_multiple_of(2),
             group: 0,
+            founding_groups: self.founding_groups,
+            is_resharded: false,
             value_bytes: if number.is_multiple_of(3) { 1 << 20 } else { 200 },
             quota: (number % 3 == 1).then_some(240),
             has_history: !number.is_multiple_of(5),
@@ -255,8 +282,8 @@ impl State {
     fn end(&mut self, call: &Call, sent: &Sent, session: Option<String>) {
         if call.op == Op::Create {
             self.creating -= 1;
-            let route = sent.as_ref().ok().and_then(|answer| answer.seen.pointer("/body/group"));
-            if let Some(group) = route.and_then(Json::as_u64) {
+            let route = sent.as_ref().ok().map(|answer| &answer.seen);
+            if let Some(group) = route.and_then(|it| founding_group(it, self.founding_groups)) {
                 let space = Space { group, ..call.space.clone() };
                 self.fresh.push_back(Namespace { space, left: OPERATIONS, ..Namespace::default() });
             }
@@ -290,16 +317,12 @@ impl Workload for WholeApi {
         "api"
     }
 
-    /// The model knows which keys and leases share a group.
-    fn needs_fixed_groups(&self) -> bool {
-        true
-    }
-
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
         let tokens = users::create(api).await?;
         self.tokens.get_or_init(|| tokens);
         let (run, is_current) = (api.unique_name(""), is_current(api).await?);
-        *self.state.lock() = State { run, is_current, ..State::default() };
+        let founding_groups = data_groups(api).await?;
+        *self.state.lock() = State { run, is_current, founding_groups, ..State::default() };
         let mut why = String::new();
         for node in api.nodes().into_iter().cycle().take(TRIES.try_into().unwrap_or(usize::MAX)) {
             if self.state.lock().fresh.len() >= ACTIVE + SPARE {

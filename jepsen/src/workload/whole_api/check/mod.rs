@@ -4,6 +4,7 @@
 //! positions in the log and with real time, and in which the model gives every response. Refusals that
 //! depend on no state, and repetitions, are checked alone; they must have had no effect.
 
+mod resharding;
 mod search;
 mod steps;
 #[cfg(test)]
@@ -40,9 +41,12 @@ impl Checker for ModelChecker {
     }
 
     fn check(&self, history: &History, budget: Budget) -> Verdict {
-        let Some(calls) = call::recorded(history) else {
+        let Some(mut calls) = call::recorded(history) else {
             return Verdict::unknown(NAME, "the history has operations of another workload");
         };
+        if resharding::was_ordered(history) {
+            calls.iter_mut().for_each(resharding::translate);
+        }
         let mut findings = Findings::default();
         let mut first_answers = BTreeMap::new();
         let mut namespaces: BTreeMap<&str, Steps<'_>> = BTreeMap::new();

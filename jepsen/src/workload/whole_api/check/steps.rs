@@ -53,6 +53,7 @@ impl<'a> Step<'a> {
                 (Op::Grant { is_near: false, .. }, Some((group, _))) => group,
                 _ => of.call.space.group,
             },
+            is_far: op.is_far(),
         });
         let sent = of.operation.invoke.time;
         let begin = match op {
@@ -71,6 +72,17 @@ impl<'a> Step<'a> {
         Self { of, action, lease, seen, position, is_read, begin, end, after: Vec::new() }
     }
 
+    /// Returns whether it has succeeded in attaching something to its lease.
+    fn has_attached(&self) -> bool {
+        let Some(seen) = self.seen.as_ref().filter(|seen| code(seen).is_empty()) else {
+            return false;
+        };
+        let Action::Op(Op::Txn(txn)) = &self.action else { return true };
+        let has_succeeded = seen.pointer("/body/succeeded") == Some(&Json::Bool(true));
+        let branch = if has_succeeded { &txn.then } else { &txn.otherwise };
+        branch.iter().filter_map(Line::write).any(|write| write.lease().is_some())
+    }
+
     /// Returns another step of the same call, which has no position and changes something.
     fn part(&self, action: Action, after: Vec<usize>) -> Self {
         let seen = self.seen.as_ref().map(|_| Json::Null);
@@ -81,6 +93,10 @@ impl<'a> Step<'a> {
     fn reading(&self, action: Action, seen: Json, after: Vec<usize>) -> Self {
         Self { seen: Some(seen), is_read: true, ..self.part(action, after) }
     }
+}
+
+fn has_ended_keys(revoke: &Step<'_>) -> bool {
+    revoke.seen.as_ref().and_then(|seen| seen.pointer("/body/keys")?.as_u64()) > Some(0)
 }
 
 impl<'a> Steps<'a> {
@@ -135,16 +151,25 @@ impl<'a> Steps<'a> {
                 self.push(whole.part(Action::Leave(name.clone()), Vec::new()));
                 self.push(whole);
             }
+            // Only the group of the keys counts them.
+            Op::Revoke(lease) if of.call.space.may_part_from(lease) && has_ended_keys(&whole) => {
+                self.push(Step { action: Action::RevokeMerged, ..whole });
+            }
             Op::Write(..) | Op::Txn(_) | Op::Acquire { .. } => drop(self.add_attaching(whole)),
             _ => drop(self.push(whole)),
         }
     }
 
     /// Adds a step that may attach something to a lease. The node reads a lease of another group
-    /// first, and the group of the keys does not check it again.
+    /// first, and the group of the keys does not check it again. While the lease shares their group,
+    /// another refusal may come first, and a branch that is not taken does not need the lease.
     fn add_attaching(&mut self, mut step: Step<'a>) -> usize {
-        if step.lease.group != step.of.call.space.group
+        let space = &step.of.call.space;
+        if !space.holds(&step.lease)
             && let Some(seen) = &step.seen
+            && (!space.may_part_from(&step.lease)
+                || code(seen) == "lease_not_found"
+                || step.has_attached())
         {
             let is_alive = code(seen) != "lease_not_found";
             let action = Action::IsAlive(step.lease.clone());

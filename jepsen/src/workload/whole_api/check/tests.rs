@@ -5,8 +5,8 @@ use serde_json::{Value as Json, json};
 use super::ModelChecker;
 use crate::checker::verdict::Validity;
 use crate::checker::{Budget, Checker};
-use crate::history::Kind;
 use crate::history::test_script::Script;
+use crate::history::{Kind, Process, Value};
 use crate::workload::whole_api::call::{
     Answer, Call, Change, Condition, Expiry, FOLDER, Get, Idempotency, KEYS, LONG_TTL, Lease, Line,
     Op, Patch, Proof, Returns, SHORT_TTL, Space, Test, Txn, User, Write, encode,
@@ -32,6 +32,8 @@ impl Run {
             name: "n".into(),
             is_ordered: self.is_ordered,
             group: 1,
+            founding_groups: 2,
+            is_resharded: false,
             value_bytes: 200,
             quota: Some(100),
             has_history: true,
@@ -69,7 +71,23 @@ impl Run {
     fn grant(&mut self, index: u64) -> Lease {
         let seen = json!({ "status": 201, "body": { "id": "l", "ttl_ms": LONG_TTL } });
         self.ok(Op::Grant { ttl: LONG_TTL, is_near: true }, index, seen);
-        Lease { id: "l".into(), group: 1 }
+        Lease { id: "l".into(), group: 1, is_far: false }
+    }
+
+    /// Grants a lease without `near` in group 2.
+    fn grant_far(&mut self) -> Lease {
+        let seen = json!({ "status": 201, "body": { "id": "abc", "ttl_ms": LONG_TTL } });
+        self.ok_at(Op::Grant { ttl: LONG_TTL, is_near: false }, (2, 4), seen);
+        Lease { id: "abc".into(), group: 2, is_far: true }
+    }
+
+    fn ok_at(&mut self, op: Op, position: (u64, u64), seen: Json) {
+        let answer = Answer { seen, position: Some(position), ..Answer::default() };
+        self.answered(&self.call(op), &answer);
+    }
+
+    fn reshard(&mut self) {
+        self.script.event(0, Kind::Info, "start-reshard", Value::Nil).process = Process::Nemesis;
     }
 
     fn wait(&mut self, millis: u64) {
@@ -301,6 +319,59 @@ fn a_user_without_the_right_is_refused() {
         let call = run.call(alone(put(if is_wrong { A } else { B }, "x", Expiry::Never)));
         let answer = Answer { seen: tagged(201, 5), position: Some((1, 5)), ..Answer::default() };
         run.answered(&Call { user: User::Clerk, ..call }, &answer);
+    });
+}
+
+#[test]
+fn a_child_has_the_keys_only_in_a_run_with_reshardings() {
+    check("behind-session", |run, is_wrong| {
+        if !is_wrong {
+            run.reshard();
+        }
+        let get = Op::Get(Get { key: A.into(), ..Get::default() });
+        run.ok_at(get, (3, 90), with(refusal("key_not_found"), "read", "linearizable"));
+    });
+}
+
+#[test]
+fn the_etags_of_a_child_name_the_founding_group() {
+    check("wrong-response", |run, is_wrong| {
+        run.reshard();
+        let seen = with(tagged(201, 90), "etag", if is_wrong { "3-90" } else { "1-90" });
+        run.ok_at(alone(put(A, "x", Expiry::Never)), (3, 90), seen);
+    });
+}
+
+#[test]
+fn a_parent_takes_no_write_after_its_child() {
+    check("wrong-order", |run, is_wrong| {
+        run.reshard();
+        run.ok_at(alone(put(A, "x", Expiry::Never)), (3, 90), tagged(201, 90));
+        let (group, index) = if is_wrong { (1, 5) } else { (4, 200) };
+        run.ok_at(alone(put(B, "x", Expiry::Never)), (group, index), tagged(201, index));
+    });
+}
+
+#[test]
+fn a_revocation_after_a_merge_ends_the_keys_that_it_counts() {
+    check("wrong-response", |run, is_wrong| {
+        run.reshard();
+        let lease = run.grant_far();
+        run.create(A, "x", Expiry::Lease(lease.clone()), 5);
+        run.ok_at(Op::Revoke(lease), (3, 90), json!({ "status": 200, "body": { "keys": 1 } }));
+        run.read(A, 91, is_wrong.then_some(("x", 5)));
+    });
+}
+
+#[test]
+fn an_ended_lease_gets_no_keys_after_a_resharding() {
+    check("wrong-response", |run, is_wrong| {
+        run.reshard();
+        let lease = run.grant_far();
+        let revoked = json!({ "status": 200, "body": { "keys": 0 } });
+        run.ok_at(Op::Revoke(lease.clone()), (3, 90), revoked);
+        let seen = if is_wrong { tagged(201, 91) } else { refusal("lease_not_found") };
+        run.ok(alone(put(A, "x", Expiry::Lease(lease))), if is_wrong { 91 } else { 0 }, seen);
     });
 }
 

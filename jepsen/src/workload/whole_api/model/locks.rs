@@ -19,11 +19,11 @@ impl State {
     /// Returns whether the group of the keys knows that a lease has ended. It does not know the
     /// leases of other groups.
     pub(super) fn has_ended_here(&self, lease: &Lease, cx: &Context<'_>) -> bool {
-        lease.group == cx.space.group && !self.leases.contains_key(&lease.id)
+        cx.space.holds(lease) && !self.leases.contains_key(&lease.id)
     }
 
     pub(super) fn grant(&mut self, ttl: u64, cx: &Context<'_>) -> Json {
-        let is_local = cx.lease.group == cx.space.group;
+        let is_local = cx.space.holds(cx.lease);
         let lease = LiveLease { ttl, deadline: cx.deadline(ttl), is_local };
         self.leases.insert(cx.lease.id.clone(), lease);
         success(201, json!({ "id": cx.lease.id, "ttl_ms": ttl }))
@@ -40,9 +40,10 @@ impl State {
         Ok(success(200, json!({ "id": cx.lease.id, "ttl_ms": lease.ttl })))
     }
 
-    pub(super) fn revoke(&mut self, cx: &Context<'_>) -> Expected {
+    /// Ends a lease. `is_merged` says that a merge has brought it into the group of the keys.
+    pub(super) fn revoke(&mut self, is_merged: bool, cx: &Context<'_>) -> Expected {
         let lease = self.leases.remove(&cx.lease.id).ok_or_else(no_lease)?;
-        let keys = if lease.is_local { self.remove_attached(&cx.lease.id) } else { 0 };
+        let keys = if lease.is_local || is_merged { self.remove_attached(&cx.lease.id) } else { 0 };
         Ok(success(200, json!({ "keys": keys })))
     }
 

@@ -36,6 +36,8 @@ pub(super) enum Action {
     Line(Line),
     /// Returns whether a lease of another group is alive.
     IsAlive(Lease),
+    /// Revokes a lease that shares the group of the keys for the time being.
+    RevokeMerged,
     /// Returns whether something is attached to the lease, and the user has this right to all its
     /// keys and may use all its locks.
     HasRights(User, Right),
@@ -134,6 +136,7 @@ impl State {
             Action::Op(op) => self.apply_op(op, cx)?,
             Action::Line(line) => self.line(line, cx)?,
             Action::IsAlive(lease) => self.leases.contains_key(&lease.id).into(),
+            Action::RevokeMerged => self.revoke(true, cx)?,
             Action::HasRights(user, right) => self.has_rights(*user, *right, cx.lease).into(),
             Action::Enqueue { name, owner, ttl } => {
                 self.acquire(name, &Expiry::Ttl(*ttl), owner, true, cx)?;
@@ -182,7 +185,7 @@ impl State {
             Op::Grant { ttl, .. } => Ok(self.grant(*ttl, cx)),
             Op::Renew(_) => self.renew(cx),
             Op::ReadLease(_) => self.read_lease(cx),
-            Op::Revoke(_) => self.revoke(cx),
+            Op::Revoke(_) => self.revoke(false, cx),
             Op::Acquire { name, expiry, owner, .. } => self.acquire(name, expiry, owner, false, cx),
             Op::ReadLock(name) => Ok(self.read_lock(name)),
             Op::Release(name, proof) => self.release(name, proof),
