@@ -20,6 +20,8 @@ use crate::transactions::{Bank, balances, client, run};
 
 /// The time limit for the groups to follow the nodes, which must first answer for 15 s.
 const FOLLOWED_MAX: Duration = Duration::from_secs(240);
+/// How many further kills a test may need until one falls inside an operation.
+const EXTRA_KILLS_MAX: u64 = 8;
 
 async fn order(cluster: &Cluster, groups: u64) {
     client(vec![cluster.url(1)]).set_groups(Some(groups)).await.unwrap();
@@ -94,18 +96,50 @@ async fn backups_and_archives_go_on_across_reshardings() {
     balances(cluster.url(1), "copy0").await;
 }
 
-/// Kills a node at random moments of reshardings, and continues by a restart and by a recovery in turn.
+/// Orders a number of groups, and kills the node this long after the catalog has shown children. Returns whether
+/// an operation was unfinished then.
+async fn kill_after_order(cluster: &mut Cluster, groups: u64, delay: Duration) -> bool {
+    let counts = |cluster: &Cluster| {
+        ["resharding begins", "resharding is committed"].map(|it| cluster.node(1).count_in_log(it))
+    };
+    let ([begun_before, committed_before], client) =
+        (counts(cluster), client(vec![cluster.url(1)]));
+    order(cluster, groups).await;
+    // Without pauses, since an operation is short.
+    let has_children = async {
+        loop {
+            let view = client.resharding().await.unwrap();
+            if !view.children.is_empty() || view.groups == groups {
+                return !view.children.is_empty();
+            }
+        }
+    };
+    let has_children = tokio::time::timeout(FOLLOWED_MAX, has_children).await.unwrap();
+    tokio::time::sleep(delay).await;
+    cluster.kill_all();
+    let [begun, committed] = counts(cluster);
+    has_children && begun - begun_before > committed - committed_before
+}
+
+/// Kills a node at random moments of reshardings, and continues by a restart and by a recovery in turn. While no
+/// kill has fallen inside an operation, the kills come earlier, and there are further rounds.
 async fn kill_during_reshardings(rounds: u64) {
     let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape { groups: Some(2), ..Shape::one_node() }).await;
     drop(Bank::open(&cluster).await);
-    for round in 0..rounds {
+    let (mut inside, mut window_ms) = (0, 300);
+    for round in 0..rounds + EXTRA_KILLS_MAX {
+        if round >= rounds && inside > 0 {
+            break;
+        }
         let bank = Bank::resume(&cluster);
         bank.goes_on().await;
         let groups = [3, 1, 4, 2][usize::try_from(round % 4).unwrap()];
-        order(&cluster, groups).await;
-        tokio::time::sleep(Duration::from_millis(rng.u64(..300))).await;
-        cluster.kill_all();
+        let delay = Duration::from_millis(rng.u64(..=window_ms));
+        inside += u64::from(kill_after_order(&mut cluster, groups, delay).await);
+        if inside == 0 {
+            window_ms /= 4;
+        }
         if round % 2 == 0 {
             let old = cluster.node(1).data_dir.clone();
             let new = old.with_extension(format!("new{round}"));
@@ -127,6 +161,7 @@ async fn kill_during_reshardings(rounds: u64) {
         reshard(&cluster, groups).await;
         balances(cluster.url(1), "default").await;
     }
+    assert!(inside > 0, "no kill fell inside an operation");
 }
 
 #[tokio::test(flavor = "multi_thread")]
