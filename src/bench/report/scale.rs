@@ -5,7 +5,7 @@ use maud::html;
 use super::chart::{Axis, Chart, Line, legend};
 use super::format::{axis_rate, count, digits, or_dash};
 use super::{PageError, document};
-use crate::suites::scale::{ScaleReport, ScaleRow};
+use crate::suites::scale::{CALLERS_PER_NODE, ScaleReport, ScaleRow};
 
 /// Returns the page.
 ///
@@ -44,7 +44,8 @@ pub fn scale_page(report: &ScaleReport) -> Result<String, PageError> {
         h1 { "What a write costs the busiest node" }
         p.soft {
             "All nodes ran on one machine with " (report.machine.cores) " cores, so their throughput could not grow. \
-             The busiest node is what would limit separate machines. Tetrarch had plain HTTP/1.1 clients, etcd gRPC clients."
+             The busiest node is what would limit separate machines. Each store had " (CALLERS_PER_NODE) " callers for each node: \
+             Tetrarch plain HTTP/1.1 clients, etcd gRPC clients."
         }
         div.card {
             (legend(&measured))

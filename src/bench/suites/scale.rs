@@ -23,7 +23,8 @@ use crate::stats::ratio;
 use crate::test_cluster::TestClusterOptions;
 use tetrarch_runtime::Env;
 
-const CONNECTIONS: u64 = 256;
+/// The callers for each node: with a fixed total, batches would shrink as nodes are added.
+pub const CALLERS_PER_NODE: u64 = 85;
 const KEYS: u64 = 100_000;
 const VALUE_BYTES: usize = 128;
 const WARMUP_MAX: Duration = Duration::from_secs(2);
@@ -116,7 +117,9 @@ pub async fn measure(
                     cluster.wait_for_preferred_leaders().await?;
                     Box::new(cluster)
                 };
-                let figures = load(&*cluster, settings.duration, env, &mut report).await;
+                let figures =
+                    load(&*cluster, CALLERS_PER_NODE * nodes, settings.duration, env, &mut report)
+                        .await;
                 cluster.stop().await;
                 report.add(store, nodes, figures?);
             }
@@ -129,14 +132,15 @@ pub async fn measure(
 /// Returns the CPU time of the busiest node for a PUT, and the PUTs per second.
 async fn load(
     cluster: &dyn StoreCluster,
+    callers: u64,
     duration: Duration,
     env: &Env,
     report: &mut ScaleReport,
 ) -> Result<(Option<f64>, f64), String> {
     let (pids, expected) = (cluster.pids().await, ExpectedValues::new("scale/", KEYS, VALUE_BYTES));
-    let connections = cluster.connections(CONNECTIONS).await?;
+    let connections = cluster.connections(callers).await?;
     let run = |duration| {
-        let load = Load::Closed { callers: CONNECTIONS, puts: 100, duration };
+        let load = Load::Closed { callers, puts: 100, duration };
         phase(env, std::sync::Arc::clone(&connections), &expected, &pids, load)
     };
     let used = || pids.iter().map(|pid| cpu_us(&pid.to_string())).collect::<Vec<_>>();
