@@ -11,7 +11,8 @@ use super::replay::Replay;
 use crate::fault::Fault;
 use crate::load::workload::Workload;
 use crate::mode::Mode;
-use crate::results::Load;
+use crate::results::{Load, Run};
+use crate::results_file::near;
 use crate::run_spec::{RunSpec, Topology, open};
 
 /// The options of a list.
@@ -60,10 +61,18 @@ const RATE_OF_SUMS: f64 = 150.0;
 /// The round trip times of the full list, in milliseconds.
 const RTTS: [u64; 4] = [0, 10, 80, 200];
 
-/// Returns the runs that answer the main questions in a few minutes.
-pub fn quick(options: &RunListOptions) -> Vec<RunSpec> {
+/// The durations of a quick run without a fault, and of one with a partition.
+const QUICK: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(10)];
+/// The same in release 0.2.0.
+const QUICK_0_2: [Duration; 2] = [Duration::from_millis(3_500), Duration::from_secs(12)];
+
+/// Returns the runs that answer the main questions in a few minutes. If the `stored` runs, which
+/// they continue, are of release 0.2.0, they have its durations.
+pub fn quick(stored: &[Run], options: &RunListOptions) -> Vec<RunSpec> {
     use Mode::{Counter, Linearizable, LinearizableSession, Lww, LwwAck2, Map, Mv, Set};
-    let duration = options.seconds.unwrap_or(Duration::from_secs(3));
+    let is_old = |run: &Run| QUICK_0_2.iter().any(|old| near(run.seconds, old.as_secs_f64()));
+    let usual = if stored.iter().any(is_old) { QUICK_0_2 } else { QUICK };
+    let [duration, partition] = options.seconds.map_or(usual, |given| [given, given * 3]);
     let mut runs: Vec<_> = peaks(duration / 3).collect();
     for rtt in [0, 80] {
         let mut add = |workload, modes: &[Mode]| {
@@ -77,7 +86,6 @@ pub fn quick(options: &RunListOptions) -> Vec<RunSpec> {
         add(Workload::Inventory, &[Linearizable, Counter]);
         add(Workload::Transfer, if rtt > 0 { &[Linearizable, Lww] } else { &[] });
     }
-    let partition = options.seconds.map_or(Duration::from_secs(10), |duration| duration * 3);
     for mode in [Linearizable, Lww] {
         runs.push(spec(mode, Workload::YcsbA, 10, Fault::Partition, partition));
     }
@@ -256,7 +264,8 @@ mod tests {
 
     #[test]
     fn lists_are_valid_and_the_quick_one_is_short() {
-        let (quick, full) = (quick(&RunListOptions::default()), full(&RunListOptions::default()));
+        let (quick, full) =
+            (quick(&[], &RunListOptions::default()), full(&RunListOptions::default()));
         for run in quick.iter().chain(&full) {
             assert_eq!(run.validation_error(), None, "{}", run.name());
         }
@@ -270,6 +279,17 @@ mod tests {
     }
 
     #[test]
+    fn a_quick_report_of_release_0_2_keeps_its_durations() {
+        let last_seconds = |seconds| {
+            let runs = quick(&[Run { seconds, ..Run::default() }], &RunListOptions::default());
+            [Fault::None, Fault::Partition]
+                .map(|fault| runs.iter().rfind(|run| run.fault == fault).unwrap().duration)
+        };
+        assert_eq!(last_seconds(3.5), QUICK_0_2);
+        assert_eq!(last_seconds(3.0), QUICK);
+    }
+
+    #[test]
     fn options_select_runs_with_distinct_seeds() {
         let options = RunListOptions {
             modes: vec![Mode::Lww],
@@ -280,7 +300,7 @@ mod tests {
             seed: 9,
             ..RunListOptions::default()
         };
-        let runs = quick(&options);
+        let runs = quick(&[], &options);
         assert_eq!(runs.len(), 3);
         assert!(runs.iter().all(|run| run.load == open(50.0)));
         let seeds: std::collections::BTreeSet<_> = runs.iter().map(|run| run.seed).collect();

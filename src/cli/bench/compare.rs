@@ -18,6 +18,7 @@ use tetrarch_bench::load::workload::Workload;
 use tetrarch_bench::mode::Mode;
 use tetrarch_bench::report::{PAGE, conclusion, write_page};
 use tetrarch_bench::results::{AGREES_SHARE, AGREES_SPREADS, FILE, Report};
+use tetrarch_bench::results_file::read_report;
 use tetrarch_bench::run_spec::RunSpec;
 use tetrarch_bench::suites::compare::{Settings, compare};
 use tetrarch_bench::suites::run_lists::{RunListOptions, estimate, full, quick};
@@ -89,7 +90,13 @@ pub(crate) async fn run(args: CompareArgs, env: &Env) -> Result<(), CommandError
         times: args.times,
         seed: args.list_args.seed,
     };
-    let runs = if args.quick { quick(&options) } else { full(&options) };
+    let runs = if args.quick {
+        // An unreadable report is refused when the runs begin.
+        let stored = read_report::<Report>(&args.out).ok().flatten().unwrap_or_default();
+        quick(&stored.runs, &options)
+    } else {
+        full(&options)
+    };
     run_or_list(runs, args.list_args, args.out, Vec::new(), env).await
 }
 
