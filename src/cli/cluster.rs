@@ -272,13 +272,17 @@ fn accepted(
 
 async fn explain(client: &Client, group: Option<u64>, json: bool) -> Result<(), CommandError> {
     let Some(group) = group else {
-        let view = client.resharding().await.map_err(|error| CommandError::read(&error))?;
+        let view = known_groups(client).await?.ok_or_else(|| {
+            CommandError::failed(
+                "this node runs release 0.2.0, which explains only single groups: name one, or ask an upgraded node",
+            )
+        })?;
         match json {
             true => print::json(&json!(view)),
             false => print::lines(format!(
                 "{}groups: {}",
                 resharding::draw(&view),
-                resharding::advice(&view)
+                resharding::advice(&view, is_upgrading(client).await)
             )),
         }
         return Ok(());
@@ -290,7 +294,10 @@ async fn explain(client: &Client, group: Option<u64>, json: bool) -> Result<(), 
     } else {
         print::lines(explanation(&explained));
         let view = client.overview_document().await.ok().flatten().and_then(|all| all.resharding);
-        view.inspect(|view| print::line(format!("  groups: {}", resharding::advice(view))));
+        if let Some(view) = view {
+            let advice = resharding::advice(&view, is_upgrading(client).await);
+            print::line(format!("  groups: {advice}"));
+        }
     }
     Ok(())
 }
@@ -315,6 +322,12 @@ async fn set(
     groups: Option<Choice<u64>>,
     json: bool,
 ) -> Result<(), CommandError> {
+    if groups.is_some() && known_groups(client).await?.is_none() {
+        return Err(CommandError::failed(
+            "this node runs release 0.2.0, which cannot change the number of groups: upgrade all nodes, then run \
+             `tetrarch cluster finalize`; nothing was changed",
+        ));
+    }
     if *change != SettingsChange::default() {
         let changed = client.change_cluster_settings(change).await;
         changed.map_err(|error| CommandError::write(&error))?;
@@ -365,6 +378,11 @@ async fn known_groups(client: &Client) -> Result<Option<ReshardingView>, Command
         Err(error) if error.code() == Some("not_found") => Ok(None),
         view => view.map(Some).map_err(|error| CommandError::read(&error)),
     }
+}
+
+/// Returns whether an upgrade is known not to be finalized.
+async fn is_upgrading(client: &Client) -> bool {
+    client.cluster_status().await.is_ok_and(|status| status.upgrade.is_some())
 }
 
 fn width() -> usize {

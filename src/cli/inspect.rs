@@ -146,7 +146,7 @@ fn show(report: &InspectReport) {
         let term = group.last.map_or_else(|| "-".to_owned(), |last| last.term.to_string());
         let voters: Vec<String> = group.voters.iter().map(ToString::to_string).collect();
         groups.add_row([
-            group.group.to_string(),
+            format!("{}{}", group.group, if group.retired { " (retired)" } else { "" }),
             group.keys.to_string(),
             index(group.last),
             term,

@@ -53,6 +53,8 @@ pub struct MemberReport {
 pub struct GroupReport {
     /// The group.
     pub group: u64,
+    /// Whether a split or merge has replaced it: other groups have its keys now.
+    pub retired: bool,
     /// The last entry of the log; `None` if nothing is readable.
     pub last: Option<EntryReport>,
     /// The last entry that is known to be committed.
@@ -201,6 +203,7 @@ impl NodeDirectory {
         });
         let report = GroupReport {
             group: group.0,
+            retired: catalog.is_some_and(|catalog| catalog.retired(group).is_some()),
             last: replica.last.map(EntryReport::from),
             committed: replica.committed.map(EntryReport::from),
             checkpoint: replica.checkpoint.map(EntryReport::from),

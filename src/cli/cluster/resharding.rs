@@ -31,11 +31,17 @@ pub(super) fn draw(view: &ReshardingView) -> String {
     )
 }
 
-/// Returns what an automatic number of groups would gain, or that there is nothing to gain.
-pub(super) fn advice(view: &ReshardingView) -> String {
+/// Returns what an automatic number of groups would gain, or that there is nothing to gain. During an upgrade
+/// the cluster would refuse the change.
+pub(super) fn advice(view: &ReshardingView, is_upgrading: bool) -> String {
     let ReshardingView { wanted, leaders, .. } = *view;
     let order = "`tetrarch cluster set --groups auto` changes that while the cluster serves";
-    if view.groups != wanted {
+    if is_upgrading {
+        format!(
+            "{} for {leaders} nodes that may lead; their number cannot change until the upgrade is finalized",
+            view.groups
+        )
+    } else if view.groups != wanted {
         format!("{} now, and {wanted} are wanted: see `tetrarch cluster status`", view.groups)
     } else if view.auto {
         format!("their number follows the nodes that may lead: {wanted} for {leaders}")
@@ -58,6 +64,14 @@ pub(super) fn advice(view: &ReshardingView) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn auto_is_recommended_only_after_an_upgrade() {
+        let view =
+            ReshardingView { groups: 12, wanted: 12, leaders: 3, ..ReshardingView::default() };
+        assert!(advice(&view, false).contains("--groups auto"));
+        assert!(!advice(&view, true).contains("--groups auto"));
+    }
 
     #[test]
     fn a_change_shows_its_progress_and_its_last_failure() {

@@ -396,8 +396,10 @@ impl Transaction<'_> {
             }
         }
         let groups;
-        (reply.results, groups) = joined(reply.succeeded, results.into_iter())
-            .ok_or_else(|| self.not_kept(reply.succeeded).with_replayed(home.replayed))?;
+        (reply.results, groups) =
+            joined(reply.succeeded, results.into_iter()).ok_or_else(|| {
+                internal(home.group, "a part has another number of results than of steps")
+            })?;
         let ProposalResult { group, by, index, replayed, .. } = *home;
         Ok(TxnResult { reply, groups, seen: Some(seen), group, index, leader: Some(by), replayed })
     }

@@ -96,8 +96,8 @@ fn part_of<'a>(
     Ok(part)
 }
 
-/// Returns the results of all parts in the order of the branch, and the group in the ETag of each; `None` if they
-/// were stored for other parts, before a resharding.
+/// Returns the results of all parts in the order of the branch, and the group in the ETag of each; `None` if a
+/// part does not have one result for each step.
 pub(super) fn joined<'a>(
     succeeded: bool,
     results: impl Iterator<Item = (&'a Part, Vec<KeyReply>)>,
