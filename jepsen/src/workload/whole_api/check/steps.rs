@@ -10,7 +10,6 @@ use crate::workload::whole_api::call::{
 };
 use crate::workload::whole_api::model::{ANY, Action, refusals};
 use crate::workload::whole_api::send::is_transient;
-use crate::workload::whole_api::users::Right;
 
 /// What the clocks of two nodes and the rounding may take from an age, in milliseconds.
 const AGE_SLACK: u64 = 50;
@@ -112,9 +111,10 @@ impl<'a> Steps<'a> {
         if let (Some(seen), Some(_)) = (&whole.seen, of.call.op.lease())
             && of.call.user != User::Owner
         {
-            let right =
-                if matches!(of.call.op, Op::Revoke(_)) { Right::Delete } else { Right::Write };
-            let action = Action::HasRights(of.call.user, right);
+            let action = match of.call.op {
+                Op::Revoke(_) => Action::MayEnd,
+                _ => Action::HasRights(of.call.user),
+            };
             if code(seen) == "forbidden" {
                 self.push(whole.reading(action, false.into(), Vec::new()));
                 return;

@@ -257,13 +257,26 @@ fn a_key_ends_with_its_lease() {
 }
 
 #[test]
-fn another_user_ends_a_lease_only_with_the_rights_to_its_keys() {
+fn another_user_renews_a_lease_only_with_the_rights_to_its_keys() {
     check("wrong-response", |run, is_wrong| {
         let lease = run.grant(4);
         run.create(if is_wrong { A } else { B }, "x", Expiry::Lease(lease.clone()), 5);
-        let call = Call { user: User::Clerk, ..run.call(Op::Revoke(lease)) };
-        let seen = json!({ "status": 200, "body": { "keys": 1 } });
+        let call = Call { user: User::Clerk, ..run.call(Op::Renew(lease)) };
+        let seen = json!({ "status": 200, "body": { "id": "l", "ttl_ms": LONG_TTL } });
         run.answered(&call, &Answer { seen, position: Some((1, 6)), ..Answer::default() });
+    });
+}
+
+#[test]
+fn the_rights_to_its_keys_do_not_end_the_lease_of_another_user() {
+    check("wrong-response", |run, is_wrong| {
+        let lease = run.grant(4);
+        run.create(B, "x", Expiry::Lease(lease.clone()), 5);
+        let call = Call { user: User::Clerk, ..run.call(Op::Revoke(lease)) };
+        let ended = json!({ "status": 200, "body": { "keys": 1 } });
+        let seen = if is_wrong { ended } else { refusal("forbidden") };
+        let position = is_wrong.then_some((1, 6));
+        run.answered(&call, &Answer { seen, position, ..Answer::default() });
     });
 }
 

@@ -58,11 +58,11 @@ impl State {
         before - self.attached().count()
     }
 
-    pub(super) fn has_rights(&self, user: User, right: Right, lease: &Lease) -> bool {
+    pub(super) fn has_rights(&self, user: User, lease: &Lease) -> bool {
         let keys = self.rows.iter().filter(|(_, row)| row.lease.as_ref() == Some(&lease.id));
         let has_place = |queue: &[Place]| queue.iter().any(|place| place.lease == lease.id);
         let locks = self.locks.iter().filter(|(_, queue)| has_place(queue));
-        let keys = keys.map(|(key, _)| may(user, right, key));
+        let keys = keys.map(|(key, _)| may(user, Right::Write, key));
         let rights = keys.chain(locks.map(|(name, _)| may(user, Right::Lock, name)));
         rights.reduce(|all, one| all && one).unwrap_or(false)
     }

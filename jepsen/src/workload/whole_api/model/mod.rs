@@ -15,7 +15,6 @@ use serde_json::{Value as Json, json};
 
 use super::call::{Expiry, Lease, Line, Op, Space, User};
 use super::text;
-use super::users::Right;
 
 /// A place in the log, or a revision. `2 * n` stands for `n`. An odd number stands for a write after
 /// `n` whose index no response has shown.
@@ -38,9 +37,12 @@ pub(super) enum Action {
     IsAlive(Lease),
     /// Revokes a lease that shares the group of the keys for the time being.
     RevokeMerged,
-    /// Returns whether something is attached to the lease, and the user has this right to all its
-    /// keys and may use all its locks.
-    HasRights(User, Right),
+    /// Returns whether something is attached to the lease, and the user may write all its keys and
+    /// use all its locks.
+    HasRights(User),
+    /// Returns whether another user may end the lease. That needs rights to all namespaces, which
+    /// no user of the workload has.
+    MayEnd,
     /// Joins the queue of a lock, with a new lease of this time to live.
     Enqueue { name: String, owner: String, ttl: u64 },
     /// Returns the holder of a lock.
@@ -137,7 +139,8 @@ impl State {
             Action::Line(line) => self.line(line, cx)?,
             Action::IsAlive(lease) => self.leases.contains_key(&lease.id).into(),
             Action::RevokeMerged => self.revoke(true, cx)?,
-            Action::HasRights(user, right) => self.has_rights(*user, *right, cx.lease).into(),
+            Action::HasRights(user) => self.has_rights(*user, cx.lease).into(),
+            Action::MayEnd => false.into(),
             Action::Enqueue { name, owner, ttl } => {
                 self.acquire(name, &Expiry::Ttl(*ttl), owner, true, cx)?;
                 Json::Null
