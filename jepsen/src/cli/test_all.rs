@@ -114,10 +114,13 @@ pub(super) async fn test_all(args: TestAllArgs) -> Result<Validity, String> {
 }
 
 /// Lets the run of a workload with cases go on until it has had all of them, which a fixed time
-/// does not ensure.
+/// does not ensure. The same holds for a node that must miss enough writes beside a resharding.
 fn with_all_cases(mut options: TestOptions) -> TestOptions {
-    let has_cases = workload::by_name(&options.workload)
-        .is_some_and(|it| !it.cases(&History::default()).is_empty() || it.crosses_groups());
+    let has_cases = workload::by_name(&options.workload).is_some_and(|it| {
+        !it.cases(&History::default()).is_empty()
+            || it.crosses_groups()
+            || it.needs_absent_node() && options.nemesis.contains(nemesis::RESHARD)
+    });
     if options.until_ok.is_none() && has_cases {
         options.until_ok = Some(1);
         options.time_limit = options.time_limit.saturating_mul(CASES_TIME_FACTOR);

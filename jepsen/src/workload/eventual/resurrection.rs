@@ -25,7 +25,9 @@ use crate::checker::Checker;
 use crate::checker::anomalies::{at, int};
 use crate::checker::eventual::{Agreement, Availability, Deletions};
 use crate::completion::{Completion, OperationOutcome};
-use crate::history::Value;
+use crate::history::{History, Kind, Value};
+use crate::nemesis::RESHARD;
+use crate::report::windows;
 use crate::workload::test_namespace::foreign;
 use crate::workload::{ClientId, Task, Workload, requests};
 
@@ -41,6 +43,8 @@ const DEAD: usize = 30;
 const BALLAST: usize = 700;
 /// The maximum log size of each namespace at a node: some seconds of this workload.
 const LOG_KIB: u32 = 24;
+/// The number of creations that a node must miss, so that they exceed the logs and the buffers of its links.
+const MISSED_MIN: usize = 200;
 /// The number of an element of a set, which has none.
 const MEMBER: i64 = -1;
 
@@ -150,6 +154,15 @@ impl Workload for Resurrection {
 
     fn needed(&self) -> Vec<(&'static str, u64)> {
         vec![("create", 60), ("delete", 40), ("read", 10)]
+    }
+
+    /// A resharding takes a part of its period, so the node is often cut off too briefly.
+    fn may_end(&self, history: &History) -> bool {
+        let created = history.events.iter().filter(|it| it.f == "create" && it.kind == Kind::Ok);
+        let missed = windows(history).into_iter().filter(|it| it.name == RESHARD).map(|window| {
+            created.clone().filter(|it| (window.begin..window.end).contains(&it.time)).count()
+        });
+        missed.max().is_none_or(|most| most >= MISSED_MIN)
     }
 }
 
