@@ -15,7 +15,6 @@ use serde_json::{Value as Json, json};
 
 use super::call::{Expiry, Lease, Line, Op, Space, User};
 use super::text;
-use super::users::Right;
 
 /// A place in the log, or a revision. `2 * n` stands for `n`. An odd number stands for a write after
 /// `n` whose index no response has shown.
@@ -36,9 +35,14 @@ pub(super) enum Action {
     Line(Line),
     /// Returns whether a lease of another group is alive.
     IsAlive(Lease),
-    /// Returns whether something is attached to the lease, and the user has this right to all its
-    /// keys and may use all its locks.
-    HasRights(User, Right),
+    /// Revokes a lease that shares the group of the keys for the time being.
+    RevokeMerged,
+    /// Returns whether something is attached to the lease, and the user may write all its keys and
+    /// use all its locks.
+    HasRights(User),
+    /// Returns whether another user may end the lease. That needs rights to all namespaces, which
+    /// no user of the workload has.
+    MayEnd,
     /// Joins the queue of a lock, with a new lease of this time to live.
     Enqueue { name: String, owner: String, ttl: u64 },
     /// Returns the holder of a lock.
@@ -134,7 +138,9 @@ impl State {
             Action::Op(op) => self.apply_op(op, cx)?,
             Action::Line(line) => self.line(line, cx)?,
             Action::IsAlive(lease) => self.leases.contains_key(&lease.id).into(),
-            Action::HasRights(user, right) => self.has_rights(*user, *right, cx.lease).into(),
+            Action::RevokeMerged => self.revoke(true, cx)?,
+            Action::HasRights(user) => self.has_rights(*user, cx.lease).into(),
+            Action::MayEnd => false.into(),
             Action::Enqueue { name, owner, ttl } => {
                 self.acquire(name, &Expiry::Ttl(*ttl), owner, true, cx)?;
                 Json::Null
@@ -182,7 +188,7 @@ impl State {
             Op::Grant { ttl, .. } => Ok(self.grant(*ttl, cx)),
             Op::Renew(_) => self.renew(cx),
             Op::ReadLease(_) => self.read_lease(cx),
-            Op::Revoke(_) => self.revoke(cx),
+            Op::Revoke(_) => self.revoke(false, cx),
             Op::Acquire { name, expiry, owner, .. } => self.acquire(name, expiry, owner, false, cx),
             Op::ReadLock(name) => Ok(self.read_lock(name)),
             Op::Release(name, proof) => self.release(name, proof),
