@@ -19,9 +19,12 @@ const BANNED: &[(&str, &[&str])] = &[
     ("openraft", &["src/consensus"]),
     ("sled", &["src/storage/engine"]),
     // The tests of the client use a server with scripted responses.
-    ("axum", &["src/http", "src/peer", "src/app", "src/client/tests.rs"]),
+    ("axum", &["src/http", "src/etcd/", "src/peer", "src/app", "src/client/tests.rs"]),
     // The clients of the cluster and of object stores interpret status codes.
-    ("StatusCode", &["src/http", "src/peer", "src/app", "src/client", "src/backup/http"]),
+    (
+        "StatusCode",
+        &["src/http", "src/etcd/", "src/peer", "src/app", "src/client", "src/backup/http"],
+    ),
 ];
 
 /// Words that are forbidden in some layers and allowed elsewhere.

@@ -13,6 +13,7 @@ mod administrator;
 mod backups;
 mod damage;
 mod error;
+mod etcd;
 mod from_config;
 mod join;
 pub mod limits;
@@ -94,6 +95,7 @@ pub async fn serve(config: Config) -> Result<(), AppError> {
         let tried = TcpListener::bind((address, 0)).await;
         drop(tried.map_err(|source| AppError::PeerSource { address, source })?);
     }
+    let etcd = etcd::EtcdListeners::bind(&config)?;
     let security = security::load(&config, &env)?;
     let server_tls = security::server(&security);
     let platform = Platform::real(&config, listen, security, lab)?;
@@ -112,6 +114,10 @@ pub async fn serve(config: Config) -> Result<(), AppError> {
     let node = built?;
     watch_for_panics(&env);
     abort_if_stop_hangs(&env);
+    for (listener, service) in etcd.start(&config, &node) {
+        // The first listener waits for the connections of all.
+        drop(server.listeners.serve(listener, service, &env));
+    }
     let served = serve_node(&config, &node, server, stop_signal).await;
     // In every case, everything that can still be flushed is flushed, and the first failure is
     // reported.
@@ -129,23 +135,47 @@ pub async fn serve(config: Config) -> Result<(), AppError> {
 /// The HTTP server; it starts before the node is built and ends after its last response.
 struct HttpServer {
     starting: http::Starting,
-    closing: CancellationToken,
+    listeners: Listeners,
     serving: JoinHandle<()>,
+}
+
+/// What all listeners of a node share.
+struct Listeners {
+    closing: CancellationToken,
+    connections: http::ClientConnections,
+    tls: Option<http::ServerTls>,
+}
+
+impl Listeners {
+    fn serve(
+        &self,
+        listener: TcpListener,
+        service: http::HttpService,
+        env: &Env,
+    ) -> JoinHandle<()> {
+        let (closing, connections, tls) =
+            (self.closing.clone(), self.connections.clone(), self.tls.clone());
+        let own_env = env.clone();
+        env.tasks.spawn_to_end("http", async move {
+            http::serve_sharing(listener, service, &own_env, closing, connections, tls).await;
+        })
+    }
 }
 
 impl HttpServer {
     fn open(listener: TcpListener, tls: Option<http::ServerTls>, env: &Env) -> Self {
-        let (starting, closing) = (http::Starting::new(env), CancellationToken::new());
-        let serving = env.tasks.spawn_to_end("http", {
-            let (service, env, closing) = (starting.service(), env.clone(), closing.clone());
-            async move { http::serve_with_tls(listener, service, &env, closing, tls).await }
-        });
-        Self { starting, closing, serving }
+        let connections = http::ClientConnections::default();
+        let (starting, listeners) = (
+            http::Starting::new(env),
+            Listeners { closing: CancellationToken::new(), connections, tls },
+        );
+        let serving = listeners.serve(listener, starting.service(), env);
+        Self { starting, listeners, serving }
     }
 
     /// Accepts no more requests, and lets the requests in progress finish.
     async fn close(mut self, node: &Node) {
-        self.closing.cancel();
+        self.listeners.closing.cancel();
         if tokio::time::timeout(STOP_ANSWERS_MAX, &mut self.serving).await.is_ok() {
             return;
         }

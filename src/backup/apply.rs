@@ -133,7 +133,7 @@ pub(super) async fn changed_leases(
     Ok(leases)
 }
 
-async fn read_changes(
+pub(super) async fn read_changes(
     repository: &Repository,
     chunk: &Chunk,
 ) -> Result<Vec<KeyChange>, BackupError> {

@@ -211,3 +211,18 @@ pub const DIRECTORY_WAIT_QUIET_MAX: Duration = Duration::from_secs(5);
 /// Most times that a backup begins again because groups were split or merged. A change of their number may take
 /// several operations.
 pub const RESHARDED_RESTARTS_MAX: u32 = 32;
+
+/// The time to live of the leases of etcd's API until all keys of a restore are written: a week.
+pub const RESTORE_LEASE_TTL_MS: u64 = 7 * 24 * 3_600_000;
+
+/// The least and the most keys that a copy reads from an etcd at once.
+pub const ETCD_PAGE_KEYS: std::ops::RangeInclusive<i64> = 16..=4_096;
+
+/// The size of such a page at which the next one has fewer keys.
+pub const ETCD_PAGE_BYTES: usize = 8 * 1024 * 1024;
+
+/// Most calls that a copy makes to an etcd at once.
+pub const ETCD_CALLS_PARALLEL_MAX: usize = 32;
+
+/// How long a copy waits for one response of an etcd.
+pub const ETCD_CALL_TIMEOUT: Duration = Duration::from_secs(60);

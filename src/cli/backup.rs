@@ -214,10 +214,10 @@ fn warn_about(choice: &Choice) {
 }
 
 /// A line on the terminal with the bytes so far.
-struct Progress(ProgressBar);
+pub(super) struct Progress(ProgressBar);
 
 impl Progress {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let bar = ProgressBar::new_spinner();
         let style = ProgressStyle::with_template("{spinner} {elapsed_precise} {msg}");
         bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()));
@@ -225,11 +225,11 @@ impl Progress {
         Self(bar)
     }
 
-    fn set(&self, bytes: u64, what: &str) {
+    pub(super) fn set(&self, bytes: u64, what: &str) {
         self.0.set_message(format!("{}, {what}", HumanBytes(bytes)));
     }
 
-    fn end(&self) {
+    pub(super) fn end(&self) {
         self.0.finish_and_clear();
     }
 }

@@ -64,6 +64,8 @@ pub struct Config {
     pub security: SecuritySettings,
     /// When the cluster makes backups by itself, if it does.
     pub backup: Option<BackupSettings>,
+    /// Where and how the node serves etcd's API.
+    pub etcd: EtcdSettings,
     /// The node's id, at least 1.
     pub node: NodeId,
     /// How the node enters its cluster.
@@ -112,6 +114,17 @@ pub struct SecuritySettings {
     pub cors_origins: Vec<String>,
     /// The audit log, if the node writes one.
     pub audit: Option<AuditSettings>,
+}
+
+/// The settings of etcd's API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EtcdSettings {
+    /// The addresses to listen on, each with its namespace.
+    pub listeners: Vec<(String, SocketAddr)>,
+    /// The age at which the history of these namespaces is compacted; `None` for never.
+    pub compact_after: Option<Duration>,
+    /// How often an idle watch that asks for it gets its progress.
+    pub progress_every: Duration,
 }
 
 /// The settings of the audit log.

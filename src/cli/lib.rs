@@ -22,6 +22,7 @@ mod cluster_grid;
 pub mod config;
 mod connection;
 mod dev;
+mod etcd;
 mod eventual;
 mod export;
 mod import;
@@ -110,6 +111,9 @@ enum Command {
     /// Makes backups of a cluster, and restores them.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
+    /// Copies the data of an etcd into the cluster.
+    #[command(subcommand)]
+    Etcd(etcd::EtcdCommand),
     /// Shows what the data directory of a stopped node has. Changes nothing, and needs no cluster.
     Inspect(inspect::InspectArgs),
     /// Makes a new cluster from what is left of one that has lost a majority of its nodes for good.
@@ -321,6 +325,7 @@ async fn run_client(command: Command, env: &Env) -> Result<(), CommandError> {
             Ok(())
         }
         Command::Cluster(command) => cluster::run(command, env).await,
+        Command::Etcd(command) => etcd::run(command, env).await,
         Command::Backup(command) => backup::run(command, env).await,
         Command::Inspect(args) => inspect::run(args, env).await,
         Command::Recover(args) => recover::run(args, env).await,

@@ -58,3 +58,6 @@ pub const COMMAND_SUSPEND_MAX: Duration = Duration::from_millis(500);
 /// How long killed processes may take to end before they are reported to the user. The lock is held
 /// until they have ended, however long that takes: no other client may begin beside them.
 pub const COMMAND_KILL_NOTE_AFTER: Duration = Duration::from_secs(5);
+
+/// How long `etcd copy` tries to connect to the etcd.
+pub const ETCD_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

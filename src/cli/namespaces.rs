@@ -8,6 +8,7 @@ use serde_json::json;
 use super::key::NameArgs;
 use super::{CommandError, ConnectionArgs, print};
 use crate::units::duration_for_node;
+use tetrarch_placement::Layout;
 use tetrarch_runtime::Env;
 use tetrarch_units::parse_size;
 use tetrarch_wire::{
@@ -74,6 +75,9 @@ pub(super) enum NsCommand {
         /// Uses one order for all keys, in one group, instead of many groups.
         #[arg(long)]
         ordered: bool,
+        /// How keys are assigned to groups; etcd and kubernetes are for etcd's API [default: spread].
+        #[arg(long, conflicts_with = "ordered", value_parser = Layout::ALL.map(Layout::name))]
+        layout: Option<String>,
         /// The consistency mode: linearizable (the default) or eventual.
         #[arg(long)]
         mode: Option<String>,
@@ -134,14 +138,14 @@ pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandErro
             let namespace = cluster.connection.client(env)?.namespace(name.get()).await;
             show(&[namespace.map_err(|error| CommandError::read(&error))?], cluster.json);
         }
-        NsCommand::Create { cluster, settings, ordered, mode, data_type, name } => {
+        NsCommand::Create { cluster, settings, ordered, layout, mode, data_type, name } => {
             let limits = settings.limits();
             let request = NamespaceCreate {
                 name: name.get().to_owned(),
                 mode,
                 data_type,
                 topology: settings.topology,
-                layout: ordered.then(|| "ordered".to_owned()),
+                layout: ordered.then(|| "ordered".to_owned()).or(layout),
                 limits,
                 quota: settings.quota,
                 history: settings.history.as_deref().map(duration_for_node),

@@ -62,6 +62,7 @@ const PURPOSES: &[(&str, Purpose)] = &[
     ("backup verify", Purpose::Read),
     ("backup prune", Purpose::Change),
     ("backup restore", Purpose::Change),
+    ("etcd copy", Purpose::Change),
     ("inspect", Purpose::Stream),
     ("recover", Purpose::Change),
     ("lease grant", Purpose::Change),

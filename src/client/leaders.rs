@@ -53,8 +53,7 @@ impl Leaders {
         view: &ClusterView,
         endpoints: &[String],
     ) -> Self {
-        let is_ordered = namespace.layout == "ordered";
-        let layout = if is_ordered { Layout::Ordered } else { Layout::Spread };
+        let layout = Layout::named(&namespace.layout).unwrap_or(Layout::Spread);
         Self { namespace: NamespaceId(namespace.id), layout, ..Self::of(view, endpoints) }
     }
 

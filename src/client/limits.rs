@@ -106,3 +106,9 @@ pub const CLIENT_VALUE_TEXT_BYTES_MAX: usize = 1_400_000;
 /// Shortest timeout of a request that begins, advances or finishes a restore: it may wait some seconds
 /// for a node that does not answer.
 pub const CLIENT_RESTORE_STEP_MAX: Duration = Duration::from_secs(45);
+
+/// The bytes of keys and values at which a request that restores them is full. One more key may follow.
+pub const CLIENT_RESTORE_KEYS_BYTES: usize = 1024 * 1024;
+
+/// Most keys in such a request, or leases without keys.
+pub const CLIENT_RESTORE_KEYS_MAX: usize = 1_024;

@@ -5,10 +5,11 @@ use reqwest::Method;
 use super::call::{Call, Idempotency, Repeat};
 use super::encoding::segment;
 use super::{Client, ClientError};
-use crate::limits::CLIENT_RESTORE_STEP_MAX;
+use crate::limits::{CLIENT_RESTORE_KEYS_BYTES, CLIENT_RESTORE_KEYS_MAX, CLIENT_RESTORE_STEP_MAX};
+use std::collections::{BTreeMap, BTreeSet};
 use tetrarch_wire::{
-    NAMESPACES_PATH, RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreRun,
-    RestoresView,
+    NAMESPACES_PATH, RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreKeys,
+    RestoreRun, RestoresView,
 };
 
 impl Client {
@@ -50,6 +51,22 @@ impl Client {
         self.call(call.json(advance)).await.map(drop)
     }
 
+    /// Writes keys and leases of a run into a namespace with the layout `etcd` or `kubernetes`. Each request is tried once,
+    /// since a late attempt could undo a later write.
+    ///
+    /// # Errors
+    ///
+    /// 404 when another run has taken over.
+    pub async fn restore_keys(&self, run: u64, keys: &RestoreKeys) -> Result<(), ClientError> {
+        for portion in portions(keys) {
+            let repeat = Idempotency::Off.repeat(&self.inner.env);
+            let call =
+                self.restore_call(Method::POST, format!("{RESTORES_PATH}/{run}/keys"), repeat);
+            self.call(call.json(&portion)).await?;
+        }
+        Ok(())
+    }
+
     /// Opens all namespaces of a run for other clients.
     ///
     /// # Errors
@@ -79,4 +96,33 @@ impl Client {
         let timeout = Some(self.inner.options.timeout.max(CLIENT_RESTORE_STEP_MAX));
         Call { timeout, ..Call::new(method, path, repeat) }
     }
+}
+
+/// Divides keys into requests, each with the leases of its keys. The other leases follow.
+fn portions(all: &RestoreKeys) -> Vec<RestoreKeys> {
+    let empty = || RestoreKeys { namespace: all.namespace.clone(), ..RestoreKeys::default() };
+    let leases: BTreeMap<i64, _> = all.leases.iter().map(|lease| (lease.id, *lease)).collect();
+    let (mut portions, mut bytes) = (Vec::<RestoreKeys>::new(), 0);
+    for key in &all.keys {
+        let is_full = |last: &RestoreKeys| {
+            bytes >= CLIENT_RESTORE_KEYS_BYTES || last.keys.len() >= CLIENT_RESTORE_KEYS_MAX
+        };
+        if portions.last().is_none_or(is_full) {
+            portions.push(empty());
+            bytes = 0;
+        }
+        bytes += key.key64.len() + key.value64.len();
+        if let Some(last) = portions.last_mut() {
+            last.leases.extend(leases.get(&key.lease));
+            last.keys.push(key.clone());
+        }
+    }
+    let used: BTreeSet<i64> = all.keys.iter().map(|key| key.lease).collect();
+    let others: Vec<_> = leases.into_values().filter(|lease| !used.contains(&lease.id)).collect();
+    portions.extend(
+        others
+            .chunks(CLIENT_RESTORE_KEYS_MAX)
+            .map(|some| RestoreKeys { leases: some.to_vec(), ..empty() }),
+    );
+    portions
 }

@@ -11,6 +11,7 @@
 pub(crate) mod lasting;
 
 use axum::extract::Request;
+use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderMap, Method, Uri, header};
 use futures_util::FutureExt;
 
@@ -87,6 +88,13 @@ impl<'a> From<&'a Request> for RequestHead<'a> {
     }
 }
 
+impl<'a> From<&'a Parts> for RequestHead<'a> {
+    fn from(head: &'a Parts) -> Self {
+        let Parts { method, uri, headers, extensions, .. } = head;
+        Self { method, uri, headers, extensions }
+    }
+}
+
 impl Need {
     /// Returns whether requests with this need administer something.
     pub(super) fn is_admin(self) -> bool {
@@ -110,7 +118,34 @@ pub(super) async fn authorize(
     if need == Need::Nothing || (need == Need::Metrics && state.has_open_metrics) {
         return Ok(());
     }
-    let decide = || decide(state, entry, need, request);
+    let is_change = need.is_admin() && !request.method.is_safe();
+    admit(state, (need, is_change), request_ctx, || decide(state, entry, need, request)).await
+}
+
+/// Does that for a request of another API, which needs a user. `lacks` names a right that it needs and the client
+/// does not have.
+pub(super) async fn authorize_by(
+    state: &ApiState,
+    request: RequestHead<'_>,
+    request_ctx: &mut RequestContext,
+    lacks: impl Fn(&Access) -> Option<String>,
+) -> Result<(), HttpError> {
+    let decide = || {
+        let (admission, verdict) = decide(state, None, Need::User, request)?;
+        let access = admission.access();
+        let rights = |()| lacks(&access).map_or(Ok(()), |what| Err(forbidden(&access, &what)));
+        Some((admission, verdict.and_then(rights)))
+    };
+    admit(state, (Need::User, false), request_ctx, decide).await
+}
+
+/// Decides by the catalog that [`authorize`] describes. `is_change` says whether the request changes the cluster.
+async fn admit(
+    state: &ApiState,
+    (need, is_change): (Need, bool),
+    request_ctx: &mut RequestContext,
+    decide: impl Fn() -> Option<Decision>,
+) -> Result<(), HttpError> {
     let mut decided = decide();
     if decided.is_none() {
         if matches!(need, Need::Metrics | Need::Status) {
@@ -120,7 +155,6 @@ pub(super) async fn authorize(
         state.service.wait_for_catalog(&request_ctx.context()).boxed().await?;
         decided = decide();
     }
-    let is_change = need.is_admin() && !request.method.is_safe();
     let service = &state.service;
     let is_allowed = |decided: &Option<Decision>| matches!(decided, Some((_, Ok(()))));
     if !is_change && !service.has_confirmed_access() {

@@ -41,6 +41,7 @@ mod namespace_metrics;
 mod namespaces;
 mod openapi;
 mod origin;
+mod other_api;
 mod overview;
 mod parameters;
 mod parse;
@@ -75,7 +76,10 @@ pub use audit::{AuditLog, AuditedTokenFile};
 pub use auth::is_token;
 pub use limited::Starting;
 pub use metrics::HttpMetrics;
-pub use server::accept::{ServerTls, listen, serve, serve_with_tls};
+pub use other_api::{OtherApi, OtherAudit, OtherRequest, Refused};
+pub use server::accept::{
+    ClientConnections, ServerTls, listen, serve, serve_sharing, serve_with_tls,
+};
 pub use server::client_certificate::ClientCertificate;
 pub use server::dispatch::HttpService;
 

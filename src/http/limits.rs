@@ -329,3 +329,6 @@ pub const AUDIT_TARGET_BYTES: usize = 1024;
 
 /// How long a browser remembers what a web page of another origin may send, in seconds.
 pub const CORS_PREFLIGHT_SECONDS: u32 = 600;
+
+/// Longest body with the keys of a restore: a portion of 1 MiB and the longest value, in base64.
+pub const RESTORE_KEYS_BYTES_MAX: usize = 4 * 1024 * 1024;

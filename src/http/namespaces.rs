@@ -173,13 +173,10 @@ pub(super) fn parse_create(
             return Err(HttpError::invalid(detail));
         }
     };
-    let layout = match layout.as_deref() {
-        None | Some("spread") => Layout::Spread,
-        Some("ordered") => Layout::Ordered,
-        Some(other) => {
-            return Err(HttpError::invalid(format!("layout {other:?} is not spread or ordered")));
-        }
-    };
+    let layout = layout.map_or(Ok(Layout::Spread), |name| {
+        let unknown = || format!("layout {name:?} is not spread, ordered, etcd or kubernetes");
+        Layout::named(&name).ok_or_else(|| HttpError::invalid(unknown()))
+    })?;
     let history = history.map(|text| duration_of("history", &text)).transpose()?;
     let usual = match mode {
         Mode::Linearizable => Duration::from_millis(HISTORY_MS_DEFAULT),
@@ -189,7 +186,7 @@ pub(super) fn parse_create(
         name,
         mode,
         layout,
-        limits: merged(limits.unwrap_or_default(), NamespaceLimits::default()),
+        limits: merged(limits.unwrap_or_default(), layout.widest_limits()),
         quota,
         history: history.unwrap_or(usual),
         data_type: data_type.as_deref().map(topology::type_of).transpose()?,
@@ -222,10 +219,7 @@ fn view(namespace: &service::NamespaceView) -> wire::NamespaceView {
             Mode::Linearizable => "linearizable".to_owned(),
             Mode::Eventual => "eventual".to_owned(),
         },
-        layout: match namespace.layout {
-            Layout::Spread => "spread".to_owned(),
-            Layout::Ordered => "ordered".to_owned(),
-        },
+        layout: namespace.layout.name().to_owned(),
         limits: wire::NamespaceLimits {
             key_bytes: Some(namespace.limits.key_bytes_max),
             value_bytes: Some(namespace.limits.value_bytes_max),

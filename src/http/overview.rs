@@ -15,7 +15,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use tetrarch_placement::{Layout, Mode};
+use tetrarch_placement::Mode;
 use tetrarch_runtime::clock::sleep_until;
 use tetrarch_service::Access;
 use tetrarch_service::health::{BACKUP_LATE, NamespaceFacts, Problem};
@@ -232,10 +232,7 @@ fn summary(overview: &Overview, namespace: &NamespaceFacts) -> NamespaceSummary 
             Mode::Linearizable => "linearizable".to_owned(),
             Mode::Eventual => "eventual".to_owned(),
         },
-        layout: match namespace.layout {
-            Layout::Spread => "spread".to_owned(),
-            Layout::Ordered => "ordered".to_owned(),
-        },
+        layout: namespace.layout.name().to_owned(),
         keys: namespace.keys,
         bytes: namespace.bytes,
         quota: namespace.quota,

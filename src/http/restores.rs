@@ -5,12 +5,18 @@ use std::collections::BTreeMap;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 
-use crate::limits::{ADMIN_BODY_BYTES_MAX, RESTORE_BODY_BYTES_MAX};
+use crate::limits::{ADMIN_BODY_BYTES_MAX, RESTORE_BODY_BYTES_MAX, RESTORE_KEYS_BYTES_MAX};
+use tetrarch_model::etcd::KeyValue;
 use tetrarch_placement::restore::{
     RestoreProgress, RestoreSource, RestoreTarget, RestoredCopies, restore_alias,
 };
 use tetrarch_service::NamespaceRequest;
+use tetrarch_service::etcd::EtcdError;
+use tetrarch_service::{ErrorKind, ServiceError};
 use tetrarch_wire as wire;
 
 use super::keys::envelope::json;
@@ -88,6 +94,59 @@ pub(super) async fn advance(
     let progress = by_name(advance.namespaces.into_iter().map(parse_progress))?;
     state.service.advance_restore(run, progress, &request_ctx.context()).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Writes keys and leases into a namespace with the layout `etcd` or `kubernetes`.
+#[utoipa::path(post, path = "/v1/restores/{run}/keys", operation_id = "restore_keys", tag = "namespaces",
+    request_body = wire::RestoreKeys,
+    responses((status = 204, description = "All are written")))]
+pub(super) async fn load(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (mut parts, body) = request.into_parts();
+    let run = parse_run(&name_without_query(&mut parts).await?)?;
+    let (asked, _memory): (wire::RestoreKeys, _) =
+        read_json_and_bytes(&parts.headers, body, RESTORE_KEYS_BYTES_MAX, request_ctx, state)
+            .await?;
+    let keys = asked.keys.into_iter().map(parse_key).collect::<Result<_, _>>()?;
+    let leases: BTreeMap<i64, u64> = asked.leases.iter().map(|it| (it.id, it.ttl_ms)).collect();
+    if leases.contains_key(&0) {
+        return Err(HttpError::invalid("a lease has the id 0, which means none"));
+    }
+    let (alias, context) = (restore_alias(run, &asked.namespace).into(), request_ctx.context());
+    let loaded =
+        async { state.service.etcd(&alias, &context).await?.load(leases, keys, &context).await };
+    match loaded.await {
+        Ok(()) => Ok(StatusCode::NO_CONTENT.into_response()),
+        // Other parts of the request may be written.
+        Err(EtcdError::Service(error)) if error.error_code().status() >= 500 => {
+            Err(ServiceError::from(ErrorKind::OutcomeUnknown { reason: error.to_string() }).into())
+        }
+        Err(EtcdError::Service(error)) => Err((*error).into()),
+        Err(EtcdError::Refused(refusal)) => Err(HttpError::invalid(refusal.to_string())),
+    }
+}
+
+fn parse_key(asked: wire::RestoredKey) -> Result<KeyValue, HttpError> {
+    let wire::RestoredKey { key64, value64, created, revision, version, lease } = asked;
+    let decoded = |text: String| {
+        let decoded = STANDARD.decode(text).map(Bytes::from);
+        decoded
+            .map_err(|error| HttpError::invalid(format!("a key or value is not base64: {error}")))
+    };
+    if version > 0 && !(1..=revision).contains(&created) {
+        return Err(HttpError::invalid("`created` of a key is between 1 and its `revision`"));
+    }
+    Ok(KeyValue {
+        key: decoded(key64)?,
+        value: decoded(value64)?,
+        created,
+        revision,
+        version,
+        lease,
+    })
 }
 
 /// Opens all namespaces of a run for clients.

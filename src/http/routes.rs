@@ -49,7 +49,7 @@ pub(super) struct RouteEntry {
     /// The limit that its requests count against.
     pub(super) limit_class: LimitClass,
     /// What a client needs for each method.
-    needs: &'static [(&'static str, Need)],
+    pub(super) needs: &'static [(&'static str, Need)],
     /// Creates the handlers.
     pub(super) open: fn() -> MethodRouter<ApiState>,
 }
@@ -172,6 +172,7 @@ table! {
         get restores::list => Need::User,
         post restores::begin => Need::Cluster;
     "/v1/restores/{run}", Request: patch restores::advance => Need::Cluster;
+    "/v1/restores/{run}/keys", Request: post restores::load => Need::Cluster;
     "/v1/restores/{run}/finish", Request: post restores::finish => Need::Cluster;
     LEASES_PATH, Request: post leases::grant => Need::Lease;
     "/v1/leases/{id}", Request:

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   apply ---> own
-//!         ---> request: right owner and epoch? already done? locked?  then  key, many, txn | lease | lock
+//!         ---> request: right owner and epoch? already done? locked?  then  key, many, txn | lease | lock | etcd
 //!         ---> transaction: prepare, commit and settle across groups
 //!         ---> maintenance: expired leases, old idempotency records, rows of deleted namespaces
 //!         ---> reshard: seal a parent, fill a child
@@ -22,6 +22,7 @@
 //! Relies on the caller to apply every index once and in order, each with the effects of the
 //! earlier ones visible, and to call [`MetadataCache::flush`] before the applied index advances.
 
+mod etcd;
 pub mod idempotency;
 pub mod inherited;
 mod key;
@@ -230,6 +231,7 @@ fn apply_request(
         Action::Lock(space, op) => Reply::Lock(lock::run(&mut batch, space, op)?),
         Action::Prepare(space, asked) => transaction::prepare(&mut batch, command, (space, asked))?,
         Action::Commit(space, asked) => transaction::commit(&mut batch, space, asked)?,
+        Action::Etcd(asked) => Reply::Etcd(etcd::run(&mut batch, asked)?),
         Action::Catalog(_) => return Err(ApplyError::NotHere),
     };
     if is_limited {
@@ -288,6 +290,7 @@ fn owns_all(owned: &Ownership, action: &Action) -> bool {
         }
         Action::Lease(op) => owns(op.id().slot()),
         Action::Lock(_, op) => owns(op.slot()),
+        Action::Etcd(asked) => owns(asked.partition.slot),
         Action::Catalog(_) => false,
     }
 }

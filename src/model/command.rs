@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::inherited::InheritedChange;
 use super::codec::{self, CodecError, IntoShared};
+use super::etcd::EtcdRequest;
 use super::id::{NamespaceId, Slot, SlotRange};
 use super::last_backup::LastBackup;
 use super::lease::LeaseId;
@@ -126,6 +127,8 @@ pub enum Action<B = Bytes> {
     Prepare(NamespaceSpec, Box<Prepare<B>>),
     /// Decides a transaction across groups. Only in version 2.
     Commit(NamespaceSpec, Box<Commit<B>>),
+    /// Writes to a partition with the semantics of etcd. Only in version 2.
+    Etcd(Box<EtcdRequest>),
 }
 
 impl Action {
@@ -135,9 +138,12 @@ impl Action {
             Self::Txn(space, txn) => Some((space, txn)),
             Self::Prepare(space, asked) => Some((space, &asked.part.txn)),
             Self::Commit(space, asked) => Some((space, &asked.part.txn)),
-            Self::Key(..) | Self::Many(..) | Self::Catalog(_) | Self::Lease(_) | Self::Lock(..) => {
-                None
-            }
+            Self::Key(..)
+            | Self::Many(..)
+            | Self::Catalog(_)
+            | Self::Lease(_)
+            | Self::Lock(..)
+            | Self::Etcd(_) => None,
         }
     }
 }
@@ -186,6 +192,7 @@ impl Command {
             _ => self.request().is_some_and(|request| match &request.action {
                 Action::Key(_, op) => deletes(op),
                 Action::Many(_, ops) => ops.iter().all(deletes),
+                Action::Etcd(asked) => asked.frees_space(),
                 Action::Catalog(_) | Action::Lease(LeaseOp::Revoke { .. }) => true,
                 _ => false,
             }),
@@ -249,6 +256,7 @@ impl Request {
                 self.action.txn().map_or(0, |(_, txn)| txn_bytes(txn))
             }
             Action::Catalog(bytes) => bytes.len(),
+            Action::Etcd(asked) => asked.bytes(),
             Action::Lease(_) | Action::Lock(..) => OP_BYTES_GUESS,
         };
         key_bytes + action + OP_BYTES_GUESS
@@ -284,6 +292,7 @@ impl IntoShared for Request<&[u8]> {
             Action::Txn(space, txn) => Action::Txn(space, txn.share(whole)),
             Action::Catalog(bytes) => Action::Catalog(bytes.share(whole)),
             Action::Lease(op) => Action::Lease(op),
+            Action::Etcd(asked) => Action::Etcd(asked),
             Action::Lock(space, op) => Action::Lock(space, op.share(whole)),
             Action::Prepare(space, asked) => Action::Prepare(space, asked.share(whole)),
             Action::Commit(space, asked) => Action::Commit(space, asked.share(whole)),

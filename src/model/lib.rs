@@ -12,6 +12,7 @@
 pub mod apply;
 pub mod codec;
 pub mod command;
+pub mod etcd;
 pub mod eventual;
 pub mod floor;
 pub mod id;

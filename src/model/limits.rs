@@ -108,3 +108,33 @@ pub const MOVED_REPLY_BYTES_MAX: usize = 1024 * 1024 + 8192;
 /// The slots for which a group from a resharding may have [`LEASES_MAX`] leases: those of one of twelve groups.
 /// A merge so never lowers the limit of a cluster with that many.
 pub const LEASES_MAX_SLOTS: u64 = 1366;
+
+/// Longest request through etcd's API, and so its longest value: etcd's default.
+pub const ETCD_REQUEST_BYTES_MAX: usize = 1536 * 1024;
+
+/// Most items in a list of such a transaction, less the longest lists of those around it: etcd's default.
+pub const ETCD_TXN_OPS_MAX: usize = 128;
+
+/// Most keys that such a transaction changes, and that depend on such a lease: one log entry changes them all.
+pub const ETCD_CHANGES_MAX: u64 = 65_536;
+
+/// Most bytes of the versions that such a transaction replaces and deletes.
+pub const ETCD_CHANGED_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// Most keys that such a transaction reads. The other writes of its group wait meanwhile.
+pub const ETCD_READ_ROWS_MAX: usize = 262_144;
+
+/// Rows of such a namespace that one scan returns.
+pub const ETCD_CHUNK_ROWS: usize = 64;
+
+/// Bytes after which a page of its keys or events ends.
+pub const ETCD_PAGE_BYTES: usize = 1024 * 1024;
+
+/// Examined keys or leases after which a page ends.
+pub const ETCD_PAGE_ROWS: usize = 16_384;
+
+/// Examined events after which a page ends.
+pub const ETCD_PAGE_EVENTS: usize = 1024;
+
+/// Most events of a compacted history that one log entry removes.
+pub const ETCD_TRIM_EVENTS_MAX: usize = 2048;

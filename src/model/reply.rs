@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::codec::{self, CodecError, IntoShared};
+use super::etcd::EtcdReply;
 use super::lease::LeaseId;
 use super::lock::LockQueueEntry;
 use super::rejection::WriteRejection;
@@ -80,6 +81,8 @@ pub enum Reply {
     Reshard(ReshardReply),
     /// The stored results of the parts of a transaction whose groups were merged, by their lowest slots.
     TxnParts(Vec<(crate::Slot, TxnReply)>),
+    /// Result of a write to a partition with the semantics of etcd.
+    Etcd(EtcdReply),
 }
 
 /// The result of a write of one key. In a namespace with a [floor](super::floor), its log indexes include
@@ -253,6 +256,7 @@ enum Wire<B> {
     TxnStatus(TxnStatus),
     Reshard(ReshardReply),
     TxnParts(Vec<(crate::Slot, TxnReply<B>)>),
+    Etcd(EtcdReply),
 }
 
 const WHAT: &str = "reply";
@@ -285,6 +289,7 @@ impl Reply {
             Self::TxnStatus(status) => Wire::TxnStatus(status.clone()),
             Self::Reshard(reply) => Wire::Reshard(reply.clone()),
             Self::TxnParts(parts) => Wire::TxnParts(parts.clone()),
+            Self::Etcd(reply) => Wire::Etcd(reply.clone()),
         };
         codec::seal_whole(&wire, wire.bytes())
     }
@@ -357,6 +362,7 @@ impl Reply {
             Wire::Locked => Self::Locked,
             Wire::TxnStatus(status) => Self::TxnStatus(status),
             Wire::Reshard(reply) => Self::Reshard(reply),
+            Wire::Etcd(reply) => Self::Etcd(reply),
             Wire::Replayed { .. } => {
                 let reason = "a replayed reply within another".to_owned();
                 return Err(CodecError::Malformed { what: WHAT, reason });
@@ -391,7 +397,8 @@ impl Wire<Bytes> {
             | Self::SeveralRecords
             | Self::Locked
             | Self::TxnStatus(_)
-            | Self::Reshard(_) => 0,
+            | Self::Reshard(_)
+            | Self::Etcd(_) => 0,
         }
     }
 }

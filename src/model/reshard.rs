@@ -66,7 +66,7 @@ pub struct Import {
 /// A row on its way to a child. The child derives attachments, usage and counts from these.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MovedRow {
-    /// A key or a lock.
+    /// A key, a lock, or a row of a [partition](crate::etcd).
     Named {
         /// The row key.
         key: Bytes,

@@ -6,13 +6,15 @@
 //!
 //! ```text
 //! version 1 | flags 1 | at 8 | modified 8 | [revision 8] | [created 8, version 8] | [lease 8]
-//!           | [length 2, content type] | value            numbers big-endian
+//!           | [etcd lease 8, slot 2] | [length 2, content type] | value      numbers big-endian
 //! ```
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::codec::{CodecError, IntoShared, VERSION};
+use super::etcd::EtcdLease;
+use super::id::Slot;
 use super::lease::LeaseId;
 
 /// The stored state of one key.
@@ -33,6 +35,9 @@ pub struct Row<B = Bytes> {
     pub modified_ms: u64,
     /// The lease with which the key expires.
     pub lease: Option<LeaseId>,
+    /// That lease as the clients of etcd's API know it. No reply has such a row.
+    #[serde(skip)]
+    pub etcd_lease: Option<EtcdLease>,
     /// The value's media type, if the client gave one.
     pub content_type: Option<String>,
     /// The value.
@@ -52,6 +57,8 @@ const OVERWRITTEN: u8 = 2;
 const LEASED: u8 = 4;
 /// Flag: a content type follows.
 const TYPED: u8 = 8;
+/// Flag: an [`EtcdLease`] follows. Needs catalog format 3.
+const ETCD_LEASED: u8 = 16;
 
 impl Row {
     /// Returns the row's bytes.
@@ -65,14 +72,16 @@ impl Row {
         let overwritten = self.version != 1 || self.created != self.revision;
         let more_numbers =
             usize::from(revised) + 2 * usize::from(overwritten) + usize::from(self.lease.is_some());
+        let etcd_bytes = self.etcd_lease.map_or(0, |_| 8 + 2);
         // Exactly the row's length: rows stay in memory for a while.
-        let length = HEADER_BYTES_MIN + 8 * more_numbers + typed + self.value.len();
+        let length = HEADER_BYTES_MIN + 8 * more_numbers + etcd_bytes + typed + self.value.len();
         let mut buffer = Vec::with_capacity(length);
         buffer.push(VERSION);
         buffer.push(
             flag(revised, REVISED)
                 | flag(overwritten, OVERWRITTEN)
                 | flag(self.lease.is_some(), LEASED)
+                | flag(self.etcd_lease.is_some(), ETCD_LEASED)
                 | flag(self.content_type.is_some(), TYPED),
         );
         let mut number = |number: u64| buffer.extend_from_slice(&number.to_be_bytes());
@@ -87,6 +96,10 @@ impl Row {
         }
         if let Some(lease) = self.lease {
             number(lease.0);
+        }
+        if let Some(EtcdLease { id, slot }) = self.etcd_lease {
+            buffer.extend_from_slice(&id.to_be_bytes());
+            buffer.extend_from_slice(&slot.get().to_be_bytes());
         }
         if let Some(text) = &self.content_type {
             let length = u16::try_from(text.len()).expect("apply refuses long content types");
@@ -112,6 +125,7 @@ impl Row {
         let (created, version) =
             if flags & OVERWRITTEN == 0 { (revision, 1) } else { (rest.number()?, rest.number()?) };
         let lease = if flags & LEASED == 0 { None } else { Some(LeaseId(rest.number()?)) };
+        let etcd_lease = if flags & ETCD_LEASED == 0 { None } else { Some(rest.etcd_lease()?) };
         let content_type = if flags & TYPED == 0 { None } else { Some(rest.text()?) };
         let value = bytes.slice_ref(rest.rest);
         Ok(Self {
@@ -121,6 +135,7 @@ impl Row {
             version,
             modified_ms,
             lease,
+            etcd_lease,
             content_type,
             value,
         })
@@ -148,6 +163,11 @@ impl<'a> Rest<'a> {
         self.take().map(u64::from_be_bytes)
     }
 
+    fn etcd_lease(&mut self) -> Result<EtcdLease, CodecError> {
+        let id = i64::from_be_bytes(self.take()?);
+        Ok(EtcdLease { id, slot: Slot::of_hash(u16::from_be_bytes(self.take()?).into()) })
+    }
+
     fn text(&mut self) -> Result<String, CodecError> {
         let length = usize::from(u16::from_be_bytes(self.take()?));
         let (text, rest): (&'a [u8], _) =
@@ -170,11 +190,22 @@ impl IntoShared for Row<&[u8]> {
             version,
             modified_ms,
             lease,
+            etcd_lease,
             content_type,
             value,
         } = self;
         let value = value.share(whole);
-        Row { created, write_index: at, revision, version, modified_ms, lease, content_type, value }
+        Row {
+            created,
+            write_index: at,
+            revision,
+            version,
+            modified_ms,
+            lease,
+            etcd_lease,
+            content_type,
+            value,
+        }
     }
 }
 
@@ -202,6 +233,9 @@ pub(crate) mod tests {
                     version,
                     modified_ms,
                     lease,
+                    etcd_lease: lease
+                        .filter(|_| version % 2 == 0)
+                        .map(|it| EtcdLease { id: it.0.cast_signed(), slot: it.slot() }),
                     content_type,
                     value,
                 }
@@ -210,7 +244,7 @@ pub(crate) mod tests {
     }
 
     fn plain(value: Bytes) -> Row {
-        let (lease, content_type) = (None, None);
+        let (lease, etcd_lease, content_type) = (None, None, None);
         Row {
             created: 258,
             write_index: 258,
@@ -218,6 +252,7 @@ pub(crate) mod tests {
             version: 1,
             modified_ms: 3,
             lease,
+            etcd_lease,
             content_type,
             value,
         }

@@ -34,6 +34,10 @@
 //! | `0x1f` | counts of the records | none for the group, or namespace 8 |
 //! | `0x28` | idempotency record from before a mode switch (group 0) | namespace 8, hash 0, 8 or 16 |
 //! | `0x29` | intent of a transaction across groups | id 16 |
+//! | `0x2a` | state of a partition with the semantics of etcd | namespace 8, slot 2 |
+//! | `0x2b` | name of a lease there | namespace 8, slot 2, id 8 |
+//! | `0x2c` | event there | namespace 8, slot 2, revision 8, number 4 |
+//! | `0x2d` | past version of a key there | namespace 8, slot 2, escaped key, the revision that replaced it 8 |
 //!
 //! Kinds are never reused. Kinds from `0x80` on belong to `storage`.
 
@@ -107,6 +111,14 @@ pub const RECORD_COUNTS: u8 = 0x1f;
 pub const INHERITED: u8 = 0x28;
 /// Kind byte of the intents of transactions across groups.
 pub const INTENT: u8 = 0x29;
+/// Kind byte of the states of [partitions](super::etcd).
+pub const ETCD_PARTITION: u8 = 0x2a;
+/// Kind byte of the names of their leases.
+pub const ETCD_LEASE: u8 = 0x2b;
+/// Kind byte of their events.
+pub const ETCD_EVENT: u8 = 0x2c;
+/// Kind byte of the past versions of their keys.
+pub const ETCD_PAST: u8 = 0x2d;
 
 pub(crate) fn numbered(kind: u8, number: u64, rest: &[u8]) -> Bytes {
     let mut row_key = Vec::with_capacity(1 + 8 + rest.len());

@@ -20,6 +20,7 @@ use super::topology::Topology;
 use crate::limits::{HISTORY_MS_DEFAULT, VALUE_BYTES_MAX};
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::eventual::DataType;
+use tetrarch_model::limits::ETCD_REQUEST_BYTES_MAX;
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot, SlotRange};
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 
@@ -60,6 +61,9 @@ pub struct Catalog {
     /// What splits and merges groups. Empty before format 3.
     #[serde(skip)]
     pub resharding: Resharding,
+    /// Where the nodes serve etcd's API. Empty before format 3.
+    #[serde(skip)]
+    pub etcd_listeners: crate::EtcdListeners,
     /// The format to which the catalog was finalized; it counts only once `placement` is set.
     #[serde(skip)]
     pub finalized_format: u8,
@@ -155,6 +159,46 @@ pub enum Layout {
     Spread,
     /// All keys in one slot: one group orders all changes.
     Ordered,
+    /// All keys in one slot, with the semantics of etcd. Needs catalog format 3.
+    Etcd,
+    /// The keys of each resource type of Kubernetes in one slot, with the semantics of etcd. Needs catalog format 3.
+    Kubernetes,
+}
+
+impl Layout {
+    /// All layouts.
+    pub const ALL: [Self; 4] = [Self::Spread, Self::Ordered, Self::Etcd, Self::Kubernetes];
+
+    /// Returns the name of the layout, which is part of the public API.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Spread => "spread",
+            Self::Ordered => "ordered",
+            Self::Etcd => "etcd",
+            Self::Kubernetes => "kubernetes",
+        }
+    }
+
+    /// Returns the layout with this name.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|layout| layout.name() == name)
+    }
+
+    /// Returns whether all keys are in one slot.
+    pub const fn has_one_slot(self) -> bool {
+        matches!(self, Self::Ordered | Self::Etcd)
+    }
+
+    /// Returns whether the keys are written through etcd's API.
+    pub const fn is_etcd(self) -> bool {
+        matches!(self, Self::Etcd | Self::Kubernetes)
+    }
+
+    /// Returns the widest limits of a namespace with this layout.
+    pub fn widest_limits(self) -> NamespaceLimits {
+        let value = if self.is_etcd() { ETCD_REQUEST_BYTES_MAX } else { VALUE_BYTES_MAX };
+        NamespaceLimits { value_bytes_max: wide(value), ..NamespaceLimits::default() }
+    }
 }
 
 /// The longest keys and values that a namespace accepts.
@@ -207,8 +251,8 @@ const WHAT: &str = "catalog";
 /// and sends what an older one does not know only after
 /// [`CatalogCommand::Finalize`](super::CatalogCommand::Finalize) has changed the catalog to the
 /// format that goes with it. Release 0.1.0 knows format 1, and release 0.2.0 format 2. Format 3 adds
-/// [`AccessState::created`], [`Catalog::floors`], [`Catalog::restores`], [`Catalog::departures`] and
-/// [`Catalog::resharding`], and allows version 2 of the commands and rows of groups.
+/// [`AccessState::created`], [`Catalog::floors`], [`Catalog::restores`], [`Catalog::departures`],
+/// [`Catalog::resharding`] and [`Catalog::etcd_listeners`], and allows version 2 of the commands and rows of groups.
 pub const CATALOG_FORMAT: u64 = 3;
 
 /// The first format that allows version 2 of the commands and rows of groups.
@@ -243,6 +287,7 @@ impl Catalog {
             restores: Restores::default(),
             departures: BTreeMap::new(),
             resharding: Resharding::default(),
+            etcd_listeners: BTreeMap::new(),
             finalized_format: VERSION_WITH_PLACEMENT,
         }
     }
@@ -276,7 +321,7 @@ impl Catalog {
                     &self.floors,
                     &self.restores,
                     &self.departures,
-                    &self.resharding,
+                    (&self.resharding, &self.etcd_listeners),
                 );
                 codec::seal_as(self.finalized_format, &fields)
             }
@@ -303,12 +348,28 @@ impl Catalog {
                 codec::open_as(version, WHAT, bytes)?
             } else {
                 let (
-                    (catalog, placement, access, created, floors, restores, departures, resharding),
+                    (
+                        catalog,
+                        placement,
+                        access,
+                        created,
+                        floors,
+                        restores,
+                        departures,
+                        (resharding, etcd_listeners),
+                    ),
                     tail,
                 ) = codec::open_as(version, WHAT, bytes)?;
                 (
                     (
-                        Self { floors, restores, departures, resharding, ..catalog },
+                        Self {
+                            floors,
+                            restores,
+                            departures,
+                            resharding,
+                            etcd_listeners,
+                            ..catalog
+                        },
                         placement,
                         AccessState { created, ..access },
                     ),

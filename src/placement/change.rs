@@ -83,6 +83,7 @@ impl Catalog {
             CatalogCommand::Access(command) => self.apply_to_access(command),
             CatalogCommand::Restore(command) => self.apply_to_restores(command),
             CatalogCommand::Reshard(command) => self.apply_to_resharding(command),
+            CatalogCommand::SetEtcdUrls { node, urls } => self.set_etcd_urls(*node, urls),
             CatalogCommand::Finalize { format } => Ok(self.finalize(*format)),
             CatalogCommand::Authorized { by, command } => {
                 return self.apply_authorized(by, command);
@@ -180,6 +181,7 @@ impl Catalog {
             | CatalogCommand::ActivateReader { .. }
             | CatalogCommand::FoundInZones { .. }
             | CatalogCommand::Reshard(_)
+            | CatalogCommand::SetEtcdUrls { .. }
             | CatalogCommand::FoundInFormat { .. } => Ok(Change::None),
         }
     }

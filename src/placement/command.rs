@@ -201,6 +201,13 @@ pub enum CatalogCommand {
     },
     /// Splits and merges groups. Needs format 3.
     Reshard(ReshardCommand),
+    /// Records where a node serves etcd's API. Needs format 3.
+    SetEtcdUrls {
+        /// The node.
+        node: NodeId,
+        /// Its listeners.
+        urls: crate::EtcdUrls,
+    },
 }
 
 /// A change that moves replicas. The catalog must have format 2.

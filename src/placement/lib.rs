@@ -20,6 +20,7 @@ pub mod catalog;
 pub mod change;
 pub mod command;
 mod departures;
+mod etcd_urls;
 mod floors;
 mod joining;
 pub mod limits;
@@ -50,8 +51,10 @@ pub use catalog::{
 };
 pub use command::{CatalogCommand, CatalogReply, PlacementCommand, RejectionCode};
 pub use departures::Departure;
+pub use etcd_urls::{EtcdListeners, EtcdUrls};
 pub use floors::Floor;
 pub use mode_switch::{ModeSwitch, ModeSwitchPhase, ModeSwitchStep, ModeSwitchTarget, Siblings};
+pub use namespaces::check_namespace_name;
 pub use placement_state::{NodeAttributes, PlacementSettings, PlacementState, ReplicaChange};
 pub use planner::{Action, ClusterFacts, GroupFacts, NodeFacts, plan};
 pub use rebalance::{

@@ -138,3 +138,6 @@ pub const GROUP_LOAD_MAX: u64 = 100_000 * crate::planner::WRITE_COST_US;
 
 /// Most groups for each node that load alone causes.
 pub const BUSY_GROUPS_PER_NODE_MAX: u64 = 4;
+
+/// Most listeners of a node for etcd's API.
+pub const ETCD_LISTENERS_MAX: usize = 32;

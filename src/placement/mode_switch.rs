@@ -162,6 +162,10 @@ impl Catalog {
         check_history(to.history_ms)?;
         self.check_not_restoring(name)?;
         let Some(entry) = self.namespaces.get(name) else { return unknown(name) };
+        if entry.layout.is_etcd() || to.layout.is_etcd() {
+            let reason = "a namespace with the layout etcd or kubernetes is always linearizable";
+            return refuse(RejectionCode::Invalid, reason);
+        }
         let settings = NamespaceSettings {
             mode: to.mode,
             layout: to.layout,

@@ -30,7 +30,7 @@ use super::command::RejectionCode;
 use super::topology::Topology;
 use crate::limits::{
     HISTORY_KEPT_MIN_MS, HISTORY_MS_MAX, NAMESPACE_IDS_MAX, NAMESPACE_NAME_BYTES_MAX,
-    NAMESPACES_MAX, VALUE_BYTES_MAX,
+    NAMESPACES_MAX,
 };
 use tetrarch_model::NamespaceId;
 use tetrarch_model::eventual::DataType;
@@ -80,7 +80,7 @@ impl Catalog {
         settings: NamespaceSettings,
     ) -> Result<Change, CatalogRejection> {
         check_name(name)?;
-        check_limits(settings.limits)?;
+        check_limits(settings.limits, settings.layout)?;
         check_history(settings.history_ms)?;
         self.check_mode_settings(&settings)?;
         self.check_not_restoring(name)?;
@@ -155,7 +155,7 @@ impl Catalog {
             key_bytes_max: change.key_bytes_max.unwrap_or(key_bytes_max),
             value_bytes_max: change.value_bytes_max.unwrap_or(value_bytes_max),
         };
-        check_limits(next.limits)?;
+        check_limits(next.limits, next.layout)?;
         next.quota = change.quota.unwrap_or(next.quota);
         next.history_ms = change.history_ms.unwrap_or(next.history_ms);
         next.topology = change.topology.unwrap_or(next.topology);
@@ -228,7 +228,13 @@ impl Catalog {
         settings: &NamespaceSettings,
     ) -> Result<(), CatalogRejection> {
         let wrong = |reason: &str| refuse(RejectionCode::Invalid, reason);
+        if settings.layout.is_etcd() && !self.allows_commands_2() {
+            return refuse(RejectionCode::NotFinalized, crate::restore::NOT_FINALIZED);
+        }
         match (settings.mode, settings.data_type) {
+            (Mode::Linearizable, _) if settings.layout.is_etcd() && settings.history_ms == 0 => {
+                wrong("backups and watches of this layout need the change history: it cannot be 0s")
+            }
             (Mode::Linearizable, None) if settings.topology == Topology::Mesh => Ok(()),
             (Mode::Linearizable, None) => {
                 wrong("a linearizable namespace lives where its groups do: it takes no topology")
@@ -281,7 +287,7 @@ impl Catalog {
                 ));
             }
             let good = check_name(name)
-                .and_then(|()| check_limits(entry.limits))
+                .and_then(|()| check_limits(entry.limits, entry.layout))
                 .and_then(|()| check_history(entry.history_ms))
                 .and_then(|()| self.check_mode_settings(&settings_of(entry)));
             if let Err(rejection) = good {
@@ -330,6 +336,15 @@ pub(super) fn unknown<T>(name: &str) -> Result<T, CatalogRejection> {
     )
 }
 
+/// Checks the name of a namespace.
+///
+/// # Errors
+///
+/// When no namespace can have it.
+pub fn check_namespace_name(name: &str) -> Result<(), String> {
+    check_name(name).map_err(|rejection| rejection.reason)
+}
+
 pub(super) fn check_name(name: &str) -> Result<(), CatalogRejection> {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let good = name.len() <= NAMESPACE_NAME_BYTES_MAX
@@ -348,7 +363,10 @@ pub(super) fn check_name(name: &str) -> Result<(), CatalogRejection> {
     )
 }
 
-pub(super) fn check_limits(limits: NamespaceLimits) -> Result<(), CatalogRejection> {
+pub(super) fn check_limits(
+    limits: NamespaceLimits,
+    layout: Layout,
+) -> Result<(), CatalogRejection> {
     let NamespaceLimits { key_bytes_max: key, value_bytes_max: value } = limits;
     if !(1..=wide(KEY_BYTES_MAX)).contains(&key) {
         return refuse(
@@ -356,10 +374,11 @@ pub(super) fn check_limits(limits: NamespaceLimits) -> Result<(), CatalogRejecti
             format!("the longest key of a namespace has 1 to {KEY_BYTES_MAX} bytes, not {key}"),
         );
     }
-    if value > wide(VALUE_BYTES_MAX) {
+    let max = layout.widest_limits().value_bytes_max;
+    if value > max {
         return refuse(
             RejectionCode::Invalid,
-            format!("the longest value has at most {VALUE_BYTES_MAX} bytes, not {value}"),
+            format!("the longest value has at most {max} bytes, not {value}"),
         );
     }
     Ok(())

@@ -7,6 +7,7 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::catalog::{Catalog, Layout};
+use tetrarch_model::etcd::{kubernetes_partition, pinned_slot};
 use tetrarch_model::{GroupId, NamespaceId, Slot, SlotRange};
 
 /// Returns the slot of a key: xxh3-64 of the namespace id (little-endian) and the partition key,
@@ -14,7 +15,14 @@ use tetrarch_model::{GroupId, NamespaceId, Slot, SlotRange};
 pub fn slot_of(namespace: NamespaceId, layout: Layout, key: &[u8]) -> Slot {
     let partition = match layout {
         Layout::Spread => partition_key(key),
-        Layout::Ordered => &[],
+        Layout::Ordered | Layout::Etcd => &[],
+        Layout::Kubernetes => {
+            let partition = kubernetes_partition(key);
+            if let Some(slot) = pinned_slot(partition) {
+                return slot;
+            }
+            partition
+        }
     };
     let id = namespace.0.to_le_bytes();
     // Most keys are short: hashing them allocates nothing.

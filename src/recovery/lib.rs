@@ -12,6 +12,7 @@
 mod access;
 mod directory;
 mod error;
+mod etcd;
 mod inspect;
 mod keys;
 mod loss;

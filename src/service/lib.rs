@@ -25,6 +25,7 @@ mod cursor;
 mod cut;
 mod digest;
 mod error;
+pub mod etcd;
 pub mod eventual;
 mod floors;
 pub mod health;
@@ -205,6 +206,7 @@ struct Coordinator {
     switch_progress: mode_switch::JobProgress,
     follower_reads: AtomicBool,
     transactions: transactions::Transactions,
+    etcd: etcd::EtcdState,
 }
 
 impl fmt::Debug for Coordinator {
@@ -266,6 +268,7 @@ impl Service {
             switch_progress: mode_switch::JobProgress::default(),
             follower_reads: AtomicBool::new(FOLLOWER_READS),
             transactions: transactions::Transactions::default(),
+            etcd: etcd::EtcdState::default(),
         };
         Self { coordinator: Arc::new(coordinator), query_context }
     }

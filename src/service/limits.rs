@@ -413,3 +413,27 @@ pub const LEASE_APPROVALS_MAX: usize = 1024;
 
 /// The longest ttl until an upgrade is finalized: that of release 0.2.0.
 pub const UNFINALIZED_TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Shortest time to live of a lease of etcd's API, in seconds, to which shorter ones are raised: as etcd by default.
+pub const ETCD_TTL_MIN_S: i64 = 2;
+
+/// Longest time to live of such a lease, in seconds: as etcd.
+pub const ETCD_TTL_MAX_S: i64 = 9_000_000_000;
+
+/// The timeout of one step of longer work for that API.
+pub const ETCD_STEP_MAX: Duration = Duration::from_secs(10);
+
+/// The time from a compaction to the removal of its rows, in which watches that lag can still read them.
+pub const ETCD_TRIM_AFTER: Duration = Duration::from_secs(1);
+
+/// The same if the client waits for the removal.
+pub const ETCD_TRIM_PHYSICAL_AFTER: Duration = Duration::from_millis(50);
+
+/// Most such removals that a node runs. The rows of a further compaction are removed by those, or after the next one.
+pub const ETCD_TRIMS_MAX: usize = 64;
+
+/// How often a history is compacted within the age for which it is kept.
+pub const ETCD_COMPACTIONS_PER_AGE: u32 = 10;
+
+/// Most log entries of one request of a restore that are proposed at a time.
+pub const ETCD_LOADS_PARALLEL_MAX: usize = 64;

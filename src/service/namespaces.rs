@@ -84,6 +84,11 @@ impl Service {
     ) -> Result<NamespaceChangeResult, ServiceError> {
         let NamespaceRequest { name, mode, layout, limits, quota, history, data_type, topology } =
             request;
+        // A node of release 0.2.0 would stop at the command.
+        if layout.is_etcd() && !self.newest_routes(&context).await?.catalog.allows_commands_2() {
+            let reason = tetrarch_placement::restore::NOT_FINALIZED.to_owned();
+            return Err(ErrorKind::Refused { code: RejectionCode::NotFinalized, reason }.into());
+        }
         let command = CatalogCommand::CreateNamespace {
             name: name.clone(),
             mode,
@@ -269,7 +274,7 @@ impl Service {
     }
 
     /// Waits a moment for the usage of these namespaces, if it was not requested lately.
-    async fn wait_for_usage(&self, namespaces: &[NamespaceId], context: &Context) {
+    pub(super) async fn wait_for_usage(&self, namespaces: &[NamespaceId], context: &Context) {
         // Half of the time at most: a response without usage is better than none.
         let remaining = context.deadline.since(self.coordinator.env.clock.now()) / 2;
         self.coordinator.usage.known(namespaces, remaining.min(USAGE_FIRST_MAX)).await;
@@ -291,8 +296,8 @@ impl Service {
         let (keys, bytes) = self.size_of(entry);
         let groups = match (entry.mode, entry.layout) {
             (Mode::Eventual, _) => 0,
-            (_, Layout::Ordered) => 1,
-            (_, Layout::Spread) => {
+            (_, Layout::Ordered | Layout::Etcd) => 1,
+            (_, Layout::Spread | Layout::Kubernetes) => {
                 routes.catalog.groups.values().filter(|g| !g.ranges.is_empty()).count()
             }
         };

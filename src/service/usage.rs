@@ -186,11 +186,13 @@ async fn refresh(source: &dyn UsageSource, usage: &Usage) {
     let sums = reports.sums();
     let of = |id: NamespaceId| (id, sums.get(&id).copied().unwrap_or_default());
     let histories = reports.histories();
-    let counted = catalog.namespaces.values().filter_map(|entry| {
-        let bytes = histories.get(&entry.id)?.checked_sub(HISTORY_FREE_BYTES)?;
-        let used = bytes.saturating_add(of(entry.id).1.0);
-        Some((entry.id, CountedHistory { bytes, full: (used >= entry.quota?).then_some(used) }))
-    });
+    // The usage of a namespace with the semantics of etcd includes its own history.
+    let counted =
+        catalog.namespaces.values().filter(|entry| !entry.layout.is_etcd()).filter_map(|entry| {
+            let bytes = histories.get(&entry.id)?.checked_sub(HISTORY_FREE_BYTES)?;
+            let used = bytes.saturating_add(of(entry.id).1.0);
+            Some((entry.id, CountedHistory { bytes, full: (used >= entry.quota?).then_some(used) }))
+        });
     usage.set_with_history(namespaces.into_iter().map(of).collect(), counted.collect());
 }
 

@@ -35,9 +35,12 @@ pub struct NamespaceCreate {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub topology: Option<Topology>,
-    /// `spread` over all groups (the default), or `ordered` in one.
+    /// `spread` over all groups (the default), `ordered` in one, or for etcd's API `etcd` or `kubernetes`.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(nullable = false, pattern = "^(spread|ordered)$"))]
+    #[cfg_attr(
+        feature = "openapi",
+        schema(nullable = false, pattern = "^(spread|ordered|etcd|kubernetes)$")
+    )]
     pub layout: Option<String>,
     /// The limits; the default for each one is the maximum.
     #[serde(default)]
@@ -163,7 +166,7 @@ pub struct NamespaceView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub topology: Option<Topology>,
-    /// `spread` or `ordered`.
+    /// `spread`, `ordered`, `etcd` or `kubernetes`.
     pub layout: String,
     /// Its limits.
     pub limits: NamespaceLimits,

@@ -121,3 +121,52 @@ pub struct RestoresView {
     /// The unfinished restores, by name.
     pub unfinished: Vec<UnfinishedRestore>,
 }
+
+/// Keys and leases that a run writes into a namespace with the layout `etcd` or `kubernetes`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RestoreKeys {
+    /// The name of the namespace.
+    pub namespace: String,
+    /// The leases, which are created or renewed first. They include those of all keys here.
+    #[serde(default)]
+    pub leases: Vec<RestoredLease>,
+    /// The keys, each once.
+    #[serde(default)]
+    pub keys: Vec<RestoredKey>,
+}
+
+/// A lease of etcd's API.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RestoredLease {
+    /// Its id, which is not 0.
+    pub id: i64,
+    /// Its time to live, in milliseconds.
+    pub ttl_ms: u64,
+}
+
+/// A key with the revisions that it keeps. They are not above the floor of the run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RestoredKey {
+    /// The key, in base64.
+    pub key64: String,
+    /// The value, in base64.
+    #[serde(default)]
+    pub value64: String,
+    /// The revision of its creation.
+    #[serde(default)]
+    pub created: u64,
+    /// The revision of its last write.
+    #[serde(default)]
+    pub revision: u64,
+    /// The number of its writes; 0 deletes the key.
+    pub version: u64,
+    /// The id of its lease; 0 for none.
+    #[serde(default)]
+    pub lease: i64,
+}

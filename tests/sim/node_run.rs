@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tetrarch::app::{self, Node, Platform};
 use tetrarch::config::{
-    BootstrapSettings, ClusterEntry, Config, LogFormat, LogSettings, SecuritySettings,
+    BootstrapSettings, ClusterEntry, Config, EtcdSettings, LogFormat, LogSettings, SecuritySettings,
 };
 use tetrarch::model::NodeId;
 use tetrarch::peer::MemoryPeerPool;
@@ -147,6 +147,11 @@ fn config(plan: &Plan, node: u64) -> Config {
         memory_budget_bytes: Some(256 << 20),
         worker_threads: None,
         backup: None,
+        etcd: EtcdSettings {
+            listeners: Vec::new(),
+            compact_after: None,
+            progress_every: Duration::from_secs(600),
+        },
         zone: plan.zone(node),
         is_reader: plan.is_reader(node),
         finalize_after: None,

@@ -116,6 +116,7 @@ mod tests {
             version: 1,
             modified_ms: 0,
             lease: None,
+            etcd_lease: None,
             content_type: None,
             value: Bytes::new(),
         };

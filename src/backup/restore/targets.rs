@@ -90,6 +90,10 @@ impl Target<'_> {
         self.namespace.mode == "eventual"
     }
 
+    pub(super) fn is_etcd(&self) -> bool {
+        matches!(&*self.namespace.layout, "etcd" | "kubernetes")
+    }
+
     /// Checks that the namespace of this name in the cluster has no keys, and is of the same kind.
     async fn check_existing(
         &self,

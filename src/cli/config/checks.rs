@@ -176,6 +176,11 @@ impl SettingsResolver {
             peer_source: values.peer_source,
             security,
             backup,
+            etcd: super::EtcdSettings {
+                listeners: values.etcd_listen.unwrap_or_default(),
+                compact_after: values.etcd_compact_after,
+                progress_every: values.etcd_progress_every,
+            },
             node: identity.node,
             entry: identity.entry,
             zone: values.zone.unwrap_or_default(),

@@ -61,12 +61,12 @@ impl Declaration {
         if self.is_switch {
             return flag.num_args(0..=1).default_missing_value("true").require_equals(true);
         }
-        flag
+        if self.is_list() { flag.action(clap::ArgAction::Append) } else { flag }
     }
 
     /// Returns the text that the flag or the variable gives.
     fn given(&self, matches: &ArgMatches) -> Option<RawSetting> {
-        let text = matches.get_one::<String>(&self.name)?.clone();
+        let text = matches.get_many::<String>(&self.name)?.cloned().collect::<Vec<_>>().join(",");
         let (source, text) = match matches.value_source(&self.name)? {
             ValueSource::EnvVariable => (Source::Environment, text),
             // An empty flag counts as absent, so that the variable applies.

@@ -2,6 +2,7 @@
 //!
 //! Promises: a parser sees no other setting and no file; [`super::checks`] does.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -133,6 +134,38 @@ pub(super) fn backup_interval(text: &str) -> Parsed<Duration> {
         Ok(interval) if interval >= BACKUP_EVERY_MIN => Ok(interval),
         Ok(_) => Err(ValueError::new("it is too short", "give at least 1s")),
         Err(_) => Err(ValueError::new("it is not a duration", "give for example 30m or 24h")),
+    }
+}
+
+/// Parses the namespaces and addresses of etcd's API.
+pub(super) fn etcd_listeners(text: &str) -> Parsed<Vec<(String, SocketAddr)>> {
+    let remedy = "give a namespace and an address, as etcd=127.0.0.1:2379";
+    let listeners = list(text, |text| {
+        let error = || ValueError::new(format!("{text:?} is not NAME=IP:PORT"), remedy);
+        let (name, address) = text.split_once('=').ok_or_else(error)?;
+        tetrarch_placement::check_namespace_name(name)
+            .map_err(|error| ValueError::new(error, remedy))?;
+        Ok((name.to_owned(), address.parse().map_err(|_malformed| error())?))
+    })?;
+    let addresses: BTreeSet<&SocketAddr> = listeners.iter().map(|(_, address)| address).collect();
+    if addresses.len() < listeners.len() {
+        return Err(ValueError::new(
+            "it names an address twice",
+            "give each namespace its own port",
+        ));
+    }
+    Ok(listeners)
+}
+
+pub(super) fn etcd_age(text: &str) -> Parsed<Option<Duration>> {
+    duration_or_never(text)?.map(|_| etcd_interval(text)).transpose()
+}
+
+pub(super) fn etcd_interval(text: &str) -> Parsed<Duration> {
+    match units::duration(text) {
+        Ok(interval) if interval >= Duration::from_secs(1) => Ok(interval),
+        Ok(_) => Err(ValueError::new("it is too short", "give at least 1s")),
+        Err(_) => Err(ValueError::new("it is not a duration", "give for example 5s or 10m")),
     }
 }
 

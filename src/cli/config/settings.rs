@@ -21,9 +21,9 @@ use super::LogFormat;
 use super::checks::SettingsResolver;
 use super::declaration::{Declaration, declare_settings, name_of_key};
 use super::parsers::{
-    Requirement, backup_interval, backup_place, count, duration_or_never, host_names, idle_time,
-    log_filter, log_format, number, origins, path, requirement, segment_size, socket_address,
-    source_address, switch, text, zone,
+    Requirement, backup_interval, backup_place, count, duration_or_never, etcd_age, etcd_interval,
+    etcd_listeners, host_names, idle_time, log_filter, log_format, number, origins, path,
+    requirement, segment_size, socket_address, source_address, switch, text, zone,
 };
 use crate::units::{KIB, MIB, MS, duration_in, size_in};
 use tetrarch_backup::Place;
@@ -45,6 +45,14 @@ declare_settings! {
     /// The local address of connections to other nodes [default: the system's choice].
     peer_source: Option<IpAddr> = source_address, "IP", example "10.0.0.1";
 
+    /// Serves a namespace with the layout etcd or kubernetes through etcd's v3 API at this address;
+    /// may be given several times.
+    etcd_listen: Option<Vec<(String, SocketAddr)>> = etcd_listeners, "NAME=IP:PORT,...",
+        example "etcd=127.0.0.1:2379";
+    /// Compacts the history of these namespaces at this age, such as 1h, or never [default].
+    etcd_compact_after: Option<Duration> = etcd_age, "TIME|never", default "never";
+    /// How often an idle watch of etcd's API gets its progress, if it asks for that [default].
+    etcd_progress_every: Duration = etcd_interval, "DURATION", default "10m";
     /// The node's certificate in PEM format: clients and other nodes then connect by TLS. The node
     /// uses new files without a restart.
     tls_cert: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/node-1.pem";

@@ -10,6 +10,7 @@
 //! settings of its cluster (`dev.toml`), and other ones are an error. With `--secure` the directory
 //! also has the certificates and the administrator's token, which are made when they are missing.
 
+mod etcd;
 mod settings;
 mod table;
 
@@ -20,6 +21,7 @@ use clap::Args;
 use futures_util::future::{join_all, select_all};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use self::etcd::EtcdArgs;
 use self::settings::{DevSettings, GivenSettings};
 use super::{CommandError, print};
 use tetrarch_client::{Client, ClientOptions};
@@ -46,6 +48,8 @@ pub(super) struct DevArgs {
     /// token are made in the data directory [default: as in the data directory].
     #[arg(long)]
     secure: bool,
+    #[command(flatten)]
+    etcd: EtcdArgs,
     /// Prints the table of nodes as one JSON line.
     #[arg(long)]
     json: bool,
@@ -57,6 +61,9 @@ pub(super) async fn run(args: DevArgs, env: &Env) -> Result<(), CommandError> {
     let settings = DevSettings::resolve(&args.data_dir, given)?;
     let _lock = settings::lock(&args.data_dir)?;
     settings.check_ports()?;
+    args.etcd.check_ports(
+        &(1..=settings.nodes).map(|node| settings.address(node)).collect::<Vec<_>>(),
+    )?;
     let protection = if settings.secure { Protection::FULL } else { Protection::default() };
     let secure_dir = settings::secure_dir(&args.data_dir);
     let files = SecureFiles::prepare(secure_dir, protection, settings.nodes, &*env.clock);
@@ -67,13 +74,14 @@ pub(super) async fn run(args: DevArgs, env: &Env) -> Result<(), CommandError> {
     let mut stop = Stop::listen()?;
     let mut children = Vec::new();
     for node in 1..=settings.nodes {
-        let command = settings.node_command(node, &args.data_dir, &files);
+        let mut command = settings.node_command(node, &args.data_dir, &files);
+        command.args.extend(args.etcd.serve_arg(node));
         children.push(NodeProcess::start(&command).map_err(failed)?);
     }
     let client = client(&settings, &files, env)?;
     let result = tokio::select! {
         () = stop.received() => Ok(()),
-        result = ready_then_watch(&client, &settings, &files, &mut children, args.json, env) => result,
+        result = ready_then_watch(&client, &settings, &files, &mut children, &args, env) => result,
     };
     print::note("stopping the nodes");
     let stopped = join_all(children.iter_mut().map(NodeProcess::stop)).await;
@@ -132,12 +140,13 @@ async fn ready_then_watch(
     settings: &DevSettings,
     files: &SecureFiles,
     children: &mut [NodeProcess],
-    as_json: bool,
+    args: &DevArgs,
     env: &Env,
 ) -> Result<(), CommandError> {
     wait_ready(std::slice::from_ref(client), children, env).await.map_err(failed)?;
+    args.etcd.create_namespace(client).await?;
     let view = client.cluster().await.map_err(|error| CommandError::read(&error))?;
-    table::print(&view, settings, files, children, as_json);
+    table::print(&view, settings, files, children, args);
     print::written()?;
     watch(children).await
 }

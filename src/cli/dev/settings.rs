@@ -124,7 +124,7 @@ impl DevSettings {
     pub(super) fn node_command(&self, node: u64, root: &Path, files: &SecureFiles) -> NodeCommand {
         let dir = root.join(format!("node-{node}"));
         // Environment variables must not override the settings of `dev`; log settings may differ.
-        let mut unset = vec!["JOIN", "ADVERTISE", "CONFIG", "REPLICAS"];
+        let mut unset = vec!["JOIN", "ADVERTISE", "CONFIG", "REPLICAS", "ETCD_LISTEN"];
         if self.groups.is_none() {
             unset.push("GROUPS");
         }

@@ -7,6 +7,7 @@ use std::path::Path;
 use serde_json::json;
 
 use super::super::print;
+use super::DevArgs;
 use super::settings::DevSettings;
 use tetrarch_local_cluster::{NodeProcess, SecureFiles};
 use tetrarch_wire::ClusterView;
@@ -17,14 +18,16 @@ pub(super) fn print(
     settings: &DevSettings,
     files: &SecureFiles,
     children: &[NodeProcess],
-    as_json: bool,
+    args: &DevArgs,
 ) {
     let groups = view.groups.len();
     let leads = |node: u64| view.groups.iter().filter(|g| g.leader == Some(node)).count();
     let url = |node| files.url(&settings.address(node));
     let absolute = |path| std::path::absolute(&path).unwrap_or(path);
     let secure = files.ca_file().map(absolute).zip(files.token_file().map(absolute));
-    if as_json {
+    let etcd: Vec<String> =
+        children.iter().filter_map(|c| Some(files.url(&args.etcd.address(c.node)?))).collect();
+    if args.json {
         let nodes: Vec<_> = children
             .iter()
             .map(|c| {
@@ -37,6 +40,9 @@ pub(super) fn print(
             fields.insert("ca_file".to_owned(), json!(ca_file));
             fields.insert("token_file".to_owned(), json!(token_file));
         }
+        if let Some(fields) = line.as_object_mut().filter(|_| !etcd.is_empty()) {
+            fields.insert("etcd".to_owned(), json!(etcd));
+        }
         print::json(&line);
         return;
     }
@@ -48,6 +54,9 @@ pub(super) fn print(
         table.add_row([child.node.to_string(), url(child.node), child.pid.to_string(), led]);
     }
     print::lines(table);
+    if !etcd.is_empty() {
+        print::lines(format!("\netcd's API serves the namespace etcd at {}", etcd.join(",")));
+    }
     print::lines(advice(
         &url(1),
         secure.as_ref().map(|(ca, token)| (ca.as_path(), token.as_path())),

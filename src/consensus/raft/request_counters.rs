@@ -10,6 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::limits::LOAD_BYTES_PER_REQUEST;
+use tetrarch_model::etcd::EtcdOp;
 use tetrarch_model::{Action, Command, NodeId};
 
 /// The requests of one replica since its start.
@@ -24,6 +25,11 @@ pub struct RequestCounters {
 pub(super) fn writes_of(command: &Command, bytes: usize) -> u64 {
     let operations = match command.request().map(|request| &request.action) {
         Some(Action::Many(_, operations)) => operations.len(),
+        Some(Action::Etcd(asked)) => match &asked.op {
+            EtcdOp::Txn(txn) => txn.then.len().max(txn.or_else.len()),
+            EtcdOp::Load(keys) => keys.len(),
+            _ => 1,
+        },
         Some(action) => action.txn().map_or(1, |(_, txn)| txn.then.len().max(txn.or_else.len())),
         None => 1,
     };

@@ -333,7 +333,7 @@ fn verified(
         let sum = |all: &mut dyn Iterator<Item = &GroupUsage>| {
             let of = all.filter_map(|usage| usage.get(&entry.id));
             of.fold([0; 3], |[keys, bytes, counter], it| {
-                [keys + it.keys, bytes + it.bytes, counter + it.counter]
+                [keys + it.keys, bytes + it.bytes, it.counter.max(counter)]
             })
         };
         let old = sum(&mut copies.iter().map(|(_, report)| &report.usage));

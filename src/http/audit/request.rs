@@ -47,6 +47,7 @@ impl Class {
         let Some((entry, need)) = entry.zip(need) else { return Self::Other };
         match entry.path.rsplit('/').next() {
             Some("rows" | "trace") => Self::Admin,
+            Some("keys") if need == Need::Cluster => Self::Transfer,
             Some("changes" | "export" | "import") => Self::Transfer,
             _ if Need::is_admin(need) && !request.method().is_safe() => Self::Admin,
             _ => Self::Other,

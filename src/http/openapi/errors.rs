@@ -212,6 +212,7 @@ fn of_namespaces(operation: &str) -> Option<Vec<&'static [Code]>> {
         ],
         "begin_restore" => &[EVERY, GROUP, BODY, CATALOG, RESTORE, &[Code::NamespaceNotEmpty]],
         "advance_restore" => &[EVERY, GROUP, BODY, CATALOG, RESTORE],
+        "restore_keys" => &[EVERY, GROUP, NAMESPACE, BODY],
         "finish_restore" => &[EVERY, GROUP, BODY, IDEMPOTENCY, CATALOG, RESTORE],
         "abort_restore" => &[EVERY, GROUP, IDEMPOTENCY, CATALOG, &[Code::RefusedNotFound]],
         "check_switch" => &[EVERY, GROUP, NAMESPACE, BODY],

@@ -76,6 +76,7 @@ use crate::parameters::query::{NAME64, TARGET_KEY64};
         super::restores::list,
         super::restores::begin,
         super::restores::advance,
+        super::restores::load,
         super::restores::finish,
         super::restores::abort,
         super::leases::grant,

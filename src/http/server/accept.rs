@@ -106,9 +106,45 @@ async fn serve_within(
     limits: ConnectionLimits,
     tls: Option<ServerTls>,
 ) {
-    let permits = Arc::new(Semaphore::new(limits.connections));
-    let spare_permits = Arc::new(Semaphore::new(HTTP_SPARE_CONNECTIONS_MAX));
-    let tracker = ConnectionTracker::default();
+    serve_sharing(listener, service, env, closing, ClientConnections::within(limits), tls).await;
+}
+
+/// The connections of clients, whose limit all listeners of a node share. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ClientConnections {
+    limits: ConnectionLimits,
+    permits: Arc<Semaphore>,
+    spare_permits: Arc<Semaphore>,
+    tracker: ConnectionTracker,
+}
+
+impl ClientConnections {
+    fn within(limits: ConnectionLimits) -> Self {
+        Self {
+            limits,
+            permits: Arc::new(Semaphore::new(limits.connections)),
+            spare_permits: Arc::new(Semaphore::new(HTTP_SPARE_CONNECTIONS_MAX)),
+            tracker: ConnectionTracker::default(),
+        }
+    }
+}
+
+impl Default for ClientConnections {
+    fn default() -> Self {
+        Self::within(ConnectionLimits::default())
+    }
+}
+
+/// Serves as [`serve_with_tls`] does, as one of several listeners. It ends when the connections of all have ended.
+pub async fn serve_sharing(
+    listener: TcpListener,
+    service: HttpService,
+    env: &Env,
+    closing: CancellationToken,
+    connections: ClientConnections,
+    tls: Option<ServerTls>,
+) {
+    let ClientConnections { limits, permits, spare_permits, tracker } = connections;
     let tls = tls.map(|tls| TlsListener::new(tls, env));
     loop {
         let accepted = tokio::select! {

@@ -18,6 +18,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::Method;
 use axum::response::{IntoResponse, Response};
+use futures_util::future::BoxFuture;
 use tokio::sync::SetOnce;
 use tower::ServiceExt;
 
@@ -41,11 +42,30 @@ struct Inner {
     /// The state for the fast path; `None` for a service that is only a router.
     state: Option<ApiState>,
     router: Router,
+    /// What answers in place of the router.
+    handler: Option<Handler>,
     /// The node's own service, once it is built; set only in the service that answers until then.
     built: Option<Arc<SetOnce<HttpService>>>,
 }
 
+/// A function that answers all requests of a listener.
+struct Handler(Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>);
+
+impl std::fmt::Debug for Handler {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Handler")
+    }
+}
+
 impl HttpService {
+    /// Creates a service that gives every request to a function.
+    pub fn of_handler(
+        handler: impl Fn(Request) -> BoxFuture<'static, Response> + Send + Sync + 'static,
+    ) -> Self {
+        let handler = Some(Handler(Box::new(handler)));
+        Self(Arc::new(Inner { state: None, router: Router::new(), handler, built: None }))
+    }
+
     pub(crate) fn new(state: ApiState, router: Router) -> Self {
         if let Some(log) = &state.audit {
             log.register(&state.registry);
@@ -53,12 +73,12 @@ impl HttpService {
         if state.must_require_auth {
             state.service.insist_on_tokens();
         }
-        Self(Arc::new(Inner { state: Some(state), router, built: None }))
+        Self(Arc::new(Inner { state: Some(state), router, handler: None, built: None }))
     }
 
     /// Creates a service that answers with `router` until `built` is set.
     pub(crate) fn until(built: Arc<SetOnce<Self>>, router: Router) -> Self {
-        Self(Arc::new(Inner { state: None, router, built: Some(built) }))
+        Self(Arc::new(Inner { state: None, router, handler: None, built: Some(built) }))
     }
 
     /// Returns the service that answers now: the node's own one as soon as it is built.
@@ -85,6 +105,9 @@ impl HttpService {
         let proxy = Proxy::of(&request);
         async move {
             let Some((state, entry)) = fast_path else {
+                if let Some(Handler(handler)) = &self.0.handler {
+                    return handler(request).await;
+                }
                 let Ok(mut response) = self.0.router.clone().oneshot(request).await;
                 adapt(response.headers_mut(), &proxy);
                 return response;
@@ -140,7 +163,7 @@ fn fast_path_route(request: &Request) -> Option<&'static RouteEntry> {
 
 impl From<Router> for HttpService {
     fn from(router: Router) -> Self {
-        Self(Arc::new(Inner { state: None, router, built: None }))
+        Self(Arc::new(Inner { state: None, router, handler: None, built: None }))
     }
 }
 

@@ -293,25 +293,44 @@ impl<'a> RequestInProgress<'a> {
         }
     }
 
+    /// Counts the request for a namespace that its path does not name.
+    pub(crate) fn count_for(&mut self, namespace: &str, kind: RequestKind) {
+        self.counted = self.state.service.counted_namespace(namespace).map(|found| (found, kind));
+    }
+
+    /// Records who the client is, for a request of another API, which is never administrative.
+    pub(crate) fn identify_other(&self, request_ctx: &RequestContext, is_admitted: bool) {
+        if self.audited.is_some() {
+            self.identify(request_ctx, is_admitted, &mut Request::default());
+        }
+    }
+
     /// Returns the route as metrics and logs name it.
     fn route(&self) -> &'static str {
         self.entry.map_or("unmatched", |entry| entry.path)
     }
 
     /// Completes the response, and counts it.
-    pub(crate) fn finish(self, mut response: Response) -> Response {
-        let route = self.route();
+    pub(crate) fn finish(mut self, mut response: Response) -> Response {
         if self.names_cluster {
             name_cluster(self.state, &mut response);
         }
-        let Self { state, entry, method, began, counted, id, traced, audited, cors, .. } = self;
-        if let Some(audited) = audited {
-            audited.answered(&response);
-        }
+        let id = std::mem::replace(&mut self.id, HeaderValue::from_static(""));
         response.headers_mut().insert(REQUEST_ID, id);
-        finish(&mut response, entry, method);
-        if let Some(origin) = cors {
+        finish(&mut response, self.entry, self.method);
+        if let Some(origin) = self.cors.take() {
             cors::allow_origin(&mut response, *origin);
+        }
+        self.record(&response);
+        response
+    }
+
+    /// Counts a response, and records it in the audit log and in traces.
+    pub(crate) fn record(self, response: &Response) {
+        let route = self.route();
+        let Self { state, method, began, counted, traced, audited, .. } = self;
+        if let Some(audited) = audited {
+            audited.answered(response);
         }
         let status = response.status();
         let outcome = response.extensions().get::<Outcome>().copied().unwrap_or(Outcome::Applied);
@@ -323,9 +342,8 @@ impl<'a> RequestInProgress<'a> {
             counts.count(namespace, kind, time, status.is_server_error());
         }
         if let Some(traced) = traced {
-            traced.answered(&response, outcome, (began, ended));
+            traced.answered(response, outcome, (began, ended));
         }
-        response
     }
 }
 

@@ -226,6 +226,7 @@ fn set(
         version: before.as_ref().map_or(1, |row| row.version + 1),
         modified_ms: batch.at_ms,
         lease,
+        etcd_lease: None,
         content_type: next.content_type,
         value: next.value,
     };

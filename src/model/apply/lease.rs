@@ -1,19 +1,21 @@
 //! Grants, renews and ends leases, and removes what depends on them.
 //!
 //! Promises: a lease and everything in this group that depends on it are removed in one log entry.
-//! In the change history each key is a change of its own.
+//! In the change history each key is a change of its own. The keys of a [partition](crate::etcd) share one revision.
 
 use bytes::Bytes;
 
+use super::etcd::Expiry;
 use super::write_batch::EntryWriteBatch;
 use super::{ApplyError, CHANGE_EXPIRE, key, lock};
 use crate::codec;
+use crate::etcd::PartitionId;
 use crate::lease::{LeaseId, LeaseRow, LeaseUser};
 use crate::op::LeaseOp;
 use crate::rejection::WriteRejection;
 use crate::reply::LeaseReply;
 use crate::rows::{
-    attached_rows, lease_user_key, split_attached_key, split_data_key, split_lock_key,
+    ETCD_LEASE, attached_rows, lease_user_key, split_attached_key, split_data_key, split_lock_key,
 };
 
 /// Applies an operation on a lease.
@@ -83,7 +85,7 @@ pub(super) fn end(batch: &mut EntryWriteBatch<'_>, id: LeaseId) -> Result<u64, A
     let (from, to) = attached_rows(id);
     // Prepared transactions may have added some beyond `LEASE_KEYS_MAX`.
     let rows = batch.view.scan(&from, &to, usize::MAX)?;
-    let mut keys = 0;
+    let (mut keys, mut expiry) = (0, Expiry::default());
     for (attached, ordered) in rows {
         // An earlier step of this entry may have removed it.
         if batch.get(&attached)?.is_none() {
@@ -94,10 +96,11 @@ pub(super) fn end(batch: &mut EntryWriteBatch<'_>, id: LeaseId) -> Result<u64, A
             None => continue,
         };
         let ordered = codec::open_whole("attachment", &ordered)?;
-        end_one(batch, id, &row_key, ordered)?;
+        end_one(batch, id, &row_key, ordered, &mut expiry)?;
         batch.put(attached, None);
         keys += 1;
     }
+    expiry.finish(batch)?;
     batch.set_lease(id, None)?;
     if !id.is_own() && batch.get(&lease_user_key(id))?.is_some() {
         batch.put(lease_user_key(id), None);
@@ -110,14 +113,20 @@ fn end_one(
     id: LeaseId,
     row_key: &Bytes,
     ordered: bool,
+    expiry: &mut Expiry,
 ) -> Result<(), ApplyError> {
+    if row_key.first() == Some(&ETCD_LEASE) {
+        batch.put(row_key.clone(), None);
+    }
     if let Some((namespace, name)) = split_lock_key(row_key) {
         return lock::remove_lease(batch, namespace, name, id);
     }
     let Some((namespace, key)) = split_data_key(row_key) else { return Ok(()) };
     let Some((bytes, row)) = key::read(batch, row_key)? else { return Ok(()) };
     batch.remove_data(namespace, key, row_key, &row)?;
-    if ordered {
+    if let Some(lease) = row.etcd_lease {
+        expiry.record(batch, PartitionId { namespace, slot: lease.slot }, key, bytes.clone())?;
+    } else if ordered {
         let mut usage = batch.usage(namespace)?;
         usage.counter += 1;
         batch.set_usage(namespace, usage);

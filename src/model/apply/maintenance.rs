@@ -14,15 +14,16 @@ use super::transaction::postpones_expiry;
 use super::write_batch::EntryWriteBatch;
 use super::{ApplyError, View, idempotency, lease, records};
 use crate::command::Maintenance;
+use crate::etcd::rows::named_lease;
 use crate::id::NamespaceId;
 use crate::lease::{LeaseRow, LeaseState};
-use crate::limits::{MAINTENANCE_KEYS_MAX, PURGE_ROWS_MAX};
+use crate::limits::{ETCD_PAGE_EVENTS, MAINTENANCE_KEYS_MAX, PURGE_ROWS_MAX};
 use crate::lock::LockRow;
 use crate::reply::MaintenanceReply;
 use crate::row::Row;
 use crate::rows::{
-    DATA, IDEMPOTENCY, LARGE_REPLY, LEASE, LOCK, RECORD, kind_rows, namespace_rows, purged_to_key,
-    split_data_key, split_lease_key, usage_key,
+    DATA, ETCD_EVENT, ETCD_LEASE, ETCD_PARTITION, ETCD_PAST, IDEMPOTENCY, LARGE_REPLY, LEASE, LOCK,
+    RECORD, kind_rows, namespace_rows, purged_to_key, split_data_key, split_lease_key, usage_key,
 };
 use crate::usage::NamespaceUsage;
 
@@ -73,7 +74,17 @@ pub(super) fn run(
 }
 
 /// The kinds of rows that belong to a namespace, in their order.
-const KINDS: [u8; 5] = [DATA, LOCK, IDEMPOTENCY, RECORD, LARGE_REPLY];
+const KINDS: [u8; 9] = [
+    DATA,
+    LOCK,
+    IDEMPOTENCY,
+    RECORD,
+    LARGE_REPLY,
+    ETCD_PARTITION,
+    ETCD_LEASE,
+    ETCD_EVENT,
+    ETCD_PAST,
+];
 
 /// Removes some of a namespace's rows. Each call continues after the last removed row, since
 /// removed rows slow down a scan until the next checkpoint.
@@ -100,7 +111,9 @@ fn purge(
         if from >= to || remaining == 0 {
             continue;
         }
-        let rows = batch.view.scan(&from, &to, remaining)?;
+        // Past versions have values, and a scan copies them.
+        let limit = if kind == ETCD_PAST { remaining.min(ETCD_PAGE_EVENTS) } else { remaining };
+        let rows = batch.view.scan(&from, &to, limit)?;
         remaining -= rows.len();
         for (key, _) in rows {
             remove(batch, namespace, &key)?;
@@ -143,7 +156,18 @@ fn remove(
         }
         Some(&IDEMPOTENCY) => idempotency::purge(batch, row_key.clone(), &bytes)?,
         Some(&RECORD) => records::purge(batch, namespace, row_key.clone())?,
-        Some(&LARGE_REPLY) => batch.put(row_key.clone(), None),
+        Some(&(LARGE_REPLY | ETCD_PARTITION | ETCD_EVENT | ETCD_PAST)) => {
+            batch.put(row_key.clone(), None)
+        }
+        Some(&ETCD_LEASE) => {
+            // No client can renew the lease any more, and its time to live may be years.
+            let id = named_lease(&bytes)?;
+            batch.detach(id, row_key)?;
+            batch.put(row_key.clone(), None);
+            let row =
+                batch.lease(id)?.map(|row| LeaseRow { ttl_ms: 1, renewed: batch.index, ..row });
+            batch.set_lease(id, row)?;
+        }
         _ => {
             let row = Row::decode(&bytes)?;
             let key = split_data_key(row_key).map_or(&[][..], |(_, key)| key);

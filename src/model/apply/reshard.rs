@@ -12,6 +12,8 @@ use super::write_batch::{EntryWriteBatch, cost};
 use super::{ApplyError, MetadataCache, Outcome, View, records};
 use crate::codec;
 use crate::command::Ownership;
+use crate::etcd::Partition;
+use crate::etcd::rows::{history_bytes, named_lease, partition_of_row};
 use crate::floor::IndexOffset;
 use crate::lease::{LeaseId, LeaseRow};
 use crate::lease_clock::ClockReading;
@@ -22,6 +24,7 @@ use crate::reshard::{
     Summary,
 };
 use crate::row::Row;
+use crate::rows::{ETCD_LEASE, ETCD_PARTITION};
 use crate::rows::{LEASE_CLOCK_KEY, OWNED_KEY, lease_mark_key, lease_user_key, split_data_key};
 
 pub use export::{Exporter, Locate, is_moved, namespace_of};
@@ -141,7 +144,7 @@ fn import(batch: &mut EntryWriteBatch<'_>, asked: &Import) -> Result<ReshardRepl
     Ok(ReshardReply::Done)
 }
 
-/// Replaces a key or a lock, with its usage and its attachments.
+/// Replaces a key, a lock or a row of a partition, with its usage and its attachments.
 fn import_named(
     batch: &mut EntryWriteBatch<'_>,
     row_key: &Bytes,
@@ -164,6 +167,21 @@ fn import_named(
             new.extend(row.lease);
         }
         batch.set_usage(namespace, usage);
+    } else if let Some(partition) = partition_of_row(row_key) {
+        let mut usage = batch.usage(partition.namespace)?;
+        let bytes = |row: Option<&Bytes>| row.map_or(0, |row| history_bytes(row_key, row));
+        usage.bytes = usage.bytes.saturating_sub(bytes(before.as_ref())) + bytes(row);
+        match row_key.first() {
+            Some(&ETCD_PARTITION) => {
+                usage.counter = usage.counter.max(Partition::of_row(row, 0)?.revision)
+            }
+            Some(&ETCD_LEASE) => {
+                old.extend(before.as_ref().map(named_lease).transpose()?);
+                new.extend(row.map(named_lease).transpose()?);
+            }
+            _ => {}
+        }
+        batch.set_usage(partition.namespace, usage);
     } else {
         for (row, leases) in [(before.as_ref(), &mut old), (row, &mut new)] {
             let queue = row.map(LockRow::decode).transpose()?.map(|lock| lock.queue);
@@ -174,7 +192,7 @@ fn import_named(
         batch.detach(*id, row_key)?;
     }
     for id in new.iter().filter(|id| !old.contains(id)) {
-        batch.attach_imported(*id, row_key, is_ordered && split_data_key(row_key).is_some())?;
+        batch.attach_unchecked(*id, row_key, is_ordered && split_data_key(row_key).is_some())?;
     }
     if before.is_some() || row.is_some() {
         batch.put(row_key.clone(), row.cloned());
@@ -222,7 +240,7 @@ fn import_summary(batch: &mut EntryWriteBatch<'_>, summary: &Summary) -> Result<
     batch.metadata.decisions.get_mut(batch.view)?.retain(|decision| seen.insert(decision.id));
     for (namespace, counter) in &summary.counters {
         let mut usage = batch.usage(*namespace)?;
-        usage.counter = *counter;
+        usage.counter = usage.counter.max(*counter);
         batch.set_usage(*namespace, usage);
     }
     Ok(())

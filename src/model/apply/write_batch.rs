@@ -126,6 +126,11 @@ impl<'a> EntryWriteBatch<'a> {
         row.write_index >= self.number && (self.floor > 0 || row.write_index < FLOOR_MIN)
     }
 
+    /// Returns the floor of the request's namespace; 0 if it has none.
+    pub(super) const fn floor(&self) -> u64 {
+        self.floor
+    }
+
     /// Makes room for this many more changes.
     pub(super) fn reserve(&mut self, changes: usize) {
         self.changes.effects.reserve(changes);
@@ -351,8 +356,9 @@ impl<'a> EntryWriteBatch<'a> {
         Ok(id)
     }
 
-    /// Makes an imported row depend on a lease, which counts as remote until it is imported itself.
-    pub(super) fn attach_imported(
+    /// Makes a row depend on a lease without any check. A lease without a row counts as remote, in a resharding
+    /// until it is imported itself.
+    pub(super) fn attach_unchecked(
         &mut self,
         id: LeaseId,
         row_key: &[u8],

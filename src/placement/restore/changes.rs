@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::{NOT_FINALIZED, Restore, RestoreCommand, RestoreProgress, RestoreTarget};
-use crate::catalog::{Catalog, Mode, NamespaceEntry, NamespaceLimits, wide};
+use crate::catalog::{Catalog, Mode, NamespaceEntry, wide};
 use crate::change::{CatalogRejection, Change, refuse};
 use crate::command::RejectionCode;
 use crate::limits::{NAMESPACE_IDS_MAX, NAMESPACES_MAX, RESTORE_SOURCE_BYTES_MAX};
@@ -34,7 +34,7 @@ impl RestoreTarget {
             id,
             mode: self.mode,
             layout: self.layout,
-            limits: NamespaceLimits::default(),
+            limits: self.layout.widest_limits(),
             quota: None,
             history_ms: self.history_ms,
             epoch,
@@ -126,7 +126,7 @@ impl Catalog {
     fn check_target(&self, name: &str, target: &RestoreTarget) -> Result<(), CatalogRejection> {
         check_name(name)?;
         check_name(&target.source.namespace)?;
-        check_limits(target.limits)?;
+        check_limits(target.limits, target.layout)?;
         check_history(target.history_ms)?;
         self.check_mode_settings(&target.settings())?;
         let is_id = |id: &String| {

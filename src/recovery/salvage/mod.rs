@@ -17,7 +17,7 @@ mod rows;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -53,6 +53,15 @@ impl Context<'_> {
         entries.filter(|entry| entry.layout == Layout::Ordered).map(|entry| entry.id).collect()
     }
 
+    /// Returns the layouts of the namespaces that have the semantics of etcd.
+    fn etcd_layouts(self) -> BTreeMap<NamespaceId, Layout> {
+        let entries = self.catalog.into_iter().flat_map(Catalog::entries);
+        entries
+            .filter(|entry| entry.layout.is_etcd())
+            .map(|entry| (entry.id, entry.layout))
+            .collect()
+    }
+
     fn slots(self, group: GroupRows<'_>) -> Vec<SlotRange> {
         let entry = self.catalog.and_then(|catalog| catalog.groups.get(&group.group));
         entry.map(|entry| entry.ranges.clone()).unwrap_or_default()
@@ -85,7 +94,12 @@ pub(crate) fn prepare<'a>(
     }
     for entry in context.catalog.into_iter().flat_map(Catalog::entries) {
         let (from, to) = keys::namespace_rows(DATA, entry.id);
-        if doubts.touches(&(from..to)) || !doubts.is_known(&keys::usage_key(entry.id)) {
+        let lacks_etcd_rows = entry.layout.is_etcd()
+            && doubts.touches(&(of_kind(keys::ETCD_PARTITION).start..of_kind(keys::ETCD_PAST).end));
+        if lacks_etcd_rows
+            || doubts.touches(&(from..to))
+            || !doubts.is_known(&keys::usage_key(entry.id))
+        {
             doubts.inexact.insert(entry.id);
         }
     }
@@ -231,7 +245,10 @@ pub(crate) fn finish(
     context: Context<'_>,
     doubts: &mut Doubts,
 ) -> Result<(), StorageError> {
-    for namespace in context.ordered().intersection(&doubts.inexact) {
+    let (ordered, etcd) = (context.ordered(), context.etcd_layouts());
+    for namespace in
+        doubts.inexact.iter().filter(|id| ordered.contains(id) || etcd.contains_key(id))
+    {
         renumber(group, context, doubts, *namespace)?;
     }
     let highest = recount(group, context, doubts)?;

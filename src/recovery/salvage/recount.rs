@@ -12,10 +12,13 @@ use super::Context;
 use super::doubts::{Certainty, Doubts};
 use super::ranges::of_kind;
 use super::rows::{GroupRows, invalid};
+use tetrarch_model::etcd::rows::named_lease;
+use tetrarch_model::etcd::{Partition, PartitionId};
 use tetrarch_model::{
     GroupTotals, LeaseId, LeaseRow, LockRow, NamespaceId, NamespaceUsage, Ownership, Row, codec,
     rows,
 };
+use tetrarch_placement::{Layout, slot_of};
 use tetrarch_storage::StorageError;
 
 /// The bits of a lease's id that are its number.
@@ -42,8 +45,11 @@ pub(super) fn recount(
         Ok(())
     })?;
     group.remove(&of_kind(rows::ATTACHED))?;
+    // The history of etcd's API may have gaps, and the new cluster compacts it anyway.
+    group.remove(&(of_kind(rows::ETCD_EVENT).start..of_kind(rows::ETCD_PAST).end))?;
     let highest = count.keys(context, doubts)?;
     count.locks(doubts)?;
+    count.lease_names()?;
     count.store_leases(doubts)?;
     Ok(highest)
 }
@@ -72,7 +78,8 @@ impl Recount<'_> {
             usage.extend(rows::split_usage_key(&key).map(|namespace| (namespace, empty)));
             Ok(())
         })?;
-        let ordered = context.ordered();
+        let (ordered, mut partitions) = (context.ordered(), BTreeMap::<PartitionId, u64>::new());
+        let etcd: BTreeMap<NamespaceId, Layout> = context.etcd_layouts();
         group.for_each(&of_kind(rows::DATA), &mut |row_key, row| {
             let Some((namespace, key)) = rows::split_data_key(&row_key) else { return Ok(()) };
             let row = Row::decode(&row).map_err(invalid)?;
@@ -81,6 +88,11 @@ impl Recount<'_> {
             highest = row.write_index.max(highest);
             if ordered {
                 usage.counter = usage.counter.max(row.revision);
+            }
+            if let Some(layout) = etcd.get(&namespace) {
+                let id = PartitionId { namespace, slot: slot_of(namespace, *layout, key) };
+                let revision = partitions.entry(id).or_default();
+                *revision = row.revision.max(*revision);
             }
             if let Some(lease) = row.lease
                 && !self.attach(lease, &row_key, ordered)?
@@ -92,11 +104,27 @@ impl Recount<'_> {
             usage.bytes += (key.len() + row.value.len()) as u64;
             Ok(())
         })?;
+        for (id, revision) in partitions {
+            let state = Partition::read(&group, id, 0).map_err(invalid)?;
+            group.put(
+                &id.state_key(),
+                Some(state.jumped_to(revision.max(state.revision)).encode()),
+            )?;
+        }
         for (namespace, usage) in usage {
             let row = (usage != NamespaceUsage::default()).then(|| usage.encode());
             group.put(&rows::usage_key(namespace), row)?;
         }
         Ok(highest)
+    }
+
+    /// Makes the ids of etcd's API depend on their leases, and removes those whose leases are lost.
+    fn lease_names(&mut self) -> Result<(), StorageError> {
+        let group = self.group;
+        group.for_each(&of_kind(rows::ETCD_LEASE), &mut |key, row| {
+            let is_alive = self.attach(named_lease(&row).map_err(invalid)?, &key, false)?;
+            if is_alive { Ok(()) } else { group.put(&key, None) }
+        })
     }
 
     fn locks(&mut self, doubts: &mut Doubts) -> Result<(), StorageError> {

@@ -19,6 +19,7 @@ use super::doubts::Certainty::{self, Known, Lost, Uncertain};
 use super::doubts::Doubts;
 use super::ranges::{after, of_kind};
 use super::rows::{GroupRows, invalid};
+use tetrarch_model::etcd::{EtcdOp, EtcdRequest, Step};
 use tetrarch_model::floor::IndexOffset;
 use tetrarch_model::{
     Action, Command, Compare, KeyExpiry, KeyOp, KeyReply, LeaseId, LeaseOp, LeaseRow, LockOp,
@@ -183,10 +184,50 @@ impl<'a> Replay<'a> {
                 let certainty = self.doubts.of(&key).max(lease.min(Uncertain));
                 targets.insert(key, certainty);
             }
+            Action::Etcd(asked) => targets = self.etcd_targets(asked)?,
             Action::Catalog(_) => {}
         }
         targets.values_mut().for_each(|certainty| *certainty = least.max(*certainty));
         Ok(targets)
+    }
+
+    /// Returns the keys that a request of etcd's API may change. They are known if all of its namespace and all
+    /// leases are, and after a put that depends on nothing.
+    fn etcd_targets(&self, asked: &EtcdRequest) -> Result<Targets, StorageError> {
+        let (namespace, leases) = (asked.partition.namespace, of_kind(rows::LEASE));
+        let is_known = !self.doubts.inexact.contains(&namespace)
+            && !self.doubts.touches(&leases)
+            && self.doubts.marks.range(leases).next().is_none();
+        let (mut keys, row_key) = (Vec::new(), |key: &Bytes| rows::data_key(namespace, key));
+        let mut is_plain = false;
+        match &asked.op {
+            EtcdOp::Put(put) => {
+                is_plain =
+                    put.lease == 0 && !put.keeps_value && !put.keeps_lease && asked.quota.is_none();
+                keys.push(row_key(&put.key));
+            }
+            EtcdOp::Txn(txn) => {
+                for step in txn.all_steps() {
+                    match step {
+                        Step::Put(put) => keys.push(row_key(&put.key)),
+                        Step::Delete(delete) if !delete.span.is_empty() => {
+                            let (from, to) = delete.span.row_bounds(namespace);
+                            self.group.for_each(&(from..to), &mut |key, _row| {
+                                keys.push(Bytes::copy_from_slice(&key));
+                                Ok(())
+                            })?;
+                        }
+                        Step::Delete(_) | Step::Range(_) | Step::Txn(_) => {}
+                    }
+                }
+            }
+            EtcdOp::Load(versions) => {
+                keys.extend(versions.iter().map(|version| row_key(&version.key)))
+            }
+            EtcdOp::Grant(_) | EtcdOp::Compact { .. } | EtcdOp::Trim => {}
+        }
+        let certainty = if is_known || is_plain { Known } else { Uncertain };
+        Ok(keys.into_iter().map(|key| (key, certainty)).collect())
     }
 
     fn lease(&self, id: LeaseId) -> Certainty {

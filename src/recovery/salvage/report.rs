@@ -96,10 +96,10 @@ impl LostKeys {
             Self { idempotency_records: doubts.lacks_records, leases, ..Self::default() };
         for (name, entry) in &catalog.namespaces {
             let is_here = match entry.layout {
-                Layout::Ordered => {
+                Layout::Ordered | Layout::Etcd => {
                     catalog.group_of(slot_of(entry.id, entry.layout, b"")) == Some(group)
                 }
-                Layout::Spread => {
+                Layout::Spread | Layout::Kubernetes => {
                     catalog.groups.get(&group).is_some_and(|it| !it.ranges.is_empty())
                 }
             };

@@ -26,7 +26,7 @@ impl GroupRows<'_> {
         Ok(self.state.get(self.group.0, key)?.value)
     }
 
-    pub(super) fn decoded<T, E: std::error::Error>(
+    pub(crate) fn decoded<T, E: std::error::Error>(
         self,
         key: &[u8],
         decode: fn(&Bytes) -> Result<T, E>,

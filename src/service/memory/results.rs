@@ -63,6 +63,7 @@ pub(crate) fn command_result_bytes(command: &Command) -> usize {
     let bytes = match &request.action {
         Action::Key(_, op) => of_op(op),
         Action::Many(_, ops) => ops.iter().map(of_op).sum(),
+        Action::Etcd(asked) => asked.op.result_bytes_max(),
         action => {
             action.txn().map_or(0, |(_, txn)| of_steps(&txn.then).max(of_steps(&txn.or_else)))
         }

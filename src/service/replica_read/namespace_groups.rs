@@ -46,10 +46,10 @@ impl NamespaceGroups {
     /// Returns the groups of a linearizable namespace.
     pub(crate) fn of_entry(catalog: &Catalog, name: &str, entry: &NamespaceEntry) -> Self {
         let groups: Vec<GroupId> = match entry.layout {
-            Layout::Ordered => {
+            Layout::Ordered | Layout::Etcd => {
                 catalog.group_of(slot_of(entry.id, entry.layout, b"")).into_iter().collect()
             }
-            Layout::Spread => catalog
+            Layout::Spread | Layout::Kubernetes => catalog
                 .groups
                 .iter()
                 .filter(|(_, group)| !group.ranges.is_empty())
@@ -61,7 +61,7 @@ impl NamespaceGroups {
             groups.iter().map(|group| (*group, catalog.restores.min_index(entry.id, *group)));
         Self {
             has_intents,
-            slot: (entry.layout == Layout::Ordered).then(|| slot_of(entry.id, entry.layout, b"")),
+            slot: entry.layout.has_one_slot().then(|| slot_of(entry.id, entry.layout, b"")),
             tags: TagGroups::of(catalog, entry),
             restored: restored.filter(|(_, index)| *index > 0).collect(),
             name: name.to_owned(),

@@ -32,11 +32,11 @@ pub(crate) fn groups_with_keys(catalog: &Catalog) -> Vec<GroupId> {
 /// Returns the groups that can hold keys of a namespace.
 pub(crate) fn holders_of(catalog: &Catalog, entry: &NamespaceEntry) -> Vec<GroupId> {
     match entry.layout {
-        Layout::Ordered => {
+        Layout::Ordered | Layout::Etcd => {
             let slot = slot_of(entry.id, entry.layout, b"");
             catalog.group_of(slot).into_iter().collect()
         }
-        Layout::Spread => groups_with_keys(catalog),
+        Layout::Spread | Layout::Kubernetes => groups_with_keys(catalog),
     }
 }
 

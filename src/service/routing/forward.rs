@@ -19,6 +19,7 @@ use tetrarch_peer::PeerError;
 
 use super::leaders::RemoteAttempt;
 use crate::Coordinator;
+use crate::etcd::replica::{EtcdAnswer, EtcdRead};
 use crate::limits::{FORWARD_MARGIN, READ_INDEX_WAIT_MAX};
 use crate::metrics::ForwardOutcome;
 
@@ -41,6 +42,8 @@ pub(crate) enum GroupRequest {
     IsCoordinated(TxnId),
     /// As `ReadIndex`, with the vote of the follower that asks. Needs catalog format 3.
     ReadIndexByVote(FollowerVote),
+    /// Reads a partition with the semantics of etcd. Needs catalog format 3.
+    Etcd(Box<EtcdRead>),
 }
 
 /// A request to read a row.
@@ -92,6 +95,7 @@ impl GroupRequest {
         match self {
             Self::Read(row_read) => !matches!(row_read.staleness, StalenessBound::Linearizable),
             Self::LockWait(_) => true,
+            Self::Etcd(read) => !read.is_linearizable,
             Self::Propose(_)
             | Self::ReadIndex
             | Self::ReadIndexByVote(_)
@@ -129,6 +133,8 @@ pub(crate) enum GroupResponse {
     Lease { index: u64, row: Option<Bytes>, remaining: Option<Duration> },
     /// Whether the node coordinates the transaction.
     IsCoordinated(bool),
+    /// What was read of a partition.
+    Etcd(Box<EtcdAnswer>),
 }
 
 /// The reason why a request was not executed. All but `Unknown` are certain.
@@ -198,7 +204,7 @@ struct RequestHeader {
     request: GroupRequestHeader,
 }
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 enum GroupRequestHeader {
     Propose,
     Read { slot: Slot, staleness: StalenessBound, at_least: u64 },
@@ -207,6 +213,7 @@ enum GroupRequestHeader {
     Lease { id: u64 },
     IsCoordinated(TxnId),
     ReadIndexByVote(FollowerVote),
+    Etcd(Box<EtcdRead>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -218,6 +225,7 @@ enum ResponseHeader {
     ReadIndex { index: u64 },
     Lease { index: u64, found: bool, remaining_ms: Option<u64> },
     IsCoordinated(bool),
+    Etcd(Box<EtcdAnswer>),
 }
 
 const WHAT_REQUEST: &str = "forwarded request";
@@ -283,6 +291,7 @@ impl GroupRequest {
             Self::LockWait(LockWaitRequest { slot, key, token, min_index: after }) => {
                 (GroupRequestHeader::LockWait { slot: *slot, token: *token, after: *after }, key)
             }
+            Self::Etcd(read) => (GroupRequestHeader::Etcd(read.clone()), &[]),
             Self::Lease(id) => (GroupRequestHeader::Lease { id: id.0 }, &[]),
             Self::IsCoordinated(id) => (GroupRequestHeader::IsCoordinated(*id), &[]),
         }
@@ -304,6 +313,7 @@ impl GroupRequest {
             }
             GroupRequestHeader::ReadIndex => Self::ReadIndex,
             GroupRequestHeader::ReadIndexByVote(vote) => Self::ReadIndexByVote(vote),
+            GroupRequestHeader::Etcd(read) => Self::Etcd(read),
             GroupRequestHeader::Lease { id } => Self::Lease(LeaseId(id)),
             GroupRequestHeader::IsCoordinated(id) => Self::IsCoordinated(id),
         };
@@ -335,6 +345,7 @@ pub(crate) fn encode_response(response: &Result<GroupResponse, ForwardError>) ->
             (header, row.as_deref().unwrap_or_default())
         }
         Ok(GroupResponse::IsCoordinated(is)) => (ResponseHeader::IsCoordinated(*is), &[]),
+        Ok(GroupResponse::Etcd(answer)) => (ResponseHeader::Etcd(answer.clone()), &[]),
         Err(rejection) => (ResponseHeader::Rejected(rejection.clone()), &[]),
     };
     codec::seal(&header, &[tail])
@@ -365,6 +376,7 @@ pub(crate) fn decode_response(
         }
         ResponseHeader::ReadIndex { index } => Ok(GroupResponse::ReadIndex { index }),
         ResponseHeader::IsCoordinated(is) => Ok(GroupResponse::IsCoordinated(is)),
+        ResponseHeader::Etcd(answer) => Ok(GroupResponse::Etcd(answer)),
         ResponseHeader::Rejected(rejection) => Err(rejection),
     };
     codec::no_tail(WHAT_RESPONSE, &tail)?;

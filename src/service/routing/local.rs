@@ -56,6 +56,7 @@ pub(crate) async fn execute_local(
         // Boxed, because they are rare, and would make the future of every request larger.
         GroupRequest::LockWait(wait) => execution.lock_wait(wait).boxed().await,
         GroupRequest::Lease(id) => execution.lease(*id).boxed().await,
+        GroupRequest::Etcd(read) => execution.etcd_read(read).boxed().await,
         GroupRequest::IsCoordinated(id) => {
             Ok(GroupResponse::IsCoordinated(execution.coordinator.transactions.is_running(*id)))
         }
@@ -73,7 +74,7 @@ impl LocalExecution<'_> {
         Ok(GroupResponse::Applied { index, reply: large_replies::limit(reply)? })
     }
 
-    async fn barrier(&self) -> Result<u64, ForwardError> {
+    pub(crate) async fn barrier(&self) -> Result<u64, ForwardError> {
         self.coordinator.groups.barrier(self.group, self.deadline).await.map_err(read_rejection)
     }
 
@@ -145,9 +146,10 @@ impl LocalExecution<'_> {
         Ok(GroupResponse::Read { index: row.index, row: row.value, age })
     }
 
-    fn check_ownership(&self, slot: Slot) -> Result<(), ForwardError> {
+    /// Refuses a slot that the group does not own, and an old catalog. Returns the index of the replica.
+    pub(crate) fn check_ownership(&self, slot: Slot) -> Result<u64, ForwardError> {
         if self.group == GroupId::SYSTEM || planted::active(Bug::OldEpochRoute) {
-            return Ok(());
+            return Ok(0);
         }
         let owned = self.coordinator.groups.get(self.group, OWNED_KEY).map_err(read_rejection)?;
         let ownership = self
@@ -158,11 +160,15 @@ impl LocalExecution<'_> {
         if self.epoch < ownership.epoch || !ownership.owns(slot) {
             return Err(ForwardError::NotOwner { epoch: ownership.epoch });
         }
-        Ok(())
+        Ok(owned.index)
     }
 
     /// Waits until the local replica has applied an index, but no longer than `timeout`.
-    async fn wait_applied(&self, index: u64, timeout: Duration) -> Result<(), ForwardError> {
+    pub(crate) async fn wait_applied(
+        &self,
+        index: u64,
+        timeout: Duration,
+    ) -> Result<(), ForwardError> {
         let until = self.deadline.min(self.coordinator.env.clock.now() + timeout);
         match self.coordinator.groups.wait_applied(self.group, index, until).await {
             Ok(()) => Ok(()),

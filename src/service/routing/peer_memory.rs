@@ -73,8 +73,11 @@ impl<'a> PeerMemory<'a> {
     }
 }
 
-/// Returns the bytes of a forwarded write and of its longest reply; 0 for other requests.
+/// Returns the bytes of a forwarded write and of its longest reply, or of a page of a partition; 0 for other requests.
 pub(super) fn write_bytes(request: &GroupRequest) -> usize {
+    if matches!(request, GroupRequest::Etcd(read) if !read.query.is_short()) {
+        return SCAN_PAGE_BYTES_MAX;
+    }
     let GroupRequest::Propose(encoded) = request else { return 0 };
     let result = Command::decode(encoded).map(|it| command_result_bytes(&it));
     encoded.len() + result.unwrap_or(0)

@@ -83,14 +83,27 @@ pub(crate) async fn read_as_follower(
     if planted::active(Bug::StaleRead) {
         return execution.row(row_read, None).ok();
     }
-    coordinator.groups.leader(group).filter(|leader| *leader != coordinator.node)?;
-    let index = request_index(coordinator, group, context.deadline).await?;
-    let until = context.deadline.min(coordinator.env.clock.now() + FOLLOWER_LAG_WAIT_MAX);
-    if !planted::active(Bug::FollowerReadUnapplied) {
-        coordinator.groups.wait_applied(group, index.max(row_read.min_index), until).await.ok()?;
-    }
+    let until =
+        catch_up_as_follower(coordinator, group, row_read.min_index, context.deadline).await?;
     // A follower that hears no more of its leader must not wait for a lock until the deadline.
     LocalExecution { deadline: until, ..execution }.committed_row(row_read, None).await.ok()
+}
+
+/// Waits until the local replica has the read index and `min_index`, if there is one that follows and keeps up.
+/// Returns the end of the time that the read may take.
+pub(crate) async fn catch_up_as_follower(
+    coordinator: &Arc<Coordinator>,
+    group: GroupId,
+    min_index: u64,
+    deadline: Moment,
+) -> Option<Moment> {
+    coordinator.groups.leader(group).filter(|leader| *leader != coordinator.node)?;
+    let index = request_index(coordinator, group, deadline).await?;
+    let until = deadline.min(coordinator.env.clock.now() + FOLLOWER_LAG_WAIT_MAX);
+    if !planted::active(Bug::FollowerReadUnapplied) {
+        coordinator.groups.wait_applied(group, index.max(min_index), until).await.ok()?;
+    }
+    Some(until)
 }
 
 impl Coordinator {

@@ -72,6 +72,14 @@ impl RoutingTable {
         if entry.active_switch().is_some() {
             return Err(ErrorKind::Switching.into());
         }
+        if entry.layout.is_etcd() {
+            let reason = format!(
+                "namespace {name:?} has the layout {}, and takes writes only through etcd's API: use a listener of \
+                 `serve --etcd-listen`",
+                entry.layout.name()
+            );
+            return Err(ErrorKind::ModeUnsupported { reason }.into());
+        }
         Ok(entry)
     }
 

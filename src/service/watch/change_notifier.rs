@@ -14,14 +14,14 @@ use tetrarch_model::GroupId;
 
 /// The first and the last entry of a group that may concern a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct EntryRange {
-    pub(super) first: u64,
+pub(crate) struct EntryRange {
+    pub(crate) first: u64,
     pub(super) last: u64,
 }
 
 /// The pending notifications of one watch.
 #[derive(Debug, Default)]
-pub(super) struct ChangeNotifier {
+pub(crate) struct ChangeNotifier {
     dirty: Mutex<BTreeMap<GroupId, EntryRange>>,
     notify: Notify,
 }

@@ -156,7 +156,7 @@ impl WatchHub {
     }
 
     /// Registers a watch; `None` when there are too many.
-    pub(super) fn register(self: &Arc<Self>) -> Option<WatchRegistration> {
+    pub(crate) fn register(self: &Arc<Self>) -> Option<WatchRegistration> {
         let more = |count| (count < WATCHES_MAX).then_some(count + 1);
         self.count.fetch_update(Ordering::SeqCst, Ordering::SeqCst, more).ok()?;
         self.start_ticking();
@@ -314,9 +314,9 @@ impl WatchHub {
 
 /// The registration of a watch, which ends when it is dropped.
 #[derive(Debug)]
-pub(super) struct WatchRegistration {
+pub(crate) struct WatchRegistration {
     pub(super) hub: Arc<WatchHub>,
-    pub(super) id: u64,
+    pub(crate) id: u64,
     pub(super) groups: Vec<Arc<FollowedGroup>>,
 }
 

@@ -16,28 +16,29 @@ use tetrarch_storage::state::Change;
 use super::change_notifier::{ChangeNotifier, EntryRange};
 
 /// The watches by namespace and prefix.
-#[derive(Debug, Default)]
-pub(super) struct WatchIndex {
-    namespaces: BTreeMap<NamespaceId, Prefixes>,
+#[derive(Debug)]
+pub(crate) struct WatchIndex<T = Arc<ChangeNotifier>> {
+    namespaces: BTreeMap<NamespaceId, Prefixes<T>>,
 }
 
-#[derive(Debug, Default)]
-struct Prefixes {
+impl<T> Default for WatchIndex<T> {
+    fn default() -> Self {
+        Self { namespaces: BTreeMap::new() }
+    }
+}
+
+#[derive(Debug)]
+struct Prefixes<T> {
     /// The number of prefixes of each length.
     lengths: BTreeMap<usize, usize>,
-    watches: BTreeMap<Bytes, BTreeMap<u64, Arc<ChangeNotifier>>>,
+    watches: BTreeMap<Bytes, BTreeMap<u64, T>>,
 }
 
-impl WatchIndex {
+impl<T> WatchIndex<T> {
     /// Adds a watch.
-    pub(super) fn add(
-        &mut self,
-        namespace: NamespaceId,
-        prefix: &Bytes,
-        id: u64,
-        notifier: Arc<ChangeNotifier>,
-    ) {
-        let prefixes = self.namespaces.entry(namespace).or_default();
+    pub(crate) fn add(&mut self, namespace: NamespaceId, prefix: &Bytes, id: u64, notifier: T) {
+        let none = || Prefixes { lengths: BTreeMap::new(), watches: BTreeMap::new() };
+        let prefixes = self.namespaces.entry(namespace).or_insert_with(none);
         if !prefixes.watches.contains_key(prefix) {
             *prefixes.lengths.entry(prefix.len()).or_default() += 1;
         }
@@ -45,7 +46,7 @@ impl WatchIndex {
     }
 
     /// Removes a watch.
-    pub(super) fn remove(&mut self, namespace: NamespaceId, prefix: &Bytes, id: u64) {
+    pub(crate) fn remove(&mut self, namespace: NamespaceId, prefix: &Bytes, id: u64) {
         let Some(prefixes) = self.namespaces.get_mut(&namespace) else { return };
         let Some(watches) = prefixes.watches.get_mut(prefix) else { return };
         watches.remove(&id);
@@ -69,34 +70,53 @@ impl WatchIndex {
         self.namespaces.is_empty()
     }
 
-    /// Notifies the watches that these changes of a group may concern, each once.
-    pub(super) fn notify(&self, group: GroupId, changes: &[Change]) {
+    /// Calls `visit` once for each watch that these changes may concern, with the first and the last number of those
+    /// changes. A change is a namespace, a key and a number.
+    pub(crate) fn find<'a>(
+        &self,
+        changes: impl Iterator<Item = (NamespaceId, &'a [u8], u64)>,
+        visit: impl Fn(&T, EntryRange),
+    ) {
         let mut hit: BTreeMap<(NamespaceId, &[u8]), EntryRange> = BTreeMap::new();
-        for change in changes {
-            let Some((namespace, key)) = split_data_key(&change.key) else { continue };
+        for (namespace, key, number) in changes {
             let Some(prefixes) = self.namespaces.get(&namespace) else { continue };
             for length in prefixes.lengths.keys() {
                 let Some(prefix) = key.get(..*length) else { break };
                 if prefixes.watches.contains_key(prefix) {
-                    let entries = EntryRange { first: change.index, last: change.index };
-                    hit.entry((namespace, prefix)).or_insert(entries).last = change.index;
+                    let entries = EntryRange { first: number, last: number };
+                    hit.entry((namespace, prefix)).or_insert(entries).last = number;
                 }
             }
         }
         for ((namespace, prefix), entries) in hit {
             let watches = self.namespaces.get(&namespace).and_then(|p| p.watches.get(prefix));
             for notifier in watches.into_iter().flat_map(BTreeMap::values) {
-                notifier.notify(group, entries);
+                visit(notifier, entries);
             }
         }
     }
 
+    /// Returns all watches.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &T> {
+        self.namespaces
+            .values()
+            .flat_map(|prefixes| prefixes.watches.values())
+            .flat_map(BTreeMap::values)
+    }
+}
+
+impl WatchIndex {
+    /// Notifies the watches that these changes of a group may concern, each once.
+    pub(super) fn notify(&self, group: GroupId, changes: &[Change]) {
+        let changes = changes.iter().filter_map(|change| {
+            split_data_key(&change.key).map(|(namespace, key)| (namespace, key, change.index))
+        });
+        self.find(changes, |notifier, entries| notifier.notify(group, entries));
+    }
+
     /// Notifies all watches.
     pub(super) fn notify_all(&self, group: GroupId, entries: EntryRange) {
-        let all = self.namespaces.values().flat_map(|prefixes| prefixes.watches.values());
-        for notifier in all.flat_map(BTreeMap::values) {
-            notifier.notify(group, entries);
-        }
+        self.all().for_each(|notifier| notifier.notify(group, entries));
     }
 }
 

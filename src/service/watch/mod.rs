@@ -22,6 +22,7 @@ mod index;
 pub(crate) mod limits;
 mod memory;
 mod position;
+mod wakeup;
 mod watcher;
 
 #[cfg(test)]
@@ -48,10 +49,11 @@ use super::{Context, ReadMode, Service};
 
 use change_notifier::ChangeNotifier;
 pub use event::{EndReason, Kind, Kinds, WatchEvent, Watched};
-pub(super) use hub::WatchHub;
-use hub::WatchRegistration;
+pub(super) use hub::{WatchHub, WatchRegistration};
+pub(super) use index::WatchIndex;
 pub use memory::{WatchMemory, WatchReservation, WatchShare};
 use position::Position;
+pub(super) use wakeup::Wakeup;
 use watcher::Filter;
 pub use watcher::Watch;
 

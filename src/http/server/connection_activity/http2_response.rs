@@ -69,8 +69,12 @@ pub(super) async fn send_body(
         });
         let mut data = match next.await? {
             None => return Ok(stream.send_data(Bytes::new(), true)?),
-            // No response has trailers.
-            Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
+            Some(Ok(frame)) => match frame.into_data() {
+                Ok(data) => data,
+                Err(last) => {
+                    return Ok(stream.send_trailers(last.into_trailers().unwrap_or_default())?);
+                }
+            },
             Some(Err(_)) => {
                 stream.send_reset(Reason::INTERNAL_ERROR);
                 return Err(Broken);

@@ -92,7 +92,9 @@ pub(super) enum Waits {
 impl Waits {
     pub(super) fn of<B>(request: &Request<B>) -> Self {
         let (method, resource) = (request.method(), resource(request));
-        if *method == Method::GET && resource == "watch" {
+        let path = request.uri().path();
+        let is_etcd_watch = path.starts_with("/v3") && path.ends_with("/watch");
+        if (*method == Method::GET && resource == "watch") || is_etcd_watch {
             Self::ForChanges
         } else if *method == Method::POST && (resource == "lock" || resource.starts_with("locks/"))
         {

@@ -6,14 +6,15 @@ use bytes::Bytes;
 
 use crate::apply::{ApplyError, MetadataCache, View, records};
 use crate::codec;
+use crate::etcd::rows::partition_of_row;
 use crate::floor::IndexOffset;
 use crate::id::{NamespaceId, Slot, SlotRange};
 use crate::lease::{LeaseId, LeaseRow};
 use crate::lease_clock::ClockReading;
 use crate::reshard::{GroupUsage, MovedLease, MovedRow, Summary};
 use crate::rows::{
-    DATA, IDEMPOTENCY, LEASE, LEASE_MARK, LOCK, RECORD, kind_rows, lease_mark_key, lease_user_key,
-    split_lease_key, split_numbered,
+    DATA, ETCD_PARTITION, ETCD_PAST, IDEMPOTENCY, LEASE, LEASE_MARK, LOCK, RECORD, kind_rows,
+    lease_mark_key, lease_user_key, split_lease_key, split_numbered,
 };
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -22,7 +23,10 @@ pub type Locate<'a> = &'a dyn Fn(NamespaceId, &[u8]) -> Option<(Slot, bool)>;
 
 /// Returns whether children import the rows of this kind.
 pub fn is_moved(row_key: &[u8]) -> bool {
-    matches!(row_key.first(), Some(&(DATA | LOCK | IDEMPOTENCY | LEASE | RECORD)))
+    matches!(
+        row_key.first(),
+        Some(&(DATA | LOCK | IDEMPOTENCY | LEASE | RECORD | ETCD_PARTITION..=ETCD_PAST))
+    )
 }
 
 /// Returns the namespace of a row that children import, if it has one.
@@ -83,6 +87,14 @@ impl Exporter<'_> {
         Ok(match (key.first(), located, row) {
             (Some(&(DATA | LOCK)), Some((slot, is_ordered)), _) => {
                 send(slot, MovedRow::Named { key: key.clone(), row: row.cloned(), is_ordered })
+            }
+            (Some(ETCD_PARTITION..=ETCD_PAST), Some(_), _) => {
+                partition_of_row(key).map_or(0, |id| {
+                    send(
+                        id.slot,
+                        MovedRow::Named { key: key.clone(), row: row.cloned(), is_ordered: false },
+                    )
+                })
             }
             (Some(&RECORD), _, Some(row)) if keeps_record => {
                 let (slot, row) = records::export(self.view, namespace, row)?;

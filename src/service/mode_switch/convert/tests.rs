@@ -17,6 +17,7 @@ fn row(value: &str, content_type: Option<&str>) -> Row {
         version: 1,
         modified_ms: 0,
         lease: None,
+        etcd_lease: None,
         content_type: content_type.map(str::to_owned),
         value: Bytes::copy_from_slice(value.as_bytes()),
     }

@@ -1,0 +1,67 @@
+//! The listeners for etcd's API.
+//!
+//! Promises: a port that cannot be bound stops the start. Clients that connect before the node is built wait.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use tokio::net::TcpListener;
+
+use tetrarch_cli::config::Config;
+use tetrarch_etcd::EtcdOptions;
+use tetrarch_http as http;
+use tetrarch_placement::EtcdUrls;
+
+use super::{AppError, Node};
+
+/// The bound ports, each with its namespace.
+#[derive(Debug)]
+pub(super) struct EtcdListeners(Vec<(Arc<str>, SocketAddr, TcpListener)>);
+
+impl EtcdListeners {
+    pub(super) fn bind(config: &Config) -> Result<Self, AppError> {
+        let bind = |(namespace, address): &(String, SocketAddr)| {
+            let failed = |source| AppError::Bind { address: *address, source };
+            let listener = http::listen(*address).map_err(failed)?;
+            let bound = listener.local_addr().map_err(failed)?;
+            tracing::info!(namespace, listen = %bound, "listening for etcd's API");
+            Ok((namespace.as_str().into(), bound, listener))
+        };
+        config.etcd.listeners.iter().map(bind).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Starts the background work of the namespaces, and returns each listener with its service.
+    pub(super) fn start(
+        self,
+        config: &Config,
+        node: &Node,
+    ) -> Vec<(TcpListener, http::HttpService)> {
+        let is_https = config.security.tls.as_ref().is_some_and(|tls| !tls.accepts_plain);
+        let (service, tasks) = (&node.service, &node.env.tasks);
+        let url = |bound: &SocketAddr| {
+            let scheme = if is_https { "https" } else { "http" };
+            // The certificate has the advertised name.
+            let is_like_native = bound.ip().is_unspecified() || bound.ip() == config.listen.ip();
+            match node.address.rsplit_once(':').filter(|_| is_like_native) {
+                Some((host, _)) => format!("{scheme}://{host}:{}", bound.port()),
+                None => format!("{scheme}://{bound}"),
+            }
+        };
+        let urls: EtcdUrls =
+            self.0.iter().map(|(name, bound, _)| (name.to_string(), url(bound))).collect();
+        tasks.spawn("etcd urls", service.clone().announce_etcd_urls(urls));
+        let api = node.router.other_api().expect("the node is built");
+        let serve = |(namespace, _, listener): (Arc<str>, _, _)| {
+            if let Some(age) = config.etcd.compact_after {
+                tasks.spawn(
+                    "etcd compaction",
+                    service.clone().compact_etcd_by_age(Arc::clone(&namespace), age),
+                );
+            }
+            let options =
+                EtcdOptions { namespace, progress_every: config.etcd.progress_every, is_https };
+            (listener, tetrarch_etcd::service(api.clone(), options))
+        };
+        self.0.into_iter().map(serve).collect()
+    }
+}

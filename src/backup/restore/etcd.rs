@@ -1,0 +1,93 @@
+//! Turns the chunks of a backup into the keys of namespaces with the layout `etcd` or `kubernetes`.
+//!
+//! Promises: keys keep their revisions, versions and the ids of their leases. A chunk yields each key once.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+
+use tetrarch_model::etcd::KeyValue;
+use tetrarch_model::{NamespaceId, Row, rows};
+use tetrarch_wire::{RestoreKeys, RestoredKey, RestoredLease};
+
+use super::leases::LeaseTimes;
+use super::steps::Step;
+use super::{damaged, read_rows};
+use crate::apply::read_changes;
+use crate::error::BackupError;
+use crate::limits::RESTORE_LEASE_TTL_MS;
+use crate::repository::Repository;
+
+/// The keys of one namespace, and the times to live of their leases in milliseconds.
+#[derive(Debug, Default)]
+pub(crate) struct Load {
+    pub(crate) keys: Vec<KeyValue>,
+    pub(crate) leases: BTreeMap<i64, u64>,
+}
+
+impl Load {
+    /// Returns the request that writes the keys. Their leases outlast the restore: one that ended in between would
+    /// be created again, and then lack its earlier keys.
+    pub(crate) fn keys_request(&self, namespace: &str) -> RestoreKeys {
+        let lease = |id: &i64| RestoredLease { id: *id, ttl_ms: RESTORE_LEASE_TTL_MS };
+        let key =
+            |KeyValue { key, value, created, revision, version, lease }: KeyValue| RestoredKey {
+                key64: STANDARD.encode(key),
+                value64: STANDARD.encode(value),
+                created,
+                revision,
+                version,
+                lease,
+            };
+        RestoreKeys {
+            namespace: namespace.to_owned(),
+            leases: self.leases.keys().map(lease).collect(),
+            keys: self.keys.iter().cloned().map(key).collect(),
+        }
+    }
+
+    /// Returns the request that gives the leases their own times, once all keys are written.
+    pub(crate) fn leases_request(&self, namespace: &str) -> RestoreKeys {
+        let leases =
+            self.leases.iter().map(|(id, ttl_ms)| RestoredLease { id: *id, ttl_ms: *ttl_ms });
+        RestoreKeys { namespace: namespace.to_owned(), leases: leases.collect(), keys: Vec::new() }
+    }
+}
+
+/// Returns what a step writes, for the wanted namespaces.
+pub(super) async fn loads(
+    repository: &Repository,
+    step: Step<'_>,
+    leases: &LeaseTimes,
+    is_wanted: impl Fn(NamespaceId) -> bool,
+) -> Result<BTreeMap<NamespaceId, Load>, BackupError> {
+    let last: BTreeMap<Bytes, Option<Bytes>> = if step.has_changes {
+        let changes = read_changes(repository, step.chunk).await?;
+        changes.into_iter().map(|change| (change.key, change.value)).collect()
+    } else {
+        let rows = read_rows(repository, step.chunk).await?;
+        rows.into_iter().map(|(row_key, row)| (row_key, Some(row))).collect()
+    };
+    let mut loads = BTreeMap::<NamespaceId, Load>::new();
+    for (row_key, row) in &last {
+        let found = rows::split_data_key(row_key).filter(|(namespace, _)| is_wanted(*namespace));
+        let Some((namespace, key)) = found else { continue };
+        let (key, load) = (row_key.slice_ref(key), loads.entry(namespace).or_default());
+        let row = row.as_ref().map(Row::decode).transpose();
+        let row = row.map_err(|error| damaged(step.chunk, &error.to_string()))?;
+        let ttl_ms = row.as_ref().and_then(|row| row.lease).map(|id| leases.get(id)).transpose()?;
+        // A lease that the backup lacks has ended while it was made, and with it all its keys.
+        match row.filter(|_| ttl_ms != Some(None)) {
+            Some(row) => {
+                let version = KeyValue::of(key, row);
+                load.leases.extend(ttl_ms.flatten().map(|ttl_ms| (version.lease, ttl_ms)));
+                load.keys.push(version);
+            }
+            None if step.has_changes => load.keys.push(KeyValue { key, ..KeyValue::default() }),
+            None => {}
+        }
+    }
+    Ok(loads)
+}

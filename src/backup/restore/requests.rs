@@ -1,0 +1,344 @@
+//! Sends the requests of a restore, and repeats those that fail.
+//!
+//! Promises: the caller learns of each failed try whose write may still arrive.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures_util::{StreamExt, stream};
+
+use tetrarch_client::{BatchOp, Client, ClientError, Idempotency};
+use tetrarch_model::NamespaceId;
+use tetrarch_runtime::Env;
+use tetrarch_wire::{ImportView, RestoreAdvance, RestoreKeys};
+
+use super::leases::LeaseTimes;
+use super::steps::{self, Step};
+use super::targets::Target;
+use super::{etcd, failed};
+use crate::apply::{change_ops, key_ops};
+use crate::create::Patience;
+use crate::error::BackupError;
+use crate::limits::{IMPORT_PAUSE, IMPORT_TRIES, RESTORE_BATCH_OPS_MAX, WRITE_PAUSE, WRITE_TRIES};
+use crate::manifest::{Chunk, Manifest};
+use crate::repository::Repository;
+
+/// Sends the requests of a restore.
+#[derive(Clone, Copy)]
+pub(super) struct Requests<'a> {
+    pub(super) repository: &'a Repository,
+    pub(super) client: &'a Client,
+    /// `None` if the cluster cannot keep its clients out.
+    pub(super) run: Option<u64>,
+    pub(super) env: &'a Env,
+}
+
+/// For each linearizable namespace of a backup: where it is written, and its first missing step.
+pub(super) type Destinations = BTreeMap<NamespaceId, (String, u64)>;
+
+/// Returns the destinations of targets.
+pub(super) fn destinations<'a>(targets: impl Iterator<Item = &'a Target<'a>>) -> Destinations {
+    targets
+        .map(|it| (NamespaceId(it.namespace.id), (it.alias.clone(), it.progress.steps)))
+        .collect()
+}
+
+/// What a step has done.
+#[derive(Default)]
+pub(super) struct Written {
+    /// The number of operations in each namespace.
+    pub(super) ops: BTreeMap<NamespaceId, u64>,
+    pub(super) skipped: u64,
+    /// Whether a try has failed. Its writes may still arrive.
+    pub(super) has_failed_try: bool,
+}
+
+impl Requests<'_> {
+    /// Records the progress of namespaces in the cluster.
+    pub(super) async fn record(&self, targets: &[&mut Target<'_>]) -> Result<(), BackupError> {
+        let Some(run) = self.run else { return Ok(()) };
+        let namespaces = targets.iter().map(|target| target.progress.clone()).collect();
+        let (advance, mut tries) = (RestoreAdvance { namespaces }, 1);
+        loop {
+            match self.client.advance_restore(run, &advance).await {
+                Err(error) if is_transient(&error) && tries < WRITE_TRIES => tries += 1,
+                done => return done.map_err(failed("cannot record the progress".to_owned())),
+            }
+            tokio::time::sleep(WRITE_PAUSE).await;
+        }
+    }
+
+    /// Writes a chunk into the namespaces that lack it.
+    pub(super) async fn step<'s>(
+        &self,
+        step: Step<'s>,
+        destinations: &Destinations,
+        of_etcd: &Destinations,
+        leases: &LeaseTimes,
+    ) -> Result<(Step<'s>, Written), BackupError> {
+        let alias = |namespace: NamespaceId| {
+            let found = destinations.get(&namespace).filter(|(_, first)| *first <= step.number);
+            found.map(|(alias, _)| alias)
+        };
+        let is_wanted = |namespace| alias(namespace).is_some();
+        let all = if destinations.is_empty() {
+            BTreeMap::new()
+        } else if step.has_changes {
+            change_ops(self.repository, step.chunk, leases, is_wanted).await?
+        } else {
+            key_ops(self.repository, step.chunk, leases, is_wanted).await?
+        };
+        let mut written = Written::default();
+        for (namespace, mut ops) in all {
+            let Some(alias) = alias(namespace) else { continue };
+            if self.run.is_none() && !step.has_changes {
+                // A key that a client has written meanwhile stays.
+                for op in &mut ops {
+                    op.if_none_match = Some("*".to_owned());
+                }
+            }
+            written.ops.insert(namespace, u64::try_from(ops.len()).unwrap_or(u64::MAX));
+            if self.run.is_some() {
+                written.has_failed_try |= self.write_in_run(alias, &ops).await?;
+            } else {
+                written.skipped += self.write_with_key(alias, &ops).await?;
+            }
+        }
+        if !of_etcd.is_empty() {
+            let alias =
+                |namespace| of_etcd.get(&namespace).filter(|(_, first)| *first <= step.number);
+            for (namespace, load) in
+                etcd::loads(self.repository, step, leases, |id| alias(id).is_some()).await?
+            {
+                let Some((alias, _)) = alias(namespace) else { continue };
+                written.ops.insert(namespace, load.keys.len() as u64);
+                written.has_failed_try |= self.load(&load.keys_request(name_of(alias))).await?;
+            }
+        }
+        Ok((step, written))
+    }
+
+    /// Gives the leases of etcd's API their own times to live; returns whether a try has failed.
+    pub(super) async fn set_lease_times(
+        &self,
+        manifest: &Manifest,
+        of_etcd: &Destinations,
+    ) -> Result<bool, BackupError> {
+        if of_etcd.is_empty() {
+            return Ok(false);
+        }
+        let (leases, mut has_failed_try) =
+            (LeaseTimes::read(self.repository, manifest).await?, false);
+        let mut all = BTreeMap::<NamespaceId, etcd::Load>::new();
+        for step in steps::rounds(manifest).into_iter().flatten() {
+            for (namespace, load) in
+                etcd::loads(self.repository, step, &leases, |id| of_etcd.contains_key(&id)).await?
+            {
+                all.entry(namespace).or_default().leases.extend(load.leases);
+            }
+        }
+        for (load, (alias, _)) in all.iter().filter_map(|(id, load)| Some((load, of_etcd.get(id)?)))
+        {
+            has_failed_try |= self.load(&load.leases_request(name_of(alias))).await?;
+        }
+        Ok(has_failed_try)
+    }
+
+    /// Writes keys or leases of etcd's API; returns whether a try has failed.
+    async fn load(&self, keys: &RestoreKeys) -> Result<bool, BackupError> {
+        // A cluster without runs has refused to create the namespace.
+        let (run, mut tries) = (self.run.ok_or(BackupError::Superseded)?, 1);
+        loop {
+            match self.client.restore_keys(run, keys).await {
+                Ok(()) => return Ok(tries > 1),
+                Err(error) if is_transient(&error) && tries < WRITE_TRIES => tries += 1,
+                Err(error) => {
+                    return Err(failed(format!(
+                        "cannot write into the namespace {}",
+                        keys.namespace
+                    ))(error));
+                }
+            }
+            tokio::time::sleep(WRITE_PAUSE).await;
+        }
+    }
+
+    /// Executes operations on different keys; returns whether a try has failed. Each failure halves the
+    /// requests, since the link may be too slow for them.
+    async fn write_in_run(&self, namespace: &str, ops: &[BatchOp]) -> Result<bool, BackupError> {
+        let (mut open, mut ops_max, mut tries) = (ops, RESTORE_BATCH_OPS_MAX, 1);
+        let mut has_failed_try = false;
+        while !open.is_empty() {
+            let (sent, rest) = open.split_at(ops_max.min(open.len()));
+            match self.try_write(namespace, sent, Idempotency::Off).await {
+                Ok(_) => (open, tries) = (rest, 1),
+                Err((true, _)) if tries < WRITE_TRIES => {
+                    (ops_max, tries, has_failed_try) = (sent.len().div_ceil(2), tries + 1, true);
+                    tokio::time::sleep(WRITE_PAUSE).await;
+                }
+                Err((_, error)) => return Err(error),
+            }
+        }
+        Ok(has_failed_try)
+    }
+
+    /// Executes operations on different keys; returns the number of those whose condition failed.
+    async fn write_with_key(&self, namespace: &str, ops: &[BatchOp]) -> Result<u64, BackupError> {
+        // All tries have one key: a late one must not undo what is written after it.
+        let key = format!("restore-{:016x}{:016x}", self.env.rng.next(), self.env.rng.next());
+        let mut tries = 1;
+        loop {
+            match self.try_write(namespace, ops, Idempotency::Key(key.clone())).await {
+                Err((true, _)) if tries < WRITE_TRIES => tries += 1,
+                done => return done.map_err(|(_, error)| error),
+            }
+            tokio::time::sleep(WRITE_PAUSE).await;
+        }
+    }
+
+    /// Executes operations once. The error says whether another try may help.
+    async fn try_write(
+        &self,
+        namespace: &str,
+        ops: &[BatchOp],
+        idempotency: Idempotency,
+    ) -> Result<u64, (bool, BackupError)> {
+        let sent = stream::iter(ops.to_vec());
+        let mut results = std::pin::pin!(self.client.batch_with(namespace, sent, idempotency));
+        let mut skipped = 0;
+        while let Some(result) = results.next().await {
+            let result = result.map_err(|source| {
+                let what = format!("cannot write into the namespace {}", name_of(namespace));
+                (is_transient(&source), BackupError::Cluster { what, source })
+            })?;
+            let op = ops.get(usize::try_from(result.n).unwrap_or(0).saturating_sub(1));
+            let is_gone = result.code.as_deref() == Some("namespace_not_found");
+            match result.status {
+                ..400 => {}
+                404 if is_gone && self.run.is_some() => {
+                    return Err((false, BackupError::Superseded));
+                }
+                // It was created and deleted before the moment.
+                404 if !is_gone && op.is_some_and(|op| op.op.delete64.is_some()) => {}
+                412 if op.is_some_and(|op| op.if_none_match.is_some()) => skipped += 1,
+                status => {
+                    let key = op.and_then(|op| op.op.put64.as_ref().or(op.op.delete64.as_ref()));
+                    let key = URL_SAFE_NO_PAD.decode(key.map_or("", |key| key)).unwrap_or_default();
+                    let error = BackupError::Refused {
+                        namespace: name_of(namespace).to_owned(),
+                        key: String::from_utf8_lossy(&key).into_owned(),
+                        reason: result.detail.unwrap_or_default(),
+                    };
+                    return Err((is_transient_status(status), error));
+                }
+            }
+        }
+        Ok(skipped)
+    }
+
+    /// Imports an export of an eventual namespace.
+    pub(super) async fn import(
+        &self,
+        parts: &[Chunk],
+        target: &str,
+        is_first: bool,
+    ) -> Result<ImportView, BackupError> {
+        let (mut tries, mut patience) = (1, Patience::default());
+        loop {
+            let (repository, parts) = (self.repository.clone(), parts.to_vec());
+            let content = stream::iter(parts).then(move |part| {
+                let repository = repository.clone();
+                async move { repository.chunk(&part).await }
+            });
+            // A closed namespace is a new one: it knows only what an earlier run has imported.
+            let must_be_new = is_first && tries == 1 && self.run.is_none();
+            // The export may be of another namespace of this cluster.
+            let source = match self.client.import_copy_as_new(target, content).await {
+                Ok(summary) if summary.known > 0 && must_be_new => {
+                    return Err(BackupError::Seen(target.to_owned()));
+                }
+                Ok(summary) => return Ok(summary),
+                Err(source) => source,
+            };
+            // The node may not have received the export before this one from another node yet.
+            let is_early = !is_first && source.code() == Some("copy_gap");
+            // An import may be repeated: what is there already changes nothing.
+            if !(is_transient(&source) || is_early)
+                || !pause_import(tries, &mut patience, self.env).await
+            {
+                let what = format!("cannot import the namespace {}", name_of(target));
+                return Err(failed(what)(source));
+            }
+            tries += 1;
+        }
+    }
+}
+
+/// Returns the name of a namespace without the `~RUN.` by which a restore addresses it.
+fn name_of(alias: &str) -> &str {
+    alias.strip_prefix('~').and_then(|rest| rest.split_once('.')).map_or(alias, |(_, name)| name)
+}
+
+/// Pauses after a failed import; returns `false` if there is no further try. The client does not repeat
+/// an import, so its tries fail at once while a node restarts.
+async fn pause_import(tries: u32, patience: &mut Patience, env: &Env) -> bool {
+    if tries >= IMPORT_TRIES {
+        return patience.pause(env).await;
+    }
+    tokio::time::sleep(IMPORT_PAUSE).await;
+    true
+}
+
+/// Returns whether the same request may succeed later.
+pub(crate) fn is_transient(error: &ClientError) -> bool {
+    match error {
+        ClientError::Unsure { last } => is_transient(last),
+        ClientError::Refused { problem, .. } => is_transient_status(problem.status),
+        other => other.code().is_none(),
+    }
+}
+
+/// 408: the body was too slow for one try. 501 and 507, a used-up quota, do not pass.
+const fn is_transient_status(status: u16) -> bool {
+    matches!(status, 408 | 429 | 500 | 502..=504)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::NODE_WAIT_MAX;
+
+    #[test]
+    fn errors_of_a_slow_link_or_a_starting_node_are_transient() {
+        let refused = |status: u16, code: &str| {
+            let problem = serde_json::json!({ "type": "", "title": "", "status": status,
+                "detail": "", "code": code, "outcome": "not_applied", "request_id": "" });
+            let problem = serde_json::from_value(problem).unwrap();
+            ClientError::Refused { problem, place: tetrarch_client::LogPosition::default() }
+        };
+        for (status, code, expected) in [
+            (408, "request_timeout", true),
+            (503, "not_ready", true),
+            (503, "session_behind", true),
+            (504, "undetermined", true),
+            (404, "namespace_not_found", false),
+            (409, "restore_superseded", false),
+            (507, "quota_exceeded", false),
+        ] {
+            assert_eq!(is_transient(&refused(status, code)), expected, "{code}");
+            let unsure = ClientError::Unsure { last: Box::new(refused(status, code)) };
+            assert_eq!(is_transient(&unsure), expected, "{code}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_import_is_repeated_for_as_long_as_a_node_may_restart() {
+        let (env, mut patience, mut tries) = (Env::tokio(), Patience::default(), 1);
+        let began = env.clock.now();
+        while pause_import(tries, &mut patience, &env).await {
+            tries += 1;
+        }
+        assert!((NODE_WAIT_MAX..2 * NODE_WAIT_MAX).contains(&env.clock.now().since(began)));
+    }
+}

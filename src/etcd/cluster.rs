@@ -1,0 +1,148 @@
+//! What a client asks about the cluster and itself: members, status, alarms, health, and Authenticate.
+
+use axum::response::Response;
+use serde_json::json;
+
+use tetrarch_etcd_client::Code;
+use tetrarch_etcd_client::messages::{
+    AlarmMember, AlarmRequest, AlarmResponse, AuthenticateRequest, AuthenticateResponse,
+    DefragmentRequest, HeaderResponse, Member, MemberListRequest, MemberListResponse,
+    StatusRequest, StatusResponse,
+};
+use tetrarch_service::etcd::EtcdNamespace;
+use tetrarch_service::{Access, Context};
+
+use crate::Listener;
+use crate::call::{Call, TERM, header};
+use crate::failure::Failure;
+use crate::limits::{ETCD_VERSION, HEALTH_TIMEOUT};
+use crate::protocol::Protocol;
+
+/// `AlarmRequest::action` that raises an alarm.
+const ACTIVATE: i32 = 1;
+
+/// The alarm of a quota that is used up.
+const NO_SPACE: i32 = 1;
+
+pub(crate) async fn members(
+    call: &mut Call<'_>,
+    namespace: &EtcdNamespace,
+    _: MemberListRequest,
+) -> Result<MemberListResponse, Failure> {
+    let scheme = if call.listener.options.is_https { "https" } else { "http" };
+    let members = namespace.members().into_iter().map(|member| Member {
+        id: member.node.0,
+        name: format!("node-{}", member.node),
+        peer_urls: vec![format!("{scheme}://{}", member.address)],
+        client_urls: member.urls,
+    });
+    Ok(MemberListResponse {
+        header: header(call.service(), namespace, 0),
+        members: members.collect(),
+    })
+}
+
+pub(crate) async fn status(
+    call: &mut Call<'_>,
+    namespace: &EtcdNamespace,
+    _: StatusRequest,
+) -> Result<StatusResponse, Failure> {
+    let status = namespace.status(&call.context()).await?;
+    let errors = [
+        (status.leader.is_none(), "etcdserver: no leader"),
+        (namespace.is_full(), "alarm:NOSPACE"),
+    ];
+    // Clients take a size of 0 for a missing one.
+    let bytes = status.bytes.max(1).cast_signed();
+    Ok(StatusResponse {
+        header: header(call.service(), namespace, status.revision),
+        version: ETCD_VERSION.to_owned(),
+        db_size: bytes,
+        db_size_in_use: bytes,
+        leader: status.leader.map_or(0, |node| node.0),
+        raft_index: status.index,
+        raft_applied_index: status.index,
+        raft_term: TERM,
+        errors: errors
+            .into_iter()
+            .filter(|(holds, _)| *holds)
+            .map(|(_, text)| text.to_owned())
+            .collect(),
+    })
+}
+
+/// Lists the alarm of a quota that is used up. It ends by itself, so there is never one to deactivate.
+pub(crate) async fn alarm(
+    call: &mut Call<'_>,
+    namespace: &EtcdNamespace,
+    request: AlarmRequest,
+) -> Result<AlarmResponse, Failure> {
+    if request.action == ACTIVATE {
+        let text =
+            "Tetrarch raises no alarm on request: `tetrarch ns set --quota 0` stops the puts";
+        return Err(Failure::new(Code::UNIMPLEMENTED, text));
+    }
+    let revision = namespace.revision(&call.context()).await?;
+    let is_listed =
+        request.action == 0 && matches!(request.alarm, 0 | NO_SPACE) && namespace.is_full();
+    let alarms =
+        is_listed.then(|| AlarmMember { member_id: call.service().node().0, alarm: NO_SPACE });
+    Ok(AlarmResponse {
+        header: header(call.service(), namespace, revision),
+        alarms: alarms.into_iter().collect(),
+    })
+}
+
+/// Does nothing: the nodes free the space of removed rows by themselves.
+pub(crate) async fn defragment(
+    call: &mut Call<'_>,
+    namespace: &EtcdNamespace,
+    _: DefragmentRequest,
+) -> Result<HeaderResponse, Failure> {
+    let revision = namespace.revision(&call.context()).await?;
+    Ok(HeaderResponse { header: header(call.service(), namespace, revision) })
+}
+
+/// Returns the password as the token, if it is a token of the user.
+pub(crate) async fn authenticate(call: &mut Call<'_>) -> Result<AuthenticateResponse, Failure> {
+    let AuthenticateRequest { name, password } = call.message().await?;
+    call.present(&password);
+    let is_other = |access: &Access| access.user().is_some_and(|user| user != name);
+    match call.authorize(|access| is_other(access).then(|| format!("the name {name:?}"))).await {
+        Err(failure)
+            if matches!(failure.status.code, Code::UNAUTHENTICATED | Code::PERMISSION_DENIED) =>
+        {
+            Err(Failure::new(
+                Code::INVALID_ARGUMENT,
+                "authentication failed, invalid user ID or password",
+            ))
+        }
+        Err(failure) => Err(failure),
+        Ok(()) if call.request.access().user().is_none() => {
+            Err(Failure::new(Code::FAILED_PRECONDITION, "authentication is not enabled"))
+        }
+        Ok(()) => {
+            let namespace = call.namespace().await?;
+            Ok(AuthenticateResponse {
+                header: header(call.service(), &namespace, 0),
+                token: password,
+            })
+        }
+    }
+}
+
+/// Answers anybody whether a linearizable read of the namespace succeeds.
+pub(crate) async fn health(listener: &Listener) -> Response {
+    let service = listener.api.service();
+    let context = Context::new(service.env().clock.now() + HEALTH_TIMEOUT, "health");
+    let read = async {
+        service.etcd(&listener.options.namespace, &context).await?.revision(&context).await
+    };
+    match read.await {
+        Ok(_) => Protocol::json(200, &json!({"health": "true", "reason": ""})),
+        Err(error) => Protocol::json(
+            503,
+            &json!({"health": "false", "reason": Failure::from(error).status.message}),
+        ),
+    }
+}

@@ -1,0 +1,135 @@
+//! Translates our errors into the codes and texts of etcd, which clients compare.
+//!
+//! Promises: of the errors with the code `UNAVAILABLE`, only `request timed out` leaves the outcome open. Where the
+//! text of etcd says less than we know, the header `kv-detail` has the rest.
+
+use tetrarch_etcd_client::{Code, Status};
+use tetrarch_http::Refused;
+use tetrarch_model::etcd::Refusal;
+use tetrarch_service::etcd::{EtcdError, WatchEnd};
+use tetrarch_service::{ErrorCode, ErrorKind, Outcome, ServiceError};
+
+/// The failure of a call.
+#[derive(Clone, Debug)]
+pub(crate) struct Failure {
+    pub(crate) status: Status,
+    pub(crate) outcome: Outcome,
+    pub(crate) detail: Option<String>,
+}
+
+impl Failure {
+    /// Creates a failure without an effect, with a text in etcd's form.
+    pub(crate) fn new(code: Code, text: impl std::fmt::Display) -> Self {
+        Status::new(code, format!("etcdserver: {text}")).into()
+    }
+
+    /// Returns the failure for a native error code.
+    fn of(code: ErrorCode, outcome: Outcome, detail: String) -> Self {
+        let (code, text) = match code {
+            ErrorCode::Internal => (Code::INTERNAL, "internal error: see the log of the node"),
+            _ if outcome != Outcome::NotApplied => (Code::UNAVAILABLE, "request timed out"),
+            ErrorCode::Unauthenticated => (Code::UNAUTHENTICATED, "invalid auth token"),
+            ErrorCode::Forbidden | ErrorCode::CrossOrigin => {
+                (Code::PERMISSION_DENIED, "permission denied")
+            }
+            ErrorCode::Overloaded | ErrorCode::TooManyWatches => {
+                (Code::RESOURCE_EXHAUSTED, "too many requests")
+            }
+            ErrorCode::Unavailable | ErrorCode::SessionBehind => (Code::UNAVAILABLE, "no leader"),
+            ErrorCode::TooLarge => return Refusal::TooLarge.into(),
+            ErrorCode::ResultTooLarge => return Self::new(Code::RESOURCE_EXHAUSTED, detail),
+            ErrorCode::ModeUnsupported => return Self::new(Code::FAILED_PRECONDITION, detail),
+            ErrorCode::Invalid => return Self::new(Code::INVALID_ARGUMENT, detail),
+            _ => return Self::new(Code::UNAVAILABLE, detail),
+        };
+        if code == Code::INTERNAL {
+            tracing::error!(detail, "a call of etcd's API has failed");
+            return Self { outcome, ..Self::new(code, text) };
+        }
+        Self { outcome, detail: Some(detail), ..Self::new(code, text) }
+    }
+
+    /// Returns the failure of a stream, after which clients go on at another node. The Go client does not after
+    /// `no leader`, so only a client gets that text that has asked for it.
+    pub(crate) fn of_stream(self, requires_leader: bool) -> Self {
+        if requires_leader || !self.status.message.ends_with("no leader") {
+            return self;
+        }
+        Self {
+            detail: self.detail,
+            ..Self::new(Code::UNAVAILABLE, "this node cannot follow the keys now: try again")
+        }
+    }
+}
+
+impl From<Status> for Failure {
+    fn from(status: Status) -> Self {
+        Self { status, outcome: Outcome::NotApplied, detail: None }
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        let code = match refusal {
+            Refusal::EmptyKey
+            | Refusal::KeyNotFound
+            | Refusal::ValueProvided
+            | Refusal::LeaseProvided
+            | Refusal::DuplicateKey
+            | Refusal::TooManyOperations
+            | Refusal::TooLarge
+            | Refusal::KeyTooLong(_)
+            | Refusal::SeveralPartitions => Code::INVALID_ARGUMENT,
+            Refusal::LeaseNotFound => Code::NOT_FOUND,
+            Refusal::LeaseExists => Code::FAILED_PRECONDITION,
+            Refusal::TtlTooLarge | Refusal::Compacted(_) | Refusal::FutureRevision => {
+                Code::OUT_OF_RANGE
+            }
+            Refusal::NoSpace
+            | Refusal::TooManyLeases(_)
+            | Refusal::TooManyLeaseKeys
+            | Refusal::TooManyChanges
+            | Refusal::TooManyRows
+            | Refusal::ResultTooLarge => Code::RESOURCE_EXHAUSTED,
+        };
+        Self::new(code, refusal)
+    }
+}
+
+impl From<ServiceError> for Failure {
+    fn from(error: ServiceError) -> Self {
+        let detail = match &error.kind {
+            ErrorKind::NamespaceNotFound { name } => {
+                format!("{error}: create it with `tetrarch ns create {name} --layout etcd`")
+            }
+            _ => error.to_string(),
+        };
+        Self::of(error.error_code(), error.outcome(), detail)
+    }
+}
+
+impl From<EtcdError> for Failure {
+    fn from(error: EtcdError) -> Self {
+        match error {
+            EtcdError::Refused(refusal) => refusal.into(),
+            EtcdError::Service(error) => (*error).into(),
+        }
+    }
+}
+
+impl From<Refused> for Failure {
+    fn from(refused: Refused) -> Self {
+        Self::of(refused.code, Outcome::NotApplied, refused.detail)
+    }
+}
+
+impl From<WatchEnd> for Failure {
+    fn from(end: WatchEnd) -> Self {
+        let text = match end {
+            WatchEnd::NoLeader => "no leader",
+            WatchEnd::Stopping => "server stopped",
+            WatchEnd::NamespaceGone => "the namespace was deleted or replaced",
+        };
+        Self::new(Code::UNAVAILABLE, text)
+    }
+}

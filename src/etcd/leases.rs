@@ -1,0 +1,94 @@
+//! The service `Lease`.
+
+use axum::response::Response;
+use bytes::Bytes;
+
+use tetrarch_etcd_client::messages::{
+    HeaderResponse, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest,
+    LeaseLeasesResponse, LeaseResponse, LeaseRevokeRequest, LeaseStatus, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse,
+};
+use tetrarch_model::etcd::Span;
+use tetrarch_placement::Right;
+use tetrarch_service::etcd::{EtcdNamespace, WatchEnd};
+use tetrarch_service::{Access, Context};
+
+use crate::call::{Call, header};
+use crate::failure::Failure;
+use crate::limits::TIMEOUT_MAX;
+
+fn lacks_write(access: &Access) -> Option<String> {
+    (!access.has_any(&[Right::Write])).then(|| "the right `write` for any key".to_owned())
+}
+
+pub(crate) async fn grant(
+    call: &mut Call<'_>,
+    namespace: &EtcdNamespace,
+    request: LeaseGrantRequest,
+) -> Result<LeaseResponse, Failure> {
+    call.authorize(lacks_write).await?;
+    let (revision, id, ttl) = namespace.grant(request.id, request.ttl, &call.context()).await?;
+    Ok(LeaseResponse { header: header(call.service(), namespace, revision), id, ttl })
+}
+
+pub(crate) async fn revoke(
+    call: &mut Call<'_>,
+    namespace: &EtcdNamespace,
+    request: LeaseRevokeRequest,
+) -> Result<HeaderResponse, Failure> {
+    call.authorize(lacks_write).await?;
+    call.request.audit().detail("lease", &format!("{:x}", request.id));
+    let revision = namespace.revoke(request.id, &call.context()).await?;
+    Ok(HeaderResponse { header: header(call.service(), namespace, revision) })
+}
+
+pub(crate) async fn time_to_live(
+    call: &mut Call<'_>,
+    namespace: &EtcdNamespace,
+    request: LeaseTimeToLiveRequest,
+) -> Result<LeaseTimeToLiveResponse, Failure> {
+    let (revision, life) = namespace.lease(request.id, request.keys, &call.context()).await?;
+    let header = header(call.service(), namespace, revision);
+    let missing = LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() };
+    let Some(life) = life else { return Ok(missing) };
+    let (name, access) = (namespace.name(), call.request.access());
+    // The refusal must not name the key.
+    if !life.keys.iter().all(|key| access.allows_key(Right::Read, name, key)) {
+        call.require(&[(Right::Read, Span { from: Bytes::new(), to: None })]).await?;
+    }
+    let [ttl, granted_ttl] = [life.remaining, life.ttl].map(|time| time.as_secs().cast_signed());
+    Ok(LeaseTimeToLiveResponse { ttl, granted_ttl, keys: life.keys, ..missing })
+}
+
+pub(crate) async fn list(
+    call: &mut Call<'_>,
+    namespace: &EtcdNamespace,
+    _: LeaseLeasesRequest,
+) -> Result<LeaseLeasesResponse, Failure> {
+    let (revision, ids) = namespace.leases(&call.context()).await?;
+    let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
+    Ok(LeaseLeasesResponse { header: header(call.service(), namespace, revision), leases })
+}
+
+/// Renews a lease for each request of a stream. One that has ended gets the time to live 0.
+pub(crate) async fn keep_alive(call: &mut Call<'_>) -> Result<Response, Failure> {
+    let namespace = call.admit().await?;
+    call.authorize(lacks_write).await?;
+    let mut requests = call.messages::<LeaseKeepAliveRequest>().await?;
+    let (service, admitted) = (call.service().clone(), call.context());
+    let responses = async_stream::try_stream! {
+        let env = service.env();
+        loop {
+            let next = tokio::select! {
+                next = requests.next() => next,
+                () = env.tasks.waits_ended() => Err(WatchEnd::Stopping.into()),
+            };
+            let Some(LeaseKeepAliveRequest { id }) = next? else { break };
+            let context = Context { deadline: env.clock.now() + TIMEOUT_MAX, ..admitted.clone() };
+            let (revision, ttl) = namespace.renew(id, &context).await?;
+            let ttl = ttl.map_or(0, |ttl| ttl.as_secs().cast_signed());
+            yield vec![LeaseResponse { header: header(&service, &namespace, revision), id, ttl }];
+        }
+    };
+    Ok(call.protocol.stream(responses, call.service().memory().clone()))
+}

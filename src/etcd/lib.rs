@@ -1,0 +1,51 @@
+//! The server of etcd's v3 API, for one namespace: gRPC and the JSON gateway on one port.
+//!
+//! ```text
+//!   the HTTP server ---> `routes` ---> a `Call` (limits, user, audit log) ---> kv, leases, watch, cluster
+//!                                        '-- `protocol`: gRPC or JSON          '--> service::etcd
+//! ```
+//!
+//! Promises: a request that is invalid gets the code and the text that etcd has for it. Rights are checked for all
+//! branches of a transaction. A call that is not served names what does its job.
+//! Does not know: connections and TLS, where keys are stored.
+//! Relies on: `http` for the connections, the users and the audit log; `service::etcd` for every operation.
+
+mod call;
+mod cluster;
+mod convert;
+mod failure;
+mod kv;
+mod leases;
+pub mod limits;
+mod protocol;
+mod routes;
+mod watch;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tetrarch_http::{HttpService, OtherApi};
+
+/// The settings of a listener.
+#[derive(Clone, Debug)]
+pub struct EtcdOptions {
+    /// The namespace.
+    pub namespace: Arc<str>,
+    /// How often an idle watch that asks for it gets its progress.
+    pub progress_every: Duration,
+    /// Whether the node's native URL begins with `https://`.
+    pub is_https: bool,
+}
+
+/// What all requests of a listener share.
+#[derive(Debug)]
+struct Listener {
+    api: OtherApi,
+    options: EtcdOptions,
+}
+
+/// Creates the HTTP service of a listener.
+pub fn service(api: OtherApi, options: EtcdOptions) -> HttpService {
+    let listener = Arc::new(Listener { api, options });
+    HttpService::of_handler(move |request| Box::pin(routes::handle(Arc::clone(&listener), request)))
+}

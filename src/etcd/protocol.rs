@@ -1,0 +1,229 @@
+//! The two encodings of a call: gRPC, and the JSON of the gateway.
+//!
+//! Promises: a message of the gateway is one chunk of its response, since some clients parse each chunk alone. A long
+//! response counts for the memory budget until it is sent.
+
+use std::convert::Infallible;
+use std::marker::PhantomData;
+
+use axum::body::Body;
+use axum::http::header::{CONTENT_TYPE, HeaderValue};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use bytes::{Buf, Bytes, BytesMut};
+use futures_util::{Stream, StreamExt, stream};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use prost::Message;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use tetrarch_etcd_client::{Code, Status, frames};
+use tetrarch_service::limits::MEMORY_UNRESERVED_BYTES;
+use tetrarch_service::memory::MemoryBudget;
+
+use crate::failure::Failure;
+use crate::limits::SHORT_MESSAGE_BYTES_MAX;
+
+/// The encoding of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Grpc,
+    Gateway,
+}
+
+/// A message of a stream, as the gateway has it.
+#[derive(Serialize)]
+struct Wrapped<M> {
+    result: M,
+}
+
+pub(crate) fn invalid_json(error: &serde_json::Error) -> Failure {
+    Status::new(Code::INVALID_ARGUMENT, error.to_string()).into()
+}
+
+fn to_json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("a message holds only JSON values")
+}
+
+fn charged(bytes: Vec<u8>, memory: &MemoryBudget) -> Bytes {
+    if bytes.len() > MEMORY_UNRESERVED_BYTES {
+        memory.charge(bytes.len()).attach(bytes)
+    } else {
+        bytes.into()
+    }
+}
+
+fn add_detail(headers: &mut HeaderMap, failure: &Failure) {
+    let text = failure.detail.iter().flat_map(|detail| detail.chars());
+    let text: String =
+        text.map(|it| if it == ' ' || it.is_ascii_graphic() { it } else { '?' }).collect();
+    if let (false, Ok(detail)) = (text.is_empty(), HeaderValue::try_from(text)) {
+        headers.insert("kv-detail", detail);
+    }
+}
+
+impl Protocol {
+    fn with_body(self, body: Body) -> Response {
+        let mut response = Response::new(body);
+        let kind = if self == Self::Grpc { "application/grpc" } else { "application/json" };
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+        response
+    }
+
+    /// Returns a response with one JSON value.
+    pub(crate) fn json(status: u16, value: &serde_json::Value) -> Response {
+        let mut response = Self::Gateway.with_body(to_json(value).into());
+        *response.status_mut() =
+            StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        response
+    }
+
+    /// Returns the response of a call that has succeeded.
+    pub(crate) fn respond(
+        self,
+        message: &(impl Message + Serialize),
+        memory: &MemoryBudget,
+    ) -> Response {
+        if self == Self::Gateway {
+            return self.with_body(charged(to_json(message), memory).into());
+        }
+        let mut frame = Vec::new();
+        frames::write(message, &mut frame);
+        let frames = [Frame::data(charged(frame, memory)), Frame::trailers(Status::success())];
+        self.with_body(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)))))
+    }
+
+    /// Returns the response of a call that has failed.
+    pub(crate) fn refuse(self, failure: &Failure) -> Response {
+        let Status { code, message } = &failure.status;
+        let mut response = match self {
+            Self::Grpc => {
+                let mut response = self.with_body(Body::empty());
+                response.headers_mut().extend(failure.status.trailers());
+                response
+            }
+            Self::Gateway => Self::json(
+                code.http_status(),
+                &json!({"error": message, "code": code.0, "message": message}),
+            ),
+        };
+        add_detail(response.headers_mut(), failure);
+        response
+    }
+
+    /// Returns the response of a stream. It ends at the first failure.
+    pub(crate) fn stream<M: Message + Serialize + 'static>(
+        self,
+        batches: impl Stream<Item = Result<Vec<M>, Failure>> + Send + 'static,
+        memory: MemoryBudget,
+    ) -> Response {
+        let frames = async_stream::stream! {
+            let mut batches = std::pin::pin!(batches);
+            let failure = loop {
+                match batches.next().await {
+                    Some(Ok(batch)) => {
+                        for chunk in self.chunks(batch) {
+                            yield Frame::data(charged(chunk, &memory));
+                        }
+                    }
+                    Some(Err(failure)) => break Some(failure),
+                    None => break None,
+                }
+            };
+            if let Some(frame) = self.last_frame(failure.as_ref()) {
+                yield frame;
+            }
+        };
+        self.with_body(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))))
+    }
+
+    fn chunks(self, batch: Vec<impl Message + Serialize>) -> Vec<Vec<u8>> {
+        if self == Self::Gateway {
+            return batch
+                .into_iter()
+                .map(|result| [to_json(&Wrapped { result }), b"\n".to_vec()].concat())
+                .collect();
+        }
+        let mut chunk = Vec::new();
+        batch.into_iter().for_each(|message| frames::write(&message, &mut chunk));
+        vec![chunk]
+    }
+
+    fn last_frame(self, failure: Option<&Failure>) -> Option<Frame<Bytes>> {
+        match (self, failure) {
+            (Self::Grpc, None) => Some(Frame::trailers(Status::success())),
+            (Self::Grpc, Some(failure)) => {
+                let mut trailers = failure.status.trailers();
+                add_detail(&mut trailers, failure);
+                Some(Frame::trailers(trailers))
+            }
+            (Self::Gateway, None) => None,
+            (Self::Gateway, Some(Failure { status: Status { code, message }, .. })) => {
+                let error = json!({"grpc_code": code.0, "code": code.0, "http_code": code.http_status(), "message": message});
+                Some(Frame::data(format!("{}\n", json!({"error": error})).into()))
+            }
+        }
+    }
+}
+
+/// The requests of a stream. Its client may stay silent for as long as it likes.
+#[derive(Debug)]
+pub(crate) struct Incoming<M> {
+    protocol: Protocol,
+    /// `None` once it has ended.
+    body: Option<Body>,
+    buffer: BytesMut,
+    message: PhantomData<M>,
+}
+
+impl<M: Message + Default + DeserializeOwned> Incoming<M> {
+    pub(crate) fn new(protocol: Protocol, body: Body) -> Self {
+        Self { protocol, body: Some(body), buffer: BytesMut::new(), message: PhantomData }
+    }
+
+    /// Returns the next request; `None` after the last one. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> Result<Option<M>, Failure> {
+        loop {
+            if let Some(message) = self.take()? {
+                return Ok(Some(message));
+            }
+            let Some(body) = &mut self.body else {
+                return match self.buffer.trim_ascii().is_empty() {
+                    true => Ok(None),
+                    false => {
+                        Err(Failure::new(Code::INVALID_ARGUMENT, "the last request is incomplete"))
+                    }
+                };
+            };
+            match body.frame().await {
+                Some(Ok(frame)) => {
+                    self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default())
+                }
+                Some(Err(error)) => return Err(Failure::new(Code::UNAVAILABLE, error)),
+                None => self.body = None,
+            }
+        }
+    }
+
+    fn take(&mut self) -> Result<Option<M>, Failure> {
+        if self.protocol == Protocol::Grpc {
+            let message = frames::take(&mut self.buffer, SHORT_MESSAGE_BYTES_MAX)?;
+            // A copy, since a watch keeps its keys, and those would keep the whole buffer.
+            return Ok(message
+                .map(|bytes| frames::decode(Bytes::copy_from_slice(&bytes)))
+                .transpose()?);
+        }
+        let mut values = serde_json::Deserializer::from_slice(&self.buffer).into_iter();
+        let (message, length) = match values.next() {
+            Some(Err(error)) if !error.is_eof() => return Err(invalid_json(&error)),
+            Some(Err(_)) if self.buffer.len() > SHORT_MESSAGE_BYTES_MAX => {
+                return Err(tetrarch_model::etcd::Refusal::TooLarge.into());
+            }
+            next => (next.and_then(Result::ok), values.byte_offset()),
+        };
+        self.buffer.advance(length);
+        Ok(message)
+    }
+}

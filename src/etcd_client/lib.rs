@@ -1,0 +1,15 @@
+//! The messages of etcd's v3 API in both of their encodings, and a small gRPC client.
+//!
+//! Why it exists: the server of that API, the command that copies an etcd, the benchmark and the tests share the
+//! messages. They are declared by hand, so that the build needs no protoc.
+//!
+//! Does not know: what a request does.
+
+mod client;
+pub mod frames;
+mod json;
+pub mod messages;
+mod status;
+
+pub use client::{EtcdClient, Receiver, Sender};
+pub use status::{Code, Status};

@@ -1,0 +1,205 @@
+//! Lets another API of this node use what the native one has: the limit of requests, the origin check, users, the
+//! audit log, the memory budget for bodies, and the metrics.
+//!
+//! Promises: both APIs decide about a client in the same way. Relies on the other API to finish each request that it
+//! has begun, and to name the rights that it needs.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::Response;
+use axum::routing::MethodRouter;
+use bytes::Bytes;
+
+use tetrarch_placement::Right;
+use tetrarch_service::request_counts::RequestKind;
+use tetrarch_service::{Access, Context, ErrorCode, Outcome, Service};
+
+use crate::access::authorize_by;
+use crate::audit::AuditNotes;
+use crate::routes::RouteEntry;
+use crate::server::body::read_body;
+use crate::server::concurrency_limits::LimitClass;
+use crate::server::error::HttpError;
+use crate::server::middleware::{RequestContext, RequestInProgress};
+use crate::{ApiState, HttpService};
+
+/// The route under which metrics count these requests.
+static ROUTE: RouteEntry = RouteEntry {
+    path: "etcd",
+    limit_class: LimitClass::Request,
+    needs: &[],
+    open: MethodRouter::new,
+};
+
+/// The parts of the native API that another one uses. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct OtherApi(ApiState);
+
+/// Why a request was refused before it was executed.
+#[derive(Clone, Debug)]
+pub struct Refused {
+    /// The code that the native API has for it.
+    pub code: ErrorCode,
+    /// The reason.
+    pub detail: String,
+}
+
+/// A request that is being handled.
+pub struct OtherRequest<'a> {
+    state: &'a ApiState,
+    handling: RequestInProgress<'a>,
+    request_ctx: RequestContext,
+}
+
+impl std::fmt::Debug for OtherRequest<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("OtherRequest").field("id", &self.request_ctx.id).finish_non_exhaustive()
+    }
+}
+
+/// Adds to the audit log for a request, also after its end. Without an audit log it does nothing.
+#[derive(Clone, Debug)]
+pub struct OtherAudit(AuditNotes);
+
+impl HttpService {
+    /// Returns the parts for another API; `None` before the node is built.
+    pub fn other_api(&self) -> Option<OtherApi> {
+        self.state().cloned().map(OtherApi)
+    }
+}
+
+impl OtherApi {
+    /// Returns the service of the node.
+    pub fn service(&self) -> &Service {
+        &self.0.service
+    }
+
+    /// Begins to handle a request that may take so long.
+    ///
+    /// # Errors
+    ///
+    /// When the node serves too many requests, or a web page of another origin sends it.
+    pub fn begin(
+        &self,
+        request: &mut Request,
+        timeout: Duration,
+    ) -> Result<OtherRequest<'_>, Refused> {
+        match RequestInProgress::begin(&self.0, Some(&ROUTE), request) {
+            (handling, Ok(request_ctx)) => {
+                let deadline = self.0.service.env().clock.now() + timeout;
+                let request_ctx = RequestContext { deadline, timeout, ..request_ctx };
+                Ok(OtherRequest { state: &self.0, handling, request_ctx })
+            }
+            (handling, Err(response)) => Err(match handling.finish(response).status() {
+                StatusCode::SERVICE_UNAVAILABLE => Refused::new(
+                    ErrorCode::Overloaded,
+                    "this node serves as many requests as it can",
+                ),
+                StatusCode::BAD_REQUEST => {
+                    Refused::new(ErrorCode::Invalid, "a header of the native API is invalid")
+                }
+                _ => Refused::new(
+                    ErrorCode::CrossOrigin,
+                    "a web page of another origin sends the request",
+                ),
+            }),
+        }
+    }
+}
+
+impl Refused {
+    fn new(code: ErrorCode, detail: &str) -> Self {
+        Self { code, detail: detail.to_owned() }
+    }
+}
+
+impl OtherRequest<'_> {
+    /// Finds out who the client is, by `Authorization: Bearer` or its certificate. `lacks` names a right that it needs
+    /// and does not have.
+    ///
+    /// # Errors
+    ///
+    /// When the client is unknown, or lacks a right by the newest catalog.
+    pub async fn authorize(
+        &mut self,
+        head: &Parts,
+        lacks: impl Fn(&Access) -> Option<String>,
+    ) -> Result<(), Refused> {
+        let decided = authorize_by(self.state, head.into(), &mut self.request_ctx, lacks).await;
+        self.handling.identify_other(&self.request_ctx, decided.is_ok());
+        decided.map_err(|error| self.refused(error))
+    }
+
+    /// Reads a body of at most `limit` bytes.
+    ///
+    /// # Errors
+    ///
+    /// When it is too long or too slow, or the node has no memory for it.
+    pub async fn read_body(
+        &self,
+        head: &Parts,
+        body: Body,
+        limit: usize,
+    ) -> Result<Bytes, Refused> {
+        let read = read_body(head, body, limit as u64, &self.request_ctx, self.state).await;
+        read.map_err(|error| self.refused(error))
+    }
+
+    fn refused(&self, error: HttpError) -> Refused {
+        self.request_ctx.audit.failed(&error);
+        Refused { code: error.code, detail: error.detail }
+    }
+
+    /// Counts the request among the reads or writes of a namespace.
+    pub fn count_for(&mut self, namespace: &str, kind: RequestKind) {
+        self.handling.count_for(namespace, kind);
+    }
+
+    /// Returns what the client may do.
+    pub const fn access(&self) -> &Access {
+        &self.request_ctx.access
+    }
+
+    /// Returns the context of a call to the service.
+    pub fn context(&self) -> Context {
+        self.request_ctx.context()
+    }
+
+    /// Returns the handle of its record in the audit log.
+    pub fn audit(&self) -> OtherAudit {
+        OtherAudit(self.request_ctx.audit.clone())
+    }
+
+    /// Counts and records the request, with the HTTP status that stands for its result.
+    pub fn finish(self, status: u16, outcome: Outcome) {
+        let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let mut response = Response::new(Body::empty());
+        *response.status_mut() = status;
+        if outcome != Outcome::Applied {
+            response.extensions_mut().insert(outcome);
+        }
+        self.handling.record(&response);
+    }
+}
+
+impl OtherAudit {
+    /// Adds a detail to the record of the request.
+    pub fn detail(&self, name: &str, text: &str) {
+        self.0.detail(name, text);
+    }
+
+    /// Adds keys with the rights that they need, if all requests are recorded.
+    pub fn keys<'a>(&self, keys: impl Iterator<Item = (&'a [Right], &'a [u8])>) {
+        self.0.transaction(keys);
+    }
+
+    /// Writes a record of its own for a key of a stream: if it is refused, or all requests are recorded.
+    pub fn streamed(&self, right: Right, key: &[u8], is_allowed: bool) {
+        let keys = std::iter::once((std::slice::from_ref(&right), key));
+        if is_allowed { self.0.started_lines(keys) } else { self.0.refused_lines(keys) }
+    }
+}

@@ -1,0 +1,41 @@
+//! The rows of namespaces with the layout `etcd` or `kubernetes` in a recovery.
+//!
+//! Promises: every partition goes on above all revisions that clients can have seen, and is compacted there. So a
+//! client that continues a watch is told to read the keys again.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::numbers::NewStart;
+use super::salvage::{GroupRows, invalid};
+use tetrarch_model::etcd::Partition;
+use tetrarch_model::etcd::rows::partition_of_row;
+use tetrarch_model::{Effect, NamespaceId, NamespaceUsage, rows};
+use tetrarch_storage::StorageError;
+
+/// Returns the changes with which the partitions of a group jump to new revisions.
+pub(super) fn jumps(
+    group: GroupRows<'_>,
+    start: NewStart,
+    floor: u64,
+) -> Result<Vec<Effect>, StorageError> {
+    let (mut effects, mut highest) = (Vec::new(), BTreeMap::<NamespaceId, u64>::new());
+    let all = Bytes::from_static(&[rows::ETCD_PARTITION])
+        ..Bytes::from_static(&[rows::ETCD_PARTITION + 1]);
+    group.for_each(&all, &mut |row_key, row| {
+        let Some(id) = partition_of_row(&row_key) else { return Ok(()) };
+        let state = Partition::of_row(Some(&row), 0).map_err(invalid)?;
+        let state = state.jumped_to(start.counter(state.revision, floor));
+        let counter = highest.entry(id.namespace).or_default();
+        *counter = state.revision.max(*counter);
+        effects.push(Effect::plain(id.state_key(), Some(state.encode())));
+        Ok(())
+    })?;
+    for (namespace, counter) in highest {
+        let key = rows::usage_key(namespace);
+        let usage = group.decoded(&key, NamespaceUsage::decode)?.unwrap_or_default();
+        effects.push(Effect::plain(key, Some(NamespaceUsage { counter, ..usage }.encode())));
+    }
+    Ok(effects)
+}

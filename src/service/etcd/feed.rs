@@ -1,0 +1,286 @@
+//! Reads the new events of a partition once for all watches of this node, and marks the watches that they concern.
+//!
+//! Promises: a watch that is not marked has no event up to the revision of the feed. The feed never waits for a
+//! watch, and holds only its newest events: a watch that is behind reads the rows of the history. It ends when this
+//! node cannot tell any more that it has all events. Relies on the watch hub to wake it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{Notify, watch};
+
+use tetrarch_model::etcd::{Event, EventPosition, EventsQuery, PartitionId, Refusal, Span, Wanted};
+use tetrarch_model::{GroupId, Slot};
+
+use super::replica::Freshness;
+use super::{EtcdError, EtcdNamespace};
+use crate::limits::{
+    CHANGE_BUFFER_BYTES_MAX, REPLICA_READ_RETRY, WATCH_BOOKMARK_EVERY, WATCH_SEEK_MAX, WATCHES_MAX,
+};
+use crate::routing::retry::wait_until;
+use crate::watch::{Wakeup, WatchIndex};
+use crate::{Context, ErrorKind, WatchReservation, WatchShare};
+
+/// Why the watches of a stream must go on at another node, or later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WatchEnd {
+    /// This node has not heard of the group's leader for too long.
+    NoLeader,
+    /// This node is stopping.
+    Stopping,
+    /// The namespace was deleted or replaced.
+    NamespaceGone,
+}
+
+/// The feeds of a node, by their partitions and the beginnings of their keys.
+#[derive(Debug, Default)]
+pub(super) struct Feeds(Mutex<BTreeMap<(PartitionId, Bytes), Weak<Feed>>>);
+
+/// The watches of one stream that have something to read.
+#[derive(Debug, Default)]
+pub(super) struct ReadyWatches {
+    pub(super) ids: Mutex<BTreeSet<i64>>,
+    pub(super) notify: Notify,
+}
+
+/// What a feed knows of a watch.
+#[derive(Debug)]
+pub(super) struct Subscriber {
+    pub(super) id: i64,
+    pub(super) ready: Arc<ReadyWatches>,
+    /// The first revision that may concern the watch; `u64::MAX` for none.
+    pub(super) first: AtomicU64,
+}
+
+impl Subscriber {
+    pub(super) fn mark(&self, revision: u64) {
+        self.first.fetch_min(revision, Ordering::SeqCst);
+        if self.ready.ids.lock().insert(self.id) {
+            self.ready.notify.notify_one();
+        }
+    }
+}
+
+/// The newest events of a partition.
+#[derive(Debug)]
+pub(super) struct Feed {
+    pub(super) slot: Slot,
+    pub(super) state: RwLock<FeedState>,
+    /// Changes when the revision does, and when the feed ends.
+    pub(super) advanced: watch::Sender<()>,
+    /// Makes the feed read without a wake-up. Other keys than its own may have raised the revision.
+    pub(super) nudge: Arc<Notify>,
+}
+
+/// What changes in a feed.
+#[derive(Debug)]
+pub(super) struct FeedState {
+    /// The revision up to which the watches are marked.
+    pub(super) revision: u64,
+    /// The revision after which `events` is complete.
+    pub(super) floor: u64,
+    pub(super) events: VecDeque<Event>,
+    pub(super) watches: WatchIndex<Arc<Subscriber>>,
+    pub(super) end: Option<WatchEnd>,
+    bytes: usize,
+    memory: WatchReservation,
+}
+
+impl FeedState {
+    /// Drops the oldest events beyond so many bytes, but none after `kept_after`.
+    fn shrink(&mut self, bytes_max: usize, kept_after: u64) {
+        while let Some(first) = self.events.front()
+            && first.current.revision <= kept_after
+            && (self.bytes > bytes_max || first.current.revision == self.floor)
+        {
+            (self.bytes, self.floor) = (self.bytes - first.bytes(), first.current.revision);
+            self.events.pop_front();
+        }
+        self.memory.resize(self.bytes);
+    }
+}
+
+impl EtcdNamespace {
+    /// Returns the feed of the keys with a prefix. A new one begins after `revision`, which the partition has reached.
+    pub(super) fn feed(&self, prefix: Bytes, revision: u64) -> Result<Arc<Feed>, EtcdError> {
+        let key = (self.partition(self.slot_of(&prefix)), prefix);
+        let mut feeds = self.service.coordinator.etcd.feeds.0.lock();
+        let known = feeds.get(&key).and_then(Weak::upgrade);
+        if let Some(feed) = known.filter(|feed| feed.state.read().end.is_none()) {
+            return Ok(feed);
+        }
+        let wakeup = Wakeup::new(&self.service.query_context.hub, self.id, key.1.clone());
+        let wakeup = wakeup.ok_or(ErrorKind::TooManyWatches { limit: WATCHES_MAX })?;
+        let state = FeedState {
+            revision,
+            floor: revision,
+            events: VecDeque::new(),
+            watches: WatchIndex::default(),
+            end: None,
+            bytes: 0,
+            memory: self.service.watch_memory().charge(WatchShare::Buffers, 0),
+        };
+        let (advanced, nudge) = (watch::Sender::new(()), Arc::default());
+        let feed = Arc::new(Feed { slot: key.0.slot, state: RwLock::new(state), advanced, nudge });
+        feeds.retain(|_, feed| feed.strong_count() > 0);
+        feeds.insert(key, Arc::downgrade(&feed));
+        let task =
+            FeedTask { namespace: self.clone(), feed: Arc::downgrade(&feed), wakeup, group: None };
+        self.service.env().tasks.spawn("etcd feed", task.run());
+        Ok(feed)
+    }
+
+    /// Reads the events of some whole revisions. Returns them, the revision up to which they are complete, and
+    /// whether the query has later ones.
+    pub(super) async fn events(
+        &self,
+        slot: Slot,
+        mut query: EventsQuery,
+        mut freshness: Freshness,
+        context: &Context,
+    ) -> Result<(Vec<Event>, u64, bool), EtcdError> {
+        let (mut events, first) = (Vec::new(), query.from.revision);
+        loop {
+            let answer;
+            (answer, freshness) =
+                self.read(slot, &Wanted::Events(query.clone()), freshness, context).await?;
+            events.extend(answer.events);
+            let Some(next) = answer.next_event else {
+                return Ok((
+                    events,
+                    query.until.min(answer.state.revision),
+                    query.until < answer.state.revision,
+                ));
+            };
+            let has_whole_revision =
+                events.first().is_some_and(|it: &Event| it.current.revision < next.revision);
+            if next.number == 0
+                || has_whole_revision
+                || (events.is_empty() && next.revision > first)
+            {
+                events.retain(|event| event.current.revision < next.revision);
+                return Ok((events, next.revision - 1, true));
+            }
+            (query.from, query.until) = (next, next.revision);
+        }
+    }
+}
+
+/// The task that fills a feed, until no watch needs it.
+struct FeedTask {
+    namespace: EtcdNamespace,
+    feed: Weak<Feed>,
+    wakeup: Wakeup,
+    /// The group that it follows.
+    group: Option<GroupId>,
+}
+
+impl FeedTask {
+    async fn run(mut self) {
+        let mut due = None;
+        while let Some(feed) = self.feed.upgrade() {
+            if let Err(end) = self.step(&feed, &mut due).await {
+                let mut state = feed.state.write();
+                state.end = Some(end);
+                state.watches.all().for_each(|watch| watch.mark(u64::MAX));
+                feed.advanced.send_replace(());
+                return;
+            }
+        }
+    }
+
+    /// Reads events if that is due, and otherwise waits for a reason.
+    async fn step(&mut self, feed: &Feed, due: &mut Option<Freshness>) -> Result<(), WatchEnd> {
+        let coordinator = &self.namespace.service.coordinator;
+        let routes =
+            coordinator.routing_table().filter(|routes| self.namespace.entry(routes).is_ok());
+        let group =
+            routes.and_then(|routes| routes.group(feed.slot)).ok_or(WatchEnd::NamespaceGone)?;
+        let context = Context::new(coordinator.env.clock.now() + WATCH_SEEK_MAX, "watch");
+        if coordinator.env.tasks.are_waits_ended() {
+            return Err(WatchEnd::Stopping);
+        }
+        if self.group.replace(group) != Some(group) {
+            *due = Some(Freshness::Linearizable);
+            if !self.wakeup.follow(group, context.deadline).await {
+                return Err(WatchEnd::NoLeader);
+            }
+        }
+        if let Some(freshness) = due.take() {
+            let read = tokio::select! {
+                read = self.read(feed, freshness, &context) => read,
+                () = self.wakeup.closed() => return Err(WatchEnd::Stopping),
+            };
+            *due = Some(freshness).filter(|_| read != Ok(false));
+            if read.is_ok() {
+                return Ok(());
+            }
+            // A linearizable read may have failed, which the hub would not notice.
+            return match coordinator.env.clock.now() < context.deadline {
+                true => Ok(tokio::time::sleep(REPLICA_READ_RETRY).await),
+                false => Err(WatchEnd::NoLeader),
+            };
+        }
+        let has_moved = |catalog: &Option<Arc<tetrarch_placement::Catalog>>| {
+            catalog.as_ref().is_some_and(|catalog| !catalog.groups.contains_key(&group))
+        };
+        tokio::select! {
+            biased;
+            () = self.wakeup.closed() => return Err(WatchEnd::Stopping),
+            () = feed.nudge.notified() => *due = Some(Freshness::Linearizable),
+            index = self.wakeup.changed(group) => *due = Some(Freshness::AtLeast(group, index)),
+            () = wait_until(coordinator.groups.catalog(), has_moved) => {}
+            () = tokio::time::sleep(WATCH_BOOKMARK_EVERY) => {
+                feed.state.write().shrink(0, u64::MAX);
+                if !self.wakeup.is_confirmed() {
+                    return Err(WatchEnd::NoLeader);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the next events to the feed. Returns whether there are more.
+    async fn read(
+        &self,
+        feed: &Feed,
+        freshness: Freshness,
+        context: &Context,
+    ) -> Result<bool, EtcdError> {
+        let (service, after) = (&self.namespace.service, feed.state.read().revision);
+        let from = EventPosition::first_of(after + 1);
+        let query =
+            EventsQuery { span: Span::default(), from, until: u64::MAX, has_previous: true };
+        let read = self.namespace.events(feed.slot, query, freshness, context).await;
+        let feeds = service.coordinator.etcd.feeds.0.lock().len().max(1);
+        let bytes_max =
+            CHANGE_BUFFER_BYTES_MAX.min(service.watch_memory().limit(WatchShare::Buffers) / feeds);
+        let state = &mut *feed.state.write();
+        let has_more = match read {
+            Ok((events, revision, has_more)) => {
+                let changes = events
+                    .iter()
+                    .map(|it| (self.namespace.id, &*it.current.key, it.current.revision));
+                state.watches.find(changes, |watch, revisions| watch.mark(revisions.first));
+                state.bytes += events.iter().map(Event::bytes).sum::<usize>();
+                state.events.extend(events);
+                state.revision = revision.max(after);
+                state.shrink(bytes_max, after);
+                has_more
+            }
+            // Each watch learns that itself, when it reads the history.
+            Err(EtcdError::Refused(Refusal::Compacted(compacted))) => {
+                state.watches.all().for_each(|watch| watch.mark(after + 1));
+                state.shrink(0, u64::MAX);
+                (state.revision, state.floor) = (compacted - 1, compacted - 1);
+                true
+            }
+            Err(error) => return Err(error),
+        };
+        feed.advanced.send_replace(());
+        Ok(has_more)
+    }
+}

@@ -1,0 +1,221 @@
+//! Leases with ids that clients choose. Each id names a native lease in the group of the home partition.
+//!
+//! Promises: an id may be used again after its lease has ended. The rules of native leases decide who may use one.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use tetrarch_model::etcd::{Done, EtcdOp, Grant, Refusal, Wanted};
+use tetrarch_model::limits::{ETCD_PAGE_BYTES, ETCD_PAGE_ROWS};
+use tetrarch_model::rows::{attached_rows, split_attached_key};
+use tetrarch_model::{GroupId, LeaseId, split_data_key};
+
+use super::replica::Freshness;
+use super::{EtcdError, EtcdNamespace};
+use crate::limits::{ETCD_TTL_MAX_S, ETCD_TTL_MIN_S};
+use crate::locks::lease_access::{LeaseCheck, LeaseUse, lease_user};
+use crate::replica_read::{PageQuery, ReplicaQuery, read_index, read_page, scan_error};
+use crate::resharding::across_resharding;
+use crate::routing::epoch_fence::holders_of;
+use crate::{Context, ErrorKind, RowFields, ServiceError, internal};
+
+/// The state of a lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseLife {
+    /// The time to live after each renewal.
+    pub ttl: Duration,
+    /// About how much of it is left.
+    pub remaining: Duration,
+    /// Its keys, if they were requested.
+    pub keys: Vec<Bytes>,
+}
+
+/// Returns `None` for the error of a lease that has ended.
+fn unless_ended<T>(result: Result<T, ServiceError>) -> Result<Option<T>, ServiceError> {
+    match result {
+        Err(ServiceError { kind: ErrorKind::NoLease { .. }, .. }) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+impl EtcdNamespace {
+    /// Creates a lease; with the id 0 under a new id. Returns the revision, the id and the time to live in seconds.
+    ///
+    /// # Errors
+    ///
+    /// When the id is in use, or the time to live is too long.
+    pub async fn grant(
+        &self,
+        id: i64,
+        ttl_s: i64,
+        context: &Context,
+    ) -> Result<(u64, i64, i64), EtcdError> {
+        if ttl_s > ETCD_TTL_MAX_S {
+            return Err(Refusal::TtlTooLarge.into());
+        }
+        let generated = || (self.service.env().rng.next() >> 1).cast_signed().max(1);
+        let (id, ttl_s) = (if id == 0 { generated() } else { id }, ttl_s.max(ETCD_TTL_MIN_S));
+        let (revision, _) =
+            self.grant_native(id, ttl_s.unsigned_abs() * 1_000, false, context).await?;
+        Ok((revision, id, ttl_s))
+    }
+
+    /// Creates a lease. One of a restore has no owner, and replaces the time to live of one with its id.
+    pub(super) async fn grant_native(
+        &self,
+        id: i64,
+        ttl_ms: u64,
+        is_restored: bool,
+        context: &Context,
+    ) -> Result<(u64, LeaseId), EtcdError> {
+        let native = LeaseId::new(self.home(), self.service.env().rng.next());
+        let user = context.access.identity().filter(|_| !is_restored).map(|user| lease_user(&user));
+        let grant = Grant { id, native, ttl_ms, user, replaces: is_restored };
+        match self.propose(self.home(), None, EtcdOp::Grant(grant), context).await? {
+            (revision, Done::Granted(native)) => Ok((revision, native)),
+            _ => Err(internal(GroupId::SYSTEM, "a grant got a reply of another kind").into()),
+        }
+    }
+
+    /// Returns the revision, and the native lease of an id.
+    async fn find(&self, id: i64, context: &Context) -> Result<(u64, Option<LeaseId>), EtcdError> {
+        let wanted = Wanted::Leases(vec![id]);
+        let (answer, _) = self.read(self.home(), &wanted, Freshness::Linearizable, context).await?;
+        Ok((answer.state.revision, answer.leases.first().map(|(_, native)| *native)))
+    }
+
+    /// Returns the native leases of those ids that exist, if the client may attach keys to all of them.
+    pub(super) async fn leases_to_attach(
+        &self,
+        ids: BTreeSet<i64>,
+        context: &Context,
+    ) -> Result<Vec<(i64, LeaseId)>, EtcdError> {
+        let wanted = Wanted::Leases(ids.into_iter().collect());
+        let (answer, _) = self.read(self.home(), &wanted, Freshness::Linearizable, context).await?;
+        let mut allowed = Vec::new();
+        for (id, native) in answer.leases {
+            if self.service.check_lease_use(native, LeaseUse::Attach, context).await?
+                == LeaseCheck::Allowed
+            {
+                allowed.push((id, native));
+            }
+        }
+        Ok(allowed)
+    }
+
+    /// Renews a lease. Returns the revision, and its time to live unless it has ended.
+    ///
+    /// # Errors
+    ///
+    /// When the lease is not the client's.
+    pub async fn renew(
+        &self,
+        id: i64,
+        context: &Context,
+    ) -> Result<(u64, Option<Duration>), EtcdError> {
+        let (revision, native) = self.find(id, context).await?;
+        let Some(native) = native else { return Ok((revision, None)) };
+        let renewed = unless_ended(self.service.lease_renew(native, context.clone()).await)?;
+        Ok((revision, renewed.map(|lease| lease.ttl)))
+    }
+
+    /// Ends a lease, and deletes its keys. Returns the revision afterwards.
+    ///
+    /// # Errors
+    ///
+    /// When the lease has ended already, or is not the client's.
+    pub async fn revoke(&self, id: i64, context: &Context) -> Result<u64, EtcdError> {
+        let native = self.find(id, context).await?.1.ok_or(Refusal::LeaseNotFound)?;
+        let revoked = unless_ended(self.service.lease_revoke(native, context.clone()).await)?;
+        revoked.ok_or(Refusal::LeaseNotFound)?;
+        self.revision(context).await.map_err(|error| {
+            let reason = format!("the lease is revoked, but the revision cannot be read: {error}");
+            ErrorKind::OutcomeUnknown { reason }.into()
+        })
+    }
+
+    /// Returns the revision, and the state of a lease unless it has ended.
+    ///
+    /// # Errors
+    ///
+    /// When a group does not respond in time.
+    pub async fn lease(
+        &self,
+        id: i64,
+        has_keys: bool,
+        context: &Context,
+    ) -> Result<(u64, Option<LeaseLife>), EtcdError> {
+        let (revision, native) = self.find(id, context).await?;
+        let Some(native) = native else { return Ok((revision, None)) };
+        let keys = match has_keys {
+            true => across_resharding!(
+                self.service.coordinator,
+                context,
+                self.keys_of(native, context).await
+            )?,
+            false => Vec::new(),
+        };
+        // After the keys, so that they are not those of a lease that was ending.
+        let found = unless_ended(self.service.lease_get(native, context.clone()).await)?;
+        let life = found.map(|it| LeaseLife {
+            ttl: it.ttl,
+            remaining: it.remaining.unwrap_or(it.ttl),
+            keys,
+        });
+        Ok((revision, life))
+    }
+
+    async fn keys_of(&self, lease: LeaseId, context: &Context) -> Result<Vec<Bytes>, ServiceError> {
+        let routes = self.service.coordinator.wait_for_catalog(context).await?;
+        let (reader, mut keys) = (self.service.query_context.reader.as_ref(), Vec::new());
+        for group in holders_of(&routes.catalog, self.entry(&routes)?) {
+            let at_least = read_index(reader, group, context.deadline).await.map_err(scan_error)?;
+            let (first, to) = attached_rows(lease);
+            let mut next = Some(first);
+            while let Some(from) = next {
+                let query = ReplicaQuery::Page(PageQuery {
+                    from,
+                    to: to.clone(),
+                    reverse: false,
+                    at: None,
+                    at_least,
+                    limit: ETCD_PAGE_ROWS,
+                    bytes_max: ETCD_PAGE_BYTES,
+                    fields: RowFields::Keys,
+                    grouping: None,
+                });
+                let page =
+                    read_page(reader, group, query, context.deadline).await.map_err(scan_error)?;
+                let found = page
+                    .items
+                    .iter()
+                    .filter_map(|item| split_data_key(split_attached_key(&item.key)?.1));
+                let own = found.filter(|(namespace, _)| *namespace == self.id);
+                keys.extend(own.map(|(_, key)| Bytes::copy_from_slice(key)));
+                next = page.next;
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Returns the revision, and the ids of all leases.
+    ///
+    /// # Errors
+    ///
+    /// When the group does not respond in time.
+    pub async fn leases(&self, context: &Context) -> Result<(u64, Vec<i64>), EtcdError> {
+        let (mut ids, mut freshness) = (Vec::new(), Freshness::Linearizable);
+        loop {
+            let wanted = Wanted::AllLeases(ids.last().map_or(0, |last: &i64| last.wrapping_add(1)));
+            let answer;
+            (answer, freshness) = self.read(self.home(), &wanted, freshness, context).await?;
+            ids.extend(answer.leases.iter().map(|(id, _)| *id));
+            // -1 is the last of all ids.
+            if answer.leases.len() < ETCD_PAGE_ROWS || ids.last() == Some(&-1) {
+                return Ok((answer.state.revision, ids));
+            }
+        }
+    }
+}

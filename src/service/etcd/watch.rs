@@ -1,0 +1,324 @@
+//! The watches of one stream of a client.
+//!
+//! Promises: a watch gets each event from its first revision on once, in order, and a revision in one piece. Nothing
+//! is buffered for a slow client. Progress is reported only behind all events up to its revision, and never below a
+//! watch's start or an event that it has got.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+
+use tetrarch_model::etcd::{Event, EventPosition, EventsQuery, Refusal, Span, Wanted};
+use tetrarch_model::limits::{ETCD_PAGE_BYTES, ETCD_REQUEST_BYTES_MAX};
+
+use super::feed::{Feed, ReadyWatches, Subscriber, WatchEnd};
+use super::replica::Freshness;
+use super::{EtcdError, EtcdNamespace};
+use crate::limits::{WATCH_READ_BYTES, WATCHES_MAX};
+use crate::watch::WatchRegistration;
+use crate::{Context, ErrorKind, KeyRange, WatchShare};
+
+/// What a client wants to watch.
+#[derive(Clone, Debug, Default)]
+pub struct WatchSpec {
+    /// The keys.
+    pub span: Span,
+    /// The first revision; 0 for the one after the current one.
+    pub start: u64,
+    /// Whether each event has the version before it.
+    pub has_previous: bool,
+    /// Whether puts are left out.
+    pub skips_puts: bool,
+    /// Whether deletions are left out.
+    pub skips_deletes: bool,
+}
+
+/// What a watch has for its client.
+#[derive(Debug)]
+pub enum Delivery {
+    /// Events, which are complete up to the revision. There may be none.
+    Events(u64, Vec<Event>),
+    /// The next events are compacted, and the history begins at this revision. The watch has ended.
+    Compacted(u64),
+    /// The stream must end.
+    End(WatchEnd),
+}
+
+/// The revision that the progress of each watch will have, once the events up to there are delivered.
+pub type Progress = BTreeMap<i64, u64>;
+
+#[derive(Debug)]
+struct Watch {
+    spec: WatchSpec,
+    /// The first revision that is not delivered.
+    next: u64,
+    /// The lowest revision of a progress report.
+    progress_min: u64,
+    /// The compacted revision, if the watch begins below it.
+    compacted: Option<u64>,
+    feed: Arc<Feed>,
+    subscriber: Arc<Subscriber>,
+    /// Its place in the index of the feed.
+    place: (tetrarch_model::NamespaceId, Bytes),
+    registration: WatchRegistration,
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        self.feed.state.write().watches.remove(self.place.0, &self.place.1, self.registration.id);
+    }
+}
+
+impl WatchSpec {
+    /// Returns an event as the client wants it, if it does.
+    fn select(&self, event: &Event) -> Option<Event> {
+        let is_skipped = if event.is_delete() { self.skips_deletes } else { self.skips_puts };
+        (!is_skipped && self.span.contains(&event.current.key)).then(|| Event {
+            current: event.current.clone(),
+            previous: event.previous.as_ref().filter(|_| self.has_previous).cloned(),
+        })
+    }
+}
+
+/// The watches of a stream, by their ids. Dropping it ends them.
+#[derive(Debug)]
+pub struct EtcdWatches {
+    namespace: EtcdNamespace,
+    watches: BTreeMap<i64, Watch>,
+    ready: Arc<ReadyWatches>,
+}
+
+impl EtcdWatches {
+    /// Creates a stream without watches.
+    pub fn new(namespace: EtcdNamespace) -> Self {
+        Self { namespace, watches: BTreeMap::new(), ready: Arc::default() }
+    }
+
+    /// Returns whether a watch has this id.
+    pub fn has(&self, id: i64) -> bool {
+        self.watches.contains_key(&id)
+    }
+
+    /// Begins a watch under an id that is free, and returns the current revision.
+    ///
+    /// # Errors
+    ///
+    /// When the keys belong to several partitions, the node has too many watches, or the group does not respond.
+    pub async fn create(
+        &mut self,
+        id: i64,
+        spec: WatchSpec,
+        context: &Context,
+    ) -> Result<u64, EtcdError> {
+        let namespace = &self.namespace;
+        let partition = namespace.partition_prefix(&spec.span)?;
+        let registration = namespace.service.query_context.hub.register();
+        let registration = registration.ok_or(ErrorKind::TooManyWatches { limit: WATCHES_MAX })?;
+        let slot = namespace.slot_of(&partition);
+        let state =
+            namespace.read(slot, &Wanted::State, Freshness::Linearizable, context).await?.0.state;
+        let feed = namespace.feed(partition, state.revision)?;
+        let next = if spec.start == 0 { state.revision + 1 } else { spec.start };
+        let subscriber = Arc::new(Subscriber {
+            id,
+            ready: Arc::clone(&self.ready),
+            first: AtomicU64::new(u64::MAX),
+        });
+        let prefix = KeyRange::new(b"", &spec.span.from, spec.span.to.as_deref()).shared_prefix();
+        feed.state.write().watches.add(
+            namespace.id,
+            &prefix,
+            registration.id,
+            Arc::clone(&subscriber),
+        );
+        // The feed has marked only other watches until now.
+        subscriber.mark(next);
+        let watch = Watch {
+            next,
+            progress_min: if spec.start == 0 { state.revision } else { spec.start },
+            compacted: (next < state.compacted).then_some(state.compacted),
+            spec,
+            feed,
+            subscriber,
+            place: (namespace.id, prefix),
+            registration,
+        };
+        self.watches.insert(id, watch);
+        Ok(state.revision)
+    }
+
+    /// Ends a watch. Returns the revision of its partition, as far as this node knows it; `None` if no watch has the id.
+    pub fn cancel(&mut self, id: i64) -> Option<u64> {
+        let watch = self.watches.remove(&id)?;
+        let revision = watch.feed.state.read().revision;
+        Some(revision)
+    }
+
+    /// Waits until some watches may have a delivery, and returns their ids. Cancel-safe.
+    pub async fn ready(&self) -> BTreeSet<i64> {
+        loop {
+            let ids = std::mem::take(&mut *self.ready.ids.lock());
+            if !ids.is_empty() {
+                return ids;
+            }
+            self.ready.notify.notified().await;
+        }
+    }
+
+    /// Returns the next delivery of a watch, without events after `until`; `None` if it has caught up.
+    ///
+    /// # Errors
+    ///
+    /// When the history cannot be read, or the client has lost its rights.
+    pub async fn deliver(
+        &mut self,
+        id: i64,
+        until: u64,
+        context: &Context,
+    ) -> Result<Option<Delivery>, EtcdError> {
+        let Some(watch) = self.watches.get_mut(&id) else { return Ok(None) };
+        let delivery = match watch.compacted {
+            Some(compacted) => Some(Delivery::Compacted(compacted)),
+            None => watch.deliver(&self.namespace, until, context).await?,
+        };
+        if matches!(delivery, Some(Delivery::Compacted(_))) {
+            self.watches.remove(&id);
+        }
+        self.namespace.service.check_admission(&context.admission)?;
+        Ok(delivery)
+    }
+
+    /// Waits until this node has every event that was acknowledged before the call, for the partitions of all watches.
+    ///
+    /// # Errors
+    ///
+    /// When a group does not respond in time.
+    pub async fn catch_up(&self, context: &Context) -> Result<(), EtcdError> {
+        let feeds: BTreeMap<usize, &Feed> = self
+            .watches
+            .values()
+            .map(|watch| (Arc::as_ptr(&watch.feed).addr(), &*watch.feed))
+            .collect();
+        for feed in feeds.into_values() {
+            let read =
+                self.namespace.read(feed.slot, &Wanted::State, Freshness::Linearizable, context);
+            let (revision, mut advanced) =
+                (read.await?.0.state.revision, feed.advanced.subscribe());
+            let is_behind = || {
+                let state = feed.state.read();
+                state.revision < revision && state.end.is_none()
+            };
+            while is_behind() {
+                feed.nudge.notify_one();
+                let remaining = context.deadline.since(self.namespace.service.env().clock.now());
+                if tokio::time::timeout(remaining, advanced.changed()).await.is_err() {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the progress that each watch can report now. A watch that begins later has none. The watches of one
+    /// partition have the same revision.
+    pub fn progress(&self) -> Progress {
+        let mut revisions = BTreeMap::new();
+        let progress = self.watches.iter().filter_map(|(id, watch)| {
+            let of_feed = revisions.entry(Arc::as_ptr(&watch.feed).addr());
+            let revision = *of_feed.or_insert_with(|| watch.feed.state.read().revision);
+            (revision >= watch.progress_min).then_some((*id, revision))
+        });
+        progress.collect()
+    }
+
+    /// Returns the number of watches.
+    pub fn count(&self) -> usize {
+        self.watches.len()
+    }
+}
+
+impl Watch {
+    async fn deliver(
+        &mut self,
+        namespace: &EtcdNamespace,
+        until: u64,
+        context: &Context,
+    ) -> Result<Option<Delivery>, EtcdError> {
+        let (newest, buffered) = {
+            let state = self.feed.state.read();
+            if let Some(end) = state.end {
+                return Ok(Some(Delivery::End(end)));
+            }
+            let first = self.subscriber.first.swap(u64::MAX, Ordering::SeqCst);
+            self.next = self.next.max(first.min(state.revision + 1));
+            let start = state.events.partition_point(|event| event.current.revision < self.next);
+            let last = state.revision.min(until);
+            (
+                state.revision,
+                (self.next > state.floor).then(|| self.take(state.events.range(start..), last)),
+            )
+        };
+        let last = newest.min(until);
+        let read = match buffered {
+            _ if self.next > last => Ok(None),
+            Some(found) => Ok(Some(found)),
+            None => Box::pin(self.read(namespace, last, context)).await.map(Some),
+        };
+        if let Ok(Some((revision, _))) = &read {
+            self.next = self.next.max(revision + 1);
+        }
+        if self.next <= newest {
+            self.subscriber.mark(self.next);
+        }
+        match read {
+            Err(EtcdError::Refused(Refusal::Compacted(compacted))) => {
+                Ok(Some(Delivery::Compacted(compacted)))
+            }
+            read => Ok(read?.map(|(revision, events)| Delivery::Events(revision, events))),
+        }
+    }
+
+    /// Selects events of whole revisions up to `last`. Returns them, and the revision up to which they are complete.
+    fn take<'a>(&self, events: impl Iterator<Item = &'a Event>, last: u64) -> (u64, Vec<Event>) {
+        let (mut taken, mut bytes) = (Vec::<Event>::new(), 0);
+        for event in events.take_while(|event| event.current.revision <= last) {
+            let revision = event.current.revision;
+            if bytes >= WATCH_READ_BYTES
+                && taken.last().is_some_and(|it| it.current.revision < revision)
+            {
+                return (revision - 1, taken);
+            }
+            if let Some(event) = self.spec.select(event) {
+                bytes += event.bytes();
+                taken.push(event);
+            }
+        }
+        (last, taken)
+    }
+
+    /// Reads the next events from the rows of the history.
+    async fn read(
+        &self,
+        namespace: &EtcdNamespace,
+        until: u64,
+        context: &Context,
+    ) -> Result<(u64, Vec<Event>), EtcdError> {
+        let (service, spec) = (&namespace.service, &self.spec);
+        let wait = context.deadline.since(service.env().clock.now()) / 2;
+        let bytes = ETCD_PAGE_BYTES + 2 * ETCD_REQUEST_BYTES_MAX;
+        let _memory = service.watch_memory().reserve(WatchShare::Reads, bytes, wait).await?;
+        let from = EventPosition::first_of(self.next);
+        let query =
+            EventsQuery { span: spec.span.clone(), from, until, has_previous: spec.has_previous };
+        // The feed may have read a replica that is ahead of the nearest one.
+        let mut read =
+            namespace.events(self.feed.slot, query.clone(), Freshness::Any, context).await?;
+        if read.1 < self.next {
+            read =
+                namespace.events(self.feed.slot, query, Freshness::Linearizable, context).await?;
+        }
+        Ok((read.1, read.0.iter().filter_map(|event| spec.select(event)).collect()))
+    }
+}

@@ -1,0 +1,65 @@
+//! Wakes a reader that has a history of its own when keys with a prefix change in one group.
+//!
+//! Promises: from [`Wakeup::follow`] on, every change is followed by a wake-up with an index that covers it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use tetrarch_model::{GroupId, NamespaceId};
+use tetrarch_runtime::Moment;
+
+use super::change_notifier::ChangeNotifier;
+use super::hub::{WatchHub, WatchRegistration};
+
+/// A place in the hub, which counts as a watch.
+#[derive(Debug)]
+pub(crate) struct Wakeup {
+    registration: WatchRegistration,
+    namespace: NamespaceId,
+    prefix: Bytes,
+    notifier: Arc<ChangeNotifier>,
+}
+
+impl Wakeup {
+    /// Registers at the hub; `None` when it has too many watches.
+    pub(crate) fn new(hub: &Arc<WatchHub>, namespace: NamespaceId, prefix: Bytes) -> Option<Self> {
+        let (registration, notifier) = (hub.register()?, Arc::new(ChangeNotifier::default()));
+        hub.index.write().add(namespace, &prefix, registration.id, Arc::clone(&notifier));
+        Some(Self { registration, namespace, prefix, notifier })
+    }
+
+    /// Follows this group and no other. Returns whether its leader has confirmed in time that this node has its
+    /// changes.
+    pub(crate) async fn follow(&mut self, group: GroupId, deadline: Moment) -> bool {
+        self.registration.follow(&[group], deadline).await.is_ok()
+    }
+
+    /// Returns whether that was confirmed recently.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.registration.is_confirmed()
+    }
+
+    /// Waits for changes in a group, and returns an index that covers them. Cancel-safe.
+    pub(crate) async fn changed(&self, group: GroupId) -> u64 {
+        loop {
+            match self.notifier.take(GroupId::SYSTEM) {
+                Some((changed, entries)) if changed == group => return entries.last,
+                Some(_) => {}
+                None => self.notifier.notified().await,
+            }
+        }
+    }
+
+    /// Waits until the node ends its watches.
+    pub(crate) async fn closed(&self) {
+        self.registration.hub.closing.cancelled().await;
+    }
+}
+
+impl Drop for Wakeup {
+    fn drop(&mut self) {
+        let mut index = self.registration.hub.index.write();
+        index.remove(self.namespace, &self.prefix, self.registration.id);
+    }
+}
