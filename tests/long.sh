@@ -12,14 +12,15 @@
 #   harness     each workload of tetrarch-jepsen under each fault
 #   planted     the planted bugs, which simulation, unit tests and harness must find
 #   scripts     anomalies, an import with a crash, a million keys, fuzzing of the API, and measurements
+#   etcd        etcd's API: etcdctl, a comparison with etcd, and Kubernetes while nodes die and groups split
 # shellcheck disable=SC2317 # `step` and the loop at the end call the functions.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
-readonly PARTS=(unit processes upgrades packages simulation harness planted scripts)
+readonly PARTS=(unit processes upgrades packages simulation harness planted scripts etcd)
 [ $# -gt 0 ] || set -- "${PARTS[@]}"
 for part in "$@"; do
-  [[ " ${PARTS[*]} " = *" $part "* ]] || { sed -n '2,14s/^# \{0,1\}//p' "$0" >&2; exit 2; }
+  [[ " ${PARTS[*]} " = *" $part "* ]] || { sed -n '2,15s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 done
 # shellcheck source=.ci/steps.sh
 . .ci/steps.sh
@@ -117,6 +118,13 @@ part_scripts() {
   step "failover when packets are dropped" tests/dropped_packets.sh
   step "simulated and real delay" tests/outside_delay.py --binary "$TETRARCH_BINARY"
   step "cost of eventual namespaces" tests/eventual_figures.sh
+}
+
+part_etcd() {
+  step "optimized server" build tetrarch || return
+  step "etcdctl" tests/etcd/etcdctl.sh "$programs/tetrarch"
+  step "comparison with etcd, and a copy" tests/etcd/compare.py "$programs/tetrarch"
+  step "Kubernetes with kills and splits" tests/etcd/kubernetes.py "$programs/tetrarch"
 }
 
 for part in "$@"; do
