@@ -7,6 +7,7 @@
 
 mod batch;
 mod batch_results;
+mod etcd;
 mod repeats;
 mod variations;
 
@@ -18,6 +19,7 @@ use reqwest::Method;
 use reqwest::header::AUTHORIZATION;
 use serde_json::Value as Json;
 
+pub use etcd::{ETCD_NAMESPACE, etcd_failure};
 pub use repeats::RepeatPolicy;
 pub use variations::{Variations, VariationsCount};
 
@@ -290,8 +292,13 @@ impl Api {
 
     /// Sends a request to a node once, unchanged.
     async fn send_plainly(&self, node: u32, request: Request) -> Reply {
+        self.send_to(node, self.url(node), request).await
+    }
+
+    /// Sends a request once to a base URL of a node, which a node that has left lacks.
+    async fn send_to(&self, node: u32, url: Option<String>, request: Request) -> Reply {
         let nothing = |outcome, error: String| Reply { outcome, ..Reply::lost(node, &error) };
-        let Some(url) = self.url(node) else {
+        let Some(url) = url else {
             return nothing(Outcome::NotApplied, format!("no node {node}"));
         };
         let mut sending = self

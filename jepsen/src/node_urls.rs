@@ -8,6 +8,11 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
+/// Returns the port at which a node with this port serves etcd's API, if it does.
+pub fn etcd_port(port: u16) -> u16 {
+    port.saturating_add(1)
+}
+
 /// The shared list of nodes, by number.
 #[derive(Clone, Debug, Default)]
 pub struct NodeUrls {

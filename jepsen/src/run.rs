@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use options::{RunError, Target, TestOptions};
 
-use crate::api::{Api, Variations, VariationsCount};
+use crate::api::{Api, ETCD_NAMESPACE, Variations, VariationsCount};
 use crate::checker::access::AccessFindings;
 use crate::checker::coverage::{Evidence, FinalReads, coverage};
 use crate::checker::moves::Moves;
@@ -95,6 +95,10 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
         return Err(RunError::Usage(
             "faults cannot be injected into an attached cluster: use -n none".into(),
         ));
+    }
+    if workload.etcd_layout().is_some() && !options.target.can_serve_etcd() {
+        let name = workload.name();
+        return Err(RunError::Usage(format!("{name} cannot use --attach or --older-binary")));
     }
     let run_dir =
         RunDirectory::create(&options.store, &options.workload, &options.nemesis, options.seed)?;
@@ -238,10 +242,18 @@ async fn start(
                 shim_if_possible: !options.steady,
                 grows: requirements.more_nodes,
                 secure: *secure,
+                etcd_namespace: workload
+                    .etcd_layout()
+                    .map(|_| format!("{ETCD_NAMESPACE}-{}", run_name(options, run_dir))),
             })
             .await?)
         }
     }
+}
+
+/// Returns the end of the names of the run's namespaces.
+fn run_name(options: &TestOptions, run_dir: &RunDirectory) -> String {
+    format!("{}-{}", run_dir.started().replace([':', '-'], "").to_lowercase(), options.seed)
 }
 
 /// Returns settings with which logs are trimmed within a short run. Flags and the environment
@@ -262,10 +274,9 @@ async fn perform(
     progress: &Progress,
 ) -> Result<RunObservations, RunError> {
     progress.set_phase("preparing");
-    let tag = run_dir.started().replace([':', '-'], "").to_lowercase();
     let api = Api::new(cluster.urls(), options.request_timeout)?;
     let api = api.with_credentials(cluster.credentials());
-    let api = Arc::new(api.named(format!("{tag}-{}", options.seed)));
+    let api = Arc::new(api.named(run_name(options, run_dir)));
     let mut rng = fastrand::Rng::with_seed(options.seed);
     let probes = RecoveryProbes::find(&api).await?;
     let voters = Voters::find(&api).await.unwrap_or_default();

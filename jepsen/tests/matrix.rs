@@ -1,7 +1,7 @@
 //! Runs the harness on real clusters, through its command line.
 //!
 //! Why it exists: harness and store must work together at every commit. The short tests are one run
-//! with a fault and one control; the other workloads are long tests.
+//! with a fault, one through etcd's API, and one control; the other workloads are long tests.
 //!
 //! Promises: no run is repeated. A run ends when it has done its work, counted in operations
 //! (`--until-ok`), so that a slow machine takes longer and has the same verdict.
@@ -84,6 +84,11 @@ fn register_is_valid_when_a_leader_is_killed() {
     run("register", "kill:leaders", SHORT, &[], Expected::Valid);
 }
 
+#[test]
+fn kubernetes_watch_is_valid_when_a_leader_is_killed() {
+    run("kubernetes-watch", "kill:leaders", 1, &["--steady"], Expected::Valid);
+}
+
 /// The control: the run goes on until a read was stale, so the checker must find one.
 #[test]
 fn stale_reads_are_invalid() {
@@ -145,4 +150,62 @@ fn loss_is_valid_under_partition() {
 #[ignore = "long: the workload bank under partition,kill in a secure cluster"]
 fn secure_bank_is_valid_under_partition_and_kill() {
     run("bank", "partition,kill", LONG, &["--secure"], Expected::Valid);
+}
+
+// Through etcd's API, all workloads have the same faults: a resharding moves whole partitions.
+
+const ETCD_FAULTS: &str = "partition,kill,reshard";
+
+#[test]
+#[ignore = "long: a control, whose reads through etcd's API are serializable"]
+fn serializable_reads_are_invalid() {
+    run("etcd-register-stale", "partition:one", 1, &["--steady"], Expected::Invalid("linear"));
+}
+
+#[test]
+#[ignore = "long: the workload etcd-register under partition,kill,reshard"]
+fn etcd_register_is_valid_under_faults() {
+    run("etcd-register", ETCD_FAULTS, LONG, &["--http2"], Expected::Valid);
+}
+
+#[test]
+#[ignore = "long: the workload etcd-append under partition,kill,reshard"]
+fn etcd_append_is_valid_under_faults() {
+    run("etcd-append", ETCD_FAULTS, LONG, &[], Expected::Valid);
+}
+
+#[test]
+#[ignore = "long: the workload etcd-watch under partition,kill,reshard"]
+fn etcd_watch_is_valid_under_faults() {
+    run("etcd-watch", ETCD_FAULTS, LONG, &["--secure"], Expected::Valid);
+}
+
+#[test]
+#[ignore = "long: the workload etcd-lease under partition,kill,reshard"]
+fn etcd_lease_is_valid_under_faults() {
+    run("etcd-lease", ETCD_FAULTS, LONG, &[], Expected::Valid);
+}
+
+#[test]
+#[ignore = "long: the workload kubernetes-register under partition,kill,reshard"]
+fn kubernetes_register_is_valid_under_faults() {
+    run("kubernetes-register", ETCD_FAULTS, LONG, &["--http2"], Expected::Valid);
+}
+
+#[test]
+#[ignore = "long: the workload kubernetes-append under partition,kill,reshard"]
+fn kubernetes_append_is_valid_under_faults() {
+    run("kubernetes-append", ETCD_FAULTS, LONG, &[], Expected::Valid);
+}
+
+#[test]
+#[ignore = "long: the workload kubernetes-watch under partition,kill,reshard"]
+fn kubernetes_watch_is_valid_under_faults() {
+    run("kubernetes-watch", ETCD_FAULTS, LONG, &[], Expected::Valid);
+}
+
+#[test]
+#[ignore = "long: the workload kubernetes-lease under partition,kill,reshard"]
+fn kubernetes_lease_is_valid_under_faults() {
+    run("kubernetes-lease", ETCD_FAULTS, LONG, &[], Expected::Valid);
 }

@@ -69,7 +69,9 @@ struct Found {
 pub(super) async fn test_all(args: TestAllArgs) -> Result<Validity, String> {
     args.run.check()?;
     let workloads = if args.workloads.is_empty() {
-        workload::all().iter().map(|workload| workload.name().to_owned()).collect()
+        let has_etcd = !args.run.is_attached() && !args.run.has_older_binary();
+        let all = workload::all().into_iter().filter(|it| has_etcd || it.etcd_layout().is_none());
+        all.map(|workload| workload.name().to_owned()).collect()
     } else {
         args.workloads.clone()
     };

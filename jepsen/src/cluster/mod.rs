@@ -113,6 +113,8 @@ pub struct ClusterOptions {
     pub grows: bool,
     /// Whether the cluster requires TLS and tokens.
     pub secure: bool,
+    /// The namespace that all nodes serve through etcd's API.
+    pub etcd_namespace: Option<String>,
 }
 
 /// What is needed to make further nodes.

@@ -15,6 +15,7 @@ use super::disk::Disk;
 use super::process::{Process, dies_with_us};
 use super::secure_files::SecureFiles;
 use super::shim::Shim;
+use crate::node_urls::etcd_port;
 
 /// The number of log lines in an error message.
 const TAIL_LINES: usize = 12;
@@ -31,6 +32,8 @@ pub(super) struct NodeCommand {
     pub(super) environment: Vec<(String, String)>,
     /// The certificates and the administrator's token, if the cluster is secure.
     pub(super) secure: Option<SecureFiles>,
+    /// The namespace that the nodes serve through etcd's API.
+    pub(super) etcd_namespace: Option<String>,
 }
 
 /// How a node enters its cluster.
@@ -163,6 +166,10 @@ impl TestNode {
         for (flag, file) in self.node_command.secure.iter().flat_map(|s| s.flags(self.server)) {
             command.arg(flag).arg(file);
         }
+        if let Some(name) = &self.node_command.etcd_namespace {
+            let address = SocketAddr::new(self.listen.ip(), etcd_port(self.listen.port()));
+            command.arg(format!("--etcd-listen={name}={address}"));
+        }
         command.args(self.flags());
         command
     }
@@ -261,6 +268,7 @@ mod tests {
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
             environment: vec![("TETRARCH_X".into(), "1".into())],
             secure: None,
+            etcd_namespace: None,
         };
         let address = NodeAddress {
             listen: "127.0.1.2:7000".parse().unwrap(),

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 use std::{fs, io};
 
-use crate::node_urls::NodeUrls;
+use crate::node_urls::{NodeUrls, etcd_port};
 
 use super::disk::Disk;
 use super::network::links::Links;
@@ -61,6 +61,7 @@ pub(super) async fn bootstrap(options: ClusterOptions) -> Result<Cluster, Cluste
         flags: options.flags.clone(),
         environment: options.environment.clone(),
         secure,
+        etcd_namespace: options.etcd_namespace.clone(),
     });
     let mut tries = 0;
     loop {
@@ -231,12 +232,13 @@ async fn behind_proxy(tasks: &TaskSet, links: &Links, number: u32) -> Result<u16
     tried.map_err(ClusterError::io(what))
 }
 
-/// Returns a port that could be bound just now.
+/// Returns a port that could be bound just now, as could its port for etcd's API.
 fn free_port(at: Ipv4Addr) -> Option<u16> {
     // Not seeded: which ports are free does not depend on the test.
     let mut rng = fastrand::Rng::new();
     let tried = std::iter::repeat_with(|| rng.u16(PORTS)).take(100);
-    tried.into_iter().find(|port| TcpListener::bind((at, *port)).is_ok())
+    let is_free = |port| TcpListener::bind((at, port)).is_ok();
+    tried.into_iter().find(|port| is_free(*port) && is_free(etcd_port(*port)))
 }
 
 /// Starts all nodes and waits until they are ready; returns a node whose port was taken.

@@ -32,6 +32,7 @@ async fn options(dir: &tempfile::TempDir, backend: Backend, spec: &str) -> Optio
         && (!requirements.shim || prerequisites::has_compiler().await)
         && (backend == Backend::Proxy || prerequisites::has_namespaces().await);
     is_supported.then(|| ClusterOptions {
+        etcd_namespace: None,
         binary,
         older_binary: None,
         nodes: 3,

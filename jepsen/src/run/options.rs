@@ -45,6 +45,11 @@ impl Target {
         !variables.chain([flags.join(" ")]).any(is_off)
     }
 
+    /// Returns whether the run can make every node serve etcd's API.
+    pub(super) fn can_serve_etcd(&self) -> bool {
+        matches!(self, Self::Start { older_binary: None, .. })
+    }
+
     /// Returns the heartbeat interval of the nodes, if the run sets one.
     pub(crate) fn heartbeat(&self) -> Option<Duration> {
         let Self::Start { flags, environment, .. } = self else { return None };

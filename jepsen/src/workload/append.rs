@@ -13,6 +13,8 @@
 //! In `append-spread` the keys have no tags, so that transactions span groups. A single operation is a plain
 //! GET or PATCH there, and some transactions of reads are scans with `snapshot=1`.
 
+mod etcd;
+
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
@@ -20,6 +22,7 @@ use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
 
+use super::etcd::{EtcdLayout, compaction_flags};
 use super::requests;
 use crate::api::{Api, ApiError, Outcome, RepeatPolicy, Reply, Request};
 use crate::checker::Checker;
@@ -57,6 +60,8 @@ struct State {
 pub struct Append {
     state: Mutex<State>,
     is_spread: bool,
+    /// `None` for the native API.
+    etcd: Option<EtcdLayout>,
 }
 
 /// The namespace of a run, and how its keys are named.
@@ -101,6 +106,11 @@ impl Space {
 }
 
 impl Append {
+    /// Creates the workload for etcd's API.
+    pub fn through(layout: EtcdLayout) -> Self {
+        Self { etcd: Some(layout), ..Self::default() }
+    }
+
     /// Creates `append-spread`.
     pub fn spread() -> Self {
         Self { is_spread: true, ..Self::default() }
@@ -138,7 +148,20 @@ impl State {
 #[async_trait]
 impl Workload for Append {
     fn name(&self) -> &'static str {
-        if self.is_spread { "append-spread" } else { "append" }
+        match self.etcd {
+            None if self.is_spread => "append-spread",
+            None => "append",
+            Some(EtcdLayout::Etcd) => "etcd-append",
+            Some(EtcdLayout::Kubernetes) => "kubernetes-append",
+        }
+    }
+
+    fn etcd_layout(&self) -> Option<EtcdLayout> {
+        self.etcd
+    }
+
+    fn serve_flags(&self) -> Vec<String> {
+        compaction_flags(self.etcd)
     }
 
     fn crosses_groups(&self) -> bool {
@@ -146,7 +169,10 @@ impl Workload for Append {
     }
 
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
-        requests::namespace(api, &api.unique_name("append"), json!({})).await
+        match self.etcd {
+            Some(layout) => layout.prepare(api).await,
+            None => requests::namespace(api, &api.unique_name("append"), json!({})).await,
+        }
     }
 
     fn next(&self, _: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
@@ -165,6 +191,9 @@ impl Workload for Append {
         let ops: Option<Vec<Op>> =
             task.value.as_list().and_then(|ops| ops.iter().map(Op::parse).collect());
         let Some(ops) = ops else { return requests::refused(node, "not-a-transaction") };
+        if let Some(layout) = self.etcd {
+            return etcd::invoke(api, node, layout, &ops).await;
+        }
         let writes = ops.iter().any(|op| op.append.is_some());
         let first = ops.iter().find_map(|op| op.append).unwrap_or_default();
         let space = &Space { name: api.unique_name("append"), is_spread: self.is_spread };

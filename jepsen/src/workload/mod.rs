@@ -6,6 +6,7 @@
 pub mod append;
 pub mod bank;
 pub mod counter;
+mod etcd;
 pub mod eventual;
 pub mod idempotency;
 pub mod lease;
@@ -27,6 +28,8 @@ pub mod whole_api;
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
+
+pub use etcd::EtcdLayout;
 
 use crate::api::{Api, ApiError, RepeatPolicy};
 use crate::checker::Checker;
@@ -63,6 +66,11 @@ pub trait Workload: Send + Sync {
     /// …).
     fn serve_flags(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// Returns the layout of its namespace, if its clients use etcd's API.
+    fn etcd_layout(&self) -> Option<EtcdLayout> {
+        None
     }
 
     /// Returns whether it proves nothing under faults unless a node misses writes for a while.
@@ -168,6 +176,14 @@ pub fn all() -> Vec<Box<dyn Workload>> {
         Box::new(eventual::crdt::Crdt::default()),
         Box::new(eventual::loss::Loss::default()),
         Box::new(eventual::resurrection::Resurrection::default()),
+        Box::new(register::Register::through(EtcdLayout::Etcd)),
+        Box::new(append::Append::through(EtcdLayout::Etcd)),
+        Box::new(watch::Watch::through(EtcdLayout::Etcd)),
+        Box::new(lease::Lease::through(EtcdLayout::Etcd)),
+        Box::new(register::Register::through(EtcdLayout::Kubernetes)),
+        Box::new(append::Append::through(EtcdLayout::Kubernetes)),
+        Box::new(watch::Watch::through(EtcdLayout::Kubernetes)),
+        Box::new(lease::Lease::through(EtcdLayout::Kubernetes)),
     ]
 }
 
@@ -176,6 +192,7 @@ pub fn all() -> Vec<Box<dyn Workload>> {
 pub fn controls() -> Vec<Box<dyn Workload>> {
     vec![
         Box::new(stale::RegisterStale::default()),
+        Box::new(stale::RegisterStale::etcd()),
         Box::new(eventual::loss::Loss::blind()),
         Box::new(terms::Terms::failover()),
     ]

@@ -10,6 +10,7 @@
 //! GET, which returns the ETag of the old value, and a PUT with `If-Match`. A read without a
 //! response is `fail`: it had no effect.
 
+pub(super) mod etcd;
 mod race;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -19,6 +20,7 @@ use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::json;
 
+use super::etcd::{EtcdLayout, compaction_flags};
 use super::requests;
 use crate::api::{Api, ApiError, Outcome, RepeatPolicy, Reply, Request};
 use crate::checker::Checker;
@@ -27,6 +29,7 @@ use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 use crate::pacing::Readers;
 use crate::workload::{ClientId, Task, Workload};
+use etcd::EtcdRegister;
 use race::{Races, Step};
 
 /// The number of threads that share keys (a band). With more than ten, the search for a
@@ -72,6 +75,8 @@ struct State {
 #[derive(Debug, Default)]
 pub struct Register {
     state: Mutex<State>,
+    /// `None` for the native API.
+    etcd: Option<EtcdLayout>,
 }
 
 impl State {
@@ -118,6 +123,11 @@ fn step_task(step: Step) -> Task {
 }
 
 impl Register {
+    /// Creates the workload for etcd's API.
+    pub fn through(layout: EtcdLayout) -> Self {
+        Self { etcd: Some(layout), ..Self::default() }
+    }
+
     fn saw(&self, key: i64, value: i64) {
         self.state.lock().seen.insert(key, value);
     }
@@ -126,11 +136,26 @@ impl Register {
 #[async_trait]
 impl Workload for Register {
     fn name(&self) -> &'static str {
-        "register"
+        match self.etcd {
+            None => "register",
+            Some(EtcdLayout::Etcd) => "etcd-register",
+            Some(EtcdLayout::Kubernetes) => "kubernetes-register",
+        }
+    }
+
+    fn etcd_layout(&self) -> Option<EtcdLayout> {
+        self.etcd
+    }
+
+    fn serve_flags(&self) -> Vec<String> {
+        compaction_flags(self.etcd)
     }
 
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
-        requests::namespace(api, &api.unique_name("register"), json!({})).await
+        match self.etcd {
+            Some(layout) => layout.prepare(api).await,
+            None => requests::namespace(api, &api.unique_name("register"), json!({})).await,
+        }
     }
 
     fn next(&self, client: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
@@ -224,9 +249,12 @@ impl Workload for Register {
         }
         .unwrap_or(node);
         let path = requests::key(&api.unique_name("register"), &format!("r{number}"));
-        let mut completion = match (task.f.as_str(), argument.as_list()) {
-            ("read", _) => read(api, node, path).await,
-            ("cas", Some([old, new])) => cas(api, node, path, old, new).await,
+        let etcd =
+            self.etcd.map(|layout| EtcdRegister { api, node, layout, name: format!("r{number}") });
+        let mut completion = match (etcd, task.f.as_str(), argument.as_list()) {
+            (Some(register), f, _) => register.invoke(f, argument).await,
+            (_, "read", _) => read(api, node, path).await,
+            (_, "cas", Some([old, new])) => cas(api, node, path, old, new).await,
             _ if *argument == Value::Nil => {
                 let reply = api.send(node, Request::new(Method::DELETE, path)).await;
                 answered(&reply, Value::Nil)

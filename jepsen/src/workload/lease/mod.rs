@@ -12,6 +12,7 @@
 //! `lease_not_found`.
 
 mod check;
+mod etcd;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,9 +22,10 @@ use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
 
+use super::etcd::{EtcdLayout, compaction_flags};
 use super::test_namespace::{PAUSE, TestNamespace, foreign, harmless};
 use super::{ClientId, Task, Workload};
-use crate::api::{Api, ApiError, Reply, Request};
+use crate::api::{Api, ApiError, Outcome, Reply, Request};
 use crate::checker::Checker;
 use crate::checker::anomalies::text;
 use crate::clock::Clock;
@@ -57,6 +59,8 @@ pub struct Lease {
     mine: Mutex<BTreeMap<u64, ThreadLease>>,
     old: Mutex<Vec<(String, Vec<String>)>>,
     next_key: Mutex<u64>,
+    /// `None` for the native API.
+    etcd: Option<EtcdLayout>,
 }
 
 impl Default for Lease {
@@ -66,11 +70,17 @@ impl Default for Lease {
             mine: Mutex::default(),
             old: Mutex::default(),
             next_key: Mutex::default(),
+            etcd: None,
         }
     }
 }
 
 impl Lease {
+    /// Creates the workload for etcd's API.
+    pub fn through(layout: EtcdLayout) -> Self {
+        Self { etcd: Some(layout), ..Self::default() }
+    }
+
     fn new_key(&self) -> String {
         let mut next = self.next_key.lock();
         *next += 1;
@@ -121,15 +131,42 @@ impl Lease {
         }
     }
 
+    /// Sends the request of a task; `None` if it has none.
+    async fn send(&self, api: &Api, node: u32, task: &Task) -> Option<Reply> {
+        match self.etcd {
+            Some(layout) => etcd::send(api, node, layout, task).await,
+            None => Some(api.send(node, self.request(task)?).await),
+        }
+    }
+
+    /// Returns the id and the milliseconds to live in the response to a grant.
+    fn granted(&self, answer: &Json) -> (String, i64) {
+        if self.etcd.is_some() {
+            return etcd::granted(answer);
+        }
+        let id = answer.get("id").and_then(Json::as_str).unwrap_or_default().to_owned();
+        (id, answer.get("ttl_ms").and_then(Json::as_i64).unwrap_or(0))
+    }
+
+    /// Reads the names of the keys that exist.
+    async fn keys(&self, api: &Api, node: u32) -> (Reply, Vec<String>) {
+        if self.etcd.is_some() {
+            return etcd::keys(api, node).await;
+        }
+        let path = self.namespace.under("keys?prefix=k&fields=key&limit=1000");
+        let reply = api.send(node, Request::new(Method::GET, path)).await;
+        let answer = reply.json();
+        let items = answer.get("items").and_then(Json::as_array).into_iter().flatten();
+        (reply, items.filter_map(|item| Some(item.get("key")?.as_str()?.to_owned())).collect())
+    }
+
     fn evaluated(&self, thread: u64, task: &Task, reply: &Reply) -> Completion {
         let mut completion = reply.completion();
         completion.value = task.value.clone();
         let gone = reply.error.as_deref() == Some("lease_not_found");
         match task.f.as_str() {
             "grant" if completion.outcome == OperationOutcome::Ok => {
-                let answer = reply.json();
-                let id = answer.get("id").and_then(Json::as_str).unwrap_or_default().to_owned();
-                let ttl = answer.get("ttl_ms").and_then(Json::as_i64).unwrap_or(0);
+                let (id, ttl) = self.granted(&reply.json());
                 completion.value = Value::keyed(id.as_str(), ttl);
                 let keys = task.value.as_text().map(str::to_owned).into_iter().collect();
                 let mine = ThreadLease { lease: Some(id), keys, steps: 0 };
@@ -161,10 +198,12 @@ impl Lease {
         loop {
             let mut still = Vec::new();
             for lease in there {
-                let path = format!("/v1/leases/{lease}");
-                let reply = api.send(node, Request::new(Method::GET, path)).await;
+                let look = Task { f: "look".into(), value: lease.as_str().into() };
+                let Some(reply) = self.send(api, node, &look).await else {
+                    return foreign(node, &look);
+                };
                 if reply.error.as_deref() != Some("lease_not_found") {
-                    still.push((lease, reply.status == 200));
+                    still.push((lease, reply.outcome == Outcome::Applied));
                 }
             }
             let late = Duration::from_nanos(clock.now()) > SETTLES_WITHIN;
@@ -190,15 +229,11 @@ impl Lease {
     async fn leftovers(&self, api: &Api, node: u32) -> Completion {
         let clock = Clock::default();
         loop {
-            let path = self.namespace.under("keys?prefix=k&fields=key&limit=1000");
-            let reply = api.send(node, Request::new(Method::GET, path)).await;
-            let answer = reply.json();
-            let items = answer.get("items").and_then(Json::as_array).cloned().unwrap_or_default();
+            let (reply, keys) = self.keys(api, node).await;
             let late = Duration::from_nanos(clock.now()) > SETTLES_WITHIN;
-            if (reply.status == 200 && items.is_empty()) || late {
-                let keys = items.iter().filter_map(|item| item.get("key")?.as_str());
+            if (reply.outcome == Outcome::Applied && keys.is_empty()) || late {
                 let outcome = reply.completion().outcome;
-                return done(outcome, Value::list(keys.map(Value::from)), node);
+                return done(outcome, Value::list(keys.into_iter().map(Value::from)), node);
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -221,11 +256,26 @@ fn read_or_look(lease: &str, keys: &[String], rng: &mut fastrand::Rng) -> Task {
 #[async_trait]
 impl Workload for Lease {
     fn name(&self) -> &'static str {
-        "lease"
+        match self.etcd {
+            None => "lease",
+            Some(EtcdLayout::Etcd) => "etcd-lease",
+            Some(EtcdLayout::Kubernetes) => "kubernetes-lease",
+        }
+    }
+
+    fn etcd_layout(&self) -> Option<EtcdLayout> {
+        self.etcd
+    }
+
+    fn serve_flags(&self) -> Vec<String> {
+        compaction_flags(self.etcd)
     }
 
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
-        self.namespace.make(api).await
+        match self.etcd {
+            Some(layout) => layout.prepare(api).await,
+            None => self.namespace.make(api).await,
+        }
     }
 
     fn next(&self, client: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
@@ -278,17 +328,17 @@ impl Workload for Lease {
     }
 
     async fn invoke(&self, api: &Api, node: u32, client: ClientId, task: &Task) -> Completion {
-        match (task.f.as_str(), self.request(task)) {
-            ("settle", _) => {
+        match task.f.as_str() {
+            "settle" => {
                 let threads: Vec<u64> = self.mine.lock().keys().copied().collect();
                 threads.into_iter().for_each(|thread| self.forget(thread));
                 self.settle(api, node).await
             }
-            ("leftovers", _) => self.leftovers(api, node).await,
-            (_, Some(request)) => {
-                self.evaluated(client.thread, task, &api.send(node, request).await)
-            }
-            (_, None) => foreign(node, task),
+            "leftovers" => self.leftovers(api, node).await,
+            _ => match self.send(api, node, task).await {
+                Some(reply) => self.evaluated(client.thread, task, &reply),
+                None => foreign(node, task),
+            },
         }
     }
 

@@ -14,8 +14,9 @@ use std::collections::HashMap;
 use async_trait::async_trait;
 use parking_lot::Mutex;
 
+use super::super::register::etcd::EtcdRegister;
 use super::super::test_namespace::{TestNamespace, foreign};
-use super::super::{ClientId, Task, Workload, register_requests};
+use super::super::{ClientId, EtcdLayout, Task, Workload, register_requests};
 use crate::api::{Api, ApiError};
 use crate::checker::Checker;
 use crate::checker::linear::Linear;
@@ -34,22 +35,56 @@ const BAND_OPS: i64 = 1600;
 pub struct RegisterStale {
     namespace: TestNamespace,
     next_value: Mutex<i64>,
+    /// `None` for the native API.
+    etcd: Option<EtcdLayout>,
 }
 
 impl Default for RegisterStale {
     fn default() -> Self {
-        Self { namespace: TestNamespace::spread("register-stale"), next_value: Mutex::default() }
+        Self {
+            namespace: TestNamespace::spread("register-stale"),
+            next_value: Mutex::default(),
+            etcd: None,
+        }
+    }
+}
+
+impl RegisterStale {
+    /// Creates `etcd-register-stale`, whose reads are `serializable` ones of etcd's API.
+    pub fn etcd() -> Self {
+        Self { etcd: Some(EtcdLayout::Etcd), ..Self::default() }
+    }
+
+    async fn send(&self, api: &Api, node: u32, task: &Task) -> Option<Completion> {
+        let Some(layout) = self.etcd else {
+            let request = register_requests::request(&self.namespace, task, "read=stale")?;
+            return Some(register_requests::completion(task, &api.send(node, request).await));
+        };
+        let (key, argument) = task.value.as_keyed()?;
+        let register = EtcdRegister { api, node, layout, name: format!("r{key}") };
+        let completion = match task.f.as_str() {
+            "read" => register.read(true).await,
+            f => register.invoke(f, argument).await,
+        };
+        Some(Completion { value: Value::keyed(key.clone(), completion.value), ..completion })
     }
 }
 
 #[async_trait]
 impl Workload for RegisterStale {
     fn name(&self) -> &'static str {
-        "register-stale"
+        if self.etcd.is_some() { "etcd-register-stale" } else { "register-stale" }
+    }
+
+    fn etcd_layout(&self) -> Option<EtcdLayout> {
+        self.etcd
     }
 
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
-        self.namespace.make(api).await
+        match self.etcd {
+            Some(layout) => layout.prepare(api).await,
+            None => self.namespace.make(api).await,
+        }
     }
 
     fn next(&self, client: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
@@ -65,10 +100,9 @@ impl Workload for RegisterStale {
     }
 
     async fn invoke(&self, api: &Api, node: u32, _: ClientId, task: &Task) -> Completion {
-        let Some(request) = register_requests::request(&self.namespace, task, "read=stale") else {
+        let Some(mut completion) = self.send(api, node, task).await else {
             return foreign(node, task);
         };
-        let mut completion = register_requests::completion(task, &api.send(node, request).await);
         if task.f == "read" {
             // The index would reveal the stale read, and a read that reports an old index is
             // correct.

@@ -18,11 +18,11 @@ use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 
 /// How long a connection of a test lasts.
-const FOLLOW_FOR: Duration = Duration::from_millis(1500);
+pub(super) const FOLLOW_FOR: Duration = Duration::from_millis(1500);
 /// The time limit of the last connection, which must receive everything.
-const DRAIN_FOR: Duration = Duration::from_secs(40);
+pub(super) const DRAIN_FOR: Duration = Duration::from_secs(40);
 /// The time limit for the head of a response.
-const HEAD_WITHIN: Duration = Duration::from_secs(7);
+pub(super) const HEAD_WITHIN: Duration = Duration::from_secs(7);
 
 /// The purpose of one connection.
 #[derive(Debug)]

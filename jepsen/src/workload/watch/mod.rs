@@ -14,6 +14,8 @@
 //! `drain` is a `follow` until all acknowledged writes were received.
 
 mod check;
+mod etcd_follow;
+mod etcd_writes;
 mod follow;
 
 use std::collections::BTreeMap;
@@ -25,11 +27,12 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::test_namespace::{PAUSE, TestNamespace, foreign};
-use super::{ClientId, Task, Workload};
-use crate::api::{Api, ApiError, Reply, Request};
+use super::{ClientId, EtcdLayout, Task, Workload};
+use crate::api::{Api, ApiError, Request};
 use crate::checker::Checker;
 use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
+use etcd_follow::EtcdWatcher;
 use follow::Watcher;
 
 /// The number of keys: enough for most groups to have some.
@@ -47,6 +50,9 @@ pub struct Watch {
     namespace: TestNamespace,
     next_number: Mutex<i64>,
     watchers: Mutex<BTreeMap<u64, Watcher>>,
+    /// `None` for the native API.
+    etcd: Option<EtcdLayout>,
+    etcd_watchers: Mutex<BTreeMap<u64, EtcdWatcher>>,
     next_run: AtomicU64,
     /// Fences that are still to be written; `drain` waits for them.
     fences: AtomicUsize,
@@ -60,6 +66,8 @@ impl Default for Watch {
             namespace: TestNamespace::spread("watch"),
             next_number: Mutex::new(0),
             watchers: Mutex::default(),
+            etcd: None,
+            etcd_watchers: Mutex::default(),
             next_run: AtomicU64::new(0),
             fences: AtomicUsize::new(0),
             certain: Mutex::default(),
@@ -73,6 +81,11 @@ fn watches(thread: u64) -> bool {
 }
 
 impl Watch {
+    /// Creates the workload for etcd's API.
+    pub fn through(layout: EtcdLayout) -> Self {
+        Self { etcd: Some(layout), ..Self::default() }
+    }
+
     fn number(&self) -> i64 {
         let mut next = self.next_number.lock();
         *next += 1;
@@ -96,12 +109,19 @@ impl Watch {
                 .header("content-type", "application/kv-op+json")
                 .body(json!({ "append": format!(",{number}") }).to_string()),
             "brief" => Request::new(Method::PUT, format!("{path}?ttl=1s")).body(number.to_string()),
+            "fence" => Request::new(Method::PUT, path)
+                .header("idempotency-key", format!("fence-{}-{number}", self.namespace.name()))
+                .body(number.to_string()),
             _ => Request::new(Method::PUT, path).body(number.to_string()),
         })
     }
 
-    fn completed(&self, task: &Task, reply: &Reply) -> Completion {
-        let mut completion = reply.completion();
+    /// Executes a write once; `None` if the task is none.
+    async fn write(&self, api: &Api, node: u32, task: &Task) -> Option<Completion> {
+        let mut completion = match self.etcd {
+            Some(layout) => etcd_writes::write(api, node, layout, task).await?,
+            None => api.send(node, self.request(task)?).await.completion(),
+        };
         completion.value = task.value.clone();
         if completion.outcome == OperationOutcome::Ok
             && let Some(position) = completion.log_position
@@ -110,21 +130,36 @@ impl Watch {
             let highest = certain.entry(position.group).or_default();
             *highest = position.index.max(*highest);
         }
+        Some(completion)
+    }
+
+    /// Makes one connection of a thread's watcher.
+    async fn follow(&self, api: &Api, node: u32, thread: u64, task: &Task) -> Completion {
+        let next_run = &self.next_run;
+        let until = (task.f == "drain").then(|| self.certain.lock().clone());
+        let forgets = usize::try_from(task.value.as_int().unwrap_or(0)).unwrap_or(0);
+        let task = follow::Task { next_run, until, forgets };
+        if let Some(layout) = self.etcd {
+            let known = self.etcd_watchers.lock().remove(&thread);
+            let mut watcher = known.unwrap_or_else(|| EtcdWatcher::new(thread, layout));
+            let completion = watcher.follow(api, node, &task).await;
+            self.etcd_watchers.lock().insert(thread, watcher);
+            return completion;
+        }
+        let known = self.watchers.lock().remove(&thread);
+        let mut watcher = known.unwrap_or_else(|| Watcher::new(thread, next_run));
+        let completion = watcher.follow(api, node, &self.namespace, task).await;
+        self.watchers.lock().insert(thread, watcher);
         completion
     }
 
     async fn fence(&self, api: &Api, node: u32, task: &Task) -> Completion {
         let nodes = api.nodes();
-        let number = task.value.as_keyed().and_then(|(_, number)| number.as_int()).unwrap_or(0);
-        let idempotency_key = format!("fence-{}-{number}", self.namespace.name());
         let first = usize::try_from(node).unwrap_or(0);
         let mut last = None;
         for turn in (first..).take(FENCE_TRIES) {
-            let Some(request) = self.request(task) else { break };
             let node = nodes.get(turn % nodes.len().max(1)).copied().unwrap_or(node);
-            let reply =
-                api.send(node, request.header("idempotency-key", idempotency_key.clone())).await;
-            let completion = self.completed(task, &reply);
+            let Some(completion) = self.write(api, node, task).await else { break };
             if completion.outcome == OperationOutcome::Ok {
                 return completion;
             }
@@ -143,11 +178,26 @@ impl Watch {
 #[async_trait]
 impl Workload for Watch {
     fn name(&self) -> &'static str {
-        "watch"
+        match self.etcd {
+            None => "watch",
+            Some(EtcdLayout::Etcd) => "etcd-watch",
+            Some(EtcdLayout::Kubernetes) => "kubernetes-watch",
+        }
+    }
+
+    fn etcd_layout(&self) -> Option<EtcdLayout> {
+        self.etcd
+    }
+
+    fn serve_flags(&self) -> Vec<String> {
+        self.etcd.map(|_| "--etcd-progress-every=1s".to_owned()).into_iter().collect()
     }
 
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
-        self.namespace.make(api).await
+        match self.etcd {
+            Some(layout) => layout.prepare(api).await,
+            None => self.namespace.make(api).await,
+        }
     }
 
     fn next(&self, client: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
@@ -182,16 +232,7 @@ impl Workload for Watch {
                     }
                     tokio::time::sleep(PAUSE).await;
                 }
-                let next_run = &self.next_run;
-                let known = self.watchers.lock().remove(&client.thread);
-                let mut watcher = known.unwrap_or_else(|| Watcher::new(client.thread, next_run));
-                let until = (task.f == "drain").then(|| self.certain.lock().clone());
-                let forgets = usize::try_from(task.value.as_int().unwrap_or(0)).unwrap_or(0);
-                let completion = watcher
-                    .follow(api, node, &self.namespace, follow::Task { next_run, until, forgets })
-                    .await;
-                self.watchers.lock().insert(client.thread, watcher);
-                completion
+                self.follow(api, node, client.thread, task).await
             }
             "fence" => {
                 let completion = self.fence(api, node, task).await;
@@ -201,10 +242,7 @@ impl Workload for Watch {
                 }
                 completion
             }
-            _ => match self.request(task) {
-                Some(request) => self.completed(task, &api.send(node, request).await),
-                None => foreign(node, task),
-            },
+            _ => self.write(api, node, task).await.unwrap_or_else(|| foreign(node, task)),
         }
     }
 
