@@ -64,15 +64,25 @@ impl TestCluster {
     ///
     /// When they do not become ready.
     pub async fn start(options: TestClusterOptions, env: &Env) -> Result<Self, LocalClusterError> {
+        Self::start_with_flags(options, &[], env).await
+    }
+
+    /// Starts nodes like [`Self::start`], each with one further flag.
+    pub(crate) async fn start_with_flags(
+        options: TestClusterOptions,
+        flags: &[String],
+        env: &Env,
+    ) -> Result<Self, LocalClusterError> {
         let root = options.root.clone();
         let file_error = |source| LocalClusterError::File { path: root.clone(), source };
         std::fs::create_dir_all(&options.root).map_err(file_error)?;
         let addresses = free_addresses(options.nodes).map_err(LocalClusterError::Port)?;
         let files = options.root.join("secure");
         let files = SecureFiles::prepare(files, options.protection, options.nodes, &*env.clock)?;
-        let commands: Vec<_> = (1..=options.nodes)
+        let mut commands: Vec<_> = (1..=options.nodes)
             .map(|node| node_command(&options, node, &addresses, &files))
             .collect();
+        commands.iter_mut().zip(flags).for_each(|(command, flag)| command.args.push(flag.clone()));
         for command in &commands {
             let file_error = |source| LocalClusterError::File { path: command.dir.clone(), source };
             clear(&command.dir).map_err(file_error)?;
@@ -261,7 +271,7 @@ fn log_file(root: &Path, node: u64) -> PathBuf {
 }
 
 /// Returns free addresses of this machine.
-fn free_addresses(nodes: u64) -> std::io::Result<Vec<String>> {
+pub(crate) fn free_addresses(nodes: u64) -> std::io::Result<Vec<String>> {
     // All are held until all are known: otherwise the system could return the same one again.
     let listeners: Vec<TcpListener> =
         (0..nodes).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;

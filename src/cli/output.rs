@@ -100,6 +100,7 @@ const PURPOSES: &[(&str, Purpose)] = &[
     ("bench load", Purpose::Read),
     ("bench compare", Purpose::Read),
     ("bench peer etcd", Purpose::Read),
+    ("bench peer etcd-api", Purpose::Read),
     ("bench elections", Purpose::Read),
     ("bench growth", Purpose::Read),
     ("bench scale", Purpose::Read),

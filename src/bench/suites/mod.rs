@@ -3,6 +3,7 @@
 pub mod compare;
 pub mod elections;
 pub mod etcd;
+pub mod etcd_api;
 pub mod filled_cluster;
 pub mod growth;
 pub mod replay;

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::super::{CommandError, print};
 use super::progress::RunProgressBar;
-use super::{command_line, duration, note_debug_build, stopped, value_size};
+use super::{command_line, duration, finish, note_debug_build, stopped, value_size};
 use tetrarch_bench::fast_load::tetrarch::HTTP2_BY_DEFAULT;
 use tetrarch_bench::limits;
 use tetrarch_bench::results::FILE;
@@ -21,6 +21,7 @@ use tetrarch_bench::suites::etcd::clusters::{EtcdApi, GROUPS};
 use tetrarch_bench::suites::etcd::settings::{ComparisonPhase, ComparisonSettings};
 use tetrarch_bench::suites::etcd::table::{PeerReport, Row, Spread};
 use tetrarch_bench::suites::etcd::{Settings, begin, compare};
+use tetrarch_bench::suites::etcd_api;
 use tetrarch_runtime::Env;
 
 /// The other store.
@@ -28,6 +29,30 @@ use tetrarch_runtime::Env;
 pub(crate) enum PeerCommand {
     /// Compares with etcd, which must be installed.
     Etcd(EtcdArgs),
+    /// Compares with etcd through its own gRPC API: the same client and loads for both.
+    EtcdApi(ApiArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ApiArgs {
+    /// The path of etcd.
+    #[arg(long, default_value = "etcd", value_name = "PATH")]
+    etcd: PathBuf,
+    /// The layouts with which Tetrarch is measured.
+    #[arg(long, value_delimiter = ',', default_value = "etcd,kubernetes", value_parser = ["etcd", "kubernetes"])]
+    layouts: Vec<String>,
+    /// How often each store is measured.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
+    rounds: u8,
+    /// The duration of each load.
+    #[arg(long, default_value = "10s", value_parser = duration)]
+    duration: Duration,
+    /// The data directory of the nodes: use the disk to be measured.
+    #[arg(long, default_value = "./bench-peer/nodes", value_name = "DIR")]
+    data: PathBuf,
+    /// Prints the report as JSON.
+    #[arg(long)]
+    json: bool,
 }
 
 /// The arguments of a comparison with etcd.
@@ -90,7 +115,42 @@ pub(crate) struct EtcdArgs {
 pub(crate) async fn run(command: PeerCommand, env: &Env) -> Result<(), CommandError> {
     match command {
         PeerCommand::Etcd(args) => etcd(args, env).await,
+        PeerCommand::EtcdApi(args) => api(args, env).await,
     }
+}
+
+async fn api(args: ApiArgs, env: &Env) -> Result<(), CommandError> {
+    note_debug_build();
+    let ApiArgs { etcd, layouts, rounds, duration, data, json } = args;
+    let settings =
+        etcd_api::Settings { etcd, layouts, rounds: rounds.into(), duration, root: data };
+    let progress_bar = RunProgressBar::new();
+    let report = finish(etcd_api::measure(&settings, env, &progress_bar), &progress_bar).await?;
+    if json {
+        print::json(&json!(report));
+        return Ok(());
+    }
+    let mut table = Table::new();
+    table.load_preset(presets::NOTHING).set_header([
+        "",
+        "layout",
+        "tetrarch",
+        &report.peer,
+        "ratio",
+    ]);
+    for row in &report.rows {
+        let (ours, peer) = (spread(&row.ours, "/s"), spread(&row.peer, "/s"));
+        table.add_row([row.load, &row.layout, &ours, &peer, &spread(&row.ratio, "x")]);
+    }
+    for column in table.column_iter_mut().skip(2) {
+        column.set_cell_alignment(CellAlignment::Right);
+    }
+    print::lines(table);
+    let (build, cores) = (&report.build, report.machine.cores);
+    print::note(format!(
+        "Medians of {rounds} rounds, in brackets the minimum and maximum; {build} on {cores} cores."
+    ));
+    Ok(())
 }
 
 async fn etcd(args: EtcdArgs, env: &Env) -> Result<(), CommandError> {

@@ -26,7 +26,8 @@ use tetrarch_runtime::Env;
 #[derive(Debug)]
 pub(crate) struct EtcdCluster {
     children: Vec<Child>,
-    urls: Vec<String>,
+    /// The URLs of the members for clients.
+    pub(crate) urls: Vec<String>,
     etcd: Arc<Etcd>,
     api: EtcdApi,
     root: PathBuf,
