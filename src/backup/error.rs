@@ -235,7 +235,7 @@ pub enum BackupError {
     TemporaryFile(#[source] std::io::Error),
     /// The target is a namespace of another kind.
     #[error(
-        "namespace {0} exists with another mode, type or layout: restore it under another name (--ns {0}=NEW)"
+        "namespace {0} exists with another mode, type or layout: restore it under another name (--ns NAME=NEW)"
     )]
     OtherKind(String),
     /// An eventual namespace has seen the writes of the backup.

@@ -19,6 +19,8 @@ use tetrarch_etcd_client::messages::{
 };
 use tetrarch_etcd_client::{Code, EtcdClient, Status};
 use tetrarch_model::etcd::KeyValue;
+use tetrarch_model::limits::ETCD_REQUEST_BYTES_MAX;
+use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_wire::{
     NamespaceCreate, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreKeys, RestoreProgress,
     RestoreRun, RestoreSource, RestoreTarget,
@@ -35,7 +37,7 @@ use crate::restore::requests::is_transient;
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdCopyError {
     /// The source has refused a request, or has not answered.
-    #[error("cannot read the etcd: {0}")]
+    #[error("cannot read the etcd: {0}; for TLS and users see the flags --from-*")]
     Source(Status),
     /// The source has compacted the revision that was being copied.
     #[error(
@@ -45,6 +47,14 @@ pub enum EtcdCopyError {
     /// The cluster has refused a request, or has not answered.
     #[error("cannot write the namespace: {0}")]
     Cluster(#[from] ClientError),
+    /// Another process has taken the namespace over, or has deleted it.
+    #[error("another process has taken the copy over, or has given it up")]
+    Superseded,
+    /// A key or its value is too long.
+    #[error(
+        "the key {0:?} is longer than {KEY_BYTES_MAX} bytes, or its value longer than 1.5 MiB; remove it from the etcd, and try again"
+    )]
+    TooLong(String),
     /// The request that opens the namespace has failed.
     #[error("the copy is complete, but may not be open: {0}; look with `tetrarch ns get`")]
     NotOpened(ClientError),
@@ -123,6 +133,11 @@ pub async fn copy_etcd(
     let copied = EtcdCopied { source_revision, revision: run.floor, ..EtcdCopied::default() };
     let mut copy = EtcdCopy { source, client, name, begin, run, progress, copied };
     if let Err(error) = copy.fill().await {
+        if let EtcdCopyError::Cluster(cause) = &error
+            && matches!(cause.code(), Some("namespace_not_found" | "restore_superseded"))
+        {
+            return Err(EtcdCopyError::Superseded);
+        }
         // If this fails too, the next copy names the command that deletes the rest.
         drop(client.abort_restore(name).await);
         return Err(error);
@@ -162,6 +177,8 @@ async fn revision(source: &EtcdClient) -> Result<u64, EtcdCopyError> {
 impl EtcdCopy<'_> {
     async fn fill(&mut self) -> Result<(), EtcdCopyError> {
         let leases = Load { leases: self.leases().await?, keys: Vec::new() };
+        // This creates also those that have no key.
+        self.write(&leases.keys_request(self.name)).await?;
         let written = self.copy_keys(&leases.leases).await?;
         (self.progress)(self.copied.bytes, "comparing");
         let found = self.contents().await?;
@@ -214,6 +231,9 @@ impl EtcdCopy<'_> {
                 page.kvs.into_iter().filter(|it| it.lease == 0 || leases.contains_key(&it.lease))
             {
                 let messages::KeyValue { key, value, lease, .. } = found;
+                if key.len() > KEY_BYTES_MAX || value.len() > ETCD_REQUEST_BYTES_MAX {
+                    return Err(EtcdCopyError::TooLong(String::from_utf8_lossy(&key).into_owned()));
+                }
                 contents.add(&key, &value);
                 bytes += key.len() + value.len();
                 load.leases.extend(leases.get(&lease).map(|ttl_ms| (lease, *ttl_ms)));

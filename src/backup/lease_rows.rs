@@ -3,8 +3,12 @@
 //! Promises: a key lives no shorter after a restore than it had left when its group was read. A lease
 //! that was renewed keeps its whole ttl, since its holder was about to renew it again.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
+use tetrarch_model::codec;
+use tetrarch_model::rows::ETCD_LEASE;
 use tetrarch_model::rows::{lease_key, split_lease_key};
 use tetrarch_model::{CodecError, LeaseId, LeaseRow, StoredClock};
 use tetrarch_runtime::limits::LEASE_TTL_MIN;
@@ -15,6 +19,8 @@ use tetrarch_runtime::limits::LEASE_TTL_MIN;
 pub(super) struct LeaseRows {
     leases: Vec<(LeaseId, LeaseRow)>,
     clock: StoredClock,
+    /// The leases of etcd's API, whose time to live must stay the granted one for later renewals.
+    named: BTreeSet<LeaseId>,
 }
 
 impl LeaseRows {
@@ -23,15 +29,18 @@ impl LeaseRows {
         if let Some(id) = split_lease_key(key) {
             self.leases.push((id, LeaseRow::decode(value)?));
         }
+        if key.first() == Some(&ETCD_LEASE) {
+            self.named.insert(codec::open_whole("name of a lease", value)?);
+        }
         self.clock.add_row(key, value)
     }
 
     /// Returns the rows to store, in the order in which they were added.
     pub(super) fn into_rows(self) -> impl Iterator<Item = (Bytes, Bytes)> {
-        let Self { leases, clock } = self;
+        let Self { leases, clock, named } = self;
         let least_ms = u64::try_from(LEASE_TTL_MIN.as_millis()).unwrap_or(u64::MAX);
         leases.into_iter().map(move |(id, mut lease)| {
-            if !lease.remote && lease.renewed == lease.granted {
+            if !lease.remote && lease.renewed == lease.granted && !named.contains(&id) {
                 lease.ttl_ms =
                     lease.ttl_ms.saturating_sub(clock.age_ms(lease.renewed)).max(least_ms);
             }

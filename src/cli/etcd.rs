@@ -80,7 +80,9 @@ impl SourceArgs {
             Ok::<_, tetrarch_etcd_client::Status>(source)
         };
         let failed = |why: &dyn std::fmt::Display| {
-            CommandError::failed(format!("cannot use the etcd at {url}: {why}"))
+            CommandError::failed(format!(
+                "cannot use the etcd at {url}: {why}; for TLS and users see the flags --from-*"
+            ))
         };
         let connected = tokio::time::timeout(crate::limits::ETCD_CONNECT_TIMEOUT, connect).await;
         connected
@@ -120,8 +122,15 @@ pub(super) async fn run(command: EtcdCommand, env: &Env) -> Result<(), CommandEr
     }
     namespace.layout.get_or_insert_with(|| "etcd".to_owned());
     let progress = Progress::new();
-    let copied =
-        copy_etcd(&source, &client, &namespace, &|bytes, what| progress.set(bytes, what)).await;
+    let on_progress = |bytes, what: &str| progress.set(bytes, what);
+    let copied = tokio::select! {
+        copied = copy_etcd(&source, &client, &namespace, &on_progress) => copied,
+        () = super::stopped() => {
+            progress.end();
+            client.abort_restore(name).await.map_err(|error| CommandError::write(&error))?;
+            return Err(CommandError::failed("stopped; the unfinished copy is deleted"));
+        }
+    };
     progress.end();
     let copied = copied.map_err(|error| match &error {
         EtcdCopyError::NotOpened(cause) => {
@@ -133,6 +142,11 @@ pub(super) async fn run(command: EtcdCommand, env: &Env) -> Result<(), CommandEr
         print::note(format!(
             "warning: the etcd has made {later} revisions meanwhile, which the copy lacks; to get them, stop its \
              clients, delete the namespace, and copy again"
+        ));
+    }
+    if namespace.quota.is_some_and(|quota| quota <= copied.bytes) {
+        print::note(format!(
+            "warning: the keys exceed the quota of {name}, which takes no put now; raise it with `tetrarch ns set`"
         ));
     }
     if cluster.json {

@@ -27,7 +27,7 @@ use tetrarch_service::{Access, Context, ErrorCode, KeyRange, Service};
 use crate::Listener;
 use crate::failure::Failure;
 use crate::limits::{
-    JSON_BYTES_MAX, MESSAGE_BYTES_MAX, NAMESPACE_WAIT_MAX, NAMESPACE_WAIT_STEP,
+    CALL_MAX, JSON_BYTES_MAX, MESSAGE_BYTES_MAX, NAMESPACE_WAIT_MAX, NAMESPACE_WAIT_STEP,
     SHORT_MESSAGE_BYTES_MAX, TIMEOUT_MAX, TXN_ITEMS_MAX,
 };
 use crate::protocol::{Incoming, Protocol, invalid_json};
@@ -91,7 +91,7 @@ fn timeout(request: &Request) -> Duration {
         let (_, nanos) = units.into_iter().find(|(name, _)| *name == unit)?;
         Some(Duration::from_nanos(number.parse::<u64>().ok()?.saturating_mul(nanos)))
     };
-    given().map_or(TIMEOUT_MAX, |given| given.min(TIMEOUT_MAX))
+    given().map_or(CALL_MAX, |given| given.min(CALL_MAX))
 }
 
 /// Gives a token the form that the native API has. The clients of etcd send it without a scheme.
@@ -103,7 +103,9 @@ fn move_token(request: &mut Request) {
     let bearer = HeaderValue::from_bytes(
         &[b"Bearer ", token.strip_prefix(b"Bearer ").unwrap_or(token)].concat(),
     );
-    headers.extend(bearer.ok().map(|bearer| (AUTHORIZATION, bearer)));
+    if let Ok(bearer) = bearer {
+        headers.insert(AUTHORIZATION, bearer);
+    }
 }
 
 impl<'a> Call<'a> {
@@ -125,8 +127,13 @@ impl<'a> Call<'a> {
         self.listener.api.service()
     }
 
+    /// Returns the context of an operation that begins now: the time to send the request does not count for it.
     pub(crate) fn context(&self) -> Context {
-        self.request.context()
+        let context = self.request.context();
+        Context {
+            deadline: context.deadline.min(self.service().env().clock.now() + TIMEOUT_MAX),
+            ..context
+        }
     }
 
     /// Returns whether the client wants its stream to end with `no leader` at a node that is cut off.

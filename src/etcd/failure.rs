@@ -92,7 +92,11 @@ impl From<Refusal> for Failure {
             | Refusal::TooManyRows
             | Refusal::ResultTooLarge => Code::RESOURCE_EXHAUSTED,
         };
-        Self::new(code, refusal)
+        let advice = "the quota of the namespace is used up, and the history counts: compact it, or raise the quota with `tetrarch ns set`";
+        Self {
+            detail: (refusal == Refusal::NoSpace).then(|| advice.to_owned()),
+            ..Self::new(code, refusal)
+        }
     }
 }
 
@@ -128,7 +132,13 @@ impl From<WatchEnd> for Failure {
         let text = match end {
             WatchEnd::NoLeader => "no leader",
             WatchEnd::Stopping => "server stopped",
-            WatchEnd::NamespaceGone => "the namespace was deleted or replaced",
+            // A client must not go on from its revision in the next namespace of this name.
+            WatchEnd::NamespaceGone => {
+                return Self::new(
+                    Code::FAILED_PRECONDITION,
+                    "the namespace was deleted or replaced: read the keys again",
+                );
+            }
         };
         Self::new(Code::UNAVAILABLE, text)
     }

@@ -2,6 +2,7 @@
 
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 
 use tetrarch_etcd_client::messages::{
     HeaderResponse, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest,
@@ -15,7 +16,7 @@ use tetrarch_service::{Access, Context};
 
 use crate::call::{Call, header};
 use crate::failure::Failure;
-use crate::limits::TIMEOUT_MAX;
+use crate::limits::{RENEWALS_PARALLEL_MAX, TIMEOUT_MAX};
 
 fn lacks_write(access: &Access) -> Option<String> {
     (!access.has_any(&[Right::Write])).then(|| "the right `write` for any key".to_owned())
@@ -76,19 +77,31 @@ pub(crate) async fn keep_alive(call: &mut Call<'_>) -> Result<Response, Failure>
     call.authorize(lacks_write).await?;
     let mut requests = call.messages::<LeaseKeepAliveRequest>().await?;
     let (service, admitted) = (call.service().clone(), call.context());
-    let responses = async_stream::try_stream! {
-        let env = service.env();
+    let waits = service.clone();
+    let ids = async_stream::try_stream! {
         loop {
             let next = tokio::select! {
                 next = requests.next() => next,
-                () = env.tasks.waits_ended() => Err(WatchEnd::Stopping.into()),
+                () = waits.env().tasks.waits_ended() => Err(Failure::from(WatchEnd::Stopping)),
             };
             let Some(LeaseKeepAliveRequest { id }) = next? else { break };
-            let context = Context { deadline: env.clock.now() + TIMEOUT_MAX, ..admitted.clone() };
-            let (revision, ttl) = namespace.renew(id, &context).await?;
-            let ttl = ttl.map_or(0, |ttl| ttl.as_secs().cast_signed());
-            yield vec![LeaseResponse { header: header(&service, &namespace, revision), id, ttl }];
+            yield id;
         }
     };
+    let renewals = ids.map_ok(move |id| {
+        let (service, namespace) = (service.clone(), namespace.clone());
+        let context =
+            Context { deadline: service.env().clock.now() + TIMEOUT_MAX, ..admitted.clone() };
+        async move {
+            let (revision, ttl) = namespace.renew(id, &context).await?;
+            let ttl = ttl.map_or(0, |ttl| ttl.as_secs().cast_signed());
+            Ok::<_, Failure>(vec![LeaseResponse {
+                header: header(&service, &namespace, revision),
+                id,
+                ttl,
+            }])
+        }
+    });
+    let responses = renewals.try_buffered(RENEWALS_PARALLEL_MAX);
     Ok(call.protocol.stream(responses, call.service().memory().clone()))
 }

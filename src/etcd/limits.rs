@@ -10,6 +10,9 @@ pub const ETCD_VERSION: &str = "3.5.30";
 /// The timeout of a request, unless the client has a shorter one: etcd's default.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(7);
 
+/// The longest time of a call with the sending of its request, which takes that long at about 10 kB a second.
+pub const CALL_MAX: Duration = Duration::from_secs(180);
+
 /// Longest gRPC message that is read, so that a request that is a little too large gets the error for that: as etcd.
 pub const MESSAGE_BYTES_MAX: usize = ETCD_REQUEST_BYTES_MAX + 512 * 1024;
 
@@ -37,3 +40,12 @@ pub const NAMESPACE_WAIT_STEP: Duration = Duration::from_millis(50);
 
 /// The timeout of the read behind `/health`.
 pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Longest bound of a watch: the end of the range of the longest key.
+pub const WATCH_KEY_BYTES_MAX: usize = tetrarch_runtime::limits::KEY_BYTES_MAX + 1;
+
+/// Most renewals of one stream that run at a time. A client sends those of all its leases on one.
+pub const RENEWALS_PARALLEL_MAX: usize = 256;
+
+/// The bytes of responses on a stream that are encoded without waiting for the memory budget.
+pub const STREAM_UNRESERVED_BYTES: usize = 4 * WATCH_SEND_BYTES;

@@ -19,9 +19,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
+use crate::limits::{STREAM_UNRESERVED_BYTES, TIMEOUT_MAX};
 use tetrarch_etcd_client::{Code, Status, frames};
 use tetrarch_service::limits::MEMORY_UNRESERVED_BYTES;
-use tetrarch_service::memory::MemoryBudget;
+use tetrarch_service::memory::{MemoryBudget, Purpose, Reservation};
 
 use crate::failure::Failure;
 use crate::limits::SHORT_MESSAGE_BYTES_MAX;
@@ -124,8 +125,15 @@ impl Protocol {
             let failure = loop {
                 match batches.next().await {
                     Some(Ok(batch)) => {
+                        let mut reserved = match self.reserve(batch.iter().map(Message::encoded_len).sum(), &memory).await {
+                            Ok(reserved) => reserved,
+                            Err(failure) => break Some(failure),
+                        };
                         for chunk in self.chunks(batch) {
-                            yield Frame::data(charged(chunk, &memory));
+                            yield Frame::data(match &mut reserved {
+                                Some(reserved) => reserved.split_exactly(chunk.len()).attach(chunk),
+                                None => charged(chunk, &memory),
+                            });
                         }
                     }
                     Some(Err(failure)) => break Some(failure),
@@ -139,11 +147,34 @@ impl Protocol {
         self.with_body(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))))
     }
 
+    /// Waits for the memory to encode long messages of a stream. A revision is sent whole, however long it is, so one
+    /// that exceeds half the budget takes that half.
+    async fn reserve(
+        self,
+        bytes: usize,
+        memory: &MemoryBudget,
+    ) -> Result<Option<Reservation>, Failure> {
+        if bytes <= STREAM_UNRESERVED_BYTES {
+            return Ok(None);
+        }
+        let encoded = if self == Self::Gateway { 2 * bytes } else { bytes };
+        let reserved = memory
+            .reserve_for(Purpose::LargeResult, encoded.min(memory.limit() / 2), TIMEOUT_MAX)
+            .await;
+        // A client goes on with its watches only after this code.
+        reserved.map(Some).map_err(|error| Failure::new(Code::UNAVAILABLE, error))
+    }
+
     fn chunks(self, batch: Vec<impl Message + Serialize>) -> Vec<Vec<u8>> {
         if self == Self::Gateway {
             return batch
                 .into_iter()
-                .map(|result| [to_json(&Wrapped { result }), b"\n".to_vec()].concat())
+                .map(|result| {
+                    let mut line = to_json(&Wrapped { result });
+                    line.reserve_exact(1);
+                    line.push(b'\n');
+                    line
+                })
                 .collect();
         }
         let mut chunk = Vec::new();

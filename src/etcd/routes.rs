@@ -77,6 +77,10 @@ pub(crate) async fn handle(listener: Arc<Listener>, request: Request) -> Respons
                 &json!({"etcdserver": ETCD_VERSION, "etcdcluster": "3.5.0"}),
             );
         }
+        // A liveness probe asks so, and must not fail for the lack of a majority.
+        (None, "/health") if uri.query().is_some_and(|it| it.contains("serializable=true")) => {
+            return Protocol::json(200, &json!({"health": "true", "reason": ""}));
+        }
         (None, "/health" | "/readyz") => return Box::pin(cluster::health(&listener)).await,
         (None, "/livez") => return Protocol::json(200, &json!({"health": "true"})),
         (None, _) => {

@@ -23,7 +23,7 @@ use tetrarch_service::{Context, Service};
 use crate::call::{Call, allows, header};
 use crate::convert;
 use crate::failure::Failure;
-use crate::limits::{TIMEOUT_MAX, WATCH_FRAGMENT_BYTES, WATCH_SEND_BYTES};
+use crate::limits::{TIMEOUT_MAX, WATCH_FRAGMENT_BYTES, WATCH_KEY_BYTES_MAX, WATCH_SEND_BYTES};
 use crate::protocol::Incoming;
 
 /// The id in a response that belongs to no watch, or to all.
@@ -134,6 +134,8 @@ impl WatchStream {
                 () = service.env().tasks.waits_ended() => WatchEnd::Stopping.into(),
                 () = service.admission_ended(admission.clone()) => {
                     service.check_admission(&admission).err().map_or_else(|| WatchEnd::Stopping.into(), Failure::from)
+                        // The client learns of its new rights when it watches again.
+                        .of_stream(false)
                 }
             }
         }
@@ -196,6 +198,11 @@ impl WatchStream {
             }
             _ if request.start_revision < 0 => {
                 "etcdserver: mvcc: required revision has been compacted"
+            }
+            _ if span.from.len().max(span.to.as_ref().map_or(0, |to| to.len()))
+                > WATCH_KEY_BYTES_MAX =>
+            {
+                "etcdserver: the key is longer than any stored key can be"
             }
             _ if span.is_empty() => "mvcc: watcher range is empty",
             id if id != 0 && self.watches.has(id) => {

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
 use crate::limits::{ADMIN_BODY_BYTES_MAX, RESTORE_BODY_BYTES_MAX, RESTORE_KEYS_BYTES_MAX};
-use tetrarch_model::etcd::KeyValue;
+use tetrarch_model::etcd::{GrantKind, KeyValue};
 use tetrarch_placement::restore::{
     RestoreProgress, RestoreSource, RestoreTarget, RestoredCopies, restore_alias,
 };
@@ -111,7 +111,9 @@ pub(super) async fn load(
         read_json_and_bytes(&parts.headers, body, RESTORE_KEYS_BYTES_MAX, request_ctx, state)
             .await?;
     let keys = asked.keys.into_iter().map(parse_key).collect::<Result<_, _>>()?;
-    let leases: BTreeMap<i64, u64> = asked.leases.iter().map(|it| (it.id, it.ttl_ms)).collect();
+    let kind = |existing| if existing { GrantKind::Existing } else { GrantKind::Any };
+    let leases: BTreeMap<i64, _> =
+        asked.leases.iter().map(|it| (it.id, (it.ttl_ms, kind(it.existing)))).collect();
     if leases.contains_key(&0) {
         return Err(HttpError::invalid("a lease has the id 0, which means none"));
     }

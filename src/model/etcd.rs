@@ -21,7 +21,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{NamespaceId, Slot};
 use crate::lease::{LeaseId, LeaseUser};
-use crate::limits::{ETCD_CHANGED_BYTES_MAX, ETCD_CHANGES_MAX, ETCD_READ_ROWS_MAX};
+use crate::limits::{
+    ETCD_CHANGED_BYTES_MAX, ETCD_CHANGES_MAX, ETCD_ITEM_BYTES, ETCD_READ_ROWS_MAX,
+};
 use crate::row::Row;
 
 pub use partitions::{kubernetes_partition, partition_of_span, pinned_slot};
@@ -73,9 +75,9 @@ impl KeyValue {
         Self { key, value, created, revision, version, lease: etcd_lease.map_or(0, |it| it.id) }
     }
 
-    /// Returns its size in memory; that in a message is less.
+    /// Returns about its size in memory; that in a message is less.
     pub const fn bytes(&self) -> usize {
-        size_of::<Self>() + self.key.len() + self.value.len()
+        ETCD_ITEM_BYTES + self.key.len() + self.value.len()
     }
 }
 
@@ -127,8 +129,19 @@ pub struct Grant {
     pub ttl_ms: u64,
     /// Its owner.
     pub user: Option<LeaseUser>,
-    /// Whether a lease that has the id already gets this time to live, and is renewed.
-    pub replaces: bool,
+    /// What happens if a lease has the id, and if none has.
+    pub kind: GrantKind,
+}
+
+/// Which lease a [`Grant`] is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GrantKind {
+    /// A new one: the request is refused if the id is in use.
+    New,
+    /// A new one, or the one that has the id, which gets the time to live and is renewed.
+    Any,
+    /// Only the one that has the id. The time to live 0 ends it.
+    Existing,
 }
 
 /// The result of an [`EtcdRequest`].
@@ -203,7 +216,9 @@ pub enum Refusal {
     #[error("the group has {0} leases: revoke some, or let keys share a lease")]
     TooManyLeases(u64),
     /// The lease has the most keys.
-    #[error("the lease has {ETCD_CHANGES_MAX} keys: use another lease")]
+    #[error(
+        "the lease would have more than {ETCD_CHANGES_MAX} keys, each counted once for every KiB of its value: use another lease"
+    )]
     TooManyLeaseKeys,
     /// A transaction would delete too much.
     #[error(
@@ -213,12 +228,12 @@ pub enum Refusal {
     TooManyChanges,
     /// A transaction would read too many keys.
     #[error(
-        "the transaction would read more than {ETCD_READ_ROWS_MAX} keys: read them outside of a transaction"
+        "the transaction would read more than {ETCD_READ_ROWS_MAX} keys or 128 MiB: read them outside of a transaction"
     )]
     TooManyRows,
     /// The result of a transaction would be too long.
     #[error(
-        "the response would be longer than 8 MiB: read the keys outside of a transaction, or leave out prev_kv"
+        "the response would be longer than 8 MiB: read the keys with a Range of their own, or leave out prev_kv"
     )]
     ResultTooLarge,
     /// A request needs one order of the keys of several partitions.

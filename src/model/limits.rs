@@ -124,6 +124,12 @@ pub const ETCD_CHANGED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Most keys that such a transaction reads. The other writes of its group wait meanwhile.
 pub const ETCD_READ_ROWS_MAX: usize = 262_144;
 
+/// The bytes of a value that count as one further key for that limit, and for [`ETCD_PAGE_ROWS`].
+pub const ETCD_BYTES_PER_ROW: usize = 512;
+
+/// The bytes that a key or a step counts for, besides its contents. It is no `size_of`, since all replicas must agree.
+pub const ETCD_ITEM_BYTES: usize = 112;
+
 /// Rows of such a namespace that one scan returns.
 pub const ETCD_CHUNK_ROWS: usize = 64;
 

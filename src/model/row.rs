@@ -61,6 +61,12 @@ const TYPED: u8 = 8;
 const ETCD_LEASED: u8 = 16;
 
 impl Row {
+    /// Returns for how many further dependents of its lease the row counts: with etcd's semantics one for each KiB
+    /// beyond the first, since the end of the lease copies the value into the history.
+    pub const fn extra_dependents(&self) -> u64 {
+        if self.etcd_lease.is_some() { self.value.len().saturating_sub(1) as u64 / 1024 } else { 0 }
+    }
+
     /// Returns the row's bytes.
     ///
     /// # Panics

@@ -27,6 +27,7 @@ pub mod limits;
 pub mod links;
 pub mod mode_switch;
 mod namespaces;
+mod node_checks;
 pub mod placement_state;
 pub mod planner;
 pub mod rebalance;

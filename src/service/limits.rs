@@ -420,6 +420,15 @@ pub const ETCD_TTL_MIN_S: i64 = 2;
 /// Longest time to live of such a lease, in seconds: as etcd.
 pub const ETCD_TTL_MAX_S: i64 = 9_000_000_000;
 
+/// How long a status waits until a majority confirms the leader; it names none otherwise.
+pub const ETCD_STATUS_CONFIRM_MAX: Duration = Duration::from_secs(2);
+
+/// How long the reads of new events may fail before the watches of that API end: longer than an election.
+pub const ETCD_FEED_FAILING_MAX: Duration = Duration::from_secs(5);
+
+/// How often new events are read while the watch hub cannot tell of them.
+pub const ETCD_FEED_POLL_EVERY: Duration = Duration::from_millis(50);
+
 /// The timeout of one step of longer work for that API.
 pub const ETCD_STEP_MAX: Duration = Duration::from_secs(10);
 

@@ -146,6 +146,9 @@ pub struct RestoredLease {
     pub id: i64,
     /// Its time to live, in milliseconds.
     pub ttl_ms: u64,
+    /// Whether it is only changed if it exists, and not created. The time to live 0 then ends it.
+    #[serde(default)]
+    pub existing: bool,
 }
 
 /// A key with the revisions that it keeps. They are not above the floor of the run.

@@ -29,6 +29,7 @@ mod bridge;
 mod cluster_secret;
 mod compare;
 mod drill;
+mod etcd;
 mod eventual;
 mod everyone_dies;
 mod exports;

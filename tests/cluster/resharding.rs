@@ -47,7 +47,7 @@ pub(super) async fn reshard(cluster: &Cluster, groups: u64) {
 }
 
 /// Waits until the archive has a moment after now, and returns it.
-async fn later_moment(dir: &str) -> String {
+pub(super) async fn later_moment(dir: &str) -> String {
     let now = time_text(Env::system().clock.wall_ms());
     wait_until("the archive has a later moment", async || {
         let listed = tetrarch(&["backup", "list", "--json", dir]).await;

@@ -44,6 +44,8 @@ pub(crate) struct Shape {
     pub(crate) data_dirs: BTreeMap<u64, PathBuf>,
     /// Another build of the server; `None` for the one under test.
     pub(crate) program: Option<PathBuf>,
+    /// The namespaces that each founding member serves through etcd's API.
+    pub(crate) etcd_namespaces: Vec<&'static str>,
 }
 
 impl Default for Shape {
@@ -56,6 +58,7 @@ impl Default for Shape {
             has_zones: false,
             data_dirs: BTreeMap::new(),
             program: None,
+            etcd_namespaces: Vec::new(),
         }
     }
 }
@@ -85,6 +88,8 @@ pub(crate) struct Cluster {
     /// The client of this test.
     pub(crate) api: Api,
     dir: Option<TempDir>,
+    /// The ports of etcd's API, by node and namespace.
+    etcd_ports: BTreeMap<u64, BTreeMap<&'static str, u16>>,
 }
 
 impl Cluster {
@@ -92,7 +97,12 @@ impl Cluster {
     pub(crate) async fn start(shape: &Shape) -> Self {
         let mut tries = 0;
         let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-        let mut cluster = Self { nodes: BTreeMap::new(), api: Api::new(), dir: Some(dir) };
+        let mut cluster = Self {
+            nodes: BTreeMap::new(),
+            api: Api::new(),
+            dir: Some(dir),
+            etcd_ports: BTreeMap::new(),
+        };
         loop {
             tries += 1;
             let is_new =
@@ -136,11 +146,25 @@ impl Cluster {
             if shape.has_zones {
                 flags.extend(["--zone".to_owned(), format!("z{id}")]);
             }
+            let names = shape.etcd_namespaces.iter().copied();
+            self.etcd_ports
+                .insert(id, names.zip(ports::free(shape.etcd_namespaces.len())).collect());
+            flags.extend(self.etcd_flags(id));
             let mut node = Node::new(id, port, &data_dir, self.path(), &flags);
             node.program.clone_from(&shape.program);
             node.start();
             self.nodes.insert(id, node);
         }
+    }
+
+    fn etcd_flags(&self, id: u64) -> Vec<String> {
+        let ports = self.etcd_ports.get(&id).into_iter().flatten();
+        ports.map(|(name, port)| format!("--etcd-listen={name}=127.0.0.1:{port}")).collect()
+    }
+
+    /// Returns the URL at which a node serves a namespace through etcd's API.
+    pub(crate) fn etcd_url(&self, id: u64, namespace: &str) -> String {
+        format!("http://127.0.0.1:{}", self.etcd_ports[&id][namespace])
     }
 
     /// Waits until all are ready; returns a node whose port was taken.
@@ -202,7 +226,8 @@ impl Cluster {
     /// Forgets all nodes, and starts one on a data directory that belongs to a cluster already.
     pub(crate) fn continue_with(&mut self, id: u64, data_dir: &Path) {
         self.nodes.clear();
-        let mut node = Node::new(id, ports::free(1)[0], data_dir, self.path(), &[]);
+        let mut node =
+            Node::new(id, ports::free(1)[0], data_dir, self.path(), &self.etcd_flags(id));
         node.start();
         self.nodes.insert(id, node);
     }

@@ -2,7 +2,7 @@
 //!
 //! Promises: keys keep their revisions, versions and the ids of their leases. A chunk yields each key once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -31,7 +31,8 @@ impl Load {
     /// Returns the request that writes the keys. Their leases outlast the restore: one that ended in between would
     /// be created again, and then lack its earlier keys.
     pub(crate) fn keys_request(&self, namespace: &str) -> RestoreKeys {
-        let lease = |id: &i64| RestoredLease { id: *id, ttl_ms: RESTORE_LEASE_TTL_MS };
+        let lease =
+            |id: &i64| RestoredLease { id: *id, ttl_ms: RESTORE_LEASE_TTL_MS, existing: false };
         let key =
             |KeyValue { key, value, created, revision, version, lease }: KeyValue| RestoredKey {
                 key64: STANDARD.encode(key),
@@ -50,9 +51,42 @@ impl Load {
 
     /// Returns the request that gives the leases their own times, once all keys are written.
     pub(crate) fn leases_request(&self, namespace: &str) -> RestoreKeys {
-        let leases =
-            self.leases.iter().map(|(id, ttl_ms)| RestoredLease { id: *id, ttl_ms: *ttl_ms });
+        let leases = self.leases.iter().map(|(id, ttl_ms)| RestoredLease {
+            id: *id,
+            ttl_ms: *ttl_ms,
+            existing: true,
+        });
         RestoreKeys { namespace: namespace.to_owned(), leases: leases.collect(), keys: Vec::new() }
+    }
+}
+
+/// The leases of one namespace after all steps.
+#[derive(Debug, Default)]
+pub(super) struct FinalLeases {
+    times: BTreeMap<i64, u64>,
+    of_keys: BTreeMap<Vec<u8>, i64>,
+}
+
+impl FinalLeases {
+    /// Adds the next step.
+    pub(super) fn add(&mut self, load: Load) {
+        self.times.extend(load.leases);
+        for KeyValue { key, lease, .. } in load.keys {
+            match lease {
+                0 => self.of_keys.remove(&*key),
+                _ => self.of_keys.insert(key.to_vec(), lease),
+            };
+        }
+    }
+
+    /// Returns their times. A lease without keys gets 0, since the backup does not tell whether it was revoked.
+    pub(super) fn finish(mut self) -> Load {
+        let used: BTreeSet<i64> = self.of_keys.into_values().collect();
+        self.times
+            .iter_mut()
+            .filter(|(id, _)| !used.contains(id))
+            .for_each(|(_, ttl_ms)| *ttl_ms = 0);
+        Load { keys: Vec::new(), leases: self.times }
     }
 }
 

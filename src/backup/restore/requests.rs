@@ -130,15 +130,16 @@ impl Requests<'_> {
         }
         let (leases, mut has_failed_try) =
             (LeaseTimes::read(self.repository, manifest).await?, false);
-        let mut all = BTreeMap::<NamespaceId, etcd::Load>::new();
+        let mut all = BTreeMap::<NamespaceId, etcd::FinalLeases>::new();
         for step in steps::rounds(manifest).into_iter().flatten() {
             for (namespace, load) in
                 etcd::loads(self.repository, step, &leases, |id| of_etcd.contains_key(&id)).await?
             {
-                all.entry(namespace).or_default().leases.extend(load.leases);
+                all.entry(namespace).or_default().add(load);
             }
         }
-        for (load, (alias, _)) in all.iter().filter_map(|(id, load)| Some((load, of_etcd.get(id)?)))
+        for (load, (alias, _)) in
+            all.into_iter().filter_map(|(id, leases)| Some((leases.finish(), of_etcd.get(&id)?)))
         {
             has_failed_try |= self.load(&load.leases_request(name_of(alias))).await?;
         }

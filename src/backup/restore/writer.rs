@@ -73,17 +73,22 @@ impl<'a> Writer<'a> {
         parts: &[Part<'_>],
         targets: &mut [Vec<Target<'_>>],
     ) -> Result<Stop, BackupError> {
-        for (part, (Part { manifest, .. }, targets)) in parts.iter().zip(targets).enumerate() {
-            let of_etcd = destinations(targets.iter().filter(|target| target.is_etcd()));
+        for (part, (Part { manifest, .. }, targets)) in parts.iter().zip(&mut *targets).enumerate()
+        {
             let (eventual, linearizable): (Vec<_>, Vec<_>) =
                 targets.iter_mut().partition(|target| target.is_eventual());
-            if self.write_steps(part, manifest, linearizable).await? == Stop::NewRunNeeded
-                || self.requests.set_lease_times(manifest, &of_etcd).await?
-            {
+            if self.write_steps(part, manifest, linearizable).await? == Stop::NewRunNeeded {
                 return Ok(Stop::NewRunNeeded);
             }
             for target in eventual {
                 self.import(manifest, target).await?;
+            }
+        }
+        // Last, since no client can renew a lease while its namespace is closed.
+        for (Part { manifest, .. }, targets) in parts.iter().zip(&*targets) {
+            let of_etcd = destinations(targets.iter().filter(|target| target.is_etcd()));
+            if self.requests.set_lease_times(manifest, &of_etcd).await? {
+                return Ok(Stop::NewRunNeeded);
             }
         }
         Ok(Stop::Complete)

@@ -14,8 +14,8 @@ use super::{ApplyError, CHANGE_DELETE, CHANGE_PUT, key};
 use crate::codec;
 use crate::etcd::rows::named_lease;
 use crate::etcd::{
-    Done, EtcdLease, EtcdOp, EtcdReply, EtcdRequest, Grant, KeyValue, Partition, PartitionId,
-    Refusal,
+    Done, EtcdLease, EtcdOp, EtcdReply, EtcdRequest, Grant, GrantKind, KeyValue, Partition,
+    PartitionId, Refusal,
 };
 use crate::lease::{LeaseId, LeaseRow};
 use crate::limits::ETCD_CHANGES_MAX;
@@ -115,15 +115,6 @@ fn native_lease(
     }
 }
 
-/// Makes a row depend on a lease.
-fn attach(batch: &mut EntryWriteBatch<'_>, id: LeaseId, row_key: &[u8]) -> Result<(), Stop> {
-    // The name of the lease depends on it too.
-    if batch.lease(id)?.is_some_and(|row| row.keys > ETCD_CHANGES_MAX) {
-        return Err(Refusal::TooManyLeaseKeys.into());
-    }
-    Ok(batch.attach_unchecked(id, row_key, false)?)
-}
-
 /// Replaces a data row, with its usage and its dependence on a lease. The row before is given as stored and as
 /// decoded.
 fn replace(
@@ -139,7 +130,12 @@ fn replace(
     }
     if let Some(row) = after {
         if let Some(lease) = row.lease {
-            attach(batch, lease, &row_key)?;
+            batch.attach_unchecked(lease, &row_key, false)?;
+            batch.count_extra(row, u64::saturating_add)?;
+            // The name of the lease depends on it too.
+            if batch.lease(lease)?.is_some_and(|lease| lease.keys > ETCD_CHANGES_MAX + 1) {
+                return Err(Refusal::TooManyLeaseKeys.into());
+            }
         }
         let mut usage = batch.usage(id.namespace)?;
         (usage.keys, usage.bytes) = (usage.keys + 1, usage.bytes + cost(key, &row.value));
@@ -175,16 +171,22 @@ fn grant(
     request: &EtcdRequest,
     asked: &Grant,
 ) -> Result<Done, Stop> {
-    let Grant { id, native, ttl_ms, user, replaces } = *asked;
+    let Grant { id, native, ttl_ms, user, kind } = *asked;
     let (name, index) = (request.partition.lease_key(id), batch.index);
     if let Some(known) = batch.get(&name)?.as_ref().map(named_lease).transpose()? {
         // The same native id shows a repetition of this request.
-        if !replaces && known != native {
+        if kind == GrantKind::New && known != native {
             return Err(Refusal::LeaseExists.into());
+        }
+        if ttl_ms == 0 {
+            super::lease::end(batch, known)?;
         }
         let row = batch.lease(known)?.map(|row| LeaseRow { ttl_ms, renewed: index, ..row });
         batch.set_lease(known, row)?;
         return Ok(Done::Granted(known));
+    }
+    if kind == GrantKind::Existing {
+        return Ok(Done::All);
     }
     if batch.lease(native)?.is_some() {
         return Err(Refusal::LeaseExists.into());
@@ -198,7 +200,7 @@ fn grant(
     if let Some(user) = user {
         batch.put(lease_user_key(native), Some(user.encode()));
     }
-    attach(batch, native, &name)?;
+    batch.attach_unchecked(native, &name, false)?;
     batch.put(name, Some(codec::seal(&native, &[])));
     Ok(Done::Granted(native))
 }

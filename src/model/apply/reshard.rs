@@ -152,7 +152,7 @@ fn import_named(
     is_ordered: bool,
 ) -> Result<(), ApplyError> {
     let before = batch.get(row_key)?;
-    let (mut old, mut new) = (Vec::new(), Vec::new());
+    let (mut old, mut new, mut data) = (Vec::new(), Vec::new(), None);
     if let Some((namespace, key)) = split_data_key(row_key) {
         let mut usage = batch.usage(namespace)?;
         if let Some(before) = before.as_ref().map(Row::decode).transpose()? {
@@ -161,10 +161,12 @@ fn import_named(
                 usage.bytes.saturating_sub(cost(key, &before.value)),
             );
             old.extend(before.lease);
+            batch.count_extra(&before, u64::saturating_sub)?;
         }
         if let Some(row) = row.map(Row::decode).transpose()? {
             (usage.keys, usage.bytes) = (usage.keys + 1, usage.bytes + cost(key, &row.value));
             new.extend(row.lease);
+            data = Some(row);
         }
         batch.set_usage(namespace, usage);
     } else if let Some(partition) = partition_of_row(row_key) {
@@ -194,6 +196,7 @@ fn import_named(
     for id in new.iter().filter(|id| !old.contains(id)) {
         batch.attach_unchecked(*id, row_key, is_ordered && split_data_key(row_key).is_some())?;
     }
+    data.iter().try_for_each(|row| batch.count_extra(row, u64::saturating_add))?;
     if before.is_some() || row.is_some() {
         batch.put(row_key.clone(), row.cloned());
     }

@@ -382,6 +382,17 @@ impl<'a> EntryWriteBatch<'a> {
         self.set_lease(id, (!over).then_some(row))
     }
 
+    /// Adds or subtracts the [`Row::extra_dependents`] of a row that is attached.
+    pub(super) fn count_extra(
+        &mut self,
+        row: &Row,
+        op: fn(u64, u64) -> u64,
+    ) -> Result<(), ApplyError> {
+        let (Some(id), extra @ 1..) = (row.lease, row.extra_dependents()) else { return Ok(()) };
+        let lease = self.lease(id)?.map(|lease| LeaseRow { keys: op(lease.keys, extra), ..lease });
+        self.set_lease(id, lease)
+    }
+
     /// Removes a data row, its usage and its dependence on a lease.
     pub(super) fn remove_data(
         &mut self,
@@ -391,6 +402,7 @@ impl<'a> EntryWriteBatch<'a> {
         row: &Row,
     ) -> Result<(), ApplyError> {
         if let Some(lease) = row.lease {
+            self.count_extra(row, u64::saturating_sub)?;
             self.detach(lease, row_key)?;
         }
         let mut usage = self.usage(namespace)?;

@@ -15,7 +15,7 @@ use super::range::after;
 use super::rows::split_past_key;
 use super::{KeyValue, Partition, PartitionId, Span};
 use crate::apply::{ApplyError, View};
-use crate::limits::ETCD_CHUNK_ROWS;
+use crate::limits::{ETCD_BYTES_PER_ROW, ETCD_CHUNK_ROWS};
 use crate::row::Row;
 use crate::rows::{ETCD_PAST, data_key, split_data_key};
 
@@ -41,10 +41,14 @@ impl std::fmt::Debug for PartitionReader<'_> {
 pub(crate) struct Chunk {
     /// The keys, in their order.
     pub(crate) keys: Vec<KeyValue>,
-    /// The number of keys that were examined.
+    /// The rows that were examined, a long one counted several times.
     pub(crate) work: usize,
     /// The rest of the span.
     pub(crate) rest: Option<Span>,
+}
+
+fn work_of(rows: &[(Bytes, Bytes)]) -> usize {
+    rows.iter().map(|(_, row)| 1 + row.len() / ETCD_BYTES_PER_ROW).sum()
 }
 
 impl PartitionReader<'_> {
@@ -70,8 +74,9 @@ impl PartitionReader<'_> {
     /// Returns the first keys of a span at a revision.
     pub(crate) fn chunk(&self, span: &Span, revision: u64) -> Result<Chunk, ApplyError> {
         if span.is_single() {
-            let keys = self.get(&span.from, revision)?.into_iter().collect();
-            return Ok(Chunk { keys, work: 1, rest: None });
+            let found = self.get(&span.from, revision)?;
+            let work = 1 + found.as_ref().map_or(0, |it| it.value.len() / ETCD_BYTES_PER_ROW);
+            return Ok(Chunk { keys: found.into_iter().collect(), work, rest: None });
         }
         if span.is_empty() {
             return Ok(Chunk::default());
@@ -87,11 +92,11 @@ impl PartitionReader<'_> {
                 found.insert(row_key.slice_ref(key), row);
             }
         }
-        let mut work = rows.len();
+        let mut work = work_of(&rows);
         if self.state()?.revision > revision {
             let covered = Span { from: span.from.clone(), to: end.clone().or(span.to.clone()) };
-            let (keys, earlier_end) = self.add_past(&covered, revision, &mut found)?;
-            (work, end) = (work.max(keys), earlier_end.or(end));
+            let (past, earlier_end) = self.add_past(&covered, revision, &mut found)?;
+            (work, end) = (work + past, earlier_end.or(end));
         }
         let is_covered = |(key, _): &(Bytes, Row)| end.as_ref().is_none_or(|end| key < end);
         let keys =
@@ -103,7 +108,7 @@ impl PartitionReader<'_> {
         })
     }
 
-    /// Adds the past versions that the first keys of a span had at a revision. Returns the number of these keys,
+    /// Adds the past versions that the first keys of a span had at a revision. Returns the work,
     /// and the first key that it has left out.
     fn add_past(
         &self,
@@ -116,14 +121,15 @@ impl PartitionReader<'_> {
             .to
             .as_ref()
             .map_or_else(|| self.id.end_of(ETCD_PAST), |to| self.id.past_key(to, 0));
-        let (mut keys, mut last, mut is_decided) = (0, None, false);
+        let (mut keys, mut work, mut last, mut is_decided) = (0, 0, None, false);
         loop {
             let rows = self.view.scan(&from, &to, ETCD_CHUNK_ROWS)?;
+            work += work_of(&rows);
             for (row_key, bytes) in &rows {
                 let Some((key, replaced)) = split_past_key(row_key) else { continue };
                 if last.as_ref() != Some(&key) {
                     if keys == ETCD_CHUNK_ROWS {
-                        return Ok((keys, Some(key)));
+                        return Ok((work, Some(key)));
                     }
                     (keys, last, is_decided) = (keys + 1, Some(key.clone()), false);
                 }
@@ -135,7 +141,7 @@ impl PartitionReader<'_> {
             }
             // The other versions of the last key are skipped.
             let Some(last) = last.as_ref().filter(|_| rows.len() == ETCD_CHUNK_ROWS) else {
-                return Ok((keys, None));
+                return Ok((work, None));
             };
             from = self.id.past_key(last, if is_decided { u64::MAX } else { revision + 1 });
         }

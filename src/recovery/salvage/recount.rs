@@ -100,6 +100,9 @@ impl Recount<'_> {
                 doubts.set(Bytes::copy_from_slice(&row_key), Certainty::Lost);
                 return group.put(&row_key, None);
             }
+            if let Some(lease) = row.lease.and_then(|id| self.leases.get_mut(&id)) {
+                lease.keys += row.extra_dependents();
+            }
             usage.keys += 1;
             usage.bytes += (key.len() + row.value.len()) as u64;
             Ok(())

@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
+use tetrarch_runtime::Moment;
 use tokio::sync::{Notify, watch};
 
 use tetrarch_model::etcd::{Event, EventPosition, EventsQuery, PartitionId, Refusal, Span, Wanted};
@@ -18,7 +19,8 @@ use tetrarch_model::{GroupId, Slot};
 use super::replica::Freshness;
 use super::{EtcdError, EtcdNamespace};
 use crate::limits::{
-    CHANGE_BUFFER_BYTES_MAX, REPLICA_READ_RETRY, WATCH_BOOKMARK_EVERY, WATCH_SEEK_MAX, WATCHES_MAX,
+    CHANGE_BUFFER_BYTES_MAX, ETCD_FEED_FAILING_MAX, ETCD_FEED_POLL_EVERY, REPLICA_READ_RETRY,
+    WATCH_BOOKMARK_EVERY, WATCHES_MAX,
 };
 use crate::routing::retry::wait_until;
 use crate::watch::{Wakeup, WatchIndex};
@@ -127,8 +129,14 @@ impl EtcdNamespace {
         let feed = Arc::new(Feed { slot: key.0.slot, state: RwLock::new(state), advanced, nudge });
         feeds.retain(|_, feed| feed.strong_count() > 0);
         feeds.insert(key, Arc::downgrade(&feed));
-        let task =
-            FeedTask { namespace: self.clone(), feed: Arc::downgrade(&feed), wakeup, group: None };
+        let task = FeedTask {
+            namespace: self.clone(),
+            feed: Arc::downgrade(&feed),
+            wakeup,
+            group: None,
+            is_followed: false,
+            gives_up_at: None,
+        };
         self.service.env().tasks.spawn("etcd feed", task.run());
         Ok(feed)
     }
@@ -176,6 +184,10 @@ struct FeedTask {
     wakeup: Wakeup,
     /// The group that it follows.
     group: Option<GroupId>,
+    /// Whether the hub wakes it for each change of that group.
+    is_followed: bool,
+    /// When it ends, if its reads go on failing.
+    gives_up_at: Option<Moment>,
 }
 
 impl FeedTask {
@@ -199,15 +211,23 @@ impl FeedTask {
             coordinator.routing_table().filter(|routes| self.namespace.entry(routes).is_ok());
         let group =
             routes.and_then(|routes| routes.group(feed.slot)).ok_or(WatchEnd::NamespaceGone)?;
-        let context = Context::new(coordinator.env.clock.now() + WATCH_SEEK_MAX, "watch");
+        let context = Context::new(coordinator.env.clock.now() + ETCD_FEED_FAILING_MAX, "watch");
         if coordinator.env.tasks.are_waits_ended() {
             return Err(WatchEnd::Stopping);
         }
         if self.group.replace(group) != Some(group) {
-            *due = Some(Freshness::Linearizable);
-            if !self.wakeup.follow(group, context.deadline).await {
-                return Err(WatchEnd::NoLeader);
+            (*due, self.is_followed) = (None, false);
+        }
+        // The hub lacks a confirmation at first, and while a replica moves. The feed asks the leader meanwhile, since
+        // many clients do not go on after `no leader`.
+        if due.is_none() && !self.is_followed {
+            let clock = &coordinator.env.clock;
+            let until = clock.now() + ETCD_FEED_POLL_EVERY;
+            self.is_followed = self.wakeup.follow(group, until).await;
+            if !self.is_followed {
+                tokio::time::sleep(until.since(clock.now())).await;
             }
+            *due = Some(Freshness::Linearizable);
         }
         if let Some(freshness) = due.take() {
             let read = tokio::select! {
@@ -216,10 +236,12 @@ impl FeedTask {
             };
             *due = Some(freshness).filter(|_| read != Ok(false));
             if read.is_ok() {
+                self.gives_up_at = None;
                 return Ok(());
             }
-            // A linearizable read may have failed, which the hub would not notice.
-            return match coordinator.env.clock.now() < context.deadline {
+            return match coordinator.env.clock.now()
+                < *self.gives_up_at.get_or_insert(context.deadline)
+            {
                 true => Ok(tokio::time::sleep(REPLICA_READ_RETRY).await),
                 false => Err(WatchEnd::NoLeader),
             };
@@ -235,9 +257,7 @@ impl FeedTask {
             () = wait_until(coordinator.groups.catalog(), has_moved) => {}
             () = tokio::time::sleep(WATCH_BOOKMARK_EVERY) => {
                 feed.state.write().shrink(0, u64::MAX);
-                if !self.wakeup.is_confirmed() {
-                    return Err(WatchEnd::NoLeader);
-                }
+                self.is_followed = self.wakeup.is_confirmed();
             }
         }
         Ok(())

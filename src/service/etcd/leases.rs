@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use tetrarch_model::etcd::{Done, EtcdOp, Grant, Refusal, Wanted};
+use tetrarch_model::etcd::{Done, EtcdOp, Grant, GrantKind, Refusal, Wanted};
 use tetrarch_model::limits::{ETCD_PAGE_BYTES, ETCD_PAGE_ROWS};
 use tetrarch_model::rows::{attached_rows, split_attached_key};
 use tetrarch_model::{GroupId, LeaseId, split_data_key};
@@ -58,23 +58,29 @@ impl EtcdNamespace {
         let generated = || (self.service.env().rng.next() >> 1).cast_signed().max(1);
         let (id, ttl_s) = (if id == 0 { generated() } else { id }, ttl_s.max(ETCD_TTL_MIN_S));
         let (revision, _) =
-            self.grant_native(id, ttl_s.unsigned_abs() * 1_000, false, context).await?;
+            self.grant_native(id, ttl_s.unsigned_abs() * 1_000, GrantKind::New, context).await?;
         Ok((revision, id, ttl_s))
     }
 
-    /// Creates a lease. One of a restore has no owner, and replaces the time to live of one with its id.
+    /// Creates or changes a lease. Returns the revision, and the native lease if there is one. A lease of a restore has
+    /// no owner.
     pub(super) async fn grant_native(
         &self,
         id: i64,
         ttl_ms: u64,
-        is_restored: bool,
+        kind: GrantKind,
         context: &Context,
-    ) -> Result<(u64, LeaseId), EtcdError> {
+    ) -> Result<(u64, Option<LeaseId>), EtcdError> {
         let native = LeaseId::new(self.home(), self.service.env().rng.next());
-        let user = context.access.identity().filter(|_| !is_restored).map(|user| lease_user(&user));
-        let grant = Grant { id, native, ttl_ms, user, replaces: is_restored };
+        let user = context
+            .access
+            .identity()
+            .filter(|_| kind == GrantKind::New)
+            .map(|user| lease_user(&user));
+        let grant = Grant { id, native, ttl_ms, user, kind };
         match self.propose(self.home(), None, EtcdOp::Grant(grant), context).await? {
-            (revision, Done::Granted(native)) => Ok((revision, native)),
+            (revision, Done::Granted(native)) => Ok((revision, Some(native))),
+            (revision, Done::All) => Ok((revision, None)),
             _ => Err(internal(GroupId::SYSTEM, "a grant got a reply of another kind").into()),
         }
     }

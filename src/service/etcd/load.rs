@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use tetrarch_model::etcd::{EtcdOp, KeyValue, Refusal};
+use tetrarch_model::etcd::{EtcdOp, GrantKind, KeyValue, Refusal};
 use tetrarch_model::limits::{ETCD_PAGE_BYTES, ETCD_REQUEST_BYTES_MAX};
 use tetrarch_model::{LeaseId, Slot};
 use tetrarch_placement::restore::is_restore_alias;
@@ -29,7 +29,7 @@ impl EtcdNamespace {
     /// If the namespace was not found by the alias of a restore.
     pub async fn load(
         &self,
-        leases: BTreeMap<i64, u64>,
+        leases: BTreeMap<i64, (u64, GrantKind)>,
         keys: Vec<KeyValue>,
         context: &Context,
     ) -> Result<(), EtcdError> {
@@ -48,17 +48,21 @@ impl EtcdNamespace {
             };
             return Err(refusal.into());
         }
-        let grants = stream::iter(leases).map(|(id, ttl_ms)| async move {
+        let grants = stream::iter(leases).map(|(id, (ttl_ms, kind))| async move {
             let [min, max] =
                 [ETCD_TTL_MIN_S, ETCD_TTL_MAX_S].map(|seconds| seconds.unsigned_abs() * 1_000);
-            let (_, native) = self.grant_native(id, ttl_ms.clamp(min, max), true, context).await?;
+            let ttl_ms =
+                if (ttl_ms, kind) == (0, GrantKind::Existing) { 0 } else { ttl_ms.clamp(min, max) };
+            let (_, native) = self.grant_native(id, ttl_ms, kind, context).await?;
             Ok::<_, EtcdError>((id, native))
         });
-        let leases: BTreeMap<i64, LeaseId> =
+        let leases: BTreeMap<i64, Option<LeaseId>> =
             grants.buffer_unordered(ETCD_LOADS_PARALLEL_MAX).try_collect().await?;
         let loads = stream::iter(self.entries(keys)).map(|(slot, keys)| {
-            let used: BTreeMap<i64, LeaseId> =
-                keys.iter().filter_map(|key| Some((key.lease, *leases.get(&key.lease)?))).collect();
+            let used: BTreeMap<i64, LeaseId> = keys
+                .iter()
+                .filter_map(|key| Some((key.lease, (*leases.get(&key.lease)?)?)))
+                .collect();
             self.propose(slot, Some(used.into_iter().collect()), EtcdOp::Load(keys), context)
         });
         loads.buffer_unordered(ETCD_LOADS_PARALLEL_MAX).try_collect::<Vec<_>>().await.map(drop)

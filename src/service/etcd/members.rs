@@ -11,7 +11,7 @@ use tetrarch_placement::{CatalogCommand, EtcdUrls};
 
 use super::replica::Freshness;
 use super::{EtcdError, EtcdNamespace};
-use crate::limits::ETCD_STEP_MAX;
+use crate::limits::{ETCD_STATUS_CONFIRM_MAX, ETCD_STEP_MAX};
 use crate::routing::retry::wait_until;
 use crate::{Context, Service};
 
@@ -71,11 +71,14 @@ impl EtcdNamespace {
     ///
     /// When no replica responds in time.
     pub async fn status(&self, context: &Context) -> Result<EtcdStatus, EtcdError> {
+        let soon = self.service.env().clock.now() + ETCD_STATUS_CONFIRM_MAX;
+        let short = Context { deadline: context.deadline.min(soon), ..context.clone() };
+        let is_led = self.revision(&short).await.is_ok();
         let (answer, seen) =
             self.read(self.home(), &Wanted::State, Freshness::Any, context).await?;
         let (leader, index) = match seen {
             Freshness::AtLeast(group, index) => {
-                (self.service.coordinator.leaders.known(group), index)
+                (self.service.coordinator.leaders.known(group).filter(|_| is_led), index)
             }
             Freshness::Linearizable | Freshness::Any => (None, 0),
         };

@@ -56,8 +56,8 @@ struct Watch {
     next: u64,
     /// The lowest revision of a progress report.
     progress_min: u64,
-    /// The compacted revision, if the watch begins below it.
-    compacted: Option<u64>,
+    /// The compacted revision when it was created.
+    compacted: u64,
     feed: Arc<Feed>,
     subscriber: Arc<Subscriber>,
     /// Its place in the index of the feed.
@@ -72,12 +72,16 @@ impl Drop for Watch {
 }
 
 impl WatchSpec {
-    /// Returns an event as the client wants it, if it does.
-    fn select(&self, event: &Event) -> Option<Event> {
+    /// Returns an event as the client wants it, if it does. One of the compacted revision has no version before it.
+    fn select(&self, event: &Event, compacted: u64) -> Option<Event> {
         let is_skipped = if event.is_delete() { self.skips_deletes } else { self.skips_puts };
         (!is_skipped && self.span.contains(&event.current.key)).then(|| Event {
             current: event.current.clone(),
-            previous: event.previous.as_ref().filter(|_| self.has_previous).cloned(),
+            previous: event
+                .previous
+                .as_ref()
+                .filter(|_| self.has_previous && event.current.revision > compacted)
+                .cloned(),
         })
     }
 }
@@ -138,7 +142,7 @@ impl EtcdWatches {
         let watch = Watch {
             next,
             progress_min: if spec.start == 0 { state.revision } else { spec.start },
-            compacted: (next < state.compacted).then_some(state.compacted),
+            compacted: state.compacted,
             spec,
             feed,
             subscriber,
@@ -179,9 +183,9 @@ impl EtcdWatches {
         context: &Context,
     ) -> Result<Option<Delivery>, EtcdError> {
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(None) };
-        let delivery = match watch.compacted {
-            Some(compacted) => Some(Delivery::Compacted(compacted)),
-            None => watch.deliver(&self.namespace, until, context).await?,
+        let delivery = match watch.next < watch.compacted {
+            true => Some(Delivery::Compacted(watch.compacted)),
+            false => watch.deliver(&self.namespace, until, context).await?,
         };
         if matches!(delivery, Some(Delivery::Compacted(_))) {
             self.watches.remove(&id);
@@ -290,7 +294,7 @@ impl Watch {
             {
                 return (revision - 1, taken);
             }
-            if let Some(event) = self.spec.select(event) {
+            if let Some(event) = self.spec.select(event, self.compacted) {
                 bytes += event.bytes();
                 taken.push(event);
             }
@@ -319,6 +323,6 @@ impl Watch {
             read =
                 namespace.events(self.feed.slot, query, Freshness::Linearizable, context).await?;
         }
-        Ok((read.1, read.0.iter().filter_map(|event| spec.select(event)).collect()))
+        Ok((read.1, read.0.iter().filter_map(|event| spec.select(event, self.compacted)).collect()))
     }
 }

@@ -112,3 +112,24 @@ fn a_refused_transaction_changes_nothing() {
     assert_eq!(reply, EtcdReply { revision: 1, result: Err(Refusal::LeaseNotFound) });
     assert_eq!(history(&group), 0);
 }
+
+#[test]
+fn the_bytes_of_a_lease_and_of_a_read_are_bounded() {
+    let mut group = Group::new();
+    let native = crate::LeaseId::new(slot(3), 9);
+    run(
+        &mut group,
+        EtcdOp::Grant(Grant { id: 7, native, ttl_ms: 9_000, user: None, kind: GrantKind::New }),
+    );
+    let value = Bytes::from(vec![0; 1 << 20]);
+    let mut put = |key: u8, lease| {
+        let put = Put { key: vec![key].into(), value: value.clone(), lease, ..Put::default() };
+        run(&mut group, EtcdOp::Put(put)).result.err()
+    };
+    assert!((0..64).all(|key| put(key, 7).is_none()));
+    assert_eq!(put(64, 7), Some(Refusal::TooManyLeaseKeys));
+    assert_eq!((put(0, 0), put(64, 7)), (None, None));
+    let count = Step::Range(Range { limit: 1, ..Range::default() });
+    let reply = run(&mut group, EtcdOp::Txn(Txn { then: vec![count; 3], ..Txn::default() }));
+    assert_eq!(reply.result, Err(Refusal::TooManyRows));
+}

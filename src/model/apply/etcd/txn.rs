@@ -17,7 +17,7 @@ use crate::etcd::{
 };
 use crate::floor::FLOOR_MAX;
 use crate::limits::{
-    ETCD_CHANGED_BYTES_MAX, ETCD_CHANGES_MAX, ETCD_READ_ROWS_MAX, RESULT_BYTES_MAX,
+    ETCD_CHANGED_BYTES_MAX, ETCD_CHANGES_MAX, ETCD_ITEM_BYTES, ETCD_READ_ROWS_MAX, RESULT_BYTES_MAX,
 };
 use crate::rows::data_key;
 
@@ -178,12 +178,15 @@ impl<'a, 'b> Execution<'a, 'b> {
         Ok(holds.unwrap_or_else(|| compare.holds(None)))
     }
 
-    fn check_key(&self, put: &Put) -> Result<(), Stop> {
-        let needs_key = put.keeps_value || put.keeps_lease;
-        if needs_key && self.reader.get(&put.key, self.revision.before.revision)?.is_none() {
-            return Err(Refusal::KeyNotFound.into());
+    fn check_key(&mut self, put: &Put) -> Result<(), Stop> {
+        let mut is_missing = put.keeps_value || put.keeps_lease;
+        if is_missing {
+            self.for_each(&Span::new(put.key.clone(), Bytes::new()), 0, |_| {
+                is_missing = false;
+                Ok(())
+            })?;
         }
-        Ok(())
+        if is_missing { Err(Refusal::KeyNotFound.into()) } else { Ok(()) }
     }
 
     fn check_lease(&mut self, put: &Put) -> Result<(), Stop> {
@@ -205,7 +208,7 @@ impl<'a, 'b> Execution<'a, 'b> {
                     StepResult::Txn(self.follow(path)?)
                 }
             };
-            self.add_to_result(size_of::<StepResult>())?;
+            self.add_to_result(ETCD_ITEM_BYTES)?;
             results.push((self.revision.current(), result));
         }
         Ok(TxnResult { succeeded: path.succeeded, results })

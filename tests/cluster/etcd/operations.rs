@@ -1,0 +1,179 @@
+//! Keys, leases and growing revisions outlast kills, reshardings, restores, copies and recoveries; rights hold.
+
+use tempfile::TempDir;
+
+use super::*;
+use crate::resharding::{later_moment, reshard};
+
+const TYPES: [&str; 4] =
+    ["/registry/pods/", "/registry/leases/", "/registry/events/", "/registry/a.io/things/"];
+
+/// Writes a key with a lease, and one without, into each resource type.
+async fn fill(etcd: &Etcd) {
+    etcd.call(LeaseGrantRequest { id: 5, ttl: 600 }).await;
+    for kind in TYPES {
+        etcd.put(&format!("{kind}plain"), "old").await;
+        etcd.put(&format!("{kind}plain"), "new").await;
+        etcd.call(PutRequest { lease: 5, ..put(&format!("{kind}leased"), "") }).await;
+    }
+}
+
+/// Checks what `fill` has written, and that no client goes on from a revision up to `seen`.
+async fn check_moved(etcd: &Etcd, seen: i64) {
+    assert_eq!(etcd.call(LeaseTimeToLiveRequest { id: 5, keys: false }).await.granted_ttl, 600);
+    for kind in TYPES {
+        let keys = etcd.call(prefix(kind)).await.kvs;
+        assert_eq!(pairs(&keys), [format!("{kind}leased="), format!("{kind}plain=new")]);
+        assert_eq!((keys[0].lease, keys[1].version), (5, 2));
+        assert!(etcd.watch(kind, seen).await.next().await.compact_revision > seen);
+        assert!(etcd.put(&format!("{kind}later"), "").await > seen);
+    }
+    let mut watch = etcd.watch(TYPES[0], 0).await;
+    etcd.call(LeaseRevokeRequest { id: 5 }).await;
+    assert_eq!(pairs(&watch.versions(1).await), [format!("{}leased=", TYPES[0])]);
+}
+
+async fn highest(etcd: &Etcd) -> i64 {
+    etcd.revision(TYPES[3]).await.max(etcd.revision(TYPES[0]).await)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_and_leases_outlast_reshardings_and_kills() {
+    let mut cluster = start(Shape::default(), &["--layout", "kubernetes"]).await;
+    let etcd = Etcd::at(&cluster, 1, "one").await;
+    let mut watches = Vec::new();
+    for kind in TYPES {
+        watches.push((kind, etcd.watch(kind, 0).await));
+    }
+    fill(&etcd).await;
+    let across = TxnRequest {
+        success: TYPES.map(|kind| put(kind, "").into()).to_vec(),
+        ..Default::default()
+    };
+    assert!(etcd.refusal(across).await.contains("several resource types"));
+    reshard(&cluster, 5).await;
+    cluster.kill(2);
+    for kind in TYPES {
+        // A write that was on its way to the dead node has an unknown outcome, and a read is repeated.
+        etcd.call(prefix(kind)).await;
+        etcd.put(&format!("{kind}plain"), "last").await;
+    }
+    etcd.call(LeaseRevokeRequest { id: 5 }).await;
+    for (kind, mut watch) in watches {
+        let versions = watch.versions(5).await;
+        let expected = ["plain=old", "plain=new", "leased=", "plain=last", "leased="]
+            .map(|it| format!("{kind}{it}"));
+        assert_eq!(pairs(&versions), expected);
+        assert!(versions.is_sorted_by(|one, next| one.mod_revision < next.mod_revision));
+        let past = RangeRequest { revision: versions[0].mod_revision, ..prefix(kind) };
+        assert_eq!(pairs(&etcd.call(past).await.kvs), expected[..1]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restores_copies_and_recoveries_go_on_above_all_revisions() {
+    for layout in ["etcd", "kubernetes"] {
+        let mut cluster = start(Shape::one_node(), &["--layout", layout]).await;
+        let (etcd, at) = (Etcd::at(&cluster, 1, "one").await, cluster.url(1));
+        fill(&etcd).await;
+        let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+        let place = dir.path().display().to_string();
+        run(&["backup", "create", "--endpoint", &at, &place]).await;
+        run(&["backup", "restore", "--ns", "one=copy", "--endpoint", &at, &place]).await;
+        let seen = highest(&etcd).await;
+        check_moved(&Etcd::at(&cluster, 1, "copy").await, seen).await;
+
+        if layout == "etcd" {
+            run(&["ns", "delete", "--yes", "copy", "--endpoint", &at]).await;
+            let from = cluster.etcd_url(1, "one");
+            let copy = [
+                "etcd",
+                "copy",
+                "--from",
+                &from,
+                "--layout",
+                "kubernetes",
+                "--endpoint",
+                &at,
+                "copy",
+            ];
+            assert!(run(&copy).await.contains("verified 8 keys"));
+            check_moved(&Etcd::at(&cluster, 1, "copy").await, seen).await;
+            assert!(
+                !crate::support::command::tetrarch(&copy).await.success,
+                "the namespace has keys"
+            );
+        }
+
+        cluster.kill_all();
+        let left = cluster.node(1).data_dir.clone();
+        let new = left.with_extension("new");
+        run(&[
+            "recover",
+            "--yes",
+            "--from",
+            left.to_str().unwrap(),
+            "--data-dir",
+            new.to_str().unwrap(),
+        ])
+        .await;
+        cluster.continue_with(1, &new);
+        check_moved(&Etcd::at(&cluster, 1, "one").await, seen).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rights_hold_in_every_branch_and_for_watches() {
+    let cluster = start(Shape::one_node(), &["--layout", "etcd"]).await;
+    let (mut etcd, at) = (Etcd::at(&cluster, 1, "one").await, cluster.url(1));
+    run(&["auth", "set-role", "--rule", "one/own/:all", "--endpoint", &at, "clerk"]).await;
+    run(&["auth", "set-user", "--role", "clerk", "--endpoint", &at, "ann"]).await;
+    let token = run(&["auth", "create-token", "--endpoint", &at, "ann"]).await;
+    run(&["auth", "require", "--endpoint", &at]).await;
+    assert_eq!(etcd.refusal(prefix("own/")).await, "user name is empty");
+    assert!(etcd.0.authenticate("ann", "wrong").await.is_err());
+    etcd.0.authenticate("ann", token.trim()).await.unwrap();
+    let revision = etcd.put("own/a", "").await;
+    // The gateway gets the token without a scheme.
+    let read = reqwest::Client::new().post(format!("{}/v3/kv/range", cluster.etcd_url(1, "one")));
+    let read = read.header("authorization", token.trim()).body(r#"{"key":"b3duL2E="}"#);
+    assert_eq!(read.send().await.unwrap().status(), 200);
+    let inner = TxnRequest { failure: vec![put("other", "").into()], ..TxnRequest::default() };
+    let failure = vec![RequestOp { request_txn: Some(inner), ..RequestOp::default() }];
+    for refusal in [
+        etcd.refusal(TxnRequest { failure, ..TxnRequest::default() }).await,
+        etcd.refusal(prefix("own")).await,
+        etcd.refusal(CompactionRequest { revision, physical: false }).await,
+    ] {
+        assert_eq!(refusal, "permission denied");
+    }
+    assert_eq!(etcd.watch("own/", revision).await.versions(1).await.len(), 1);
+    let (mut sender, mut receiver) = etcd.0.stream::<WatchRequest>().await.unwrap();
+    sender.send(&WatchCreateRequest { key: bytes("other"), ..Default::default() }.into()).unwrap();
+    let refused = receiver.next().await.unwrap().unwrap();
+    assert!(refused.canceled && refused.cancel_reason.contains("permission denied"), "{refused:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_has_no_lease_that_was_revoked_before_its_moment() {
+    let cluster = start(Shape::one_node(), &["--layout", "etcd"]).await;
+    let (etcd, at) = (Etcd::at(&cluster, 1, "one").await, cluster.url(1));
+    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let place = dir.path().display().to_string();
+    let mut archive = tokio::process::Command::from(crate::support::node::binary());
+    archive.args(["backup", "archive", "--every", "200ms", "--endpoint", &at, &place]);
+    fill(&etcd).await;
+    let mut archive = archive.kill_on_drop(true).spawn().unwrap();
+    later_moment(&place).await;
+    etcd.call(LeaseGrantRequest { id: 6, ttl: 700 }).await;
+    etcd.call(PutRequest { lease: 6, ..put("later", "") }).await;
+    etcd.call(LeaseRevokeRequest { id: 5 }).await;
+    let moment = later_moment(&place).await;
+    archive.kill().await.unwrap();
+    run(&["backup", "restore", "--at", &moment, "--ns", "one=copy", "--endpoint", &at, &place])
+        .await;
+    let copy = Etcd::at(&cluster, 1, "copy").await;
+    assert_eq!(copy.call(LeaseKeepAliveRequest { id: 5 }).await.ttl, 0);
+    assert_eq!(copy.call(LeaseKeepAliveRequest { id: 6 }).await.ttl, 700);
+    assert_eq!(copy.call(prefix("/")).await.count, 4);
+}
