@@ -139,7 +139,7 @@ fn step_response(revision: u64, result: StepResult) -> wire::ResponseOp {
                 Some(wire::DeleteRangeResponse { header, deleted, prev_kvs });
         }
         StepResult::Txn(result) => {
-            response.response_txn = Some(txn_response(Some(Default::default()), result))
+            response.response_txn = Some(txn_response(Some(Default::default()), result));
         }
     }
     response

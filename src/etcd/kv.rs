@@ -46,7 +46,7 @@ fn rights_of(txn: &Txn) -> Vec<(Right, Span)> {
             Step::Range(range) => rights.push((Right::Read, range.span.clone())),
             Step::Put(put) => rights.extend(rights_to_put(put)),
             Step::Delete(delete) => {
-                rights.extend(rights_to_write(Right::Delete, &delete.span, delete.has_previous))
+                rights.extend(rights_to_write(Right::Delete, &delete.span, delete.has_previous));
             }
             Step::Txn(_) => {}
         }

@@ -230,7 +230,7 @@ impl<M: Message + Default + DeserializeOwned> Incoming<M> {
             };
             match body.frame().await {
                 Some(Ok(frame)) => {
-                    self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default())
+                    self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
                 }
                 Some(Err(error)) => return Err(Failure::new(Code::UNAVAILABLE, error)),
                 None => self.body = None,

@@ -114,6 +114,7 @@ pub(crate) async fn handle(listener: Arc<Listener>, request: Request) -> Respons
     }
 }
 
+#[allow(clippy::cognitive_complexity, reason = "a table of methods")]
 async fn execute(call: &mut Call<'_>, method: &str, path: &str) -> Result<Response, Failure> {
     let (protocol, memory) = (call.protocol, call.service().memory());
     macro_rules! unary {

@@ -264,7 +264,7 @@ impl WatchStream {
             None => return Ok(false),
             Some(Delivery::End(end)) => return Err(end.into()),
             Some(Delivery::Events(revision, events)) => {
-                self.push_events(watch_id, revision, events)
+                self.push_events(watch_id, revision, events);
             }
             Some(Delivery::Compacted(compacted)) => {
                 self.options.remove(&watch_id);

@@ -157,7 +157,7 @@ fn remove(
         Some(&IDEMPOTENCY) => idempotency::purge(batch, row_key.clone(), &bytes)?,
         Some(&RECORD) => records::purge(batch, namespace, row_key.clone())?,
         Some(&(LARGE_REPLY | ETCD_PARTITION | ETCD_EVENT | ETCD_PAST)) => {
-            batch.put(row_key.clone(), None)
+            batch.put(row_key.clone(), None);
         }
         Some(&ETCD_LEASE) => {
             // No client can renew the lease any more, and its time to live may be years.

@@ -175,7 +175,7 @@ fn import_named(
         usage.bytes = usage.bytes.saturating_sub(bytes(before.as_ref())) + bytes(row);
         match row_key.first() {
             Some(&ETCD_PARTITION) => {
-                usage.counter = usage.counter.max(Partition::of_row(row, 0)?.revision)
+                usage.counter = usage.counter.max(Partition::of_row(row, 0)?.revision);
             }
             Some(&ETCD_LEASE) => {
                 old.extend(before.as_ref().map(named_lease).transpose()?);

@@ -222,7 +222,7 @@ impl<'a> Replay<'a> {
                 }
             }
             EtcdOp::Load(versions) => {
-                keys.extend(versions.iter().map(|version| row_key(&version.key)))
+                keys.extend(versions.iter().map(|version| row_key(&version.key)));
             }
             EtcdOp::Grant(_) | EtcdOp::Compact { .. } | EtcdOp::Trim => {}
         }

@@ -239,12 +239,11 @@ impl FeedTask {
                 self.gives_up_at = None;
                 return Ok(());
             }
-            return match coordinator.env.clock.now()
-                < *self.gives_up_at.get_or_insert(context.deadline)
-            {
-                true => Ok(tokio::time::sleep(REPLICA_READ_RETRY).await),
-                false => Err(WatchEnd::NoLeader),
-            };
+            if coordinator.env.clock.now() >= *self.gives_up_at.get_or_insert(context.deadline) {
+                return Err(WatchEnd::NoLeader);
+            }
+            tokio::time::sleep(REPLICA_READ_RETRY).await;
+            return Ok(());
         }
         let has_moved = |catalog: &Option<Arc<tetrarch_placement::Catalog>>| {
             catalog.as_ref().is_some_and(|catalog| !catalog.groups.contains_key(&group))

@@ -21,7 +21,10 @@ async fn keys_and_their_past(etcd: &Etcd) {
     assert_eq!((etcd.call(delete).await.deleted, etcd.revision("k").await), (0, 5));
     let at = |revision| RangeRequest { revision, ..prefix("k") };
     assert_eq!(pairs(&etcd.call(at(3)).await.kvs), ["k1=a", "k2=b"]);
+}
 
+async fn watches_and_compaction(etcd: &Etcd) {
+    let at = |revision| RangeRequest { revision, ..prefix("k") };
     let versions = etcd.watch("k", 3).await.versions(4).await;
     assert_eq!(versions.iter().map(|it| it.mod_revision).collect::<Vec<_>>(), [3, 4, 5, 5]);
     etcd.call(CompactionRequest { revision: 4, physical: true }).await;
@@ -29,7 +32,8 @@ async fn keys_and_their_past(etcd: &Etcd) {
     assert_eq!(etcd.refusal(at(3)).await, "mvcc: required revision has been compacted");
     assert_eq!(etcd.refusal(at(6)).await, "mvcc: required revision is a future revision");
     assert_eq!(etcd.watch("k", 3).await.next().await.compact_revision, 4);
-    assert_eq!(etcd.watch("k", 4).await.versions(3).await.len(), 3);
+    let first = etcd.watch("k", 4).await.next().await.events.remove(0);
+    assert_eq!((first.kv.unwrap().mod_revision, first.prev_kv), (4, None));
 }
 
 async fn transactions(etcd: &Etcd) {
@@ -109,6 +113,7 @@ async fn leases(etcd: &Etcd) {
 async fn every_node_has_the_semantics_of_etcd() {
     let cluster = start(Shape::steady(), &["--layout", "etcd"]).await;
     keys_and_their_past(&Etcd::at(&cluster, 1, "one").await).await;
+    watches_and_compaction(&Etcd::at(&cluster, 2, "one").await).await;
     transactions(&Etcd::at(&cluster, 2, "one").await).await;
     leases(&Etcd::at(&cluster, 3, "one").await).await;
 
