@@ -117,7 +117,7 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
     Detection {
         bug: "copy-misses-changes",
         scenario: "resharding::splits_and_merges_fail_no_request",
-        message: "a scan lacks acknowledged writes",
+        message: "an addition is lost",
     },
     Detection {
         bug: "records-not-copied",

@@ -120,6 +120,7 @@ fn cut_link_changes_no_term(plan: Plan) {
         network.cut(b, a);
         network.reset(a, b);
         sleep(Duration::from_secs(6)).await;
+        assert_eq!(terms(cluster), before, "a cut link has caused an election");
         gap(cluster, leader).await;
         network.heal_all();
         sleep(Duration::from_secs(2)).await;
