@@ -259,7 +259,7 @@ async fn a_token_in_the_wrong_place_is_not_recorded() {
 }
 
 #[test]
-fn all_fields_of_administrative_bodies_but_the_token_are_recorded() {
+fn all_fields_of_administrative_bodies_but_secrets_are_recorded() {
     let document = serde_json::to_value(crate::openapi::document()).unwrap();
     let mut fields = std::collections::BTreeSet::new();
     for entry in TABLE {
@@ -275,6 +275,8 @@ fn all_fields_of_administrative_bodies_but_the_token_are_recorded() {
         }
     }
     assert!(fields.remove("token"));
+    // The contents of a restore are data, which may be secret. The record of its beginning names the namespaces.
+    assert!(["namespace", "keys", "leases"].into_iter().all(|field| fields.remove(field)));
     assert_eq!(fields.iter().collect::<Vec<_>>(), text::BODY_FIELDS);
 }
 

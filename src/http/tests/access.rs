@@ -114,6 +114,7 @@ const DECISIONS: [(Who, &[&str]); 7] = [
             "check_switch",
             "begin_restore",
             "advance_restore",
+            "restore_keys",
             "finish_restore",
             "abort_restore",
             "get_digest",

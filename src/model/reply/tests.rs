@@ -5,7 +5,6 @@ use proptest::prelude::*;
 use super::*;
 use crate::codec::VERSION;
 use crate::number::NumberError;
-use crate::row::tests::any_row;
 use crate::{BoundedField, PatchError};
 
 fn any_rejection() -> impl Strategy<Value = WriteRejection> {
@@ -20,6 +19,11 @@ fn any_rejection() -> impl Strategy<Value = WriteRejection> {
         any::<Option<u64>>().prop_map(|at| WriteRejection::Unmet { row_at: at, revision: at }),
         Just(WriteRejection::DuplicateKey),
     ]
+}
+
+/// Returns rows of native writes, which no namespace with the semantics of etcd takes.
+fn any_row() -> impl Strategy<Value = Row> {
+    crate::row::tests::any_row().prop_map(|row| Row { etcd_lease: None, ..row })
 }
 
 fn any_key_reply() -> impl Strategy<Value = KeyReply> {
