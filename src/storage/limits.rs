@@ -18,6 +18,12 @@ pub const MEMTABLE_ROW_OVERHEAD: usize = 176;
 /// empty is not part of the memory budget.
 pub const MEMTABLE_ROOM_ROWS_MAX: usize = 16 * 1024;
 
+/// Bytes of a block of a memtable that holds short keys and values. One that is still in use elsewhere keeps its block.
+pub const MEMTABLE_BLOCK_BYTES: usize = 4 * 1024;
+
+/// Most bytes of a key or value in such a block. A value that is replaced stays there, uncounted.
+pub const MEMTABLE_PACKED_BYTES_MAX: usize = 96;
+
 /// Bytes of the working index that are cached. It holds recent changes only, so a useful part fits.
 pub const INDEX_CACHE_BYTES: u64 = 64 * 1024 * 1024;
 

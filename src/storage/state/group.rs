@@ -153,11 +153,6 @@ impl Layers {
         Ok(None)
     }
 
-    /// Adds a change to the active memtable.
-    pub(super) fn put(&mut self, key: Bytes, value: Option<Bytes>) {
-        self.active.put(key, value);
-    }
-
     /// Freezes the active memtable; takes the same time for any size.
     pub(super) fn freeze(&mut self) {
         if self.active.len() > 0 {

@@ -12,26 +12,34 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, btree_set};
 use std::ops::Bound;
 
-use bytes::Bytes;
+use ahash::RandomState;
+use bytes::{Bytes, BytesMut};
 
 use crate::changed_row::Layered;
-use crate::limits::{MEMTABLE_ROOM_ROWS_MAX, MEMTABLE_ROW_OVERHEAD};
+use crate::limits::{
+    MEMTABLE_BLOCK_BYTES, MEMTABLE_PACKED_BYTES_MAX, MEMTABLE_ROOM_ROWS_MAX, MEMTABLE_ROW_OVERHEAD,
+};
 use crate::window::Window;
+
+type Rows = HashMap<Bytes, Option<Bytes>, RandomState>;
 
 /// The changed rows of a group since the previous memtable was frozen.
 #[derive(Debug, Default)]
 pub(super) struct Memtable {
-    rows: HashMap<Bytes, Option<Bytes>>,
+    rows: Rows,
     /// The keys of `rows`.
     keys: BTreeSet<Bytes>,
     bytes: usize,
+    /// The free part of the block that [`Self::put_packed`] fills.
+    block: BytesMut,
 }
 
 impl Memtable {
     /// Creates an empty memtable with room for about this many rows, but at most
     /// [`MEMTABLE_ROOM_ROWS_MAX`].
     pub(super) fn for_rows(rows: usize) -> Self {
-        let rows = HashMap::with_capacity(rows.min(MEMTABLE_ROOM_ROWS_MAX));
+        let rows =
+            Rows::with_capacity_and_hasher(rows.min(MEMTABLE_ROOM_ROWS_MAX), RandomState::new());
         Self { rows, ..Self::default() }
     }
 
@@ -69,6 +77,27 @@ impl Memtable {
         }
     }
 
+    /// Changes a row as [`Self::put`] does, but copies a short key or value of a new row into a block that many
+    /// rows share. To free a block costs the flusher much less than to free each row.
+    pub(super) fn put_packed(&mut self, key: Bytes, value: Option<Bytes>) {
+        if self.rows.contains_key(&key) {
+            return self.put(key, value);
+        }
+        let (key, value) = (self.pack(key), value.map(|value| self.pack(value)));
+        self.put(key, value);
+    }
+
+    fn pack(&mut self, bytes: Bytes) -> Bytes {
+        if bytes.len() > MEMTABLE_PACKED_BYTES_MAX {
+            return bytes;
+        }
+        if self.block.capacity() < bytes.len() {
+            self.block = BytesMut::with_capacity(MEMTABLE_BLOCK_BYTES);
+        }
+        self.block.extend_from_slice(&bytes);
+        self.block.split().freeze()
+    }
+
     /// Returns the rows of a window, in the order of their keys. The window must not be empty.
     pub(super) fn range(&self, window: &Window) -> MemtableRange<'_> {
         let to = window.to.clone().map_or(Bound::Unbounded, Bound::Excluded);
@@ -80,7 +109,7 @@ impl Memtable {
 /// The rows of a part of a memtable, in the order of their keys.
 #[derive(Debug)]
 pub(super) struct MemtableRange<'a> {
-    rows: &'a HashMap<Bytes, Option<Bytes>>,
+    rows: &'a Rows,
     keys: btree_set::Range<'a, Bytes>,
 }
 
@@ -115,15 +144,16 @@ mod tests {
     proptest! {
         #[test]
         fn rows_bytes_and_order_are_those_of_an_ordered_map(
-            puts in proptest::collection::vec((0..30u8, proptest::option::of(0..9usize)), 0..80),
+            puts in proptest::collection::vec((0..30u8, proptest::option::of(0..200usize), any::<bool>()), 0..80),
             room in 0..100usize,
             bounds: (u8, Option<u8>),
         ) {
             let mut table = Memtable::for_rows(room);
             let mut expected = BTreeMap::new();
-            for (key, value) in puts {
-                let (key, value) = (Bytes::from(vec![key]), value.map(|len| vec![7; len].into()));
-                table.put(key.clone(), value.clone());
+            for (key, value, is_packed) in puts {
+                let (key, value) = (Bytes::from(vec![key]), value.map(|len| vec![key; len].into()));
+                let put = if is_packed { Memtable::put_packed } else { Memtable::put };
+                put(&mut table, key.clone(), value.clone());
                 expected.insert(key, value);
             }
             let content = |(key, value): (&Bytes, &Option<Bytes>)| {

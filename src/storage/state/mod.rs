@@ -172,8 +172,10 @@ impl Applying<'_> {
             );
             if let Some(recorded) = recorded {
                 self.layers.history.record(index, key.clone(), value.clone(), recorded);
+                self.layers.active.put(key, value);
+            } else {
+                self.layers.active.put_packed(key, value);
             }
-            self.layers.put(key, value);
         }
         // One change of the shared counter for all effects; a negative difference wraps.
         let grown = self.layers.active.bytes().wrapping_sub(before);

@@ -41,8 +41,7 @@ impl NewRevision {
         if let Some(row) = before {
             let row_key = self.id.past_key(key, self.next.revision);
             past_bytes = history_bytes(&row_key, &row);
-            // A copy, since the row may keep a block of a checkpoint in memory.
-            batch.put(row_key, Some(Bytes::copy_from_slice(&row)));
+            batch.put(row_key, Some(row));
         }
         let (key, follows) = (Bytes::copy_from_slice(key), self.before.revision);
         let (row_key, row) = (
