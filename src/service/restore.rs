@@ -18,7 +18,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
 use crate::limits::{EPOCH_FENCE_PARALLEL_MAX, SWITCH_STEP_MAX};
-use crate::replica_read::{PageQuery, ReplicaQuery, RowFields, read_index, read_page, scan_error};
+use crate::replica_read::{PageQuery, ReplicaQuery, read_index, read_page, scan_error};
 use crate::routing::epoch_fence::{groups_with_keys, holders_of};
 use crate::{Context, Service};
 use tetrarch_model::{GroupId, NamespaceId, rows};
@@ -238,18 +238,8 @@ impl Service {
     ) -> Result<bool, ServiceError> {
         let reader = self.query_context.reader.as_ref();
         let at_least = read_index(reader, group, context.deadline).await.map_err(scan_error)?;
-        let (from, to) = rows::namespace_rows(rows::DATA, namespace);
-        let query = ReplicaQuery::Page(PageQuery {
-            from,
-            to,
-            reverse: false,
-            at: None,
-            at_least,
-            limit: 1,
-            bytes_max: 1,
-            fields: RowFields::Keys,
-            grouping: None,
-        });
+        let keys = rows::namespace_rows(rows::DATA, namespace);
+        let query = ReplicaQuery::Page(PageQuery::of_keys(keys, at_least));
         let page = read_page(reader, group, query, context.deadline).await.map_err(scan_error)?;
         Ok(!page.items.is_empty() || page.next.is_some())
     }

@@ -16,10 +16,10 @@ use super::replica::Freshness;
 use super::{EtcdError, EtcdNamespace};
 use crate::limits::{ETCD_TTL_MAX_S, ETCD_TTL_MIN_S};
 use crate::locks::lease_access::{LeaseCheck, LeaseUse, lease_user};
-use crate::replica_read::{PageQuery, ReplicaQuery, read_index, read_page, scan_error};
+use crate::replica_read::{PageQuery, Pages, read_index, scan_error};
 use crate::resharding::across_resharding;
 use crate::routing::epoch_fence::holders_of;
-use crate::{Context, ErrorKind, RowFields, ServiceError, internal};
+use crate::{Context, ErrorKind, ServiceError, internal};
 
 /// The state of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,29 +178,18 @@ impl EtcdNamespace {
         let (reader, mut keys) = (self.service.query_context.reader.as_ref(), Vec::new());
         for group in holders_of(&routes.catalog, self.entry(&routes)?) {
             let at_least = read_index(reader, group, context.deadline).await.map_err(scan_error)?;
-            let (first, to) = attached_rows(lease);
-            let mut next = Some(first);
-            while let Some(from) = next {
-                let query = ReplicaQuery::Page(PageQuery {
-                    from,
-                    to: to.clone(),
-                    reverse: false,
-                    at: None,
-                    at_least,
-                    limit: ETCD_PAGE_ROWS,
-                    bytes_max: ETCD_PAGE_BYTES,
-                    fields: RowFields::Keys,
-                    grouping: None,
-                });
-                let page =
-                    read_page(reader, group, query, context.deadline).await.map_err(scan_error)?;
-                let found = page
-                    .items
+            let first = PageQuery {
+                limit: ETCD_PAGE_ROWS,
+                bytes_max: ETCD_PAGE_BYTES,
+                ..PageQuery::of_keys(attached_rows(lease), at_least)
+            };
+            let mut pages = Pages::new(reader, group, first, context.deadline);
+            while let Some(items) = pages.next().await? {
+                let found = items
                     .iter()
                     .filter_map(|item| split_data_key(split_attached_key(&item.key)?.1));
                 let own = found.filter(|(namespace, _)| *namespace == self.id);
                 keys.extend(own.map(|(_, key)| Bytes::copy_from_slice(key)));
-                next = page.next;
             }
         }
         Ok(keys)

@@ -24,7 +24,7 @@ use tetrarch_model::{
 use self::repeats::Version1Write;
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::SCAN_PAGE_BYTES_MAX;
-use crate::replica_read::{PageQuery, ReplicaQuery, RowFields, read_page, scan_error};
+use crate::replica_read::{PageQuery, Pages, RowFields};
 use crate::request::IdempotencyKey;
 use crate::routing::forward::{GroupRequest, GroupResponse};
 use crate::routing::retry::RoutedRequest;
@@ -211,30 +211,23 @@ impl Service {
     ) -> Result<bool, ServiceError> {
         let reader = self.query_context.reader.as_ref();
         // The row keys of the users' records begin with that of the record without a user.
-        let mut from = records::row_key(key, None);
+        let from = records::row_key(key, None);
         let to = end_of_prefix(&from).expect("the kind byte is not 0xff");
-        loop {
-            let query = ReplicaQuery::Page(PageQuery {
-                from,
-                to: to.clone(),
-                reverse: false,
-                at: None,
-                at_least,
-                limit: RECORD_USERS_MAX,
-                bytes_max: SCAN_PAGE_BYTES_MAX,
-                fields: RowFields::Rows,
-                grouping: None,
-            });
-            let page =
-                read_page(reader, group, query, context.deadline).await.map_err(scan_error)?;
-            for row in page.items.iter().filter_map(|item| item.row.as_ref()) {
+        let first = PageQuery {
+            limit: RECORD_USERS_MAX,
+            bytes_max: SCAN_PAGE_BYTES_MAX,
+            fields: RowFields::Rows,
+            ..PageQuery::of_keys((from, to), at_least)
+        };
+        let mut pages = Pages::new(reader, group, first, context.deadline);
+        while let Some(items) = pages.next().await? {
+            for row in items.iter().filter_map(|item| item.row.as_ref()) {
                 if is_record_of(key, row, group)? {
                     return Ok(true);
                 }
             }
-            let Some(next) = page.next else { return Ok(false) };
-            from = next;
         }
+        Ok(false)
     }
 }
 

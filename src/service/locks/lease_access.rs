@@ -36,7 +36,7 @@ use crate::error::{ErrorCode, ErrorKind, ServiceError};
 use crate::limits::{
     LEASE_APPROVAL_KEEP, LEASE_APPROVALS_MAX, LEASE_GROUPS_AT_ONCE, LEASE_PAGE_BYTES,
 };
-use crate::replica_read::{PageQuery, ReplicaQuery, RowFields, read_index, read_page, scan_error};
+use crate::replica_read::{PageQuery, Pages, read_index, scan_error};
 use crate::request::Context;
 use crate::resharding::across_resharding;
 use crate::routing::forward::{GroupResponse, RowRead, StalenessBound};
@@ -307,30 +307,22 @@ impl Service {
         } else {
             0
         };
-        let (mut from, to) = attached_rows(test.id);
-        let mut found = Attached::Nothing;
-        loop {
-            let query = ReplicaQuery::Page(PageQuery {
-                from,
-                to: to.clone(),
-                reverse: false,
-                at: None,
-                at_least,
-                limit: usize::try_from(LEASE_KEYS_MAX).unwrap_or(usize::MAX),
-                bytes_max: LEASE_PAGE_BYTES,
-                fields: RowFields::Keys,
-                grouping: None,
-            });
-            let page = read_page(reader, group, query, deadline).await.map_err(scan_error)?;
-            for result in page.items.iter().filter_map(|item| test.of(&item.key)) {
+        let first = PageQuery {
+            limit: usize::try_from(LEASE_KEYS_MAX).unwrap_or(usize::MAX),
+            bytes_max: LEASE_PAGE_BYTES,
+            ..PageQuery::of_keys(attached_rows(test.id), at_least)
+        };
+        let (mut pages, mut found) =
+            (Pages::new(reader, group, first, deadline), Attached::Nothing);
+        while let Some(items) = pages.next().await? {
+            for result in items.iter().filter_map(|item| test.of(&item.key)) {
                 if result == test.decisive {
                     return Ok(result);
                 }
                 found = result;
             }
-            let Some(next) = page.next else { return Ok(found) };
-            from = next;
         }
+        Ok(found)
     }
 }
 

@@ -20,6 +20,7 @@ pub(super) mod serve;
 use std::fmt::Debug;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 
 use crate::error::{ErrorKind, ExpiredCursor, ServiceError};
 use tetrarch_model::GroupId;
@@ -111,6 +112,54 @@ pub(super) async fn read_page(
     match reader.query(group, query, deadline).await? {
         ReplicaResponse::Page(page) => Ok(page),
         other => Err(unexpected_response(group, &other)),
+    }
+}
+
+impl PageQuery {
+    /// Returns a query for the first key of a range, in a state that has at least this index.
+    pub(super) fn of_keys((from, to): (Bytes, Bytes), at_least: u64) -> Self {
+        let (limit, bytes_max, fields) = (1, 1, RowFields::Keys);
+        Self {
+            from,
+            to,
+            reverse: false,
+            at: None,
+            at_least,
+            limit,
+            bytes_max,
+            fields,
+            grouping: None,
+        }
+    }
+}
+
+/// Reads a range of a group's rows page by page. Each page is of its own moment.
+pub(super) struct Pages<'a> {
+    reader: &'a dyn ReplicaReader,
+    group: GroupId,
+    next: Option<PageQuery>,
+    deadline: Moment,
+}
+
+impl<'a> Pages<'a> {
+    /// Begins with the page of an ascending query.
+    pub(super) const fn new(
+        reader: &'a dyn ReplicaReader,
+        group: GroupId,
+        first: PageQuery,
+        deadline: Moment,
+    ) -> Self {
+        Self { reader, group, next: Some(first), deadline }
+    }
+
+    /// Returns the rows of the next page; `None` after the last.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<PageItem>>, ServiceError> {
+        let Some(query) = self.next.take() else { return Ok(None) };
+        let asked = ReplicaQuery::Page(query.clone());
+        let page =
+            read_page(self.reader, self.group, asked, self.deadline).await.map_err(scan_error)?;
+        self.next = page.next.map(|from| PageQuery { from, ..query });
+        Ok(Some(page.items))
     }
 }
 
