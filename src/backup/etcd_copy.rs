@@ -8,6 +8,7 @@
 //! Leases keep their ids. The source is only read. A copy that fails is deleted.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -50,6 +51,14 @@ pub enum EtcdCopyError {
     /// Another process has taken the namespace over, or has deleted it.
     #[error("another process has taken the copy over, or has given it up")]
     Superseded,
+    /// The caller has stopped the copy.
+    #[error("stopped; the unfinished copy is deleted")]
+    Stopped,
+    /// The copy has failed or was stopped, and what it has written may be left.
+    #[error(
+        "{0}; the copy may be left unfinished: look with `tetrarch ns list`, and delete it with `tetrarch ns abort-restore`"
+    )]
+    NotDeleted(String),
     /// A key or its value is too long.
     #[error(
         "the key {0:?} is longer than {KEY_BYTES_MAX} bytes, or its value longer than 1.5 MiB; remove it from the etcd, and try again"
@@ -109,7 +118,8 @@ struct EtcdCopy<'a> {
     copied: EtcdCopied,
 }
 
-/// Copies all keys and leases of an etcd into a namespace that has no keys, or does not exist.
+/// Copies all keys and leases of an etcd into a namespace that has no keys, or does not exist. When `stop` ends, it
+/// gives up.
 ///
 /// # Errors
 ///
@@ -119,6 +129,7 @@ pub async fn copy_etcd(
     client: &Client,
     namespace: &NamespaceCreate,
     progress: &dyn Fn(u64, &str),
+    stop: impl Future<Output = ()>,
 ) -> Result<EtcdCopied, EtcdCopyError> {
     let (name, source_revision) = (&namespace.name, revision(source).await?);
     let origin = RestoreSource {
@@ -129,18 +140,21 @@ pub async fn copy_etcd(
     };
     let namespaces = vec![RestoreTarget { namespace: namespace.clone(), source: origin }];
     let begin = RestoreBegin { namespaces, revisions_above: source_revision };
+    // Polled first, so that it notices a signal while the run begins.
+    let mut stop = pin!(stop);
+    if futures_util::poll!(&mut stop).is_ready() {
+        return Err(EtcdCopyError::Stopped);
+    }
     let run = client.begin_restore(&begin).await?;
     let copied = EtcdCopied { source_revision, revision: run.floor, ..EtcdCopied::default() };
     let mut copy = EtcdCopy { source, client, name, begin, run, progress, copied };
-    if let Err(error) = copy.fill().await {
-        if let EtcdCopyError::Cluster(cause) = &error
-            && matches!(cause.code(), Some("namespace_not_found" | "restore_superseded"))
-        {
-            return Err(EtcdCopyError::Superseded);
-        }
-        // If this fails too, the next copy names the command that deletes the rest.
-        drop(client.abort_restore(name).await);
-        return Err(error);
+    let filled = tokio::select! {
+        biased;
+        () = stop => Err(EtcdCopyError::Stopped),
+        filled = copy.fill() => filled,
+    };
+    if let Err(error) = filled {
+        return Err(copy.give_up(error).await);
     }
     let opened = client.finish_restore(copy.run.run, RestoreFinish { namespaces: 1 }).await;
     opened.map_err(EtcdCopyError::NotOpened)?;
@@ -175,6 +189,25 @@ async fn revision(source: &EtcdClient) -> Result<u64, EtcdCopyError> {
 }
 
 impl EtcdCopy<'_> {
+    /// Returns the name under which this run, and no other, reaches the namespace.
+    fn alias(&self) -> String {
+        format!("{}{}", self.run.prefix, self.name)
+    }
+
+    /// Deletes what this run has written, and returns the error to report.
+    async fn give_up(&self, error: EtcdCopyError) -> EtcdCopyError {
+        if let EtcdCopyError::Cluster(cause) = &error
+            && matches!(cause.code(), Some("namespace_not_found" | "restore_superseded"))
+        {
+            return EtcdCopyError::Superseded;
+        }
+        match (self.client.abort_restore(&self.alias()).await, error) {
+            (Ok(()), error) => error,
+            (Err(_), EtcdCopyError::Stopped) => EtcdCopyError::NotDeleted("stopped".to_owned()),
+            (Err(_), error) => EtcdCopyError::NotDeleted(error.to_string()),
+        }
+    }
+
     async fn fill(&mut self) -> Result<(), EtcdCopyError> {
         let leases = Load { leases: self.leases().await?, keys: Vec::new() };
         // This creates also those that have no key.
@@ -275,8 +308,7 @@ impl EtcdCopy<'_> {
 
     /// Reads the closed namespace.
     async fn contents(&self) -> Result<Contents, EtcdCopyError> {
-        let (alias, mut contents, mut cursor) =
-            (format!("{}{}", self.run.prefix, self.name), Contents::default(), None);
+        let (alias, mut contents, mut cursor) = (self.alias(), Contents::default(), None);
         let all = ScanRequest {
             limit: Some(ETCD_PAGE_KEYS.end().unsigned_abs()),
             ..ScanRequest::default()

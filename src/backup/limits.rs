@@ -212,8 +212,9 @@ pub const DIRECTORY_WAIT_QUIET_MAX: Duration = Duration::from_secs(5);
 /// several operations.
 pub const RESHARDED_RESTARTS_MAX: u32 = 32;
 
-/// The time to live of the leases of etcd's API until all keys of a restore are written: a week.
-pub const RESTORE_LEASE_TTL_MS: u64 = 7 * 24 * 3_600_000;
+/// The time to live of the leases of etcd's API until all keys of a restore are written. A node lowers it to
+/// the longest that etcd grants, 285 years.
+pub const RESTORE_LEASE_TTL_MS: u64 = u64::MAX;
 
 /// The least and the most keys that a copy reads from an etcd at once.
 pub const ETCD_PAGE_KEYS: std::ops::RangeInclusive<i64> = 16..=4_096;

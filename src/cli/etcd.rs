@@ -123,14 +123,7 @@ pub(super) async fn run(command: EtcdCommand, env: &Env) -> Result<(), CommandEr
     namespace.layout.get_or_insert_with(|| "etcd".to_owned());
     let progress = Progress::new();
     let on_progress = |bytes, what: &str| progress.set(bytes, what);
-    let copied = tokio::select! {
-        copied = copy_etcd(&source, &client, &namespace, &on_progress) => copied,
-        () = super::stopped() => {
-            progress.end();
-            client.abort_restore(name).await.map_err(|error| CommandError::write(&error))?;
-            return Err(CommandError::failed("stopped; the unfinished copy is deleted"));
-        }
-    };
+    let copied = copy_etcd(&source, &client, &namespace, &on_progress, super::stopped()).await;
     progress.end();
     let copied = copied.map_err(|error| match &error {
         EtcdCopyError::NotOpened(cause) => {

@@ -61,3 +61,6 @@ pub const COMMAND_KILL_NOTE_AFTER: Duration = Duration::from_secs(5);
 
 /// How long `etcd copy` tries to connect to the etcd.
 pub const ETCD_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The shortest time between progress notifications of etcd's API, and the lowest age for compactions.
+pub(crate) const ETCD_INTERVAL_MIN: Duration = Duration::from_secs(1);

@@ -48,9 +48,11 @@ pub(crate) async fn status(
     _: StatusRequest,
 ) -> Result<StatusResponse, Failure> {
     let status = namespace.status(&call.context()).await?;
+    let is_full = namespace.is_full(&call.context()).await.ok();
     let errors = [
         (status.leader.is_none(), "etcdserver: no leader"),
-        (namespace.is_full(), "alarm:NOSPACE"),
+        (is_full == Some(true), "alarm:NOSPACE"),
+        (is_full.is_none(), "the usage of the quota is unknown"),
     ];
     // Clients take a size of 0 for a missing one.
     let bytes = status.bytes.max(1).cast_signed();
@@ -83,8 +85,9 @@ pub(crate) async fn alarm(
         return Err(Failure::new(Code::UNIMPLEMENTED, text));
     }
     let revision = namespace.revision(&call.context()).await?;
-    let is_listed =
-        request.action == 0 && matches!(request.alarm, 0 | NO_SPACE) && namespace.is_full();
+    let is_listed = request.action == 0
+        && matches!(request.alarm, 0 | NO_SPACE)
+        && namespace.is_full(&call.context()).await?;
     let alarms =
         is_listed.then(|| AlarmMember { member_id: call.service().node().0, alarm: NO_SPACE });
     Ok(AlarmResponse {

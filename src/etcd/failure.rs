@@ -49,6 +49,11 @@ impl Failure {
         Self { outcome, detail: Some(detail), ..Self::new(code, text) }
     }
 
+    /// Returns why the client lacks the permission, if that is the failure.
+    pub(crate) fn denial(&self) -> Option<&str> {
+        self.detail.as_deref().filter(|_| self.status.code == Code::PERMISSION_DENIED)
+    }
+
     /// Returns the failure of a stream, after which clients go on at another node. The Go client does not after
     /// `no leader`, so only a client gets that text that has asked for it.
     pub(crate) fn of_stream(self, requires_leader: bool) -> Self {

@@ -102,6 +102,11 @@ pub(crate) async fn keep_alive(call: &mut Call<'_>) -> Result<Response, Failure>
             }])
         }
     });
-    let responses = renewals.try_buffered(RENEWALS_PARALLEL_MAX);
+    let audit = call.request.audit();
+    let responses = renewals.try_buffered(RENEWALS_PARALLEL_MAX).inspect_err(move |failure| {
+        if let Some(reason) = failure.denial() {
+            audit.refused_message(reason);
+        }
+    });
     Ok(call.protocol.stream(responses, call.service().memory().clone()))
 }

@@ -104,6 +104,9 @@ pub(crate) async fn handle(listener: Arc<Listener>, request: Request) -> Respons
         Err(failure) => {
             let is_anonymous = failure.status.message.ends_with("user name is empty")
                 || failure.status.message.contains("authentication failed");
+            if let Some(reason) = failure.denial() {
+                call.request.audit().refused(reason);
+            }
             // The audit log knows a refusal by its status.
             call.request.finish(
                 if is_anonymous { 401 } else { failure.status.code.http_status() },

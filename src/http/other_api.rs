@@ -197,9 +197,19 @@ impl OtherAudit {
         self.0.transaction(keys);
     }
 
+    /// Adds the reason why the client may not make the request.
+    pub fn refused(&self, reason: &str) {
+        self.0.refused(reason);
+    }
+
     /// Writes a record of its own for a key of a stream: if it is refused, or all requests are recorded.
     pub fn streamed(&self, right: Right, key: &[u8], is_allowed: bool) {
-        let keys = std::iter::once((std::slice::from_ref(&right), key));
-        if is_allowed { self.0.started_lines(keys) } else { self.0.refused_lines(keys) }
+        let reason = (!is_allowed).then(|| format!("the user lacks the right `{}`", right.name()));
+        self.0.message(Some((std::slice::from_ref(&right), key)), reason.as_deref());
+    }
+
+    /// Writes a record of its own for a message of a stream that the client may not send.
+    pub fn refused_message(&self, reason: &str) {
+        self.0.message(None, Some(reason));
     }
 }

@@ -162,7 +162,7 @@ pub enum RestoreCommand {
     },
     /// Gives up the restore of a namespace: its name is as before the restore.
     Abort {
-        /// The namespace.
+        /// The namespace, or its alias, which counts only while its run may write.
         name: String,
     },
 }
@@ -170,6 +170,12 @@ pub enum RestoreCommand {
 /// Returns the name under which a run writes into a namespace.
 pub fn restore_alias(run: u64, name: &str) -> String {
     format!("{ALIAS_MARK}{run}.{name}")
+}
+
+/// Returns the run and the namespace of an alias.
+fn split_alias(alias: &str) -> Option<(u64, &str)> {
+    let (run, name) = alias.strip_prefix(ALIAS_MARK)?.split_once('.')?;
+    Some((run.parse().ok()?, name))
 }
 
 /// Returns whether a name has the form of [`restore_alias`].
@@ -233,12 +239,11 @@ impl Catalog {
 
     /// Returns the namespace that a name or an alias stands for while a restore is unfinished.
     pub(super) fn namespace_beside_restores(&self, name: &str) -> Option<&NamespaceEntry> {
-        let Some(alias) = name.strip_prefix(ALIAS_MARK) else {
+        let Some((run, name)) = split_alias(name) else {
             return self.namespaces.get(name).filter(|_| self.restore_of(name).is_none());
         };
-        let (run, name) = alias.split_once('.')?;
         let restore = self.restore_of(name)?;
-        self.namespaces.get(name).filter(|_| restore.is_filling && run.parse() == Ok(restore.run))
+        self.namespaces.get(name).filter(|_| restore.is_filling && run == restore.run)
     }
 
     /// Checks the invariants of restores that every change must keep.

@@ -18,7 +18,7 @@ async fn run(args: &[&str]) -> String {
     ran.stdout
 }
 
-async fn recover(from: &[&Path], to: &Path, flags: &[&str]) -> String {
+pub(super) async fn recover(from: &[&Path], to: &Path, flags: &[&str]) -> String {
     let mut args = vec!["recover", "--yes", "--data-dir", to.to_str().unwrap()];
     args.extend(from.iter().flat_map(|dir| ["--from", dir.to_str().unwrap()]));
     run(&[&args, flags].concat()).await
@@ -64,7 +64,7 @@ fn base(group: &Path) -> Option<PathBuf> {
 }
 
 /// Changes the checkpoints of both namespaces.
-fn damage(dir: &Path, change: impl Fn(&mut Vec<u8>)) {
+pub(super) fn damage(dir: &Path, change: impl Fn(&mut Vec<u8>)) {
     for group in std::fs::read_dir(dir.join("checkpoints")).unwrap() {
         let group = group.unwrap().path();
         if let Some(file) = base(&group).filter(|_| !group.ends_with("g0")) {

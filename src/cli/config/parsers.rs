@@ -130,10 +130,14 @@ pub(super) fn backup_place(text: &str) -> Parsed<Place> {
 }
 
 pub(super) fn backup_interval(text: &str) -> Parsed<Duration> {
+    interval(text, BACKUP_EVERY_MIN, "give for example 30m or 24h")
+}
+
+fn interval(text: &str, least: Duration, examples: &str) -> Parsed<Duration> {
     match units::duration(text) {
-        Ok(interval) if interval >= BACKUP_EVERY_MIN => Ok(interval),
-        Ok(_) => Err(ValueError::new("it is too short", "give at least 1s")),
-        Err(_) => Err(ValueError::new("it is not a duration", "give for example 30m or 24h")),
+        Ok(interval) if interval >= least => Ok(interval),
+        Ok(_) => Err(ValueError::new("it is too short", format!("give at least {least:?}"))),
+        Err(_) => Err(ValueError::new("it is not a duration", examples)),
     }
 }
 
@@ -158,15 +162,14 @@ pub(super) fn etcd_listeners(text: &str) -> Parsed<Vec<(String, SocketAddr)>> {
 }
 
 pub(super) fn etcd_age(text: &str) -> Parsed<Option<Duration>> {
+    // etcd says `never` with a time of 0.
+    let is_zero = text.trim_end_matches(['s', 'm', 'h']) == "0";
+    let text = if is_zero { "never" } else { text };
     duration_or_never(text)?.map(|_| etcd_interval(text)).transpose()
 }
 
 pub(super) fn etcd_interval(text: &str) -> Parsed<Duration> {
-    match units::duration(text) {
-        Ok(interval) if interval >= Duration::from_secs(1) => Ok(interval),
-        Ok(_) => Err(ValueError::new("it is too short", "give at least 1s")),
-        Err(_) => Err(ValueError::new("it is not a duration", "give for example 5s or 10m")),
-    }
+    interval(text, crate::limits::ETCD_INTERVAL_MIN, "give for example 5s or 10m")
 }
 
 pub(super) fn zone(text: &str) -> Parsed<String> {

@@ -244,9 +244,33 @@ impl AuditNotes {
     /// Adds the reason of a refusal. The texts of other errors may quote values.
     pub(crate) fn failed(&self, error: &HttpError) {
         let is_refusal = matches!(error.code, ErrorCode::Unauthenticated | ErrorCode::Forbidden);
-        if let Some(known) = self.0.as_ref().filter(|_| is_refusal) {
-            known.notes.lock().reason = Some(error.detail.clone());
+        if is_refusal {
+            self.refused(&error.detail);
         }
+    }
+
+    /// Adds the reason of a refusal.
+    pub(crate) fn refused(&self, reason: &str) {
+        if let Some(known) = &self.0 {
+            known.notes.lock().reason = Some(reason.to_owned());
+        }
+    }
+
+    /// Writes a record of its own for a message of a stream, with the details of the request: if it is refused for a
+    /// reason, or all requests are recorded.
+    pub(crate) fn message(&self, operation: Option<Operation<'_>>, reason: Option<&str>) {
+        let Some(known) = self.0.as_ref().filter(|it| reason.is_some() || it.log.includes_data)
+        else {
+            return;
+        };
+        let mut details = known.notes.lock().details.clone();
+        details.append(&mut keys_by_right(operation.into_iter()));
+        let (kind, status, outcome) = match reason {
+            Some(_) => (Kind::Refusal, 403, Outcome::NotApplied),
+            None => (Kind::Data, 200, Outcome::Applied),
+        };
+        let (outcome, reason) = (outcome_name(outcome), reason.map(str::to_owned));
+        known.write(AuditRecord { kind, details, status, outcome, reason, ..Default::default() });
     }
 
     /// Adds the keys of a transaction, if all requests are recorded.

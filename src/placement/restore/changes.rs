@@ -68,8 +68,16 @@ impl Catalog {
                 self.finish_restore(*run, *namespaces, indexes)
             }
             RestoreCommand::Abort { name } => {
-                if self.restore_of(name).is_none() {
-                    let reason = "the namespace has no unfinished restore; nothing was deleted";
+                let (run, name) = super::split_alias(name)
+                    .map_or((None, &**name), |(run, name)| (Some(run), name));
+                if self
+                    .restore_of(name)
+                    .is_none_or(|restore| run.is_some_and(|run| run != restore.run))
+                {
+                    let of_run = if run.is_some() { " of this run" } else { "" };
+                    let reason = format!(
+                        "the namespace has no unfinished restore{of_run}; nothing was deleted"
+                    );
                     return refuse(RejectionCode::UnknownName, reason);
                 }
                 self.check_room_for_ids(1)?;

@@ -133,6 +133,18 @@ fn giving_up_deletes_what_was_written() {
 }
 
 #[test]
+fn a_run_cannot_give_up_the_restore_that_another_has_taken_over() {
+    let catalog = &mut founded(CATALOG_FORMAT);
+    let runs = [(); 2].map(|()| started(catalog, "b1", &["orders"]));
+    let [earlier, later] =
+        runs.map(|run| RestoreCommand::Abort { name: restore_alias(run, "orders") });
+    assert_eq!(step(catalog, earlier), Err(RejectionCode::UnknownName));
+    assert!(catalog.restore_of("orders").is_some());
+    step(catalog, later).unwrap();
+    assert!(catalog.restore_of("orders").is_none());
+}
+
+#[test]
 fn a_switch_and_a_restore_exclude_each_other() {
     let catalog = &mut founded(CATALOG_FORMAT);
     let to = ModeSwitchTarget {

@@ -95,7 +95,7 @@ impl Service {
     /// Compacts the history of a namespace that is older than `age`, for ever. Several nodes may do that.
     pub async fn compact_etcd_by_age(self, name: Arc<str>, age: Duration) {
         let clock = &self.env().clock;
-        let mut samples = VecDeque::new();
+        let (mut samples, mut has_failed) = (VecDeque::new(), false);
         loop {
             let context = Context::new(clock.now() + ETCD_STEP_MAX, "compaction");
             let step = async {
@@ -110,8 +110,13 @@ impl Service {
                     None => Ok(revision),
                 }
             };
-            if let Err(error) = step.await {
-                tracing::debug!(namespace = &*name, %error, "the history was not compacted");
+            match step.await {
+                // Another node was first, or nothing was written.
+                Ok(_) | Err(EtcdError::Refused(Refusal::Compacted(_))) => has_failed = false,
+                Err(error) if !std::mem::replace(&mut has_failed, true) => {
+                    tracing::warn!(namespace = &*name, %error, "cannot compact the history, which grows meanwhile: trying again");
+                }
+                Err(_) => {}
             }
             tokio::time::sleep(age / ETCD_COMPACTIONS_PER_AGE).await;
         }

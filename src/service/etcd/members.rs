@@ -11,6 +11,7 @@ use tetrarch_placement::{CatalogCommand, EtcdUrls};
 
 use super::replica::Freshness;
 use super::{EtcdError, EtcdNamespace};
+use crate::error::{ErrorKind, ServiceError};
 use crate::limits::{ETCD_STATUS_CONFIRM_MAX, ETCD_STEP_MAX};
 use crate::routing::retry::wait_until;
 use crate::{Context, Service};
@@ -59,10 +60,18 @@ impl EtcdNamespace {
     }
 
     /// Returns whether the namespace has used up its quota.
-    pub fn is_full(&self) -> bool {
+    ///
+    /// # Errors
+    ///
+    /// When it has a quota, and a group does not report its usage in time.
+    pub async fn is_full(&self, context: &Context) -> Result<bool, EtcdError> {
         let quota =
             self.service.with_catalog(|catalog| catalog.namespace(&self.name)?.quota).flatten();
-        quota.zip(self.service.usage().of(self.id)).is_some_and(|(limit, (used, _))| used >= limit)
+        let Some(quota) = quota else { return Ok(false) };
+        self.service.wait_for_usage(&[self.id], context).await;
+        let reason = "a group has not reported its usage, so the quota may be used up".to_owned();
+        let unknown = || ServiceError::from(ErrorKind::Unavailable { reason });
+        Ok(self.service.usage().of(self.id).ok_or_else(unknown)?.0 >= quota)
     }
 
     /// Returns the status.

@@ -4,6 +4,7 @@
 
 mod operations;
 mod semantics;
+mod streams;
 
 use std::time::Duration;
 
@@ -98,8 +99,9 @@ impl Etcd {
             ..Default::default()
         };
         sender.send(&create.into()).unwrap();
-        let mut watch = Watch { sender, receiver };
-        assert!(watch.next().await.created);
+        let mut watch = Watch { sender, receiver, first: WatchResponse::default() };
+        watch.first = watch.next().await;
+        assert!(watch.first.created);
         watch
     }
 }
@@ -107,6 +109,8 @@ impl Etcd {
 struct Watch {
     sender: Sender<WatchRequest>,
     receiver: Receiver<WatchRequest>,
+    /// The response to the creation.
+    first: WatchResponse,
 }
 
 impl Watch {

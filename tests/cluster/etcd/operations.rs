@@ -1,9 +1,17 @@
 //! Keys, leases and growing revisions outlast kills, reshardings, restores, copies and recoveries; rights hold.
 
 use tempfile::TempDir;
+use tetrarch::client::{Client, ClientOptions};
+use tetrarch::wire::{NamespaceCreate, RestoreBegin, RestoreSource, RestoreTarget};
+use tetrarch_backup::{EtcdCopyError, copy_etcd};
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::task::block_in_place;
 
 use super::*;
 use crate::resharding::{later_moment, reshard};
+use crate::salvage::{damage, recover};
+use crate::support::command::tetrarch;
 
 const TYPES: [&str; 4] =
     ["/registry/pods/", "/registry/leases/", "/registry/events/", "/registry/a.io/things/"];
@@ -99,10 +107,7 @@ async fn restores_copies_and_recoveries_go_on_above_all_revisions() {
             ];
             assert!(run(&copy).await.contains("verified 8 keys"));
             check_moved(&Etcd::at(&cluster, 1, "copy").await, seen).await;
-            assert!(
-                !crate::support::command::tetrarch(&copy).await.success,
-                "the namespace has keys"
-            );
+            assert!(!tetrarch(&copy).await.success, "the namespace has keys");
         }
 
         cluster.kill_all();
@@ -176,4 +181,72 @@ async fn a_restore_has_no_lease_that_was_revoked_before_its_moment() {
     assert_eq!(copy.call(LeaseKeepAliveRequest { id: 5 }).await.ttl, 0);
     assert_eq!(copy.call(LeaseKeepAliveRequest { id: 6 }).await.ttl, 700);
     assert_eq!(copy.call(prefix("/")).await.count, 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_copy_leaves_the_one_that_has_taken_over() {
+    let cluster = start(Shape::one_node(), &["--layout", "etcd"]).await;
+    let (etcd, at, from) =
+        (Etcd::at(&cluster, 1, "one").await, cluster.url(1), cluster.etcd_url(1, "one"));
+    fill(&etcd).await;
+    let options =
+        ClientOptions { endpoints: vec![at.clone()], timeout: RESPONSE_MAX, pinned: true };
+    let client = Client::new(options, &Env::system()).unwrap();
+    let layout = Some("etcd".to_owned());
+    let namespace = NamespaceCreate { name: "copy".to_owned(), layout, ..Default::default() };
+    let (backup, stop) = (format!("etcd-{}", etcd.revision("a").await), Notify::new());
+    let source =
+        RestoreSource { backup, namespace: "copy".to_owned(), steps: 1, ..Default::default() };
+    let other = RestoreBegin {
+        namespaces: vec![RestoreTarget { namespace: namespace.clone(), source }],
+        revisions_above: 0,
+    };
+    let take_over = |_: u64, _: &str| {
+        block_in_place(|| Handle::current().block_on(client.begin_restore(&other))).unwrap();
+        stop.notify_one();
+    };
+    let stopped = copy_etcd(&etcd.0, &client, &namespace, &take_over, stop.notified()).await;
+    assert!(matches!(stopped, Err(EtcdCopyError::NotDeleted(_))), "{stopped:?}");
+    assert_eq!(client.restores().await.unwrap().unfinished.len(), 1);
+
+    // A copy that nothing has taken over deletes what it has written.
+    let stop = Notify::new();
+    let stopped =
+        copy_etcd(&etcd.0, &client, &namespace, &|_, _| stop.notify_one(), stop.notified()).await;
+    assert!(matches!(stopped, Err(EtcdCopyError::Stopped)), "{stopped:?}");
+    assert!(client.restores().await.unwrap().unfinished.is_empty());
+
+    let copy = ["etcd", "copy", "--from", &from, "--endpoint", &at, "copy"];
+    let (one, other) = tokio::join!(tetrarch(&copy), tetrarch(&copy));
+    assert!(one.success != other.success, "{}{}", one.stderr, other.stderr);
+    check_moved(&Etcd::at(&cluster, 1, "copy").await, highest(&etcd).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_without_a_block_of_the_history_keeps_keys_and_leases() {
+    for layout in ["etcd", "kubernetes"] {
+        let mut cluster =
+            start(Shape { groups: Some(1), ..Shape::one_node() }, &["--layout", layout]).await;
+        let etcd = Etcd::at(&cluster, 1, "one").await;
+        fill(&etcd).await;
+        // The block of this past version has no other row.
+        let marked = "damaged ".repeat(1_000);
+        etcd.put("/registry/minions/a", &marked).await;
+        let seen = etcd.put("/registry/minions/a", "").await.max(highest(&etcd).await);
+        cluster.terminate_all().await;
+        let first = cluster.node(1).data_dir.clone();
+        let [second, third] = ["second", "third"].map(|name| first.with_extension(name));
+        // The log of a recovered directory has no entry that could replace a lost row.
+        recover(&[&first], &second, &[]).await;
+        cluster.continue_with(1, &second);
+        let seen = highest(&Etcd::at(&cluster, 1, "one").await).await.max(seen);
+        cluster.terminate_all().await;
+        damage(&second, |bytes| {
+            let at = bytes.windows(16).position(|found| found == &marked.as_bytes()[..16]).unwrap();
+            bytes[at] ^= 1;
+        });
+        recover(&[&second], &third, &[]).await;
+        cluster.continue_with(1, &third);
+        check_moved(&Etcd::at(&cluster, 1, "one").await, seen).await;
+    }
 }
