@@ -12,7 +12,7 @@
 #   harness     each workload of tetrarch-jepsen under each fault
 #   planted     the planted bugs, which simulation, unit tests and harness must find
 #   scripts     anomalies, an import with a crash, a million keys, fuzzing of the API, and measurements
-#   etcd        etcd's API: etcdctl, a comparison with etcd, and Kubernetes while nodes die and groups split
+#   etcd        etcd's API: etcdctl, a comparison with etcd, Kubernetes and Patroni while nodes die
 # shellcheck disable=SC2317 # `step` and the loop at the end call the functions.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
@@ -125,6 +125,7 @@ part_etcd() {
   step "etcdctl" tests/etcd/etcdctl.sh "$programs/tetrarch"
   step "comparison with etcd, and a copy" tests/etcd/compare.py "$programs/tetrarch"
   step "Kubernetes with kills and splits" tests/etcd/kubernetes.py "$programs/tetrarch"
+  step "Patroni with kills" tests/etcd/patroni.py "$programs/tetrarch"
 }
 
 for part in "$@"; do

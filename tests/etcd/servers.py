@@ -30,6 +30,12 @@ SOURCES = {
     "etcd": "unpack etcd 3.5 from Debian 13's etcd-server (`dpkg -x`), or from github.com/etcd-io/etcd/releases",
     "kube-apiserver": "`micromamba create -p DIR -c conda-forge kubernetes-server=1.34` puts it into DIR/bin",
     "openssl": "`apt-get install openssl`",
+    "patroni": "`pip install 'patroni[etcd3]==4.1.5' psycopg2-binary`",
+    **dict.fromkeys(
+        ("initdb", "pg_basebackup", "pg_ctl", "postgres", "psql"),
+        "`micromamba create -p DIR -c conda-forge postgresql` puts it into DIR/bin, "
+        "and `apt-get install postgresql` into /usr/lib/postgresql/VERSION/bin",
+    ),
 }
 
 
@@ -70,9 +76,10 @@ class Servers:
         self.directory = directory
         self.cleanup = cleanup
 
-    def start(self, name: str, command: list[str]) -> subprocess.Popen[bytes]:
+    def start(self, name: str, command: list[str], **options: Any) -> subprocess.Popen[bytes]:
+        """`options` are those of `subprocess.Popen`."""
         with (self.directory / f"{name}.log").open("ab") as log:
-            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **options)
         self.cleanup.callback(kill, process)
         return process
 
