@@ -65,6 +65,9 @@ impl fmt::Debug for Platform {
 impl Platform {
     /// Registers the metrics of the platform.
     pub(super) fn register(&self, metrics: &Metrics) {
+        if self.index_root.is_some() {
+            metrics.register_process();
+        }
         if let Some(certificate) = &self.security.tls {
             certificate.register(metrics);
         }

@@ -2,7 +2,11 @@
 //!
 //! The state of each group (leader, term, committed, applied, lag) is read only when the metrics
 //! are scraped, so that 1,000 idle groups cost nothing in between.
+//!
+//! Promises: `group_has_leader` exists for every group that this node should hold, also before the node has
+//! opened it. An alert cannot fire on a metric that is absent.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
@@ -13,6 +17,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::raft::groups::Groups;
 use super::raft::status::{GroupStatus, Role};
+use tetrarch_model::GroupId;
 use tetrarch_runtime::metrics::Metrics;
 
 /// Reads the state of the groups when the metrics are scraped.
@@ -48,11 +53,14 @@ impl Collector for GroupCollector {
             let encoder = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(encoder)
         };
-        // While no catalog is known the metric is absent instead of 0, because 0 would mean that
-        // all purges are complete.
-        if let Some(catalog) = &*groups.catalog().borrow() {
+        let catalog = groups.catalog().borrow().clone();
+        // While no catalog is known the metrics are absent instead of 0, because 0 would mean that
+        // all purges are complete, and that no group lacks a leader.
+        if let Some(catalog) = &catalog {
             let deleted = u64::try_from(catalog.deleted_namespaces.len()).unwrap_or(u64::MAX);
             gauge("namespaces_doomed", "Deleted namespaces whose data is being removed", deleted)?;
+            let all = u64::try_from(catalog.groups.len()).unwrap_or(u64::MAX);
+            gauge("groups", "Groups of the cluster, with group 0", all)?;
         }
         gauge(
             "once_records",
@@ -60,10 +68,17 @@ impl Collector for GroupCollector {
             groups.idempotency_records(),
         )?;
         let mut statuses = groups.statuses();
-        // Children that are being filled and retired parents need no leader that an alert could miss.
-        if let Some(catalog) = &*groups.catalog().borrow() {
-            statuses.retain(|status| catalog.groups.contains_key(&status.group));
-        }
+        let expected: BTreeSet<GroupId> = match &catalog {
+            Some(catalog) => {
+                // Children that are being filled and retired parents need no leader that an alert could miss.
+                statuses.retain(|status| catalog.groups.contains_key(&status.group));
+                let all = catalog.groups.iter();
+                let placed = all.filter(|(_, entry)| entry.replicas.contains(&groups.node()));
+                placed.map(|(group, _)| *group).collect()
+            }
+            None => [GroupId::SYSTEM].into(),
+        };
+        let open: BTreeSet<GroupId> = statuses.iter().map(|status| status.group).collect();
         for (name, help, read) in GROUP_GAUGES {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             for status in &statuses {
@@ -72,12 +87,13 @@ impl Collector for GroupCollector {
                 ConstGauge::new(value).encode(family.encode_family(&labels)?)?;
             }
         }
-        let help = "1 while a majority confirms a leader of the group, as far as this node knows";
+        let help =
+            "1 if a majority has confirmed a leader in the last 10 s, as far as this node knows";
         let mut family =
             encoder.encode_descriptor("group_has_leader", help, None, MetricType::Gauge)?;
-        for status in &statuses {
-            let labels = [("group", status.group.to_string())];
-            let has_leader = i64::from(groups.has_leader(status.group));
+        for group in expected.union(&open) {
+            let labels = [("group", group.to_string())];
+            let has_leader = i64::from(groups.has_leader(*group));
             ConstGauge::new(has_leader).encode(family.encode_family(&labels)?)?;
         }
         Ok(())

@@ -45,11 +45,13 @@ const GAUGES: [ShardGauge; 16] = [
     ("eventual_distrusted", "Digests that did not match their rows at the last audit", |s| {
         s.inner.counts.bad_buckets.load(Ordering::Relaxed)
     }),
-    ("eventual_cells", "Cells", |s| s.stats().cells),
-    ("eventual_bytes", "Bytes of cells", |s| s.stats().bytes),
+    ("eventual_cells", "Stored entries; a set or map has one for each element", |s| {
+        s.stats().cells
+    }),
+    ("eventual_bytes", "Bytes of the stored entries", |s| s.stats().bytes),
     ("eventual_siblings", "Registers with concurrent versions", |s| s.stats().siblings),
     ("eventual_open_losses", "Writes removed unseen, not yet final", |s| s.stats().marks),
-    ("eventual_lost", "Recorded losses", |s| s.stats().lost),
+    ("eventual_lost", "Lost writes that are recorded", |s| s.stats().lost),
     ("eventual_duplicates", "Second executions of keyed requests found since the start", |s| {
         s.inner.counts.duplicates.load(Ordering::Relaxed)
     }),

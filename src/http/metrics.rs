@@ -1,5 +1,7 @@
 //! Metrics of the HTTP API: requests by route, method, status and outcome, and their latency.
 
+pub(super) mod node;
+
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 

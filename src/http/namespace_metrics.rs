@@ -59,6 +59,7 @@ fn kinds(requests: &NamespaceRequests) -> [(&'static str, &RequestTimes); 2] {
 
 impl Collector for NamespaceCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        super::metrics::node::encode(&self.0, self.1.get(), &mut encoder)?;
         let machine = self.0.machine();
         for (name, help, read) in MACHINE {
             if let Some(value) = read(&machine) {

@@ -23,6 +23,10 @@ const TEXT: &str = "text/plain";
 
 /// The text format of `prometheus-client`.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+const OPENMETRICS_ESSENCE: &str = "application/openmetrics-text";
+
+/// The classic text format of Prometheus.
+const CLASSIC_METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Returns 200 if the process answers at all.
 ///
@@ -107,16 +111,27 @@ pub(super) fn not_ready(response: Response, problem: Problem, readiness: Readine
 }
 
 /// Returns all metrics of this node. Namespaces have names in them if the user has a right in every one.
+///
+/// The format is OpenMetrics. A client that accepts `text/plain` but not OpenMetrics gets the same samples in
+/// the classic text format of Prometheus.
 #[utoipa::path(get, path = "/metrics", operation_id = "metrics", tag = "operations",
-    responses((status = 200, description = "In the text format of OpenMetrics", body = String,
-        content_type = "application/openmetrics-text")))]
+    responses((status = 200, description = "In the text format of OpenMetrics, or of Prometheus",
+        content((String = "application/openmetrics-text"), (String = "text/plain")))))]
 pub(super) async fn metrics(
     state: &ApiState,
     _request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
     let has_names = knows_all_namespaces(state, (&request).into());
-    let mut response = state.registry.text(has_names).into_response();
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(OPENMETRICS));
+    // Weights do not count: a scraper that merely prefers `text/plain` has always got OpenMetrics.
+    let accept = Accept::of(request.headers());
+    let accepts = |essence: &str| accept.best(&[essence]).is_ok();
+    let (text, format) = if accepts(TEXT) && !accepts(OPENMETRICS_ESSENCE) {
+        (state.registry.classic_text(has_names), CLASSIC_METRICS)
+    } else {
+        (state.registry.text(has_names), OPENMETRICS)
+    };
+    let mut response = text.into_response();
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(format));
     Ok(response)
 }

@@ -2,11 +2,41 @@
 #
 # Scrape each cluster in a job of its own whose name begins with "tetrarch", such as tetrarch-orders.
 # Severity critical: clients are refused, or soon will be. Severity warning: the cluster serves all
-# requests, but somebody must act. docs/operations.md, section Monitoring, says more.
+# requests, but somebody must act. docs/monitoring.md says more.
 
 groups:
   - name: tetrarch-nodes
     rules:
+      - alert: TetrarchClusterUnavailable
+        # One alert for all causes, so that it stays while one turns into another: nodes are dead, frozen, starting,
+        # without a majority, or no longer targets. A node of release 0.2.0 counts as serving if it answers.
+        expr: >-
+          count by (job) (last_over_time(up{job=~"tetrarch.*"}[1d]))
+          unless count by (job) (
+            up{job=~"tetrarch.*"} == 1 unless on (job, instance) tetrarch_serves{requests="linearizable"} == 0
+          )
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of {{ $labels.job }} is known to serve all keys"
+          description: >-
+            Each node either does not answer Prometheus, or cannot read and write some linearizable keys. /readyz of
+            a node that runs says why. Start the missing nodes, or restore the network; do not restart those that run.
+          runbook: docs/monitoring.md#health-checks
+
+      - alert: TetrarchNotMonitored
+        expr: absent(up{job=~"tetrarch.*"})
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Prometheus scrapes no cluster of Tetrarch"
+          description: >-
+            No job whose name begins with tetrarch has a target, so an outage would cause no alert. Look at the name
+            of the job and at its service discovery.
+          runbook: docs/monitoring.md#alerts-and-dashboard
+
       - alert: TetrarchClusterDown
         expr: max by (job) (up{job=~"tetrarch.*"}) == 0
         for: 1m
@@ -29,10 +59,41 @@ groups:
           description: >-
             Other nodes lead its groups, and these have a copy less: the failure of another node can stop them.
             Start the node again, or replace it if its disk is lost.
-          runbook: docs/operations.md#replacing-a-node
+          runbook: docs/membership.md#replacing-a-node
+
+      - alert: TetrarchNodeNotServing
+        # If no node serves, that is another alert.
+        expr: >-
+          tetrarch_serves{requests="linearizable"} == 0
+          and on (job) max by (job) (tetrarch_serves{requests="linearizable"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.instance }} of {{ $labels.job }} runs, but does not serve all keys"
+          description: >-
+            Other nodes serve them, but clients that ask only this node are refused. Its /readyz says why; the usual
+            cause is that it is cut off from the others.
+          runbook: docs/monitoring.md#health-checks
+
+      - alert: TetrarchNodeRestarts
+        # Such a node may never be down for long enough for another alert.
+        expr: changes(process_start_time_seconds{job=~"tetrarch.*"}[30m]) > 3
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.instance }} of {{ $labels.job }} has started {{ $value }} times in half an hour"
+          description: >-
+            Each end of the process delays requests, and ends the node's watches. Its log, or that of the kernel, says
+            why it ends.
+          runbook: docs/operations.md#troubleshooting
 
       - alert: TetrarchGroupWithoutLeader
-        expr: count by (job) (max by (job, group) (tetrarch_group_has_leader) == 0) > 0
+        # The first part also counts the groups of which no node that answers has a copy. The second part is for
+        # nodes that do not know the number of groups.
+        expr: >-
+          (max by (job) (tetrarch_groups) - sum by (job) (max by (job, group) (tetrarch_group_has_leader)) > 0)
+          or count by (job) (max by (job, group) (tetrarch_group_has_leader) == 0)
         for: 1m
         labels:
           severity: critical
@@ -41,7 +102,7 @@ groups:
           description: >-
             The keys of these groups can be neither read nor written, because a majority of their copies is down
             or unreachable. Start the missing nodes, or restore the network between them.
-          runbook: docs/operations.md#when-a-majority-is-lost
+          runbook: docs/recovery.md#when-a-majority-is-lost
 
       - alert: TetrarchZoneHoldsMajority
         # Replicas need a while to move after nodes have joined.
@@ -54,7 +115,7 @@ groups:
           description: >-
             They have half of their votes or more there. Keep at least three copies, and run nodes that vote in at
             least three zones.
-          runbook: docs/operations.md#zones
+          runbook: docs/membership.md#zones
 
       - alert: TetrarchNodesDisconnected
         # A node that no other one reaches is down, which is another alert.
@@ -67,7 +128,7 @@ groups:
           description: >-
             Other nodes reach it, so requests take a longer way, and groups may lack a copy that counts. Look at
             the network between the two. A node that refuses another one says why in its log.
-          runbook: docs/operations.md#network-and-access-control
+          runbook: docs/proxies.md#network-and-access-control
 
       - alert: TetrarchLeadersChange
         expr: >-
@@ -98,7 +159,7 @@ groups:
           description: >-
             Until they have caught up, the failure of another node can stop their groups, and reads with
             read=stale return old values there. Look at the load and the disk of this node.
-          runbook: docs/operations.md#slow-and-lagging-nodes
+          runbook: docs/monitoring.md#slow-and-lagging-nodes
 
       - alert: TetrarchClockAhead
         expr: tetrarch_eventual_clock_lead_ms > 500
@@ -110,7 +171,7 @@ groups:
           description: >-
             The node refuses writes to eventual namespaces in which the later write wins. Look at its time
             synchronization (NTP).
-          runbook: docs/operations.md#slow-and-lagging-nodes
+          runbook: docs/monitoring.md#slow-and-lagging-nodes
 
   - name: tetrarch-disks
     rules:
@@ -192,7 +253,29 @@ groups:
           description: >-
             Clients wait, and may give up. The usual causes are a slow disk, a busy machine, and nodes that are far
             from each other.
-          runbook: docs/operations.md#slow-and-lagging-nodes
+          runbook: docs/monitoring.md#slow-and-lagging-nodes
+
+      - alert: TetrarchQuotaNearlyUsed
+        expr: max by (job, namespace) (tetrarch_namespace_quota_used_bytes / tetrarch_namespace_quota_bytes) >= 0.9
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Namespace {{ $labels.namespace }} of {{ $labels.job }} uses {{ $value | humanizePercentage }} of its quota"
+          description: >-
+            Writes that need more space will be refused with 507. Delete keys, shorten the history, or raise the quota.
+          runbook: docs/monitoring.md#quotas
+
+      - alert: TetrarchQuotaUsedUp
+        expr: max by (job, namespace) (tetrarch_namespace_quota_used_bytes / tetrarch_namespace_quota_bytes) >= 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Namespace {{ $labels.namespace }} of {{ $labels.job }} has used up its quota"
+          description: >-
+            Writes that need more space are refused with 507. Delete keys, shorten the history, or raise the quota.
+          runbook: docs/monitoring.md#quotas
 
       - alert: TetrarchConnectionsRefused
         expr: increase(tetrarch_http_connections_refused_total[5m]) > 0
@@ -242,7 +325,7 @@ groups:
           description: >-
             Clients of that node read old values of eventual namespaces, and its own writes may replace newer ones.
             Look at the network between the two, and at the load of both.
-          runbook: docs/operations.md#slow-and-lagging-nodes
+          runbook: docs/monitoring.md#slow-and-lagging-nodes
 
   - name: tetrarch-backups-and-certificates
     rules:

@@ -107,6 +107,8 @@ impl PeerLink {
             idle
         });
         if started {
+            // An alert needs the metric also of a peer that was never reached.
+            self.shared.metrics.set_connected(self.node, false);
             self.shared.detector.observe(self.node, &self.shared.env.tasks);
             let link = Arc::clone(self);
             self.shared.env.tasks.spawn("peer-link", async move { link.keep_connected().await });

@@ -59,7 +59,7 @@ impl PeerMetrics {
             Self {
                 connected: r.add(
                     "connected",
-                    "1 while our connection to the peer is up",
+                    "1 while this node's connection to the peer is up",
                     Family::default(),
                 ),
                 queue_bytes: r.add(

@@ -2,24 +2,29 @@
 //!
 //! Why it exists: a misspelt metric makes no error, only an alert that never fires. The expressions
 //! are taken apart just enough to know which labels each metric must have; `promtool` checks their
-//! grammar, and when they alert, with `alerts/rules.test.yaml`.
+//! grammar, and when they alert, with `alerts/rules.test.yaml` and with the scrapes of `outages`.
 
 mod expressions;
 mod files;
+mod outages;
+mod reference;
+mod scrape;
+mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use reqwest::Method;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::support::api::Api;
 use super::support::cluster::{Cluster, Shape};
 use super::support::command::{require_tool, tool};
 use super::support::wait::wait_until;
 use super::tls;
 use expressions::Use;
 use files::{Rule, expressions_of_dashboard, rules};
+use scrape::Scrape;
 
 /// The labels of each metric.
 type Metrics = BTreeMap<String, BTreeSet<String>>;
@@ -38,55 +43,71 @@ fn text(file: &str) -> String {
     std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap()
 }
 
-/// Adds what a node shows to the known metrics.
-async fn add_metrics(known: &mut Metrics, api: &Api, url: &str) {
-    let answer = api.get_path(url, "/metrics").await.unwrap();
-    for line in answer.text().lines().filter(|line| !line.starts_with('#')) {
-        let (name, rest) = line.split_once(['{', ' ']).unwrap();
-        let labels = known.entry(name.to_owned()).or_default();
-        let Some((list, _)) = rest.rsplit_once('}') else { continue };
-        // Each label ends with a quote; the values here have none inside.
-        let names = list.split("\",").filter_map(|label| label.split_once("=\""));
-        labels.extend(names.map(|(label, _)| label.to_owned()));
-    }
+/// Creates a namespace, and writes a key of it at node 1.
+async fn fill_namespace(cluster: &Cluster, settings: Value) {
+    let (api, url) = (&cluster.api, cluster.url(1));
+    let create = api.request(Method::POST, &format!("{url}/v1/namespaces"));
+    let create = create.header("content-type", "application/json").body(settings.to_string());
+    let created = api.send_surely(create).await;
+    assert_eq!(created.status, 201, "{}", created.text());
+    let url = format!("{url}/v1/ns/{}/keys/k", settings["name"].as_str().unwrap());
+    let wrote = api.send_surely(api.request(Method::PUT, &url).body("value")).await;
+    assert!(wrote.status < 300, "{}", wrote.text());
 }
 
-/// Runs a cluster with everything that has metrics: zones, backups, TLS, an audit log, an eventual namespace.
-async fn metrics_of_a_cluster() -> Metrics {
-    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let place: &'static str = dir.path().join("backups").display().to_string().leak();
-    let files = tls::certificate(&tls::authority(&dir.path().join("tls")), 1);
-    let flags = vec!["--backup-to", place, "--backup-every", "10s"];
-    let mut cluster = Cluster::start(&Shape { flags, has_zones: true, ..Shape::default() }).await;
-    let mut known: Metrics = OWN
-        .iter()
-        .map(|(name, labels)| {
-            ((*name).to_owned(), labels.iter().map(|label| (*label).to_owned()).collect())
-        })
-        .collect();
-    let api = cluster.api.clone();
-    let create = api.request(Method::POST, &format!("{}/v1/namespaces", cluster.url(1)));
-    let create = create.header("content-type", "application/json");
-    let created = api.send(create.body(r#"{"name":"ev","mode":"eventual","type":"lww"}"#)).await;
-    assert_eq!(created.unwrap().status, 201);
-    for namespace in ["default", "ev"] {
-        let url = format!("{}/v1/ns/{namespace}/keys/k", cluster.url(1));
-        let wrote = api.send(api.request(Method::PUT, &url).body("value")).await.unwrap();
-        assert!(wrote.status < 300, "{}", wrote.text());
-    }
-    wait_until("the nodes compare what they have of the eventual namespace", async || {
-        add_metrics(&mut known, &api, &cluster.url(1)).await;
-        let is_there = known.contains_key("tetrarch_convergence_lag_seconds");
-        if is_there { Ok(()) } else { Err("no metric says so".to_owned()) }
+/// Creates the namespaces that have metrics of their own, and waits for these at node 1.
+async fn fill_namespaces(cluster: &Cluster) {
+    fill_namespace(cluster, json!({"name": "ev", "mode": "eventual", "type": "lww"})).await;
+    fill_namespace(cluster, json!({"name": "small", "quota": 100_000})).await;
+    wait_until("node 1 has the metrics of the namespaces", async || {
+        let scrape = Scrape::of(cluster, 1).await?;
+        scrape.sum("tetrarch_convergence_lag_seconds")?;
+        scrape.sum("tetrarch_namespace_quota_used_bytes")
     })
     .await;
-    cluster.terminate(1).await;
+}
+
+/// Runs a cluster with everything that has metrics: zones, backups, TLS, an audit log, namespaces, a
+/// failure. Returns the cluster, and scrapes that have a sample of every metric that they describe.
+async fn scrape_everything(dir: &Path) -> (Cluster, Vec<Scrape>) {
+    let place: &'static str = dir.join("backups").display().to_string().leak();
+    let files = tls::certificate(&tls::authority(&dir.join("tls")), 1);
+    let flags = vec!["--backup-to", place, "--backup-every", "10s"];
+    let mut cluster = Cluster::start(&Shape { flags, has_zones: true, ..Shape::default() }).await;
+    fill_namespaces(&cluster).await;
+    let mut scrapes = vec![Scrape::of(&cluster, 1).await.unwrap()];
+    cluster.kill(1);
     let mut flags = tls::flags(&files, "optional");
-    flags.extend(["--audit-log".to_owned(), dir.path().join("audit").display().to_string()]);
+    flags.extend(["--audit-log".to_owned(), dir.join("audit").display().to_string()]);
     cluster.node_mut(1).set_flags(flags);
+    wait_until("node 2 suspects node 1", async || {
+        Scrape::of(&cluster, 2).await?.sum("tetrarch_peer_suspicions_total")
+    })
+    .await;
     cluster.restart(1);
     cluster.wait_ready(1).await;
-    add_metrics(&mut known, &api, &cluster.url(1)).await;
+    wait_until("every metric has a sample", async || {
+        scrapes.truncate(1);
+        for id in cluster.ids() {
+            scrapes.push(Scrape::of(&cluster, id).await?);
+        }
+        let declared = scrape::declarations(&scrapes);
+        let empty = declared.iter().find(|(_, metric)| metric.labels.is_none());
+        empty.map_or(Ok(()), |(name, _)| Err(format!("make this cluster count {name}")))
+    })
+    .await;
+    (cluster, scrapes)
+}
+
+/// Returns the labels of the series that expressions can use.
+fn series_of(scrapes: &[Scrape]) -> Metrics {
+    let own = OWN.iter().map(|(name, labels)| {
+        ((*name).to_owned(), labels.iter().map(|label| (*label).to_owned()).collect())
+    });
+    let mut known: Metrics = own.collect();
+    for sample in scrapes.iter().flat_map(Scrape::samples) {
+        known.entry(sample.name.to_owned()).or_default().extend(sample.label_names());
+    }
     known
 }
 
@@ -123,7 +144,8 @@ fn lost_labels(known: &Metrics, expression: &str, text: &str, begin: &str) -> Ve
 
 #[tokio::test(flavor = "multi_thread")]
 async fn alerts_and_dashboard_use_metrics_that_nodes_have() {
-    let known = metrics_of_a_cluster().await;
+    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let known = series_of(&scrape_everything(dir.path()).await.1);
     let (rules, panels) = (rules(&text(RULES)), expressions_of_dashboard(&text(DASHBOARD)));
     assert!(rules.len() >= 15 && panels.len() >= 20, "{} rules, {}", rules.len(), panels.len());
     let mut wrong = Vec::new();

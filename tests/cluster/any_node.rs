@@ -213,7 +213,9 @@ async fn routes_and_figures_are_shown(cluster: &Cluster) {
         assert_eq!(route.replicas.len(), 3);
         assert_eq!(api.get_path(&url, "/livez").await.unwrap().status, 200);
         let metrics = api.get_path(&url, "/metrics").await.unwrap().text();
-        for name in ["tetrarch_http_requests_total", "tetrarch_group_term", "tetrarch_proposals"] {
+        for name in
+            ["tetrarch_http_requests_total", "tetrarch_group_term", "tetrarch_proposals_total"]
+        {
             assert!(metrics.contains(name), "{name} is missing in:\n{metrics}");
         }
     }

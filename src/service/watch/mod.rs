@@ -213,6 +213,11 @@ impl Service {
         })
     }
 
+    /// Returns the number of open watches of this node, as it counts for [`WATCHES_MAX`].
+    pub fn open_watches(&self) -> usize {
+        self.query_context.hub.count.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Ends all watches of this node, each with its cursor, so that their clients continue at other
     /// nodes.
     pub fn end_watches(&self) {

@@ -26,7 +26,7 @@ tests:
             exp_annotations:
               summary: Node n2 of tetrarch-a does not answer
               description: "Other nodes lead its groups, and these have a copy less: the failure of another node can stop them. Start the node again, or replace it if its disk is lost."
-              runbook: docs/operations.md#replacing-a-node
+              runbook: docs/membership.md#replacing-a-node
 
   - name: all nodes are down
     interval: 1m
@@ -36,11 +36,77 @@ tests:
     promql_expr_test:
       - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
         eval_time: 15m
-        exp_samples: [{labels: '{alertname="TetrarchClusterDown", severity="critical"}', value: 1}]
+        exp_samples:
+          - {labels: '{alertname="TetrarchClusterDown", severity="critical"}', value: 1}
+          - {labels: '{alertname="TetrarchClusterUnavailable", severity="critical"}', value: 1}
+
+  - name: the targets of the only cluster disappear from service discovery
+    interval: 1m
+    input_series:
+      - {series: 'up{job="tetrarch-a", instance="n1"}', values: "1 1 stale"}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 1h
+        exp_samples:
+          - {labels: '{alertname="TetrarchClusterUnavailable", job="tetrarch-a"}', value: 1}
+          - {labels: '{alertname="TetrarchNotMonitored"}', value: 1}
+
+  - name: during an upgrade the only node of the new release does not serve yet, and the old one has no such metric
+    interval: 1m
+    input_series:
+      - {series: 'up{job="tetrarch-a", instance="old"}', values: "1x10"}
+      - {series: 'up{job="tetrarch-a", instance="new"}', values: "1x10"}
+      - {series: 'tetrarch_serves{job="tetrarch-a", instance="new", requests="linearizable"}', values: "0x10"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{severity="critical"})
+        eval_time: 8m
+
+  - name: all copies of one of three groups are on dead nodes, so no node has a metric of it
+    interval: 1m
+    input_series:
+      - {series: 'up{job="tetrarch-a", instance="n1"}', values: "1x10"}
+      - {series: 'tetrarch_groups{job="tetrarch-a", instance="n1"}', values: "3x10"}
+      - {series: 'tetrarch_group_has_leader{job="tetrarch-a", instance="n1", group="0"}', values: "1x10"}
+      - {series: 'tetrarch_group_has_leader{job="tetrarch-a", instance="n1", group="1"}', values: "1x10"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{labels: '{alertname="TetrarchGroupWithoutLeader"}', value: 1}]
+
+  - name: a node restarts again and again, another one twice; other programs do not count
+    interval: 1m
+    input_series:
+      - {series: 'up{job="tetrarch-a", instance="n1"}', values: "1x20"}
+      - {series: 'process_start_time_seconds{job="tetrarch-a", instance="n1"}', values: "0+60x20"}
+      - {series: 'process_start_time_seconds{job="tetrarch-a", instance="n2"}', values: "0x5 300x5 600x10"}
+      - {series: 'process_start_time_seconds{job="other", instance="x"}', values: "0+60x20"}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples: [{labels: '{alertname="TetrarchNodeRestarts", instance="n1"}', value: 1}]
+
+  - name: quotas of which 89 %, 90 % and all are used
+    interval: 1m
+    input_series:
+      - {series: 'up{job="tetrarch-a", instance="n1"}', values: "1x20"}
+      - {series: 'tetrarch_namespace_quota_bytes{namespace="fine"}', values: "100x20"}
+      - {series: 'tetrarch_namespace_quota_used_bytes{namespace="fine"}', values: "89x20"}
+      - {series: 'tetrarch_namespace_quota_bytes{namespace="nearly"}', values: "100x20"}
+      - {series: 'tetrarch_namespace_quota_used_bytes{namespace="nearly"}', values: "90x20"}
+      - {series: 'tetrarch_namespace_quota_bytes{namespace="full"}', values: "100x20"}
+      - {series: 'tetrarch_namespace_quota_used_bytes{namespace="full"}', values: "100x20"}
+    promql_expr_test:
+      - expr: count by (alertname, namespace) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="TetrarchQuotaNearlyUsed", namespace="nearly"}', value: 1}
+          - {labels: '{alertname="TetrarchQuotaNearlyUsed", namespace="full"}', value: 1}
+          - {labels: '{alertname="TetrarchQuotaUsedUp", namespace="full"}', value: 1}
 
   - name: two of three nodes are cut off, so group 2 has no leader; group 1 is elected again in time
     interval: 1m
     input_series:
+      - &monitored {series: 'up{job="tetrarch-z", instance="z1"}', values: "1x300"}
       - {series: 'tetrarch_group_has_leader{job="tetrarch-a", instance="n1", group="1"}', values: "1 1 0 1x10"}
       - {series: 'tetrarch_group_has_leader{job="tetrarch-a", instance="n1", group="2"}', values: "1 1 0x10"}
       - {series: 'tetrarch_group_has_leader{job="tetrarch-a", instance="n2", group="3"}', values: "0x12"}
@@ -53,6 +119,7 @@ tests:
   - name: zone a keeps the majority of groups; replicas move out of zone b in time, which a cut-off node does not see
     interval: 1m
     input_series:
+      - *monitored
       - {series: 'tetrarch_zone_majority_groups{job="tetrarch-a", instance="n1", zone="a"}', values: "13x90"}
       - {series: 'tetrarch_zone_majority_groups{job="tetrarch-a", instance="n1", zone="b"}', values: "4x30 0x60"}
       - {series: 'tetrarch_zone_majority_groups{job="tetrarch-a", instance="n2", zone="b"}', values: "4x90"}
@@ -66,6 +133,7 @@ tests:
   - name: two nodes do not reach each other; a dead node is reached by none
     interval: 1m
     input_series:
+      - *monitored
       - {series: 'tetrarch_peer_connected{job="tetrarch-a", instance="n1", peer="2"}', values: "0x20"}
       - {series: 'tetrarch_peer_connected{job="tetrarch-a", instance="n3", peer="2"}', values: "1x20"}
       - {series: 'tetrarch_peer_connected{job="tetrarch-a", instance="n1", peer="4"}', values: "0x20"}
@@ -78,6 +146,7 @@ tests:
   - name: a rolling upgrade changes each leader a few times, a bad network changes them for hours
     interval: 1m
     input_series:
+      - *monitored
       - {series: 'tetrarch_group_term{job="tetrarch-a", instance="n1", group="1"}', values: "1x60"}
       - {series: 'tetrarch_leader_changes_total{job="tetrarch-a", instance="n1"}', values: "0x10 3x10 4x10 6x30"}
       - {series: 'tetrarch_group_term{job="tetrarch-b", instance="n1", group="1"}', values: "1x60"}
@@ -90,6 +159,7 @@ tests:
   - name: a busy follower is a scrape behind, another one has stopped, a new copy has applied nothing
     interval: 1m
     input_series:
+      - *monitored
       - {series: 'tetrarch_group_committed_index{job="tetrarch-a", instance="n1", group="1"}', values: "1000+60000x40"}
       - {series: 'tetrarch_group_applied_index{job="tetrarch-a", instance="n1", group="1"}', values: "1000+60000x40"}
       - {series: 'tetrarch_group_applied_index{job="tetrarch-a", instance="n2", group="1"}', values: "1000 1000+60000x39"}
@@ -103,6 +173,7 @@ tests:
   - name: disks
     interval: 1m
     input_series:
+      - *monitored
       - {series: 'tetrarch_disk_in_trouble{instance="hangs"}', values: "0 1x20"}
       - {series: 'tetrarch_disk_in_trouble{instance="fine"}', values: "0x20"}
       - {series: 'tetrarch_log_poisoned{instance="broken"}', values: "0 1x20"}
@@ -131,6 +202,7 @@ tests:
   - name: requests of a namespace fail and are slow; a single failure in an idle one is no rate
     interval: 1m
     input_series:
+      - *monitored
       - {series: 'tetrarch_namespace_requests_total{namespace="bad", kind="read", result="ok"}', values: "0+900x30"}
       - {series: 'tetrarch_namespace_requests_total{namespace="bad", kind="read", result="failed"}', values: "0+100x30"}
       - {series: 'tetrarch_namespace_requests_total{namespace="idle", kind="read", result="ok"}', values: "0+1x30"}
@@ -155,6 +227,7 @@ tests:
   - name: eventual namespaces; a node that is down is another alert
     interval: 1m
     input_series:
+      - *monitored
       - {series: 'tetrarch_convergence_diverged{instance="n1"}', values: "0 2x20"}
       - {series: 'tetrarch_eventual_distrusted{instance="n1", namespace="2"}', values: "0 1x20"}
       - {series: 'tetrarch_eventual_clock_lead_ms{instance="n2"}', values: "900x20"}
@@ -175,6 +248,7 @@ tests:
   - name: backups each hour, of which one is missing, and of which none was ever made; certificates
     interval: 1m
     input_series:
+      - *monitored
       - {series: 'tetrarch_backup_interval_seconds{job="late"}', values: "3600x300"}
       - {series: 'tetrarch_backup_last_success_timestamp_seconds{job="late"}', values: "60x300"}
       - {series: 'tetrarch_backup_interval_seconds{job="fine"}', values: "3600x300"}
@@ -194,6 +268,7 @@ tests:
   - name: backups without a schedule, by a daily job, an archive, one that has stopped, and by nobody
     interval: 5m
     input_series:
+      - *monitored
       - {series: 'tetrarch_backup_expected_interval_seconds{job="daily"}', values: "86400x50"}
       - {series: 'tetrarch_backup_last_success_timestamp_seconds{job="daily"}', values: "60x50"}
       - {series: 'tetrarch_backup_expected_interval_seconds{job="archive"}', values: "1800x50"}
@@ -212,6 +287,7 @@ tests:
   - name: an audit log that loses administrative records, and one that loses refusals
     interval: 1m
     input_series:
+      - *monitored
       - {series: 'tetrarch_audit_records_lost_total{instance="n1", kind="admin"}', values: "0x5 1x5"}
       - {series: 'tetrarch_audit_records_lost_total{instance="n2", kind="refusal"}', values: "0+9x10"}
     promql_expr_test:

@@ -1,0 +1,73 @@
+//! Metrics of the node as a whole: its release, what it can serve, its watches, and the quotas.
+//!
+//! Promises: the metrics of readiness exist in every state of the node, also without a catalog. A usage
+//! that is not known is absent, not 0.
+
+use std::fmt;
+
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::gauge::ConstGauge;
+
+use tetrarch_service::{Readiness, Service};
+
+/// Writes the metrics. Namespaces have their ids in place of their names unless `has_names` is set.
+pub(crate) fn encode(
+    service: &Service,
+    has_names: bool,
+    encoder: &mut DescriptorEncoder<'_>,
+) -> fmt::Result {
+    let help = "1, with the release that the node runs";
+    family(encoder, "build_info", help, "version", [(env!("CARGO_PKG_VERSION"), 1)])?;
+    let Readiness { overall, linearizable, stale, eventual, .. } = service.readiness();
+    single(encoder, "ready", "1 while `/readyz` answers 200", u64::from(overall))?;
+    let help = "1 while this node can serve `linearizable`, `stale` or `eventual` requests";
+    let serves = [("linearizable", linearizable), ("stale", stale), ("eventual", eventual)];
+    family(encoder, "serves", help, "requests", serves.map(|(kind, can)| (kind, u64::from(can))))?;
+    let help = "Open watches; in etcd's API each watched partition counts as one more";
+    single(encoder, "watches", help, u64::try_from(service.open_watches()).unwrap_or(u64::MAX))?;
+    quotas(service, has_names, encoder)
+}
+
+fn quotas(service: &Service, has_names: bool, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let (mut limits, mut used) = (Vec::new(), Vec::new());
+    let (catalog, usage) = (service.catalog(), service.usage());
+    for (name, entry) in catalog.iter().flat_map(|catalog| &catalog.namespaces) {
+        let Some(quota) = entry.quota else { continue };
+        let label = if has_names { name.clone() } else { entry.id.to_string() };
+        if let Some((bytes, _keys)) = usage.of(entry.id) {
+            let history = usage.history_bytes(entry.id).unwrap_or(0);
+            used.push((label.clone(), bytes.saturating_add(history)));
+        }
+        limits.push((label, quota));
+    }
+    let help = "The quota of a namespace that has one";
+    family(encoder, "namespace_quota_bytes", help, "namespace", limits)?;
+    let help = "Bytes of keys and history that count for the quota; absent while a group has not \
+        reported";
+    family(encoder, "namespace_quota_used_bytes", help, "namespace", used)
+}
+
+fn gauge(value: u64) -> ConstGauge<i64> {
+    ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX))
+}
+
+fn single(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: u64) -> fmt::Result {
+    gauge(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)
+}
+
+/// Writes a gauge with one label: a sample for each value of the label.
+fn family<T: AsRef<str>>(
+    encoder: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    label: &str,
+    samples: impl IntoIterator<Item = (T, u64)>,
+) -> fmt::Result {
+    let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    for (text, value) in samples {
+        let labels = [(label, text.as_ref())];
+        gauge(value).encode(family.encode_family(&labels)?)?;
+    }
+    Ok(())
+}
