@@ -1,9 +1,11 @@
 //! `tetrarch cluster`: the state of nodes and groups, and what operators do with them.
 
 mod departures;
+mod health;
 mod last_backup;
 mod problems;
 mod resharding;
+mod settings;
 mod tolerance;
 
 use std::time::Duration;
@@ -13,15 +15,14 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{CommandError, ConnectionArgs, cluster_grid, print};
-use crate::units::MIB;
 use tetrarch_client::{Client, ClientError};
-use tetrarch_model::zone;
-use tetrarch_placement::limits::GROUPS_SET_MAX;
 use tetrarch_runtime::Env;
 use tetrarch_wire::{
     ChangeReply, ClusterOverview, FinalizeRequest, GroupExplanation, MoveRequest, OverviewDocument,
-    ReshardingView, SettingsChange, SettingsView,
+    ReshardingView,
 };
+
+pub(super) use settings::is_change;
 
 /// The width without a terminal.
 const WIDTH: usize = 100;
@@ -39,6 +40,9 @@ pub(super) enum ClusterCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Says whether the cluster is healthy. Exit codes: 0 it is; 10 a warning; 11 a critical problem; 12 not known,
+    /// because no node answers in time, or it refuses.
+    Health(super::namespaces::ClusterArgs),
     /// Moves all replicas and links of a node to another one that has joined.
     Replace {
         #[command(flatten)]
@@ -125,70 +129,7 @@ pub(super) enum ClusterCommand {
         json: bool,
     },
     /// Shows the settings of the cluster, or changes those that are given.
-    Set {
-        #[command(flatten)]
-        connection: ConnectionArgs,
-        /// Splits and merges the groups to this number, 1 to 1024, while the cluster serves; `auto` for one for
-        /// each node that may lead.
-        #[arg(long, value_name = "N", value_parser = number_or_auto)]
-        groups: Option<Choice<u64>>,
-        /// The copies of each key, 1 to 7.
-        #[arg(long, value_name = "N")]
-        replicas: Option<u64>,
-        /// Replaces a silent node after this time, such as `15m`, where at least four nodes hold
-        /// data; `never` for never.
-        #[arg(long, value_name = "TIME", value_parser = time_or_never)]
-        replace_after: Option<Choice<u64>>,
-        /// The zone in which groups should be led, such as `north`; `writers` for the one from which
-        /// most writes of a group come, `any` for any.
-        #[arg(long, value_name = "ZONE", value_parser = zone_or_any)]
-        leader_zone: Option<Choice<String>>,
-        /// The MiB of replicas that each node sends in a second; `unlimited` for no limit.
-        #[arg(long, value_name = "MIB", value_parser = rate_or_unlimited)]
-        copy_mib_per_s: Option<Choice<u64>>,
-        /// Prints the settings as one JSON line.
-        #[arg(long)]
-        json: bool,
-    },
-}
-
-/// Returns whether `cluster set` changes a setting, or only shows them.
-pub(super) fn is_change(set: &clap::ArgMatches) -> bool {
-    let settings = ["groups", "replicas", "replace_after", "leader_zone", "copy_mib_per_s"];
-    settings.iter().any(|setting| set.contains_id(setting))
-}
-
-/// A value, or the word that stands for none.
-#[derive(Clone, Debug)]
-pub(super) struct Choice<T>(Option<T>);
-
-fn time_or_never(text: &str) -> Result<Choice<u64>, String> {
-    match text {
-        "never" => Ok(Choice(None)),
-        time => super::duration(time).map(|time| Choice(Some(time.as_secs().max(1)))),
-    }
-}
-
-fn number_or_auto(text: &str) -> Result<Choice<u64>, String> {
-    match text.parse() {
-        _ if text == "auto" => Ok(Choice(None)),
-        Ok(groups @ 1..=GROUPS_SET_MAX) => Ok(Choice(Some(groups))),
-        _ => Err(format!("give a number from 1 to {GROUPS_SET_MAX}, or auto")),
-    }
-}
-
-fn zone_or_any(text: &str) -> Result<Choice<String>, String> {
-    Ok(Choice((text != zone::ANY).then(|| text.to_owned())))
-}
-
-fn rate_or_unlimited(text: &str) -> Result<Choice<u64>, String> {
-    if text == "unlimited" {
-        return Ok(Choice(None));
-    }
-    let bytes = MIB.parse(text, &(1..=1 << 20));
-    bytes
-        .map(|bytes| Choice(Some(bytes)))
-        .map_err(|_invalid| "give a number of MiB, or unlimited".to_owned())
+    Set(settings::SetArgs),
 }
 
 pub(super) async fn run(command: ClusterCommand, env: &Env) -> Result<(), CommandError> {
@@ -196,6 +137,9 @@ pub(super) async fn run(command: ClusterCommand, env: &Env) -> Result<(), Comman
         ClusterCommand::Status { connection, watch, json } => {
             let client = connection.client(env)?;
             if watch { watch_status(&client, json).await } else { status(&client, json).await }
+        }
+        ClusterCommand::Health(cluster) => {
+            health::run(&cluster.connection.client(env)?, cluster.json).await
         }
         ClusterCommand::Replace { connection, old, new, drop_writes, json } => {
             departures::replace(&connection.client(env)?, old, new, drop_writes, json).await
@@ -228,23 +172,7 @@ pub(super) async fn run(command: ClusterCommand, env: &Env) -> Result<(), Comman
         ClusterCommand::Explain { connection, group, json } => {
             explain(&connection.client(env)?, group, json).await
         }
-        ClusterCommand::Set {
-            connection,
-            groups,
-            replicas,
-            replace_after,
-            leader_zone,
-            copy_mib_per_s,
-            json,
-        } => {
-            let change = SettingsChange {
-                replicas,
-                replace_after_s: replace_after.map(|choice| choice.0),
-                leader_zone: leader_zone.map(|choice| choice.0),
-                copy_bytes_per_s: copy_mib_per_s.map(|choice| choice.0),
-            };
-            set(&connection.client(env)?, &change, groups, json).await
-        }
+        ClusterCommand::Set(args) => settings::run(args, env).await,
     }
 }
 
@@ -316,62 +244,6 @@ fn explanation(explained: &GroupExplanation) -> String {
     lines.join("\n")
 }
 
-async fn set(
-    client: &Client,
-    change: &SettingsChange,
-    groups: Option<Choice<u64>>,
-    json: bool,
-) -> Result<(), CommandError> {
-    if groups.is_some() && known_groups(client).await?.is_none() {
-        return Err(CommandError::failed(
-            "this node runs release 0.2.0, which cannot change the number of groups: upgrade all nodes, then run \
-             `tetrarch cluster finalize`; nothing was changed",
-        ));
-    }
-    if *change != SettingsChange::default() {
-        let changed = client.change_cluster_settings(change).await;
-        changed.map_err(|error| CommandError::write(&error))?;
-    }
-    if let Some(Choice(groups)) = groups {
-        client.set_groups(groups).await.map_err(|error| CommandError::write(&error))?;
-    }
-    if let Some(Some(zone)) = &change.leader_zone
-        && let Ok(status) = client.cluster_status().await
-        && let Some(warning) = tolerance::leader_zone_warning(&status, zone)
-    {
-        print::note(format!("warning: {warning}"));
-    }
-    let now = client.cluster_settings().await.map_err(|error| CommandError::read(&error))?;
-    let groups = known_groups(client).await?;
-    let wanted =
-        groups.as_ref().map(|view| if view.auto { json!("auto") } else { json!(view.wanted) });
-    if json {
-        let mut all = json!(now);
-        all.as_object_mut()
-            .into_iter()
-            .for_each(|all| all.extend(wanted.clone().map(|it| ("groups".to_owned(), it))));
-        print::json(&all);
-        return Ok(());
-    }
-    let SettingsView { replicas, replace_after_s, leader_zone, copy_bytes_per_s } = now;
-    let after = replace_after_s.map_or_else(|| "never".to_owned(), |s| format!("{s}s"));
-    let rate = copy_bytes_per_s.map_or_else(|| "unlimited".to_owned(), |b| (b >> 20).to_string());
-    print::line(format!("replicas        {replicas}"));
-    print::line(format!("replace-after   {after}"));
-    print::line(format!("leader-zone     {}", leader_zone.as_deref().unwrap_or("any")));
-    print::line(format!("copy-mib-per-s  {rate}"));
-    if let Some(view) = groups {
-        print::line(format!(
-            "groups          {}",
-            if view.auto { "auto".to_owned() } else { view.wanted.to_string() }
-        ));
-        if view.state != "done" {
-            print::note("the groups change in the background; `tetrarch cluster status --watch` shows the progress".to_owned());
-        }
-    }
-    Ok(())
-}
-
 /// Returns the number of groups; `None` from a node of release 0.2.0.
 async fn known_groups(client: &Client) -> Result<Option<ReshardingView>, CommandError> {
     match client.resharding().await {
@@ -411,13 +283,14 @@ async fn status_text(client: &Client, json: bool) -> Result<String, CommandError
     }
     let tolerance = document.fault_tolerance.as_ref().map(tolerance::draw).unwrap_or_default();
     let resharding = document.resharding.as_ref().map(resharding::draw).unwrap_or_default();
+    let name = document.name.map(|name| format!("{name}: ")).unwrap_or_default();
     let overview = document.overview;
     let uses_tls = client.endpoints().iter().any(|url| url.starts_with("https://"));
     let scheme = if uses_tls { "https" } else { "http" };
     let grid = cluster_grid::draw(&overview.status, scheme, width());
     let problems = problems::draw(&overview, width());
     let backup = backup.unwrap_or_default();
-    Ok(format!("{}\n{resharding}{tolerance}{backup}{problems}", grid.trim_end())
+    Ok(format!("{name}{}\n{resharding}{tolerance}{backup}{problems}", grid.trim_end())
         .trim_end()
         .to_owned())
 }

@@ -24,6 +24,8 @@ pub(super) enum LeaseCommand {
         #[arg(long, value_name = "KEY")]
         near: Option<String>,
     },
+    /// Lists the leases, without those of single keys. A user who does not administer the cluster sees its own.
+    List(ClusterArgs),
     /// Shows the state of a lease.
     Get {
         #[command(flatten)]
@@ -73,6 +75,7 @@ pub(super) async fn run(command: LeaseCommand, env: &Env) -> Result<(), CommandE
                 print::line(&lease.id);
             }
         }
+        LeaseCommand::List(cluster) => super::lists::leases(cluster, env).await?,
         LeaseCommand::Get { cluster, id } => {
             let lease = cluster.connection.client(env)?.lease(&id).await;
             show(&lease.map_err(|error| failure(&error))?, cluster.json);

@@ -22,6 +22,8 @@ mod cluster_grid;
 pub mod config;
 mod connection;
 mod dev;
+mod documents;
+mod error;
 mod etcd;
 mod eventual;
 mod export;
@@ -34,12 +36,15 @@ mod kv;
 mod lease;
 pub mod limits;
 mod lines;
+mod lists;
 mod load;
 mod lock;
 mod mode_switch;
 mod namespace_export;
 mod namespaces;
+mod omissions;
 mod other_cluster;
+mod other_stores;
 mod output;
 mod print;
 mod quote;
@@ -47,6 +52,7 @@ mod records;
 mod recover;
 mod scan;
 mod serve;
+mod source;
 mod survey;
 mod tsv;
 mod txn_batch;
@@ -59,11 +65,10 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::connection::ConnectionArgs;
+use self::error::{CommandError, advice};
 use self::units::duration;
 use crate::config::Config;
-use tetrarch_client::ClientError;
 use tetrarch_runtime::{Env, planted};
-use tetrarch_wire::Outcome;
 
 /// A replicated key-value store over HTTP in which every node leads part of the writes.
 ///
@@ -71,6 +76,7 @@ use tetrarch_wire::Outcome;
 /// of a write is unknown; 4 not found; 5 the write took effect, but on fewer nodes than `--ack`
 /// requires, or its result could not be written; 6 the inspected directory is damaged. `lock` exits
 /// with the code of its command; 70 when the lock was lost, 75 when another client holds it.
+/// `cluster health` exits with 10 for a warning, 11 for a critical problem, and 12 if it does not know.
 #[derive(Debug, Parser)]
 #[command(name = "tetrarch", version = planted::version())]
 struct Cli {
@@ -90,11 +96,13 @@ enum Command {
     /// Creates, shows, changes and deletes namespaces.
     #[command(subcommand)]
     Ns(namespaces::NsCommand),
-    /// Creates, renews and revokes leases.
+    /// Creates, lists, renews and revokes leases.
     #[command(subcommand)]
     Lease(lease::LeaseCommand),
     /// Runs a command while holding a lock.
     Lock(lock::LockArgs),
+    /// Lists the locks that are held.
+    Locks(lists::LocksArgs),
     /// Makes the certificates with which nodes and users prove who they are.
     #[command(subcommand)]
     Cert(cert::CertCommand),
@@ -164,78 +172,11 @@ enum KvCommand {
     Import(import::ImportArgs),
     /// Writes all keys, or those listed in a file, to standard output.
     Export(export::ExportArgs),
-    /// Reads back every key that an import has recorded as acknowledged, at each endpoint, and
-    /// compares the hashes.
+    /// Compares the keys of an imported file or of an import's journal with those at each endpoint.
     Verify(export::VerifyArgs),
 }
 
-/// The error of a command, with its exit code.
-#[derive(Debug)]
-struct CommandError {
-    code: u8,
-    text: String,
-}
-
-impl CommandError {
-    const FAILED: u8 = 1;
-    const USAGE: u8 = 2;
-    const UNKNOWN: u8 = 3;
-    const NOT_FOUND: u8 = 4;
-    const APPLIED: u8 = 5;
-    const DAMAGED: u8 = 6;
-
-    fn failed(text: impl Into<String>) -> Self {
-        Self { code: Self::FAILED, text: text.into() }
-    }
-
-    fn usage(text: impl Into<String>) -> Self {
-        Self { code: Self::USAGE, text: text.into() }
-    }
-
-    fn not_found(text: impl Into<String>) -> Self {
-        Self { code: Self::NOT_FOUND, text: text.into() }
-    }
-
-    fn file(what: &str, path: &std::path::Path, error: &std::io::Error) -> Self {
-        Self::failed(format!("{} cannot be {what}: {error}", path.display()))
-    }
-
-    /// The error of a failed write, with the information whether it may have taken effect.
-    fn write(error: &ClientError) -> Self {
-        let advice = advice(error);
-        match error.outcome() {
-            Outcome::Unknown => Self {
-                code: Self::UNKNOWN,
-                text: format!(
-                    "{error}\nwhether it took effect is unknown: read the key before writing again"
-                ),
-            },
-            Outcome::Applied => {
-                Self { code: Self::APPLIED, text: format!("it took effect, but {error}{advice}") }
-            }
-            Outcome::NotApplied => Self::failed(format!("{error}{advice}\nnothing was changed")),
-        }
-    }
-
-    fn read(error: &ClientError) -> Self {
-        Self::failed(format!("{error}{}", advice(error)))
-    }
-}
-
-/// Returns what a user of the command line can do about an error, as the end of its text.
-fn advice(error: &ClientError) -> &'static str {
-    match error {
-        // A node says this only to a client that has presented nothing.
-        ClientError::Refused { problem, .. }
-            if problem.code == "unauthenticated" && problem.detail.contains("requires a token") =>
-        {
-            ": name the file of your token with --token-file or TETRARCH_TOKEN_FILE"
-        }
-        _ => "",
-    }
-}
-
-pub use serve::WrongSettings;
+pub use serve::{RejectedNode, WrongSettings};
 
 /// Runs a node until it is stopped. A pointer, not a type parameter: otherwise the compiler would
 /// compile all commands once more, in the package that calls [`run`].
@@ -316,6 +257,7 @@ async fn run_client(command: Command, env: &Env) -> Result<(), CommandError> {
         Command::Ns(command) => namespaces::run(command, env).await,
         Command::Lease(command) => lease::run(command, env).await,
         Command::Lock(args) => lock::run(args, env).await,
+        Command::Locks(args) => lists::locks(args, env).await,
         Command::Cert(command) => cert::run(command, env),
         Command::Limits(cluster) => namespaces::limits(cluster, env).await,
         Command::Completions { shell } => {

@@ -20,13 +20,13 @@ use super::call::{Call, Idempotency, Repeat};
 use super::encoding::{encode, segment};
 use super::{Client, ClientError};
 use tetrarch_wire::{
-    CANCEL_REMOVAL_PATH, CLUSTER_PATH, CUT_PATH, CancelRemovalRequest, ChangeReply,
+    CANCEL_REMOVAL_PATH, CLUSTER_PATH, CUT_PATH, CancelRemovalRequest, ChangeReply, ClusterName,
     ClusterOverview, ClusterStatus, ClusterView, CutView, FINALIZE_PATH, FinalizeRequest,
     GROUPS_PATH, GroupExplanation, JoinRequest, LAB_PATH, LIMITS_PATH, LabOrder, LimitsView,
-    MOVE_PATH, MoveRequest, NODES_PATH, NewNode, OVERVIEW_PATH, OverviewDocument, REMOVE_PATH,
-    REPLACE_PATH, RESHARDING_PATH, ROUTE_PATH, RemoveOrder, RemoveRequest, ReplaceOrder,
-    ReplaceRequest, ReshardOrder, ReshardingView, RouteView, SETTINGS_PATH, SettingsChange,
-    SettingsView,
+    MOVE_PATH, MoveRequest, NAME_PATH, NODES_PATH, NewNode, OVERVIEW_PATH, OverviewDocument,
+    REMOVE_PATH, REPLACE_PATH, RESHARDING_PATH, ROUTE_PATH, RemoveOrder, RemoveRequest,
+    ReplaceOrder, ReplaceRequest, ReshardOrder, ReshardingView, RouteView, SETTINGS_PATH,
+    SettingsChange, SettingsView,
 };
 
 impl Client {
@@ -254,6 +254,28 @@ impl Client {
     pub async fn set_groups(&self, groups: Option<u64>) -> Result<ChangeReply, ClientError> {
         let call = Call::new(Method::PUT, RESHARDING_PATH.to_owned(), Repeat::Free);
         self.call(call.json(&ReshardOrder { groups })).await?.json()
+    }
+
+    /// Returns the name of the cluster, if it has one. A node of release 0.2.0 knows none.
+    ///
+    /// # Errors
+    ///
+    /// When no endpoint answered.
+    pub async fn cluster_name(&self) -> Result<Option<String>, ClientError> {
+        match self.call(Call::read(NAME_PATH.to_owned())).await {
+            Err(error) if error.code() == Some("not_found") => Ok(None),
+            reply => Ok(reply?.json::<ClusterName>()?.name),
+        }
+    }
+
+    /// Names the cluster, or removes its name.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::put`].
+    pub async fn set_cluster_name(&self, name: Option<String>) -> Result<ChangeReply, ClientError> {
+        let call = Call::new(Method::PUT, NAME_PATH.to_owned(), Repeat::Free);
+        self.call(call.json(&ClusterName { name })).await?.json()
     }
 
     /// Why a group lies and is led where it is.

@@ -79,6 +79,7 @@ mod leaders;
 mod leases;
 pub mod limits;
 mod lines;
+mod lists;
 mod lock_names;
 mod locks;
 mod members;

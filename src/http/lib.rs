@@ -34,6 +34,7 @@ mod leases;
 mod limited;
 pub mod limits;
 mod limits_endpoint;
+mod lists;
 mod locks;
 mod members;
 mod metrics;

@@ -9,8 +9,8 @@ use axum::response::Response;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_service::{ClusterSettings, SettingsChange as Change};
 use tetrarch_wire::{
-    CancelRemovalRequest, ChangeReply, FinalizeRequest, GroupExplanation, MoveRequest, RemoveOrder,
-    ReplicaReason, SettingsChange, SettingsView,
+    CancelRemovalRequest, ChangeReply, ClusterName, FinalizeRequest, GroupExplanation, MoveRequest,
+    RemoveOrder, ReplicaReason, SettingsChange, SettingsView,
 };
 
 use super::admin::{answer, changed};
@@ -118,6 +118,34 @@ pub(super) async fn change_settings(
         copy_bytes_per_s: asked.copy_bytes_per_s,
     };
     let epoch = state.service.change_settings(change, request_ctx.context()).await?;
+    Ok(changed(state, request_ctx, epoch))
+}
+
+/// Returns the name of the cluster.
+#[utoipa::path(get, path = "/v1/cluster/name", operation_id = "get_name", tag = "cluster",
+    responses((status = 200, description = "The name", body = ClusterName)))]
+pub(super) async fn name(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    refuse_query(request.uri().query())?;
+    let name = state.service.newest_cluster_name(&request_ctx.context()).await?;
+    Ok(answer(state, request_ctx, ClusterName { name }))
+}
+
+/// Names the cluster, or removes its name.
+#[utoipa::path(put, path = "/v1/cluster/name", operation_id = "set_name", tag = "cluster",
+    request_body = ClusterName,
+    responses((status = 200, description = "The name is changed", body = ChangeReply)))]
+pub(super) async fn set_name(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let ClusterName { name } = read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
+    let epoch =
+        state.service.set_cluster_name(name.unwrap_or_default(), &request_ctx.context()).await?;
     Ok(changed(state, request_ctx, epoch))
 }
 

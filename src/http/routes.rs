@@ -146,6 +146,7 @@ table! {
     "/v1/ns/{ns}/import", Own: post export::import => Need::Namespace(Right::Write);
     TXN_ROUTE, Request: post txn::txn => Need::Body;
     BATCH_ROUTE, Own: post batch::batch => Need::Body;
+    "/v1/ns/{ns}/locks", Request: get super::lists::locks => Need::Range(Right::Lock);
     "/v1/ns/{ns}/locks/{*name}", Request:
         get locks::get => Need::Lock,
         post locks::acquire => Need::Lock,
@@ -174,7 +175,9 @@ table! {
     "/v1/restores/{run}", Request: patch restores::advance => Need::Cluster;
     "/v1/restores/{run}/keys", Request: post restores::load => Need::Cluster;
     "/v1/restores/{run}/finish", Request: post restores::finish => Need::Cluster;
-    LEASES_PATH, Request: post leases::grant => Need::Lease;
+    LEASES_PATH, Request:
+        get super::lists::leases => Need::User,
+        post leases::grant => Need::Lease;
     "/v1/leases/{id}", Request:
         get leases::get => Need::Body,
         delete leases::end => Need::Lease;
@@ -194,6 +197,9 @@ table! {
     tetrarch_wire::RESHARDING_PATH, Request:
         get resharding::read => Need::User,
         put resharding::set => Need::Cluster;
+    tetrarch_wire::NAME_PATH, Request:
+        get placement::name => Need::User,
+        put placement::set_name => Need::Cluster;
     SETTINGS_PATH, Request:
         get placement::settings => Need::User,
         patch placement::change_settings => Need::Cluster;
@@ -217,6 +223,7 @@ table! {
     "/v1/auth/tokens/{token}", Request: delete auth::revoke_token => Need::Cluster;
     "/", Request: get ui::root => Need::Nothing;
     ui::PAGE_PATH, Request: get ui::page => Need::Nothing;
+    "/ui/", Request: get ui::with_slash => Need::Nothing;
     "/livez", Probe: get probes::livez => Need::Nothing;
     "/readyz", Probe: get probes::readyz => Need::Nothing;
     "/metrics", Probe: get probes::metrics => Need::Metrics;

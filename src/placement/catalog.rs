@@ -64,6 +64,9 @@ pub struct Catalog {
     /// Where the nodes serve etcd's API. Empty before format 3.
     #[serde(skip)]
     pub etcd_listeners: crate::EtcdListeners,
+    /// The name of the cluster; empty if it has none, and before format 3.
+    #[serde(skip)]
+    pub name: String,
     /// The format to which the catalog was finalized; it counts only once `placement` is set.
     #[serde(skip)]
     pub finalized_format: u8,
@@ -252,7 +255,7 @@ const WHAT: &str = "catalog";
 /// [`CatalogCommand::Finalize`](super::CatalogCommand::Finalize) has changed the catalog to the
 /// format that goes with it. Release 0.1.0 knows format 1, and release 0.2.0 format 2. Format 3 adds
 /// [`AccessState::created`], [`Catalog::floors`], [`Catalog::restores`], [`Catalog::departures`],
-/// [`Catalog::resharding`] and [`Catalog::etcd_listeners`], and allows version 2 of the commands and rows of groups.
+/// [`Catalog::resharding`], [`Catalog::etcd_listeners`] and [`Catalog::name`], and allows version 2 of the commands and rows of groups.
 pub const CATALOG_FORMAT: u64 = 3;
 
 /// The first format that allows version 2 of the commands and rows of groups.
@@ -288,6 +291,7 @@ impl Catalog {
             departures: BTreeMap::new(),
             resharding: Resharding::default(),
             etcd_listeners: BTreeMap::new(),
+            name: String::new(),
             finalized_format: VERSION_WITH_PLACEMENT,
         }
     }
@@ -321,7 +325,7 @@ impl Catalog {
                     &self.floors,
                     &self.restores,
                     &self.departures,
-                    (&self.resharding, &self.etcd_listeners),
+                    (&self.resharding, &self.etcd_listeners, &self.name),
                 );
                 codec::seal_as(self.finalized_format, &fields)
             }
@@ -356,7 +360,7 @@ impl Catalog {
                         floors,
                         restores,
                         departures,
-                        (resharding, etcd_listeners),
+                        (resharding, etcd_listeners, name),
                     ),
                     tail,
                 ) = codec::open_as(version, WHAT, bytes)?;
@@ -368,6 +372,7 @@ impl Catalog {
                             departures,
                             resharding,
                             etcd_listeners,
+                            name,
                             ..catalog
                         },
                         placement,

@@ -85,6 +85,7 @@ impl Catalog {
             CatalogCommand::Restore(command) => self.apply_to_restores(command),
             CatalogCommand::Reshard(command) => self.apply_to_resharding(command),
             CatalogCommand::SetEtcdUrls { node, urls } => self.set_etcd_urls(*node, urls),
+            CatalogCommand::SetName(name) => self.set_name(name),
             CatalogCommand::Finalize { format } => Ok(self.finalize(*format)),
             CatalogCommand::Authorized { by, command } => {
                 return self.apply_authorized(by, command);
@@ -183,6 +184,7 @@ impl Catalog {
             | CatalogCommand::FoundInZones { .. }
             | CatalogCommand::Reshard(_)
             | CatalogCommand::SetEtcdUrls { .. }
+            | CatalogCommand::SetName(_)
             | CatalogCommand::FoundInFormat { .. } => Ok(Change::None),
         }
     }

@@ -208,6 +208,8 @@ pub enum CatalogCommand {
         /// Its listeners.
         urls: crate::EtcdUrls,
     },
+    /// Names the cluster, or with an empty text removes its name. Needs format 3.
+    SetName(String),
 }
 
 /// A change that moves replicas. The catalog must have format 2.

@@ -19,6 +19,7 @@ mod authorized;
 pub mod catalog;
 pub mod change;
 pub mod command;
+mod cluster_name;
 mod departures;
 mod etcd_urls;
 mod floors;
@@ -50,6 +51,7 @@ pub use catalog::{
     CATALOG_FORMAT, Catalog, GroupEntry, Layout, Mode, NamespaceEntry, NamespaceLimits, NodeEntry,
     NodeState,
 };
+pub use cluster_name::check_cluster_name;
 pub use command::{CatalogCommand, CatalogReply, PlacementCommand, RejectionCode};
 pub use departures::Departure;
 pub use etcd_urls::{EtcdListeners, EtcdUrls};

@@ -141,3 +141,6 @@ pub const BUSY_GROUPS_PER_NODE_MAX: u64 = 4;
 
 /// Most listeners of a node for etcd's API.
 pub const ETCD_LISTENERS_MAX: usize = 32;
+
+/// Longest name of a cluster.
+pub const CLUSTER_NAME_BYTES_MAX: usize = 64;

@@ -6,9 +6,10 @@
 //! [`NodeReport`].
 
 mod join;
+mod name;
 pub(crate) mod tolerance;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -105,7 +106,7 @@ pub struct GroupInfo {
     /// The group.
     pub id: GroupId,
     /// The leader: the node that reports in the newest term that it leads, otherwise the node that
-    /// the replicas of the newest term name.
+    /// the replicas of the newest term name. Operators are shown none without a majority.
     pub leader: Option<NodeId>,
     /// The preferred leader.
     pub preferred: NodeId,
@@ -163,6 +164,19 @@ impl ClusterView {
             fault_tolerance: None,
         }
     }
+
+    /// Removes the leaders of the groups of which no majority runs. Their replicas go on naming the last one.
+    pub(crate) fn forget_leaders_without_majority(&mut self, running: &BTreeSet<NodeId>) {
+        for group in &mut self.groups {
+            let voters = group.voters.iter().filter(|node| running.contains(node)).count();
+            let Some(leader) = group.leader.take_if(|_| voters * 2 <= group.voters.len()) else {
+                continue;
+            };
+            for node in self.nodes.iter_mut().filter(|node| node.id == leader) {
+                node.leads = node.leads.saturating_sub(1);
+            }
+        }
+    }
 }
 
 impl Service {
@@ -171,8 +185,10 @@ impl Service {
     ///
     /// [`STATUS_TIMEOUT`]: crate::limits::STATUS_TIMEOUT
     pub async fn cluster(&self) -> ClusterView {
-        let (view, (placement, upgrade)) =
+        let (mut view, (placement, upgrade)) =
             tokio::join!(self.nodes_and_groups(), self.placement(false));
+        let answering = view.nodes.iter().filter(|node| node.answered.is_some());
+        view.forget_leaders_without_majority(&answering.map(|node| node.id).collect());
         ClusterView { placement, upgrade, ..view }
     }
 

@@ -446,3 +446,9 @@ pub const ETCD_COMPACTIONS_PER_AGE: u32 = 10;
 
 /// Most log entries of one request of a restore that are proposed at a time.
 pub const ETCD_LOADS_PARALLEL_MAX: usize = 64;
+
+/// Most leases or locks on a page of their list, and most rows of one read for it.
+pub const LIST_ITEMS_MAX: usize = 1_000;
+
+/// Most reads of groups for one page of the list of leases.
+pub const LIST_READS_MAX: usize = 16;

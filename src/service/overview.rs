@@ -148,7 +148,7 @@ impl Service {
         let compute = move || {
             let began = clock.now();
             let (view, reports, clock_leads) = service.merged(catalog.as_deref(), &replies);
-            let facts = Facts {
+            let mut facts = Facts {
                 now_ms: clock.wall_ms(),
                 view: ClusterView { placement, upgrade, ..view },
                 replicas: catalog.as_ref().map_or(0, |catalog| catalog.replicas),
@@ -161,6 +161,7 @@ impl Service {
                 progress: service.coordinator.env.tasks.progress().text(),
                 last_backup: service.last_backup(),
             };
+            facts.view.forget_leaders_without_majority(&facts.running());
             let mut problems = problems(&facts);
             let changes = before.as_ref().map_or(0, |before| {
                 keep_start_times(&mut problems, &before.problems);

@@ -15,12 +15,14 @@ mod auth;
 mod backups;
 mod batch;
 mod cluster;
+mod cluster_name;
 mod departures;
 mod eventual;
 mod join;
 mod keys;
 mod leases;
 mod limits;
+mod lists;
 mod members;
 mod mode_switch;
 mod namespaces;
@@ -48,6 +50,7 @@ pub use cluster::{
     ChangeReply, ClusterView, CutView, DigestView, GroupDigest, GroupIndex, GroupView, JoinRequest,
     KnownNode, LabOrder, NodeView, ReplaceRequest, ReplicaView, RouteReplica, RouteView,
 };
+pub use cluster_name::{ClusterName, NAME_PATH};
 pub use departures::{CANCEL_REMOVAL_PATH, CancelRemovalRequest, RemoveOrder, ReplaceOrder};
 pub use eventual::{
     Conflict, ConflictBookmark, ConflictPage, Convergence, ConvergenceLag, ConvergenceMember,
@@ -61,6 +64,7 @@ pub use leases::{
     LockView,
 };
 pub use limits::{LimitView, LimitsView};
+pub use lists::{LeaseList, ListedLease, LockList};
 pub use members::{MEMBERS_PATH, MembersView};
 pub use mode_switch::{SwitchObstacle, SwitchRequest, SwitchSurvey, SwitchView};
 pub use namespaces::{

@@ -35,12 +35,15 @@ pub struct StatusDocument {
     /// The number of groups, and how it changes; `null` while the leader of the system group does not answer.
     #[serde(default)]
     pub resharding: Option<ReshardingView>,
+    /// The name of the cluster; `null` if it has none.
+    #[serde(default)]
+    pub name: Option<String>,
 }
 
 impl StatusDocument {
     /// Returns the document with these parts.
     pub const fn new(status: ClusterStatus, fault_tolerance: Option<ToleranceView>) -> Self {
-        Self { status, fault_tolerance, resharding: None }
+        Self { status, fault_tolerance, resharding: None, name: None }
     }
 }
 
@@ -58,6 +61,9 @@ pub struct OverviewDocument {
     /// The number of groups, and how it changes; `null` while the leader of the system group does not answer.
     #[serde(default)]
     pub resharding: Option<ReshardingView>,
+    /// The name of the cluster; `null` if it has none.
+    #[serde(default)]
+    pub name: Option<String>,
     /// The transactions across groups at each node that reports them.
     #[serde(default)]
     pub transactions: Vec<TransactionLoad>,
@@ -80,6 +86,6 @@ pub struct TransactionLoad {
 impl OverviewDocument {
     /// Returns the document with these parts.
     pub const fn new(overview: ClusterOverview, fault_tolerance: Option<ToleranceView>) -> Self {
-        Self { overview, fault_tolerance, resharding: None, transactions: Vec::new() }
+        Self { overview, fault_tolerance, resharding: None, name: None, transactions: Vec::new() }
     }
 }

@@ -12,6 +12,7 @@ use super::node::binary;
 #[derive(Debug)]
 pub(crate) struct ProgramOutput {
     pub(crate) success: bool,
+    pub(crate) code: Option<i32>,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
 }
@@ -54,6 +55,7 @@ pub(crate) fn require_tool(program: &str, debian_package: &str) -> Option<()> {
 fn ran(output: &Output) -> ProgramOutput {
     ProgramOutput {
         success: output.status.success(),
+        code: output.status.code(),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
     }

@@ -121,7 +121,7 @@ pub(super) fn of(operation: &str) -> Option<Vec<&'static [Code]>> {
         }
         "watch" => &[EVERY, GROUP, NAMESPACE, WATCH],
         "batch" => &[EVERY, NAMESPACE, &[Code::UnsupportedMediaType, Code::Undetermined]],
-        "get_limits" | "openapi" | "root" | "ui" => &[EVERY],
+        "get_limits" | "openapi" | "root" | "ui" | "ui_with_slash" => &[EVERY],
         "get_route" => &[EVERY, NAMESPACE, KEY],
         "livez" | "metrics" => &[&[Code::Invalid]],
         "readyz" => &[&[Code::Invalid, Code::NotReady]],
@@ -148,6 +148,8 @@ fn of_locks(operation: &str) -> Option<Vec<&'static [Code]>> {
             NEW_LEASE,
             &[Code::LockHeld, Code::LockNotHeld, Code::LockQueueFull, Code::LeaseKeysExceeded],
         ],
+        "list_locks" => &[EVERY, GROUP, NAMESPACE, &[Code::InvalidCursor]],
+        "list_leases" => &[EVERY, GROUP, &[Code::InvalidCursor]],
         "get_lock" => &[EVERY, GROUP, NAMESPACE, KEY],
         "release_lock" => &[EVERY, GROUP, NAMESPACE, KEY, IDEMPOTENCY, LEASE, &[Code::LockNotHeld]],
         "grant_lease" => &[EVERY, GROUP, NAMESPACE, KEY, BODY, IDEMPOTENCY, NEW_LEASE],
@@ -165,8 +167,8 @@ fn of_cluster(operation: &str) -> Option<Vec<&'static [Code]>> {
         "get_digest" => &[EVERY, &[Code::Internal]],
         "add_node" | "replace_node" | "remove_node" | "cancel_removal" | "move_replica"
         | "change_settings" => &[EVERY, GROUP, BODY, CATALOG, &[Code::RefusedNotFound]],
-        "finalize_upgrade" | "record_backup" | "set_groups" => &[EVERY, GROUP, BODY, CATALOG],
-        "get_settings" | "get_resharding" | "get_auth" => &[EVERY, GROUP],
+        "finalize_upgrade" | "record_backup" | "set_groups" | "set_name" => &[EVERY, GROUP, BODY, CATALOG],
+        "get_settings" | "get_name" | "get_resharding" | "get_auth" => &[EVERY, GROUP],
         "get_auth_self" => &[EVERY],
         "open_auth" => &[EVERY, GROUP, CATALOG],
         "require_auth" | "create_token" | "put_user" | "put_role" => {

@@ -7,6 +7,7 @@
 //! Promises: OpenAPI 3.1; all routes of the table and no others; every response is declared.
 
 mod errors;
+mod generators;
 mod security;
 
 #[cfg(test)]
@@ -61,6 +62,7 @@ use crate::parameters::query::{NAME64, TARGET_KEY64};
         super::eventual::export::import,
         super::txn::txn,
         super::batch::batch,
+        super::lists::locks,
         super::locks::acquire,
         super::locks::get,
         super::locks::release,
@@ -79,6 +81,7 @@ use crate::parameters::query::{NAME64, TARGET_KEY64};
         super::restores::load,
         super::restores::finish,
         super::restores::abort,
+        super::lists::leases,
         super::leases::grant,
         super::leases::get,
         super::leases::renew,
@@ -94,6 +97,8 @@ use crate::parameters::query::{NAME64, TARGET_KEY64};
         super::placement::cancel_removal,
         super::placement::finalize,
         super::placement::move_replica,
+        super::placement::name,
+        super::placement::set_name,
         super::placement::settings,
         super::placement::change_settings,
         super::resharding::read,
@@ -116,6 +121,7 @@ use crate::parameters::query::{NAME64, TARGET_KEY64};
         super::auth::revoke_token,
         super::ui::root,
         super::ui::page,
+        super::ui::with_slash,
         super::probes::livez,
         super::probes::readyz,
         super::probes::metrics,
@@ -170,7 +176,7 @@ pub(super) fn document() -> Value {
             }
         }
     }
-    without_row(&mut document);
+    generators::flatten_schemas(&mut document);
     if let Some(item) = document.pointer_mut("/components/schemas/ScanItem")
         && let Some(kinds) = item.as_object_mut().and_then(|item| item.remove("oneOf"))
     {
@@ -190,7 +196,7 @@ pub(super) fn document() -> Value {
 fn with_sets(document: &mut Value) {
     let of_sets = json!({ "anyOf": [{ "required": ["set_add"] }, { "required": ["set_remove"] }] });
     if let Some(kinds) =
-        document.pointer_mut("/components/schemas/KvOp/oneOf").and_then(Value::as_array_mut)
+        document.pointer_mut("/components/schemas/KvOp/then/oneOf").and_then(Value::as_array_mut)
     {
         kinds.push(of_sets);
         kinds.push(json!({ "required": ["fields"] }));
@@ -200,14 +206,6 @@ fn with_sets(document: &mut Value) {
 const OP_VERBS: [&str; 8] =
     ["put", "put64", "delete", "delete64", "get", "get64", "patch", "patch64"];
 
-/// Removes `null` from the row of an event: an event without a row leaves its members out.
-fn without_row(document: &mut Value) {
-    let row = "/components/schemas/WatchEvent/allOf/0/oneOf/1";
-    if let Some(row) = document.pointer_mut(row) {
-        *row = json!({ "not": { "required": ["etag"] } });
-    }
-}
-
 /// Requires exactly one of these members in a schema.
 fn one_of(document: &mut Value, schema: &str, members: &[&str]) {
     let choices: Vec<Value> = members.iter().map(|name| json!({ "required": [name] })).collect();
@@ -216,7 +214,9 @@ fn one_of(document: &mut Value, schema: &str, members: &[&str]) {
         .and_then(|schemas| schemas.get_mut(schema))
         .and_then(Value::as_object_mut)
     {
-        schema.insert("oneOf".to_owned(), Value::Array(choices));
+        // Validators apply this as they would `oneOf`, which generators take for a union of types.
+        schema.insert("if".to_owned(), json!({ "type": "object" }));
+        schema.insert("then".to_owned(), json!({ "oneOf": choices }));
     }
 }
 
@@ -307,8 +307,14 @@ fn finish(path: &str, method: &str, operation: &mut Value) {
     for (status, what) in LIBRARY_ERRORS {
         responses.entry(status).or_insert_with(|| json!({ "description": what }));
     }
+    generators::adapt_bodies(known, operation);
+    hide_optional_bodies(known, &mut operation["responses"]);
+}
+
+/// Moves the bodies of [`OPTIONAL_BODIES`] to `x-content`.
+fn hide_optional_bodies(operation: &str, responses: &mut Value) {
     let optional =
-        OPTIONAL_BODIES.iter().filter(|(status, _)| *status != "201" || known == "put_key");
+        OPTIONAL_BODIES.iter().filter(|(status, _)| *status != "201" || operation == "put_key");
     for (status, what) in optional {
         if let Some(response) = responses.get_mut(*status).and_then(Value::as_object_mut)
             && let Some(content) = response.remove("content")
@@ -445,6 +451,9 @@ fn headers_of(path: &str, method: &str, status: &str) -> Value {
         add("KV-Context", text("Eventual namespaces: what is shown, for the next write."));
         add("KV-Siblings", text("Eventual namespaces: the number of values."));
         add("KV-Partial", text("`?1`: the key was deleted while its fields were written."));
+    }
+    if path.ends_with("/watch") && matches!(status, "200" | "204") {
+        add("KV-Cursor", text("Long polls: the cursor to resume from."));
     }
     if status == "201" {
         add("Location", text("The URL of the new resource, unless it is very long."));

@@ -99,6 +99,13 @@ sets! {
             .describe("`wait=30`: a long poll, which is answered after at most this many seconds."),
     ];
     TRACE for "trace" => [query::DURATION, query::RECORDS, query::SALT];
+    LIST_LEASES for "list_leases" => [query::LIMIT, query::CURSOR];
+    LIST_LOCKS for "list_locks" => [
+        query::PREFIX.describe("Only locks whose names have this prefix."),
+        query::PREFIX64,
+        query::LIMIT,
+        query::CURSOR,
+    ];
     RELEASE_LOCK for "release_lock" => [query::TOKEN, query::LEASE, headers::IDEMPOTENCY_KEY];
     LOST_WRITE for "get_receipt", "restore_conflict" => [query::KEY, query::KEY64];
     LIST_CONFLICTS for "list_conflicts" => [

@@ -57,7 +57,7 @@ enum Who {
 
 /// The decision for each operation.
 const DECISIONS: [(Who, &[&str]); 7] = [
-    (Who::Anybody, &["livez", "readyz", "openapi", "root", "ui"]),
+    (Who::Anybody, &["livez", "readyz", "openapi", "root", "ui", "ui_with_slash"]),
     (
         Who::Users,
         &[
@@ -67,6 +67,8 @@ const DECISIONS: [(Who, &[&str]); 7] = [
             "get_members",
             "get_overview",
             "get_settings",
+            "get_name",
+            "list_leases",
             "get_resharding",
             "explain_group",
             "list_namespaces",
@@ -106,6 +108,7 @@ const DECISIONS: [(Who, &[&str]); 7] = [
             "import_copy",
             "acquire_lock",
             "get_lock",
+            "list_locks",
             "release_lock",
             "change_namespace",
             "delete_namespace",
@@ -130,6 +133,7 @@ const DECISIONS: [(Who, &[&str]); 7] = [
             "move_replica",
             "change_settings",
             "set_groups",
+            "set_name",
             "get_auth",
             "require_auth",
             "open_auth",

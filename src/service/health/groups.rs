@@ -56,8 +56,7 @@ pub(super) struct Assessment<'a> {
 impl<'a> Assessment<'a> {
     pub(super) fn of(facts: &'a Facts) -> Self {
         let ages = ages(facts);
-        let running: BTreeSet<NodeId> =
-            facts.view.nodes.iter().map(|node| node.id).filter(|node| facts.runs(*node)).collect();
+        let running = facts.running();
         let assess = |info: &'a GroupInfo| {
             let is_running = |node: &&NodeId| {
                 let stopped = |status| status == Some(Role::Stopped);
@@ -255,7 +254,11 @@ fn effect(facts: &Facts, groups: &[&Assessed<'_>]) -> String {
     let mut effect = Vec::new();
     if slots > 0 {
         let unserved = unserved_keys(slots, facts.has_eventual());
-        effect.push(format!("{unserved} Reads with `read=stale` work where a copy is left."));
+        let stale = match facts.progress {
+            Some(_) => "This node has started since, and serves no reads with `read=stale` either.",
+            None => "Reads with `read=stale` work where a copy has been running since before.",
+        };
+        effect.push(format!("{unserved} {stale}"));
     }
     if groups.iter().any(|group| group.info.id == GroupId::SYSTEM) {
         effect.push("Namespaces, users, nodes and settings cannot be changed.".to_owned());

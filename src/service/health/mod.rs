@@ -21,7 +21,7 @@ mod tests;
 mod text;
 mod zones;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tetrarch_model::{GroupId, LastBackup, NamespaceId, NodeId};
 use tetrarch_placement::{Layout, Mode};
@@ -164,6 +164,11 @@ impl Facts {
     /// Returns whether a node runs, as far as any node knows.
     fn runs(&self, node: NodeId) -> bool {
         self.answers(node) || !self.connected_to(node).is_empty()
+    }
+
+    /// Returns the nodes that run.
+    pub(crate) fn running(&self) -> BTreeSet<NodeId> {
+        self.view.nodes.iter().map(|node| node.id).filter(|node| self.runs(*node)).collect()
     }
 
     /// Returns how long a node has been without a connection from any other one; `None` if no node

@@ -31,8 +31,8 @@ pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
 
 /// Returns the problem that the node that responds does not take part in the cluster yet.
 fn starting(facts: &Facts) -> Option<Problem> {
-    let (id, progress) = (facts.view.answered_by, facts.progress.as_ref()?);
-    let is_alone = facts.view.cluster.is_none();
+    let (id, is_alone) = (facts.view.answered_by, facts.view.cluster.is_none());
+    let progress = facts.progress.as_deref().or(is_alone.then_some("it waits for the catalog"))?;
     Some(Problem {
         code: "node_starting",
         severity: if is_alone { Severity::Critical } else { Severity::Warning },

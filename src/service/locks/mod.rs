@@ -2,5 +2,6 @@
 
 pub(crate) mod lease;
 pub(crate) mod lease_access;
+pub(crate) mod list;
 pub(crate) mod lock;
 pub(crate) mod waiter;

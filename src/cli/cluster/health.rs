@@ -1,0 +1,49 @@
+//! `tetrarch cluster health`: the worst problem of the cluster as an exit code.
+//!
+//! Promises: the code is 0 only if a node has answered, and knows of no problem but notices.
+
+use serde_json::json;
+
+use super::{problems, width};
+use crate::{CommandError, print};
+use tetrarch_client::Client;
+use tetrarch_wire::ClusterOverview;
+
+const WARNING: u8 = 10;
+const CRITICAL: u8 = 11;
+const UNKNOWN: u8 = 12;
+
+/// Returns the overview of a node, or why there is none.
+async fn overview(client: &Client) -> Result<ClusterOverview, String> {
+    match client.overview_document().await {
+        Ok(Some(document)) => Ok(document.overview),
+        Ok(None) => Err("this node runs release 0.1.0, which reports no problems".to_owned()),
+        Err(error) => Err(CommandError::read(&error).text),
+    }
+}
+
+pub(super) async fn run(client: &Client, as_json: bool) -> Result<(), CommandError> {
+    let found = overview(client).await;
+    let (health, code) = match found.as_ref().map(|overview| &*overview.health) {
+        Ok("ok") => ("ok", 0),
+        Ok("warning") => ("warning", WARNING),
+        Ok("critical") => ("critical", CRITICAL),
+        Ok(_) | Err(_) => ("unknown", UNKNOWN),
+    };
+    match (&found, as_json) {
+        (Ok(overview), true) => {
+            let node = overview.status.view.answered_by;
+            print::json(
+                &json!({"health": health, "answered_by": node, "problems": overview.problems}),
+            );
+        }
+        (Err(reason), true) => print::json(&json!({"health": health, "reason": reason})),
+        (Ok(overview), false) => {
+            let (node, problems) =
+                (overview.status.view.answered_by, problems::draw(overview, width()));
+            print::coloured(&format!("{health}, as node {node} sees it\n{problems}"));
+        }
+        (Err(reason), false) => print::lines(format!("{health}: {reason}")),
+    }
+    if code == 0 { Ok(()) } else { Err(CommandError { code, text: String::new() }) }
+}

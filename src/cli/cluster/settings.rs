@@ -1,0 +1,162 @@
+//! `tetrarch cluster set`: shows and changes the settings of the cluster.
+
+use clap::Args;
+use serde_json::json;
+
+use super::{known_groups, tolerance};
+use crate::units::MIB;
+use crate::{CommandError, ConnectionArgs, print};
+use tetrarch_client::Client;
+use tetrarch_model::zone;
+use tetrarch_placement::limits::GROUPS_SET_MAX;
+use tetrarch_runtime::Env;
+use tetrarch_wire::{SettingsChange, SettingsView};
+
+#[derive(Debug, Args)]
+pub(crate) struct SetArgs {
+    #[command(flatten)]
+    connection: ConnectionArgs,
+    /// The name that the page and `cluster status` show; an empty text for none.
+    #[arg(long, value_name = "TEXT", value_parser = name_or_none)]
+    name: Option<Choice<String>>,
+    /// Splits and merges the groups to this number, 1 to 1024, while the cluster serves; `auto` for one for
+    /// each node that may lead.
+    #[arg(long, value_name = "N", value_parser = number_or_auto)]
+    groups: Option<Choice<u64>>,
+    /// The copies of each key, 1 to 7.
+    #[arg(long, value_name = "N")]
+    replicas: Option<u64>,
+    /// Replaces a silent node after this time, such as `15m`, where at least four nodes hold
+    /// data; `never` for never.
+    #[arg(long, value_name = "TIME", value_parser = time_or_never)]
+    replace_after: Option<Choice<u64>>,
+    /// The zone in which groups should be led, such as `north`; `writers` for the one from which
+    /// most writes of a group come, `any` for any.
+    #[arg(long, value_name = "ZONE", value_parser = zone_or_any)]
+    leader_zone: Option<Choice<String>>,
+    /// The MiB of replicas that each node sends in a second; `unlimited` for no limit.
+    #[arg(long, value_name = "MIB", value_parser = rate_or_unlimited)]
+    copy_mib_per_s: Option<Choice<u64>>,
+    /// Prints the settings as one JSON line.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Returns whether `cluster set` changes a setting, or only shows them.
+pub(crate) fn is_change(set: &clap::ArgMatches) -> bool {
+    let settings = ["name", "groups", "replicas", "replace_after", "leader_zone", "copy_mib_per_s"];
+    settings.iter().any(|setting| set.contains_id(setting))
+}
+
+/// A value, or the word that stands for none.
+#[derive(Clone, Debug)]
+struct Choice<T>(Option<T>);
+
+fn time_or_never(text: &str) -> Result<Choice<u64>, String> {
+    match text {
+        "never" => Ok(Choice(None)),
+        time => crate::duration(time).map(|time| Choice(Some(time.as_secs().max(1)))),
+    }
+}
+
+fn number_or_auto(text: &str) -> Result<Choice<u64>, String> {
+    match text.parse() {
+        _ if text == "auto" => Ok(Choice(None)),
+        Ok(groups @ 1..=GROUPS_SET_MAX) => Ok(Choice(Some(groups))),
+        _ => Err(format!("give a number from 1 to {GROUPS_SET_MAX}, or auto")),
+    }
+}
+
+fn zone_or_any(text: &str) -> Result<Choice<String>, String> {
+    Ok(Choice((text != zone::ANY).then(|| text.to_owned())))
+}
+
+fn rate_or_unlimited(text: &str) -> Result<Choice<u64>, String> {
+    if text == "unlimited" {
+        return Ok(Choice(None));
+    }
+    let bytes = MIB.parse(text, &(1..=1 << 20));
+    bytes
+        .map(|bytes| Choice(Some(bytes)))
+        .map_err(|_invalid| "give a number of MiB, or unlimited".to_owned())
+}
+
+fn name_or_none(text: &str) -> Result<Choice<String>, String> {
+    tetrarch_placement::check_cluster_name(text)?;
+    Ok(Choice((!text.is_empty()).then(|| text.to_owned())))
+}
+
+pub(super) async fn run(args: SetArgs, env: &Env) -> Result<(), CommandError> {
+    let (client, name, groups, json) =
+        (&args.connection.client(env)?, args.name, args.groups, args.json);
+    let change = SettingsChange {
+        replicas: args.replicas,
+        replace_after_s: args.replace_after.map(|choice| choice.0),
+        leader_zone: args.leader_zone.map(|choice| choice.0),
+        copy_bytes_per_s: args.copy_mib_per_s.map(|choice| choice.0),
+    };
+    if groups.is_some() && known_groups(client).await?.is_none() {
+        return Err(CommandError::failed(
+            "this node runs release 0.2.0, which cannot change the number of groups: upgrade all nodes, then run \
+             `tetrarch cluster finalize`; nothing was changed",
+        ));
+    }
+    if let Some(Choice(name)) = name {
+        client.set_cluster_name(name).await.map_err(|error| match error.code() {
+            Some("not_found") => CommandError::failed(
+                "this node runs release 0.2.0, which cannot name the cluster: upgrade all nodes, then run \
+                 `tetrarch cluster finalize`; nothing was changed",
+            ),
+            _ => CommandError::write(&error),
+        })?;
+    }
+    if change != SettingsChange::default() {
+        let changed = client.change_cluster_settings(&change).await;
+        changed.map_err(|error| CommandError::write(&error))?;
+    }
+    if let Some(Choice(groups)) = groups {
+        client.set_groups(groups).await.map_err(|error| CommandError::write(&error))?;
+    }
+    if let Some(Some(zone)) = &change.leader_zone
+        && let Ok(status) = client.cluster_status().await
+        && let Some(warning) = tolerance::leader_zone_warning(&status, zone)
+    {
+        print::note(format!("warning: {warning}"));
+    }
+    show(client, json).await
+}
+
+async fn show(client: &Client, json: bool) -> Result<(), CommandError> {
+    let name = client.cluster_name().await.map_err(|error| CommandError::read(&error))?;
+    let now = client.cluster_settings().await.map_err(|error| CommandError::read(&error))?;
+    let groups = known_groups(client).await?;
+    let wanted =
+        groups.as_ref().map(|view| if view.auto { json!("auto") } else { json!(view.wanted) });
+    if json {
+        let mut all = json!(now);
+        if let Some(all) = all.as_object_mut() {
+            all.extend(wanted.map(|it| ("groups".to_owned(), it)));
+            all.extend(name.map(|it| ("name".to_owned(), it.into())));
+        }
+        print::json(&all);
+        return Ok(());
+    }
+    let SettingsView { replicas, replace_after_s, leader_zone, copy_bytes_per_s } = now;
+    let after = replace_after_s.map_or_else(|| "never".to_owned(), |s| format!("{s}s"));
+    let rate = copy_bytes_per_s.map_or_else(|| "unlimited".to_owned(), |b| (b >> 20).to_string());
+    name.into_iter().for_each(|name| print::line(format!("name            {name}")));
+    print::line(format!("replicas        {replicas}"));
+    print::line(format!("replace-after   {after}"));
+    print::line(format!("leader-zone     {}", leader_zone.as_deref().unwrap_or("any")));
+    print::line(format!("copy-mib-per-s  {rate}"));
+    if let Some(view) = groups {
+        print::line(format!(
+            "groups          {}",
+            if view.auto { "auto".to_owned() } else { view.wanted.to_string() }
+        ));
+        if view.state != "done" {
+            print::note("the groups change in the background; `tetrarch cluster status --watch` shows the progress".to_owned());
+        }
+    }
+    Ok(())
+}

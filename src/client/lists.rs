@@ -1,0 +1,37 @@
+//! The lists of leases and locks.
+
+use super::call::Call;
+use super::encoding::{Query, space_path};
+use super::{Client, ClientError};
+use tetrarch_wire::{LEASES_PATH, LeaseList, LockList};
+
+impl Client {
+    /// Returns a page of the leases: the first, or that of a cursor. A user who does not administer the cluster gets
+    /// its own.
+    ///
+    /// # Errors
+    ///
+    /// When no endpoint answered.
+    pub async fn leases_page(&self, cursor: Option<&str>) -> Result<LeaseList, ClientError> {
+        let mut query = Query::after(LEASES_PATH.to_owned());
+        cursor.into_iter().for_each(|cursor| query.add("cursor", cursor));
+        self.call(Call::read(query.path())).await?.json()
+    }
+
+    /// Returns a page of the held locks whose names have a prefix: the first, or that of a cursor.
+    ///
+    /// # Errors
+    ///
+    /// When no endpoint answered, or the user lacks the right `lock` for the prefix.
+    pub async fn locks_page(
+        &self,
+        ns: &str,
+        prefix: &str,
+        cursor: Option<&str>,
+    ) -> Result<LockList, ClientError> {
+        let mut query = Query::after(format!("{}/locks", space_path(ns)));
+        query.add("prefix", prefix);
+        cursor.into_iter().for_each(|cursor| query.add("cursor", cursor));
+        self.call(Call::read(query.path())).await?.json()
+    }
+}

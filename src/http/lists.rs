@@ -1,0 +1,85 @@
+//! Lists leases and locks, page by page.
+
+use axum::extract::Request;
+use axum::response::Response;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+
+use tetrarch_model::{LeaseId, LockRow};
+use tetrarch_service::{ErrorCode, ceil_ms};
+use tetrarch_wire::{LeaseList, LeaseView, ListedLease, LockHolder, LockList, LockView};
+
+use super::admin::answer;
+use super::parse::{Query, namespace_path};
+use super::server::error::HttpError;
+use super::{ApiState, RequestContext};
+use crate::limits::SCAN_LIMIT_DEFAULT;
+use crate::parameters::query::{CURSOR, LIMIT, PREFIX, PREFIX64};
+use crate::parameters::sets;
+
+fn invalid_cursor() -> HttpError {
+    let detail = "the cursor is not `next` of a page of this list: begin again without it";
+    HttpError::refused(ErrorCode::InvalidCursor, detail)
+}
+
+/// Lists the leases that clients were granted: for an administrator of the cluster all, for another user its own.
+#[utoipa::path(get, path = "/v1/leases", operation_id = "list_leases", tag = "leases",
+    responses((status = 200, description = "A page of leases", body = LeaseList)))]
+pub(super) async fn leases(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (parts, _) = request.into_parts();
+    let query = Query::of(parts.uri.query(), sets::LIST_LEASES.names())?;
+    let limit = query.get(&LIMIT)?.unwrap_or(SCAN_LIMIT_DEFAULT);
+    let from = query.get(&CURSOR)?.map(|cursor| cursor.parse::<LeaseId>()).transpose();
+    let from = from.map_err(|_no_id| invalid_cursor())?.unwrap_or_default();
+    let (found, next) = state.service.lease_list(from, limit, &request_ctx.context()).await?;
+    let leases = found.into_iter().map(|it| {
+        let (ttl_ms, expires_in_ms) = (ceil_ms(it.ttl), it.remaining.map(ceil_ms));
+        let lease = LeaseView { id: it.id.to_string(), ttl_ms, expires_in_ms };
+        ListedLease { lease, keys: it.keys, user: it.user }
+    });
+    let list = LeaseList { leases: leases.collect(), next: next.map(|id| id.to_string()) };
+    Ok(answer(state, request_ctx, list))
+}
+
+/// Lists the locks that are held.
+#[utoipa::path(get, path = "/v1/ns/{ns}/locks", operation_id = "list_locks", tag = "locks",
+    responses((status = 200, description = "A page of locks", body = LockList)))]
+pub(super) async fn locks(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (parts, _) = request.into_parts();
+    let query = Query::of(parts.uri.query(), sets::LIST_LOCKS.names())?;
+    let (namespace, context) = (namespace_path(parts.uri.path())?, request_ctx.context());
+    let prefix = query.either(&PREFIX, &PREFIX64)?.unwrap_or_default();
+    let limit = query.get(&LIMIT)?.unwrap_or(SCAN_LIMIT_DEFAULT);
+    let from = match query.get(&CURSOR)? {
+        Some(cursor) => URL_SAFE_NO_PAD.decode(cursor).ok().filter(|it| it.starts_with(&prefix)),
+        None => Some(prefix.to_vec()),
+    };
+    let from = from.ok_or_else(invalid_cursor)?;
+    let (found, next) =
+        state.service.lock_list(&namespace, &prefix, &from, limit, &context).await?;
+    let locks = found.iter().map(|(name, row)| view(name, row)).collect();
+    Ok(answer(
+        state,
+        request_ctx,
+        LockList { locks, next: next.map(|it| URL_SAFE_NO_PAD.encode(it)) },
+    ))
+}
+
+fn view(name: &Bytes, row: &LockRow) -> LockView {
+    let holder = row.holder().map(|it| LockHolder {
+        lease: it.lease.to_string(),
+        token: it.token,
+        owner: it.owner.clone(),
+    });
+    let waiting = row.queue.len().saturating_sub(1) as u64;
+    LockView { name: String::from_utf8_lossy(name).into_owned(), holder, waiting }
+}

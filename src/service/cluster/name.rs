@@ -1,0 +1,46 @@
+//! Reads and sets the name of the cluster.
+
+use tetrarch_placement::restore::NOT_FINALIZED;
+use tetrarch_placement::{CatalogCommand, RejectionCode, check_cluster_name};
+
+use crate::error::{ErrorKind, ServiceError};
+use crate::{Context, Service};
+
+impl Service {
+    /// Returns the name of the cluster, as far as this node knows it.
+    pub fn cluster_name(&self) -> Option<String> {
+        self.catalog().map(|catalog| catalog.name.clone()).filter(|name| !name.is_empty())
+    }
+
+    /// Returns the name of the cluster, with every change that was acknowledged before.
+    ///
+    /// # Errors
+    ///
+    /// When the system group does not respond in time.
+    pub async fn newest_cluster_name(
+        &self,
+        context: &Context,
+    ) -> Result<Option<String>, ServiceError> {
+        let name = self.newest_routes(context).await?.catalog.name.clone();
+        Ok(Some(name).filter(|name| !name.is_empty()))
+    }
+
+    /// Names the cluster, or with an empty text removes its name. Returns the epoch of the change.
+    ///
+    /// # Errors
+    ///
+    /// When the name is invalid, or an upgrade is not finalized.
+    pub async fn set_cluster_name(
+        &self,
+        name: String,
+        context: &Context,
+    ) -> Result<u64, ServiceError> {
+        check_cluster_name(&name).map_err(|reason| ErrorKind::Invalid { reason })?;
+        // A node of release 0.2.0 would stop at the command.
+        if !self.newest_routes(context).await?.catalog.allows_commands_2() {
+            let (code, reason) = (RejectionCode::NotFinalized, NOT_FINALIZED.to_owned());
+            return Err(ErrorKind::Refused { code, reason }.into());
+        }
+        self.change(&CatalogCommand::SetName(name), context).await
+    }
+}

@@ -1,0 +1,211 @@
+//! Lists the leases of the cluster, and the locks of a namespace.
+//!
+//! Promises: a page reflects every change that was acknowledged before its request, and takes a bounded amount of
+//! work, so that it may be short or empty although more follow. What exists during a whole listing is on exactly one
+//! page, also across reshardings.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use tetrarch_model::rows::{
+    LEASE, LOCK, kind_rows, lease_user_key, lock_key, namespace_rows, split_lease_key,
+    split_lock_key,
+};
+use tetrarch_model::{GroupId, LeaseId, LeaseRow, LockRow, Slot, end_of_prefix, lease_key};
+use tetrarch_placement::Catalog;
+
+use super::lease_access::lease_user;
+use crate::error::{ErrorKind, ServiceError};
+use crate::limits::{LEASE_GROUPS_AT_ONCE, LEASE_PAGE_BYTES, LIST_ITEMS_MAX, LIST_READS_MAX};
+use crate::replica_read::{
+    PageQuery, PageResponse, Pages, ReplicaQuery, RowFields, read_index, read_page, scan_error,
+};
+use crate::resharding::across_resharding;
+use crate::routing::epoch_fence::holders_of;
+use crate::{Context, Service, internal, no_catalog};
+
+/// A lease that a client was granted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedLease {
+    /// Its id.
+    pub id: LeaseId,
+    /// How long it lives after each renewal.
+    pub ttl: Duration,
+    /// About how long it still lives, if that is known.
+    pub remaining: Option<Duration>,
+    /// The keys and places in lock queues that depend on it in its owner group.
+    pub keys: u64,
+    /// The user who owns it, if there is one, and it still exists.
+    pub user: Option<String>,
+}
+
+/// Leases in the order of their ids, and the id at which the next page begins.
+pub type LeasePage = (Vec<ListedLease>, Option<LeaseId>);
+
+/// Locks by their names, and the name at which the next page begins.
+pub type LockPage = (BTreeMap<Bytes, LockRow>, Option<Bytes>);
+
+/// Returns a query for the first rows of a range.
+fn rows_of(range: (Bytes, Bytes), at_least: u64) -> PageQuery {
+    let (limit, bytes_max, fields) = (LIST_ITEMS_MAX, LEASE_PAGE_BYTES, RowFields::Rows);
+    PageQuery { limit, bytes_max, fields, ..PageQuery::of_keys(range, at_least) }
+}
+
+/// Returns the owner group of a lease, and the first later id that another group may own.
+fn owner_of(catalog: &Catalog, id: LeaseId) -> Option<(GroupId, Option<LeaseId>)> {
+    let group = catalog.group_of(id.slot())?;
+    let range = catalog.groups.get(&group)?.ranges.iter().find(|it| it.contains(id.slot()))?;
+    Some((group, Slot::new(range.last.get() + 1).map(|slot| LeaseId::new(slot, 0))))
+}
+
+impl Service {
+    /// Lists the leases from an id on, without those of single keys. A user who does not administer the cluster gets
+    /// its own.
+    ///
+    /// # Errors
+    ///
+    /// When a group does not respond in time.
+    pub async fn lease_list(
+        &self,
+        from: LeaseId,
+        limit: usize,
+        context: &Context,
+    ) -> Result<LeasePage, ServiceError> {
+        let (limit, mut leases, mut next) = (limit.min(LIST_ITEMS_MAX), Vec::new(), Some(from));
+        for _ in 0..LIST_READS_MAX {
+            let Some(from) = next.filter(|_| leases.len() < limit) else { break };
+            let found;
+            (found, next) =
+                across_resharding!(self.coordinator, context, self.leases_at(from, context).await)?;
+            leases.extend(found);
+        }
+        next = leases.get(limit).map(|first| first.id).or(next);
+        leases.truncate(limit);
+        // Only the leader of the owner group knows the remaining time.
+        let timed = stream::iter(leases).map(|lease| async move {
+            match self.lease_get(lease.id, context.clone()).await {
+                Ok(view) => Ok(Some(ListedLease { remaining: view.remaining, ..lease })),
+                Err(error) if matches!(error.kind, ErrorKind::NoLease { .. }) => Ok(None),
+                Err(error) => Err(error),
+            }
+        });
+        let timed: Vec<_> = timed.buffered(LEASE_GROUPS_AT_ONCE).try_collect().await?;
+        Ok((timed.into_iter().flatten().collect(), next))
+    }
+
+    /// Reads one page of the rows of the group that owns an id.
+    async fn leases_at(&self, from: LeaseId, context: &Context) -> Result<LeasePage, ServiceError> {
+        let routes = self.coordinator.wait_for_catalog(context).await?;
+        let (group, end) = owner_of(&routes.catalog, from).ok_or_else(no_catalog)?;
+        let range = (lease_key(from), end.map_or_else(|| kind_rows(LEASE).1, lease_key));
+        let page = self.newest_rows(group, range, context).await?;
+        let mut leases = Vec::new();
+        for item in &page.items {
+            let Some((id, row)) = split_lease_key(&item.key).zip(item.row.as_ref()) else {
+                continue;
+            };
+            let row = LeaseRow::decode(row).map_err(|error| internal(group, &error.to_string()))?;
+            if !id.is_own() && !row.remote {
+                let ttl = Duration::from_millis(row.ttl_ms);
+                leases.push(ListedLease { id, ttl, remaining: None, keys: row.keys, user: None });
+            }
+        }
+        if let Some((first, last)) = leases.first().zip(leases.last()) {
+            let range = (lease_user_key(first.id), lease_user_key(LeaseId(last.id.0 + 1)));
+            let query = rows_of(range, page.at);
+            let mut pages = Pages::new(&*self.query_context.reader, group, query, context.deadline);
+            let mut owners = BTreeMap::new();
+            while let Some(items) = pages.next().await? {
+                owners.extend(items.into_iter().filter_map(|item| Some((item.key, item.row?))));
+            }
+            let users = routes.catalog.access.grants();
+            let names: BTreeMap<Bytes, String> =
+                users.map(|it| (lease_user(&it.identity()).encode(), it.user)).collect();
+            for lease in &mut leases {
+                lease.user =
+                    owners.get(&lease_user_key(lease.id)).and_then(|it| names.get(it)).cloned();
+            }
+        }
+        let access = &context.access;
+        leases.retain(|lease| access.allows_cluster() || lease.user.as_deref() == access.user());
+        // Any user may learn an id: it gives no right.
+        let last = page.items.last().and_then(|item| split_lease_key(&item.key));
+        let after = last.and_then(|id| id.0.checked_add(1)).map(LeaseId);
+        Ok((leases, after.filter(|_| page.next.is_some()).or(end)))
+    }
+
+    /// Lists the held locks whose names have a prefix, from a name with that prefix on.
+    ///
+    /// # Errors
+    ///
+    /// When the namespace is missing or eventual, or a group does not respond in time.
+    pub async fn lock_list(
+        &self,
+        namespace: &str,
+        prefix: &[u8],
+        from: &[u8],
+        limit: usize,
+        context: &Context,
+    ) -> Result<LockPage, ServiceError> {
+        assert!(from.starts_with(prefix), "the rights were checked for the prefix");
+        let limit = limit.min(LIST_ITEMS_MAX);
+        let attempt = async || {
+            let routes = self.coordinator.linearizable_routing_table(namespace, context).await?;
+            let entry = routes.namespace(namespace)?;
+            let to = end_of_prefix(prefix)
+                .map_or_else(|| namespace_rows(LOCK, entry.id).1, |end| lock_key(entry.id, &end));
+            let range = (lock_key(entry.id, from), to);
+            let reads =
+                holders_of(&routes.catalog, entry).into_iter().map(|group| {
+                    let range = range.clone();
+                    async move {
+                        self.newest_rows(group, range, context).await.map(|page| (group, page))
+                    }
+                });
+            let mut pages =
+                stream::iter(reads.collect::<Vec<_>>()).buffer_unordered(LEASE_GROUPS_AT_ONCE);
+            let mut found = LockPage::default();
+            while let Some((group, page)) = pages.try_next().await? {
+                add_locks(&mut found, page, limit)
+                    .map_err(|error| internal(group, &error.to_string()))?;
+            }
+            Ok::<_, ServiceError>(found)
+        };
+        across_resharding!(self.coordinator, context, attempt().await)
+    }
+
+    /// Reads the first rows of a range, linearizably.
+    async fn newest_rows(
+        &self,
+        group: GroupId,
+        range: (Bytes, Bytes),
+        context: &Context,
+    ) -> Result<PageResponse, ServiceError> {
+        let (reader, deadline) = (self.query_context.reader.as_ref(), context.deadline);
+        let at_least = read_index(reader, group, deadline).await.map_err(scan_error)?;
+        let query = ReplicaQuery::Page(rows_of(range, at_least));
+        read_page(reader, group, query, deadline).await.map_err(scan_error)
+    }
+}
+
+/// Adds the first locks of a group to a page. The page ends before the first name that any group has left out.
+fn add_locks(
+    (locks, next): &mut LockPage,
+    page: PageResponse,
+    limit: usize,
+) -> Result<(), tetrarch_model::codec::CodecError> {
+    let name =
+        |row_key: &Bytes| split_lock_key(row_key).map(|(_, name)| Bytes::copy_from_slice(name));
+    for item in page.items {
+        if let Some((name, row)) = name(&item.key).zip(item.row) {
+            locks.insert(name, LockRow::decode(&row)?);
+        }
+    }
+    let ends = [next.take(), page.next.as_ref().and_then(name), locks.keys().nth(limit).cloned()];
+    *next = ends.into_iter().flatten().min();
+    locks.retain(|name, _| next.as_ref().is_none_or(|next| name < next));
+    Ok(())
+}

@@ -1,0 +1,136 @@
+//! The lists of leases and locks have each item once, also across a resharding, and only what their user may see.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::resharding::reshard;
+use crate::support::cluster::{Cluster, Shape};
+use crate::support::command::tetrarch_with;
+use crate::transactions::run;
+
+async fn ask(cluster: &Cluster, method: Method, path: &str, body: &Value) -> Value {
+    let request = cluster.api.request(method, &format!("{}{path}", cluster.url(1))).json(body);
+    serde_json::from_slice(&cluster.api.send(request).await.unwrap().body).unwrap_or_default()
+}
+
+/// Reads pages from a cursor on, and returns one member of their items, and the next cursor.
+async fn pages(
+    cluster: &Cluster,
+    path: &str,
+    member: &str,
+    mut cursor: Value,
+    count: usize,
+) -> (Vec<String>, Value) {
+    let mut found = Vec::new();
+    for _ in 0..count {
+        let query = cursor.as_str().map(|it| format!("&cursor={it}")).unwrap_or_default();
+        let text =
+            cluster.api.get_path(&cluster.url(1), &format!("{path}{query}")).await.unwrap().text();
+        let page: Value = serde_json::from_str(&text).unwrap();
+        let items = page["leases"].as_array().or(page["locks"].as_array()).expect(&text);
+        assert!(items.len() <= 7, "{text}");
+        found.extend(items.iter().map(|it| it[member].as_str().unwrap().to_owned()));
+        cursor = page["next"].clone();
+        if cursor.is_null() {
+            break;
+        }
+    }
+    (found, cursor)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_have_each_lease_and_lock_once_across_a_resharding() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    let (mut ids, mut names) = (Vec::new(), Vec::new());
+    for number in 0..30 {
+        let lease =
+            ask(&cluster, Method::POST, "/v1/leases", &json!({"ttl": "1h"})).await["id"].clone();
+        ids.push(lease.as_str().unwrap().to_owned());
+        names.push(format!("jobs/{number:02}"));
+        // Most of these leases get a row in another group too.
+        for name in [format!("jobs/{number:02}"), format!("other{number}")] {
+            let held = ask(
+                &cluster,
+                Method::POST,
+                &format!("/v1/ns/default/locks/{name}"),
+                &json!({"lease": lease}),
+            )
+            .await;
+            assert!(held["token"].is_u64(), "{held}");
+        }
+        ask(&cluster, Method::PUT, &format!("/v1/ns/default/keys/{number}?ttl=1h"), &json!(1))
+            .await;
+    }
+    ids.sort();
+    let lists = [
+        ("/v1/leases?limit=7", "id", ids),
+        ("/v1/ns/default/locks?prefix=jobs/&limit=7", "name", names),
+    ];
+    let mut begun = Vec::new();
+    for (path, member, _) in &lists {
+        begun.push(pages(&cluster, path, member, Value::Null, 2).await);
+    }
+    reshard(&cluster, 2).await;
+    for ((path, member, expected), (first, cursor)) in lists.into_iter().zip(begun) {
+        assert!(cursor.is_string(), "the list has ended before the resharding");
+        let (rest, end) = pages(&cluster, path, member, cursor, 100).await;
+        assert_eq!(([first, rest].concat(), end), (expected, Value::Null));
+    }
+    // A cursor must not lead out of the prefix for which the rights were checked.
+    for path in ["/v1/ns/default/locks?prefix=other&cursor=YQ", "/v1/leases?cursor=x"] {
+        assert!(
+            cluster
+                .api
+                .get_path(&cluster.url(1), path)
+                .await
+                .unwrap()
+                .text()
+                .contains("invalid_cursor")
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_lists_its_own_leases_and_the_locks_of_its_prefix() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    let at = cluster.url(1);
+    for name in ["own/a", "other"] {
+        ask(
+            &cluster,
+            Method::POST,
+            &format!("/v1/ns/default/locks/{name}"),
+            &json!({"ttl": "1h", "owner": "me"}),
+        )
+        .await;
+    }
+    run(&["auth", "set-role", "--rule", "default/own/:all", "--endpoint", &at, "clerk"]).await;
+    let mut tokens = Vec::new();
+    for (user, role) in [("ann", "clerk"), ("root", "admin")] {
+        run(&["auth", "set-user", "--role", role, "--endpoint", &at, user]).await;
+        tokens
+            .push(run(&["auth", "create-token", "--endpoint", &at, user]).await.trim().to_owned());
+    }
+    run(&["auth", "require", "--endpoint", &at]).await;
+    let by = async |user: usize, args: &[&str]| {
+        tetrarch_with(
+            &[("TETRARCH_TOKEN", tokens[user].clone()), ("TETRARCH_ENDPOINTS", at.clone())],
+            args,
+        )
+        .await
+    };
+    let id = by(0, &["lease", "grant", "--ttl", "1h"]).await.stdout;
+    let own: Value =
+        serde_json::from_str(&by(0, &["lease", "list", "--json"]).await.stdout).unwrap();
+    assert_eq!(
+        (&own["id"], &own["user"], &own["ttl_ms"]),
+        (&json!(id.trim()), &json!("ann"), &json!(3_600_000))
+    );
+    let all = by(1, &["lease", "list"]).await.stdout;
+    assert_eq!((all.lines().count(), all.matches(" ann").count()), (1 + 3, 1), "{all}");
+    assert!(by(0, &["locks"]).await.stderr.contains("lacks the right `lock`"));
+    let locks = by(0, &["locks", "--prefix", "own/"]).await.stdout;
+    assert!(
+        locks.starts_with("own/a: held by me, token ") && locks.lines().count() == 1,
+        "{locks}"
+    );
+}
