@@ -105,8 +105,8 @@ fn sizes() -> Vec<LimitEntry> {
         bytes("batch_line_bytes", limits::BATCH_LINE_BYTES_MAX, "Longest line of a batch"),
         bytes("lock_owner_bytes", LOCK_OWNER_BYTES_MAX, "Longest name of a lock's owner"),
         bytes("cursor_bytes", CURSOR_TEXT_BYTES_MAX, "Longest cursor that is taken"),
-        bytes("scan_page_bytes", SCAN_PAGE_BYTES_MAX, "After which a page ends early"),
-        bytes("watch_poll_bytes", limits::WATCH_POLL_BYTES, "After which a poll ends early"),
+        bytes("scan_page_bytes", SCAN_PAGE_BYTES_MAX, "Size at which a scan's page ends"),
+        bytes("watch_poll_bytes", limits::WATCH_POLL_BYTES, "Size at which a poll ends"),
         bytes(
             "history_bytes",
             HISTORY_BYTES,
@@ -153,8 +153,8 @@ fn counts() -> Vec<LimitEntry> {
     vec![
         count("headers", limits::HTTP_HEADERS_MAX, "headers", "Headers of a request"),
         count("etags", limits::ETAGS_MAX, "etags", "ETags in If-Match or If-None-Match"),
-        count("siblings", SIBLINGS_MAX, "values", "Beside each other under a key"),
-        count("siblings_bytes", SIBLINGS_BYTES_MAX, "bytes", "Of all of them together"),
+        count("siblings", SIBLINGS_MAX, "values", "Concurrent values of a key"),
+        count("siblings_bytes", SIBLINGS_BYTES_MAX, "bytes", "The siblings of a key together"),
         count(
             "key_cells",
             KEY_CELLS_MAX,
@@ -195,7 +195,7 @@ fn counts() -> Vec<LimitEntry> {
             "Served by a node at the same time",
         ),
         count("scan_limit", SCAN_LIMIT_MAX, "keys", "On a page of a scan"),
-        count("scan_limit_default", limits::SCAN_LIMIT_DEFAULT, "keys", "When limit= is left out"),
+        count("scan_limit_default", limits::SCAN_LIMIT_DEFAULT, "keys", "Default limit= of a scan"),
         count("watch_poll_events", limits::WATCH_POLL_EVENTS, "events", "In one poll of a watch"),
         count("patch_steps", PATCH_STEPS_MAX, "steps", "Of a JSON patch"),
         count("patch_depth", JSON_DEPTH_MAX, "levels", "Of a JSON value that is patched"),
@@ -238,11 +238,7 @@ fn times() -> Vec<LimitEntry> {
         (name, u64::try_from(time.as_millis()).unwrap_or(u64::MAX), "ms", what)
     };
     vec![
-        time(
-            "request_timeout_default",
-            limits::REQUEST_TIMEOUT_DEFAULT,
-            "Request-Timeout when it is left out",
-        ),
+        time("request_timeout_default", limits::REQUEST_TIMEOUT_DEFAULT, "Default Request-Timeout"),
         time(
             "request_timeout",
             REQUEST_TIMEOUT_MAX,
@@ -259,10 +255,10 @@ fn times() -> Vec<LimitEntry> {
             "For a TLS handshake, from its first byte",
         ),
         time("idle_timeout", limits::HTTP_IDLE_TIMEOUT, "For a connection without a request"),
-        time("body_stall", limits::HTTP_BODY_STALL_MAX, "Without a byte of a body"),
-        time("write_stall", limits::HTTP_WRITE_STALL_MAX, "Without taking a byte of an answer"),
-        time("batch_stall", limits::BATCH_STALL_MAX, "Without a byte of a batch"),
-        time("once_keep", IDEMPOTENCY_KEEP, "That a result is kept for repeats"),
+        time("body_stall", limits::HTTP_BODY_STALL_MAX, "Longest pause within a body"),
+        time("write_stall", limits::HTTP_WRITE_STALL_MAX, "Longest pause in reading a response"),
+        time("batch_stall", limits::BATCH_STALL_MAX, "Longest pause within a batch"),
+        time("once_keep", IDEMPOTENCY_KEEP, "How long a repetition is recognised"),
         time("watch_unconfirmed", WATCH_UNCONFIRMED_MAX, "Without a confirmed leader, for a watch"),
         time("watch_bookmark", WATCH_BOOKMARK_EVERY, "Between bookmarks of a watch"),
         time("lease_ttl_min", LEASE_TTL_MIN, "Shortest life of a lease or key with a ttl"),

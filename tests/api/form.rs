@@ -4,7 +4,7 @@
 //! the time (indexes, groups, nodes, ids, times, cursors) is replaced by its kind.
 
 /// Members of JSON bodies, and headers, whose numbers differ between clusters.
-const NUMBERS: [&str; 34] = [
+const NUMBERS: [&str; 36] = [
     "group",
     "index",
     "revision",
@@ -39,10 +39,12 @@ const NUMBERS: [&str; 34] = [
     "waiting",
     "groups",
     "max-age",
+    "run",
+    "floor",
 ];
 
 /// Members and headers whose text the cluster generates.
-const TEXTS: [&str; 29] = [
+const TEXTS: [&str; 28] = [
     "request_id",
     "request-id",
     "date",
@@ -58,7 +60,6 @@ const TEXTS: [&str; 29] = [
     "cluster",
     "incarnation",
     "lease",
-    "lease_id",
     "leader",
     "leader_url",
     "url",
@@ -147,16 +148,12 @@ fn end_of_string(value: &str) -> usize {
 fn words(text: &str) -> String {
     let mut out: Vec<String> = Vec::new();
     let mut numbered = false;
+    let addresses = ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"];
+    let text = addresses.iter().fold(text.to_owned(), |text, address| text.replace(address, "*"));
     for word in text.split(' ') {
         let bare = word.trim_matches(|c: char| !c.is_ascii_alphanumeric());
         let is_number = !bare.is_empty() && bare.bytes().all(|b| b.is_ascii_digit());
-        out.push(if word.contains("127.0.0.1:") {
-            "*".to_owned()
-        } else if numbered && is_number {
-            word.replace(bare, "*")
-        } else {
-            word.to_owned()
-        });
+        out.push(if numbered && is_number { word.replace(bare, "*") } else { word.to_owned() });
         let numbering = ["index", "group", "groups", "node", "token", "revision", "of", "and"];
         numbered = numbering.contains(&bare) || (numbered && is_number);
     }
@@ -196,5 +193,6 @@ fn only_cluster_specific_values_are_replaced() {
         assert_eq!(of(raw), form);
     }
     assert_ne!(of(r#"{"status":200}"#), of(r#"{"status":201}"#));
+    assert_ne!(of(r#"["127.0.0.1:7101","a"]"#), of(r#"["127.0.0.1:7101","b"]"#));
     assert_ne!(of("hello"), of("hallo"));
 }

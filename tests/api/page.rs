@@ -8,7 +8,7 @@ use std::path::Path;
 pub(crate) struct Example {
     /// The line of the page, from 1.
     pub(crate) line: usize,
-    /// What follows the `$`; further lines of it begin with `>`.
+    /// What follows the `$`; it continues after a `\` and inside single quotes.
     pub(crate) command: String,
     /// What it prints, without the last newline.
     pub(crate) output: String,
@@ -51,7 +51,7 @@ impl Page {
                 Part::Text(line) => text.push_str(line),
                 Part::Example(example) => {
                     text.push_str("$ ");
-                    text.push_str(&example.command.replace('\n', "\n> "));
+                    text.push_str(&example.command);
                     if !example.output.is_empty() {
                         text.push('\n');
                         text.push_str(&example.output);
@@ -80,9 +80,9 @@ impl Page {
 
 impl Example {
     fn add(&mut self, line: &str) {
-        if let Some(more) = line.strip_prefix("> ").filter(|_| self.output.is_empty()) {
+        if self.command.ends_with('\\') || self.command.matches('\'').count() % 2 == 1 {
             self.command.push('\n');
-            self.command.push_str(more);
+            self.command.push_str(line);
         } else {
             if !self.output.is_empty() {
                 self.output.push('\n');

@@ -1,8 +1,8 @@
 //! Runs commands of the page in a shell, at nodes that do not lead the key of the request.
 //!
 //! The page's nodes are 127.0.0.1:7101 to 7103. `$LEASE`, `$CURSOR`, `$ETAG`, `$TOKEN`, `$SESSION`,
-//! `$RECEIPT`, `$CONTEXT` and `$VECTOR` stand for the last value in earlier outputs, as the page
-//! says.
+//! `$RECEIPT`, `$CONTEXT`, `$VECTOR` and `$RUN` stand for the last value in earlier outputs. The
+//! output of `curl -sN` is endless, and is read as far as the page shows it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
@@ -10,7 +10,11 @@ use std::process::Stdio;
 use percent_encoding::percent_decode_str;
 use reqwest::Method;
 use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Command;
 
+use crate::output::{OMITTED, lines_before_omission};
+use crate::page::Example;
 use crate::support::cluster::Cluster;
 use crate::support::wait::wait_until;
 
@@ -24,9 +28,9 @@ const ADMIN_TOKEN: &str = "the-token-of-the-administrator-root";
 const COMMAND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// The values to remember from outputs: the variable, and the text before its value.
-const REMEMBERED: [(&str, &str); 13] = [
+const REMEMBERED: [(&str, &str); 12] = [
     ("LEASE", "\"lease\":\""),
-    ("LEASE", "\"lease_id\":\""),
+    ("LEASE", "{\"id\":\""),
     ("CURSOR", "\"next\":\""),
     ("CURSOR", "\"cursor\":\""),
     ("CURSOR", "kv-cursor: "),
@@ -36,8 +40,7 @@ const REMEMBERED: [(&str, &str); 13] = [
     ("CONTEXT", "kv-context: "),
     ("VECTOR", "kv-vector: "),
     ("ETAG", "etag: "),
-    ("KEYED", "\"keyed\":\""),
-    ("RESTART", "\"restart\":\""),
+    ("RUN", "\"run\":"),
 ];
 
 /// Runs examples.
@@ -56,22 +59,24 @@ impl<'a> Runner<'a> {
     }
 
     /// Runs a command and returns its output, with the page's addresses.
-    pub(crate) async fn run(&mut self, command: &str) -> String {
+    pub(crate) async fn run(&mut self, example: &Example) -> String {
         self.commands += 1;
-        self.settle(command).await;
-        let command = self.addressed(command).await;
-        let mut shell = tokio::process::Command::new("bash");
+        self.settle(&example.command).await;
+        let command = self.addressed(&example.command).await;
+        let mut shell = Command::new("bash");
         shell.args(["-c", &command]).stdin(Stdio::null()).kill_on_drop(true);
-        shell.env("PATH", self.path());
-        for (name, value) in &self.variables {
-            shell.env(name, value);
-        }
-        let output = tokio::time::timeout(COMMAND_TIMEOUT, shell.output())
+        shell.env("PATH", self.path()).env("TETRARCH_ENDPOINTS", self.cluster.url(1));
+        shell.envs(&self.variables);
+        let output = async {
+            if command.starts_with("curl -sN ") {
+                return first_lines(shell, lines_before_omission(&example.output)).await;
+            }
+            let output = shell.output().await.expect("bash can be started");
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).replace('\r', "")
+        };
+        let mut printed = tokio::time::timeout(COMMAND_TIMEOUT, output)
             .await
-            .unwrap_or_else(|_| panic!("no end after {COMMAND_TIMEOUT:?}: {command}"))
-            .expect("bash can be started");
-        let mut printed = String::from_utf8_lossy(&output.stdout).replace('\r', "");
-        printed.push_str(&String::from_utf8_lossy(&output.stderr));
+            .unwrap_or_else(|_| panic!("no end after {COMMAND_TIMEOUT:?}: {command}"));
         self.remember(&printed);
         for (node, port) in self.ports() {
             printed = printed.replace(&format!("127.0.0.1:{port}"), &page_address(node));
@@ -164,7 +169,7 @@ impl<'a> Runner<'a> {
             if let Some((_, value)) = printed.rsplit_once(before) {
                 let end = if before.ends_with(' ') { '\n' } else { '"' };
                 let value = value.split(end).next().unwrap_or_default();
-                let value = if name == "TOKEN" {
+                let value = if before.ends_with(':') {
                     value.chars().take_while(char::is_ascii_digit).collect()
                 } else {
                     value.to_owned()
@@ -173,6 +178,19 @@ impl<'a> Runner<'a> {
             }
         }
     }
+}
+
+/// Returns the first lines of an endless output, and ends the command.
+async fn first_lines(mut shell: Command, count: usize) -> String {
+    let mut child = shell.stdout(Stdio::piped()).spawn().expect("bash can be started");
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    let mut printed = String::new();
+    for _ in 0..count {
+        let Some(line) = lines.next_line().await.unwrap() else { return printed };
+        printed.push_str(&line);
+        printed.push('\n');
+    }
+    printed + OMITTED
 }
 
 fn page_address(node: u64) -> String {

@@ -116,9 +116,9 @@ fn absent_settings_have_their_defaults() {
 
 #[test]
 fn the_manual_names_every_setting() {
-    let manual = include_str!("../../../docs/command-line.md");
+    let manual = include_str!("../../../docs/settings.md");
     for setting in SETTINGS.iter() {
-        assert!(manual.contains(&format!("`{setting}`")), "docs/command-line.md lacks {setting}");
+        assert!(manual.contains(&format!("`{setting}`")), "docs/settings.md lacks {setting}");
     }
 }
 

@@ -1,0 +1,146 @@
+//! Generates the tables of settings, errors and limits, and compares them with their pages.
+//!
+//! Why it exists: each of these is declared once in the code, and a copy by hand would drift from it.
+//! The tables come from what users see: the help, the public error codes, and `/v1/limits`.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use tetrarch::config::{Machine, RawSetting, SETTINGS, Source, resolve};
+use tetrarch::service::ErrorCode;
+use tetrarch::wire::LimitsView;
+
+use crate::support::cluster::{Cluster, Shape};
+use crate::{UPDATE, is_updating};
+
+/// A generated table stands between lines that begin with these.
+const BEGIN: &str = "<!-- generated from ";
+const END: &str = "<!-- end of the generated table -->";
+
+#[test]
+fn the_page_of_settings_has_what_the_help_says() {
+    let mut serve = Command::new(env!("CARGO_BIN_EXE_tetrarch"));
+    let help = String::from_utf8(serve.args(["serve", "--help"]).output().unwrap().stdout).unwrap();
+    let rows = SETTINGS.iter().map(|name| {
+        let (meaning, default) = without_default(&description(&help, name));
+        let range = range(name).map(|range| format!(" ({range})")).unwrap_or_default();
+        [format!("`{name}`"), with_flags_as_code(&default), with_flags_as_code(&meaning) + &range]
+    });
+    check("docs/settings.md", ["setting", "default", "meaning"], rows);
+}
+
+#[test]
+fn the_page_of_errors_has_every_code() {
+    let rows = ErrorCode::ALL.iter().map(|code| {
+        [code.status().to_string(), format!("`{}`", code.as_str()), code.title().to_owned()]
+    });
+    check("docs/errors.md", ["status", "code", "title"], rows);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_page_of_limits_has_what_a_node_reports() {
+    let mut shape = Shape::one_node();
+    // The default depends on the machine.
+    shape.flags.extend(["--memory-budget-mib", "256"]);
+    let cluster = Cluster::start(&shape).await;
+    let answer = cluster.api.get_path(&cluster.url(1), "/v1/limits").await.unwrap();
+    let view: LimitsView = serde_json::from_slice(&answer.body).unwrap();
+    let rows = view.limits.iter().map(|(name, limit)| {
+        [format!("`{name}`"), amount(limit.value, &limit.unit), limit.what.clone()]
+    });
+    check("docs/limits.md", ["limit", "value", "meaning"], rows);
+}
+
+/// Compares the generated table of a page with these rows, or replaces it.
+fn check(name: &str, head: [&str; 3], rows: impl Iterator<Item = [String; 3]>) {
+    let mut lines = vec![format!("| {} |", head.join(" | ")), "|---|---|---|".to_owned()];
+    lines.extend(
+        rows.map(|row| format!("| {} |", row.map(|cell| cell.replace('|', "\\|")).join(" | "))),
+    );
+    let table = format!("\n{}\n\n", lines.join("\n"));
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
+    let mut page = fs::read_to_string(&file).unwrap();
+    let marker = page.find(BEGIN).expect("the page marks the beginning of its table");
+    let begin = marker + page[marker..].find('\n').unwrap() + 1;
+    let end = page.find(END).expect("the page marks the end of its table");
+    if is_updating() {
+        page.replace_range(begin..end, &table);
+        fs::write(file, page).unwrap();
+        return;
+    }
+    let shown = &page[begin..end];
+    assert!(
+        shown == table,
+        "{name} differs from the code; {UPDATE}=1 rewrites it\n\
+         --- only the page has\n{}\n--- only the code has\n{}",
+        lines_only_in(shown, &table),
+        lines_only_in(&table, shown),
+    );
+}
+
+fn lines_only_in(text: &str, other: &str) -> String {
+    let only = text.lines().filter(|line| !other.lines().any(|other| other == *line));
+    only.collect::<Vec<_>>().join("\n")
+}
+
+/// Returns what the help says about a flag, as one line.
+fn description(help: &str, name: &str) -> String {
+    let flag = format!("      --{name}");
+    let entry = [' ', '['].into_iter().find_map(|next| help.split_once(&format!("\n{flag}{next}")));
+    let (_, entry) = entry.unwrap_or_else(|| panic!("the help lacks --{name}:\n{help}"));
+    let (_placeholder, text) = entry.split_once('>').unwrap();
+    let (text, _) = text.trim_start_matches(']').split_once("[env:").unwrap();
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Splits a description into its meaning and its default, which may be empty.
+fn without_default(description: &str) -> (String, String) {
+    let Some((before, rest)) = description.split_once(" [default: ") else {
+        return (description.to_owned(), String::new());
+    };
+    let (default, after) = rest.split_once(']').unwrap();
+    (format!("{before}{after}"), default.to_owned())
+}
+
+/// Returns the range of a numeric setting, from the message that refuses the value 0.
+fn range(name: &str) -> Option<String> {
+    let zero = RawSetting { setting: name.to_owned(), text: "0".to_owned(), source: Source::Flag };
+    let machine = Machine { data_home: Ok("/no-such-directory".into()), host_name: None };
+    let problems = resolve(&[zero], None, machine).err()?.problems;
+    let problem = problems.iter().find(|problem| problem.setting == name)?;
+    let (least, most) = problem.remedy.strip_prefix("give a number from ")?.split_once(" to ")?;
+    let (least, most) = (least.parse().ok()?, most.parse().ok()?);
+    (most < u64::MAX).then(|| format!("{} to {}", grouped(least), grouped(most)))
+}
+
+fn with_flags_as_code(text: &str) -> String {
+    let words = text.split(' ').map(|word| match word.strip_prefix("--") {
+        Some(rest) => {
+            let name = rest.trim_end_matches(|c: char| !c.is_alphanumeric());
+            format!("`{name}`{}", &rest[name.len()..])
+        }
+        None => word.to_owned(),
+    });
+    words.collect::<Vec<_>>().join(" ")
+}
+
+/// Formats a limit in the largest unit in which it is a whole number.
+fn amount(value: u64, unit: &str) -> String {
+    let larger: &[(u64, &str)] = match unit {
+        "bytes" => &[(1 << 20, "MiB"), (1 << 10, "KiB")],
+        "ms" => &[(86_400_000, "days"), (60_000, "min"), (1_000, "s")],
+        _ => &[],
+    };
+    let whole = larger.iter().copied().find(|(factor, _)| value.is_multiple_of(*factor));
+    let (factor, unit) = whole.unwrap_or((1, unit));
+    format!("{} {unit}", grouped(value / factor))
+}
+
+/// Formats a number with commas between the thousands.
+fn grouped(number: u64) -> String {
+    match number / 1000 {
+        0 => number.to_string(),
+        thousands => format!("{},{:03}", grouped(thousands), number % 1000),
+    }
+}
