@@ -313,6 +313,8 @@ fn the_repository_is_tidy() {
     assert!(violations.is_empty(), "{} violations:\n{}", violations.len(), violations.join("\n"));
 }
 
+#[path = "tidy/links.rs"]
+mod links;
 #[path = "tidy/planted.rs"]
 mod planted;
 
