@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use tetrarch_consensus::membership::bootstrap::BootstrapError;
 use tetrarch_consensus::membership::identity::IdentityError;
 use tetrarch_consensus::raft::groups::OpenError;
-use tetrarch_peer::SecretError;
+use tetrarch_peer::{HandshakeRejection, SecretError};
 use tetrarch_storage::StorageError;
 use tetrarch_tls::TlsError;
 
@@ -22,6 +22,15 @@ pub enum AppError {
         /// The cause.
         #[source]
         source: io::Error,
+    },
+    /// The node listens on all addresses, and neither a setting nor its directory names one.
+    #[error(
+        "`advertise` is required, since other nodes cannot connect to {listen} and the node has not \
+         run in its cluster yet: give --advertise HOST:PORT with an address that they can reach"
+    )]
+    NoAddress {
+        /// The address in the settings.
+        listen: SocketAddr,
     },
     /// No connection can be made from the address.
     #[error("cannot connect from {address}: give --peer-source an address of this machine")]
@@ -132,4 +141,20 @@ pub enum AppError {
         /// The first failure.
         reason: String,
     },
+}
+
+impl AppError {
+    /// Returns whether the cluster refuses the node's data directory, so that every start ends the same way.
+    pub(super) fn is_rejection(&self) -> bool {
+        matches!(
+            self,
+            Self::Identity(IdentityError::Barred { .. })
+                | Self::Founding(BootstrapError::Rejected {
+                    rejection: HandshakeRejection::Removed
+                        | HandshakeRejection::UnknownDirectory { .. }
+                        | HandshakeRejection::RolledBack { .. },
+                    ..
+                })
+        )
+    }
 }

@@ -21,9 +21,7 @@ pub(super) struct EtcdListeners(Vec<(Arc<str>, SocketAddr, TcpListener)>);
 impl EtcdListeners {
     pub(super) fn bind(config: &Config) -> Result<Self, AppError> {
         let bind = |(namespace, address): &(String, SocketAddr)| {
-            let failed = |source| AppError::Bind { address: *address, source };
-            let listener = http::listen(*address).map_err(failed)?;
-            let bound = listener.local_addr().map_err(failed)?;
+            let (listener, bound) = super::address::listen(*address)?;
             tracing::info!(namespace, listen = %bound, "listening for etcd's API");
             Ok((namespace.as_str().into(), bound, listener))
         };

@@ -9,6 +9,7 @@
 //! a panic) the process ends with an error; no part of the node continues alone. Relies on: every
 //! component reports its failures to the node's task set (`runtime::Tasks`).
 
+mod address;
 mod administrator;
 mod backups;
 mod damage;
@@ -26,6 +27,7 @@ mod security;
 mod used_log;
 
 use std::future::Future;
+use std::io::{self, IsTerminal};
 use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -60,8 +62,11 @@ pub fn main() -> ExitCode {
     tetrarch_cli::run(|config| {
         Box::pin(async move {
             match serve(config).await {
-                Err(error @ AppError::OwnCluster { .. }) => {
+                Err(error @ (AppError::OwnCluster { .. } | AppError::NoAddress { .. })) => {
                     Err(tetrarch_cli::WrongSettings(error.to_string()).into())
+                }
+                Err(error) if error.is_rejection() => {
+                    Err(tetrarch_cli::RejectedNode(error.to_string()).into())
                 }
                 served => Ok(served?),
             }
@@ -84,11 +89,7 @@ pub async fn serve(config: Config) -> Result<(), AppError> {
         None => Env::system(),
         Some(lab) => Env { clock: lab.clock(), ..Env::system() },
     };
-    let listener = http::listen(config.listen)
-        .map_err(|source| AppError::Bind { address: config.listen, source })?;
-    let listen = listener
-        .local_addr()
-        .map_err(|source| AppError::Bind { address: config.listen, source })?;
+    let (listener, listen) = address::listen(config.listen)?;
     if let Some(address) = config.peer_source {
         // Bound once and closed: a wrong address is reported now, and does not look like a cluster
         // that does not answer.
@@ -319,14 +320,28 @@ fn wait_for_late_stop(tasks: &Tasks, clock: &dyn Clock, runtime: &Handle) {
     }
 }
 
+/// Returns the wait for SIGINT or SIGTERM. SIGHUP ends only a node that runs in a terminal: other senders,
+/// such as log rotation, mean a reload, and systemd does not restart a service that this signal has ended.
 fn shutdown_signal() -> Result<impl Future<Output = ()>, AppError> {
     let listen = |kind| signal(kind).map_err(|source| AppError::Signals { source });
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut terminate = listen(SignalKind::terminate())?;
+    let has_terminal =
+        io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal();
+    let hangup = (!has_terminal).then(|| listen(SignalKind::hangup())).transpose()?;
+    let ignore_hangups = async move {
+        if let Some(mut hangup) = hangup {
+            while hangup.recv().await.is_some() {
+                tracing::info!("ignored SIGHUP: settings are read only when the node starts");
+            }
+        }
+        std::future::pending::<()>().await;
+    };
     Ok(async move {
         tokio::select! {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
+            () = ignore_hangups => {}
         }
         tracing::info!("received a stop signal");
     })

@@ -13,7 +13,7 @@ use super::from_config::{
 };
 use super::platform::Platform;
 use super::rpc_dispatch::RpcDispatcher;
-use super::{damage, join, machine, own_cluster, used_log};
+use super::{address, damage, join, machine, own_cluster, used_log};
 use crate::app::limits::{ANNOUNCE_RETRY, PEERS_TICK};
 use tetrarch_cli::config::{ClusterEntry, Config};
 use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
@@ -342,6 +342,15 @@ impl NodeStorage {
             {
                 close_files(log, state, env).await?;
                 return Err(error);
+            }
+        }
+        if config.uses_stored_address() {
+            match address::stored(config, &identity, &log, &state, env).await {
+                Ok(address) => platform.address = address,
+                Err(error) => {
+                    close_files(log, state, env).await?;
+                    return Err(error);
+                }
             }
         }
         let tasks = env.tasks.clone();

@@ -56,7 +56,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The address to listen on; port 0 lets the operating system choose.
     pub listen: SocketAddr,
-    /// The address for other nodes and clients, `host:port`; `None` means the listening address.
+    /// The address for other nodes and clients, `host:port`; `None` means the listening address, or
+    /// [the stored one](Config::uses_stored_address).
     pub advertise: Option<String>,
     /// The local address of connections to other nodes; `None` leaves the choice to the system.
     pub peer_source: Option<IpAddr>,
@@ -225,6 +226,12 @@ impl Config {
     /// The advertised address of the node, once it listens on `bound`.
     pub fn advertised(&self, bound: SocketAddr) -> String {
         self.advertise.clone().unwrap_or_else(|| bound.to_string())
+    }
+
+    /// Whether the node advertises the address at which its cluster knows it: it listens on all
+    /// addresses, and no setting names one.
+    pub fn uses_stored_address(&self) -> bool {
+        self.advertise.is_none() && self.listen.ip().is_unspecified()
     }
 
     /// The heartbeat interval of a cluster with this many groups.

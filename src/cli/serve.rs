@@ -32,6 +32,11 @@ pub(super) struct ServeArgs {
     /// Prints a settings file for --config, with all settings, and exits.
     #[arg(long)]
     print_config: bool,
+    /// The exit code of a node that its cluster refuses for good: it was removed or replaced, or its
+    /// data directory was emptied or is an old copy. Give one after which the service manager does not
+    /// restart the node.
+    #[arg(long, value_name = "CODE", default_value_t = CommandError::FAILED)]
+    rejected_exit_code: u8,
     /// Stops when standard input ends: for a child that must not outlive `dev`.
     #[arg(long, hide = true)]
     stop_with_stdin: bool,
@@ -91,11 +96,22 @@ pub(super) async fn run(
     if args.stop_with_stdin {
         stop_with_stdin();
     }
-    serve(config).await.map_err(|error| match error.downcast_ref::<WrongSettings>() {
-        Some(wrong) => CommandError::usage(wrong.to_string()),
-        None => CommandError::failed(causes(error.as_ref())),
+    serve(config).await.map_err(|error| {
+        let text = causes(error.as_ref());
+        if error.is::<WrongSettings>() {
+            CommandError::usage(text)
+        } else if error.is::<RejectedNode>() {
+            CommandError { code: args.rejected_exit_code, text }
+        } else {
+            CommandError::failed(text)
+        }
     })
 }
+
+/// The error of a node that its cluster refuses for good. The exit code is `--rejected-exit-code`.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct RejectedNode(pub String);
 
 /// The error of a node whose settings do not fit its data directory. The exit code is that of other wrong
 /// settings, after which a service manager does not start the node again.

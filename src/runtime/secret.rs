@@ -38,7 +38,10 @@ pub enum SecretFileError {
         source: io::Error,
     },
     /// Every user of the machine can read it, or its group can change it.
-    #[error("other users may read or change {0}: run `chmod 600 {0}`")]
+    #[error(
+        "other users may read or change {0}: run `chmod 600 {0}`, or in Kubernetes give the \
+         secret's volume `defaultMode: 0440`"
+    )]
     Public(PathBuf),
 }
 

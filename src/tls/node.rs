@@ -259,7 +259,11 @@ impl Follower {
 fn warn_of_public_key(key: &Path) {
     if std::fs::metadata(key).is_ok_and(|found| found.is_file() && found.mode() & 0o004 != 0) {
         let file = key.display();
-        tracing::warn!(%file, "other users may read the TLS key: run `chmod 600` on the file");
+        tracing::warn!(
+            %file,
+            "other users may read the TLS key: run `chmod 600` on the file, or in Kubernetes give \
+             the secret's volume `defaultMode: 0440`"
+        );
     }
 }
 

@@ -39,7 +39,8 @@ declare_settings! {
     /// The address to listen on [default]; port 0 lets the system choose.
     listen: SocketAddr = socket_address, "IP:PORT", default "127.0.0.1:7101";
 
-    /// The address for other nodes and clients [default: as in --founders, else as --listen].
+    /// The address for other nodes and clients [default: as in --founders, else as --listen; a
+    /// member that listens on all addresses keeps its last one].
     advertise: Option<String> = text, "HOST:PORT", example "10.0.0.1:7101";
 
     /// The local address of connections to other nodes [default: the system's choice].

@@ -56,6 +56,29 @@ pub fn examine(identity: &Identity, log: &Log, state: &State) -> Result<Standing
     Ok(if is_only_one { Standing::OnlyOneLeft(Box::new(catalog)) } else { Standing::Member })
 }
 
+/// Returns the address at which its cluster knows a node that does not run yet; `None` if it has none.
+/// Blocks.
+///
+/// # Errors
+///
+/// When the log or the rows cannot be read.
+pub fn stored_address(
+    identity: &Identity,
+    log: &Log,
+    state: &State,
+) -> Result<Option<String>, StorageError> {
+    let Some(record) = &identity.bootstrap_record else { return Ok(None) };
+    // Until its first start, a recovered directory has the address of a node of the lost cluster.
+    let is_recovered = !record.is_founders() && record.members.len() == 1;
+    if is_recovered && log.state(GroupId::SYSTEM.0).last_index.is_none() {
+        return Ok(None);
+    }
+    let catalog = newest_catalog(log, state)?;
+    let first = record.members.iter().find(|member| member.node == identity.node);
+    let newest = catalog.nodes.get(&identity.node).map(|entry| &entry.address);
+    Ok(newest.or(first.map(|member| &member.address)).cloned())
+}
+
 /// Returns the stored catalog with the changes that are only in the log.
 fn newest_catalog(log: &Log, state: &State) -> Result<Catalog, StorageError> {
     let system = GroupId::SYSTEM.0;

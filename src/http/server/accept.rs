@@ -218,7 +218,9 @@ async fn accept(
 ) -> io::Result<(TcpStream, SocketAddr, Option<OwnedSemaphorePermit>)> {
     // Accept first, then get a permit: no idle connection is closed before a client needs its
     // permit.
-    let (stream, from) = listener.accept().await?;
+    let (stream, mut from) = listener.accept().await?;
+    // A listener on `[::]` reports a client of IPv4 as `::ffff:10.0.0.1`.
+    from.set_ip(from.ip().to_canonical());
     stream.set_nodelay(true)?;
     loop {
         let permit = Arc::clone(permits).acquire_owned();

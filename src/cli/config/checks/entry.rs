@@ -50,7 +50,7 @@ impl SettingsResolver {
         let node = self.node(values, owner, is_alone);
         let entry =
             if is_alone { self.entry_alone(values, owner) } else { self.entry(values, node) };
-        let advertise = self.advertise(values, node, &entry);
+        let advertise = self.advertise(values, node, &entry, &data_dir);
         Identity { data_dir, node, entry, advertise }
     }
 
@@ -300,7 +300,13 @@ impl SettingsResolver {
         urls
     }
 
-    fn advertise(&mut self, values: &Values, node: NodeId, entry: &ClusterEntry) -> Option<String> {
+    fn advertise(
+        &mut self,
+        values: &Values,
+        node: NodeId,
+        entry: &ClusterEntry,
+        data_dir: &Path,
+    ) -> Option<String> {
         let listen = values.listen;
         let founder = match entry {
             ClusterEntry::Found(f) => {
@@ -312,6 +318,9 @@ impl SettingsResolver {
         };
         let Some(text) = values.advertise.clone() else {
             if founder.is_none() && listen.ip().is_unspecified() {
+                if listen.port() != 0 && stays_in_its_cluster(data_dir, entry) {
+                    return None;
+                }
                 self.problem(
                     "advertise",
                     format!("it is required, since other nodes cannot connect to {listen}"),
@@ -338,6 +347,16 @@ impl SettingsResolver {
             );
         }
         Some(text)
+    }
+}
+
+/// Returns whether the node continues in the cluster of its directory, which knows its address.
+fn stays_in_its_cluster(data_dir: &Path, entry: &ClusterEntry) -> bool {
+    match DirectoryOwner::read(data_dir).ok().flatten().and_then(|owner| owner.origin) {
+        Some(Origin::WithOthers) => true,
+        // With `join` it may give up the directory.
+        Some(Origin::Alone) => matches!(entry, ClusterEntry::Recover),
+        None => false,
     }
 }
 
