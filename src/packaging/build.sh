@@ -4,23 +4,26 @@
 #
 #   src/packaging/build.sh [--binary FILE] [--out DIR] [--quick]
 #
-# --binary packages a program that is built already, and --quick compresses little, for tests. The same commit
-# and program give the same packages.
+# --binary packages a program that is built already. --quick, for tests, compresses little and builds no image.
+# The same commit and program give the same packages.
 set -euo pipefail
 umask 022
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 
-binary= out=$root/target/packages level=9
+binary='' out=$root/target/packages level=9 builders=(buildah podman docker)
 while [ $# -gt 0 ]; do
   case $1 in
   --binary) binary=$(realpath "$2") && shift 2 ;;
   --out) out=$(realpath -m "$2") && shift 2 ;;
-  --quick) level=1 && shift ;;
+  --quick) level=1 builders=() && shift ;;
   *) sed -n '2,8s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
   esac
 done
-: "${SOURCE_DATE_EPOCH:=$(git -C "$root" log -1 --format=%ct)}"
+if [ -z "${SOURCE_DATE_EPOCH-}" ]; then
+  # An unpacked archive of the sources has no history, but its files have the time of the commit.
+  SOURCE_DATE_EPOCH=$(git --git-dir="$root/.git" log -1 --format=%ct 2>/dev/null || stat -c %Y "$root/Cargo.toml")
+fi
 export SOURCE_DATE_EPOCH
 
 if [ -z "$binary" ]; then
@@ -54,6 +57,27 @@ pack() {
   tar --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -C "$1" -c "${@:2}"
 }
 
+# Prints what the pages link to in the repository, such as the alert rules. A broken link is only reported.
+linked_files() {
+  (cd "$root" && grep -roP --include='*.md' '\]\(\K[^):#]+(?=[)#])' ./README.md docs | sed 's|[^/:]*:||' | sort -u |
+    xargs -d '\n' realpath -e --relative-base=. | grep -v -E '^(/|\.$)' | sort -u) || true
+}
+
+# Copies the README, the manual and the files that they link to into a directory. All keep their paths, so
+# that the links work.
+copy_manual() {
+  if [ ! -e "$work/manual.tar" ]; then
+    { linked_files && printf '%s\n' README.md docs; } |
+      tar -C "$root" -cf "$work/manual.tar" --hard-dereference --exclude={target,node_modules,__pycache__,'.?*'} -T -
+  fi
+  mkdir -p "$1"
+  tar -C "$1" -xf "$work/manual.tar"
+  chmod -R u=rwX,go=rX "$1"
+}
+
+# Files for other programs.
+shared=("$here"/{prometheus-rules.yaml,grafana-dashboard.json,kubernetes.yaml})
+
 # --- the tarball ------------------------------------------------------------------------------------
 
 name=tetrarch-$version-$machine-linux
@@ -61,7 +85,8 @@ tree=$work/$name
 install -Dm 0755 "$binary" "$tree/tetrarch"
 # Names of functions stay, for backtraces.
 strip --strip-debug "$tree/tetrarch"
-install -Dm 0644 -t "$tree" "$root/LICENSE" "$here/tetrarch.service"
+install -Dm 0644 -t "$tree" "$root/LICENSE" "$here/tetrarch.service" "${shared[@]}"
+copy_manual "$tree"
 # The settings of the service: its data directory, and otherwise the defaults.
 "$binary" serve --print-config | sed 's/^#data_dir = /data_dir = /' >"$tree/tetrarch.toml"
 grep -q '^data_dir = "/var/lib/tetrarch"$' "$tree/tetrarch.toml"
@@ -81,12 +106,15 @@ if command -v dpkg-deb >/dev/null; then
   install -Dm 0644 "$tree/tetrarch.service" "$deb/usr/lib/systemd/system/tetrarch.service"
   install -Dm 0644 "$tree/tetrarch.toml" "$deb/etc/tetrarch/tetrarch.toml"
   install -Dm 0644 "$root/LICENSE" "$deb/usr/share/doc/tetrarch/copyright"
+  copy_manual "$deb/usr/share/doc/tetrarch"
+  # Not only beside the manual: minimal systems leave out /usr/share/doc.
+  install -Dm 0644 -t "$deb/usr/share/tetrarch" "${shared[@]}"
   install -Dm 0644 "$tree/completions/tetrarch.bash" "$deb/usr/share/bash-completion/completions/tetrarch"
   install -Dm 0644 "$tree/completions/_tetrarch" "$deb/usr/share/zsh/vendor-completions/_tetrarch"
   install -Dm 0644 "$tree/completions/tetrarch.fish" "$deb/usr/share/fish/vendor_completions.d/tetrarch.fish"
   install -Dm 0755 -t "$deb/DEBIAN" "$here"/debian/*
   echo /etc/tetrarch/tetrarch.toml >"$deb/DEBIAN/conffiles"
-  (cd "$deb" && find etc usr -type f | LC_ALL=C sort | xargs md5sum) >"$deb/DEBIAN/md5sums"
+  (cd "$deb" && find etc usr -type f | LC_ALL=C sort | xargs -d '\n' md5sum) >"$deb/DEBIAN/md5sums"
   needs=adduser
   if ldd "$binary" 2>/dev/null | grep -q 'libc\.so'; then needs+=", libc6, libgcc-s1"; fi
   cat >"$deb/DEBIAN/control" <<CONTROL
@@ -102,7 +130,8 @@ Priority: optional
 Description: replicated key-value store over HTTP
  Every node leads a part of the writes, and each namespace chooses its
  consistency. The package has the server, as a service that begins as a
- cluster of one node, and the command line.
+ cluster of one node, the command line, the manual, alert rules for
+ Prometheus, and a dashboard for Grafana.
 CONTROL
   chmod -R u=rwX,go=rX "$deb"
   file=$out/tetrarch_${version}_$architecture.deb
@@ -121,20 +150,23 @@ fi
 image=$out/image
 files=$work/image
 rm -rf "$image"
+mkdir -p "$files/etc"
 install -Dm 0755 "$tree/tetrarch" "$files/usr/bin/tetrarch"
 # For object stores with certificates of public authorities.
 if [ -e /etc/ssl/certs/ca-certificates.crt ]; then
   install -Dm 0644 /etc/ssl/certs/ca-certificates.crt "$files/etc/ssl/certs/ca-certificates.crt"
 fi
 install -d -m 0700 "$files/data"
+# `kv import` and `backup restore` need temporary files.
+install -d -m 1777 "$files/tmp"
 install -Dm 0644 "$here/Dockerfile" "$image/Dockerfile"
-pack "$files" etc usr >"$image/root.tar"
+pack "$files" etc tmp usr >"$image/root.tar"
 tar --mtime="@$SOURCE_DATE_EPOCH" --owner=7101 --group=7101 --numeric-owner -C "$files" -rf "$image/root.tar" data
 echo "$image"
-for tool in buildah podman docker; do
+for tool in "${builders[@]}"; do
   if command -v "$tool" >/dev/null && "$tool" info >/dev/null 2>&1; then
     "$tool" build -t "tetrarch:$version" "$image"
     exit 0
   fi
 done
-echo "no container image was built: neither buildah, podman nor docker works here; \`docker build $image\` builds it" >&2
+echo "no container image was built: \`docker build -t tetrarch:$version $image\` builds it, as do buildah and podman" >&2

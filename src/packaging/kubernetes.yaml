@@ -1,4 +1,17 @@
-# A cluster of three nodes, which grows with `kubectl scale`. docs/operations.md has what to know before.
+# A cluster of three or more nodes. Read docs/kubernetes.md first.
+#
+# A new cluster: apply this file, then run `kubectl scale statefulset tetrarch --replicas=3`.
+# A cluster that was created with the file of release 0.2.0, which had `replicas`: run the following command once,
+# BEFORE you apply this file. Otherwise Kubernetes stops all pods but one.
+#   kubectl annotate statefulset tetrarch kubectl.kubernetes.io/last-applied-configuration-
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: tetrarch-defaults
+  labels: {app: tetrarch}
+data:
+  NODE_ID_OFFSET: "0" # the optional ConfigMap tetrarch-ids overrides it
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -35,7 +48,7 @@ metadata:
   labels: {app: tetrarch}
 spec:
   serviceName: tetrarch-nodes
-  replicas: 3
+  # No `replicas`: each `kubectl apply` would set it again, and stop the pods that `kubectl scale` has added.
   # Necessary: the founding members wait for each other. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   selector: {matchLabels: {app: tetrarch}}
@@ -62,14 +75,18 @@ spec:
                 labelSelector: {matchLabels: {app: tetrarch}}
       containers:
         - name: tetrarch
-          image: YOUR-REGISTRY/tetrarch:0.3.0
+          image: YOUR-REGISTRY/tetrarch:0.3.0 # upgrading from 0.2.0? See the top of this file
+          # A pod reads these when it starts, so a change restarts no pod. The later one takes precedence.
+          envFrom:
+            - configMapRef: {name: tetrarch-defaults}
+            - configMapRef: {name: tetrarch-ids, optional: true}
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             # Node 1 is the pod tetrarch-0, and so on. A volume that belongs to a node keeps its id.
-            - {name: TETRARCH_NODE, value: from-hostname}
+            - {name: TETRARCH_NODE, value: "from-hostname+$(NODE_ID_OFFSET)"}
             - {name: TETRARCH_DATA_DIR, value: /data}
-            - {name: TETRARCH_LISTEN, value: "0.0.0.0:7101"}
+            - {name: TETRARCH_LISTEN, value: "[::]:7101"} # IPv4 and IPv6
             - {name: TETRARCH_ADVERTISE, value: "$(POD_NAME).tetrarch-nodes:7101"}
             # A quarter of the memory that is requested below. With a limit on memory, that is the default.
             - {name: TETRARCH_MEMORY_BUDGET_MIB, value: "128"}
@@ -98,7 +115,15 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
-          volumeMounts: [{name: data, mountPath: /data}]
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: tmp, mountPath: /tmp}
+            - {name: secrets, mountPath: /etc/tetrarch, readOnly: true}
+      volumes:
+        - {name: tmp, emptyDir: {}}
+        # Tokens, keys and the cluster secret. A node refuses the default mode, 0644.
+        - name: secrets
+          secret: {secretName: tetrarch, optional: true, defaultMode: 288} # 0440
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

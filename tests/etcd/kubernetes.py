@@ -146,7 +146,8 @@ class ApiServer:
         return answer
 
 
-def start_api_servers(servers: Servers, cluster: Cluster) -> list[ApiServer]:
+def create_credentials(servers: Servers) -> str:
+    """Writes the certificate and the token file of the API servers, and returns the token."""
     command = "openssl req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=apiserver -keyout key.pem -out cert.pem"
     subprocess.run(
         [*command.split(), "-addext", "subjectAltName=IP:127.0.0.1"],
@@ -156,6 +157,11 @@ def start_api_servers(servers: Servers, cluster: Cluster) -> list[ApiServer]:
     )
     token = secrets.token_hex()
     (servers.directory / "tokens.csv").write_text(f"{token},tester,1,system:masters\n")
+    return token
+
+
+def start_api_servers(servers: Servers, cluster: Cluster) -> list[ApiServer]:
+    token = create_credentials(servers)
     endpoints = [f"http://127.0.0.1:{cluster.etcd_port('kube', node)}" for node in NODES]
     return [ApiServer(servers, OTHER_PORT + n, endpoints, token) for n in (0, 1)]
 

@@ -29,6 +29,8 @@ NETWORK_ERRORS = (OSError, http.client.HTTPException)
 SOURCES = {
     "etcd": "unpack etcd 3.5 from Debian 13's etcd-server (`dpkg -x`), or from github.com/etcd-io/etcd/releases",
     "kube-apiserver": "`micromamba create -p DIR -c conda-forge kubernetes-server=1.34` puts it into DIR/bin",
+    "kube-controller-manager": "it comes with kube-apiserver",
+    "kubectl": "`micromamba create -p DIR -c conda-forge kubernetes-client=1.34` puts it into DIR/bin",
     "openssl": "`apt-get install openssl`",
     "patroni": "`pip install 'patroni[etcd3]==4.1.5' psycopg2-binary`",
     **dict.fromkeys(

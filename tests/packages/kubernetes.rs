@@ -26,8 +26,14 @@ pub(crate) fn probe_paths() -> Vec<String> {
     probes.map(|probe| container[probe]["httpGet"]["path"].as_str().unwrap().to_owned()).into()
 }
 
-/// Returns the settings of a pod, as the node reads them there.
-fn settings(pod: &str) -> Vec<RawSetting> {
+/// The number of pods that create the cluster.
+const FOUNDERS: u64 = 3;
+
+/// Returns the settings of a pod, as the node reads them there. `offset` is that of the operator.
+fn settings(pod: &str, offset: Option<&str>) -> Vec<RawSetting> {
+    let defaults = container()["envFrom"][0]["configMapRef"]["name"].clone();
+    let defaults = object("ConfigMap", defaults.as_str().unwrap());
+    let offset = offset.or(defaults["data"]["NODE_ID_OFFSET"].as_str()).unwrap();
     let mut settings = Vec::new();
     for entry in container()["env"].as_array().unwrap() {
         let name = entry["name"].as_str().unwrap();
@@ -40,7 +46,7 @@ fn settings(pod: &str) -> Vec<RawSetting> {
         let text = entry["value"].as_str().unwrap().replace("$(POD_NAME)", pod);
         settings.push(RawSetting {
             setting: (*setting).to_owned(),
-            text,
+            text: text.replace("$(NODE_ID_OFFSET)", offset),
             source: Source::Environment,
         });
     }
@@ -52,21 +58,21 @@ fn first_pods_found_the_cluster_and_others_join() {
     let set = object("StatefulSet", "tetrarch")["spec"].clone();
     let nodes = set["serviceName"].as_str().unwrap().to_owned();
     assert_eq!(object("Service", &nodes)["spec"]["publishNotReadyAddresses"], true);
-    let founders = set["replicas"].as_u64().unwrap();
-    for ordinal in 0..founders + 2 {
+    for ordinal in 0..FOUNDERS + 2 {
         let pod = format!("tetrarch-{ordinal}");
         let machine = Machine { data_home: Err("none".into()), host_name: Some(pod.clone()) };
-        let config = resolve(&settings(&pod), None, machine).unwrap();
+        let config = resolve(&settings(&pod, None), None, machine).unwrap();
         assert_eq!(config.node.0, ordinal + 1);
         assert_eq!(config.advertise, Some(format!("{pod}.{nodes}:7101")));
+        assert_eq!(config.listen.to_string(), "[::]:7101");
         match config.entry {
             ClusterEntry::Found(cluster) => {
-                assert!(ordinal < founders);
-                assert_eq!(u64::try_from(cluster.members.len()).unwrap(), founders);
+                assert!(ordinal < FOUNDERS);
+                assert_eq!(u64::try_from(cluster.members.len()).unwrap(), FOUNDERS);
             }
             ClusterEntry::Join(members) => {
-                assert!(ordinal >= founders);
-                assert_eq!(u64::try_from(members.len()).unwrap(), founders);
+                assert!(ordinal >= FOUNDERS);
+                assert_eq!(u64::try_from(members.len()).unwrap(), FOUNDERS);
             }
             ClusterEntry::Recover => panic!("{pod} waits for a cluster that nobody creates"),
         }
@@ -92,6 +98,46 @@ fn objects_refer_to_each_other_correctly() {
     }
     let volume = &set["volumeClaimTemplates"][0]["metadata"]["name"];
     assert_eq!(&container["volumeMounts"][0]["name"], volume);
-    let data = settings("tetrarch-0").into_iter().find(|s| s.setting == "data-dir").unwrap();
+    let data = settings("tetrarch-0", None).into_iter().find(|s| s.setting == "data-dir").unwrap();
     assert_eq!(container["volumeMounts"][0]["mountPath"], data.text);
+}
+
+#[test]
+fn applying_again_resets_neither_size_nor_ids() {
+    assert_eq!(object("StatefulSet", "tetrarch")["spec"].get("replicas"), None);
+    let sources = container()["envFrom"].clone();
+    let last = &sources.as_array().unwrap().last().unwrap()["configMapRef"];
+    assert_eq!(last["optional"], true);
+    let name = last["name"].as_str().unwrap();
+    let documents = serde_yaml_ng::Deserializer::from_str(MANIFEST);
+    let mut objects = documents.map(|document| Value::deserialize(document).unwrap());
+    assert!(objects.all(|object| object["metadata"]["name"] != name));
+    let page = include_str!("../../docs/kubernetes.md");
+    assert!(page.contains(&format!("configmap {name} --from-literal=NODE_ID_OFFSET=100 ")));
+}
+
+#[test]
+fn founding_pod_with_an_offset_joins_under_a_new_id() {
+    let machine = Machine { data_home: Err("none".into()), host_name: Some("tetrarch-1".into()) };
+    let config = resolve(&settings("tetrarch-1", Some("100")), None, machine).unwrap();
+    assert_eq!(config.node.0, 102);
+    assert!(matches!(config.entry, ClusterEntry::Join(_)), "{:?}", config.entry);
+}
+
+#[test]
+fn pod_has_a_temporary_directory_and_private_secrets() {
+    let pod = object("StatefulSet", "tetrarch")["spec"]["template"]["spec"].clone();
+    let find = |list: &Value, field: &str, value: &Value| {
+        list.as_array().unwrap().iter().find(|item| item[field] == *value).unwrap().clone()
+    };
+    let volume_at = |path: &str| {
+        let mount = find(&container()["volumeMounts"], "mountPath", &path.into());
+        find(&pod["volumes"], "name", &mount["name"])
+    };
+    assert!(volume_at("/tmp")["emptyDir"].is_object());
+    let secret = volume_at("/etc/tetrarch")["secret"].clone();
+    assert_eq!(secret["defaultMode"], 0o440);
+    assert_eq!(secret["optional"], true);
+    // The files belong to root, so the node reads them by their group.
+    assert_eq!(pod["securityContext"]["fsGroup"], 7101);
 }

@@ -15,9 +15,11 @@
     reason = "a test fails by panicking and prints its progress; it is no part of a node"
 )]
 
+mod contents;
 mod defaults;
 mod kubernetes;
 mod root;
+mod service;
 #[allow(dead_code, reason = "each test target uses its part of the support")]
 #[path = "../support/mod.rs"]
 mod support;
@@ -48,6 +50,13 @@ fn build(out: &Path) -> (PathBuf, Option<PathBuf>) {
     (file(".tar.gz").expect("there is always a tarball"), file(".deb"))
 }
 
+/// Returns the first block of code after a heading of the page on installing.
+fn printed(heading: &str) -> &'static str {
+    let page = include_str!("../../docs/install.md");
+    let (_, section) = page.split_once(&format!("\n## {heading}\n")).unwrap();
+    section.split("```").nth(1).unwrap().split_once('\n').unwrap().1
+}
+
 /// A node that a package has installed.
 struct Server {
     child: Child,
@@ -65,17 +74,21 @@ impl Server {
         }
         command.args(["--listen", &address]).stdin(Stdio::null());
         let mut server = Self { child: command.spawn().unwrap(), url: format!("http://{address}") };
+        server.wait_ready(api).await;
+        server
+    }
+
+    async fn wait_ready(&mut self, api: &Api) {
         wait_until("the node is ready", async || {
-            if let Some(status) = server.child.try_wait().unwrap() {
+            if let Some(status) = self.child.try_wait().unwrap() {
                 panic!("the node has ended with {status}");
             }
-            match api.get_path(&server.url, "/readyz").await {
+            match api.get_path(&self.url, "/readyz").await {
                 Ok(answer) if answer.status == 200 => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         })
         .await;
-        server
     }
 
     /// Ends the process with a signal; returns whether it ended with exit code 0.
@@ -108,8 +121,22 @@ async fn debian_package_installs_serves_and_is_purged() {
     let Some(()) = require_tool("systemd-analyze", "systemd") else { return };
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
     let deb = build(dir.path()).1.expect("with dpkg-deb there is a Debian package");
-    let Some(root) = Root::create(dir.path(), &deb) else { return };
+    let Some(mut root) = Root::create(dir.path(), &deb) else { return };
     the_debian_package_serves(&root, &Api::new()).await;
+    purge_empties_mounted_disks(&mut root);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: installs the tarball in an overlay, as root"]
+async fn tarball_installs_as_printed() {
+    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let Some(root) = Root::create(dir.path(), &build(dir.path()).0) else { return };
+    root.run_printed(printed("Other systems with systemd"));
+    // systemd does this for `StateDirectory`.
+    root.run("install", &["-d", "-o", "tetrarch", "/var/lib/tetrarch"]).unwrap();
+    let service = root.service("/etc/systemd/system/tetrarch.service");
+    let server = Server::start(service, ports::free(1)[0], &Api::new()).await;
+    assert!(server.end(Signal::TERM), "a node stops cleanly");
 }
 
 async fn the_tarball_serves(tarball: &Path, dir: &Path, api: &Api) {
@@ -119,6 +146,7 @@ async fn the_tarball_serves(tarball: &Path, dir: &Path, api: &Api) {
     for file in ["LICENSE", "tetrarch.service", "completions/tetrarch.bash"] {
         assert!(fs::metadata(unpacked.join(file)).unwrap().len() > 100, "{file}");
     }
+    contents::assert_complete(&unpacked, &unpacked);
     let mut command = Command::new(unpacked.join("tetrarch"));
     command.args(["serve", "--config"]).arg(unpacked.join("tetrarch.toml"));
     command.arg("--data-dir").arg(dir.join("data"));
@@ -131,15 +159,15 @@ async fn the_tarball_serves(tarball: &Path, dir: &Path, api: &Api) {
 }
 
 async fn the_debian_package_serves(root: &Root, api: &Api) {
-    root.run("dpkg", &["-i", "/package.deb"]).unwrap();
+    root.run_printed(printed("Debian and Ubuntu"));
     the_unit_is_valid(root);
     let port = ports::free(1)[0];
-    let server = Server::start(root.service(), port, api).await;
+    let server = Server::start(root.service(root::UNIT), port, api).await;
     let put = api.put(&server.url, b"kept", Bytes::from("yes")).await.unwrap();
     assert_eq!(put.status, 201, "{}", put.text());
     assert!(!server.end(Signal::KILL));
 
-    let server = Server::start(root.service(), port, api).await;
+    let server = Server::start(root.service(root::UNIT), port, api).await;
     assert_eq!(api.get(&server.url, b"kept").await.unwrap().text(), "yes");
     assert!(server.end(Signal::TERM), "a node stops cleanly");
 
@@ -151,6 +179,21 @@ async fn the_debian_package_serves(root: &Root, api: &Api) {
 
     root.run("dpkg", &["-P", "tetrarch"]).unwrap();
     assert_eq!(root.left(), Vec::<String>::new());
+    assert_eq!(root.users_left(), "");
+}
+
+fn purge_empties_mounted_disks(root: &mut Root) {
+    let disks = ["var/lib/tetrarch", "var/lib/tetrarch/log"];
+    for disk in disks {
+        root.run("mkdir", &[disk]).unwrap();
+        root.mount(&["-t", "tmpfs", "tmpfs"], disk);
+        root.run("touch", &[&format!("{disk}/data")]).unwrap();
+    }
+    root.run_printed(printed("Debian and Ubuntu"));
+    root.run("chown", &["-R", "tetrarch:", disks[0]]).unwrap();
+    root.run("dpkg", &["-P", "tetrarch"]).unwrap();
+    let left = root.run("find", &[disks[0], "-printf", "%p %U\n"]).unwrap();
+    assert_eq!(left, disks.map(|disk| format!("{disk} 0\n")).concat());
     assert_eq!(root.users_left(), "");
 }
 

@@ -26,7 +26,7 @@ pub(crate) struct Root {
 }
 
 impl Root {
-    /// Creates a root directory with the package as `/package.deb`; returns `None` if the test is
+    /// Creates a root directory with the package in `/packages`; returns `None` if the test is
     /// left out.
     pub(crate) fn create(dir: &Path, package: &Path) -> Option<Self> {
         let absent =
@@ -48,11 +48,13 @@ impl Root {
         root.mount(&["-t", "tmpfs", "tmpfs"], "run");
         root.mount(&["--bind", "/proc"], "proc");
         root.mount(&["--bind", "/dev"], "dev");
-        fs::copy(package, at.join("package.deb")).unwrap();
+        fs::create_dir_all(at.join("packages")).unwrap();
+        fs::copy(package, at.join("packages").join(package.file_name().unwrap())).unwrap();
         Some(root)
     }
 
-    fn mount(&mut self, what: &[&str], to: &str) {
+    /// Mounts a file system at a path of this root directory.
+    pub(crate) fn mount(&mut self, what: &[&str], to: &str) {
         let at = self.at.join(to);
         tool("mount", &[what, &[at.to_str().unwrap()]].concat()).unwrap();
         self.mounted.push(at);
@@ -64,9 +66,15 @@ impl Root {
         tool("chroot", &[&chroot, args].concat())
     }
 
-    /// Returns the command that the unit runs, as its user.
-    pub(crate) fn service(&self) -> Command {
-        let unit = fs::read_to_string(self.at.join(UNIT.trim_start_matches('/'))).unwrap();
+    /// Runs commands of the manual beside the package. There is no systemd, so `systemctl` does nothing.
+    pub(crate) fn run_printed(&self, commands: &str) {
+        let stand_ins = "sudo() { \"$@\"; }; systemctl() { :; }; apt() { command apt -y \"$@\"; }";
+        self.run("bash", &["-ec", &format!("{stand_ins}\ncd /packages\n{commands}")]).unwrap();
+    }
+
+    /// Returns the command that a unit runs, as its user.
+    pub(crate) fn service(&self, unit: &str) -> Command {
+        let unit = fs::read_to_string(self.at.join(unit.trim_start_matches('/'))).unwrap();
         let value = |key: &str| {
             let found = unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
             found.unwrap_or_else(|| panic!("the unit has no {key}")).to_owned()
@@ -87,7 +95,8 @@ impl Root {
                 let path = entry.path();
                 let name = path.strip_prefix(&self.changes).unwrap().to_str().unwrap().to_owned();
                 let is_dir = entry.file_type().unwrap().is_dir();
-                if name.contains("tetrarch") && self.at.join(&name).exists() {
+                let is_installed = name.contains("tetrarch") && !name.starts_with("packages/");
+                if is_installed && self.at.join(&name).exists() {
                     found.push(name);
                 }
                 if is_dir {

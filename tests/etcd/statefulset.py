@@ -1,0 +1,266 @@
+#!/usr/bin/env python3
+"""Runs the commands of docs/kubernetes.md against a real API server and controller manager, with real nodes.
+
+The cluster is created, loses a disk, grows, is updated and shrinks. Meanwhile it keeps its size and its keys, and
+the replacement of the disk stops no other pod. A StatefulSet of release 0.2.0 keeps its size too.
+
+A stand-in for scheduler and kubelet runs each pod as a process with its own host name. It exchanges the addresses of
+the pods for ports of 127.0.0.1, and their volumes for directories. Needs root, and `kube-apiserver` (1.34),
+`kube-controller-manager`, `kubectl` and `openssl` in PATH.
+"""
+
+import argparse
+import json
+import os
+import re
+import shutil
+import subprocess
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from kubernetes import ApiServer, create_credentials
+from servers import OTHER_PORT, Cluster, Failure, Json, Servers, argument_parser, kill, require, run_test, wait_for
+
+ROOT = Path(__file__).resolve().parents[2]
+MANIFEST = "src/packaging/kubernetes.yaml"
+RELEASE_0_2_0 = "c439987"
+OBJECTS = "/api/v1/namespaces/default"
+FIRST_POD_PORT = OTHER_PORT + 2
+KEYS = [f"key-{number}" for number in range(20)]
+COMMANDS_SECONDS = 400
+# `kubectl exec POD -- PROGRAM ...` needs a real kubelet.
+SHELL = f"""
+kubectl() {{
+  if [ "$1" = exec ]; then
+    "$PROGRAM" "${{@:5}}" --endpoint=127.0.0.1:$(({FIRST_POD_PORT} + ${{2#tetrarch-}}))
+  else
+    command kubectl "$@"
+  fi
+}}
+"""
+
+
+def address(pod: str) -> str:
+    return f"127.0.0.1:{FIRST_POD_PORT + int(pod.removeprefix('tetrarch-'))}"
+
+
+def printed(heading: str) -> str:
+    """Returns the commands under a heading of the page."""
+    section = (ROOT / "docs/kubernetes.md").read_text().split(f"# {heading}\n")[1]
+    return section.split("```sh\n")[1].split("```")[0]
+
+
+def expect(what: str, found: object, wanted: object) -> None:
+    if found != wanted:
+        raise Failure(f"{what}: {found}, not {wanted}")
+
+
+@dataclass
+class Container:
+    pod: str
+    volume: Path
+    process: subprocess.Popen[bytes]
+    is_stopping: bool = False
+
+
+class Kubelet:
+    """Runs the pods of the namespace `default`. A container that has ended is not started again."""
+
+    def __init__(self, servers: Servers, api: ApiServer, binary: str) -> None:
+        self.servers = servers
+        self.api = api
+        self.binary = binary
+        # By the uid of the pod.
+        self.containers: dict[str, Container] = {}
+        self.started: list[str] = []
+
+    def environment(self, pod: Json, volume: Path) -> dict[str, str]:
+        """Returns the variables of a pod by the rules of Kubernetes, with addresses of this machine."""
+        name, container = pod["metadata"]["name"], pod["spec"]["containers"][0]
+        variables: dict[str, str] = {}
+        for source in (source["configMapRef"] for source in container.get("envFrom", [])):
+            path = f"{OBJECTS}/configmaps/{source['name']}"
+            if not source.get("optional") or self.api.send("GET", path)[0] != 404:
+                variables |= self.api.must("GET", path)["data"]
+        for entry in container["env"]:
+            value = re.sub(r"\$\((\w+)\)", lambda found: variables.get(found[1], found[0]), entry.get("value", name))
+            variables[entry["name"]] = re.sub(r"(tetrarch-\d+)\.tetrarch-nodes:7101", lambda f: address(f[1]), value)
+        return variables | {"TETRARCH_LISTEN": address(name), "TETRARCH_DATA_DIR": str(volume)}
+
+    def start(self, pod: Json) -> None:
+        name = pod["metadata"]["name"]
+        status, text = self.api.send("GET", f"{OBJECTS}/persistentvolumeclaims/data-{name}")
+        claim = json.loads(text)["metadata"]
+        if status != 200 or "deletionTimestamp" in claim:
+            return
+        binding = {"metadata": {"name": name}, "target": {"name": "machine"}}
+        self.api.must("POST", f"{OBJECTS}/pods/{name}/binding", binding)
+        volume = self.servers.directory / claim["uid"]
+        volume.mkdir(exist_ok=True)
+        command = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$1" serve', name, self.binary]
+        process = self.servers.start(name, command, env=self.environment(pod, volume) | {"PATH": os.environ["PATH"]})
+        self.containers[pod["metadata"]["uid"]] = Container(name, volume, process)
+        self.started.append(name)
+
+    def report(self, pod: Json, container: Container) -> None:
+        probe = ["curl", "-sf", "-m", "2", f"http://{address(container.pod)}/readyz"]
+        is_ready = subprocess.run(probe, capture_output=True, check=False).returncode == 0
+        ready = {"type": "Ready", "status": str(is_ready)}
+        if not any(ready.items() <= known.items() for known in pod["status"].get("conditions", [])):
+            ready["lastTransitionTime"] = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+            pod["status"] |= {"phase": "Running", "conditions": [ready]}
+            # After a conflict, the next step reports again.
+            self.api.send("PUT", f"{OBJECTS}/pods/{container.pod}/status", pod)
+
+    def step(self) -> None:
+        for pod in self.api.must("GET", f"{OBJECTS}/pods")["items"]:
+            uid = pod["metadata"]["uid"]
+            container = self.containers.get(uid)
+            if not container:
+                self.start(pod)
+            elif "deletionTimestamp" not in pod["metadata"]:
+                self.report(pod, container)
+            elif container.process.poll() is not None:
+                options = {"gracePeriodSeconds": 0, "preconditions": {"uid": uid}}
+                self.api.must("DELETE", f"{OBJECTS}/pods/{container.pod}", options)
+                del self.containers[uid]
+            elif not container.is_stopping:
+                container.is_stopping = True
+                container.process.terminate()
+
+    def wait_for(self, what: str, is_done: Callable[[], object]) -> None:
+        def step_and_check() -> object:
+            self.step()
+            return is_done()
+
+        wait_for(what, step_and_check, COMMANDS_SECONDS)
+
+    def running(self) -> list[str]:
+        return sorted(c.pod for c in self.containers.values() if c.process.poll() is None)
+
+    def lose_disk(self, pod: str) -> None:
+        container = next(c for c in self.containers.values() if c.pod == pod)
+        kill(container.process)
+        shutil.rmtree(container.volume)
+
+
+class Operator:
+    """Types commands, while the kubelet works."""
+
+    def __init__(self, servers: Servers, kubelet: Kubelet, kubeconfig: Path) -> None:
+        self.servers = servers
+        self.kubelet = kubelet
+        self.variables = {
+            "PATH": os.environ["PATH"],
+            "HOME": str(servers.directory),
+            "KUBECONFIG": str(kubeconfig),
+            "PROGRAM": kubelet.binary,
+            "REGISTRY": "registry.example/team",
+        }
+
+    def run(self, commands: str) -> str:
+        """Returns the output of commands that must succeed."""
+        log = self.servers.directory / "commands.log"
+        log.write_text("")
+        command = ["bash", "-e", "-o", "pipefail", "-c", SHELL + commands]
+        process = self.servers.start("commands", command, cwd=self.servers.directory, env=self.variables)
+        self.kubelet.wait_for(commands, lambda: process.poll() is not None)
+        if process.returncode != 0:
+            raise Failure(f"{commands}\n{log.read_text()}")
+        return log.read_text()
+
+    def follow(self, heading: str) -> None:
+        self.kubelet.started.clear()
+        print(f"== {heading}\n{self.run(printed(heading))}", flush=True)
+
+    def states(self) -> dict[int, str]:
+        status = json.loads(self.run("kubectl exec tetrarch-0 -- tetrarch cluster status --json"))
+        return {node["id"]: node["state"] for node in status["nodes"]}
+
+    def check(self, pods: int, active: list[int]) -> None:
+        """Waits until exactly these nodes are members, and reads all keys."""
+        wanted = dict.fromkeys(active, "active")
+        wait_for(f"the nodes {active}", lambda: {n: s for n, s in self.states().items() if s != "removed"} == wanted)
+        expect("running pods", self.kubelet.running(), [f"tetrarch-{number}" for number in range(pods)])
+        read = self.run(f"for key in {' '.join(KEYS)}; do kubectl exec tetrarch-1 -- tetrarch kv get $key; done")
+        expect("values", read, "".join(KEYS))
+
+
+def start_control_plane(servers: Servers, binary: str) -> tuple[ApiServer, Path]:
+    """Returns the API server, and a kubeconfig for it."""
+    store = Cluster(servers, binary, ["kube"])
+    store.run("ns", "create", "kube", "--layout=kubernetes")
+    token = create_credentials(servers)
+    api = ApiServer(servers, OTHER_PORT, [f"http://127.0.0.1:{store.etcd_port('kube', 1)}"], token)
+    server = {"server": f"https://127.0.0.1:{api.port}", "certificate-authority": str(servers.directory / "cert.pem")}
+    config = {
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": "test", "cluster": server}],
+        "users": [{"name": "test", "user": {"token": token}}],
+        "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+        "current-context": "test",
+    }
+    kubeconfig = servers.directory / "kubeconfig"
+    kubeconfig.write_text(json.dumps(config))
+    flags = ["--controllers=statefulset,serviceaccount,pvc-protection", "--leader-elect=false", "--secure-port=0"]
+    servers.start("controllers", ["kube-controller-manager", f"--kubeconfig={kubeconfig}", *flags])
+    wait_for("the controllers", lambda: api.send("GET", f"{OBJECTS}/serviceaccounts/default")[0] == 200)
+    return api, kubeconfig
+
+
+def upgrade_keeps_the_size(operator: Operator) -> None:
+    """Applies the manifest over that of release 0.2.0, in a namespace whose pods do not run."""
+    size = operator.run(
+        f"""{{
+        kubectl create namespace older
+        kubectl config set-context --current --namespace=older
+        git -C '{ROOT}' show {RELEASE_0_2_0}:{MANIFEST} | kubectl apply -f -
+        kubectl scale statefulset tetrarch --replicas=5
+        {printed("From release 0.2.0")}
+        kubectl apply -f kubernetes.yaml
+        kubectl apply -f kubernetes.yaml
+        }} >upgrade.log 2>&1
+        kubectl get statefulset tetrarch -o jsonpath='{{.spec.replicas}} {{..env[?(@.name=="TETRARCH_NODE")].value}}'"""
+    )
+    expect("size and ids after the upgrade", size, "5 from-hostname+$(NODE_ID_OFFSET)")
+
+
+def test(servers: Servers, arguments: argparse.Namespace) -> None:
+    require("kube-apiserver", "kube-controller-manager", "kubectl", "openssl")
+    if os.geteuid() != 0:
+        raise Failure("the host names of the pods need root")
+    binary = os.path.abspath(shutil.which(arguments.binary) or arguments.binary)
+    api, kubeconfig = start_control_plane(servers, binary)
+    kubelet = Kubelet(servers, api, binary)
+    operator = Operator(servers, kubelet, kubeconfig)
+    shutil.copy(ROOT / MANIFEST, servers.directory)
+    operator.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
+
+    operator.follow("Create a cluster")
+    operator.run(f"for key in {' '.join(KEYS)}; do kubectl exec tetrarch-0 -- tetrarch kv put $key $key; done")
+    operator.check(3, [1, 2, 3])
+
+    kubelet.lose_disk("tetrarch-1")
+    operator.follow("Replace a lost disk")
+    operator.check(3, [1, 3, 102])
+    expect("pods started for the lost disk", kubelet.started, ["tetrarch-1"])
+
+    operator.follow("Grow")
+    operator.check(5, [1, 3, 102, 104, 105])
+
+    operator.run("sed -i 's|tetrarch:0.3.0|tetrarch:next|' kubernetes.yaml")
+    operator.follow("Update")
+    expect("pods started for the update", kubelet.started, [f"tetrarch-{number}" for number in (4, 3, 2, 1, 0)])
+    operator.check(5, [1, 3, 102, 104, 105])
+
+    # The page has the id that the last pod gets without an offset.
+    print(operator.run(re.sub(r"(remove|node) 5\b", r"\1 105", printed("Shrink"))))
+    operator.check(4, [1, 3, 102, 104])
+    upgrade_keeps_the_size(operator)
+
+
+if __name__ == "__main__":
+    run_test(test, argument_parser(__doc__).parse_args())
