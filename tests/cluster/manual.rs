@@ -1,0 +1,149 @@
+//! The commands of the tutorial and of the task pages work, and print what the pages show.
+//!
+//! The `console` blocks of a page run in order, in one shell, in an empty directory, against real
+//! nodes. Only the ports are exchanged, and the ids that earlier commands have printed.
+//!
+//! `TETRARCH_MANUAL_BIN` names another program, and `TETRARCH_MANUAL_DOCS` another directory with
+//! the pages, such as those of a package.
+
+mod output;
+mod page;
+mod terminal;
+
+use std::path::PathBuf;
+
+use crate::support::command::require_tool;
+use crate::support::wait::wait_until;
+use output::Values;
+use page::Example;
+use terminal::Terminal;
+
+/// Commands that change nothing, and show a state that the cluster reaches by itself. A reader repeats
+/// them until they show it.
+const OBSERVING: [&str; 5] = [
+    "tetrarch backup list",
+    "tetrarch cluster status",
+    "tetrarch cluster health",
+    "tetrarch cluster explain",
+    "tetrarch ns convergence",
+];
+
+/// What runs before the first command of a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Start<'a> {
+    /// The page starts its nodes.
+    Nothing,
+    /// The page says that its examples use the cluster of `tetrarch dev`.
+    Dev,
+    /// The page says that it uses the directories of such a cluster, with the key `greeting`.
+    StoppedDev,
+    /// The test has prepared the cluster at this URL.
+    At(&'a str),
+}
+
+fn read(name: &str) -> Vec<Example> {
+    let own = || PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("docs");
+    let dir = std::env::var_os("TETRARCH_MANUAL_DOCS").map_or_else(own, PathBuf::from);
+    page::examples(&std::fs::read_to_string(dir.join(name)).unwrap())
+}
+
+/// Runs one example, and compares its exit code and its output with the page.
+async fn check(
+    terminal: &mut Terminal,
+    values: &mut Values,
+    example: &Example,
+) -> Result<(), String> {
+    let (succeeded, output) = terminal.run(&values.fill_in(&example.command)).await;
+    if succeeded == example.must_fail() {
+        let how = if succeeded { "succeeds" } else { "fails" };
+        return Err(format!("it {how}, and prints\n{output}"));
+    }
+    if !values.compare(&example.output, &output) {
+        return Err(format!("it prints\n{output}\nbut the page has\n{}", example.output));
+    }
+    println!("$ {}\n{output}", example.command);
+    Ok(())
+}
+
+pub(super) async fn run_page(name: &str, start: Start<'_>) {
+    let Some(()) = require_tool("curl", "curl") else { return };
+    let examples = read(name);
+    assert!(!examples.is_empty(), "{name} has no examples");
+    let (mut terminal, mut values) = (Terminal::open(), Values::default());
+    let before = match start {
+        Start::Nothing => "true".to_owned(),
+        Start::Dev | Start::StoppedDev => "tetrarch dev".to_owned(),
+        Start::At(url) => format!("export TETRARCH_ENDPOINTS={url}"),
+    };
+    assert!(terminal.run(&before).await.0);
+    if start == Start::StoppedDev {
+        assert!(terminal.run("tetrarch kv put greeting hello").await.0);
+        // A follower may get the write after the acknowledgement; this read waits until node 1 has it.
+        assert!(terminal.run("tetrarch kv get --endpoints-only greeting").await.0);
+        terminal.stop_dev().await;
+    }
+    let mut faults = Vec::new();
+    for example in &examples {
+        let place = format!("{name}:{}: `{}`", example.line, example.command);
+        let is_observing = OBSERVING.iter().any(|begin| example.command.starts_with(begin));
+        // After a fault the state of the page may never be reached.
+        if is_observing && faults.is_empty() {
+            let what = format!("{place} prints what the page shows");
+            wait_until(&what, async || check(&mut terminal, &mut values, example).await).await;
+        } else if let Err(fault) = check(&mut terminal, &mut values, example).await {
+            faults.push(format!("{place}: {fault}"));
+        }
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n\n"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_tutorial_runs_as_printed() {
+    run_page("tutorial.md", Start::Nothing).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts three nodes"]
+async fn operations_run_as_printed() {
+    run_page("operations.md", Start::Nothing).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits while replicas move and groups are split"]
+async fn membership_runs_as_printed() {
+    run_page("membership.md", Start::Nothing).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: runs two clusters, one after the other"]
+async fn recovery_runs_as_printed() {
+    run_page("recovery.md", Start::StoppedDev).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts three nodes"]
+async fn backups_run_as_printed() {
+    run_page("backups.md", Start::Dev).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn security_runs_as_printed() {
+    run_page("security.md", Start::Nothing).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn access_runs_as_printed() {
+    run_page("access.md", Start::Dev).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts three nodes"]
+async fn etcd_runs_as_printed() {
+    run_page("etcd.md", Start::Nothing).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts three nodes"]
+async fn the_readme_runs_as_printed() {
+    run_page("../README.md", Start::Dev).await;
+}
