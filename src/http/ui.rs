@@ -29,12 +29,14 @@ const SCRIPT: &str = concat!(
     include_str!("ui/dom.js"),
     include_str!("ui/format.js"),
     include_str!("ui/api.js"),
+    include_str!("ui/listing.js"),
     include_str!("ui/rates.js"),
     include_str!("ui/overview.js"),
     include_str!("ui/groups.js"),
     include_str!("ui/keys.js"),
     include_str!("ui/key.js"),
     include_str!("ui/editor.js"),
+    include_str!("ui/leases.js"),
     include_str!("ui/lost.js"),
     include_str!("ui/main.js"),
 );
@@ -54,7 +56,7 @@ static PAGE: LazyLock<(String, HeaderValue)> = LazyLock::new(|| {
     (page, HeaderValue::try_from(policy).expect("the policy is ASCII"))
 });
 
-/// Returns the page for people: the cluster, its keys and its lost writes.
+/// Returns the page for people: the cluster, its keys, leases, locks and lost writes.
 #[utoipa::path(get, path = "/ui", operation_id = "ui", tag = "operations",
     responses((status = 200, description = "The page", body = String, content_type = "text/html")))]
 pub(super) async fn page(
@@ -76,6 +78,17 @@ pub(super) async fn root(
     // Relative, so that it is right under the sub-path of a proxy too.
     let page = PAGE_PATH.trim_start_matches('/');
     Ok((StatusCode::SEE_OTHER, [(header::LOCATION, page)]).into_response())
+}
+
+/// Redirects to the page, whose relative addresses would be wrong after a slash.
+#[utoipa::path(get, path = "/ui/", operation_id = "ui_with_slash", tag = "operations",
+    responses((status = 303, description = "The page is at /ui")))]
+pub(super) async fn with_slash(
+    _state: &ApiState,
+    _request_ctx: &RequestContext,
+    _request: Request,
+) -> Result<Response, HttpError> {
+    Ok((StatusCode::SEE_OTHER, [(header::LOCATION, format!("..{PAGE_PATH}"))]).into_response())
 }
 
 /// Returns the response with the page. A node that is starting answers with it too.

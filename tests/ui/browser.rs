@@ -215,6 +215,24 @@ impl Browser {
         value.ok_or_else(|| format!("{locator} is no field"))
     }
 
+    /// Waits until a field holds `wanted`.
+    pub(crate) async fn wait_value(&self, locator: Locator<'_>, wanted: &str) {
+        self.wait(&format!("{locator} holds \"{wanted}\""), async || {
+            let value = self.value(locator).await?;
+            if value == wanted { Ok(()) } else { Err(format!("it holds \"{value}\"")) }
+        })
+        .await;
+    }
+
+    /// Waits until no element fits.
+    pub(crate) async fn wait_none(&self, locator: Locator<'_>) {
+        self.wait(&format!("{locator} is gone"), async || match self.all(locator).await?.len() {
+            0 => Ok(()),
+            count => Err(format!("there are {count} of it")),
+        })
+        .await;
+    }
+
     /// Waits until the visible text of an element contains `part`, and returns it.
     pub(crate) async fn wait_text(&self, locator: Locator<'_>, part: &str) -> String {
         self.wait(&format!("{locator} says \"{part}\""), async || {

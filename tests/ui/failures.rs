@@ -32,12 +32,7 @@ async fn page_shows_failover_and_a_dead_node() {
 
     cluster.restart(3);
     browser.find(role("button", &leads)).await;
-    browser
-        .wait("the problem is gone", async || match browser.count(dead).await {
-            0 => Ok(()),
-            _ => Err("it is still there".to_owned()),
-        })
-        .await;
+    browser.wait_none(dead).await;
     browser.wait_text(css("h1"), "All keys can be read and written.").await;
 
     // The node that serves the page dies itself.

@@ -56,12 +56,7 @@ async fn user_restores_a_lost_write() {
     browser.wait_text(css(".history li"), "Restored").await;
     browser.screenshot("restored").await;
     browser.click(role("link", "list")).await;
-    browser
-        .wait("the editor shows the restored value", async || {
-            let value = browser.value(role("textbox", "Value")).await?;
-            if value == "milk" { Ok(()) } else { Err(value) }
-        })
-        .await;
+    browser.wait_value(role("textbox", "Value"), "milk").await;
     let restored = send(&cluster, Method::GET, &key, "", "").await.text();
     assert_eq!(restored, "milk");
     assert_eq!(browser.console_errors().await, [""; 0]);

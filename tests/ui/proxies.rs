@@ -23,6 +23,9 @@ async fn the_page_works_under_a_sub_path() {
     browser.wait_text(css("[data-key=message]"), "Saved.").await;
     assert_eq!(cluster.api.get(&cluster.url(1), b"greeting").await.unwrap().text(), "new");
     assert_eq!(browser.run("return location.pathname").await, "/kv/ui");
+    browser.open(&format!("{}/ui/#/leases", proxy.url)).await;
+    browser.wait_text(role("region", "Leases"), "There is no lease.").await;
+    assert_eq!(browser.run("return location.pathname").await, "/kv/ui");
     assert_eq!(browser.console_errors().await, [""; 0]);
 }
 

@@ -17,7 +17,7 @@ async fn page_fits_each_screen_and_colour_scheme() {
     ];
     for (name, screen) in screens {
         browser.set_screen(screen).await;
-        for view in ["Cluster", "Keys", "Lost writes"] {
+        for view in ["Cluster", "Keys", "Leases", "Locks", "Lost writes"] {
             browser.click(role("link", view)).await;
             browser.wait_text(css("nav [aria-current=page]"), view).await;
             browser.screenshot(&format!("{name}-{view}")).await;

@@ -4,13 +4,43 @@ const TOKEN = "tetrarch-token";
 const ENTRY = "application/vnd.tetrarch.entry+json";
 const LINES = "application/x-ndjson";
 
+/**
+ * How long the page waits for a response, and for each further part of one. A node answers a request after 5 s at the
+ * latest, and sends the state of the cluster at least every 10 s.
+ */
+const SILENCE_MS = 15_000;
+
 /** What a request failed with: the node's own description, or that it did not answer. */
 class Refused extends Error {
   constructor(status, problem) {
-    super(problem.detail ?? `the node answered with status ${status}`);
+    super(problem.detail ?? `the node, or a proxy before it, answered with status ${status}`);
     this.status = status;
     this.code = problem.code ?? "";
     this.outcome = problem.outcome ?? "unknown";
+  }
+}
+
+/** Returns whether a request would fail again in the same way. */
+const isFinal = (/** @type {Refused} */ error) => error.status >= 400 && error.status < 500;
+
+/**
+ * Waits for something from the node, for `SILENCE_MS` at most.
+ * @template Result
+ * @param {Promise<Result>} step
+ * @param {AbortSignal} [signal] whose abort is passed on as it is; every other failure is a `Refused`
+ * @returns {Promise<Result>}
+ */
+async function inTime(step, signal) {
+  let timer;
+  const detail = `the node has not answered for ${duration(SILENCE_MS)}: it hangs, or the network does`;
+  const silence = new Promise((_, reject) => (timer = setTimeout(() => reject(new Refused(0, { detail })), SILENCE_MS)));
+  try {
+    return await Promise.race([step, silence]);
+  } catch (error) {
+    if (signal?.aborted || error instanceof Refused) throw error;
+    throw new Refused(0, { detail: "the node does not answer: it is down, or the network is" });
+  } finally {
+    clearTimeout(timer);
   }
 }
 
@@ -18,21 +48,52 @@ class Refused extends Error {
 async function ask(path, { method = "GET", headers = {}, body, signal } = {}) {
   const token = sessionStorage.getItem(TOKEN);
   const sent = token ? { ...headers, authorization: `Bearer ${token}` } : headers;
-  let response;
-  try {
-    // Relative to the page, which a proxy may serve under a sub-path.
-    response = await fetch(`.${path}`, { method, headers: sent, body, signal, cache: "no-store" });
-  } catch (error) {
-    if (signal?.aborted) throw error;
-    throw new Refused(0, { detail: "the node does not answer: it is down, or the network is" });
-  }
+  const late = new AbortController();
+  const either = AbortSignal.any([late.signal, signal].filter(Boolean));
+  // Relative to the page, which a proxy may serve under a sub-path.
+  const request = fetch(`.${path}`, { method, headers: sent, body, signal: either, cache: "no-store" });
+  const response = await inTime(request, signal).catch((error) => {
+    late.abort();
+    throw error;
+  });
   if (response.ok || response.status === 300) return response;
-  const problem = await response.json().catch(() => ({}));
+  const problem = await jsonOf(response, signal).catch(() => null);
   if (response.status === 401 && !signIn.isTrying) signIn.open();
-  throw new Refused(response.status, problem);
+  throw new Refused(response.status, problem ?? {});
 }
 
-const askJson = async (path, options) => (await ask(path, options)).json();
+/**
+ * Yields the text of a response as it arrives.
+ * @param {Response} response
+ * @param {AbortSignal} [signal]
+ * @returns {AsyncGenerator<string>}
+ */
+async function* parts(response, signal) {
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  try {
+    for (;;) {
+      const { value, done } = await inTime(reader.read(), signal);
+      if (done) return;
+      yield value;
+    }
+  } finally {
+    // A browser has few connections to a node.
+    reader.cancel().catch(() => {});
+  }
+}
+
+/**
+ * Reads a whole response as JSON.
+ * @param {Response} response
+ * @param {AbortSignal} [signal]
+ */
+async function jsonOf(response, signal) {
+  let text = "";
+  for await (const part of parts(response, signal)) text += part;
+  return JSON.parse(text);
+}
+
+const askJson = async (path, options) => jsonOf(await ask(path, options), options?.signal);
 
 /** Sends a write. If no answer arrives it is sent again under the same name, so that it takes effect once. */
 async function write(path, options) {
@@ -53,33 +114,26 @@ const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 /** Yields the JSON lines of a response as they arrive. */
 async function* lines(path, signal) {
   const response = await ask(path, { headers: { accept: LINES }, signal });
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
-  try {
-    for (;;) {
-      const { value, done } = await reader.read();
-      if (done) return;
-      const parts = (rest + value).split("\n");
-      rest = parts.pop();
-      for (const line of parts.filter(Boolean).map((text) => JSON.parse(text))) {
-        if (line.error) throw new Refused(200, line.error.detail ? line.error : { detail: "the node could not go on" });
-        yield line;
-      }
+  for await (const part of parts(response, signal)) {
+    const texts = (rest + part).split("\n");
+    rest = texts.pop();
+    for (const line of texts.filter(Boolean).map((text) => JSON.parse(text))) {
+      if (line.error) throw new Refused(200, line.error.detail ? line.error : { detail: "the node could not go on" });
+      yield line;
     }
-  } finally {
-    // A browser has few connections to a node.
-    reader.cancel().catch(() => {});
   }
 }
 
-const keyPath = (ns, id) => `/v1/ns/${encodeURIComponent(ns)}/key?key64=${id}`;
+const spacePath = (/** @type {string} */ ns) => `/v1/ns/${encodeURIComponent(ns)}`;
+const keyPath = (ns, id) => `${spacePath(ns)}/key?key64=${id}`;
 
 // What the user may do. A cluster that requires no tokens has no user: everything is allowed.
 
 const access = { user: null, rules: [], isKnown: false };
 
-async function learnAccess() {
-  Object.assign(access, await askJson("/v1/auth/self"), { isKnown: true });
+async function learnAccess(signal) {
+  Object.assign(access, await askJson("/v1/auth/self", { signal }), { isKnown: true });
 }
 
 function fits(pattern, name) {

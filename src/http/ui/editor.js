@@ -3,18 +3,22 @@
 function keyPanel() {
   if (!entry.ns) return el("section.sheet", { key: "none" }, el("p.faint", {}, "Choose a key to see its value and history."));
   const name = entry.id === null ? "New key" : keyText(entry.id) || "(the empty key)";
-  const { row, message } = entry;
+  const { row, message, failure } = entry;
+  const isKnown = entry.space && (entry.id === null || entry.text !== null || row);
   return el("section.sheet", { key: `key${entry.ns}/${entry.id}`, "aria-label": "Key" },
-    el("a.back", { href: address("keys", entry.ns, { q: list.search, part: list.isPart && "1" }) }, "Back to the list"),
+    el("a.back", { href: listAddress() }, "Back to the list"),
     el("h1.key-name", {}, name),
     message && el(`p.message${message.isBad ? ".bad" : ""}`, { role: message.isBad ? "alert" : "status", key: "message" }, withCode(message.text)),
+    failure && el("p.message.bad", { role: "alert", key: "unread" },
+      withCode(`The key cannot be read: ${failure.message}.`), entry.isRead && " It may have changed since the page read it."),
+    entry.id !== null && staleOffer(failure, !entry.isRead && !message),
     entry.theirs && conflict(),
-    entry.space && (entry.id === null || entry.text !== null || row) ? editor(name) : !message && el("p.faint", {}, "Reading…"),
+    isKnown ? editor(name) : !message && !failure && el("p.faint", { role: "status" }, "Reading…"),
     row && facts("dl.facts", [
       ["Changed", row.modified && moment(Date.parse(row.modified))], ["Type", row.content_type], ["Version", row.version],
       ["Revision", row.revision], ["ETag", row.etag], ["Group", entry.group], ["Lease", row.lease], ["Receipt", row.receipt],
     ]),
-    entry.id !== null && history());
+    entry.id !== null && entry.isRead && history());
 }
 
 function download(name, data) {
@@ -27,24 +31,38 @@ function editor(name) {
   const { row, space, siblings } = entry;
   const data = row?.value64 && fromBase64(row.value64);
   if (data) return [el("p.faint", {}, `${bytes(data.length)} that are not text. `, el("button.plain", { onclick: () => download(name, data) }, "Download")), el("pre.value", {}, hex(data))];
+  if (entry.isStale || isEtcd(space)) return onlyReading();
   if (isMixed(row?.value ?? "")) return [el("p.message.warning", {}, "This value has line ends of several kinds, which a browser cannot keep. Change it with ", el("code", {}, "tetrarch kv put --file"), "."), el("pre.value", {}, row.value)];
   const isAllowed = may("write", entry.ns, entry.id === null ? ownWritePrefix() : name);
   const canDelete = row && may("delete", entry.ns, name);
   if (space.type === "counter") return counter(row, isAllowed, canDelete);
   const isNew = entry.id === null;
-  const isMissing = !isNew && !row;
+  const isMissing = !isNew && !row && entry.isRead;
+  const fault = jsonFault();
   return el("form", { key: "editor", onsubmit: save, style: "display:grid;gap:.8rem" },
     isNew && nameField(),
     isMissing && el("p.message.warning", {}, "This key does not exist."),
     siblings.length > 0 && siblingValues(isAllowed),
     el("label.field", {}, siblings.length > 0 ? "One value instead of these" : "Value",
       el("textarea", { name: "value", spellcheck: "false", readonly: !isAllowed || entry.isBusy, value: entry.text ?? "", oninput: (event) => type(event.target.value) })),
-    isNew && !["set", "map"].includes(space.type) && el("label.field", {}, "Media type", el("input", { name: "type", value: entry.type, oninput: (event) => (entry.type = event.target.value) })),
+    isNew && !["set", "map"].includes(space.type) && el("label.field", {}, "Media type", el("input", { name: "type", value: entry.type, oninput: (event) => { entry.type = event.target.value; draw(); } })),
+    fault && el("p.message.warning", { key: "json" }, `The media type is ${entry.type}, but the value is not JSON: ${fault}.`),
     (isAllowed || canDelete) && el("div.row", {},
-      isAllowed && el("button.first", { type: "submit", disabled: entry.isBusy || entry.theirs !== null || entry.text === null || (!isNew && !entry.isDirty && siblings.length === 0) }, "Save"),
-      isAllowed && entry.isDirty && !isNew && el("button", { type: "button", onclick: () => { entry.isDirty = false; read(entry.work.signal); } }, "Discard my changes"),
-      canDelete && el("button.bad", { type: "button", disabled: entry.isBusy, onclick: remove }, "Delete")),
+      isAllowed && el("button.first", { type: "submit", disabled: entry.isBusy || entry.theirs !== null || entry.text === null || (!isNew && !entry.isDirty && siblings.length === 0) }, fault ? "Save anyway" : "Save"),
+      isAllowed && entry.isDirty && !isNew && el("button", { type: "button", onclick: () => { entry.isDirty = false; readAgain(entry.work.signal).catch(tell); } }, "Discard my changes"),
+      canDelete && el("button.bad", { type: "button", disabled: entry.isBusy, onclick: remove }, "Delete"),
+      entry.isBusy && el("span.faint", { role: "status" }, "Waiting for the node…")),
     !isAllowed && el("p.small.faint", {}, `User ${access.user} may read this key and not change it.`));
+}
+
+/** Shows a value that the page cannot change, and why. */
+function onlyReading() {
+  const { row, space } = entry;
+  const missing = entry.isStale ? "This copy does not have the key." : "This key does not exist.";
+  return [
+    entry.id !== null && (row ? el("pre.value.whole", { key: "value" }, row.value) : el("p.message.warning", {}, missing)),
+    el("p.small.faint", { key: "why" }, isEtcd(space) ? etcdOnly(space) : "A stale copy cannot be changed."),
+  ];
 }
 
 function siblingValues(isAllowed) {
@@ -81,14 +99,17 @@ function conflict() {
 }
 
 function history() {
+  if (entry.isStale) return null;
   if (isEventual()) return el("p.small.faint", {}, "Eventual namespaces keep no history of keys. ", el("a", { href: address("lost", entry.ns) }, "Lost writes"));
-  if (!may("watch", entry.ns, keyText(entry.id))) return el("p.small.faint", {}, `User ${access.user} lacks the right watch, which shows the history.`);
-  const canEdit = may("write", entry.ns, keyText(entry.id));
+  if (!may("watch", entry.ns, keyText(entry.id))) return el("p.small.faint", {}, `User ${access.user} lacks the right watch, which shows the history and follows the key.`);
+  if (entry.watch === "off") return el("p.small.faint", {}, "The key cannot be watched, so the page shows no history and does not follow changes.");
+  const canEdit = !isEtcd(entry.space) && may("write", entry.ns, keyText(entry.id));
   const one = (event) => el("li", { key: `${event.group}-${event.index}-${event.seq ?? 0}` },
     el("span.small", {}, event.type === "put" ? moment(Date.parse(event.modified)) : event.type === "expire" ? "expired" : "deleted"),
     el("pre", {}, event.type === "put" ? (event.value ?? "(not text)") : "–"),
     canEdit && isShown(event.value) && !isMixed(event.value) ? el("button.plain.small", { type: "button", onclick: () => type(event.value, event) }, "Put into the editor") : el("span"));
   return el("div", { key: "history" }, el("h2", {}, "History"),
-    el("p.small.faint", {}, entry.space ? `The namespace keeps the changes of the last ${entry.space.history}.` : ""),
-    entry.changes.length === 0 ? el("p.faint", {}, "No change in this time.") : el("ul.history", {}, entry.changes.map(one)));
+    el("p.small.faint", {}, entry.space.history && !isEtcd(entry.space) ? `The namespace keeps the changes of the last ${entry.space.history}.` : ""),
+    entry.changes.length > 0 ? el("ul.history", {}, entry.changes.map(one))
+      : el("p.faint", {}, entry.watch === "live" ? "No change in this time." : entry.failure ? "The history is not known." : "Reading…"));
 }

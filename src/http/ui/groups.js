@@ -29,6 +29,8 @@ function replicaState(group, node, doc) {
   if (!replica) return ["none", "no replica"];
   if (!node.reachable) return ["silent", "the node does not answer"];
   if (group.leader === node.id) return [doc.wall_ms - leaders.get(group.id).since < NEW_MS ? "leader.new" : "leader", "leads"];
+  if (replica.role === "stopped") return ["silent", "the replica has stopped"];
+  if (!group.leader) return ["leaderless", "the group has no leader"];
   if (group.learners.includes(node.id)) return ["learner", "has no vote"];
   if (replica.lag > LAG_SHOWN) return ["behind", `${plural(replica.lag, "entry", "entries")} behind`];
   return ["follower", "follows"];
@@ -82,7 +84,7 @@ function nodeText(node, doc) {
 
 /** Shows what a node does: requests of clients, and how much room it has. */
 function nodeLoad(node, doc) {
-  const rate = requests(undefined, { node: node.id });
+  const rate = currentRequests({ node: node.id });
   const own = doc.load?.find(({ node: id }) => id === node.id);
   if (!node.reachable || !own) return null;
   return facts("dl.facts.load", [
@@ -92,7 +94,7 @@ function nodeLoad(node, doc) {
 }
 
 const legend = () => el("div.legend", {},
-  [["leader", "leads"], ["follower", "follows"], ["learner", "has no vote"], ["behind", "lags"], ["silent", "no answer"]]
+  [["leader", "leads"], ["follower", "follows"], ["learner", "has no vote"], ["behind", "lags"], ["leaderless", "no leader"], ["silent", "no answer"]]
     .map(([name, text]) => el("span", {}, el(`i.cell.${name}`), text)));
 
 /** Moves the focus with the arrow keys: between groups, and between nodes. */

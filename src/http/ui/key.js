@@ -1,12 +1,13 @@
 // One key: reading it, following it, and writing it without overwriting what its user has not seen.
 
 const CHANGES_MAX = 50;
-const POLL_MS = 2000;
 
 const NOTHING = {
   ns: "", id: null, name: null, space: null, row: null, siblings: [], context: null, group: null,
   text: null, type: "text/plain", isCrlf: false,
   isDirty: false, isBusy: false, message: null, theirs: null, changes: [], work: null,
+  // `isRead`: a read has succeeded. `failure`: why the last read or watch has failed. `watch`: "live", "off" or null.
+  isStale: false, age: null, isRead: false, failure: null, watch: null,
 };
 const entry = { ...NOTHING };
 
@@ -16,23 +17,48 @@ const drafts = new Map();
 const isEventual = () => entry.space?.mode === "eventual";
 
 async function openKey(ns, id, isNew) {
-  if (entry.ns === ns && entry.id === id && (id || isNew)) return;
+  const { isStale } = list;
+  if (entry.ns === ns && entry.id === id && entry.isStale === isStale && (id || isNew)) return;
   closeKey();
   if (!id && !isNew) return draw();
   const work = new AbortController();
-  const name = `${ns}/${id}`;
-  Object.assign(entry, { ns, id, work, text: isNew ? "" : null, name: isNew ? list.search : null }, drafts.get(name));
-  drafts.delete(name);
+  const { signal } = work;
+  Object.assign(entry, { ns, id, work, isStale, text: isNew ? "" : null, name: isNew ? list.search : null });
+  if (!isStale) {
+    Object.assign(entry, drafts.get(`${ns}/${id}`));
+    drafts.delete(`${ns}/${id}`);
+  }
   draw();
   try {
-    entry.space = await askJson(`/v1/namespaces/${encodeURIComponent(ns)}`, { signal: work.signal });
-    if (isNew) return draw();
-    await readAgain(work.signal);
-    if (isEventual()) await poll(work.signal);
-    else if (may("watch", ns, keyText(id))) await followKey(work.signal);
+    await untilAnswered(() => learnNamespace(ns, signal), signal);
+    if (isNew) return;
+    await readAgain(signal);
+    if (signal.aborted) return;
+    if (isEventual() || isStale) await poll(signal);
+    else if (may("watch", ns, keyText(id))) await followKey(signal);
   } catch (error) {
-    if (!work.signal.aborted) tell(error);
+    if (!signal.aborted) tell(error);
   }
+}
+
+/**
+ * Finds out how the keys of a namespace are read and written. Its description needs a majority, which eventual and
+ * stale reads do not, so the page waits for the description only if the state of the cluster lacks the namespace.
+ * @param {string} ns
+ * @param {AbortSignal} signal
+ */
+async function learnNamespace(ns, signal) {
+  const describe = () => askJson(`/v1/namespaces/${encodeURIComponent(ns)}`, { signal });
+  const use = (/** @type {object} */ space) => {
+    if (!signal.aborted) entry.space = space;
+    draw();
+  };
+  const known = summaryOf(ns);
+  if (!known) return use(await describe());
+  if (known.mode === "eventual") return use({ ...known, type: (await askJson(`${spacePath(ns)}/vector`, { signal })).type });
+  use(known);
+  // It adds only the length of the history. The read of the key reports a failure.
+  if (!entry.isStale) describe().then(use, () => {});
 }
 
 function closeKey() {
@@ -48,37 +74,43 @@ function tell(error) {
 }
 
 /** Returns a key with its metadata, and `null` if it does not exist. */
-async function readRow(ns, id, signal) {
+async function readRow(ns, id, signal, isStale = false) {
   try {
-    const response = await ask(keyPath(ns, id), { headers: { accept: ENTRY }, signal });
-    return { ...(await response.json()), group: response.headers.get("kv-group") };
+    const response = await ask(keyPath(ns, id) + (isStale ? "&read=stale" : ""), { headers: { accept: ENTRY }, signal });
+    return { ...(await jsonOf(response, signal)), group: response.headers.get("kv-group"), age: ageOf(response) };
   } catch (error) {
     if (error.code === "key_not_found") return null;
     throw error;
   }
 }
 
-/** Reads the key, again until a node answers. */
-async function readAgain(signal) {
-  for (let failure = null; !signal.aborted; await pause(POLL_MS)) {
-    try {
-      await read(signal);
-      if (failure && entry.message === failure) entry.message = null;
-      return draw();
-    } catch (error) {
-      if (signal.aborted) return;
-      if (error.status >= 400 && error.status < 500) throw error;
-      tell(error);
-      failure = entry.message;
+/**
+ * Repeats a read until the node answers it, and shows meanwhile why it fails.
+ * @param {() => Promise<void>} attempt
+ * @param {AbortSignal} signal
+ */
+async function untilAnswered(attempt, signal) {
+  for (; !signal.aborted; await pause(POLL_MS)) {
+    const failure = await attempt().then(() => null, (error) => error);
+    if (signal.aborted) return;
+    entry.failure = failure;
+    draw();
+    if (!failure) return;
+    if (isFinal(failure)) {
+      entry.failure = null;
+      throw failure;
     }
   }
 }
 
+/** Reads the key, again until the node answers. */
+const readAgain = (signal) => untilAnswered(() => read(signal), signal);
+
 /** Reads the key. What the user has typed stays. */
 async function read(signal) {
-  const row = await readRow(entry.ns, entry.id, signal);
+  const row = await readRow(entry.ns, entry.id, signal, entry.isStale);
   if (signal.aborted) return;
-  Object.assign(entry, { group: row?.group ?? entry.group, siblings: row?.siblings ?? [], context: row?.context ?? null });
+  Object.assign(entry, { isRead: true, age: row?.age ?? null, group: row?.group ?? entry.group, siblings: row?.siblings ?? [], context: row?.context ?? null });
   if (!entry.isDirty) {
     Object.assign(entry, { row, theirs: null });
     edit(row ? (entry.siblings[0] ?? row) : { value: "" });
@@ -98,8 +130,10 @@ async function poll(signal) {
     await pause(POLL_MS);
     if (signal.aborted || entry.isBusy) continue;
     const failure = await read(signal).then(() => null, (error) => error);
-    if (failure?.status === 404) return tell(failure);
-    if (failure?.status === 401) return;
+    if (signal.aborted) return;
+    entry.failure = failure;
+    draw();
+    if ([401, 404].includes(failure?.status)) return;
   }
 }
 
@@ -107,25 +141,35 @@ async function poll(signal) {
 async function followKey(signal) {
   const indexOf = (etag) => Number(/-(\d+)"/.exec(etag ?? "")?.[1] ?? 0);
   let since = "start";
-  let isOld = false;
+  let isBehind = false;
   while (!signal.aborted) {
     try {
-      for await (const event of lines(`/v1/ns/${encodeURIComponent(entry.ns)}/watch?key64=${entry.id}&since=${since}`, signal)) {
+      for await (const event of lines(`${spacePath(entry.ns)}/watch?key64=${entry.id}&since=${since}`, signal)) {
         since = event.cursor ?? since;
-        if (event.type === "bookmark" && isOld && !entry.isBusy) {
+        if (event.type === "bookmark" && isBehind && !entry.isBusy) {
           await read(signal);
-          isOld = false;
+          isBehind = false;
+        }
+        if (signal.aborted) return;
+        if (event.type === "bookmark" && entry.watch !== "live") {
+          Object.assign(entry, { watch: "live", failure: null });
+          draw();
         }
         if (!["put", "delete", "expire"].includes(event.type)) continue;
         entry.changes.unshift(event);
         entry.changes.length = Math.min(entry.changes.length, CHANGES_MAX);
-        isOld ||= (event.type === "put" || entry.row !== null) && event.index > indexOf(entry.row?.etag);
+        isBehind ||= (event.type === "put" || entry.row !== null) && event.index > indexOf(entry.row?.etag);
         draw();
       }
     } catch (error) {
-      if (signal.aborted || error.status === 401 || ["watch_off", "forbidden"].includes(error.code)) return draw();
-      if (error.status === 404) return tell(error);
-      if (error.code === "history_trimmed") since = "now";
+      if (signal.aborted) return;
+      const isOff = ["watch_off", "forbidden"].includes(error.code);
+      const isTrimmed = error.code === "history_trimmed";
+      Object.assign(entry, { watch: isOff ? "off" : null, failure: isOff || isTrimmed ? null : error });
+      draw();
+      if (isOff || [401, 404].includes(error.status)) return;
+      // The changes in between are gone.
+      if (isTrimmed) [since, isBehind] = ["now", true];
     }
     await pause(1000);
   }
@@ -201,6 +245,18 @@ function parsed(text) {
   }
 }
 
+/** Returns why the text is not the JSON that its media type promises; `null` if there is no such fault. */
+function jsonFault() {
+  // Sets and maps are never saved with such a fault.
+  if (!entry.isDirty || ["set", "map"].includes(entry.space.type) || !/^[^;]*[/+]json\s*(;|$)/i.test(entry.type)) return null;
+  try {
+    JSON.parse(entry.text);
+    return null;
+  } catch (error) {
+    return error.message;
+  }
+}
+
 const isObject = (value) => value !== null && typeof value === "object" && !Array.isArray(value);
 
 /** Returns the merge patch (RFC 7396) that makes one object of another. */
@@ -237,9 +293,9 @@ async function change(request, id, done) {
     await write(keyPath(ns, id) + (request.query ?? ""), request);
     if (entry.work !== work) return drafts.get(draft)?.text === text && drafts.delete(draft);
     Object.assign(entry, { isDirty: false, isBusy: false, theirs: null, message: { text: done } });
-    if (request.method === "DELETE") list.items = list.items.filter((item) => isShown(item.prefix) || isShown(item.prefix64) || idOf(item) !== id);
+    if (list.isPart && request.method === "DELETE") list.matches = list.matches.filter((item) => idOf(item) !== id);
+    if (!list.isPart) list.rows.refresh();
     if (entry.id) return await readAgain(work.signal).catch(tell);
-    list.ns = "";
     location.hash = address("keys", ns, { q: list.search, k: id });
   } catch (error) {
     if (entry.work === work) await explain(error, request.method, work.signal);

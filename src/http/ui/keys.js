@@ -1,107 +1,124 @@
 // The list of keys: folders, search by beginning or by part, and more pages on demand.
 
-const PAGE = 200;
 const FOUND_MAX = 500;
 
-const list = { ns: "", search: "", isPart: false, items: [], next: null, scanned: null, message: null, work: null };
+/** `rows` is the `Listing`. A search by part puts what it has found so far into `matches`. */
+const list = { ns: "", search: "", isPart: false, isStale: false, rows: null, matches: [], scanned: 0, message: null, age: null };
 
-/** Returns the address of a key. */
-const keyAddress = (ns, id) => address("keys", ns, { q: list.search, part: list.isPart && "1", k: id });
+/** Returns the address of the list, with these parameters changed. */
+const listAddress = (query = {}) => address("keys", list.ns, { q: list.search, part: list.isPart && "1", stale: list.isStale && "1", ...query });
 
-async function enterKeys() {
-  const { ns, query } = place();
-  const spaces = await knownNamespaces();
-  if (place().view !== "keys") return;
-  const wanted = ns || (spaces.includes("default") ? "default" : spaces[0]);
-  if (!wanted) return fail("There is no namespace that you may read.");
-  const search = query.get("q") ?? ownPrefix(wanted);
-  const isPart = query.has("part");
-  if (list.ns !== wanted || list.search !== search || list.isPart !== isPart) {
-    Object.assign(list, { ns: wanted, search, isPart, items: [], next: null });
-    find();
+/** Returns the namespace that a view shows if its address names none. */
+const firstOf = (/** @type {string[]} */ names) => (names.includes("default") ? "default" : (names[0] ?? ""));
+
+/** Returns what the state of the cluster says of a namespace. */
+const summaryOf = (/** @type {string} */ ns) => state.doc?.namespaces.find(({ name }) => name === ns);
+
+/** Returns whether a namespace is written only through etcd's API. */
+const isEtcd = (/** @type {{ layout?: string } | null | undefined} */ space) => ["etcd", "kubernetes"].includes(space?.layout);
+
+function enterKeys() {
+  const { ns: named, query } = place();
+  const ns = named || firstOf(state.doc.namespaces.map(({ name }) => name));
+  if (!ns) return leaveKeys();
+  const wanted = { ns, search: query.get("q") ?? ownPrefix(ns), isPart: query.has("part"), isStale: query.has("stale") && summaryOf(ns)?.mode !== "eventual" };
+  if (Object.entries(wanted).some(([name, value]) => list[name] !== value)) {
+    list.rows?.stop();
+    Object.assign(list, wanted, { age: null, message: null });
+    list.rows = new Listing(list.isPart ? findPart : findBeginning, { follows: !list.isPart });
   }
-  openKey(wanted, query.get("k"), query.has("new"));
+  openKey(ns, query.get("k"), query.has("new") && !list.isStale);
 }
 
 function leaveKeys() {
-  list.work?.abort();
+  list.rows?.stop();
   closeKey();
-  Object.assign(list, { ns: "" });
+  Object.assign(list, { ns: "", rows: null });
 }
 
-async function knownNamespaces() {
-  if (!state.doc) {
-    const { namespaces } = await askJson("/v1/namespaces").catch(() => ({ namespaces: [] }));
-    return namespaces.map(({ name }) => name);
-  }
-  return state.doc.namespaces.map(({ name }) => name);
+/**
+ * Shows a view for which there is no namespace.
+ * @param {string} title
+ * @param {string} reason
+ */
+const withoutNamespace = (title, reason) => el("section.sheet", { key: "none" }, el("h1", {}, title),
+  el("p", {}, state.doc.cluster ? reason : `Node ${state.doc.answered_by} does not know the namespaces of its cluster yet.`));
+
+/** Returns the beginning of the keys for which the user has a right, if not for all. */
+const ownPrefix = (ns, right = "read") =>
+  may(right, ns) ? "" : (access.rules.find((rule) => fits(rule.namespace, ns) && rule.rights.includes(right))?.prefix ?? "");
+
+/** @type {ReadPage<object>} */
+async function findBeginning(cursor, signal) {
+  const query = { fields: "key", delimiter: "/", limit: PAGE, prefix: list.search, read: list.isStale && "stale", cursor };
+  const response = await ask(withQuery(`${spacePath(list.ns)}/keys`, query), { signal });
+  if (!cursor) list.age = ageOf(response);
+  return jsonOf(response, signal);
 }
 
-/** Returns the beginning of the keys that the user may read, if not all. */
-const ownPrefix = (ns) =>
-  may("read", ns) ? "" : (access.rules.find((rule) => fits(rule.namespace, ns) && rule.rights.includes("read"))?.prefix ?? "");
-
-function fail(message) {
-  Object.assign(list, { message, scanned: null });
-  draw();
+/** Returns how old the copy that a stale read has returned can be, in milliseconds; `null` if that is not known. */
+function ageOf(/** @type {Response} */ response) {
+  const age = /age-ms=(\d+)/.exec(response.headers.get("kv-read") ?? "");
+  return age && Number(age[1]);
 }
 
-/** Loads the first page, or the next one if there is one. */
-async function find() {
-  list.work?.abort();
-  const { signal } = (list.work = new AbortController());
-  list.message = null;
-  draw();
-  try {
-    await (list.isPart ? findPart(signal) : findBeginning(signal));
-  } catch (error) {
-    if (!signal.aborted) fail(sentence(error.message));
-  }
-  if (!signal.aborted) draw();
-}
-
-async function findBeginning(signal) {
-  const query = new URLSearchParams({ fields: "key", delimiter: "/", limit: PAGE, prefix: list.search });
-  if (list.next) query.set("cursor", list.next);
-  const page = await askJson(`/v1/ns/${encodeURIComponent(list.ns)}/keys?${query}`, { signal });
-  list.items.push(...page.items);
-  list.next = page.next ?? null;
-}
-
-/** Reads all keys, since only their order by beginning is stored, and keeps those that contain the text. */
-async function findPart(signal) {
+/**
+ * Reads all keys, since only their order by beginning is stored, and keeps those that contain the text.
+ * @type {ReadPage<object>}
+ */
+async function findPart(_cursor, signal) {
   const wanted = list.search.toLowerCase();
-  const query = new URLSearchParams({ fields: "key", prefix: ownPrefix(list.ns) });
-  list.scanned = 0;
-  for await (const item of lines(`/v1/ns/${encodeURIComponent(list.ns)}/keys?${query}`, signal)) {
-    if (item.end) break;
+  const query = { fields: "key", prefix: ownPrefix(list.ns), read: list.isStale && "stale" };
+  const items = [];
+  Object.assign(list, { matches: items, scanned: 0, message: null });
+  for await (const item of lines(withQuery(`${spacePath(list.ns)}/keys`, query), signal)) {
+    if (item.end) return { items };
     list.scanned += 1;
-    if (keyText(idOf(item)).toLowerCase().includes(wanted)) list.items.push(item);
+    if (keyText(idOf(item)).toLowerCase().includes(wanted)) items.push(item);
     if (list.scanned % 5000 === 0) draw();
-    if (list.items.length === FOUND_MAX) {
+    if (items.length === FOUND_MAX) {
       list.message = `These are the first ${FOUND_MAX} keys. Give more of the text to see others.`;
-      list.work.abort();
-      break;
+      return { items };
     }
   }
-  list.scanned = null;
-  draw();
+  throw new Refused(0, { detail: "the node has not sent all keys" });
 }
 
 function keys() {
-  const spaces = state.doc?.namespaces ?? [];
-  return [notice(), el(`div.browser${entry.ns ? ".has-key" : ""}`, { key: "browser" },
-    el("section.sheet.list", { "aria-label": "Keys" }, searchForm(spaces), found()),
+  if (!list.rows) return withoutNamespace("Keys", "There is no namespace that you may read.");
+  return [list.isStale && staleNotice(), el(`div.browser${entry.ns ? ".has-key" : ""}`, { key: "browser" },
+    el("section.sheet.list", { "aria-label": "Keys" }, searchForm(state.doc.namespaces), found()),
     keyPanel())];
+}
+
+/** Tells that the keys are read from a copy, and how old that can be. */
+function staleNotice() {
+  const age = entry.id ? entry.age : list.age;
+  return el("p.message.warning", { key: "stale" },
+    `These are stale reads: they show a copy that may lack the writes of ${isShown(age) ? `the last ${duration(Math.max(age, 1000))}` : "an unknown time"}. `,
+    el("a", { href: listAddress({ k: entry.id, stale: null }) }, "Read the current keys"));
+}
+
+/**
+ * Offers stale reads, which need no majority, if a read has failed or is going to.
+ * @param {Refused | null} failure
+ * @param {boolean} isWaiting
+ */
+function staleOffer(failure, isWaiting) {
+  const isStopped = failure ? failure.status >= 500 || failure.code === "unavailable" : isWaiting && state.doc.health === "critical";
+  if (!isStopped || list.isStale || summaryOf(list.ns)?.mode === "eventual") return null;
+  return el("p", { key: "offer" }, el("a", { href: listAddress({ k: entry.id, stale: "1" }) }, "Read a stale copy"), el("span.faint", {}, ", which may lack the latest writes."));
 }
 
 function searchForm(spaces) {
   const go = (event) => {
     event.preventDefault();
     const { ns, q, part } = event.currentTarget.elements;
-    visit(address("keys", ns.value, { q: q.value, part: part.checked && "1" }));
+    visit(address("keys", ns.value, { q: q.value, part: part.checked && "1", stale: list.isStale && "1" }));
   };
   const submit = (event) => event.currentTarget.form.requestSubmit();
+  const space = summaryOf(list.ns);
+  const canCreate = space && !list.isStale && !isEtcd(space) && may("write", list.ns, ownWritePrefix());
   return el("form", { onsubmit: go, style: "display:grid;gap:.7rem" },
     el("label.field", {}, "Namespace", el("select", { name: "ns", onchange: submit, value: list.ns },
       spaces.map(({ name }) => el("option", { value: name, selected: name === list.ns }, name)))),
@@ -109,32 +126,44 @@ function searchForm(spaces) {
     el("div.row", { style: "justify-content:space-between" },
       el("label.small", {}, el("input", { type: "checkbox", name: "part", checked: list.isPart }), " anywhere in the key"),
       el("div.row", {}, el("button", { type: "submit" }, "Search"),
-        may("write", list.ns, ownWritePrefix()) && el("a", { href: address("keys", list.ns, { q: list.search, new: "1" }) }, "New key"))));
+        canCreate && el("a", { href: listAddress({ new: "1" }) }, "New key"))),
+    isEtcd(space) && el("p.small.faint", {}, etcdOnly(space)));
 }
+
+/** Says why the page cannot write to a namespace. */
+const etcdOnly = (/** @type {{ layout: string }} */ space) =>
+  withCode(`This namespace has the layout \`${space.layout}\`: its keys are written only through etcd's API, for example with \`etcdctl\`.`);
 
 /** The text in the search field that was not searched for yet. */
 let typed = null;
 addEventListener("hashchange", () => (typed = null));
 
-const ownWritePrefix = () => access.rules.find((rule) => fits(rule.namespace, list.ns) && rule.rights.includes("write"))?.prefix ?? "";
+const ownWritePrefix = () => ownPrefix(list.ns, "write");
 
 function found() {
   const row = (item) => {
     if (isShown(item.prefix) || isShown(item.prefix64)) {
       const prefix = item.prefix ?? keyText(item.prefix64);
-      return el("a.folder", { key: `f${prefix}`, href: address("keys", list.ns, { q: prefix, part: isShown(item.prefix64) && "1" }) }, `${prefix}…`);
+      return el("a.folder", { key: `f${prefix}`, href: listAddress({ q: prefix, part: isShown(item.prefix64) && "1" }) }, `${prefix}…`);
     }
     const id = idOf(item);
-    return el("a", { key: `k${id}`, href: keyAddress(list.ns, id), "aria-current": id === entry.id ? "true" : null }, keyText(id));
+    return el("a", { key: `k${id}`, href: listAddress({ k: id }), "aria-current": id === entry.id ? "true" : null }, keyText(id));
   };
   const slash = list.search.replace(/\/$/, "").lastIndexOf("/");
-  const isEmpty = list.items.length === 0 && !list.message && list.scanned === null;
+  const { rows } = list;
+  const isSearching = list.isPart && rows.isLoading;
+  const stop = () => {
+    rows.stop();
+    list.message = `The search was stopped after ${plural(list.scanned, "key")}.`;
+    draw();
+  };
   return [
-    !list.isPart && list.search.endsWith("/") && list.search !== ownPrefix(list.ns) && el("a.small", { href: address("keys", list.ns, { q: list.search.slice(0, slash + 1) || null }) }, "One folder up"),
+    !list.isPart && list.search.endsWith("/") && list.search !== ownPrefix(list.ns) && el("a.small", { href: listAddress({ q: list.search.slice(0, slash + 1) }) }, "One folder up"),
     list.message && el("p.message", { role: "alert" }, list.message),
-    list.scanned !== null && el("p.small", { role: "status" }, `${plural(list.scanned, "key")} searched `, el("button.plain", { onclick: () => { list.work.abort(); list.scanned = null; draw(); } }, "Stop")),
-    isEmpty && el("p.faint", {}, list.search ? "No key is found." : "There are no keys yet."),
-    el("div.found", {}, list.items.map(row)),
-    list.next && el("button", { onclick: find }, "Show more"),
+    isSearching ? el("p.small", { role: "status" }, `${plural(list.scanned, "key")} searched `, el("button.plain", { onclick: stop }, "Stop")) : rows.status(),
+    staleOffer(rows.failure, rows.isLoading),
+    rows.isEmpty && el("p.faint", {}, list.search ? "No key is found." : list.isStale ? "This copy has no keys." : "There are no keys yet."),
+    el(rows.failure ? "div.found.old" : "div.found", { key: "found" }, (list.isPart ? list.matches : rows.items).map(row)),
+    rows.moreButton(),
   ];
 }

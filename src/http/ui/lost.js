@@ -1,37 +1,30 @@
 // Lost writes of eventual namespaces, with a button that restores one; and whether the nodes agree.
 
-const losses = { ns: "", search: "", items: [], next: null, totals: null, convergence: null, message: null, results: new Map() };
+/** `rows`, `totals` and `check` are `Listing`s; the last two have one item. */
+const losses = { ns: "", search: "", rows: null, totals: null, check: null, results: new Map() };
 
-async function enterLost() {
-  const { ns, query } = place();
-  const first = (await eventualNames())[0] ?? "";
-  if (place().view !== "lost") return;
-  Object.assign(losses, { ns: ns || first, search: query.get("q") ?? "", items: [], next: null, totals: null, convergence: null, message: null, results: new Map() });
-  if (losses.ns) readLosses();
-  draw();
+const eventualNames = () => state.doc.namespaces.filter(({ mode }) => mode === "eventual").map(({ name }) => name);
+
+function enterLost() {
+  const { ns: named, query } = place();
+  const ns = named || firstOf(eventualNames());
+  const search = query.get("q") ?? ownPrefix(ns);
+  if (losses.rows && losses.ns === ns && losses.search === search) return;
+  leaveLost();
+  if (!ns) return;
+  const read = (path, parameters, signal) => askJson(withQuery(`${spacePath(ns)}/${path}`, parameters), { signal });
+  const one = (path, parameters) => new Listing(async (_, signal) => ({ items: [await read(path, parameters, signal)] }), { follows: false });
+  const rows = new Listing(async (cursor, signal) => {
+    const page = await read("conflicts", { prefix: search, limit: PAGE, cursor }, signal);
+    return { items: page.conflicts, next: page.next };
+  }, { follows: false });
+  // Each is read by itself: only the comparison waits for other nodes.
+  Object.assign(losses, { ns, search, rows, totals: one("conflicts/totals", { prefix: search }), check: one("convergence", {}), results: new Map() });
 }
 
-async function eventualNames() {
-  const { namespaces } = await askJson("/v1/namespaces").catch(() => ({ namespaces: [] }));
-  return namespaces.filter(({ mode }) => mode === "eventual").map(({ name }) => name);
-}
-
-async function readLosses() {
-  const { ns, search, next } = losses;
-  const base = `/v1/ns/${encodeURIComponent(ns)}`;
-  const query = new URLSearchParams({ prefix: search, limit: 100 });
-  if (next) query.set("cursor", next);
-  try {
-    const [page, totals, convergence] = await Promise.all([
-      askJson(`${base}/conflicts?${query}`), askJson(`${base}/conflicts/totals?${new URLSearchParams({ prefix: search })}`), askJson(`${base}/convergence`),
-    ]);
-    if (losses.ns !== ns || losses.search !== search) return;
-    losses.items.push(...page.conflicts);
-    Object.assign(losses, { next: page.next ?? null, totals, convergence });
-  } catch (error) {
-    losses.message = sentence(error.message);
-  }
-  draw();
+function leaveLost() {
+  for (const listing of [losses.rows, losses.totals, losses.check]) listing?.stop();
+  Object.assign(losses, { ns: "", rows: null });
 }
 
 /** Shows what a restored write would replace: nobody could restore that value afterwards. */
@@ -49,7 +42,7 @@ async function compare(item) {
 
 async function restore(item, seen) {
   const { ns, results } = losses;
-  const path = `/v1/ns/${encodeURIComponent(ns)}/conflicts/${encodeURIComponent(item.receipt)}/restore?key64=${idOf(item)}`;
+  const path = `${spacePath(ns)}/conflicts/${encodeURIComponent(item.receipt)}/restore?key64=${idOf(item)}`;
   results.set(item.receipt, { text: "Restoring…" });
   draw();
   try {
@@ -69,33 +62,30 @@ async function restore(item, seen) {
 }
 
 function lost() {
-  const names = (state.doc?.namespaces ?? []).filter(({ mode }) => mode === "eventual").map(({ name }) => name);
-  if (names.length === 0) {
-    return [notice(), el("section.sheet", { key: "none" }, el("h1", {}, "Lost writes"), el("p", {}, "Only eventual namespaces can lose writes, and this cluster has none that you may read."))];
-  }
-  const go = (event) => {
-    event.preventDefault();
-    visit(address("lost", event.currentTarget.elements.ns.value, { q: event.currentTarget.elements.q.value }));
-  };
-  const { totals, message, items } = losses;
-  return [notice(), el("section.sheet", { key: "lost", "aria-label": "Lost writes" },
+  const { rows } = losses;
+  if (!rows) return withoutNamespace("Lost writes", "Only eventual namespaces can lose writes, and this cluster has none that you may read.");
+  const [totals] = losses.totals.items;
+  return el("section.sheet", { key: "lost", "aria-label": "Lost writes" },
     el("header", {}, el("h1", {}, "Lost writes"), el("p.small.faint", {}, "A write is lost if a client that had not seen it replaced it.")),
-    el("form.row", { onsubmit: go, style: "align-items:end" },
-      el("label.field", {}, "Namespace", el("select", { name: "ns", value: losses.ns, onchange: (event) => event.currentTarget.form.requestSubmit() }, names.map((name) => el("option", { value: name, selected: name === losses.ns }, name)))),
-      el("label.field", {}, "Keys begin with", el("input", { name: "q", type: "search", value: losses.search, "data-own": true })),
-      el("button", { type: "submit" }, "Show")),
-    message && el("p.message.bad", { role: "alert" }, message),
-    totals && facts("dl.facts", [["Lost", number(totals.lost)], ["Not decided yet", number(totals.pending)], ["Nodes", agreement()]]),
-    totals && items.length === 0 && el("p", {}, "No write is lost."),
-    el("ul.history", {}, items.map(loss)),
-    losses.next && el("button", { onclick: readLosses }, "Show more"))];
+    prefixForm("lost", eventualNames(), losses, "Keys begin with"),
+    rows.status(),
+    rows.readAt !== null && facts("dl.facts", [
+      ["Lost", number(totals?.lost)], ["Not decided yet", number(totals?.pending)], ["Nodes", agreement()], ["Read at", moment(rows.readAt)],
+    ]),
+    rows.isEmpty && el("p", {}, `Node ${state.doc.answered_by} knows of no lost write.`),
+    el("ul.history", { key: "rows" }, rows.items.map(loss)),
+    rows.moreButton());
 }
 
+/** Says whether the nodes have the same data. The node compares only those that answer. */
 function agreement() {
-  const { state: text, lags } = losses.convergence;
-  if (text === "converged") return "all have the same data";
-  if (text === "diverged") return "have different data: this is a fault of Tetrarch, report it";
-  return `${plural(lags.length, "connection")} behind`;
+  const { items: [check], failure } = losses.check;
+  if (!check) return failure ? `not known: ${failure.message}` : "being compared…";
+  if (check.state === "diverged") return "have different data: this is a fault of Tetrarch, report it";
+  const gone = new Set(state.doc.nodes.filter((node) => !node.reachable).map(({ id }) => id));
+  const silent = check.members.filter(({ node, reachable }) => !reachable || gone.has(node)).map(({ node }) => node);
+  const lag = check.state !== "converged" && (check.lags.length > 0 ? `${plural(check.lags.length, "connection")} behind` : "some lack writes");
+  return [lag, silent.length > 0 && `not known for ${nodeNames(silent)}`].filter(Boolean).join(", ") || (isOld() ? "not known" : "all have the same data");
 }
 
 function loss(item) {

@@ -1,23 +1,36 @@
-// What the page shows, from its address: `#/`, `#/keys/NAMESPACE?…`, `#/lost/NAMESPACE`.
+// What the page shows, from its address: `#/`, `#/keys/NAMESPACE?…`, `#/leases`, `#/locks/NAMESPACE`, `#/lost/NAMESPACE`.
 
 /** Slots of the keyspace. */
 const SLOTS = 16384;
+/** How often the age of an old state is drawn. */
+const TICK_MS = 1000;
 
-const state = { doc: null, failure: null, group: null, cell: null, reasons: null };
+/** `view` was entered last. `doc` is the last state of the cluster that the node has sent, and `heardAt` is when it came. */
+const state = { view: "", doc: null, heardAt: 0, failure: null, group: null, cell: null, reasons: null };
 
-const VIEWS = { "": ["Cluster", overview], keys: ["Keys", keys], lost: ["Lost writes", lost] };
+/** Returns whether the state that the page has may have changed without its knowing. */
+const isOld = () => state.doc !== null && (state.failure !== null || Date.now() - state.heardAt > SILENCE_MS);
+
+/** `enter` starts to read what the address names, unless that is being read; `leave` ends this. */
+const VIEWS = {
+  "": { title: "Cluster", content: overview },
+  keys: { title: "Keys", content: keys, enter: enterKeys, leave: leaveKeys },
+  leases: { title: "Leases", content: leases, enter: enterLeases, leave: leaveLeases },
+  locks: { title: "Locks", content: locks, enter: enterLocks, leave: leaveLocks },
+  lost: { title: "Lost writes", content: lost, enter: enterLost, leave: leaveLost },
+};
 
 /** Returns the address of a view. */
-function address(view, ns = "", query = {}) {
-  const text = new URLSearchParams(Object.entries(query).filter(([, value]) => value)).toString();
-  return `#/${[view, ns && encodeURIComponent(ns)].filter(Boolean).join("/")}${text && `?${text}`}`;
-}
+const address = (view, ns = "", query = {}) => withQuery(`#/${[view, ns && encodeURIComponent(ns)].filter(Boolean).join("/")}`, query);
 
 /** Goes to an address, and reads what is there now, also if it is the same address. */
 function visit(hash) {
-  list.ns = "";
-  if (location.hash === hash) enter();
-  else location.hash = hash;
+  if (location.hash === hash) {
+    leave();
+    enter();
+  } else {
+    location.hash = hash;
+  }
 }
 
 /** Returns the view, namespace and query that the address names. */
@@ -26,7 +39,7 @@ function place() {
   const [view, ns = ""] = path.split("/");
   // A name is read as the values of a query are, which takes any text.
   const name = new URLSearchParams(`ns=${ns.replaceAll("+", "%2B")}`).get("ns");
-  return { view: view in VIEWS ? view : "", ns: name, query: new URLSearchParams(query) };
+  return { view: Object.hasOwn(VIEWS, view) ? view : "", ns: name, query: new URLSearchParams(query) };
 }
 
 let isDrawn = false;
@@ -37,24 +50,33 @@ function draw() {
   isDrawn = true;
   requestAnimationFrame(() => {
     isDrawn = false;
-    const { view } = place();
-    const { failure } = state;
+    const { view } = state;
     show(document.querySelector("#top"), top(view));
     const main = document.querySelector("#view");
-    main.classList.toggle("stale", failure !== null && view === "");
-    show(main, VIEWS[view][1]());
-    document.title = state.doc?.health === "critical" ? "Broken: Tetrarch" : "Tetrarch";
+    main.classList.toggle("stale", isOld());
+    const connecting = !state.failure && el("p.faint", { role: "status", key: "connecting" }, "Connecting…");
+    show(main, notice(), state.doc ? VIEWS[view].content() : connecting);
+    const mark = state.failure || isOld() ? "Not connected: " : state.doc?.health === "critical" ? "Broken: " : "";
+    document.title = mark + [state.doc?.name, "Tetrarch"].filter(Boolean).join(" · ");
   });
 }
 
+/** Returns the colour and the text that say whether the page follows the cluster. */
+function connection() {
+  const { doc, failure, heardAt } = state;
+  if (isOld()) return [failure ? "critical" : "none", `${failure ? "not connected" : "connecting"}, ${duration(Date.now() - heardAt)} old`];
+  if (failure) return ["critical", "not connected"];
+  return doc ? [severity(doc), `node ${doc.answered_by}, live`] : ["none", "connecting"];
+}
+
 function top(view) {
-  const { doc, failure } = state;
-  const link = ([name, [text]]) => el("a", { href: address(name), "aria-current": name === view ? "page" : null }, text);
-  const live = failure ? ["critical", "not connected"] : doc ? [doc.health, `node ${doc.answered_by}, live`] : ["", "connecting"];
+  const link = ([name, { title }]) => el("a", { href: address(name), "aria-current": name === view ? "page" : null }, title);
+  const [colour, text] = connection();
   return [
     el("a.brand", { href: "#/" }, "Tetrarch"),
-    el("nav", { "aria-label": "Views" }, Object.entries(VIEWS).map(link)),
-    el("div.live", {}, el("span", {}, el(`i.dot.${live[0] || "none"}`), live[1]),
+    state.doc?.name && el("span.cluster", { key: "name", title: state.doc.name }, state.doc.name),
+    el("nav", { key: "views", "aria-label": "Views" }, Object.entries(VIEWS).map(link)),
+    el("div.live", { key: "live" }, el("span", {}, el(`i.dot.${colour}`), text),
       access.user && [el("span", {}, access.user), sessionStorage.getItem(TOKEN) && el("button.plain", { onclick: signIn.leave }, "Sign out")]),
   ];
 }
@@ -68,12 +90,15 @@ async function follow() {
   const mine = (stream = new AbortController());
   for (let tries = 0; !mine.signal.aborted; tries += 1) {
     try {
-      if (!access.isKnown) await learnAccess();
+      if (!access.isKnown) await learnAccess(mine.signal);
       for await (const doc of lines("/v1/cluster/overview?follow=1", mine.signal)) {
-        Object.assign(state, { doc, failure: null });
+        const names = (one) => one?.namespaces.map(({ name }) => name).join();
+        const hasOtherNamespaces = names(doc) !== names(state.doc);
+        Object.assign(state, { doc, heardAt: Date.now(), failure: null });
         tries = 0;
         addSample(doc);
         noteLeaders(doc);
+        if (hasOtherNamespaces) enter();
         draw();
       }
     } catch (error) {
@@ -92,18 +117,23 @@ const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}${/[.
 
 /** Starts again, with other rights. */
 function restart() {
-  state.failure = null;
-  leaveKeys();
+  Object.assign(state, { doc: null, failure: null });
+  leave();
   follow();
-  enter();
+  draw();
 }
 
-/** Loads what the address names. */
+/** Ends the reading for all views but one. */
+function leave(kept) {
+  for (const view of Object.values(VIEWS)) if (view !== kept) view.leave?.();
+}
+
+/** Loads what the address names. The namespaces are those of the cluster's state, which a node has without a majority too. */
 function enter() {
-  const { view } = place();
-  if (view === "keys") enterKeys();
-  else leaveKeys();
-  if (view === "lost") enterLost();
+  state.view = place().view;
+  const view = VIEWS[state.view];
+  leave(view);
+  if (state.doc && !document.hidden) view.enter?.();
   draw();
 }
 
@@ -113,7 +143,7 @@ addEventListener("hashchange", () => {
 });
 document.addEventListener("visibilitychange", () => {
   follow();
-  if (document.hidden) leaveKeys();
+  if (document.hidden) leave();
   else enter();
 });
 document.querySelector("#skip").addEventListener("click", (event) => {
@@ -130,5 +160,6 @@ document.addEventListener("keydown", (event) => {
   event.preventDefault();
   search.focus();
 });
+setInterval(() => isOld() && draw(), TICK_MS);
 follow();
 enter();

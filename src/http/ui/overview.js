@@ -2,33 +2,61 @@
 
 function overview() {
   const { doc } = state;
-  if (!doc) return [notice()];
-  return [notice(), verdict(doc), problems(doc), groupsAndNodes(doc), moves(doc), resharding(doc), namespaces(doc), transactions(doc)];
+  return [verdict(doc), problems(doc), groupsAndNodes(doc), moves(doc), resharding(doc), namespaces(doc), transactions(doc)];
 }
 
-/** Tells that the page has no connection, and where else to look. */
+/** Tells that the page has no connection, or only the view of a minority, and where else to look. */
 function notice() {
-  if (!state.failure) return null;
-  const others = (state.doc?.nodes ?? []).filter((node) => node.id !== state.doc.answered_by && node.state === "active");
-  const link = (node) => el("a", { href: `${location.protocol}//${node.address}/ui` }, `node ${node.id}`);
-  return el("p.message.bad", { role: "alert", key: "notice" },
-    `${state.failure.text} `,
-    state.failure.needsToken && el("button", { onclick: () => signIn.open() }, "Sign in"),
-    state.doc && ["This page shows the state of ", moment(state.doc.wall_ms), ". "],
-    others.length > 0 && ["Look at another node: ", others.flatMap((node, at) => [at ? ", " : "", link(node)]), "."]);
+  const { doc, failure } = state;
+  if (failure || isOld()) {
+    return el("p.message.bad", { key: "notice" },
+      // The age is outside the alert: a screen reader would read it out every second.
+      el("span", { role: "alert" }, failure?.text ?? "The page has no new state from the node yet."), " ",
+      failure?.needsToken && [el("button", { onclick: () => signIn.open() }, "Sign in"), " "],
+      doc && ["This page shows the state of ", moment(doc.wall_ms), `, which is ${duration(Date.now() - state.heardAt)} old. `, otherNodes(doc)]);
+  }
+  const nodes = doc ? members(doc) : [];
+  const up = nodes.filter((node) => node.reachable).length;
+  if (up === nodes.length || up * 2 > nodes.length) return null;
+  return el("p.message.warning", { role: "alert", key: "minority" },
+    `This is the view of node ${doc.answered_by}, which gets no answer from ${nodeNames(nodes.filter((node) => !node.reachable).map(({ id }) => id))}. `,
+    `If node ${doc.answered_by} is cut off, the rest of the cluster may work. `, otherNodes(doc));
 }
+
+/** Returns the nodes that the cluster counts on. */
+const members = (doc) => presentNodes(doc).filter((node) => node.state !== "replaced");
+
+/** Returns "node 2" or "nodes 2 and 3". */
+const nodeNames = (/** @type {number[]} */ ids) => `${ids.length === 1 ? "node" : "nodes"} ${new Intl.ListFormat("en").format(ids.map(String))}`;
+
+/** Shows links to the same view at the other nodes. */
+function otherNodes(doc) {
+  const others = doc.nodes.filter((node) => node.id !== doc.answered_by && node.state === "active");
+  const link = (node) => el("a", { href: `${location.protocol}//${node.address}/ui${location.hash}` }, `node ${node.id}`);
+  return others.length > 0 && ["Look at another node: ", others.flatMap((node, at) => [at ? ", " : "", link(node)]), "."];
+}
+
+/** Returns the groups without a leader, but for those that resharding has not given keys yet. */
+const leaderless = (doc) => doc.groups.filter(({ id, leader, slots }) => !leader && (id === 0 || slots.length > 0));
+
+/** Returns the health of the cluster. An election is no problem yet, but its group serves no request. */
+const severity = (doc) => (doc.health === "ok" && leaderless(doc).length > 0 ? "warning" : doc.health);
 
 function verdict(doc) {
-  const count = (severity) => doc.problems.filter((problem) => problem.severity === severity).length;
+  const sheet = (kind, text, ...rest) =>
+    el(`section.sheet.verdict.${kind}`, { key: "verdict", "aria-label": "State of the cluster" }, el("h1", { "aria-live": "polite" }, text), rest);
+  if (isOld()) return sheet("unknown", "The state of the cluster is not known.");
+  const count = (wanted) => doc.problems.filter((problem) => problem.severity === wanted).length;
   const up = doc.nodes.filter((node) => node.reachable).length;
   const present = presentNodes(doc).length;
+  const electing = leaderless(doc).length;
+  const served = electing > 0 ? `${plural(electing, "group has", "groups have")} no leader at the moment.` : "All keys can be read and written.";
   const text = [
-    count("critical") > 0 ? `${plural(count("critical"), "thing is", "things are")} broken.` : "All keys can be read and written.",
+    count("critical") > 0 ? `${plural(count("critical"), "thing is", "things are")} broken.` : served,
     count("warning") > 0 && ` ${plural(count("warning"), "thing needs", "things need")} attention.`,
   ];
-  return el(`section.sheet.verdict.${doc.health}`, { key: "verdict", "aria-label": "State of the cluster" },
-    el("h1", { "aria-live": "polite" }, text),
-    facts("dl", [["Nodes", `${up} of ${present}`], ["Can lose now", canLose(doc)], ["Groups", number(doc.groups.length)], ["Last backup", lastBackup(doc)]]));
+  return sheet(severity(doc), text,
+    present > 0 && facts("dl", [["Nodes", `${up} of ${present}`], ["Can lose now", canLose(doc)], ["Groups", number(doc.groups.length)], ["Last backup", lastBackup(doc)]]));
 }
 
 /** Says how many nodes and which zones can fail, beside those that do not answer. */
@@ -119,14 +147,26 @@ function cause({ add, remove }, nodes) {
 const cells = (...values) => values.map((value) => el("td.number", {}, value));
 const heads = (...names) => el("tr", {}, names.map((name, at) => el(at ? "th.number" : "th", { scope: "col" }, name)));
 
+/**
+ * Says whether all nodes have the writes of an eventual namespace. Its figures are those of the nodes that answer.
+ * @param {{ name: string, eventual: { lag_ops: number } }} space
+ */
+function convergence(doc, { name, eventual }) {
+  if (isOld()) return "not known";
+  if (doc.problems.some(({ code, namespace }) => code === "namespace_diverged" && namespace === name)) return "diverged";
+  const silent = members(doc).filter(({ id }) => !doc.load.some(({ node }) => node === id)).map(({ id }) => id);
+  const lag = eventual.lag_ops > 0 && `${plural(eventual.lag_ops, "write")} behind`;
+  return [lag, silent.length > 0 && `not known for ${nodeNames(silent)}`].filter(Boolean).join(", ") || "converged";
+}
+
 function namespaces(doc) {
   const row = (space) => {
-    const rate = requests(undefined, { namespace: space.name });
+    const rate = currentRequests({ namespace: space.name });
     const limit = space.quota && el("meter", { min: 0, max: space.quota, high: space.quota * 0.9, value: space.bytes, title: `quota: ${bytes(space.quota)}` });
     const { eventual } = space;
     const state = eventual
-      ? [eventual.lag_ops > 0 ? `${plural(eventual.lag_ops, "write")} behind` : "converged", " · ", el("a", { href: address("lost", space.name) }, plural(eventual.lost, "lost write"))]
-      : "linearizable";
+      ? [convergence(doc, space), " · ", el("a", { href: address("lost", space.name) }, plural(eventual.lost, "lost write"))]
+      : space.mode;
     return el("tr", { key: `n${space.name}` },
       el("td", {}, el("a", { href: address("keys", space.name) }, space.name)), el("td", {}, state),
       cells(number(space.keys), [bytes(space.bytes), " ", limit], number(rate?.reads), number(rate?.writes), number(rate?.failures), seconds(rate?.p99)));

@@ -48,13 +48,19 @@ function requests(index = samples.length - 1, { node, namespace } = {}) {
 }
 
 /**
+ * Returns the requests of the last period; `null` if the page has not heard of it.
+ * @param {{ node?: number, namespace?: string }} [of]
+ */
+const currentRequests = (of) => (isOld() ? null : requests(undefined, of));
+
+/**
  * Returns how fast a count of the transactions across groups has grown in the last period, per second.
  * @param {"committed" | "conflicts"} kind
  * @returns {number | null}
  */
 function transactionRate(kind) {
   const [first, last] = [before(samples.length - 1), samples.at(-1)];
-  if (!first || !last || last.at <= first.at) return null;
+  if (isOld() || !first || !last || last.at <= first.at) return null;
   let sum = 0;
   for (const [id, now] of last.transactions) sum += Math.max(0, now[kind] - (first.transactions.get(id) ?? now)[kind]);
   return (sum * 1000) / (last.at - first.at);
@@ -80,7 +86,7 @@ function chart() {
   const span = Math.min(300_000, Math.max(60_000, now - (points[0]?.at ?? now)));
   const x = (at) => 1000 - ((now - at) / span) * 1000;
   const path = (kind) => points.map((p, at) => `${at ? "L" : "M"}${x(p.at).toFixed(1)} ${(100 - (p[kind] / top) * 94).toFixed(1)}`).join("");
-  const last = points.at(-1) ?? { reads: 0, writes: 0 };
+  const last = currentRequests() ?? { reads: null, writes: null };
   const label = `Reads: ${number(last.reads)} a second. Writes: ${number(last.writes)} a second.`;
   return el("figure", { style: "margin:0" },
     el("svg.chart", { viewBox: "0 0 1000 100", preserveAspectRatio: "none", role: "img", "aria-label": label },

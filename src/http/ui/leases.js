@@ -1,0 +1,79 @@
+// The leases of the cluster, and the locks of a namespace.
+
+/** @typedef {{ id: string, ttl_ms: number, expires_in_ms: number | null, keys: number, user?: string }} Lease */
+/** @typedef {{ name: string, holder: { lease: string, token: number, owner: string }, waiting: number }} Lock */
+
+/** @type {{ rows: Listing<Lease> | null }} */
+const leaseList = { rows: null };
+
+/** @type {{ ns: string, search: string, rows: Listing<Lock> | null }} */
+const lockList = { ns: "", search: "", rows: null };
+
+function enterLeases() {
+  leaseList.rows ??= new Listing(async (cursor, signal) => {
+    const page = await askJson(withQuery("/v1/leases", { limit: PAGE, cursor }), { signal });
+    return { items: page.leases, next: page.next };
+  }, { follows: true });
+}
+
+function leaveLeases() {
+  leaseList.rows?.stop();
+  leaseList.rows = null;
+}
+
+function leases() {
+  const { rows } = leaseList;
+  const hasUsers = rows?.items.some((lease) => lease.user);
+  const row = (/** @type {Lease} */ lease) => el("tr", { key: lease.id },
+    el("td.mono", {}, lease.id),
+    cells(isShown(lease.expires_in_ms) ? duration(lease.expires_in_ms) : "not known", duration(lease.ttl_ms), number(lease.keys)),
+    hasUsers && el("td.number", {}, lease.user ?? "–"));
+  return el("section.sheet", { key: "leases", "aria-label": "Leases" },
+    el("header", {}, el("h1", {}, "Leases"), el("p.small.faint", {}, "A lease ends unless its client renews it. Its keys and locks end with it.")),
+    rows?.status(),
+    rows?.isEmpty && el("p", {}, access.user ? `There is no lease that user ${access.user} may see.` : "There is no lease."),
+    rows?.items.length > 0 && el(rows.failure ? "div.table.old" : "div.table", { key: "rows" }, el("table", {},
+      heads("lease", "ends in", "ttl", "keys", ...(hasUsers ? ["user"] : [])), rows.items.map(row))),
+    rows?.moreButton(),
+    el("p.small.faint", { key: "scope" }, withCode("The column `keys` counts the keys and locks in the lease's own group. The leases of single keys with `?ttl=` are not listed.")));
+}
+
+/** Returns the namespaces in which the user may see locks. */
+const lockNamespaces = () => state.doc.namespaces
+  .filter((space) => space.mode !== "eventual" && !isEtcd(space) && may("lock", space.name, ownPrefix(space.name, "lock")))
+  .map(({ name }) => name);
+
+function enterLocks() {
+  const { ns: named, query } = place();
+  const ns = named || firstOf(lockNamespaces());
+  const search = query.get("q") ?? ownPrefix(ns, "lock");
+  if (lockList.rows && lockList.ns === ns && lockList.search === search) return;
+  leaveLocks();
+  if (!ns) return;
+  const rows = new Listing(async (cursor, signal) => {
+    const page = await askJson(withQuery(`${spacePath(ns)}/locks`, { prefix: search, limit: PAGE, cursor }), { signal });
+    return { items: page.locks, next: page.next };
+  }, { follows: true });
+  Object.assign(lockList, { ns, search, rows });
+}
+
+function leaveLocks() {
+  lockList.rows?.stop();
+  Object.assign(lockList, { ns: "", rows: null });
+}
+
+function locks() {
+  const { rows, search } = lockList;
+  if (!rows) return withoutNamespace("Locks", "Locks are in linearizable namespaces of the native API, and this cluster has none in which you have the right lock.");
+  const row = (/** @type {Lock} */ { name, holder, waiting }) => el("tr", { key: `l${name}` },
+    el("td.mono.name", {}, name), el("td.name", {}, holder.owner || "–"), cells(number(waiting), String(holder.token)), el("td.number.mono", {}, holder.lease));
+  return el("section.sheet", { key: "locks", "aria-label": "Locks" },
+    el("header", {}, el("h1", {}, "Locks"), el("p.small.faint", {}, "A lock is held until it is released or its lease ends.")),
+    prefixForm("locks", lockNamespaces(), lockList, "Names begin with"),
+    rows.status(),
+    rows.isEmpty && el("p", {}, search ? "No such lock is held." : "No lock is held."),
+    rows.items.length > 0 && el(rows.failure ? "div.table.old" : "div.table", { key: "rows" }, el("table", {},
+      el("tr", {}, ["lock", "owner", "waiting", "fencing token", "lease"].map((name, at) => el(at > 1 ? "th.number" : "th", { scope: "col" }, name))),
+      rows.items.map(row))),
+    rows.moreButton());
+}

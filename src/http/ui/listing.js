@@ -1,0 +1,150 @@
+// A list that is read from the node in pages, and read again so that it follows changes.
+//
+// It is read again and not watched: only keys of linearizable namespaces with a history have watches, these send every
+// value, and each one takes one of the browser's six connections to the node.
+
+/** The items of a page. */
+const PAGE = 200;
+/** The shortest time between two reads of what the page follows. */
+const POLL_MS = 2000;
+/** The longest time between them. */
+const POLL_MAX_MS = 30_000;
+/** How many times longer than a read the pause after it is: a long list must not keep a node busy. */
+const POLL_PAUSE_FACTOR = 10;
+/** The most requests for the items of one page: a node may answer with few items, or with none. */
+const REQUESTS_A_PAGE_MAX = 32;
+
+/**
+ * @template Item
+ * @typedef {(cursor: string | null, signal: AbortSignal) => Promise<{ items: Item[], next?: string | null }>} ReadPage
+ */
+
+/** @template Item */
+class Listing {
+  /** @type {Item[]} */
+  items = [];
+  /** @type {string | null} The cursor of the items that are not shown. */
+  next = null;
+  /** @type {number | null} When the items were read; `null` before that. */
+  readAt = null;
+  /** @type {Refused | null} Why the last read failed. */
+  failure = null;
+  /** Whether the user waits for items. */
+  isLoading = true;
+  #pages = 1;
+  #work = new AbortController();
+
+  /**
+   * Starts to read.
+   * @param {ReadPage<Item>} readPage
+   * @param {{ follows: boolean }} options whether it is read again after it has been read once
+   */
+  constructor(readPage, { follows }) {
+    this.readPage = readPage;
+    this.follows = follows;
+    this.refresh();
+  }
+
+  /** Ends all reading. */
+  stop() {
+    this.#work.abort();
+    this.isLoading = false;
+  }
+
+  /** Reads all pages that are shown again. */
+  refresh() {
+    this.#run([], null);
+  }
+
+  /** Adds the next page. */
+  more() {
+    this.#pages += 1;
+    this.isLoading = true;
+    this.#run(this.items, this.next);
+    draw();
+  }
+
+  /** Whether the node has said that there is no item. */
+  get isEmpty() {
+    return this.readAt !== null && !this.failure && this.items.length === 0 && !this.next;
+  }
+
+  /**
+   * @param {Item[]} known the items before `cursor`
+   * @param {string | null} cursor
+   */
+  async #run(known, cursor) {
+    this.#work.abort();
+    const { signal } = (this.#work = new AbortController());
+    for (; !signal.aborted; [known, cursor] = [[], null]) {
+      const began = Date.now();
+      const read = await this.#read(known, cursor, signal).catch((failure) => ({ failure }));
+      if (signal.aborted) return;
+      Object.assign(this, read, { isLoading: false });
+      draw();
+      // A cursor ends with the history of its namespace (410); the first page needs none.
+      if (this.failure ? isFinal(this.failure) && this.failure.status !== 410 : !this.follows) return;
+      await pause(this.failure ? POLL_MS : Math.min(Math.max(POLL_MS, (Date.now() - began) * POLL_PAUSE_FACTOR), POLL_MAX_MS));
+    }
+  }
+
+  /**
+   * @param {Item[]} known
+   * @param {string | null} cursor
+   * @param {AbortSignal} signal
+   */
+  async #read(known, cursor, signal) {
+    const items = [...known];
+    let next = cursor;
+    let left = REQUESTS_A_PAGE_MAX * (cursor ? 1 : this.#pages);
+    do {
+      const page = await this.readPage(next, signal);
+      items.push(...page.items);
+      next = page.next ?? null;
+      left -= 1;
+    } while (next && left > 0 && items.length < this.#pages * PAGE);
+    return { items, next, readAt: Date.now(), failure: null };
+  }
+
+  /** Shows that the list is being read, or that it could not be read. */
+  status() {
+    if (!this.failure) return this.isLoading && this.readAt === null && el("p.faint", { role: "status", key: "reading" }, "Reading…");
+    return el("p.message.bad", { role: "alert", key: "unread" }, withCode(`The list cannot be read: ${this.failure.message}.`),
+      this.items.length > 0 && [" It is shown as it was at ", moment(this.readAt), "."]);
+  }
+
+  /** Shows the button for the next page, if there is one. */
+  moreButton() {
+    return this.next && el("button", { key: "more", type: "button", "aria-busy": this.isLoading && "true", onclick: () => this.isLoading || this.more() }, this.isLoading ? "Reading…" : "Show more");
+  }
+}
+
+/**
+ * Returns a path with the parameters that have a value.
+ * @param {string} path
+ * @param {Record<string, string | number | false | null>} query
+ */
+function withQuery(path, query) {
+  const text = new URLSearchParams(Object.entries(query).filter(([, value]) => value)).toString();
+  return text ? `${path}?${text}` : path;
+}
+
+/**
+ * Shows a form that chooses a namespace and the beginning of names.
+ * @param {string} view
+ * @param {string[]} names the namespaces
+ * @param {{ ns: string, search: string }} chosen
+ * @param {string} label of the field for the beginning
+ */
+function prefixForm(view, names, { ns, search }, label) {
+  const go = (/** @type {SubmitEvent} */ event) => {
+    event.preventDefault();
+    const { elements } = event.currentTarget;
+    visit(address(view, elements.ns.value, { q: elements.q.value }));
+  };
+  return el("form.row", { key: "prefix", onsubmit: go, style: "align-items:end" },
+    el("label.field", {}, "Namespace", el("select", { name: "ns", value: ns, onchange: (event) => event.currentTarget.form.requestSubmit() },
+      names.map((name) => el("option", { value: name, selected: name === ns }, name)))),
+    el("label.field", {}, label, el("input", { key: `q${search}`, name: "q", type: "search", value: search, "data-own": true })),
+    el("button", { type: "submit" }, "Show"));
+}
