@@ -250,3 +250,21 @@ async fn a_recovery_without_a_block_of_the_history_keeps_keys_and_leases() {
         check_moved(&Etcd::at(&cluster, 1, "one").await, seen).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revisions_of_a_clock_that_was_ahead_are_exceeded_after_a_recovery() {
+    let shape = Shape { flags: vec!["--lab-seed", "1"], ..Shape::one_node() };
+    let mut cluster = start(shape, &["--layout", "kubernetes"]).await;
+    let lab = reqwest::Client::new().put(format!("{}/internal/lab", cluster.url(1)));
+    let ahead = lab.json(&serde_json::json!({"clock_ms": 30 * 86_400_000_u64})).send().await;
+    assert!(ahead.unwrap().status().is_success());
+    let etcd = Etcd::at(&cluster, 1, "one").await;
+    fill(&etcd).await;
+    let seen = highest(&etcd).await;
+    assert!(seen.unsigned_abs() > (Env::system().clock.wall_ms() + 86_400_000) * 1_000);
+    cluster.kill_all();
+    let left = cluster.node(1).data_dir.clone();
+    recover(&[&left], &left.with_extension("new"), &[]).await;
+    cluster.continue_with(1, &left.with_extension("new"));
+    check_moved(&Etcd::at(&cluster, 1, "one").await, seen).await;
+}
