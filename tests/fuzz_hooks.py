@@ -1,8 +1,21 @@
-"""What schemathesis does not know by itself: how a batch is written, one operation a line."""
+"""What schemathesis does not know by itself: the extensions of the description, and how a batch is written."""
 
 import json
 
 import schemathesis
+
+
+@schemathesis.hook
+def before_load_schema(_context, raw_schema):
+    """Puts back the schemas that the description hides from generators of clients."""
+    for item in raw_schema["paths"].values():
+        for operation in item.values():
+            for body in [operation.get("requestBody", {}), *operation["responses"].values()]:
+                if "x-alternatives" in body:
+                    body.setdefault("content", {}).update(body["x-alternatives"])
+                for form in body.get("content", {}).values():
+                    if "x-itemSchema" in form:
+                        form["schema"] = form["x-itemSchema"]
 
 
 @schemathesis.serializer("application/x-ndjson")

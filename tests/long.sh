@@ -7,20 +7,21 @@
 #   unit        the unit tests of all packages, with their long forms; each fault of the harness
 #   processes   the tests with real processes, with their long forms; power cuts; the page
 #   upgrades    rolling upgrades from each release
-#   packages    the tarball, and the installation of the Debian package
+#   packages    the installation of the packages, the tutorial with installed programs, and the manifest for Kubernetes
 #   simulation  all tests of the simulation and of the model, and sweeps over many seeds
 #   harness     each workload of tetrarch-jepsen under each fault
 #   planted     the planted bugs, which simulation, unit tests and harness must find
 #   scripts     anomalies, an import with a crash, a million keys, fuzzing of the API, and measurements
 #   etcd        etcd's API: etcdctl, a comparison with etcd, Kubernetes and Patroni while nodes die
+#   clients     Python and TypeScript clients that are generated from /openapi.json
 # shellcheck disable=SC2317 # `step` and the loop at the end call the functions.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
-readonly PARTS=(unit processes upgrades packages simulation harness planted scripts etcd)
+readonly PARTS=(unit processes upgrades packages simulation harness planted scripts etcd clients)
 [ $# -gt 0 ] || set -- "${PARTS[@]}"
 for part in "$@"; do
-  [[ " ${PARTS[*]} " = *" $part "* ]] || { sed -n '2,15s/^# \{0,1\}//p' "$0" >&2; exit 2; }
+  [[ " ${PARTS[*]} " = *" $part "* ]] || { sed -n '2,16s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 done
 # shellcheck source=.ci/steps.sh
 . .ci/steps.sh
@@ -65,6 +66,10 @@ part_upgrades() {
 
 part_packages() {
   step "packages" all_tests --test packages
+  step "tutorial with the Debian package" tests/packages/tutorial.sh deb
+  step "tutorial with cargo install" tests/packages/tutorial.sh cargo
+  step "optimized server" build tetrarch &&
+    step "manifest for Kubernetes" tests/etcd/statefulset.py "$programs/tetrarch"
 }
 
 part_simulation() {
@@ -126,6 +131,11 @@ part_etcd() {
   step "comparison with etcd, and a copy" tests/etcd/compare.py "$programs/tetrarch"
   step "Kubernetes with kills and splits" tests/etcd/kubernetes.py "$programs/tetrarch"
   step "Patroni with kills" tests/etcd/patroni.py "$programs/tetrarch"
+}
+
+part_clients() {
+  step "optimized server" build tetrarch &&
+    step "generated clients" tests/clients/run.sh "$programs/tetrarch"
 }
 
 for part in "$@"; do

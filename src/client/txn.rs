@@ -170,7 +170,7 @@ pub mod ops {
         Op { delete, delete64, ..Op::default() }
     }
 
-    /// Reads a key; in transactions only.
+    /// Reads a key.
     pub fn get(key: &[u8]) -> Op {
         let (get, get64) = to_text(key);
         Op { get, get64, ..Op::default() }

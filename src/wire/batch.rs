@@ -26,7 +26,7 @@ pub struct BatchLine {
     /// Eventual namespaces: like the header `KV-Context`.
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub context: Option<String>,
-    /// The operation; all but `get` are allowed.
+    /// The operation.
     #[serde(flatten)]
     pub op: Op,
 }

@@ -32,7 +32,7 @@ pub enum Amount {
 pub struct FieldOp {
     /// Sets the field to this JSON.
     #[serde(default, deserialize_with = "present")]
-    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
+    #[cfg_attr(feature = "openapi", schema(value_type = Value, required = false))]
     pub put: Option<serde_json::Value>,
     /// `true`: deletes the field and everything below it.
     #[serde(default)]
@@ -90,7 +90,7 @@ pub struct KvOp {
     pub set_remove: Option<Vec<String>>,
     /// Operations on fields of the map, by path: `a.b`, or `["a.b"]` for a name with a dot.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, value_type = Option<BTreeMap<String, FieldOp>>))]
     pub fields: Option<FieldOps>,
 }
 
@@ -117,7 +117,7 @@ pub struct Op {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false, min_length = 2, max_length = 5464))]
     pub delete64: Option<String>,
-    /// Reads this key; in transactions only.
+    /// Reads this key.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false, min_length = 1, max_length = 4096))]
     pub get: Option<String>,
@@ -155,11 +155,11 @@ pub struct Op {
     pub ttl: Option<String>,
     /// For a patch: a JSON Merge Patch.
     #[serde(default, deserialize_with = "present")]
-    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, value_type = Option<BTreeMap<String, Value>>))]
     pub merge: Option<serde_json::Value>,
     /// For a patch: the operations of a JSON Patch.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(nullable = false, value_type = Option<Vec<Object>>))]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, value_type = Option<Vec<Value>>))]
     pub json: Option<Vec<serde_json::Value>>,
     /// For a patch: adds to the stored number.
     #[serde(default)]
@@ -188,7 +188,7 @@ pub struct Op {
     /// For a patch: operations on fields of the map, by path: `a.b`, or `["a.b"]` for a name with a
     /// dot.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, value_type = Option<BTreeMap<String, FieldOp>>))]
     pub fields: Option<FieldOps>,
 }
 

@@ -160,7 +160,7 @@ pub(crate) async fn delete_key(
     path = "/v1/ns/{ns}/keys/{key}",
     operation_id = "patch_key",
     tag = "keys",
-    request_body(content(
+    request_body(description = "The patch", content(
         (tetrarch_wire::KvOp = "application/kv-op+json"),
         (serde_json::Value = "application/merge-patch+json"),
         (Vec<serde_json::Value> = "application/json-patch+json"),

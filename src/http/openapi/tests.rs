@@ -27,7 +27,8 @@ pub(in super::super) fn declared(method: &str, path: &str, status: u16, content_
     let Some(operation) = operation(document, method, path) else { return };
     let response = &operation["responses"][status.to_string()];
     assert!(response.is_object(), "{method} {path} answers an undeclared {status}");
-    let content = response["content"].as_object().or(response["x-content"].as_object());
+    let places = ["content", "x-content", "x-alternatives"];
+    let content = places.into_iter().find_map(|place| response[place].as_object());
     let essence = content_type.split(';').next().unwrap_or_default();
     match content {
         None => {
@@ -123,5 +124,38 @@ fn tokens_are_declared_for_all_but_the_open_routes() {
     let all = operations(&document).into_iter();
     let open = all.filter(|(_, _, operation)| operation["security"] == json!([]));
     let open: BTreeSet<String> = open.map(|(path, _, _)| path).collect();
-    assert_eq!(Vec::from_iter(open), ["/", "/livez", "/openapi.json", "/readyz", "/ui"]);
+    assert_eq!(Vec::from_iter(open), ["/", "/livez", "/openapi.json", "/readyz", "/ui", "/ui/"]);
+}
+
+#[test]
+fn schemas_are_flat_objects_for_generators() {
+    let document = document();
+    let schemas = &document["components"]["schemas"];
+    for (name, schema) in schemas.as_object().unwrap() {
+        let is_union = schema.get("oneOf").or(schema.get("anyOf")).is_some();
+        assert!(schema.get("allOf").is_none(), "{name} extends another schema");
+        assert!(!is_union || schema.get("properties").is_none(), "{name} is object and union");
+    }
+    let line = &schemas["BatchLine"];
+    assert!(line["properties"]["id"].is_object() && line["properties"]["get"].is_object());
+    assert_eq!(line["additionalProperties"], false);
+    // Only some events have a row.
+    assert!(schemas["WatchEvent"]["properties"]["etag"].is_object());
+    assert_eq!(schemas["WatchEvent"]["required"], json!(["type", "cursor"]));
+}
+
+#[test]
+fn values_are_declared_only_as_bytes() {
+    let document = document();
+    let bytes = json!({ "schema": { "type": "string", "format": "binary" } });
+    for path in ["/v1/ns/{ns}/keys/{key}", "/v1/ns/{ns}/key"] {
+        let item = &document["paths"][path];
+        assert_eq!(item["put"]["requestBody"]["content"]["application/octet-stream"], bytes);
+        for method in ["get", "put", "patch"] {
+            let responses = &item[method]["responses"];
+            let either = json!({ "*/*": bytes, "application/octet-stream": bytes });
+            assert_eq!(responses["200"]["content"], either, "{method} {path}");
+            assert!(responses["300"].get("content").is_none(), "{method} {path}");
+        }
+    }
 }

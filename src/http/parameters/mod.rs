@@ -46,8 +46,6 @@ impl Declaration {
     pub(crate) fn to_openapi(self) -> Value {
         let (mut schema, min, max) = if self.is_integer {
             (json!({ "type": "integer", "format": "int64", "minimum": 0 }), "minimum", "maximum")
-        } else if self.location == Location::Header && !self.is_required {
-            (json!({ "type": ["string", "null"] }), "minLength", "maxLength")
         } else {
             (json!({ "type": "string" }), "minLength", "maxLength")
         };
