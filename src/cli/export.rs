@@ -1,10 +1,9 @@
 //! `tetrarch kv export` and `kv verify`: reading many keys.
 //!
 //! Promises: export writes the listed keys in their order, or the whole namespace as one snapshot.
-//! It counts and reports what a format cannot carry. Verify reads every acknowledged key at
-//! **every** endpoint, without routing to leaders, and fails on any difference.
+//! It counts and reports what a format cannot carry. Verify reads every key of a file or journal
+//! at **every** endpoint, without routing to leaders, and fails on any difference.
 
-use std::io::BufRead;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -14,7 +13,10 @@ use serde_json::{Value, json};
 
 use super::import::progress;
 use super::input::open;
+use super::journal::Acked;
+use super::lines::text_lines;
 use super::records::{Format, OCTETS, Record, bytes_of, record_json};
+use super::source::{self, SourceArgs};
 use super::{CommandError, ConnectionArgs, journal, print, quote, tsv};
 use crate::limits;
 use tetrarch_client::{Client, ClientError, GetResponse, Item, ReadMode, Row, ScanRequest};
@@ -50,9 +52,15 @@ pub(super) struct VerifyArgs {
     /// The namespace.
     #[arg(long, default_value = "default")]
     ns: String,
-    /// The journal that `kv import --acked` wrote.
+    /// The file that was imported; `-` is standard input.
+    #[arg(required_unless_present = "acked")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    source: SourceArgs,
+    /// The journal that `kv import --acked` wrote, in place of the file.
     #[arg(long, value_name = "FILE")]
-    acked: PathBuf,
+    #[arg(conflicts_with_all = ["file", "format", "header", "no_header", "raw"])]
+    acked: Option<PathBuf>,
     /// Concurrent requests at each endpoint.
     #[arg(long, default_value_t = 64)]
     concurrency: usize,
@@ -166,27 +174,29 @@ impl Source<'_> {
         keys: &Path,
         output: &mut ExportOutput,
     ) -> Result<u64, CommandError> {
-        let lines = open(keys)?.split(b'\n');
-        let reads = stream::iter(lines.filter(|l| !l.as_ref().is_ok_and(Vec::is_empty))).map(
-            async |line| -> Result<_, CommandError> {
-                let line = line.map_err(|e| CommandError::file("read", keys, &e))?;
-                let key = key_of(line.strip_suffix(b"\r").unwrap_or(&line))?;
-                let response = self.client.get(&self.args.ns, &key, ReadMode::Usual).await;
-                let Some(response) = response.map_err(|error| CommandError::read(&error))? else {
-                    return Ok(None);
-                };
-                let GetResponse { value, content_type, lease, siblings, .. } = response;
-                let value = Some(value);
-                self.record(Row { key, value, content_type, lease, siblings, ..Row::default() })
-                    .await
-            },
-        );
+        let lines = text_lines(open(keys)?).map_err(|e| CommandError::file("read", keys, &e))?;
+        let lines = lines.filter(|line| !line.as_ref().is_ok_and(|line| tsv::is_blank(line)));
+        let reads = stream::iter(lines).map(async |line| -> Result<_, CommandError> {
+            let key = key_of(&line.map_err(|e| CommandError::file("read", keys, &e))?)?;
+            let response = self.client.get(&self.args.ns, &key, ReadMode::Usual).await;
+            let Some(response) = response.map_err(|error| CommandError::read(&error))? else {
+                return Ok((key, None));
+            };
+            let GetResponse { value, content_type, lease, siblings, .. } = response;
+            let row = Row { key: key.clone(), value: Some(value), ..Row::default() };
+            Ok((key, self.record(Row { content_type, lease, siblings, ..row }).await?))
+        });
         let mut reads = std::pin::pin!(reads.buffered(self.concurrency()));
         let mut missing = 0_u64;
         while let Some(read) = reads.next().await {
             match read? {
-                Some(record) => output.write(&record, self.args.format),
-                None => missing += 1,
+                (_, Some(record)) => output.write(&record, self.args.format),
+                (key, None) => {
+                    if missing < limits::IMPORT_FAILURES_SHOWN as u64 {
+                        print::note(format!("\"{}\" does not exist", quote::key(&key)));
+                    }
+                    missing += 1;
+                }
             }
         }
         Ok(missing)
@@ -241,10 +251,45 @@ fn single(key: &[u8], siblings: Option<&Vec<Sibling>>) -> Result<(), CommandErro
     )))
 }
 
+/// Returns the hash of each key's last value, without the keys that have expired, and the number of
+/// malformed records.
+fn hashes(mut records: source::Source, now_ms: u64) -> (Acked, u64) {
+    let (mut hashes, mut malformed) = (Acked::new(), 0_usize);
+    for record in records.by_ref() {
+        match record {
+            Ok(record) if record.expires_at_ms.is_some_and(|at| at <= now_ms) => {
+                hashes.remove(&record.key[..]);
+            }
+            Ok(record) => {
+                hashes.insert(record.key.to_vec(), journal::hash(&record.value));
+            }
+            Err(bad) => {
+                malformed += 1;
+                if malformed <= limits::IMPORT_FAILURES_SHOWN {
+                    print::note(format!("line {}: {}", bad.line, bad.reason));
+                }
+            }
+        }
+    }
+    records.omissions().take_notes().into_iter().for_each(print::note);
+    (hashes, malformed as u64)
+}
+
+/// Reads what the endpoints must have, and counts the records that cannot be checked.
+async fn expected(args: &VerifyArgs, env: &Env) -> Result<(Acked, u64), CommandError> {
+    if let Some(path) = &args.acked {
+        let acked =
+            journal::load(path).map_err(|error| CommandError::file("read", path, &error))?;
+        return Ok((acked, 0));
+    }
+    args.source.check()?;
+    let records = args.source.open(args.file.clone().unwrap_or_default(), env).await?;
+    let now_ms = env.clock.wall_ms();
+    Ok(env.tasks.blocking(move || hashes(records, now_ms)).await)
+}
+
 pub(super) async fn verify(args: VerifyArgs, env: &Env) -> Result<(), CommandError> {
-    let acked = journal::load(&args.acked)
-        .map_err(|error| CommandError::file("read", &args.acked, &error))?;
-    let mut wrong = 0;
+    let (acked, mut wrong) = expected(&args, env).await?;
     for endpoint in &args.connection.endpoints {
         let client = args.connection.client_at(env, endpoint)?;
         let bar = progress(u64::try_from(acked.len()).ok());

@@ -8,8 +8,7 @@
 //! A write whose outcome is still unknown at the timeout is repeated, under another idempotency
 //! key, only with `--repeat-unknown`. The import stops when no node answers.
 
-use std::io::BufRead;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,12 +19,11 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::input::{RereadableInput, is_file, open, open_raw};
 use super::journal::{self, Acked, Journal};
 use super::load::{Counts, Import};
-use super::records::{Dialect, Format, Record, Records};
-use super::survey::survey;
-use super::{CommandError, ConnectionArgs, print};
+use super::records::Record;
+use super::source::{Source, SourceArgs};
+use super::{CommandError, ConnectionArgs};
 use crate::limits;
 use tetrarch_runtime::Env;
 
@@ -39,20 +37,8 @@ pub(super) struct ImportArgs {
     /// The file; `-` is standard input.
     #[arg(default_value = "-")]
     file: PathBuf,
-    /// The format of the records.
-    #[arg(long, value_enum, default_value = "ndjson")]
-    format: Format,
-    /// Skips the first line, which names the columns (tsv).
-    #[arg(long, conflicts_with = "raw")]
-    header: bool,
-    /// Imports the first line as a record, even if it looks like column names (tsv).
-    #[arg(long, conflicts_with_all = ["header", "raw"])]
-    no_header: bool,
-    /// Takes every byte unchanged and writes records as they arrive, without detecting a byte-order
-    /// mark, encoding, quotation marks or header. Without this flag all of the input is read before
-    /// anything is written, except NDJSON from a pipe.
-    #[arg(long)]
-    raw: bool,
+    #[command(flatten)]
+    source: SourceArgs,
     /// Concurrent requests, each with up to 64 records.
     #[arg(long, default_value_t = 8)]
     concurrency: usize,
@@ -87,10 +73,7 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
         let max = limits::IMPORT_CONCURRENCY_MAX;
         return Err(CommandError::usage(format!("--concurrency must be from 1 to {max}")));
     }
-    let header = (args.header || args.no_header).then_some(args.header);
-    if header.is_some() && args.format != Format::Tsv {
-        return Err(CommandError::usage("--header and --no-header apply only to tsv"));
-    }
+    args.source.check()?;
     let done = match &args.resume {
         Some(path) if path.exists() => {
             journal::load(path).map_err(|error| CommandError::file("read", path, &error))?
@@ -106,15 +89,7 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
         None => None,
     };
     let client = args.connection.client(env)?;
-    let (file, format, raw) = (args.file, args.format, args.raw);
-    // Each line of NDJSON can be interpreted alone, so a pipe without an end is not buffered.
-    let as_it_arrives = raw || (format == Format::Ndjson && !is_file(&file)?);
-    let records = env.tasks.blocking(move || match (raw, as_it_arrives) {
-        (true, _) => Ok(Records::raw(open_raw(&file)?, format)),
-        (false, true) => Ok(Records::new(open(&file)?, format, Dialect::default())),
-        (false, false) => records(&file, format, header),
-    });
-    let records = if as_it_arrives { records.await } else { with_note_if_slow(records).await }?;
+    let records = args.source.open(args.file, env).await?;
     let import = Arc::new(Import {
         client,
         ns: args.ns,
@@ -152,39 +127,13 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
     import.finish(env.clock.now().since(started), args.json)
 }
 
-type AllRecords = Records<Box<dyn BufRead + Send>>;
-
-/// Prints a note if reading takes long, since nothing is written meanwhile and the input may be
-/// endless.
-async fn with_note_if_slow<T>(reading: impl Future<Output = T>) -> T {
-    let mut reading = std::pin::pin!(reading);
-    if let Ok(read) = tokio::time::timeout(limits::IMPORT_SURVEY_QUIET, &mut reading).await {
-        return read;
-    }
-    print::note(
-        "reading all of the input before anything is written; --raw writes records as they arrive",
-    );
-    reading.await
-}
-
-/// Opens the records of an input; fails if the input is ambiguous.
-fn records(file: &Path, format: Format, header: Option<bool>) -> Result<AllRecords, CommandError> {
-    let mut input = RereadableInput::open(file)?;
-    let reading = survey(&mut input, format, header).map_err(|refusal| {
-        CommandError::failed(format!("{}: {refusal}\nnothing was written", file.display()))
-    })?;
-    if reading.dialect.quoted {
-        print::note("the columns are quoted; the quotation marks are removed (--raw keeps them)");
-    }
-    let text = input.into_text(reading.encoding);
-    let text = text.map_err(|error| CommandError::file("read", file, &error))?;
-    Ok(Records::new(text, format, reading.dialect))
-}
-
 /// Reads all records and passes each to the worker of its key.
-fn read(import: &Import, records: AllRecords, done: &Acked, workers: &[mpsc::Sender<Record>]) {
+fn read(import: &Import, mut records: Source, done: &Acked, workers: &[mpsc::Sender<Record>]) {
     let count = u64::try_from(workers.len()).unwrap_or(1).max(1);
-    for record in records {
+    loop {
+        let record = records.next();
+        import.report(records.omissions());
+        let Some(record) = record else { return };
         if import.is_stopped() {
             return;
         }

@@ -170,8 +170,13 @@ impl RereadableInput {
             let start = file.stream_position().map_err(failed)?;
             return Ok(Self { file, start });
         }
-        Self::copy(file, &temporary_folder()).map_err(|error| match error {
-            CopyError::Unread(error) => failed(error),
+        Self::of_pipe(file, path)
+    }
+
+    /// Copies the rest of the pipe at `path` to an unnamed temporary file.
+    pub(super) fn of_pipe(pipe: impl Read, path: &Path) -> Result<Self, CommandError> {
+        Self::copy(pipe, &temporary_folder()).map_err(|error| match error {
+            CopyError::Unread(error) => CommandError::file("read", path, &error),
             CopyError::Unwritten(folder, error) => CommandError::failed(format!(
                 "{} cannot be copied to {}: {error}\nnothing was written; name a \
                  directory with more space in TMPDIR, or import from a file",

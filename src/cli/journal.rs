@@ -54,6 +54,11 @@ impl Journal {
 /// Reads a journal. An incomplete last line is skipped; any other damage is an error.
 pub(super) fn load(path: &Path) -> std::io::Result<Acked> {
     let text = std::fs::read_to_string(path)?;
+    let text = text.trim_start_matches('\u{feff}');
+    if text.trim_start().starts_with(['[', '{']) {
+        let why = "it is JSON, not a journal; name a file of records without a flag before it";
+        return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, why));
+    }
     let whole = text.rfind('\n').map_or("", |at| text.get(..at).unwrap_or_default());
     let mut acked = Acked::new();
     for (number, line) in whole.lines().enumerate() {
@@ -100,5 +105,7 @@ mod tests {
         let path = dir.path().join("acked");
         std::fs::write(&path, "hello\nworld\n").unwrap();
         assert!(load(&path).unwrap_err().to_string().contains("line 1"));
+        std::fs::write(&path, "{\"kvs\":[]}").unwrap();
+        assert!(load(&path).unwrap_err().to_string().contains("not a journal"));
     }
 }

@@ -74,8 +74,9 @@ use tetrarch_runtime::{Env, planted};
 ///
 /// Exit codes: 0 success; 1 failed, certainly not applied; 2 wrong usage or settings; 3 the outcome
 /// of a write is unknown; 4 not found; 5 the write took effect, but on fewer nodes than `--ack`
-/// requires, or its result could not be written; 6 the inspected directory is damaged. `lock` exits
-/// with the code of its command; 70 when the lock was lost, 75 when another client holds it.
+/// requires, or its result could not be written; 6 the inspected directory is damaged; 7 a
+/// condition of `kv txn --exit-code` did not hold. `lock` exits with the code of its command; 70 when
+/// the lock was lost, 75 when another client holds it.
 /// `cluster health` exits with 10 for a warning, 11 for a critical problem, and 12 if it does not know.
 #[derive(Debug, Parser)]
 #[command(name = "tetrarch", version = planted::version())]

@@ -29,6 +29,15 @@ pub const IMPORT_END_MAX: Duration = Duration::from_millis(500);
 /// Failed lines that an import lists; the others are only counted.
 pub const IMPORT_FAILURES_SHOWN: usize = 20;
 
+/// Ignored members that an import names; the others are counted together.
+pub const IMPORT_MEMBERS_SHOWN: usize = 20;
+
+/// Characters of an ignored member's name that an import keeps.
+pub const IMPORT_MEMBER_NAME_CHARS: usize = 64;
+
+/// Invalid lines after which an import stops looking for the first record of another store's export.
+pub const IMPORT_DETECTION_ERRORS_MAX: usize = 16;
+
 /// How often an export reads a lease whose remaining time a new leader does not know yet.
 pub const EXPORT_LEASE_TRIES: u32 = 20;
 

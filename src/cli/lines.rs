@@ -1,6 +1,6 @@
 //! Reading of lines of any length; none longer than the limit is held in memory.
 
-use std::io::{self, BufRead};
+use std::io::{self, BufRead, Cursor, Read};
 
 use crate::limits;
 
@@ -80,6 +80,26 @@ impl<R: BufRead> Lines<R> {
         let text = line.strip_suffix(&[self.end]).unwrap_or(line);
         text.strip_suffix(b"\r").unwrap_or(text)
     }
+}
+
+/// Returns the lines of a text as they arrive, without their ends. Lines end with LF or CR LF; in a
+/// text without LF they end with CR. A line longer than the limit is an error.
+pub(super) fn text_lines(
+    mut text: impl BufRead,
+) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
+    let bytes_max = limits::IMPORT_RECORD_BYTES_MAX;
+    let mut first = Vec::new();
+    text.by_ref().take(bytes_max as u64).read_until(b'\n', &mut first)?;
+    let end = if !first.ends_with(b"\n") && first.contains(&b'\r') { b'\r' } else { b'\n' };
+    let mut lines = Lines::new(Cursor::new(first).chain(text), end);
+    Ok(std::iter::from_fn(move || {
+        Some(lines.next().transpose()?.and_then(|line| match line {
+            Line::Whole(line) => Ok(lines.text(&line).to_vec()),
+            Line::TooLong => {
+                Err(io::Error::other(format!("a line is longer than {bytes_max} bytes")))
+            }
+        }))
+    }))
 }
 
 /// Whether a line has an unclosed quotation.

@@ -3,6 +3,7 @@
 //! Promises: each record is counted once, by its outcome. An expired record is not written. When no
 //! node answers, or the namespace does not exist, the remaining records are not sent.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,8 +15,9 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::journal::{self, Journal};
+use super::omissions::Omissions;
 use super::records::Record;
-use super::{CommandError, print};
+use super::{CommandError, print, quote};
 use crate::limits::IMPORT_FAILURES_SHOWN;
 use tetrarch_client::{BatchOp, Client, ClientError, WriteOptions, ops};
 use tetrarch_runtime::{Env, limits};
@@ -40,6 +42,8 @@ pub(super) struct Counts {
     not_text: AtomicU64,
     /// Responses received from nodes.
     answers: AtomicU64,
+    /// The members of the input that were not stored, each with the number of its occurrences.
+    ignored: Mutex<BTreeMap<String, u64>>,
 }
 
 #[derive(Debug)]
@@ -95,6 +99,17 @@ impl Import {
     pub(super) fn count_record(&self, record: &Record) {
         add(&self.counts.leased, u64::from(record.is_leased));
         add(&self.counts.not_text, u64::from(record.is_doubtful));
+    }
+
+    /// Prints the new notes of the input's reader, and takes over its counts.
+    pub(super) fn report(&self, omissions: &mut Omissions) {
+        for note in omissions.take_notes() {
+            self.bar.suspend(|| print::note(note));
+        }
+        let mut ignored = self.counts.ignored.lock();
+        if *ignored != omissions.members {
+            ignored.clone_from(&omissions.members);
+        }
     }
 
     /// Writes records in their order.
@@ -156,8 +171,8 @@ impl Import {
                 Outcome::Unknown if self.repeat_unknown && !self.is_stopped() => {
                     self.write_again(record).await;
                 }
-                Outcome::Unknown => self.fail(&self.counts.unknown, record.line, &reason),
-                Outcome::NotApplied => self.fail(&self.counts.not_applied, record.line, &reason),
+                Outcome::Unknown => self.fail_write(&self.counts.unknown, &record, &reason),
+                Outcome::NotApplied => self.fail_write(&self.counts.not_applied, &record, &reason),
             }
         }
     }
@@ -205,14 +220,14 @@ impl Import {
                 // The first try may have taken effect even if this one certainly did not.
                 Err(error) => {
                     self.stop_if_silent(&error);
-                    return self.fail(&self.counts.unknown, record.line, &error.to_string());
+                    return self.fail_write(&self.counts.unknown, &record, &error.to_string());
                 }
             }
         }
         if let Some(error) = last {
             self.stop_if_silent(&error);
         }
-        self.fail(&self.counts.unknown, record.line, "no node could say whether it was written");
+        self.fail_write(&self.counts.unknown, &record, "no node could say whether it was written");
     }
 
     fn acknowledged(&self, key: &[u8], hash: u64) {
@@ -224,6 +239,11 @@ impl Import {
         }
         add(&self.counts.acknowledged, 1);
         self.bar.inc(1);
+    }
+
+    /// Counts a write that failed. The note names the key, since a line may have many records.
+    fn fail_write(&self, count: &AtomicU64, record: &Record, reason: &str) {
+        self.fail(count, record.line, &format!("key \"{}\": {reason}", quote::key(&record.key)));
     }
 
     /// Counts a record that was not written and prints the reason, unless it applies to all
@@ -247,10 +267,11 @@ impl Import {
             (of(&c.not_applied), of(&c.unknown), of(&c.repeated));
         let (expired, rate) = (of(&c.expired), per_second(acknowledged, took));
         if as_json {
+            let ignored = c.ignored.lock().clone();
             print::json(&json!({"acknowledged": acknowledged, "skipped": skipped,
                 "malformed": malformed, "not_applied": not_applied, "unknown": unknown,
                 "repeated": repeated, "expired": expired, "seconds": took.as_secs_f64(),
-                "per_second": rate}));
+                "per_second": rate, "ignored_members": ignored}));
         } else {
             let over = if expired > 0 { format!(", {expired} expired") } else { String::new() };
             print::line(format!(
@@ -275,6 +296,11 @@ impl Import {
     /// Prints notes on records that lost information or may have been read wrongly.
     fn print_notes(&self) {
         let (leased, not_text) = (of(&self.counts.leased), of(&self.counts.not_text));
+        let ignored = self.counts.ignored.lock().clone();
+        if !ignored.is_empty() {
+            let counts: Vec<_> = ignored.iter().map(|(name, n)| format!("{name} {n}")).collect();
+            print::note(format!("records with ignored members: {}", counts.join(", ")));
+        }
         if leased > 0 {
             print::note(format!(
                 "{leased} records had a lease without an expiry: their keys no longer expire \

@@ -3,8 +3,8 @@
 //! Promises: a malformed record is reported with its line, and reading continues with the next one.
 //! No record longer than the limit is held in memory. NDJSON has the fields `key` and `value`, or
 //! either in base64 with the suffix `64` or `_b64`; only this format carries a media type and an
-//! expiry. TSV has no escapes: the value is the text after the first tab. The key of a `deb822`
-//! stanza consists of its `Package` and `Version`.
+//! expiry; members that it does not store are reported. TSV has no escapes: the value is the text
+//! after the first tab. The key of a `deb822` stanza consists of its `Package` and `Version`.
 
 use std::io::BufRead;
 
@@ -14,6 +14,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::lines::{Line, Lines};
+use super::omissions::{Omissions, UNKNOWN};
 use super::tsv;
 use tetrarch_client::from_base64;
 use tetrarch_runtime::limits;
@@ -43,6 +44,8 @@ pub(super) struct Dialect {
     pub(super) quoted: bool,
     /// TSV: the first line is a header.
     pub(super) title: bool,
+    /// TSV: the number of empty columns that follow the value in every record.
+    pub(super) empty_columns: usize,
 }
 
 /// A key with everything that a format can carry about it.
@@ -79,6 +82,7 @@ pub(super) struct Records<R> {
     mark: tsv::MarkDetector,
     /// Whether all bytes are taken unchanged.
     is_exact: bool,
+    pub(super) omissions: Omissions,
     ended: bool,
 }
 
@@ -92,6 +96,7 @@ impl<R: BufRead> Records<R> {
             dialect,
             mark: tsv::MarkDetector::default(),
             is_exact: false,
+            omissions: Omissions::default(),
             ended: false,
         }
     }
@@ -124,7 +129,7 @@ impl<R: BufRead> Records<R> {
             }
             let text = match self.is_exact {
                 true => line.strip_suffix(b"\n").unwrap_or(&line),
-                false => self.lines.text(&line),
+                false => self.dialect.without_empty_columns(self.lines.text(&line)),
             };
             if tsv::is_blank(text) {
                 continue;
@@ -137,7 +142,7 @@ impl<R: BufRead> Records<R> {
             let parsed = match self.format {
                 Format::Tsv if quoted => tsv::split_quoted(text).map(pair),
                 Format::Tsv => tsv::split(text).map(pair),
-                Format::Ndjson | Format::Deb822 => ndjson(text),
+                Format::Ndjson | Format::Deb822 => ndjson(text, first, &mut self.omissions),
             };
             let record = parsed.and_then(check).map(|record| Record { line: first, ..record });
             return Ok(Some(record.map_err(|reason| RecordError {
@@ -201,6 +206,11 @@ impl Dialect {
     pub(super) fn line_end(self) -> u8 {
         if self.cr { b'\r' } else { b'\n' }
     }
+
+    /// The text of a record without the tabs of its empty columns.
+    pub(super) fn without_empty_columns(self, text: &[u8]) -> &[u8] {
+        (0..self.empty_columns).fold(text, |text, _| text.strip_suffix(b"\t").unwrap_or(text))
+    }
 }
 
 impl<R: BufRead> Iterator for Records<R> {
@@ -224,7 +234,8 @@ impl<R: BufRead> Iterator for Records<R> {
     }
 }
 
-fn check(record: Record) -> Result<Record, String> {
+/// Fails for a key that no node accepts.
+pub(super) fn check(record: Record) -> Result<Record, String> {
     if record.key.is_empty() {
         return Err("the key is empty".to_owned());
     }
@@ -245,7 +256,23 @@ pub(super) fn seems_tsv(line: &[u8]) -> bool {
     !line.trim_ascii().starts_with(b"{") && line.contains(&b'\t')
 }
 
-fn ndjson(line: &[u8]) -> Result<Record, String> {
+/// The reason for which a member of NDJSON is reported; `None` if it is stored, or is metadata that
+/// a write sets anew.
+fn loss(name: &str) -> Option<&'static str> {
+    match name {
+        "key" | "key64" | "key_b64" | "value" | "value64" | "value_b64" | "content_type"
+        | "expires_at_ms" | "lease" | "etag" | "revision" | "created" | "version" | "modified"
+        | "context" | "receipt" => None,
+        "ttl" => Some("a key expires only with expires_at_ms; `kv batch` takes a ttl"),
+        "siblings" => Some("only one value of each key is written"),
+        "namespace" => Some("all keys are written to the namespace of --ns"),
+        "flags" => Some("if the input is from Consul, --format consul decodes its base64"),
+        "mod_revision" => Some("if the input is from etcd, --format etcd decodes its base64"),
+        _ => Some(UNKNOWN),
+    }
+}
+
+fn ndjson(line: &[u8], number: u64, omissions: &mut Omissions) -> Result<Record, String> {
     let object: Value = serde_json::from_slice(line).map_err(|error| match seems_tsv(line) {
         true => format!("not JSON: {error}; if a tab separates key and value, use --format tsv"),
         false => format!("not JSON: {error}"),
@@ -262,10 +289,16 @@ fn ndjson(line: &[u8]) -> Result<Record, String> {
         None | Some(Value::Null) => None,
         Some(number) => Some(number.as_u64().ok_or("expires_at_ms is not a whole number")?),
     };
+    let (key, value) = (bytes_of(&object, "key")?, bytes_of(&object, "value")?);
+    for (name, _) in object.as_object().into_iter().flatten() {
+        if let Some(why) = loss(name) {
+            omissions.ignore(number, name, why);
+        }
+    }
     Ok(Record {
         line: 0,
-        key: bytes_of(&object, "key")?,
-        value: bytes_of(&object, "value")?,
+        key,
+        value,
         content_type: content_type.filter(|text| text != OCTETS),
         expires_at_ms,
         is_leased: expires_at_ms.is_none() && object.get("lease").is_some_and(Value::is_string),
@@ -386,10 +419,10 @@ mod tests {
         #[test]
         fn no_input_breaks_a_parser(
             text in prop::collection::vec(any::<u8>(), 0..300), cr: bool, crlf: bool, quoted: bool,
-            title: bool
+            title: bool, empty_columns in 0_usize..3
         ) {
             for format in [Format::Ndjson, Format::Tsv, Format::Deb822] {
-                let dialect = Dialect { cr, crlf, quoted, title };
+                let dialect = Dialect { cr, crlf, quoted, title, empty_columns };
                 for record in Records::new(&text[..], format, dialect).flatten() {
                     prop_assert!(!record.key.is_empty());
                 }

@@ -29,7 +29,8 @@ const NOT_UTF8: &str = "convert it (`iconv -f WINDOWS-1252 -t UTF-8` if it comes
                         --raw if the bytes are intended";
 const TWO_COLUMNS: &str = "leave only key and value, or use --raw if everything after the first tab is \
                            the value";
-const ONE_A_LINE: &str = "write one object a line (`jq -c '.[]'`)";
+const ONE_A_LINE: &str = "use --format consul if its values are base64, as in an export of Consul; \
+                          otherwise write one object a line (`jq -c '.[]'`)";
 const SAY_TSV: &str = "use --format tsv if a tab separates key and value";
 const TITLE: &str = "use --header to skip it, or --no-header if it is a record";
 
@@ -40,6 +41,11 @@ pub(super) struct Reading {
     pub(super) dialect: Dialect,
 }
 
+/// Detects the encoding of an input.
+pub(super) fn encoding(input: &mut RereadableInput) -> Result<Encoding, Refusal> {
+    input.encoding()?.map_err(|why| Refusal::Line { line: 1, why: why.to_owned(), advice: TO_UTF8 })
+}
+
 /// Detects how to read an input. `header` says whether the first line names the columns, if the
 /// user has specified it.
 pub(super) fn survey(
@@ -48,7 +54,7 @@ pub(super) fn survey(
     header: Option<bool>,
 ) -> Result<Reading, Refusal> {
     let refused = |line, why: &str, advice| Refusal::Line { line, why: why.to_owned(), advice };
-    let encoding = input.encoding()?.map_err(|why| refused(1, why, TO_UTF8))?;
+    let encoding = encoding(input)?;
     let counts = Counts::of(text(input, encoding)?)?;
     let mut dialect = Dialect {
         cr: counts.feeds == 0 && counts.returns > 0,
@@ -82,10 +88,15 @@ pub(super) fn survey(
         }
     }
     if format == Format::Tsv {
+        dialect.empty_columns = empty_columns(text(input, encoding)?, dialect)?;
         let columns = Columns::of(text(input, encoding)?, dialect)?;
         if columns.has_quotes {
-            let quotes = Quotes::of(text(input, encoding)?, dialect)?;
-            dialect.quoted = quotes.all || quotes.needed;
+            let mut quoted = Dialect { quoted: true, ..dialect };
+            quoted.empty_columns = empty_columns(text(input, encoding)?, quoted)?;
+            let quotes = Quotes::of(text(input, encoding)?, quoted)?;
+            if quotes.all || quotes.needed {
+                dialect = quoted;
+            }
             if let (Some((line, why)), true) = (quotes.violation, columns.in_quotes) {
                 return Err(Refusal::Line { line, why, advice: TWO_COLUMNS });
             }
@@ -177,7 +188,7 @@ fn each_line(
         if mark.found(&line) {
             break;
         }
-        let text = lines.text(&line);
+        let text = dialect.without_empty_columns(lines.text(&line));
         if !tsv::is_blank(text) && !take(lines.number, text) {
             break;
         }
@@ -209,6 +220,35 @@ fn check_utf8(text: impl BufRead, format: Format, dialect: Dialect) -> Result<()
         false
     })?;
     refusal.map_or(Ok(()), Err)
+}
+
+/// Returns the number of empty columns after the value, if there are several records and all have
+/// the same; otherwise 0, and a tab at the end of a line belongs to its value.
+fn empty_columns(text: impl BufRead, dialect: Dialect) -> io::Result<usize> {
+    let mut lines = Lines::new(text, dialect.line_end());
+    let mut mark = tsv::MarkDetector::default();
+    let (mut records, mut common) = (0_u64, None);
+    while let Some(line) = if dialect.quoted { lines.next_quoted()? } else { lines.next()? } {
+        let Line::Whole(line) = line else { continue };
+        if mark.found(&line) {
+            break;
+        }
+        let text = lines.text(&line);
+        if tsv::is_blank(text) {
+            continue;
+        }
+        let columns = match dialect.quoted {
+            true => tsv::columns(text).map_or(0, |columns| columns.len()),
+            false => text.split(|byte| *byte == b'\t').count(),
+        };
+        let further = columns.saturating_sub(2);
+        let are_empty = text.iter().rev().take(further).all(|byte| *byte == b'\t');
+        if further == 0 || !are_empty || *common.get_or_insert(further) != further {
+            return Ok(0);
+        }
+        records += 1;
+    }
+    Ok(common.filter(|_| records > 1).unwrap_or(0))
 }
 
 /// The common properties of a table's lines.
@@ -271,7 +311,7 @@ impl Quotes {
             if mark.found(&line) {
                 break;
             }
-            let text = lines.text(&line);
+            let text = dialect.without_empty_columns(lines.text(&line));
             if tsv::is_blank(text) {
                 continue;
             }

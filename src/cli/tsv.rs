@@ -72,9 +72,11 @@ fn seems_quoted(key: &[u8], value: &[u8]) -> bool {
     holds(key) || holds(value) || (begins && (is_open(key) || is_open(value)))
 }
 
-/// Whether a line is blank. Spaces alone are blank, but a tab follows a key.
+/// Whether a line is blank. Spaces alone are blank, and so are tabs alone, the empty row of a
+/// spreadsheet. Spaces before a tab are a key.
 pub(super) fn is_blank(text: &[u8]) -> bool {
-    text.trim_ascii().is_empty() && !text.contains(&b'\t')
+    text.iter().all(|byte| *byte == b'\t')
+        || (text.trim_ascii().is_empty() && !text.contains(&b'\t'))
 }
 
 /// Whether a first line is a header.

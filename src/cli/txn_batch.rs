@@ -1,21 +1,26 @@
 //! `tetrarch kv txn|batch`: transactions, and batches of independent writes.
 
-use std::io::{BufRead, Read};
+use std::io::Read;
 use std::path::PathBuf;
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
+use serde_json::json;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 
 use super::import::progress;
 use super::input::open;
 use super::key::NamespaceArgs;
+use super::lines::text_lines;
 use super::{CommandError, print};
 use tetrarch_client::{BatchOp, Idempotency, Txn};
 use tetrarch_runtime::Env;
 use tetrarch_wire::{Amount, Outcome};
+
+/// The exit code of `kv txn --exit-code` when a condition does not hold. It is not 1, which promises
+/// that nothing was changed.
+const UNMET: u8 = 7;
 
 #[derive(Debug, Args)]
 pub(super) struct TxnArgs {
@@ -31,6 +36,10 @@ pub(super) struct TxnArgs {
     /// Refuses keys of several groups, so that the transaction is one log entry.
     #[arg(long)]
     single_group: bool,
+    /// Exits with 7 when a condition does not hold, after the operations of `else`. Without this
+    /// flag the exit code is 0 for both branches.
+    #[arg(long)]
+    exit_code: bool,
 }
 
 #[derive(Debug, Args)]
@@ -62,15 +71,17 @@ pub(super) async fn txn(args: TxnArgs, env: &Env) -> Result<(), CommandError> {
     let txn = if args.single_group { txn.single_group() } else { txn };
     let response = client.txn(&args.namespace.ns, &txn).await;
     let response = response.map_err(|error| CommandError::write(&error))?;
-    let results: Vec<Value> = response.results.iter().map(|result| json!(result)).collect();
+    let which = if response.succeeded { "the conditions held" } else { "a condition did not hold" };
     if args.namespace.json {
         print::json(&json!(response));
-        return Ok(());
+    } else {
+        print::line(format!("{which}; revision {}", response.revision));
+        for result in &response.results {
+            print::json(&json!(result));
+        }
     }
-    let which = if response.succeeded { "the conditions held" } else { "a condition did not hold" };
-    print::line(format!("{which}; revision {}", response.revision));
-    for result in results {
-        print::json(&result);
+    if args.exit_code && !response.succeeded {
+        return Err(CommandError { code: UNMET, text: which.to_owned() });
     }
     Ok(())
 }
@@ -104,12 +115,14 @@ fn batch_op(text: &str) -> Result<BatchOp, String> {
 }
 
 pub(super) async fn batch(args: BatchArgs, env: &Env) -> Result<(), CommandError> {
-    let input = open(&args.file)?;
+    let input = text_lines(open(&args.file)?)
+        .map_err(|error| CommandError::file("read", &args.file, &error))?;
     let client = args.namespace.connection.client(env)?;
     let bad = std::sync::Arc::new(parking_lot::Mutex::new(None));
     let input_error = std::sync::Arc::clone(&bad);
-    let lines = (1_u64..).zip(input.lines()).map_while(move |(number, line)| {
+    let lines = (1_u64..).zip(input).map_while(move |(number, line)| {
         let line = line.map_err(|error| error.to_string());
+        let line = line.and_then(|line| String::from_utf8(line).map_err(|error| error.to_string()));
         let parsed = line.and_then(|line| match line.trim() {
             "" => Ok(None),
             text => batch_op(text).map(Some),

@@ -78,6 +78,64 @@ async fn import_restores_an_export() {
     assert_eq!(done(&url, "kv count --ns rows", b"").await, done(&url, "kv count", b"").await);
 }
 
+/// The output of Consul 1.7 and of etcdctl 3.5.
+const CONSUL: &[u8] = include_bytes!("exports/consul.json");
+const ETCD: &[u8] = include_bytes!("exports/etcd.json");
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exports_of_consul_and_etcd_are_decoded_and_verified() {
+    let mut cluster = Cluster::start(&Shape::one_node()).await;
+    cluster.wait_all_ready().await;
+    let url = cluster.url(1);
+    for (export, ignored) in [(CONSUL, "flags"), (ETCD, "lease")] {
+        assert_eq!(run(&url, "kv verify -", export).await.status.code(), Some(1));
+        let cut = run(&url, "kv import", &export[..export.len() - 5]).await;
+        assert!(String::from_utf8_lossy(&cut.stderr).contains("nothing was written"), "{cut:?}");
+        let counts = done(&url, "kv import --json", export).await;
+        let counts: Value = serde_json::from_slice(&counts).unwrap();
+        assert_eq!(counts["acknowledged"], 4, "{counts}");
+        assert_eq!(counts["ignored_members"], serde_json::json!({ignored: 1}));
+        done(&url, "kv verify -", export).await;
+    }
+    for (key, value) in [
+        ("app/", &b""[..]),
+        ("app/db/host", b"db1.example"),
+        ("app/blob", b"\0\xff\n"),
+        ("/app/port", b"5432"),
+        ("/app/empty", b""),
+        ("--key-hex ff01", b"\0\xff\n"),
+    ] {
+        assert_eq!(done(&url, &format!("kv get {key}"), b"").await, value, "{key}");
+    }
+    done(&url, "kv put app/db/host db2.example", b"").await;
+    let changed = run(&url, "kv verify -", CONSUL).await;
+    assert!(String::from_utf8_lossy(&changed.stdout).contains("1 different"), "{changed:?}");
+
+    let ran = run(&url, "kv import", br#"{"key":"k","value":"v","ttl":"1s"}"#).await;
+    assert!(ran.status.success() && String::from_utf8_lossy(&ran.stderr).contains("\"ttl\""));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scripts_get_any_line_end_and_the_branch_of_a_txn() {
+    let mut cluster = Cluster::start(&Shape::one_node()).await;
+    cluster.wait_all_ready().await;
+    let url = cluster.url(1);
+    for end in ["\n", "\r\n", "\r"] {
+        let saved = |text: &str| format!("\u{feff}{}", text.replace('\n', end)).into_bytes();
+        let batch = saved("{\"put\":\"a\",\"value\":\"90\"}\n \n{\"put\":\"b\",\"value\":\"2\"}\n");
+        assert_eq!(done(&url, "kv batch", &batch).await, b"2 done, 0 failed\n");
+        let listed = done(&url, "kv export --format tsv --keys -", &saved("b\n  \na\n")).await;
+        assert_eq!(listed, b"b\t2\na\t90\n", "{end:?}");
+    }
+    for (line, least, code) in
+        [("kv txn", 500, 0), ("kv txn --exit-code", 500, 7), ("kv txn --exit-code", 9, 0)]
+    {
+        let txn = format!(r#"{{"if":[{{"key":"a","op":"ge","value":{least}}}]}}"#);
+        let ran = run(&url, line, txn.as_bytes()).await;
+        assert_eq!(ran.status.code(), Some(code), "{line}, {least}: {ran:?}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_are_read_and_printed_unchanged() {
     let mut cluster = Cluster::start(&Shape::one_node()).await;

@@ -132,6 +132,24 @@ fn spreadsheet_cells_are_unquoted() {
 }
 
 #[test]
+fn empty_columns_at_the_end_of_all_lines_are_ignored() {
+    for (text, right) in [
+        ("a\t1\t\nb\t\t\n", [("a", "1"), ("b", "")]),
+        ("a\t1\t\t\r\nb\t2\t\t\r\n", [("a", "1"), ("b", "2")]),
+        ("\"a\"\t\"1\"\t\n\"b\"\t\"2\"\t\n", [("a", "1"), ("b", "2")]),
+        ("a\t\"two\nlines\"\t\nb\t2\t\n", [("a", "two\nlines"), ("b", "2")]),
+        ("a\t1\n\t\nb\t2\n\t\t\n", [("a", "1"), ("b", "2")]),
+        // Here the tab is a part of the value.
+        ("a\t1\t\nb\t2\n", [("a", "1\t"), ("b", "2")]),
+    ] {
+        assert_eq!(import(text.as_bytes(), Format::Tsv, None), Ok(pairs(&right)), "{text:?}");
+    }
+    assert_eq!(import(b"a\t1\t\n", Format::Tsv, None), Ok(pairs(&[("a", "1\t")])));
+    let refusal = import(b"a\t1\t\nb\t2\tx\n", Format::Tsv, None).unwrap_err();
+    assert!(refusal.contains("more than two columns"), "{refusal}");
+}
+
+#[test]
 fn ambiguous_input_is_refused_with_its_line() {
     let wide: Vec<u8> = "key\tvalue\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (format, bytes, cause) in [

@@ -1,0 +1,291 @@
+//! The input of `kv import` and `kv verify`: its flags, the choice of its format, and its records.
+//!
+//! Promises: without `--format`, the first record decides whether the input is NDJSON or may be an
+//! export of another store. NDJSON from a pipe, and everything with `--raw`, is returned as it
+//! arrives. Every other input is examined whole before its first record is returned.
+
+use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+
+use super::input::{RereadableInput, is_file, open, open_raw};
+use super::omissions::Omissions;
+use super::other_stores::{Beginning, ExportRecords, Mismatch, Store, beginning, check_all};
+use super::records::{Dialect, Format, Record, RecordError, Records};
+use super::survey::{Refusal, encoding, survey};
+use super::{CommandError, print};
+use crate::limits::{IMPORT_RECORD_BYTES_MAX, IMPORT_SURVEY_QUIET};
+use tetrarch_runtime::Env;
+
+type Text = Box<dyn BufRead + Send>;
+
+/// The format of an input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum InputFormat {
+    /// One JSON object per line.
+    Ndjson,
+    /// Key, tab, value.
+    Tsv,
+    /// Stanzas separated by blank lines, as `apt-cache dumpavail` prints them.
+    Deb822,
+    /// The output of `consul kv export`, or its records.
+    Consul,
+    /// The output of `etcdctl get -w json`, or its records.
+    Etcd,
+}
+
+/// The reader of a format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reader {
+    Lines(Format),
+    Export(Store),
+}
+
+impl From<InputFormat> for Reader {
+    fn from(format: InputFormat) -> Self {
+        match format {
+            InputFormat::Ndjson => Self::Lines(Format::Ndjson),
+            InputFormat::Tsv => Self::Lines(Format::Tsv),
+            InputFormat::Deb822 => Self::Lines(Format::Deb822),
+            InputFormat::Consul => Self::Export(Store::Consul),
+            InputFormat::Etcd => Self::Export(Store::Etcd),
+        }
+    }
+}
+
+/// How to read an input.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub(super) struct SourceArgs {
+    /// The format of the records. Without it: ndjson, unless the input is an export of Consul or
+    /// etcd.
+    #[arg(long, value_enum)]
+    pub(super) format: Option<InputFormat>,
+    /// Skips the first line, which names the columns (tsv).
+    #[arg(long, conflicts_with = "raw")]
+    header: bool,
+    /// Takes the first line as a record, even if it looks like column names (tsv).
+    #[arg(long, conflicts_with_all = ["header", "raw"])]
+    no_header: bool,
+    /// Takes every byte unchanged and records as they arrive, without detecting a format, byte-order
+    /// mark, encoding, quotation marks or header. Without this flag all of the input is read before
+    /// anything is written, except NDJSON from a pipe.
+    #[arg(long)]
+    raw: bool,
+}
+
+/// The records of an input.
+pub(super) enum Source {
+    Lines(Box<Records<Text>>),
+    Export(Box<ExportRecords<Text>>),
+}
+
+impl Source {
+    fn lines(text: Text, format: Format, dialect: Dialect) -> Self {
+        Self::Lines(Box::new(Records::new(text, format, dialect)))
+    }
+
+    fn export(text: Text, store: Store) -> Self {
+        Self::Export(Box::new(ExportRecords::new(text, store)))
+    }
+
+    /// What has been left out of the records so far.
+    pub(super) fn omissions(&mut self) -> &mut Omissions {
+        match self {
+            Self::Lines(records) => &mut records.omissions,
+            Self::Export(records) => &mut records.omissions,
+        }
+    }
+}
+
+impl Iterator for Source {
+    type Item = Result<Record, RecordError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        match self {
+            Self::Lines(records) => records.next(),
+            Self::Export(records) => records.next(),
+        }
+    }
+}
+
+/// An input whose format is known well enough to decide whether all of it is read first.
+enum Begun {
+    Arriving(Source),
+    /// All of it is read first: the text of a pipe that has been opened, or else the file.
+    Whole(Option<Text>),
+}
+
+impl SourceArgs {
+    /// Fails for flags that do not go together.
+    pub(super) fn check(self) -> Result<(), CommandError> {
+        if (self.header || self.no_header) && self.format != Some(InputFormat::Tsv) {
+            return Err(CommandError::usage("--header and --no-header apply only to tsv"));
+        }
+        Ok(())
+    }
+
+    /// Opens the records of a file; `-` is standard input. Fails if the input is ambiguous.
+    pub(super) async fn open(self, file: PathBuf, env: &Env) -> Result<Source, CommandError> {
+        let path = file.clone();
+        match env.tasks.blocking(move || self.begin(&path)).await? {
+            Begun::Arriving(source) => Ok(source),
+            Begun::Whole(pipe) => {
+                with_note_if_slow(env.tasks.blocking(move || self.read_whole(&file, pipe))).await
+            }
+        }
+    }
+
+    /// Opens the records as [`Self::open`] does, on this thread.
+    #[cfg(test)]
+    pub(super) fn open_here(self, file: &Path) -> Result<Source, CommandError> {
+        match self.begin(file)? {
+            Begun::Arriving(source) => Ok(source),
+            Begun::Whole(pipe) => self.read_whole(file, pipe),
+        }
+    }
+
+    fn begin(self, file: &Path) -> Result<Begun, CommandError> {
+        let reader = self.format.map_or(Reader::Lines(Format::Ndjson), Reader::from);
+        if self.raw {
+            let text = open_raw(file)?;
+            return Ok(Begun::Arriving(match reader {
+                Reader::Lines(format) => Source::Lines(Box::new(Records::raw(text, format))),
+                Reader::Export(store) => Source::export(text, store),
+            }));
+        }
+        if reader != Reader::Lines(Format::Ndjson) || is_file(file)? {
+            return Ok(Begun::Whole(None));
+        }
+        let mut text = open(file)?;
+        if self.format.is_none() {
+            let (found, whole) =
+                peek_beginning(text).map_err(|error| CommandError::file("read", file, &error))?;
+            if found != Beginning::Other {
+                return Ok(Begun::Whole(Some(whole)));
+            }
+            text = whole;
+        }
+        // Each line of NDJSON can be interpreted alone, so a pipe without an end is not buffered.
+        Ok(Begun::Arriving(Source::lines(text, Format::Ndjson, Dialect::default())))
+    }
+
+    fn read_whole(self, file: &Path, pipe: Option<Text>) -> Result<Source, CommandError> {
+        let input = match pipe {
+            Some(text) => RereadableInput::of_pipe(text, file)?,
+            None => RereadableInput::open(file)?,
+        };
+        self.examine(input).map_err(|refusal| {
+            CommandError::failed(format!("{}: {refusal}\nnothing was written", file.display()))
+        })
+    }
+
+    fn examine(self, mut input: RereadableInput) -> Result<Source, Refusal> {
+        let encoding = encoding(&mut input)?;
+        let reader = match self.format {
+            Some(format) => Reader::from(format),
+            None => match beginning(encoding.decode(input.reread()?)?) {
+                Beginning::Export(store) => Reader::Export(store),
+                Beginning::Array | Beginning::Other => Reader::Lines(Format::Ndjson),
+            },
+        };
+        let format = match reader {
+            Reader::Lines(format) => format,
+            Reader::Export(store) => {
+                let text = encoding.decode(input.reread()?)?;
+                if is_export(text, store, self.format.is_none())? {
+                    return Ok(Source::export(input.into_text(encoding)?, store));
+                }
+                Format::Ndjson
+            }
+        };
+        let header = (self.header || self.no_header).then_some(self.header);
+        let reading = survey(&mut input, format, header)?;
+        if reading.dialect.quoted {
+            print::note(
+                "the columns are quoted; the quotation marks are removed (--raw keeps them)",
+            );
+        }
+        if reading.dialect.empty_columns > 0 {
+            print::note("all lines end with a tab, which is removed (--raw keeps it)");
+        }
+        Ok(Source::lines(input.into_text(reading.encoding)?, format, reading.dialect))
+    }
+}
+
+/// Whether all of an input is an export of this store; if not, it is NDJSON.
+fn is_export(text: impl BufRead, store: Store, is_detected: bool) -> Result<bool, Refusal> {
+    let name = store.format();
+    let refused = |error: RecordError, advice| Refusal::Line {
+        line: error.line,
+        why: format!("{} (in an export of {store})", error.reason),
+        advice,
+    };
+    match check_all(text, store, is_detected) {
+        Ok(()) if is_detected => {
+            print::note(format!("the input is an export of {store}; its base64 is decoded"));
+            Ok(true)
+        }
+        Ok(()) => Ok(true),
+        Err(Mismatch::Syntax(error)) => Err(refused(error, "correct the file, or export again")),
+        Err(Mismatch::Record(error)) => {
+            Err(refused(error, "correct the record, or name the store with --format to skip it"))
+        }
+        Err(Mismatch::KeysOnly) => Err(Refusal::Line {
+            line: 1,
+            why: "no key of this export of etcd has a value".to_owned(),
+            advice: "export without --keys-only, or use --format etcd if all values are empty",
+        }),
+        Err(Mismatch::Ndjson(RecordError { line, reason, .. })) => {
+            print::note(format!(
+                "the input begins like an export of {store}, but line {line} does not fit: {reason}; \
+                 it is read as ndjson, and no base64 is decoded (--format {name} decodes it)"
+            ));
+            Ok(false)
+        }
+    }
+}
+
+/// A reader that keeps what it has read, and its first error.
+struct Recorder {
+    text: Text,
+    seen: Vec<u8>,
+    error: Option<io::Error>,
+}
+
+impl Read for Recorder {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        if self.error.is_some() || self.seen.len() >= IMPORT_RECORD_BYTES_MAX {
+            return Ok(0);
+        }
+        let count = self.text.read(to).unwrap_or_else(|error| {
+            self.error = Some(error);
+            0
+        });
+        self.seen.extend(to.iter().take(count));
+        Ok(count)
+    }
+}
+
+/// Examines the first record of a pipe, and returns all of its text again.
+fn peek_beginning(text: Text) -> io::Result<(Beginning, Text)> {
+    let mut recorder = Recorder { text, seen: Vec::new(), error: None };
+    let found = beginning(BufReader::new(&mut recorder));
+    match recorder.error {
+        Some(error) => Err(error),
+        None => Ok((found, Box::new(Cursor::new(recorder.seen).chain(recorder.text)))),
+    }
+}
+
+/// Prints a note if reading takes long, since nothing is written meanwhile and the input may be
+/// endless.
+async fn with_note_if_slow<T>(reading: impl Future<Output = T>) -> T {
+    let mut reading = std::pin::pin!(reading);
+    if let Ok(read) = tokio::time::timeout(IMPORT_SURVEY_QUIET, &mut reading).await {
+        return read;
+    }
+    print::note(
+        "reading all of the input before anything is written; --raw writes records as they arrive",
+    );
+    reading.await
+}
