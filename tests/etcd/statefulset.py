@@ -10,6 +10,7 @@ the pods for ports of 127.0.0.1, and their volumes for directories. Needs root, 
 """
 
 import argparse
+import http.client
 import json
 import os
 import re
@@ -17,11 +18,24 @@ import shutil
 import subprocess
 import time
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
 from kubernetes import ApiServer, create_credentials
-from servers import OTHER_PORT, Cluster, Failure, Json, Servers, argument_parser, kill, require, run_test, wait_for
+from servers import (
+    NETWORK_ERRORS,
+    OTHER_PORT,
+    Cluster,
+    Failure,
+    Json,
+    Servers,
+    argument_parser,
+    kill,
+    require,
+    run_test,
+    wait_for,
+)
 
 ROOT = Path(__file__).resolve().parents[2]
 MANIFEST = "src/packaging/kubernetes.yaml"
@@ -105,10 +119,16 @@ class Kubelet:
         self.started.append(name)
 
     def report(self, pod: Json, container: Container) -> None:
-        probe = ["curl", "-sf", "-m", "2", f"http://{address(container.pod)}/readyz"]
-        is_ready = subprocess.run(probe, capture_output=True, check=False).returncode == 0
+        try:
+            with closing(http.client.HTTPConnection(address(container.pod), timeout=2)) as connection:
+                connection.request("GET", "/readyz")
+                response = connection.getresponse()
+                is_ready, answer = response.status == 200, response.read().decode().strip()
+        except NETWORK_ERRORS as error:
+            is_ready, answer = False, repr(error)
         ready = {"type": "Ready", "status": str(is_ready)}
         if not any(ready.items() <= known.items() for known in pod["status"].get("conditions", [])):
+            print(f"{container.pod}: {answer}", flush=True)
             ready["lastTransitionTime"] = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
             pod["status"] |= {"phase": "Running", "conditions": [ready]}
             # After a conflict, the next step reports again.

@@ -25,7 +25,7 @@ cargo)
 esac
 
 "$TETRARCH_MANUAL_BIN" --version
-"${CARGO:-cargo}" test --workspace --locked --test cluster -- --include-ignored --exact \
+cargo test --workspace --locked --test cluster -- --include-ignored --exact \
   manual::the_tutorial_runs_as_printed | tee "$place/log"
 # Cargo also succeeds if there is no such test.
 grep -q '^test result: ok\. 1 passed' "$place/log"
