@@ -23,6 +23,9 @@ const PRINTED: [u16; 8] = [7101, 7102, 7103, 7104, 7105, 2379, 2380, 2381];
 /// The last line of `tetrarch dev` when its cluster is ready.
 const READY: &str = "Ctrl-C stops it.";
 
+/// How often the removal of the directory is tried.
+const REMOVALS_MAX: usize = 100;
+
 /// Returns the first of as many consecutive free ports as the pages print.
 fn first_port() -> u16 {
     let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
@@ -148,6 +151,11 @@ impl Drop for Terminal {
         for child in self.dev.iter_mut().chain([&mut self.shell]) {
             kill_process_group(Pid::from_child(child), Signal::KILL).ok();
             child.wait().ok();
+        }
+        // A killed node may still finish a call that creates a file, which fails the removal.
+        let removals = std::iter::repeat_with(|| fs::remove_dir_all(self.dir.path()));
+        if !removals.take(REMOVALS_MAX).any(|removed| removed.is_ok()) {
+            println!("{} stays", self.dir.path().display());
         }
     }
 }
