@@ -3,7 +3,7 @@
 //! Why it exists: final reads prove nothing while a fault is in force, and a cluster that does not
 //! recover from a healed fault has a bug. Promises: on success, all links are open, no process is
 //! paused, and all nodes are ready. A node whose directory is damaged for good is replaced, as
-//! `docs/operations.md` tells an operator to do; no other repair is done.
+//! the manual tells an operator to do; no other repair is done.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
