@@ -45,7 +45,9 @@ async fn page_is_marked_as_old_while_all_nodes_hang() {
     let cluster = Cluster::start(&Shape::default()).await;
     cluster.api.put_surely(&cluster.url(1), b"colour", "red".into()).await;
     open_healthy(&browser, &cluster.url(1)).await;
-    cluster.ids().into_iter().for_each(|node| cluster.pause(node));
+    for node in cluster.ids() {
+        cluster.pause(node);
+    }
 
     browser.wait_text(css("h1"), "The state of the cluster is not known.").await;
     let notice = browser.wait_text(css("[data-key=notice]"), "has not answered for 15 s").await;
@@ -63,7 +65,9 @@ async fn page_is_marked_as_old_while_all_nodes_hang() {
     let list = browser.wait_text(role("region", "Keys"), "has not answered for 15 s").await;
     assert!(!list.contains("no keys"), "{list}");
 
-    cluster.ids().into_iter().for_each(|node| cluster.resume(node));
+    for node in cluster.ids() {
+        cluster.resume(node);
+    }
     browser.find(role("link", "colour")).await;
     browser.click(role("link", "Cluster")).await;
     wait_healthy(&browser).await;
