@@ -18,6 +18,9 @@ def before_load_schema(_context, raw_schema):
                         form["schema"] = form["x-itemSchema"]
 
 
+schemathesis.serializer.alias("application/vnd.tetrarch.copy", "application/octet-stream")
+
+
 @schemathesis.serializer("application/x-ndjson")
 def lines(_context, value):
     """The generated operation several times, so that a batch has more than one line."""
