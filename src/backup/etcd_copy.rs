@@ -23,8 +23,8 @@ use tetrarch_model::etcd::KeyValue;
 use tetrarch_model::limits::ETCD_REQUEST_BYTES_MAX;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_wire::{
-    NamespaceCreate, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreKeys, RestoreProgress,
-    RestoreRun, RestoreSource, RestoreTarget,
+    NamespaceCreate, Outcome, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreKeys,
+    RestoreProgress, RestoreRun, RestoreSource, RestoreTarget,
 };
 
 use crate::limits::{
@@ -145,7 +145,10 @@ pub async fn copy_etcd(
     if futures_util::poll!(&mut stop).is_ready() {
         return Err(EtcdCopyError::Stopped);
     }
-    let run = client.begin_restore(&begin).await?;
+    let run = client.begin_restore(&begin).await.map_err(|error| match error.outcome() {
+        Outcome::NotApplied => EtcdCopyError::Cluster(error),
+        Outcome::Applied | Outcome::Unknown => EtcdCopyError::NotDeleted(error.to_string()),
+    })?;
     let copied = EtcdCopied { source_revision, revision: run.floor, ..EtcdCopied::default() };
     let mut copy = EtcdCopy { source, client, name, begin, run, progress, copied };
     let filled = tokio::select! {

@@ -129,6 +129,9 @@ pub(super) async fn run(command: EtcdCommand, env: &Env) -> Result<(), CommandEr
         EtcdCopyError::NotOpened(cause) => {
             CommandError { text: error.to_string(), ..CommandError::write(cause) }
         }
+        EtcdCopyError::NotDeleted(_) => {
+            CommandError { code: CommandError::UNKNOWN, text: error.to_string() }
+        }
         _ => CommandError::failed(error.to_string()),
     })?;
     if let Some(later @ 1..) = copied.later_revisions {

@@ -25,6 +25,8 @@ pub(super) enum LeaseCommand {
         near: Option<String>,
     },
     /// Lists the leases, without those of single keys. A user who does not administer the cluster sees its own.
+    ///
+    /// `keys` counts only the keys and locks in the group of the lease. `left` is `?` if its leader did not say in time.
     List(ClusterArgs),
     /// Shows the state of a lease.
     Get {

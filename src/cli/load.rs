@@ -332,7 +332,7 @@ impl Import {
             advice.push(format!("{unknown} writes have an unknown outcome; {again}"));
         }
         if not_applied > 0 {
-            advice.push(format!("{not_applied} records were read and not written; {again}"));
+            advice.push(format!("{not_applied} records were read and not written; first remove the cause that is named above, then {again}"));
         }
         if malformed > 0 {
             advice.push(format!(

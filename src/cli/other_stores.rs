@@ -139,6 +139,8 @@ fn is_response(object: &Value) -> bool {
 pub(super) enum Beginning {
     /// It has the members of this store's records.
     Export(Store),
+    /// It has the members of Consul's records, but no value in base64: it is damaged, or one of NDJSON.
+    Doubtful,
     /// It is an element of an array, but not of a known export.
     Array,
     Other,
@@ -151,6 +153,11 @@ pub(super) fn beginning(text: impl BufRead) -> Beginning {
         match documents.next() {
             Ok(Some(Object { content: Some(content), is_element, .. })) => {
                 return match Store::of(&content) {
+                    Some(store @ Store::Consul)
+                        if !is_element && store.decode(&content).is_err() =>
+                    {
+                        Beginning::Doubtful
+                    }
                     Some(store) => Beginning::Export(store),
                     None if is_element => Beginning::Array,
                     None if is_response(&content) => Beginning::Export(Store::Etcd),
@@ -172,9 +179,9 @@ pub(super) enum Mismatch {
     Syntax(RecordError),
     /// A record is not one of the store.
     Record(RecordError),
-    /// A record is not one of the store, but it is one of NDJSON.
+    /// A record is not one of the store but one of NDJSON, and so are at least half of all.
     Ndjson(RecordError),
-    /// Several records of etcd and no value: importing them could erase the values of their keys.
+    /// Records of etcd and no value: importing them could erase the values of their keys.
     KeysOnly,
 }
 
@@ -186,7 +193,14 @@ pub(super) fn check_all(
 ) -> Result<(), Mismatch> {
     let mut documents = Documents::new(text);
     let (mut count, mut has_values) = (0, false);
-    while let Some(object) = documents.next().map_err(Mismatch::Syntax)? {
+    // The first record that is one of NDJSON, and the number of those.
+    let (mut first_other, mut others) = (None, 0);
+    loop {
+        let object = match documents.next() {
+            Ok(Some(object)) => object,
+            Err(error) if first_other.is_none() => return Err(Mismatch::Syntax(error)),
+            Ok(None) | Err(_) => break,
+        };
         has_values |= object.content.is_none();
         count += u64::from(!object.content.as_ref().is_some_and(is_response));
         let Some(content) = object.content.as_ref().filter(|content| !is_response(content)) else {
@@ -205,9 +219,18 @@ pub(super) fn check_all(
             Err(reason) => reason,
         };
         let error = malformed(&object, count, reason);
-        return Err(if is_ndjson() { Mismatch::Ndjson(error) } else { Mismatch::Record(error) });
+        if first_other.is_none() && !is_ndjson() {
+            return Err(Mismatch::Record(error));
+        }
+        first_other.get_or_insert(error);
+        others += 1;
     }
-    if is_detected && count > 1 && !has_values { Err(Mismatch::KeysOnly) } else { Ok(()) }
+    match first_other {
+        Some(error) if 2 * others >= count => Err(Mismatch::Ndjson(error)),
+        Some(error) => Err(Mismatch::Record(error)),
+        None if is_detected && count > 0 && !has_values => Err(Mismatch::KeysOnly),
+        None => Ok(()),
+    }
 }
 
 /// The error of a record. It has the record's number, since an array may be on one line.

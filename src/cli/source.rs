@@ -161,7 +161,7 @@ impl SourceArgs {
         if self.format.is_none() {
             let (found, whole) =
                 peek_beginning(text).map_err(|error| CommandError::file("read", file, &error))?;
-            if found != Beginning::Other {
+            if !matches!(found, Beginning::Other | Beginning::Doubtful) {
                 return Ok(Begun::Whole(Some(whole)));
             }
             text = whole;
@@ -186,6 +186,7 @@ impl SourceArgs {
             Some(format) => Reader::from(format),
             None => match beginning(encoding.decode(input.reread()?)?) {
                 Beginning::Export(store) => Reader::Export(store),
+                Beginning::Doubtful => Reader::Export(Store::Consul),
                 Beginning::Array | Beginning::Other => Reader::Lines(Format::Ndjson),
             },
         };
@@ -228,9 +229,10 @@ fn is_export(text: impl BufRead, store: Store, is_detected: bool) -> Result<bool
         }
         Ok(()) => Ok(true),
         Err(Mismatch::Syntax(error)) => Err(refused(error, "correct the file, or export again")),
-        Err(Mismatch::Record(error)) => {
-            Err(refused(error, "correct the record, or name the store with --format to skip it"))
-        }
+        Err(Mismatch::Record(error)) => Err(refused(
+            error,
+            "correct the record, or name the store with --format to skip it; --format ndjson decodes nothing",
+        )),
         Err(Mismatch::KeysOnly) => Err(Refusal::Line {
             line: 1,
             why: "no key of this export of etcd has a value".to_owned(),

@@ -277,6 +277,19 @@ groups:
             Writes that need more space are refused with 507. Delete keys, shorten the history, or raise the quota.
           runbook: docs/monitoring.md#quotas
 
+      # A write that would cross a quota is refused too, so the usage may never reach it.
+      - alert: TetrarchQuotaRefusesWrites
+        expr: |
+          sum by (job) (increase(tetrarch_http_requests_total{status="507"}[5m])) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} refuses writes because of a quota"
+          description: >-
+            `tetrarch ns list` shows usage and quotas. Delete keys, shorten the history, or raise the quota.
+          runbook: docs/monitoring.md#quotas
+
       - alert: TetrarchConnectionsRefused
         expr: increase(tetrarch_http_connections_refused_total[5m]) > 0
         for: 5m

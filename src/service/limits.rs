@@ -452,3 +452,9 @@ pub const LIST_ITEMS_MAX: usize = 1_000;
 
 /// Most reads of groups for one page of the list of leases.
 pub const LIST_READS_MAX: usize = 16;
+
+/// How long such reads are begun, and then how long the remaining times of the leases are asked for.
+pub const LIST_STEP_MAX: Duration = Duration::from_millis(500);
+
+/// Most leases of a page whose remaining times are asked for at once.
+pub const LIST_TIMES_AT_ONCE: usize = 256;

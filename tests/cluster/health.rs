@@ -96,6 +96,8 @@ async fn the_name_is_shown_and_outlasts_a_restart() {
         let request = cluster.api.request(Method::PUT, &format!("{at}/v1/cluster/name"));
         assert_eq!(cluster.api.send(request.json(&body)).await.unwrap().status, 400, "{body}");
     }
+    let refused = ["cluster", "set", "--name", "other", "--replicas", "9", "--endpoint", &at];
+    assert!(tetrarch(&refused).await.stderr.contains("nothing was changed"));
     cluster.kill(1);
     cluster.restart(1);
     cluster.wait_ready(1).await;

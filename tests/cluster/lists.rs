@@ -134,3 +134,49 @@ async fn a_user_lists_its_own_leases_and_the_locks_of_its_prefix() {
         "{locks}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: more leases and locks in one group than one read returns"]
+async fn lists_go_on_after_a_full_read_of_a_group() {
+    let cluster = Cluster::start(&Shape { groups: Some(1), ..Shape::one_node() }).await;
+    let (at, count) = (cluster.url(1), tetrarch::service::limits::LIST_ITEMS_MAX + 200);
+    let names: Vec<String> = (0..count).map(|number| format!("{number:04}")).collect();
+    let take = async |name: &String| {
+        ask(&cluster, Method::PUT, &format!("/v1/ns/default/keys/{name}?ttl=1h"), &json!(1)).await;
+        let path = format!("/v1/ns/default/locks/{name}");
+        ask(&cluster, Method::POST, &path, &json!({"ttl": "1h"})).await["lease"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    let mut ids = Vec::new();
+    for some in names.chunks(50) {
+        ids.extend(futures_util::future::join_all(some.iter().map(take)).await);
+    }
+    ids.sort();
+    let first_words = |text: String| -> Vec<String> {
+        text.lines().map(|line| line.split([' ', ':']).next().unwrap().to_owned()).collect()
+    };
+    assert_eq!(first_words(run(&["lease", "list", "--endpoint", &at]).await)[1..], ids);
+    assert_eq!(first_words(run(&["locks", "--endpoint", &at]).await), names);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: the nodes are 200 ms apart"]
+async fn leases_are_listed_over_slow_links() {
+    let flags = vec!["--lab-seed", "1", "--heartbeat-ms", "3000"];
+    let cluster = Cluster::start(&Shape { flags, ..Shape::default() }).await;
+    let ttl = json!({"ttl": "1h"});
+    for _ in 0..24 {
+        futures_util::future::join_all(
+            (0..50).map(|_| ask(&cluster, Method::POST, "/v1/leases", &ttl)),
+        )
+        .await;
+    }
+    for url in cluster.all_urls() {
+        let lab = cluster.api.request(Method::PUT, &format!("{url}/internal/lab"));
+        assert!(cluster.api.send(lab.json(&json!({"delay_ms": 100}))).await.unwrap().status < 300);
+    }
+    let listed = run(&["lease", "list", "--json", "--endpoint", &cluster.url(1)]).await;
+    assert_eq!(listed.lines().count(), 24 * 50);
+}

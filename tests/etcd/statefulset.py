@@ -6,7 +6,7 @@ the replacement of the disk stops no other pod. A StatefulSet of release 0.2.0 k
 
 A stand-in for scheduler and kubelet runs each pod as a process with its own host name. It exchanges the addresses of
 the pods for ports of 127.0.0.1, and their volumes for directories. Needs root, and `kube-apiserver` (1.34),
-`kube-controller-manager`, `kubectl` and `openssl` in PATH.
+`kube-controller-manager`, `kubectl`, `jq` and `openssl` in PATH.
 """
 
 import argparse
@@ -276,8 +276,7 @@ def test(servers: Servers, arguments: argparse.Namespace) -> None:
     expect("pods started for the update", kubelet.started, [f"tetrarch-{number}" for number in (4, 3, 2, 1, 0)])
     operator.check(5, [1, 3, 102, 104, 105])
 
-    # The page has the id that the last pod gets without an offset.
-    print(operator.run(re.sub(r"(remove|node) 5\b", r"\1 105", printed("Shrink"))))
+    operator.follow("Shrink")
     operator.check(4, [1, 3, 102, 104])
     upgrade_keeps_the_size(operator)
 

@@ -6,11 +6,11 @@ use serde_json::json;
 use super::{known_groups, tolerance};
 use crate::units::MIB;
 use crate::{CommandError, ConnectionArgs, print};
-use tetrarch_client::Client;
+use tetrarch_client::{Client, ClientError};
 use tetrarch_model::zone;
 use tetrarch_placement::limits::GROUPS_SET_MAX;
 use tetrarch_runtime::Env;
-use tetrarch_wire::{SettingsChange, SettingsView};
+use tetrarch_wire::{Outcome, SettingsChange, SettingsView};
 
 #[derive(Debug, Args)]
 pub(crate) struct SetArgs {
@@ -95,27 +95,24 @@ pub(super) async fn run(args: SetArgs, env: &Env) -> Result<(), CommandError> {
         leader_zone: args.leader_zone.map(|choice| choice.0),
         copy_bytes_per_s: args.copy_mib_per_s.map(|choice| choice.0),
     };
-    if groups.is_some() && known_groups(client).await?.is_none() {
+    if (groups.is_some() || name.is_some()) && known_groups(client).await?.is_none() {
         return Err(CommandError::failed(
-            "this node runs release 0.2.0, which cannot change the number of groups: upgrade all nodes, then run \
+            "this node runs release 0.2.0, which cannot change the number of groups or the name: upgrade all nodes, then run \
              `tetrarch cluster finalize`; nothing was changed",
         ));
     }
-    if let Some(Choice(name)) = name {
-        client.set_cluster_name(name).await.map_err(|error| match error.code() {
-            Some("not_found") => CommandError::failed(
-                "this node runs release 0.2.0, which cannot name the cluster: upgrade all nodes, then run \
-                 `tetrarch cluster finalize`; nothing was changed",
-            ),
-            _ => CommandError::write(&error),
-        })?;
-    }
+    // These are three requests. The first one is refused most often.
+    let mut changed = Vec::new();
     if change != SettingsChange::default() {
-        let changed = client.change_cluster_settings(&change).await;
-        changed.map_err(|error| CommandError::write(&error))?;
+        client.change_cluster_settings(&change).await.map_err(|error| failure(&error, &changed))?;
+        changed.push("the settings of replicas and leaders");
+    }
+    if let Some(Choice(name)) = name {
+        client.set_cluster_name(name).await.map_err(|error| failure(&error, &changed))?;
+        changed.push("the name");
     }
     if let Some(Choice(groups)) = groups {
-        client.set_groups(groups).await.map_err(|error| CommandError::write(&error))?;
+        client.set_groups(groups).await.map_err(|error| failure(&error, &changed))?;
     }
     if let Some(Some(zone)) = &change.leader_zone
         && let Ok(status) = client.cluster_status().await
@@ -124,6 +121,15 @@ pub(super) async fn run(args: SetArgs, env: &Env) -> Result<(), CommandError> {
         print::note(format!("warning: {warning}"));
     }
     show(client, json).await
+}
+
+/// Returns the error of a request, after others have changed these settings.
+fn failure(error: &ClientError, changed: &[&str]) -> CommandError {
+    if changed.is_empty() || error.outcome() != Outcome::NotApplied {
+        return CommandError::write(error);
+    }
+    let text = format!("{error}\nonly this was changed: {}", changed.join(", and "));
+    CommandError { code: CommandError::APPLIED, text }
 }
 
 async fn show(client: &Client, json: bool) -> Result<(), CommandError> {

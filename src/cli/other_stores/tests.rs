@@ -100,7 +100,8 @@ fn partial_exports_of_etcd_are_reported() {
     };
     assert!(read(page(true)).unwrap().notes.contains("--limit"));
     assert_eq!(read(page(true) + &page(false)).unwrap().notes, "");
-    assert!(read(r#"{"key":"YQ==","mod_revision":2}"#).unwrap().notes.contains("--keys-only"));
+    let empty = read_as(r#"{"key":"YQ==","mod_revision":2}"#, Some(InputFormat::Etcd));
+    assert!(empty.unwrap().notes.contains("--keys-only"));
 }
 
 #[test]
@@ -148,7 +149,15 @@ fn doubtful_exports_are_refused_whole() {
         (format!("{{\"key\":\n\"a\"\n{good}\n"), "line 1: an object does not end"),
         (format!("[{good},{}]", good.replace("MQ==", "1")), "record 2: the value is not base64"),
         (format!("[{good}]\n{etcd}"), "line 2: record 2: it is a record of etcd"),
-        (format!("{etcd}\n{etcd}"), "export without --keys-only"),
+        (etcd.to_owned(), "export without --keys-only"),
+        (
+            format!("{good}\n{}\n{good}", good.replace("MQ==", "M")),
+            "line 2: the value is not base64",
+        ),
+        (
+            format!("{}\n{good}\n{good}", good.replace("MQ==", "M")),
+            "line 1: the value is not base64",
+        ),
         (r#"[{"key":"a","value":"MQ=="}]"#.to_owned(), "--format consul"),
     ] {
         let refusal = read(&text).unwrap_err();
@@ -213,7 +222,7 @@ proptest! {
             pairs.push((if is_etcd { key } else { name.into() }, value));
         }
         let bytes = saved(&written(&objects, store, form), how);
-        let seen = if is_etcd && pairs.len() > 1 && pairs.iter().all(|(_, value)| value.is_empty()) {
+        let seen = if is_etcd && pairs.iter().all(|(_, value)| value.is_empty()) {
             prop_assert!(read(&bytes).unwrap_err().contains("--keys-only"));
             read_as(&bytes, Some(InputFormat::Etcd)).unwrap()
         } else {

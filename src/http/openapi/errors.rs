@@ -167,7 +167,9 @@ fn of_cluster(operation: &str) -> Option<Vec<&'static [Code]>> {
         "get_digest" => &[EVERY, &[Code::Internal]],
         "add_node" | "replace_node" | "remove_node" | "cancel_removal" | "move_replica"
         | "change_settings" => &[EVERY, GROUP, BODY, CATALOG, &[Code::RefusedNotFound]],
-        "finalize_upgrade" | "record_backup" | "set_groups" | "set_name" => &[EVERY, GROUP, BODY, CATALOG],
+        "finalize_upgrade" | "record_backup" | "set_groups" | "set_name" => {
+            &[EVERY, GROUP, BODY, CATALOG]
+        }
         "get_settings" | "get_name" | "get_resharding" | "get_auth" => &[EVERY, GROUP],
         "get_auth_self" => &[EVERY],
         "open_auth" => &[EVERY, GROUP, CATALOG],

@@ -70,6 +70,14 @@ impl Members {
     }
 }
 
+/// Declares a body with a schema for a media type.
+fn add_content(body: &mut Value, media_type: &str, schema: &Value) {
+    let content = body.as_object_mut().map(|body| body.entry("content").or_insert(json!({})));
+    if let Some(Value::Object(content)) = content {
+        content.insert(media_type.to_owned(), json!({ "schema": schema }));
+    }
+}
+
 /// Adapts the bodies of an operation.
 pub(super) fn adapt_bodies(id: &str, operation: &mut Value) {
     if let Some(body) = operation.get_mut("requestBody") {
@@ -79,7 +87,7 @@ pub(super) fn adapt_bodies(id: &str, operation: &mut Value) {
             // objects have. Transactions offer JSON Patch to its clients.
             keep_only(body, &[KV_OP, MERGE_PATCH]);
             let object = json!({ "type": "object", "additionalProperties": true });
-            body["content"][MERGE_PATCH] = json!({ "schema": object });
+            add_content(body, MERGE_PATCH, &object);
         }
     }
     let responses = operation.get_mut("responses").and_then(Value::as_object_mut);
@@ -90,7 +98,7 @@ pub(super) fn adapt_bodies(id: &str, operation: &mut Value) {
             // response has it, and then return the envelope as if it were the value.
             ("get_key" | "put_key" | "patch_key", "200") => {
                 keep_only(response, &["*/*"]);
-                response["content"][OCTETS] = json!({ "schema": binary() });
+                add_content(response, OCTETS, &binary());
             }
             ("get_key" | "put_key", "300") => keep_only(response, &[]),
             ("readyz", "200") => keep_only(response, &["text/plain"]),

@@ -19,7 +19,10 @@ use tetrarch_placement::Catalog;
 
 use super::lease_access::lease_user;
 use crate::error::{ErrorKind, ServiceError};
-use crate::limits::{LEASE_GROUPS_AT_ONCE, LEASE_PAGE_BYTES, LIST_ITEMS_MAX, LIST_READS_MAX};
+use crate::limits::{
+    LEASE_GROUPS_AT_ONCE, LEASE_PAGE_BYTES, LIST_ITEMS_MAX, LIST_READS_MAX, LIST_STEP_MAX,
+    LIST_TIMES_AT_ONCE,
+};
 use crate::replica_read::{
     PageQuery, PageResponse, Pages, ReplicaQuery, RowFields, read_index, read_page, scan_error,
 };
@@ -75,8 +78,12 @@ impl Service {
         context: &Context,
     ) -> Result<LeasePage, ServiceError> {
         let (limit, mut leases, mut next) = (limit.min(LIST_ITEMS_MAX), Vec::new(), Some(from));
-        for _ in 0..LIST_READS_MAX {
-            let Some(from) = next.filter(|_| leases.len() < limit) else { break };
+        let clock = &self.coordinator.env.clock;
+        let step = LIST_STEP_MAX.min(context.deadline.since(clock.now()) / 4);
+        let late = clock.now() + step;
+        for number in 0..LIST_READS_MAX {
+            let has_room = leases.len() < limit && (number == 0 || clock.now() < late);
+            let Some(from) = next.filter(|_| has_room) else { break };
             let found;
             (found, next) =
                 across_resharding!(self.coordinator, context, self.leases_at(from, context).await)?;
@@ -84,15 +91,18 @@ impl Service {
         }
         next = leases.get(limit).map(|first| first.id).or(next);
         leases.truncate(limit);
-        // Only the leader of the owner group knows the remaining time.
+        // Only the leader of the owner group knows the remaining time. The page goes without it rather than fail.
+        let deadline = context.deadline.min(clock.now() + step);
         let timed = stream::iter(leases).map(|lease| async move {
-            match self.lease_get(lease.id, context.clone()).await {
-                Ok(view) => Ok(Some(ListedLease { remaining: view.remaining, ..lease })),
-                Err(error) if matches!(error.kind, ErrorKind::NoLease { .. }) => Ok(None),
-                Err(error) => Err(error),
+            if clock.now() >= deadline {
+                return Some(lease);
+            }
+            match self.lease_get(lease.id, Context { deadline, ..context.clone() }).await {
+                Ok(view) => Some(ListedLease { remaining: view.remaining, ..lease }),
+                Err(error) => (!matches!(error.kind, ErrorKind::NoLease { .. })).then_some(lease),
             }
         });
-        let timed: Vec<_> = timed.buffered(LEASE_GROUPS_AT_ONCE).try_collect().await?;
+        let timed: Vec<_> = timed.buffered(LIST_TIMES_AT_ONCE).collect().await;
         Ok((timed.into_iter().flatten().collect(), next))
     }
 

@@ -144,7 +144,7 @@ mod tests {
     proptest! {
         #[test]
         fn rows_bytes_and_order_are_those_of_an_ordered_map(
-            puts in proptest::collection::vec((0..30u8, proptest::option::of(0..200usize), any::<bool>()), 0..80),
+            puts in proptest::collection::vec((any::<u8>(), proptest::option::of(0..120usize), any::<bool>()), 0..500),
             room in 0..100usize,
             bounds: (u8, Option<u8>),
         ) {
@@ -165,7 +165,7 @@ mod tests {
                 table.bytes() - table.row_bytes(),
                 expected.len() * MEMTABLE_ROW_OVERHEAD
             );
-            prop_assert!((0..40).all(|key| table.get(&[key]) == expected.get(&[key][..])));
+            prop_assert!((0..=u8::MAX).all(|key| table.get(&[key]) == expected.get(&[key][..])));
             let (from, to) = (Bytes::from(vec![bounds.0]), bounds.1.map(|to| vec![to].into()));
             let window = Window { from, to, reverse: false };
             if !window.is_empty() {

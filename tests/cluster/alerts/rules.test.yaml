@@ -103,6 +103,17 @@ tests:
           - {labels: '{alertname="TetrarchQuotaNearlyUsed", namespace="full"}', value: 1}
           - {labels: '{alertname="TetrarchQuotaUsedUp", namespace="full"}', value: 1}
 
+  - name: large writes are refused while a quarter of the quota is free
+    interval: 1m
+    input_series:
+      - {series: 'up{job="tetrarch-a", instance="n1"}', values: "1x20"}
+      - {series: 'tetrarch_http_requests_total{job="tetrarch-a", status="507"}', values: "1+3x20"}
+      - {series: 'tetrarch_http_requests_total{job="tetrarch-b", status="507"}', values: "7x20"}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="TetrarchQuotaRefusesWrites", job="tetrarch-a"}', value: 1}]
+
   - name: two of three nodes are cut off, so group 2 has no leader; group 1 is elected again in time
     interval: 1m
     input_series:

@@ -104,12 +104,16 @@ async fn transfer(language: Language) {
     let count = |wanted: &str| results.iter().filter(|result| *result == wanted).count();
     assert_eq!((count("done"), count("refused")), (9, 4), "{results:?}");
     assert_eq!((setup.number("accounts/a").await, setup.number("accounts/b").await), (10, 990));
-
-    // A refusal is final, and no money goes to an account that does not exist.
-    setup.set("accounts/a", 500).await;
     let refused = 2 + results.iter().position(|result| result == "refused").unwrap();
-    assert_eq!(run(&setup, &command(refused)).await, "refused");
-    assert_eq!(run(&setup, "transfer t15 a nobody 90").await, "refused");
+    check_refusals(&setup, &command(refused)).await;
+}
+
+/// Checks that a refusal is final, and that no money goes to an account that does not exist.
+async fn check_refusals(setup: &Setup, refused: &str) {
+    setup.set("accounts/a", 500).await;
+    for command in [refused, "transfer t15 a nobody 90"] {
+        assert_eq!(setup.run("transfer", command).await.concat(), "refused");
+    }
     let negative = setup.spawn("transfer", "transfer t16 a b -90").finish().await;
     assert!(negative.unwrap_err().contains("1 or more"));
     assert_eq!((setup.number("accounts/a").await, setup.number("accounts/b").await), (500, 990));
