@@ -154,15 +154,26 @@ fn doubtful_exports_are_refused_whole() {
             format!("{good}\n{}\n{good}", good.replace("MQ==", "M")),
             "line 2: the value is not base64",
         ),
-        (
-            format!("{}\n{good}\n{good}", good.replace("MQ==", "M")),
-            "line 1: the value is not base64",
-        ),
         (r#"[{"key":"a","value":"MQ=="}]"#.to_owned(), "--format consul"),
     ] {
         let refusal = read(&text).unwrap_err();
         assert!(refusal.contains(cause) && refusal.contains("nothing was written"), "{refusal}");
     }
+}
+
+#[test]
+fn only_a_file_is_read_ahead_if_its_first_record_is_not_base64() {
+    let good = r#"{"key":"a","flags":0,"value":"MQ=="}"#;
+    let text = format!("{}\n{good}\n{good}\n", good.replace("MQ==", "M"));
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    file.write_all(text.as_bytes()).unwrap();
+    assert!(read_from(file.path(), None).unwrap_err().contains("line 1: the value is not base64"));
+    // A pipe of NDJSON may have no end.
+    let (reader, mut writer) = pipe().unwrap();
+    writer.write_all(text.as_bytes()).unwrap();
+    drop(writer);
+    let seen = read_from(Path::new(&format!("/dev/fd/{}", reader.as_raw_fd())), None).unwrap();
+    assert!(seen.pairs.len() == 3 && seen.notes.contains("--format consul"), "{seen:?}");
 }
 
 #[test]
