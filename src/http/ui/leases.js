@@ -1,12 +1,13 @@
 // The leases of the cluster, and the locks of a namespace.
+// @ts-check
 
 /** @typedef {{ id: string, ttl_ms: number, expires_in_ms: number | null, keys: number, user?: string }} Lease */
-/** @typedef {{ name: string, holder: { lease: string, token: number, owner: string }, waiting: number }} Lock */
+/** @typedef {{ name: string, holder: { lease: string, token: number, owner: string }, waiting: number }} HeldLock */
 
 /** @type {{ rows: Listing<Lease> | null }} */
 const leaseList = { rows: null };
 
-/** @type {{ ns: string, search: string, rows: Listing<Lock> | null }} */
+/** @type {{ ns: string, search: string, rows: Listing<HeldLock> | null }} */
 const lockList = { ns: "", search: "", rows: null };
 
 function enterLeases() {
@@ -39,7 +40,7 @@ function leases() {
 }
 
 /** Returns the namespaces in which the user may see locks. */
-const lockNamespaces = () => state.doc.namespaces
+const lockNamespaces = () => /** @type {{ name: string, mode: string, layout: string }[]} */ (state.doc.namespaces)
   .filter((space) => space.mode !== "eventual" && !isEtcd(space) && may("lock", space.name, ownPrefix(space.name, "lock")))
   .map(({ name }) => name);
 
@@ -65,7 +66,7 @@ function leaveLocks() {
 function locks() {
   const { rows, search } = lockList;
   if (!rows) return withoutNamespace("Locks", "Locks are in linearizable namespaces of the native API, and this cluster has none in which you have the right lock.");
-  const row = (/** @type {Lock} */ { name, holder, waiting }) => el("tr", { key: `l${name}` },
+  const row = (/** @type {HeldLock} */ { name, holder, waiting }) => el("tr", { key: `l${name}` },
     el("td.mono.name", {}, name), el("td.name", {}, holder.owner || "–"), cells(number(waiting), String(holder.token)), el("td.number.mono", {}, holder.lease));
   return el("section.sheet", { key: "locks", "aria-label": "Locks" },
     el("header", {}, el("h1", {}, "Locks"), el("p.small.faint", {}, "A lock is held until it is released or its lease ends.")),

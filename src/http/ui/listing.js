@@ -2,6 +2,7 @@
 //
 // It is read again and not watched: only keys of linearizable namespaces with a history have watches, these send every
 // value, and each one takes one of the browser's six connections to the node.
+// @ts-check
 
 /** The items of a page. */
 const PAGE = 200;
@@ -103,7 +104,7 @@ class Listing {
       next = page.next ?? null;
       left -= 1;
     } while (next && left > 0 && items.length < this.#pages * PAGE);
-    return { items, next, readAt: Date.now(), failure: null };
+    return { items, next, readAt: Date.now(), failure: /** @type {Refused | null} */ (null) };
   }
 
   /** Shows that the list is being read, or that it could not be read. */
@@ -125,7 +126,8 @@ class Listing {
  * @param {Record<string, string | number | false | null>} query
  */
 function withQuery(path, query) {
-  const text = new URLSearchParams(Object.entries(query).filter(([, value]) => value)).toString();
+  const given = Object.entries(query).filter(([, value]) => value);
+  const text = new URLSearchParams(given.map(([name, value]) => [name, String(value)])).toString();
   return text ? `${path}?${text}` : path;
 }
 
@@ -139,11 +141,12 @@ function withQuery(path, query) {
 function prefixForm(view, names, { ns, search }, label) {
   const go = (/** @type {SubmitEvent} */ event) => {
     event.preventDefault();
-    const { elements } = event.currentTarget;
-    visit(address(view, elements.ns.value, { q: elements.q.value }));
+    const fields = new FormData(/** @type {HTMLFormElement} */ (event.currentTarget));
+    visit(address(view, String(fields.get("ns")), { q: fields.get("q") }));
   };
+  const submit = (/** @type {Event} */ event) => /** @type {HTMLSelectElement} */ (event.currentTarget).form.requestSubmit();
   return el("form.row", { key: "prefix", onsubmit: go, style: "align-items:end" },
-    el("label.field", {}, "Namespace", el("select", { name: "ns", value: ns, onchange: (event) => event.currentTarget.form.requestSubmit() },
+    el("label.field", {}, "Namespace", el("select", { name: "ns", value: ns, onchange: submit },
       names.map((name) => el("option", { value: name, selected: name === ns }, name)))),
     el("label.field", {}, label, el("input", { key: `q${search}`, name: "q", type: "search", value: search, "data-own": true })),
     el("button", { type: "submit" }, "Show"));
