@@ -279,8 +279,7 @@ groups:
 
       # A write that would cross a quota is refused too, so the usage may never reach it.
       - alert: TetrarchQuotaRefusesWrites
-        expr: |
-          sum by (job) (increase(tetrarch_http_requests_total{status="507"}[5m])) > 0
+        expr: sum by (job) (increase(tetrarch_http_requests_total{status="507"}[5m])) > 0
         for: 1m
         labels:
           severity: critical
