@@ -68,7 +68,9 @@ async fn deletions_free_the_full_disk_of_a_single_node() {
             answer => break answer.text(),
         }
     };
-    assert!(keys > 200 && refusal.contains("takes only deletions"), "{keys} keys: {refusal}");
+    // The count moves in steps of a segment, 94 keys. A value is in the log, the rows and the history, which is dropped
+    // only once a second: so the third segment may find no room, although up to five can fit.
+    assert!(keys >= 2 * 94 && refusal.contains("takes only deletions"), "{keys} keys: {refusal}");
     let request = api.request(Method::DELETE, &format!("{url}/v1/ns/default/keys?prefix=k/"));
     let answer = api.send(request.header("kv-confirm", "prefix")).await.unwrap();
     assert_eq!(answer.status, 200, "{}", answer.text());
