@@ -188,23 +188,24 @@ pub(super) async fn run(command: AuthCommand, env: &Env) -> Result<(), CommandEr
         AuthCommand::SetRole(SetRoleArgs { cluster, rules, role }) => {
             let client: Client = cluster.connection.client(env)?;
             let change = RoleChange { rules };
-            let reply = client.put_role(&role, &change).await.map_err(write)?;
+            let reply = client.put_role(in_path(&role)?, &change).await.map_err(write)?;
             warn(change.warnings());
-            warn(name_warning(&role));
             done(&cluster, reply.epoch, &format!("role {role} is set"));
         }
         AuthCommand::DeleteRole { cluster, role } => {
-            let reply = cluster.connection.client(env)?.delete_role(&role).await.map_err(write)?;
+            let client = cluster.connection.client(env)?;
+            let reply = client.delete_role(in_path(&role)?).await.map_err(write)?;
             done(&cluster, reply.epoch, &format!("role {role} is deleted"));
         }
         AuthCommand::SetUser { cluster, roles, user, .. } => {
             let client = cluster.connection.client(env)?;
-            let reply = client.put_user(&user, &UserChange { roles }).await.map_err(write)?;
-            warn(name_warning(&user));
+            let change = UserChange { roles };
+            let reply = client.put_user(in_path(&user)?, &change).await.map_err(write)?;
             done(&cluster, reply.epoch, &format!("user {user} is set"));
         }
         AuthCommand::DeleteUser { cluster, user } => {
-            let reply = cluster.connection.client(env)?.delete_user(&user).await.map_err(write)?;
+            let client = cluster.connection.client(env)?;
+            let reply = client.delete_user(in_path(&user)?).await.map_err(write)?;
             done(&cluster, reply.epoch, &format!("user {user} is deleted"));
         }
         AuthCommand::CreateToken { cluster, ttl, label, out, user } => {
@@ -218,6 +219,17 @@ pub(super) async fn run(command: AuthCommand, env: &Env) -> Result<(), CommandEr
         AuthCommand::RevokeToken { cluster, id } => revoke(&cluster, &token_id(&id), env).await?,
     }
     Ok(())
+}
+
+/// Returns the name of a user or role, unless the HTTP client would remove it from the path.
+fn in_path(name: &str) -> Result<&str, CommandError> {
+    match name_warning(name) {
+        None => Ok(name),
+        Some(_) => Err(CommandError::failed(format!(
+            "the name `{name}` cannot be sent in a path; choose another one, or delete an existing one with \
+             `curl --path-as-is -X DELETE`"
+        ))),
+    }
 }
 
 fn warn(warnings: impl IntoIterator<Item = impl std::fmt::Display>) {

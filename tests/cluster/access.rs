@@ -48,15 +48,19 @@ async fn revoked_token_is_refused_at_every_node() {
     let at = cluster.url(1);
     let name = file.display().to_string();
     run(&["auth", "require", "--endpoint", &at, "--out", &name]).await;
-    let again = tetrarch(&["auth", "require", "--token-file", &name, "--out", &name]).await;
+    let with = ["--endpoint", &at, "--token-file", &name];
+    let again = tetrarch(&[&["auth", "require", "--out", &name], &with[..]].concat()).await;
     assert!(!again.success && again.stderr.contains("name a new file"), "{}", again.stderr);
     for node in cluster.ids() {
         wait_status(&cluster, node, 401, "wrong").await;
     }
-    let with = ["--endpoint", &at, "--token-file", &name];
     let auth = async |args: &[&str]| run(&[&["auth"], args, &with].concat()).await.stdout;
     auth(&["set-role", "--rule", "default/eu/:read,write,watch", "clerk"]).await;
     auth(&["set-user", "--role", "clerk", "ann"]).await;
+    for command in ["delete-user", "delete-role"] {
+        let refused = tetrarch(&[&["auth", command, ".."], &with[..]].concat()).await;
+        assert!(refused.stderr.contains("cannot be sent in a path"), "{}", refused.stderr);
+    }
     let token = auth(&["create-token", "--label", "a test", "ann"]).await.trim().to_owned();
     for node in cluster.ids() {
         wait_status(&cluster, node, 404, &token).await;

@@ -224,4 +224,15 @@ async fn round_trip(variables: Variables<'_>, dir: &str, location: &Path) {
     let renamed = ["backup", "restore", "--endpoint", &at, "--ns", "orders=old-orders", dir];
     run_with(variables, &renamed).await;
     assert_eq!(value_of(&client(&cluster), "old-orders", "k/00007").await, value(7));
+
+    // The command that the refusal advises makes the same restore possible.
+    for namespace in ["default", "orders"] {
+        let restore = ["backup", "restore", "--endpoint", &at, "--ns", namespace, dir];
+        let refusal = tetrarch_with(variables, &restore).await.stderr;
+        let advice = refusal.split('`').find_map(|part| part.strip_prefix("tetrarch "));
+        let words = advice.expect(&refusal).split(' ').map(|word| word.trim_matches('\''));
+        run_with(variables, &words.chain(["--endpoint", &at]).collect::<Vec<_>>()).await;
+        run_with(variables, &restore).await;
+    }
+    has_all(&cluster, live).await;
 }

@@ -59,7 +59,7 @@ declare_settings! {
     tls_cert: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/node-1.pem";
 
     /// The key of the certificate.
-    tls_key: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/node-1.key";
+    tls_key: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/node-1-key.pem";
 
     /// The certificates of the authorities that sign for nodes and users.
     tls_ca: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/ca.pem";
