@@ -113,9 +113,11 @@ pub fn replica_work_left(
             return Some(format!("node {node} has the catalog {epoch:?}, not {}", catalog.epoch));
         }
         let held: Vec<GroupId> = run.groups().all().iter().map(|group| group.id()).collect();
-        let placed =
-            catalog.groups.keys().copied().filter(|group| catalog.assigns_replica(*group, *node));
-        let placed: Vec<GroupId> = placed.collect();
+        // Retired parents stay for as long as their history.
+        let hosted = catalog.hosted().map(|(group, _)| group);
+        let mut placed: Vec<GroupId> =
+            hosted.filter(|group| catalog.assigns_replica(*group, *node)).collect();
+        placed.sort_unstable();
         if held != placed {
             return Some(format!("node {node} runs the groups {held:?} instead of {placed:?}"));
         }
