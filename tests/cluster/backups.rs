@@ -151,6 +151,11 @@ async fn back_up(variables: Variables<'_>, dir: &str, location: &Path) -> u64 {
     let cluster = Cluster::start(&Shape::steady()).await;
     let at = cluster.url(2);
     fill(&cluster).await;
+    // These fill the first chunk of their group, which then never changes. All other chunks may.
+    for n in 0..4 {
+        let (key, value) = (format!("big/{{one}}/{n}"), vec![b'x'; 1 << 20]);
+        client(&cluster).put("default", key.as_bytes(), value.into()).await.unwrap();
+    }
     let written = Arc::new(AtomicU64::new(0));
     let writer = write_on(client(&cluster), Arc::clone(&written));
     wait_until("200 keys are written", async || match written.load(Ordering::SeqCst) {
