@@ -17,6 +17,16 @@ pub enum ProposeError {
     /// The group's queue is full.
     #[error("too many proposals wait for the group")]
     Overloaded,
+    /// The command does not fit into an entry of the log.
+    #[error(
+        "the command has {bytes} bytes, and at most {max} fit into the log; send less at a time"
+    )]
+    TooLarge {
+        /// Its length.
+        bytes: usize,
+        /// The limit.
+        max: usize,
+    },
     /// The deadline passed before the command was submitted to the group.
     #[error("the deadline passed while the command waited in the queue")]
     TimedOut,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// The smallest size of a log segment in MiB: the longest value with its key and headers must fit
-/// into an eighth of a segment.
+/// into an eighth of a segment, and the longest command of a group into a third.
 pub const SEGMENT_MIB_MIN: u64 = 9;
 
 /// The default time without traffic after which a group is quiesced. The next write then takes one

@@ -18,7 +18,7 @@ use super::deletion::delete_replica;
 use super::group::{Group, GroupParts, RaftTiming};
 use super::log_store::LogStore;
 use super::network::NetworkFactory;
-use super::proposal_queue::Proposed;
+use super::proposal_queue::{self, Proposed};
 use super::state_machine::{CatalogSender, StateMachine};
 use super::status::GroupStatus;
 use super::types::Fatal;
@@ -390,14 +390,7 @@ impl Groups {
         deadline: Moment,
     ) -> Result<Proposed, ProposeError> {
         let group = self.group(group).ok_or(ProposeError::NotHere)?;
-        let frees_space = || {
-            self.config.log.takes_only_deletions()
-                && tetrarch_model::Command::decode(&command).is_ok_and(|found| found.frees_space())
-        };
-        if (self.config.log.is_overloaded() && !frees_space()) || self.config.state.is_overloaded()
-        {
-            return Err(ProposeError::Overloaded);
-        }
+        proposal_queue::admit(&self.config.log, &self.config.state, &command)?;
         group.proposals().propose(&self.config.env, command, deadline).await
     }
 

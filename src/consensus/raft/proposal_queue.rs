@@ -33,6 +33,8 @@ use tetrarch_model::{Command, NodeId};
 use tetrarch_runtime::Env;
 use tetrarch_runtime::clock::Moment;
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_storage::log::Log;
+use tetrarch_storage::state::State;
 
 /// A committed and applied command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +62,25 @@ struct QueuedProposal {
 struct ProposalReply {
     send: oneshot::Sender<Result<Proposed, ProposeError>>,
     _permit: OwnedSemaphorePermit,
+}
+
+/// Returns the length of the longest command.
+pub(crate) fn command_bytes_max(log: &Log) -> usize {
+    limits::COMMAND_BYTES_MAX.min(log.entry_bytes_max() - limits::ENTRY_HEAD_BYTES_MAX)
+}
+
+/// Checks that the storage of this node can take a command.
+pub(super) fn admit(log: &Log, state: &State, command: &Bytes) -> Result<(), ProposeError> {
+    let (bytes, max) = (command.len(), command_bytes_max(log));
+    if bytes > max {
+        return Err(ProposeError::TooLarge { bytes, max });
+    }
+    let frees_space =
+        || log.takes_only_deletions() && Command::decode(command).is_ok_and(|it| it.frees_space());
+    if (log.is_overloaded() && !frees_space()) || state.is_overloaded() {
+        return Err(ProposeError::Overloaded);
+    }
+    Ok(())
 }
 
 /// The proposal queue of one group.

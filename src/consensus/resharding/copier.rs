@@ -20,6 +20,7 @@ use super::limits::{
 use super::messages::step;
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
+use crate::raft::proposal_queue::command_bytes_max;
 use crate::raft::state_machine::StoredRows;
 use tetrarch_model::apply::reshard::{Exporter, namespace_of};
 use tetrarch_model::reshard::{GroupUsage, Import, MovedRow, Reshard, ReshardReply, Summary};
@@ -262,13 +263,15 @@ impl Copier {
 
     async fn send(&mut self, mut rows: Rows) -> Result<(), String> {
         let newest = rows.iter().filter_map(|(key, _)| namespace_of(key)).max();
+        // The last row of an import may take half of a command.
+        let bytes_max = command_bytes_max(self.groups.log()) / 3;
         while !rows.is_empty() {
             let mut children: Vec<(SlotRange, Vec<MovedRow>)> =
                 self.children.iter().map(|child| (child.range, Vec::new())).collect();
             let export = self.export(newest, move |exporter| {
                 // A record may take a long reply along.
                 let mut bytes = 0;
-                while let Some((key, row)) = rows.pop_if(|_| bytes < 2 * PORTION_BYTES_MAX) {
+                while let Some((key, row)) = rows.pop_if(|_| bytes < bytes_max) {
                     bytes += exporter.add(&key, row.as_ref(), &mut children)?;
                 }
                 Ok((children.into_iter().map(|(_, rows)| (rows, None)).collect(), rows))

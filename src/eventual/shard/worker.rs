@@ -200,7 +200,7 @@ impl ShardWorker {
         let (head, local_head) = (live.head.clone(), live.local_head.clone());
         let mut writes = WriteBatch::new(self.inner.shard_rows.clone(), head, local_head);
         writes.retention = retention;
-        CommitBatch::new(writes, live.index + 1, self.inner.log.entry_bytes_max())
+        CommitBatch::new(writes, live.index + 1, self.inner.log.released_entry_bytes_max())
     }
 
     fn handle(&mut self, command: ShardCommand, batch: &mut CommitBatch) -> Result<(), ReadError> {
@@ -342,7 +342,7 @@ impl ShardWorker {
             Err(LocalError::View(error)) => return Err(error),
         };
         let op = self.own_op(batch, kind);
-        let (bytes, max) = (encode_op(&op).len(), self.inner.log.entry_bytes_max());
+        let (bytes, max) = (encode_op(&op).len(), self.inner.log.released_entry_bytes_max());
         if bytes > max {
             // The dot was never used; the next operation gets it.
             self.last_counter -= 1;

@@ -171,9 +171,18 @@ impl Log {
         self.queue(|queue| queue.append(group, entries, chunk_max, done));
     }
 
-    /// Returns the size of the largest entry that fits into a segment.
+    /// Returns the size of the largest entry: a third of a segment, since a batch may also have a rewritten one.
     pub fn entry_bytes_max(&self) -> usize {
-        usize::try_from(self.shared.options.segment_bytes / 8 - format::SECTOR)
+        self.part_of_segment(3)
+    }
+
+    /// Returns the size of the largest entry that releases 0.1.0 and 0.2.0 append with these options.
+    pub fn released_entry_bytes_max(&self) -> usize {
+        self.part_of_segment(8)
+    }
+
+    fn part_of_segment(&self, parts: u64) -> usize {
+        usize::try_from(self.shared.options.segment_bytes / parts - format::SECTOR)
             .unwrap_or(usize::MAX)
     }
 

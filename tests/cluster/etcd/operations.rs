@@ -4,6 +4,7 @@ use tempfile::TempDir;
 use tetrarch::client::{Client, ClientOptions};
 use tetrarch::wire::{NamespaceCreate, RestoreBegin, RestoreSource, RestoreTarget};
 use tetrarch_backup::{EtcdCopyError, copy_etcd};
+use tetrarch_model::limits::ETCD_REQUEST_BYTES_MAX;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::block_in_place;
@@ -75,6 +76,23 @@ async fn watches_and_leases_outlast_reshardings_and_kills() {
         assert!(versions.is_sorted_by(|one, next| one.mod_revision < next.mod_revision));
         let past = RangeRequest { revision: versions[0].mod_revision, ..prefix(kind) };
         assert_eq!(pairs(&etcd.call(past).await.kvs), expected[..1]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn longest_values_are_written_and_resharded_with_the_smallest_segments() {
+    let shape = Shape { flags: vec!["--segment-mib", "9"], ..Shape::one_node() };
+    let cluster = start(shape, &["--layout", "etcd"]).await;
+    let etcd = Etcd::at(&cluster, 1, "one").await;
+    // A copier reads the first value and the second together.
+    let values = [("a", 510 << 10), ("b", ETCD_REQUEST_BYTES_MAX - 64), ("c", 1 << 20)];
+    for (key, bytes) in values {
+        etcd.put(key, &key.repeat(bytes)).await;
+    }
+    reshard(&cluster, 1).await;
+    reshard(&cluster, 2).await;
+    for (key, bytes) in values {
+        assert!(etcd.call(prefix(key)).await.kvs[0].value == key.repeat(bytes), "{key}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tests when a batch may be submitted, and how long a busy group pauses, in virtual time.
+//! Tests which commands are admitted, when a batch may be submitted, and how long a busy group pauses, in virtual time.
 
 use std::time::Duration;
 
@@ -6,12 +6,22 @@ use futures_util::poll;
 use tokio::time::{Instant, advance};
 
 use super::*;
+use crate::testing::{test_env, test_node};
 
 const FULL: usize = PROPOSAL_QUEUE_BATCH_ENTRIES_MAX;
 const MOMENT: Duration = Duration::from_millis(1);
 
 fn slots() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(PROPOSAL_QUEUE_BATCHES_MAX))
+}
+
+#[tokio::test(start_paused = true)]
+async fn command_that_does_not_fit_into_the_log_is_refused() {
+    let (config, _server) = test_node(&tetrarch_peer::MemoryNetwork::new(1), NodeId(1), test_env());
+    let admit = |bytes| admit(&config.log, &config.state, &vec![0; bytes].into());
+    let max = config.log.entry_bytes_max() - limits::ENTRY_HEAD_BYTES_MAX;
+    assert_eq!(admit(max), Ok(()));
+    assert_eq!(admit(max + 1), Err(ProposeError::TooLarge { bytes: max + 1, max }));
 }
 
 #[tokio::test(start_paused = true)]

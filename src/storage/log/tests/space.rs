@@ -36,3 +36,24 @@ fn shrinking_log_frees_its_files_and_keeps_its_records() {
     let log = open(&disk);
     assert_eq!((all(&log, 1), all(&log, 2)), (entries(99, 1, 1_000), entries(0, 1, 10)));
 }
+
+#[test]
+fn longest_entry_is_rewritten_beside_another_one_and_deferred_records() {
+    let disk = SimDisk::new();
+    let log = open(&disk);
+    let longest = log.entry_bytes_max();
+    let mut kept = entries(0, 1, log.released_entry_bytes_max());
+    kept.extend(entries(1, 1, longest));
+    log.append(2, kept.clone(), no_callback());
+    for index in 0..40 {
+        log.append(1, entries(index, 1, longest), no_callback());
+        log.purge(1, log_id(index), no_callback());
+        (0..50).for_each(|key| log.note(key, vec![7; 40].into()));
+        if index % 10 == 9 {
+            log.drive();
+        }
+    }
+    assert!(log.shared.metrics.rewritten_bytes.get() > longest as u64);
+    drop(log);
+    assert_eq!(all(&open(&disk), 2), kept);
+}
