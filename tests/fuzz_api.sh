@@ -3,8 +3,8 @@
 # that the document does not know, no 5xx. Seconds as the first argument (default 120), a seed as the
 # second; the seed of a run is printed, so that a failure can be replayed.
 #
-# Left out: the two requests that change the members of the cluster, since nodes that do not exist
-# would be let in and replicas moved to them.
+# Left out: the requests that change the members, since nodes that do not exist would be let in and removed
+# ones stop; and the request that requires tokens, after which all others get 401. KEEP=1 keeps the nodes' logs.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 seconds=${1:-120}
@@ -37,7 +37,7 @@ export SCHEMATHESIS_HOOKS="$PWD/tests/fuzz_hooks.py" PYTHONDONTWRITEBYTECODE=1
 cd "$work"
 schemathesis run "http://127.0.0.1:$port/openapi.json" \
   --url "http://127.0.0.1:$port" --seed "$seed" --max-time "$seconds" --workers 1 \
-  --exclude-path-regex '^/v1/cluster/(nodes|replace)$' \
+  --exclude-path-regex '^/v1/(cluster/(nodes|replace|remove)|auth/require)$' \
   --checks not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance \
   --suppress-health-check all --continue-on-failure --request-timeout 20
 

@@ -1,8 +1,16 @@
-"""What schemathesis does not know by itself: the extensions of the description, and how a batch is written."""
+"""What schemathesis does not know by itself: the extensions of the description, how a batch is written, and
+which responses have no end."""
 
+import io
 import json
+import socket
+import struct
 
 import schemathesis
+import urllib3
+
+FOLLOWED = ("/overview", "/conflicts", "/trace", "/watch")
+STREAMS = ("application/x-ndjson", "text/event-stream")
 
 
 @schemathesis.hook
@@ -38,3 +46,18 @@ def map_path_parameters(context, path_parameters):
     if context.operation.path.startswith("/v1/ns/") and isinstance(name, str) and len(name) != 3:
         path_parameters["ns"] = "default"
     return path_parameters
+
+
+@schemathesis.hook
+def before_call(context, _case, kwargs):
+    """Reads only the head of a stream that may never end."""
+    if context.operation.path.endswith(FOLLOWED):
+        kwargs["hooks"] = {"response": without_stream}
+
+
+def without_stream(response, **_options):
+    if response.headers.get("Content-Type", "").startswith(STREAMS):
+        # A reset ends the stream at once. After a mere close, it counts for the node's limits until the next write.
+        response.raw.connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        response.close()
+        response.raw = urllib3.HTTPResponse(io.BytesIO(), headers=response.raw.headers, preload_content=False)
