@@ -123,7 +123,8 @@ pub(super) fn of(operation: &str) -> Option<Vec<&'static [Code]>> {
         "batch" => &[EVERY, NAMESPACE, &[Code::UnsupportedMediaType, Code::Undetermined]],
         "get_limits" | "openapi" | "root" | "ui" | "ui_with_slash" => &[EVERY],
         "get_route" => &[EVERY, NAMESPACE, KEY],
-        "livez" | "metrics" => &[&[Code::Invalid]],
+        "livez" => &[&[Code::Invalid]],
+        "metrics" => &[&[Code::Invalid, Code::Unauthenticated, Code::Forbidden, Code::Unavailable]],
         "readyz" => &[&[Code::Invalid, Code::NotReady]],
         _ => {
             return of_locks(operation)

@@ -125,6 +125,10 @@ fn tokens_are_declared_for_all_but_the_open_routes() {
     let open = all.filter(|(_, _, operation)| operation["security"] == json!([]));
     let open: BTreeSet<String> = open.map(|(path, _, _)| path).collect();
     assert_eq!(Vec::from_iter(open), ["/", "/livez", "/openapi.json", "/readyz", "/ui", "/ui/"]);
+    for (path, _, operation) in operations(&document) {
+        let declares = |status| operation["responses"][status].is_object();
+        assert!(operation["security"] == json!([]) || declares("401") && declares("403"), "{path}");
+    }
 }
 
 #[test]
