@@ -66,7 +66,7 @@ pub const PROPOSAL_QUEUE_QUEUE_MAX: usize = 8192;
 /// Bytes of proposals that wait or are in flight for one group; more are rejected (503).
 pub const PROPOSAL_QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Longest command. The log of every replica takes it, also with the smallest `segment-mib`.
+/// Longest command once an upgrade is finalized: a little less than a third of the smallest `segment-mib`.
 pub const COMMAND_BYTES_MAX: usize = 3 * 1024 * 1024 - 4096;
 
 /// Most bytes that the entry of a command has beside it: a version and a log id.

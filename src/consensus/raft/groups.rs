@@ -390,7 +390,9 @@ impl Groups {
         deadline: Moment,
     ) -> Result<Proposed, ProposeError> {
         let group = self.group(group).ok_or(ProposeError::NotHere)?;
-        proposal_queue::admit(&self.config.log, &self.config.state, &command)?;
+        let is_finalized =
+            || self.config.catalog.borrow().as_ref().is_some_and(|it| it.allows_commands_2());
+        proposal_queue::admit(&self.config.log, &self.config.state, &command, is_finalized)?;
         group.proposals().propose(&self.config.env, command, deadline).await
     }
 

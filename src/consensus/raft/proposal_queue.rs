@@ -69,14 +69,24 @@ pub(crate) fn command_bytes_max(log: &Log) -> usize {
     limits::COMMAND_BYTES_MAX.min(log.entry_bytes_max() - limits::ENTRY_HEAD_BYTES_MAX)
 }
 
-/// Checks that the storage of this node can take a command.
-pub(super) fn admit(log: &Log, state: &State, command: &Bytes) -> Result<(), ProposeError> {
-    let (bytes, max) = (command.len(), command_bytes_max(log));
+/// Checks that the storage of this node can take a command, and until an upgrade is finalized that of an older release.
+pub(super) fn admit(
+    log: &Log,
+    state: &State,
+    command: &Bytes,
+    is_finalized: impl FnOnce() -> bool,
+) -> Result<(), ProposeError> {
+    let (bytes, mut max) = (command.len(), command_bytes_max(log));
+    let released_max = log.released_entry_bytes_max() - limits::ENTRY_HEAD_BYTES_MAX;
+    if bytes > released_max && !is_finalized() {
+        max = max.min(released_max);
+    }
     if bytes > max {
         return Err(ProposeError::TooLarge { bytes, max });
     }
-    let frees_space =
-        || log.takes_only_deletions() && Command::decode(command).is_ok_and(|it| it.frees_space());
+    let frees_space = || {
+        log.takes_only_deletions(bytes) && Command::decode(command).is_ok_and(|it| it.frees_space())
+    };
     if (log.is_overloaded() && !frees_space()) || state.is_overloaded() {
         return Err(ProposeError::Overloaded);
     }

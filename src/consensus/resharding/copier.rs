@@ -263,8 +263,8 @@ impl Copier {
 
     async fn send(&mut self, mut rows: Rows) -> Result<(), String> {
         let newest = rows.iter().filter_map(|(key, _)| namespace_of(key)).max();
-        // The last row of an import may take half of a command.
-        let bytes_max = command_bytes_max(self.groups.log()) / 3;
+        // The last row of an import may take more than two thirds of a command.
+        let bytes_max = command_bytes_max(self.groups.log()) / 4;
         while !rows.is_empty() {
             let mut children: Vec<(SlotRange, Vec<MovedRow>)> =
                 self.children.iter().map(|child| (child.range, Vec::new())).collect();

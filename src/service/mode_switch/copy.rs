@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use crate::error::ErrorKind;
-use crate::limits::SWITCH_ENTRY_KEYS;
+use crate::limits::{BATCH_ENTRY_BYTES_MAX, SWITCH_ENTRY_KEYS};
 use crate::request::namespace_spec;
 use crate::routing::retry::{RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
@@ -113,7 +113,7 @@ impl CopyJob<'_> {
             groups.entry(group).or_default().push((key, plain));
         }
         let groups = groups.into_values().map(|rows| async move {
-            for rows in rows.chunks(SWITCH_ENTRY_KEYS) {
+            for rows in entries(&rows, |(key, plain)| key.len() + plain.value.len()) {
                 self.put_entry(rows).await?;
             }
             Ok::<_, JobError>(())
@@ -241,4 +241,34 @@ fn blocked<T>(key: &[u8], result: Result<T, String>) -> Result<T, JobError> {
         let key = key.get(..128).unwrap_or(key);
         JobError::Blocked(format!("key {:?}: {why}", String::from_utf8_lossy(key)))
     })
+}
+
+/// Divides rows into those of single log entries. A row above the limit of bytes has an entry of its own.
+fn entries<T>(mut rows: &[T], bytes_of: impl Fn(&T) -> usize) -> Vec<&[T]> {
+    let mut entries = Vec::new();
+    while !rows.is_empty() {
+        let mut bytes = 0;
+        let fitting = rows.iter().take(SWITCH_ENTRY_KEYS).take_while(|row| {
+            bytes += bytes_of(row);
+            bytes <= BATCH_ENTRY_BYTES_MAX
+        });
+        let (entry, rest) = rows.split_at(fitting.count().max(1));
+        entries.push(entry);
+        rows = rest;
+    }
+    entries
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_are_limited_by_keys_and_by_bytes() {
+        let lengths =
+            |rows: &[usize]| Vec::from_iter(entries(rows, |it| *it).iter().map(|it| it.len()));
+        assert_eq!(lengths(&[1; SWITCH_ENTRY_KEYS + 1]), [SWITCH_ENTRY_KEYS, 1]);
+        let (half, long) = (BATCH_ENTRY_BYTES_MAX / 2, 1 << 20);
+        assert_eq!(lengths(&[half, half, 1, long, long, 1]), [2, 1, 1, 1, 1]);
+    }
 }

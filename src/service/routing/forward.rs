@@ -153,7 +153,7 @@ pub(crate) enum ForwardError {
     TimedOut,
     /// The group has stopped on this node.
     Stopped { reason: String },
-    /// The request cannot be decoded, or was forwarded too often.
+    /// The request cannot be decoded, was forwarded too often, or does not fit into the log.
     Malformed { reason: String },
     /// The command was proposed, and its result is unknown.
     Unknown { reason: String },

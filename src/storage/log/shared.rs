@@ -33,8 +33,8 @@ pub(super) struct Shared {
 
 impl Shared {
     /// Returns the most bytes of one kind in one batch: an eighth of a segment, so that requested
-    /// records, deferred records and rewritten records fit into an empty segment together. That also holds
-    /// if the longest entry takes the place of the requested records, and another one follows the rewritten ones.
+    /// records, deferred records and rewritten records fit into an empty segment together. With two entries
+    /// of a third, one requested and one rewritten, they take 1/3 + 1/8 + (1/8 + 1/3) = 11/12.
     pub(super) fn chunk_max(&self) -> usize {
         let eighth = usize::try_from(self.options.segment_bytes / 8).unwrap_or(usize::MAX);
         self.options.batch_bytes_max.min(eighth)

@@ -7,10 +7,10 @@ use crate::GroupId;
 
 impl Log {
     /// Returns whether the disk has no room for the next segment, but the present one still has room for
-    /// entries that free space.
-    pub fn takes_only_deletions(&self) -> bool {
+    /// an entry of so many bytes that frees space.
+    pub fn takes_only_deletions(&self, bytes: usize) -> bool {
         let queue = self.shared.queue.lock();
-        let needed = (queue.queue_bytes + self.shared.chunk_max()) as u64;
+        let needed = (queue.queue_bytes + bytes + self.shared.chunk_max()) as u64;
         queue.full
             && queue.poisoned.is_none()
             && self.shared.segment_room.load(Ordering::Relaxed) > needed

@@ -18,10 +18,15 @@ fn slots() -> Arc<Semaphore> {
 #[tokio::test(start_paused = true)]
 async fn command_that_does_not_fit_into_the_log_is_refused() {
     let (config, _server) = test_node(&tetrarch_peer::MemoryNetwork::new(1), NodeId(1), test_env());
-    let admit = |bytes| admit(&config.log, &config.state, &vec![0; bytes].into());
-    let max = config.log.entry_bytes_max() - limits::ENTRY_HEAD_BYTES_MAX;
-    assert_eq!(admit(max), Ok(()));
-    assert_eq!(admit(max + 1), Err(ProposeError::TooLarge { bytes: max + 1, max }));
+    let log = &config.log;
+    for (is_finalized, entry) in
+        [(true, log.entry_bytes_max()), (false, log.released_entry_bytes_max())]
+    {
+        let admit = |bytes| admit(log, &config.state, &vec![0; bytes].into(), || is_finalized);
+        let max = entry - limits::ENTRY_HEAD_BYTES_MAX;
+        assert_eq!(admit(max), Ok(()));
+        assert_eq!(admit(max + 1), Err(ProposeError::TooLarge { bytes: max + 1, max }));
+    }
 }
 
 #[tokio::test(start_paused = true)]

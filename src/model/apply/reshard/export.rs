@@ -102,11 +102,14 @@ impl Exporter<'_> {
             }
             // A record of version 1 has no slot.
             (Some(&IDEMPOTENCY), _, Some(row)) if keeps_record => {
+                let mut most = 0;
                 for (range, rows) in children {
                     let converted = records::convert(namespace, name, row, range.first)?;
+                    let before = rows.len();
                     rows.extend(converted.into_iter().map(|(key, row)| MovedRow::Record(key, row)));
+                    most = most.max(rows.iter().skip(before).map(MovedRow::bytes).sum());
                 }
-                row.len()
+                most
             }
             _ => 0,
         })
