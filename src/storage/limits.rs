@@ -220,6 +220,9 @@ pub const PAGE_STEPS_MAX: usize = 64;
 /// that purging frees space in useful steps.
 pub const LOG_SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 
+/// An entry takes at most this part of a segment, since its batch may also have a rewritten one.
+pub const LOG_ENTRY_PART: u64 = 3;
+
 /// Most bytes of one batch, unless a single entry is larger: bounds the latency that one batch
 /// adds.
 pub const LOG_BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -13,10 +13,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::format::Record;
+use super::format::{Record, SECTOR};
 use super::segment::Segment;
 use super::types::EncodedLogId;
 use crate::GroupId;
+use crate::limits::LOG_ENTRY_PART;
 
 /// The position of an entry's bytes. `len` does not count the length and checksum before them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,6 +109,13 @@ impl LogIndex {
     pub(super) fn is_sparse(&self) -> bool {
         let live: u64 = self.live.values().map(|live| live.bytes).sum();
         self.segments.len() > 1 && self.segments.values().all(|segment| live < segment.len / 4)
+    }
+
+    /// Returns the smallest size of a segment into which the longest live entry can be rewritten.
+    pub(super) fn segment_bytes_needed(&self) -> u64 {
+        let locations = self.groups.values().flat_map(|group| &group.locations);
+        let longest = locations.map(|location| u64::from(location.len)).max().unwrap_or(0);
+        (LOG_ENTRY_PART * (longest + SECTOR)).next_multiple_of(SECTOR)
     }
 
     /// Adds a durable record; returns `None` if this program cannot have written it.

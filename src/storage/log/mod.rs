@@ -55,7 +55,7 @@ pub use segment::has_segments;
 pub use trouble::DiskProblem;
 pub use types::{EncodedLogId, Entry, FlushCallback, GroupState, LogOptions, LogStats};
 
-use crate::limits::LOG_DEFERRED_WRITE;
+use crate::limits::{LOG_DEFERRED_WRITE, LOG_ENTRY_PART};
 use crate::{Disk, GroupId, StorageError};
 use shared::Shared;
 use tetrarch_runtime::Env;
@@ -94,7 +94,7 @@ impl Log {
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: PathBuf,
-        options: LogOptions,
+        mut options: LogOptions,
         env: &Env,
         metrics: LogMetrics,
     ) -> Result<Self, StorageError> {
@@ -106,6 +106,15 @@ impl Log {
         let mut recovered = recover::recover(&disk, &dir, &options)?;
         let numbers = recovered.numbers;
         let log_index = std::mem::take(&mut recovered.log_index);
+        let needed = log_index.segment_bytes_needed();
+        if needed > options.segment_bytes {
+            tracing::warn!(
+                needed,
+                "the log has an entry that is too long for its segment size: it uses larger segments until the next start"
+            );
+            options.segment_bytes = needed;
+            recovered.pool.resize(needed)?;
+        }
         let inline = options.inline;
         let shared = Arc::new(Shared {
             queue: Mutex::new(WriteQueue::recovered(&log_index)),
@@ -171,9 +180,9 @@ impl Log {
         self.queue(|queue| queue.append(group, entries, chunk_max, done));
     }
 
-    /// Returns the size of the largest entry: a third of a segment, since a batch may also have a rewritten one.
+    /// Returns the size of the largest entry.
     pub fn entry_bytes_max(&self) -> usize {
-        self.part_of_segment(3)
+        self.part_of_segment(LOG_ENTRY_PART)
     }
 
     /// Returns the size of the largest entry that releases 0.1.0 and 0.2.0 append with these options.

@@ -96,6 +96,12 @@ impl SegmentPool {
         Ok(pool)
     }
 
+    /// Changes the size of future segments, before the first one is prepared.
+    pub(super) fn resize(&mut self, bytes: u64) -> Result<(), StorageError> {
+        (self.bytes, self.preallocator) = (bytes, Preallocator::new(Arc::clone(&self.disk), bytes));
+        std::mem::take(&mut self.free).iter().try_for_each(|path| self.remove(path))
+    }
+
     /// Returns the number of complete files in the pool.
     pub(super) fn len(&self) -> usize {
         self.free.len()

@@ -37,9 +37,13 @@ fn options() -> LogOptions {
 }
 
 fn try_open(disk: &SimDisk) -> Result<Log, StorageError> {
+    try_open_with(disk, options())
+}
+
+fn try_open_with(disk: &SimDisk, options: LogOptions) -> Result<Log, StorageError> {
     let env = Env { rng: Arc::new(Rng::seeded(disk.syncs())), ..Env::tokio() };
     let metrics = LogMetrics::new(&Metrics::default());
-    Log::open(Arc::new(disk.clone()), PathBuf::from("log"), options(), &env, metrics)
+    Log::open(Arc::new(disk.clone()), PathBuf::from("log"), options, &env, metrics)
 }
 
 fn open(disk: &SimDisk) -> Log {

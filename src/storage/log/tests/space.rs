@@ -57,3 +57,38 @@ fn longest_entry_is_rewritten_beside_another_one_and_deferred_records() {
     drop(log);
     assert_eq!(all(&open(&disk), 2), kept);
 }
+
+#[test]
+fn entry_of_a_larger_segment_is_rewritten_after_the_size_is_lowered() {
+    let disk = SimDisk::new();
+    let log = try_open_with(&disk, LogOptions { segment_bytes: 64 * 1024, ..options() }).unwrap();
+    let kept = entries(0, 1, log.entry_bytes_max());
+    assert!(kept[0].bytes.len() as u64 > options().segment_bytes);
+    log.append(2, kept.clone(), no_callback());
+    log.drive();
+    drop(log);
+    let log = open(&disk);
+    for index in 0..100 {
+        log.append(1, entries(index, 1, 4_800), no_callback());
+        log.purge(1, log_id(index), no_callback());
+        log.drive();
+    }
+    assert!(log.shared.metrics.rewritten_bytes.get() > kept[0].bytes.len() as u64);
+    assert_eq!(all(&log, 2), kept);
+    log.purge(2, log_id(0), no_callback());
+    log.drive();
+    drop(log);
+    assert_eq!(open(&disk).shared.options.segment_bytes, options().segment_bytes);
+}
+
+#[test]
+fn full_log_takes_a_deletion_only_if_it_fits_into_the_present_segment() {
+    let disk = SimDisk::new();
+    let log = open(&disk);
+    assert!(!log.takes_only_deletions(100), "the disk has room");
+    disk.set_budget(Some(0));
+    log.append(1, entries(0, 2, 4_800), no_callback());
+    log.drive();
+    assert!(log.takes_only_deletions(100));
+    assert!(!log.takes_only_deletions(log.entry_bytes_max()));
+}
