@@ -15,8 +15,9 @@ use super::platform::Platform;
 use super::rpc_dispatch::RpcDispatcher;
 use super::{address, damage, join, machine, own_cluster, used_log};
 use crate::app::limits::{ANNOUNCE_RETRY, PEERS_TICK};
+use tetrarch_cli::config::limits::SEGMENT_MIB_MIN;
 use tetrarch_cli::config::{ClusterEntry, Config};
-use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
+use tetrarch_consensus::limits::{CATALOG_PROPOSE_MAX, COMMAND_BYTES_MAX, ENTRY_HEAD_BYTES_MAX};
 use tetrarch_consensus::membership::bootstrap::{Bootstrap, BootstrapError, BootstrapPlan};
 use tetrarch_consensus::membership::identity::{BootstrapRecord, Identity};
 use tetrarch_consensus::membership::own_cluster::{Standing, examine};
@@ -35,7 +36,7 @@ use tetrarch_placement::Catalog;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{DirectoryLock, Env, causes};
 use tetrarch_service::{Context, Service, ServiceMetrics, ServiceParts, ServiceRpcServer, Usage};
-use tetrarch_storage::limits::RESERVE_SEGMENTS;
+use tetrarch_storage::limits::{LOG_ENTRY_PART, RESERVE_SEGMENTS};
 use tetrarch_storage::log::{Log, LogMetrics, LogOptions};
 use tetrarch_storage::state::{State, StateMetrics, StateOptions};
 use tetrarch_storage::{Disk, StorageError};
@@ -364,6 +365,12 @@ impl NodeStorage {
         Ok((platform, Self { lock, identity, log, state, catalog }))
     }
 }
+
+const _: () = assert!(
+    (COMMAND_BYTES_MAX + ENTRY_HEAD_BYTES_MAX + 512) as u64 * LOG_ENTRY_PART
+        <= SEGMENT_MIB_MIN << 20,
+    "the log of every replica takes the longest command, with a sector beside it"
+);
 
 /// Opens the log and the state.
 fn open_files<'a>(

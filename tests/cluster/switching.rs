@@ -120,6 +120,27 @@ async fn switch_to_eventual_survives_driver_kill() {
     println!("  {} keys were acknowledged, {unsure} are of unknown write_outcome", acked.len());
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn switch_copies_long_values_into_the_smallest_segments() {
+    let shape = Shape { groups: Some(1), flags: vec!["--segment-mib", "9"], ..Shape::one_node() };
+    let cluster = Cluster::start(&shape).await;
+    create(&cluster, r#"{"name":"long","mode":"eventual","type":"lww"}"#).await;
+    // Together they are longer than any command.
+    let value = "x".repeat(900 * 1024);
+    let paths = Vec::from_iter((0..4).map(|n| format!("/v1/ns/long/keys/k{n}")));
+    for path in &paths {
+        let put = cluster.api.request(Method::PUT, &format!("{}{path}", cluster.url(1)));
+        let answer = cluster.api.send(put.body(value.clone())).await.unwrap();
+        assert!(answer.status < 300, "{}", answer.text());
+    }
+    let (switch, body) = ("/v1/namespaces/long/switch", r#"{"to":"linearizable"}"#);
+    assert_eq!(send(&cluster, 1, Method::POST, switch, Some(body.to_owned())).await.status, 202);
+    wait_done(&cluster, &cluster.url(1), switch).await;
+    for path in &paths {
+        assert!(get(&cluster, 1, path).await.text() == value, "{path} has another value");
+    }
+}
+
 async fn cluster() -> Cluster {
     let cluster = Cluster::start(&Shape::default()).await;
     cluster.wait_leaders_home(1).await;
@@ -146,8 +167,12 @@ async fn switch_and_kill(cluster: &mut Cluster, name: &str, body: &str) {
     println!("  node {driver}, which drove the switch, was killed while it was {phase}");
     cluster.restart(driver);
     cluster.wait_ready(driver).await;
+    wait_done(cluster, &other, &path).await;
+}
+
+async fn wait_done(cluster: &Cluster, base: &str, path: &str) {
     let done = wait_until("the switch is done", async || {
-        let view = look(cluster, &other, &path).await?;
+        let view = look(cluster, base, path).await?;
         assert_ne!(view["phase"], "stopped", "{view}");
         if view["phase"] == "done" { Ok(view) } else { Err(view.to_string()) }
     })

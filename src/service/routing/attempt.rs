@@ -84,6 +84,23 @@ impl Attempt {
     }
 }
 
+/// Begins the reason for a command that does not fit into the log; the limit follows. Older releases could
+/// not decode another variant.
+const TOO_LARGE: &str = "the command is too long for the log, whose limit in bytes is ";
+
+impl ForwardError {
+    /// Returns the rejection of a command with more than `limit` bytes.
+    pub(super) fn too_large(limit: usize) -> Self {
+        Self::Malformed { reason: format!("{TOO_LARGE}{limit}") }
+    }
+
+    /// Returns the limit, if this is the rejection of a command that is too long.
+    fn exceeded_limit(&self) -> Option<u64> {
+        let Self::Malformed { reason } = self else { return None };
+        reason.strip_prefix(TOO_LARGE)?.parse().ok()
+    }
+}
+
 /// Classifies a response: done, final, or to be retried.
 fn classify(routed: &RoutedRequest, result: Result<GroupResponse, ForwardError>) -> AttemptResult {
     match result {
@@ -103,6 +120,30 @@ fn classify(routed: &RoutedRequest, result: Result<GroupResponse, ForwardError>)
         Err(ForwardError::Internal { reason }) => {
             AttemptResult::Final(large_replies::internal_error(reason))
         }
-        Err(rejection) => AttemptResult::Next(rejection),
+        Err(rejection) => match rejection.exceeded_limit() {
+            Some(limit) => AttemptResult::Final(ErrorKind::TooLarge { limit }),
+            None => AttemptResult::Next(rejection),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tetrarch_consensus::ProposeError;
+
+    use super::*;
+    use crate::routing::local::propose_rejection;
+    use crate::routing::route::Target;
+
+    #[test]
+    fn command_that_is_too_long_for_the_log_is_not_tried_again() {
+        let routed = RoutedRequest::read(Target::Group(GroupId(1)), GroupRequest::ReadIndex);
+        let too_long = propose_rejection(ProposeError::TooLarge { bytes: 9, max: 8 });
+        assert!(matches!(
+            classify(&routed, Err(too_long)),
+            AttemptResult::Final(ErrorKind::TooLarge { limit: 8 })
+        ));
+        let other = ForwardError::Malformed { reason: "forwarded too often".to_owned() };
+        assert!(matches!(classify(&routed, Err(other)), AttemptResult::Next(_)));
     }
 }

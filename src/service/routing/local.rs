@@ -240,7 +240,7 @@ pub(crate) fn propose_rejection(error: ProposeError) -> ForwardError {
         ProposeError::NotHere => ForwardError::NotHere,
         ProposeError::NotLeader { leader } => ForwardError::NotLeader { leader },
         ProposeError::Overloaded => ForwardError::Overloaded,
-        ProposeError::TooLarge { .. } => ForwardError::Malformed { reason: error.to_string() },
+        ProposeError::TooLarge { max, .. } => ForwardError::too_large(max),
         ProposeError::TimedOut => ForwardError::TimedOut,
         ProposeError::Unknown { reason } => ForwardError::Unknown { reason },
         ProposeError::Stopped { reason } => ForwardError::Stopped { reason },
