@@ -4,7 +4,7 @@
 #   tests/long.sh [PART...]               all parts, or these
 #   TETRARCH_SEED=N tests/long.sh PART    repeats the random choices of a run
 #
-#   unit        the unit tests of all packages, with their long forms; each fault of the harness
+#   unit        rustdoc; the client built alone; all unit tests, with their long forms; each fault of the harness
 #   processes   the tests with real processes, with their long forms; power cuts; the page
 #   upgrades    rolling upgrades from each release
 #   packages    the installation of the packages, the tutorial with installed programs, and the manifest for Kubernetes
@@ -50,6 +50,8 @@ jepsen() {
 }
 
 part_unit() {
+  step "docs of the code" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
+  step "client alone" cargo clippy --locked --package tetrarch-client -- -D warnings
   step "unit tests" all_tests --lib --test scripts
 }
 
