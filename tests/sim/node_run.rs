@@ -122,7 +122,7 @@ fn config(plan: &Plan, node: u64) -> Config {
         members,
         groups: plan.groups,
         replicas: plan.replicas,
-        is_groups_given: false,
+        is_groups_given: plan.has_fixed_groups,
         is_replicas_given: false,
     };
     // A node that joins has the record of its cluster before it is built, and asks no address.

@@ -33,6 +33,8 @@ pub struct Plan {
     pub nodes: u64,
     /// The number of data groups.
     pub groups: u64,
+    /// Whether that number stays, as with `--groups`. Otherwise it follows the nodes.
+    pub has_fixed_groups: bool,
     /// The number of replicas of each.
     pub replicas: u64,
     /// The time after which a silent node is replaced; `None` leaves the default.
@@ -185,6 +187,7 @@ impl Plan {
             mix: Mix::Faults,
             nodes,
             groups,
+            has_fixed_groups: false,
             replicas,
             replace_after: None,
             zones: Vec::new(),

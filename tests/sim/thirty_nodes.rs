@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::http::Request;
+use tetrarch::app::Node;
 use tetrarch::model::{GroupId, NodeId};
 use tetrarch::storage::state::State;
 use tokio::time::sleep;
@@ -17,7 +18,7 @@ use tokio::time::sleep;
 use super::simulation::membership_faults::replace_after;
 use super::simulation::plan::{CrashKind, Fault, FaultKind, Plan};
 use super::simulation::request::{RequestOutcome, send};
-use super::simulation::rest::work_left;
+use super::simulation::rest::{running_nodes, work_left};
 use super::simulation::run::{have_leaders, virtual_time};
 use super::simulation::trace::Trace;
 use super::simulation::world::World;
@@ -50,6 +51,8 @@ fn plan(groups: u64) -> Plan {
     Plan {
         nodes: NODES - 1,
         groups,
+        // A merge would leave the nodes uneven, and cause more moves.
+        has_fixed_groups: true,
         replicas: 3,
         replace_after: Some(Duration::from_secs(10)),
         zones: Vec::new(),
@@ -127,7 +130,7 @@ fn row_bytes(state: &State, group: u64) -> u64 {
 }
 
 #[test]
-#[ignore = "long: a node joins 29 others, and one dies"]
+#[ignore = "long: a node joins 29 others, and two die"]
 fn thirty_nodes() {
     let groups = tetrarch_testkit::number("TETRARCH_SIM_GROUPS", GROUPS);
     virtual_time().block_on(async {
@@ -160,9 +163,23 @@ async fn scenario(world: &Arc<World>) {
     let moved = settle(world, "node 30 joins", share, &bytes).await;
     assert!((share - 1..=share + share / 5 + 1).contains(&moved), "{moved} moves for {share}");
 
-    let catalog = world.catalog().unwrap();
-    let held = catalog.groups_on(NodeId(7)).count() as u64;
-    world.crash(7, CrashKind::Kill);
-    let moved = settle(world, "node 7 dies", held, &bytes).await;
-    assert!((held..=held + held / 5 + 1).contains(&moved), "{moved} moves for {held}");
+    let driver = |world: &World| {
+        let leads = |node: &Arc<Node>| {
+            node.groups().group(GroupId::SYSTEM).is_some_and(|it| it.is_leader())
+        };
+        running_nodes(world).into_iter().find(|(_, node)| leads(node)).unwrap().0
+    };
+    let other = if driver(world) == NodeId(7) { 8 } else { 7 };
+    lose(world, NodeId(other), &bytes).await;
+    lose(world, driver(world), &bytes).await;
+}
+
+/// Kills a node, and checks that hardly more than its replicas move.
+async fn lose(world: &Arc<World>, node: NodeId, bytes: &BTreeMap<GroupId, u64>) {
+    let held = world.catalog().unwrap().groups_on(node).count() as u64;
+    let before = world.member_history().planned.len();
+    world.crash(node.0, CrashKind::Kill);
+    let moved = settle(world, &format!("node {node} dies"), held, bytes).await;
+    let moves = &world.member_history().planned[before..];
+    assert!((held..=held + held / 5 + 1).contains(&moved), "{moved} moves for {held}: {moves:?}");
 }
