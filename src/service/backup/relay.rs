@@ -25,7 +25,7 @@ use tetrarch_placement::NodeState;
 
 use super::limits::{RELAY_BYTES, RELAY_STALL_MAX};
 use super::streams::{self, Pieces, holding};
-use super::{changes_gone, not_here};
+use super::{RejectionCode, changes_gone, not_here};
 use crate::error::{ErrorKind, ServiceError};
 use crate::eventual::EventualNamespace;
 use crate::limits::GROUP_CHANGES_BYTES;
@@ -82,8 +82,12 @@ impl Service {
         permit: impl Send + 'static,
         context: &Context,
     ) -> Result<BoxStream<'static, io::Result<Bytes>>, ServiceError> {
-        let Some(others) = self.other_replicas(node, group) else {
-            return Ok(streams::rows(self.group_rows(group, context).await?, permit));
+        let others = match self.other_replicas(node, group) {
+            Some(others) => others,
+            None => match self.group_rows(group, context).await {
+                Ok(rows) => return Ok(streams::rows(rows, permit)),
+                Err(error) => self.replicas_after_move(node, group, error)?,
+            },
         };
         let pieces = self.relay_from_any(&others, Read::Rows { group }, context).await?;
         Ok(holding(pieces, permit))
@@ -102,8 +106,12 @@ impl Service {
         after: u64,
         context: &Context,
     ) -> Result<Bytes, ServiceError> {
-        let Some(others) = self.other_replicas(node, group) else {
-            return Ok(self.group_changes(group, after, context).await?.encode());
+        let others = match self.other_replicas(node, group) {
+            Some(others) => others,
+            None => match self.group_changes(group, after, context).await {
+                Ok(page) => return Ok(page.encode()),
+                Err(error) => self.replicas_after_move(node, group, error)?,
+            },
         };
         let remaining = || context.deadline.since(self.env().clock.now());
         let memory = self.memory().reserve(GROUP_CHANGES_BYTES, remaining());
@@ -165,12 +173,29 @@ impl Service {
 
     /// Returns the nodes to ask for a group, the likeliest first; `None` if this node answers itself.
     fn other_replicas(&self, node: Option<NodeId>, group: GroupId) -> Option<Vec<NodeId>> {
-        let Coordinator { groups, transport, .. } = &*self.coordinator;
         match node {
-            Some(node) => return (node != self.node()).then(|| vec![node]),
-            None if groups.watch_leader(group).is_some() => return None,
-            None => {}
+            Some(node) => (node != self.node()).then(|| vec![node]),
+            None if self.coordinator.groups.watch_leader(group).is_some() => None,
+            None => self.remote_replicas(group),
         }
+    }
+
+    /// Returns the nodes to ask if a local read has failed because the replica left meanwhile, and the
+    /// request names no node; otherwise the error of that read.
+    fn replicas_after_move(
+        &self,
+        node: Option<NodeId>,
+        group: GroupId,
+        error: ServiceError,
+    ) -> Result<Vec<NodeId>, ServiceError> {
+        let has_left =
+            matches!(error.kind, ErrorKind::Refused { code: RejectionCode::UnknownGroup, .. });
+        self.remote_replicas(group).filter(|_| has_left && node.is_none()).ok_or(error)
+    }
+
+    /// Returns the other nodes that can relay a group, the likeliest first; `None` if there is none.
+    fn remote_replicas(&self, group: GroupId) -> Option<Vec<NodeId>> {
+        let transport = &self.coordinator.transport;
         let catalog = self.catalog().filter(|catalog| catalog.allows_commands_2())?;
         let entry = catalog.groups.get(&group)?;
         let mut others = entry.replicas.clone();
