@@ -36,8 +36,8 @@ use tetrarch_placement::Catalog;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{DirectoryLock, Env, causes};
 use tetrarch_service::{Context, Service, ServiceMetrics, ServiceParts, ServiceRpcServer, Usage};
-use tetrarch_storage::limits::{LOG_ENTRY_PART, RESERVE_SEGMENTS};
-use tetrarch_storage::log::{Log, LogMetrics, LogOptions};
+use tetrarch_storage::limits::RESERVE_SEGMENTS;
+use tetrarch_storage::log::{Log, LogMetrics, LogOptions, segment_bytes_for};
 use tetrarch_storage::state::{State, StateMetrics, StateOptions};
 use tetrarch_storage::{Disk, StorageError};
 
@@ -367,9 +367,8 @@ impl NodeStorage {
 }
 
 const _: () = assert!(
-    (COMMAND_BYTES_MAX + ENTRY_HEAD_BYTES_MAX + 512) as u64 * LOG_ENTRY_PART
-        <= SEGMENT_MIB_MIN << 20,
-    "the log of every replica takes the longest command, with a sector beside it"
+    segment_bytes_for((COMMAND_BYTES_MAX + ENTRY_HEAD_BYTES_MAX) as u64) <= SEGMENT_MIB_MIN << 20,
+    "the log of every replica takes the longest command"
 );
 
 /// Opens the log and the state.
@@ -385,17 +384,15 @@ fn open_files<'a>(
         ..Default::default()
     };
     let (disk, own_env) = (Arc::clone(&platform.disk), env.clone());
-    let (index_root, state_options) = (
-        platform.index_root.clone(),
-        StateOptions {
-            opens_without_damaged: true,
-            reserve_bytes: RESERVE_SEGMENTS * options.segment_bytes,
-            ..platform.state.clone()
-        },
-    );
+    let (index_root, state_options) = (platform.index_root.clone(), platform.state.clone());
     let start_progress = env.tasks.progress().clone();
     let open = move || {
         let log = Log::open(Arc::clone(&disk), "log".into(), options, &own_env, log_metrics)?;
+        let state_options = StateOptions {
+            opens_without_damaged: true,
+            reserve_bytes: RESERVE_SEGMENTS * log.segment_bytes(),
+            ..state_options
+        };
         let state =
             State::open(disk, index_root, state_options, &own_env, state_metrics, &|progress| {
                 let (groups, of) = (progress.groups, progress.groups_total);

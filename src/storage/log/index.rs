@@ -13,11 +13,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::format::{Record, SECTOR};
+use super::format::Record;
 use super::segment::Segment;
+use super::space::segment_bytes_for;
 use super::types::EncodedLogId;
 use crate::GroupId;
-use crate::limits::LOG_ENTRY_PART;
 
 /// The position of an entry's bytes. `len` does not count the length and checksum before them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,7 +115,7 @@ impl LogIndex {
     pub(super) fn segment_bytes_needed(&self) -> u64 {
         let locations = self.groups.values().flat_map(|group| &group.locations);
         let longest = locations.map(|location| u64::from(location.len)).max().unwrap_or(0);
-        (LOG_ENTRY_PART * (longest + SECTOR)).next_multiple_of(SECTOR)
+        segment_bytes_for(longest)
     }
 
     /// Adds a durable record; returns `None` if this program cannot have written it.

@@ -52,12 +52,14 @@ use parking_lot::{Condvar, Mutex};
 pub use metrics::LogMetrics;
 pub use offline::OfflineLog;
 pub use segment::has_segments;
+pub use space::segment_bytes_for;
 pub use trouble::DiskProblem;
 pub use types::{EncodedLogId, Entry, FlushCallback, GroupState, LogOptions, LogStats};
 
-use crate::limits::{LOG_DEFERRED_WRITE, LOG_ENTRY_PART};
+use crate::limits::{LOG_DEFERRED_WRITE, LOG_ENTRY_PART, LOG_RELEASED_ENTRY_PART};
 use crate::{Disk, GroupId, StorageError};
 use shared::Shared;
+use space::entry_bytes_max;
 use tetrarch_runtime::Env;
 use write_queue::WriteQueue;
 use writer::Writer;
@@ -82,6 +84,8 @@ pub struct Log {
     shared: Arc<Shared>,
     _guard: Arc<WriterGuard>,
     inline: Option<Arc<Mutex<Writer>>>,
+    /// The segment size of the options. It limits new entries, also while older ones need larger segments.
+    configured_bytes: u64,
 }
 
 impl Log {
@@ -106,11 +110,12 @@ impl Log {
         let mut recovered = recover::recover(&disk, &dir, &options)?;
         let numbers = recovered.numbers;
         let log_index = std::mem::take(&mut recovered.log_index);
-        let needed = log_index.segment_bytes_needed();
-        if needed > options.segment_bytes {
+        let (configured_bytes, needed) = (options.segment_bytes, log_index.segment_bytes_needed());
+        if needed > configured_bytes {
             tracing::warn!(
-                needed,
-                "the log has an entry that is too long for its segment size: it uses larger segments until the next start"
+                segment_bytes = needed,
+                "the log uses larger segments than segment-mib, because it has a long entry from before that setting \
+                 was lowered. Nothing needs to be done: the setting applies from the first start after the entry is purged"
             );
             options.segment_bytes = needed;
             recovered.pool.resize(needed)?;
@@ -144,7 +149,7 @@ impl Log {
             None
         };
         let _guard = Arc::new(WriterGuard { shared: Arc::clone(&shared) });
-        Ok(Self { shared, _guard, inline })
+        Ok(Self { shared, _guard, inline, configured_bytes })
     }
 
     /// Returns the groups that have a record in the log.
@@ -182,17 +187,12 @@ impl Log {
 
     /// Returns the size of the largest entry.
     pub fn entry_bytes_max(&self) -> usize {
-        self.part_of_segment(LOG_ENTRY_PART)
+        entry_bytes_max(self.configured_bytes, LOG_ENTRY_PART)
     }
 
     /// Returns the size of the largest entry that releases 0.1.0 and 0.2.0 append with these options.
     pub fn released_entry_bytes_max(&self) -> usize {
-        self.part_of_segment(8)
-    }
-
-    fn part_of_segment(&self, parts: u64) -> usize {
-        usize::try_from(self.shared.options.segment_bytes / parts - format::SECTOR)
-            .unwrap_or(usize::MAX)
+        entry_bytes_max(self.configured_bytes, LOG_RELEASED_ENTRY_PART)
     }
 
     /// Saves a vote, in order with the entries.

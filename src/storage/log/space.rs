@@ -3,9 +3,26 @@
 use std::sync::atomic::Ordering;
 
 use super::Log;
+use super::format::SECTOR;
 use crate::GroupId;
+use crate::limits::LOG_ENTRY_PART;
+
+/// Returns the smallest size of a segment that takes an entry of so many bytes.
+pub const fn segment_bytes_for(entry_bytes: u64) -> u64 {
+    (LOG_ENTRY_PART * (entry_bytes + SECTOR)).next_multiple_of(SECTOR)
+}
+
+/// Returns the size of the largest entry, if it may take one of so many parts of a segment.
+pub(super) fn entry_bytes_max(segment_bytes: u64, parts: u64) -> usize {
+    usize::try_from(segment_bytes / parts - SECTOR).unwrap_or(usize::MAX)
+}
 
 impl Log {
+    /// Returns the size of new segments: that of the options, unless an older entry needs more.
+    pub fn segment_bytes(&self) -> u64 {
+        self.shared.options.segment_bytes
+    }
+
     /// Returns whether the disk has no room for the next segment, but the present one still has room for
     /// an entry of so many bytes that frees space.
     pub fn takes_only_deletions(&self, bytes: usize) -> bool {

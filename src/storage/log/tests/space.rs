@@ -58,16 +58,24 @@ fn longest_entry_is_rewritten_beside_another_one_and_deferred_records() {
     assert_eq!(all(&open(&disk), 2), kept);
 }
 
-#[test]
-fn entry_of_a_larger_segment_is_rewritten_after_the_size_is_lowered() {
+/// Returns a disk whose log has, in group 2, an entry that is longer than a segment of `options()`.
+fn disk_with_long_entry() -> (SimDisk, Vec<Entry>) {
     let disk = SimDisk::new();
     let log = try_open_with(&disk, LogOptions { segment_bytes: 64 * 1024, ..options() }).unwrap();
     let kept = entries(0, 1, log.entry_bytes_max());
     assert!(kept[0].bytes.len() as u64 > options().segment_bytes);
     log.append(2, kept.clone(), no_callback());
     log.drive();
-    drop(log);
-    let log = open(&disk);
+    (disk, kept)
+}
+
+#[test]
+fn entry_of_a_larger_segment_is_rewritten_after_the_size_is_lowered() {
+    let (disk, kept) = disk_with_long_entry();
+    let (log, usual) = (open(&disk), open(&SimDisk::new()));
+    assert!(log.segment_bytes() > usual.segment_bytes());
+    assert_eq!(log.entry_bytes_max(), usual.entry_bytes_max());
+    assert_eq!(log.released_entry_bytes_max(), usual.released_entry_bytes_max());
     for index in 0..100 {
         log.append(1, entries(index, 1, 4_800), no_callback());
         log.purge(1, log_id(index), no_callback());
@@ -78,7 +86,20 @@ fn entry_of_a_larger_segment_is_rewritten_after_the_size_is_lowered() {
     log.purge(2, log_id(0), no_callback());
     log.drive();
     drop(log);
-    assert_eq!(open(&disk).shared.options.segment_bytes, options().segment_bytes);
+    assert_eq!(open(&disk).segment_bytes(), options().segment_bytes);
+}
+
+#[test]
+fn log_with_a_long_entry_opens_on_a_full_disk() {
+    let (disk, kept) = disk_with_long_entry();
+    disk.set_budget(Some(0));
+    let log = open(&disk);
+    log.append(1, entries(0, 1, 4_800), no_callback());
+    log.drive();
+    assert!(log.is_overloaded() && log.poisoned().is_none());
+    drop(log);
+    let log = open(&disk);
+    assert_eq!((all(&log, 1), all(&log, 2)), (entries(0, 1, 4_800), kept));
 }
 
 #[test]
