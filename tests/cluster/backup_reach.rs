@@ -10,6 +10,7 @@ use tempfile::TempDir;
 use tetrarch::client::{Client, ClientOptions, ReadMode};
 use tetrarch::model::NodeId;
 use tetrarch::runtime::Env;
+use tetrarch::wire::ClusterView;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -122,6 +123,48 @@ async fn one_endpoint_gives_all_groups_and_the_writes_of_all_nodes() {
         pruned.stdout.starts_with("0 backups") && pruned.stderr.contains("may lack"),
         "{pruned:?}"
     );
+}
+
+/// Requests the changes of group 1 at a node that was paused while its replica moved. Returns whether the node
+/// still had the replica when it began to answer.
+async fn read_changes_after_move(cluster: &Cluster) -> bool {
+    let view = cluster.wait_leaders_home(1).await;
+    let group = view.groups.iter().find(|group| group.id == 1).unwrap();
+    let leader = group.preferred;
+    let from = *group.voters.iter().find(|node| **node != leader).unwrap();
+    let to = cluster.ids().into_iter().find(|node| !group.voters.contains(node)).unwrap();
+    let relayed = || cluster.node(from).count_in_log("has left during a read");
+    let before = relayed();
+    cluster.pause(from);
+    let (at, from_text, to_text) = (cluster.url(leader), from.to_string(), to.to_string());
+    run(&at, &["cluster", "move", "1", "--from", &from_text, "--to", &to_text]).await;
+    let has_moved = |view: &ClusterView| {
+        let voters = &view.groups.iter().find(|group| group.id == 1).unwrap().voters;
+        if voters.contains(&from) { Err(format!("the voters are {voters:?}")) } else { Ok(()) }
+    };
+    cluster.wait_view(leader, "the replica has moved", has_moved).await;
+    client(at).put("default", b"k", "v".into()).await.unwrap();
+    let mut connection = TcpStream::connect(cluster.node(from).address()).await.unwrap();
+    let request = format!(
+        "GET /v1/cluster/groups/1/changes?after={} HTTP/1.1\r\nHost: node\r\nRequest-Timeout: 60s\r\n\r\n",
+        u64::MAX >> 1
+    );
+    connection.write_all(request.as_bytes()).await.unwrap();
+    cluster.resume(from);
+    let mut status = [0; 12];
+    connection.read_exact(&mut status).await.unwrap();
+    assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 200");
+    relayed() > before
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_is_relayed_if_the_replica_leaves_meanwhile() {
+    let cluster = Cluster::start(&Shape { founders: 4, groups: Some(1), ..Shape::default() }).await;
+    wait_until("a replica leaves during a read", async || {
+        let has_left = read_changes_after_move(&cluster).await;
+        has_left.then_some(()).ok_or("it had left before".to_owned())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -190,7 +190,10 @@ impl Service {
     ) -> Result<Vec<NodeId>, ServiceError> {
         let has_left =
             matches!(error.kind, ErrorKind::Refused { code: RejectionCode::UnknownGroup, .. });
-        self.remote_replicas(group).filter(|_| has_left && node.is_none()).ok_or(error)
+        let others =
+            self.remote_replicas(group).filter(|_| has_left && node.is_none()).ok_or(error)?;
+        tracing::info!(%group, "the replica has left during a read, which is relayed instead");
+        Ok(others)
     }
 
     /// Returns the other nodes that can relay a group, the likeliest first; `None` if there is none.
