@@ -80,6 +80,14 @@ pub enum ErrorKind {
         /// The longest value that the namespace accepts.
         limit: u64,
     },
+    /// The keys and values of a request are too long together.
+    #[error(
+        "the keys and values of the request exceed the limit of {limit} bytes: send fewer or shorter ones"
+    )]
+    RequestTooLarge {
+        /// The most bytes of one request.
+        limit: u64,
+    },
     /// A namespace of this name exists with other settings.
     #[error("namespace {name:?} exists with other settings")]
     NamespaceExists {
@@ -331,6 +339,7 @@ impl ServiceError {
             | ErrorKind::NoSwitch { .. }
             | ErrorKind::KeyTooLong { .. }
             | ErrorKind::TooLarge { .. }
+            | ErrorKind::RequestTooLarge { .. }
             | ErrorKind::Refused { .. }
             | ErrorKind::Unavailable { .. }
             | ErrorKind::Resharded
@@ -383,7 +392,7 @@ impl ServiceError {
             ErrorKind::Switching => ErrorCode::Switching,
             ErrorKind::NoSwitch { .. } => ErrorCode::NoSwitch,
             ErrorKind::KeyTooLong { .. } => ErrorCode::KeyTooLong,
-            ErrorKind::TooLarge { .. } => ErrorCode::TooLarge,
+            ErrorKind::TooLarge { .. } | ErrorKind::RequestTooLarge { .. } => ErrorCode::TooLarge,
             ErrorKind::Refused { code: RejectionCode::Invalid, .. } => ErrorCode::RefusedInvalid,
             ErrorKind::Refused {
                 code:
@@ -458,6 +467,7 @@ mod tests {
             (ErrorKind::OutcomeUnknown { reason: reason.clone() }, Outcome::Unknown),
             (ErrorKind::Internal { reason }, Outcome::Unknown),
             (ErrorKind::TooLarge { limit: 1 }, Outcome::NotApplied),
+            (ErrorKind::RequestTooLarge { limit: 1 }, Outcome::NotApplied),
         ] {
             assert_eq!(ServiceError::from(kind.clone()).outcome(), outcome, "{kind:?}");
         }

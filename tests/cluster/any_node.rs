@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use reqwest::Method;
+use serde_json::{Value, json};
 use tetrarch::wire::{
-    KV_GROUP, KV_INDEX, KV_READ, Outcome, PROBLEM_JSON, REQUEST_ID, REQUEST_TIMEOUT,
+    KV_GROUP, KV_INDEX, KV_OP, KV_READ, Outcome, PROBLEM_JSON, REQUEST_ID, REQUEST_TIMEOUT,
 };
 
 use crate::support::api::{Answer, Api};
@@ -21,6 +22,7 @@ async fn three_nodes_lead_a_third_each_and_answer_alike() {
     a_key_can_be_any_bytes(&cluster).await;
     every_write_says_what_it_did(&cluster).await;
     what_makes_no_sense_is_refused(&cluster).await;
+    refusals_name_what_is_too_long(&cluster).await;
     reads_say_how_they_read(&cluster).await;
     routes_and_figures_are_shown(&cluster).await;
 }
@@ -175,6 +177,28 @@ async fn what_makes_no_sense_is_refused(cluster: &Cluster) {
         assert!(!problem.detail.is_empty() && !problem.request_id.is_empty(), "{what}");
     }
     missing(&api.get(&url, b"k").await.unwrap());
+}
+
+async fn refusals_name_what_is_too_long(cluster: &Cluster) {
+    let post = async |path: &str, body: Value| {
+        let request = cluster.api.request(Method::POST, &format!("{}{path}", cluster.url(1)));
+        cluster.api.send(request.json(&body)).await.unwrap()
+    };
+    let half = "x".repeat(VALUE_MAX / 2 + 1);
+    let puts = json!({"then": [{"put": "a", "value": half}, {"put": "b", "value": half}]});
+    let problem = post("/v1/ns/default/txn", puts).await.problem().unwrap();
+    assert_eq!((problem.status, problem.code.as_str()), (413, "too_large"));
+    assert!(problem.detail.contains("keys and values of the request"), "{}", problem.detail);
+
+    let set = json!({"name": "tags", "mode": "eventual", "type": "set"});
+    assert_eq!(post("/v1/namespaces", set).await.status, 201);
+    let request =
+        cluster.api.request(Method::PATCH, &format!("{}/v1/ns/tags/keys/k", cluster.url(1)));
+    let body = json!({"set_add": ["x".repeat(2_000)]}).to_string();
+    let request = request.header("content-type", KV_OP).body(body);
+    let problem = cluster.api.send(request).await.unwrap().problem().unwrap();
+    assert_eq!((problem.status, problem.code.as_str()), (413, "too_large"), "{}", problem.detail);
+    assert!(problem.detail.contains("element"), "{}", problem.detail);
 }
 
 async fn reads_say_how_they_read(cluster: &Cluster) {

@@ -10,6 +10,7 @@ use serde::de::IgnoredAny;
 use tetrarch_model::eventual::limits::FIELD_BYTES_MAX;
 use tetrarch_model::eventual::text::Context;
 use tetrarch_model::eventual::{FieldChange, FieldEdit, KeyChange};
+use tetrarch_service::ErrorCode;
 use tetrarch_service::eventual::{EventualBatchStep, EventualWrite};
 use tetrarch_wire::{Amount, BatchLine, FieldOp, FieldOps, KvOp, Op};
 
@@ -118,7 +119,8 @@ fn field(path: &str, op: FieldOp, exact: &Exact<'_>) -> Result<FieldChange, Http
 fn path_of(text: &str) -> Result<Vec<Bytes>, HttpError> {
     // An escape has at most six bytes for one of a name.
     if text.len() > 6 * FIELD_BYTES_MAX {
-        return Err(HttpError::too_large(FIELD_BYTES_MAX as u64));
+        let detail = format!("the path is longer than the limit of {FIELD_BYTES_MAX} bytes");
+        return Err(HttpError::refused(ErrorCode::TooLarge, detail));
     }
     let names: Vec<String> = if text.starts_with('[') {
         serde_json::from_str(text)

@@ -357,7 +357,10 @@ pub(super) fn element(path: &[Bytes], name: &Bytes) -> Result<Field, OpRejection
 pub(super) fn bounded(path: &[Bytes]) -> Result<(), OpRejection> {
     let bytes: usize = path.iter().map(|name| name.len() + 1).sum();
     if bytes > FIELD_BYTES_MAX {
-        return Err(OpRejection::TooLarge { what: "path", limit: FIELD_BYTES_MAX as u64 });
+        return Err(OpRejection::TooLarge {
+            what: "element or path",
+            limit: FIELD_BYTES_MAX as u64,
+        });
     }
     if path.len() > JSON_DEPTH_MAX {
         return Err(OpRejection::Malformed { reason: "the field is nested too deeply".to_owned() });

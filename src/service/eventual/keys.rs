@@ -282,7 +282,7 @@ pub(super) fn rejected(error: WriteError) -> ServiceError {
     let kind = match error {
         WriteError::Refused(rejection) => rejection_kind(&rejection),
         WriteError::IdempotencyMismatch => ErrorKind::IdempotencyMismatch,
-        WriteError::TooLarge { max, .. } => ErrorKind::TooLarge { limit: max },
+        WriteError::TooLarge { .. } => ErrorKind::Rejected { code: ErrorCode::TooLarge, reason },
         WriteError::Reader => ErrorKind::Rejected { code: ErrorCode::ReadReplica, reason },
         WriteError::Switching => ErrorKind::Switching,
         WriteError::Restore { .. } => {
@@ -303,7 +303,7 @@ fn rejection_kind(rejection: &OpRejection) -> ErrorKind {
     let reason = rejection.to_string();
     match rejection {
         OpRejection::Unsupported { .. } => ErrorKind::ModeUnsupported { reason },
-        OpRejection::TooLarge { limit, .. } => ErrorKind::TooLarge { limit: *limit },
+        OpRejection::TooLarge { .. } => ErrorKind::Rejected { code: ErrorCode::TooLarge, reason },
         OpRejection::TooMany { .. } | OpRejection::Malformed { .. } => {
             ErrorKind::Patch { conflict: false, reason }
         }

@@ -286,7 +286,7 @@ fn check_bounds(request: &TxnRequest) -> Result<(), ServiceError> {
     });
     let bytes: usize = keys(request).map(Bytes::len).chain(compared).chain(steps).sum();
     if bytes > TXN_BYTES_MAX {
-        return Err(ErrorKind::TooLarge { limit: TXN_BYTES_MAX as u64 }.into());
+        return Err(ErrorKind::RequestTooLarge { limit: TXN_BYTES_MAX as u64 }.into());
     }
     check_no_duplicate_writes(&request.then)?;
     check_no_duplicate_writes(&request.or_else)

@@ -121,7 +121,7 @@ fn classify(routed: &RoutedRequest, result: Result<GroupResponse, ForwardError>)
             AttemptResult::Final(large_replies::internal_error(reason))
         }
         Err(rejection) => match rejection.exceeded_limit() {
-            Some(limit) => AttemptResult::Final(ErrorKind::TooLarge { limit }),
+            Some(limit) => AttemptResult::Final(ErrorKind::RequestTooLarge { limit }),
             None => AttemptResult::Next(rejection),
         },
     }
@@ -141,7 +141,7 @@ mod tests {
         let too_long = propose_rejection(ProposeError::TooLarge { bytes: 9, max: 8 });
         assert!(matches!(
             classify(&routed, Err(too_long)),
-            AttemptResult::Final(ErrorKind::TooLarge { limit: 8 })
+            AttemptResult::Final(ErrorKind::RequestTooLarge { limit: 8 })
         ));
         let other = ForwardError::Malformed { reason: "forwarded too often".to_owned() };
         assert!(matches!(classify(&routed, Err(other)), AttemptResult::Next(_)));
