@@ -63,11 +63,15 @@ impl RowsFile {
 /// Returns the rows of a new file in the order of their keys, and then `None`.
 pub(crate) type NextRow<'a> = dyn FnMut() -> Result<Option<Layered>, StorageError> + 'a;
 
+/// Returns whether a planted bug omits this row: an idempotency record of version 1 or 2.
+fn planted_bug_omits(key: &[u8]) -> bool {
+    planted::active(Bug::OnceNotInSnapshots) && matches!(key.first(), Some(0x13 | 0x1c))
+}
+
 /// Writes the rows that exist.
 pub(crate) fn write_base(writer: &mut Writer, next: &mut NextRow<'_>) -> Result<(), StorageError> {
     while let Some((key, value)) = next()? {
-        let is_forgotten = planted::active(Bug::OnceNotInSnapshots) && key.first() == Some(&0x13);
-        if let Some(value) = value.filter(|_| !is_forgotten) {
+        if let Some(value) = value.filter(|_| !planted_bug_omits(&key)) {
             writer.push(&key, &value)?;
         }
     }
@@ -83,7 +87,7 @@ pub(super) fn write_increment(
     let mut filter = FilterBuilder::for_keys(rows);
     while let Some((key, value)) = next()? {
         if (planted::active(Bug::IncrementLosesDeletions) && value.is_none())
-            || (planted::active(Bug::OnceNotInSnapshots) && key.first() == Some(&0x13))
+            || planted_bug_omits(&key)
         {
             continue;
         }
