@@ -27,6 +27,8 @@ pub struct Moves {
     before: BTreeMap<u64, GroupState>,
     /// Voters without a replica in the last look.
     suspects: BTreeSet<(u64, u64)>,
+    /// The first voters of a new group that have not created their replicas yet.
+    creating: BTreeSet<(u64, u64)>,
     leader_changes: u64,
     moves: u64,
     anomalies: Vec<Anomaly>,
@@ -48,12 +50,19 @@ impl Moves {
             }
             for node in state.voters.difference(&before.voters) {
                 if before.voters.is_empty() {
-                    break;
+                    self.creating.insert((group, *node));
+                    continue;
                 }
                 self.moves += 1;
                 self.check_new_voter(group, *node, &state, before.committed);
             }
-            for (node, _) in state.last.iter().filter(|(_, last)| last.is_none()) {
+            for (node, last) in &state.last {
+                if last.is_some() {
+                    self.creating.remove(&(group, *node));
+                }
+                if last.is_some() || self.creating.contains(&(group, *node)) {
+                    continue;
+                }
                 suspects.insert((group, *node));
                 if self.suspects.contains(&(group, *node)) {
                     let words = format!(
@@ -159,6 +168,10 @@ mod tests {
     #[test]
     fn lasting_voter_without_replica_is_an_anomaly() {
         let mut moves = Moves::default();
+        observe(&mut moves, 1, 5, &[(1, Some(5)), (2, None)]);
+        observe(&mut moves, 1, 5, &[(1, Some(5)), (2, None)]);
+        assert!(kinds(&moves).is_empty(), "the group is new");
+        observe(&mut moves, 1, 5, &[(1, Some(5)), (2, Some(5))]);
         observe(&mut moves, 1, 5, &[(1, Some(5)), (2, None)]);
         assert!(kinds(&moves).is_empty(), "it may have lost its vote meanwhile");
         observe(&mut moves, 1, 5, &[(1, Some(5)), (2, None)]);

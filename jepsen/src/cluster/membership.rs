@@ -286,7 +286,7 @@ impl Cluster {
         !self.test_nodes.read().contains_key(&node)
     }
 
-    /// Lets clients use the nodes that have joined, and forgets those that have left.
+    /// Lets clients use the nodes that have joined, notes which have become ready, and forgets those that have left.
     pub async fn follow_changes(&self) {
         let mut gone = Vec::new();
         for (number, test_node) in self.test_nodes() {
@@ -297,6 +297,9 @@ impl Cluster {
             {
                 test_node.joins = false;
                 self.urls.add(number, test_node.url());
+            }
+            if !test_node.was_ready && !test_node.joins && test_node.runs() {
+                test_node.was_ready = self.status_client.ready(&test_node.url()).await.is_ok();
             }
             if test_node.leaves && !test_node.runs() && test_node.was_removed() {
                 gone.push((number, test_node.server));

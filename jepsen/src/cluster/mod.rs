@@ -274,13 +274,13 @@ impl Cluster {
                 state.last = newest.last_entries(group);
             }
         }
-        self.ignore_unready(&mut groups, number_of).await;
+        self.ignore_starts_and_stops(&mut groups, number_of).await;
         groups
     }
 
     /// Removes the missing replicas of nodes that are starting or stopping: these have not opened them
     /// yet, or have closed them.
-    async fn ignore_unready(
+    async fn ignore_starts_and_stops(
         &self,
         groups: &mut BTreeMap<u64, GroupState>,
         number_of: impl Fn(u64) -> Option<u32>,
@@ -290,17 +290,27 @@ impl Cluster {
             without.filter(|(_, last)| last.is_none()).map(|(node, _)| *node).collect();
         let urls = self.urls.all();
         for node in without {
-            let url = number_of(node).and_then(|number| urls.get(&number));
-            let is_ready = match url {
-                Some(url) => self.status_client.ready(url).await.is_ok(),
+            let is_serving = match number_of(node).and_then(|number| urls.get_key_value(&number)) {
+                Some((number, url)) => self.is_serving(*number, url).await,
                 None => false,
             };
-            if !is_ready {
+            if !is_serving {
                 for group in groups.values_mut() {
                     group.last.remove(&node);
                 }
             }
         }
+    }
+
+    /// Returns whether a node has completed its start and is not stopping. Its present readiness does not
+    /// tell that: a node that lacks a replica is not ready either.
+    async fn is_serving(&self, number: u32, url: &str) -> bool {
+        let was_ready = match self.known_node(number) {
+            Some(test_node) => test_node.lock().await.was_ready,
+            None => false,
+        };
+        self.status_client.ready(url).await.is_ok()
+            || was_ready && self.status_client.serves_eventual(url).await
     }
 
     /// Returns the view of each node that answers.

@@ -76,6 +76,8 @@ pub(super) struct TestNode {
     pub(super) is_older: bool,
     /// Whether it joins the cluster and was not ready yet.
     pub(super) joins: bool,
+    /// Whether the present process has been ready, and so has opened its replicas.
+    pub(super) was_ready: bool,
     /// Whether it was asked to leave the cluster, or is being replaced while it runs.
     pub(super) leaves: bool,
 }
@@ -107,6 +109,7 @@ impl TestNode {
             replaces: None,
             is_older: false,
             joins: false,
+            was_ready: false,
             leaves: false,
         }
     }
@@ -124,6 +127,7 @@ impl TestNode {
         }
         let log = OpenOptions::new().create(true).append(true).open(&self.log)?;
         self.log_from = log.metadata()?.len();
+        self.was_ready = false;
         let mut command = self.command();
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         self.process = Some(Process::start(command).await?);

@@ -148,7 +148,12 @@ impl StatusClient {
 
     /// Checks whether a node that has joined has received all eventual namespaces, too.
     pub(super) async fn has_joined(&self, url: &str) -> bool {
-        self.ready(url).await.is_ok() && self.ready_for(url, "?serves=eventual").await.is_ok()
+        self.ready(url).await.is_ok() && self.serves_eventual(url).await
+    }
+
+    /// Checks whether a node serves eventual namespaces, which needs no replica of a group.
+    pub(super) async fn serves_eventual(&self, url: &str) -> bool {
+        self.ready_for(url, "?serves=eventual").await.is_ok()
     }
 
     async fn ready_for(&self, url: &str, query: &str) -> Result<(), String> {
