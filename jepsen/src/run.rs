@@ -6,11 +6,13 @@
 //! thread; write results and report.
 //!
 //! Promises: the history is on disk before any checker reads it. A checker that panics or exceeds
-//! its budget makes the run `unknown`. A cluster that does not recover makes it `invalid`.
+//! its budget makes the run `unknown`. A cluster that does not recover makes it `invalid`. So does a
+//! violation in the fixed schedules or the logs, also if the run cannot be completed after it.
 
 mod observer;
 mod options;
 pub mod output_dir;
+mod verdicts;
 mod workload_user;
 
 use std::sync::Arc;
@@ -29,7 +31,7 @@ use crate::checker::recovery::RecoveryProbes;
 use crate::checker::repeats::Repeats;
 use crate::checker::verdict::{Anomaly, Validity, Verdict};
 use crate::checker::voters::Voters;
-use crate::checker::{Budget, Checker, logs, replicas};
+use crate::checker::{logs, replicas};
 use crate::clock::Clock;
 use crate::cluster::{Cluster, ClusterError, ClusterOptions};
 use crate::failover::Failovers;
@@ -42,11 +44,10 @@ use crate::progress::Progress;
 use crate::report::{self, LogFinding, RunSummary};
 use crate::run::output_dir::RunDirectory;
 use crate::workload::{self, Workload};
+use verdicts::{after_error, finding, judge};
 
 /// How long open operations may continue after all faults are healed.
 const DRAIN: Duration = Duration::from_secs(60);
-/// How much longer than its budget the run waits for a checker.
-const GRACE: Duration = Duration::from_secs(60);
 
 /// Groups per node. They are few, so that each has many writes and takes several checkpoints.
 const GROUPS_A_NODE: u32 = 2;
@@ -72,7 +73,6 @@ struct RunObservations {
     http2_responses: Option<u64>,
     recovery: Verdict,
     isolation: Isolation,
-    failovers: Failovers,
     /// The responses to requests that a secure cluster must refuse.
     access: Option<AccessFindings>,
     /// The results of comparing the replicas; empty for an attached cluster, to which others may be
@@ -104,41 +104,28 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
         RunDirectory::create(&options.store, &options.workload, &options.nemesis, options.seed)?;
     progress.set_phase("starting the cluster");
     let cluster = start(options, &plan, workload.as_ref(), &run_dir).await?;
-    let seen = perform(options, &plan, &workload, &run_dir, &cluster, progress).await;
+    let mut known = Vec::new();
+    let seen = perform(options, &plan, &workload, &run_dir, &cluster, progress, &mut known).await;
     progress.set_phase("stopping the cluster");
     cluster.stop().await;
     let logs = run_dir.keep_logs(&cluster.log_files())?;
-    let seen = seen?;
-    progress.set_phase("writing the history");
-    run_dir.keep_history(&seen.history)?;
-    progress.set_phase("checking the history");
-    let history = Arc::new(seen.history);
-    let mut checkers = workload.checkers();
-    checkers.push(Box::new(Repeats));
-    let mut verdicts = judge(checkers, &history, options.budget).await;
-    verdicts.push(seen.recovery);
-    verdicts.extend(seen.compared);
-    verdicts.extend(seen.isolation.verdict());
-    verdicts.extend(seen.failovers.verdict());
-    verdicts.extend(seen.access.map(|access| access.verdict(&history)));
     let mut findings = Vec::new();
     if !attached {
         let searched =
             logs::search(&logs, plan.names().iter().any(|name| name.starts_with("files")));
         findings = searched.anomalies.iter().filter_map(finding).collect();
-        verdicts.push(searched);
+        known.push(searched);
     }
-    let mut cases = workload.cases(&history);
-    cases.extend(seen.isolation.counts().clone());
-    let evidence = Evidence {
-        cases,
-        final_reads: seen.final_reads,
-        variations: seen.variations,
-        http2_responses: seen.http2_responses,
-        ..evidence(options, &plan, workload.as_ref(), &cluster, &seen.moves)
+    let (history, verdicts) = match seen {
+        Ok(seen) => {
+            progress.set_phase("writing the history");
+            run_dir.keep_history(&seen.history)?;
+            progress.set_phase("checking the history");
+            let evidence = evidence(options, &plan, workload.as_ref(), &cluster, &seen.moves);
+            check(options, workload.as_ref(), seen, evidence, known).await
+        }
+        Err(error) => (Arc::default(), after_error(error, known)?),
     };
-    verdicts.push(coverage(&history, &evidence));
-    verdicts.extend(seen.moves.verdict());
     let summary = summary(options, &cluster, &run_dir, findings).await;
     let mut summary = summary.counted(&history).judged(&verdicts);
     run_dir.keep_results(&summary, &verdicts)?;
@@ -149,6 +136,36 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
         run_dir.tidy()?;
     }
     Ok(Finished { dir: run_dir.dir().to_owned(), summary, verdicts })
+}
+
+/// Checks a completed run. Returns its history, and all verdicts with those that are `known` already.
+async fn check(
+    options: &TestOptions,
+    workload: &dyn Workload,
+    seen: RunObservations,
+    evidence: Evidence,
+    known: Vec<Verdict>,
+) -> (Arc<History>, Vec<Verdict>) {
+    let history = Arc::new(seen.history);
+    let mut checkers = workload.checkers();
+    checkers.push(Box::new(Repeats));
+    let mut verdicts = judge(checkers, &history, options.budget).await;
+    verdicts.push(seen.recovery);
+    verdicts.extend(seen.compared);
+    verdicts.extend(known);
+    verdicts.extend(seen.access.map(|access| access.verdict(&history)));
+    let mut cases = workload.cases(&history);
+    cases.extend(seen.isolation.counts().clone());
+    let evidence = Evidence {
+        cases,
+        final_reads: seen.final_reads,
+        variations: seen.variations,
+        http2_responses: seen.http2_responses,
+        ..evidence
+    };
+    verdicts.push(coverage(&history, &evidence));
+    verdicts.extend(seen.moves.verdict());
+    (history, verdicts)
 }
 
 /// Returns what the check of coverage needs, as far as it is known while the clients work.
@@ -264,7 +281,7 @@ fn small_logs(steady: bool) -> impl Iterator<Item = (String, String)> {
     settings.map(|(name, text)| (name.to_owned(), text.to_owned()))
 }
 
-/// Runs all phases that need the running cluster.
+/// Runs all phases that need the running cluster. Adds the verdicts of the fixed schedules to `known`.
 async fn perform(
     options: &TestOptions,
     plan: &Plan,
@@ -272,6 +289,7 @@ async fn perform(
     run_dir: &RunDirectory,
     cluster: &Arc<Cluster>,
     progress: &Progress,
+    known: &mut Vec<Verdict>,
 ) -> Result<RunObservations, RunError> {
     progress.set_phase("preparing");
     let api = Api::new(cluster.urls(), options.request_timeout)?;
@@ -280,8 +298,9 @@ async fn perform(
     let mut rng = fastrand::Rng::with_seed(options.seed);
     let probes = RecoveryProbes::find(&api).await?;
     let voters = Voters::find(&api).await.unwrap_or_default();
-    let failovers = Failovers::run(options, &plan.names(), cluster, &probes).await?;
+    known.extend(Failovers::run(options, &plan.names(), cluster, &probes).await?.verdict());
     let isolation = isolate(options, plan, cluster, &probes).await?;
+    known.extend(isolation.verdict());
     workload.prepare(&api).await?;
 
     progress.set_phase("testing");
@@ -333,7 +352,6 @@ async fn perform(
         http2_responses: options.http2.then(|| clients_api.http2_responses()),
         recovery,
         isolation,
-        failovers,
         access,
         compared,
     })
@@ -464,33 +482,4 @@ async fn repeat(api: &Api, pacing: &Pacing, rate: f64, seed: u64) -> std::conver
         variations.repeat(api, pacing, rate, seed).await;
     }
     std::future::pending().await
-}
-
-/// Parses an anomaly of the log search: `node 2, line 17: text`.
-fn finding(anomaly: &Anomaly) -> Option<LogFinding> {
-    let rest = anomaly.words.strip_prefix("node ")?;
-    let (node, rest) = rest.split_once(", line ")?;
-    let (line, text) = rest.split_once(": ")?;
-    Some(LogFinding { node: node.parse().ok()?, line: line.parse().ok()?, text: text.to_owned() })
-}
-
-/// Runs all checkers at once.
-async fn judge(
-    checkers: Vec<Box<dyn Checker>>,
-    history: &Arc<History>,
-    budget: Budget,
-) -> Vec<Verdict> {
-    let each = checkers.into_iter().map(|checker| {
-        let history = Arc::clone(history);
-        let name = checker.name();
-        let judging = tokio::task::spawn_blocking(move || checker.check(&history, budget));
-        async move {
-            match tokio::time::timeout(budget.time + GRACE, judging).await {
-                Ok(Ok(verdict)) => verdict,
-                Ok(Err(error)) => Verdict::unknown(name, format!("the checker failed: {error}")),
-                Err(_) => Verdict::unknown(name, "the checker exceeded its time limit"),
-            }
-        }
-    });
-    futures_util::future::join_all(each).await
 }
