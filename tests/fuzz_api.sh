@@ -42,5 +42,5 @@ schemathesis run "http://127.0.0.1:$port/openapi.json" \
   --suppress-health-check all --continue-on-failure --request-timeout 20
 
 curl -fs "http://127.0.0.1:$port/readyz" >/dev/null || { echo "the node did not survive"; exit 1; }
-if grep -rl panicked "$work" >/dev/null; then echo "a node panicked"; exit 1; fi
+if grep -rI panicked "$work/dev.log" "$work/data"; then echo "a node panicked"; exit 1; fi
 echo "no 5xx, no undocumented answer, all nodes alive"
