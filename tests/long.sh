@@ -82,10 +82,13 @@ part_simulation() {
 }
 
 part_harness() {
+  # A node can leave, and a replica move, only with more nodes than replicas. Each run lasts until it has
+  # covered its faults, which a fixed time does not ensure.
+  local flags=(--http2 --nodes 4 --rate 200 --concurrency 5n --until-ok 400 --time-limit 10m)
   # Cargo builds the server only if a test of its package is selected too.
   step "short runs of the harness" all_tests --test matrix --test tidy
   step "optimized server" build tetrarch &&
-    step "matrix" jepsen test-all --binary "$programs/tetrarch" --http2 --nodes 3 --time-limit 30s --seed "$seed"
+    step "matrix" jepsen test-all --binary "$programs/tetrarch" "${flags[@]}" --seed "$seed"
 }
 
 part_planted() {
