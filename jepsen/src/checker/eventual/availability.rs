@@ -33,8 +33,8 @@ const AFTERMATH: u64 = 10_000_000_000;
 /// An instantaneous fault is recorded when it is complete: it may have affected requests for so
 /// long before.
 const LEAD: u64 = 5_000_000_000;
-/// A removal is recorded when the first replica moves: the node may have refused writes for so long
-/// before.
+/// A removal or replacement is recorded when the first replica moves: the node may have been dead, or
+/// have refused writes, for so long before.
 const LEAD_OF_LEAVING: u64 = 30_000_000_000;
 /// How long a node may refuse writes after its clock was wrong, because it compares clocks
 /// periodically.
@@ -131,14 +131,16 @@ fn excuses(window: &Window, operation: &Operation<'_>) -> bool {
     }
     let is_clock = window.name == "clock";
     let after = if is_clock { AFTERMATH_OF_CLOCKS } else { AFTERMATH };
+    let named = nodes(&window.value);
+    let is_replaced = window.name == "replace" && node.is_some_and(|node| named.contains(&node));
+    let before = if is_replaced { LEAD_OF_LEAVING } else { LEAD };
     let touches = operation.invoke.time <= window.end.saturating_add(after)
-        && ended(operation) >= window.begin.saturating_sub(LEAD);
+        && ended(operation) >= window.begin.saturating_sub(before);
     if is_clock {
         let failure = operation.complete.filter(|event| event.kind == Kind::Fail);
         let leads = failure.and_then(|event| event.error.as_deref()) == Some(CLOCK_LEADS);
         return touches && leads && operation.invoke.f != "read";
     }
-    let named = nodes(&window.value);
     let spares = OWN.contains(&window.name.as_str())
         && node.is_some_and(|node| !named.is_empty() && !named.contains(&node));
     touches && !spares
@@ -230,6 +232,18 @@ mod tests {
             fault(&mut script, "stop-leave");
             script.operation("write", 1, Kind::Info, 1).node = Some(at_node);
             script.last_two().iter_mut().for_each(|event| event.time += 100 * AFTERMATH);
+            let verdict = Availability.check(&script.history(), Budget::default());
+            assert_eq!(verdict.validity, found, "node {at_node}: {verdict:?}");
+        }
+    }
+
+    #[test]
+    fn lost_node_is_excused_long_before_its_replacement_is_recorded() {
+        for (at_node, found) in [(1, Validity::Valid), (2, Validity::Invalid)] {
+            let mut script = Script::default();
+            script.operation("read", 1, Kind::Ok, 1);
+            script.operation("write", 1, Kind::Info, 1).node = Some(at_node);
+            fault(&mut script, "replace").time += 2 * LEAD;
             let verdict = Availability.check(&script.history(), Budget::default());
             assert_eq!(verdict.validity, found, "node {at_node}: {verdict:?}");
         }
