@@ -105,7 +105,11 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
     progress.set_phase("starting the cluster");
     let cluster = start(options, &plan, workload.as_ref(), &run_dir).await?;
     let mut known = Vec::new();
-    let seen = perform(options, &plan, &workload, &run_dir, &cluster, progress, &mut known).await;
+    progress.set_phase("preparing");
+    let seen = match prepare(options, &plan, &run_dir, &cluster, &mut known).await {
+        Ok(prepared) => perform(options, &plan, &workload, prepared, &cluster, progress).await,
+        Err(error) => Err(error),
+    };
     progress.set_phase("stopping the cluster");
     cluster.stop().await;
     let logs = run_dir.keep_logs(&cluster.log_files())?;
@@ -250,7 +254,7 @@ async fn start(
                 dir: run_dir.cluster_dir(),
                 backend: *backend,
                 flags,
-                environment: small_logs(options.steady)
+                environment: options::small_logs(options.steady)
                     .chain(environment.iter().cloned())
                     .collect(),
                 link_delay: *link_delay,
@@ -273,34 +277,43 @@ fn run_name(options: &TestOptions, run_dir: &RunDirectory) -> String {
     format!("{}-{}", run_dir.started().replace([':', '-'], "").to_lowercase(), options.seed)
 }
 
-/// Returns settings with which logs are trimmed within a short run. Flags and the environment
-/// override them.
-fn small_logs(steady: bool) -> impl Iterator<Item = (String, String)> {
-    let settings = [("TETRARCH_CHECKPOINT_AFTER_MIB", "1"), ("TETRARCH_LOG_KEEP_ENTRIES", "16")];
-    let settings = settings.into_iter().filter(move |_| !steady);
-    settings.map(|(name, text)| (name.to_owned(), text.to_owned()))
+/// What a run has before its workload begins.
+struct Prepared {
+    api: Arc<Api>,
+    probes: RecoveryProbes,
+    voters: Voters,
+    isolation: Isolation,
 }
 
-/// Runs all phases that need the running cluster. Adds the verdicts of the fixed schedules to `known`.
-async fn perform(
+/// Runs the fixed schedules, and adds their verdicts to `known`.
+async fn prepare(
     options: &TestOptions,
     plan: &Plan,
-    workload: &Arc<dyn Workload>,
     run_dir: &RunDirectory,
     cluster: &Arc<Cluster>,
-    progress: &Progress,
     known: &mut Vec<Verdict>,
-) -> Result<RunObservations, RunError> {
-    progress.set_phase("preparing");
+) -> Result<Prepared, RunError> {
     let api = Api::new(cluster.urls(), options.request_timeout)?;
     let api = api.with_credentials(cluster.credentials());
     let api = Arc::new(api.named(run_name(options, run_dir)));
-    let mut rng = fastrand::Rng::with_seed(options.seed);
     let probes = RecoveryProbes::find(&api).await?;
     let voters = Voters::find(&api).await.unwrap_or_default();
     known.extend(Failovers::run(options, &plan.names(), cluster, &probes).await?.verdict());
     let isolation = isolate(options, plan, cluster, &probes).await?;
     known.extend(isolation.verdict());
+    Ok(Prepared { api, probes, voters, isolation })
+}
+
+/// Runs the other phases that need the running cluster.
+async fn perform(
+    options: &TestOptions,
+    plan: &Plan,
+    workload: &Arc<dyn Workload>,
+    Prepared { api, probes, voters, isolation }: Prepared,
+    cluster: &Arc<Cluster>,
+    progress: &Progress,
+) -> Result<RunObservations, RunError> {
+    let mut rng = fastrand::Rng::with_seed(options.seed);
     workload.prepare(&api).await?;
 
     progress.set_phase("testing");

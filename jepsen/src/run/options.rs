@@ -232,6 +232,14 @@ async fn output_of(command: &mut tokio::process::Command) -> String {
     text.unwrap_or_default()
 }
 
+/// Returns settings with which logs are trimmed within a short run. Flags and the environment
+/// override them.
+pub(super) fn small_logs(steady: bool) -> impl Iterator<Item = (String, String)> {
+    let settings = [("TETRARCH_CHECKPOINT_AFTER_MIB", "1"), ("TETRARCH_LOG_KEEP_ENTRIES", "16")];
+    let settings = settings.into_iter().filter(move |_| !steady);
+    settings.map(|(name, text)| (name.to_owned(), text.to_owned()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
