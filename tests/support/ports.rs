@@ -16,16 +16,23 @@ static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
 /// Returns ports that could be bound just now and that this process has not returned before.
 pub(crate) fn free(count: usize) -> Vec<u16> {
+    std::iter::repeat_with(|| consecutive(1)).take(count).collect()
+}
+
+/// Returns the first of `count` consecutive such ports. No other test of this process gets any of them.
+pub(crate) fn consecutive(count: usize) -> u16 {
     // Not seeded: which ports are free does not depend on the test.
     let mut rng = fastrand::Rng::new();
     let mut taken = TAKEN.lock().unwrap();
-    let mut ports = Vec::new();
-    while ports.len() < count {
-        let port = rng.u16(RANGE);
-        let is_free = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-        if is_free && taken.insert(port) {
-            ports.push(port);
+    loop {
+        let first = rng.u16(RANGE);
+        let ports = (first..).take(count);
+        let is_free = |port: u16| {
+            !taken.contains(&port) && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
+        };
+        if ports.clone().all(is_free) {
+            taken.extend(ports);
+            return first;
         }
     }
-    ports
 }

@@ -6,7 +6,6 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -25,13 +24,6 @@ const READY: &str = "Ctrl-C stops it.";
 
 /// How often the removal of the directory is tried.
 const REMOVALS_MAX: usize = 100;
-
-/// Returns the first of as many consecutive free ports as the pages print.
-fn first_port() -> u16 {
-    let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-    let are_free = |first: &u16| (*first..).take(PRINTED.len()).all(is_free);
-    std::iter::repeat_with(|| ports::free(1)[0]).find(are_free).unwrap()
-}
 
 /// Replaces the numbers that are ports.
 fn exchange(text: &str, ports: &[(u16, u16)]) -> String {
@@ -78,7 +70,7 @@ impl Terminal {
         let program = std::env::var_os("TETRARCH_MANUAL_BIN").map_or_else(own, PathBuf::from);
         let program = program.canonicalize().expect("the program exists");
         std::os::unix::fs::symlink(program, dir.path().join("bin/tetrarch")).unwrap();
-        let first_port = first_port();
+        let first_port = ports::consecutive(PRINTED.len());
         let mut shell = bash(&dir, first_port);
         // The shell's own messages are those about jobs that have ended.
         let mut shell = shell.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
