@@ -15,6 +15,7 @@ use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::node::{ClusterEntry, TestNode};
+use super::process::Process;
 use super::status::{ChangeError, View};
 use super::{Cluster, ClusterError, InjectError, start};
 
@@ -290,17 +291,8 @@ impl Cluster {
     pub async fn follow_changes(&self) {
         let mut gone = Vec::new();
         for (number, test_node) in self.test_nodes() {
+            self.follow_start(number, &test_node).await;
             let mut test_node = test_node.lock().await;
-            if test_node.joins
-                && test_node.runs()
-                && self.status_client.has_joined(&test_node.url()).await
-            {
-                test_node.joins = false;
-                self.urls.add(number, test_node.url());
-            }
-            if !test_node.was_ready && !test_node.joins && test_node.runs() {
-                test_node.was_ready = self.status_client.ready(&test_node.url()).await.is_ok();
-            }
             if test_node.leaves && !test_node.runs() && test_node.was_removed() {
                 gone.push((number, test_node.server));
             }
@@ -316,6 +308,31 @@ impl Cluster {
             let mut test_node = test_node.lock().await;
             if test_node.replaces.is_some_and(|old| gone.iter().any(|(_, id)| *id == old)) {
                 test_node.replaces = None;
+            }
+        }
+    }
+
+    /// Notes whether a node has joined, or has become ready. The node is not locked during the request,
+    /// which would delay the faults of a node that does not answer.
+    async fn follow_start(&self, number: u32, test_node: &Mutex<TestNode>) {
+        let process_id = |node: &TestNode| node.process.as_ref().map(Process::id);
+        let (url, joins, asked) = {
+            let mut test_node = test_node.lock().await;
+            if test_node.was_ready || !test_node.runs() {
+                return;
+            }
+            (test_node.url(), test_node.joins, process_id(&test_node))
+        };
+        if joins && !self.status_client.has_joined(&url).await {
+            return;
+        }
+        let is_ready = self.status_client.ready(&url).await.is_ok();
+        let mut test_node = test_node.lock().await;
+        // The answers of a process say nothing about its successor.
+        if process_id(&test_node) == asked {
+            test_node.was_ready |= is_ready;
+            if std::mem::take(&mut test_node.joins) {
+                self.urls.add(number, url);
             }
         }
     }

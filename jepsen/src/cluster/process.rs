@@ -78,6 +78,10 @@ impl Process {
         kill_process(Pid::from_child(&self.child), signal).ok();
     }
 
+    pub(super) fn id(&self) -> u32 {
+        self.child.id()
+    }
+
     pub(super) fn is_paused(&self) -> bool {
         self.paused
     }
