@@ -4,7 +4,8 @@
 //! of voters promises. Clients notice that only if a node fails at the same moment. Promises: a node
 //! gets a vote only after it has nearly all entries, and keeps its replica as long as it has a vote.
 //! Looks are compared with each other, so that a node that answers a moment later than the leader is
-//! no anomaly. Relies on: `/v1/cluster`, which merges the reports of all nodes.
+//! no anomaly. Relies on: `/v1/cluster`, which merges the reports of all nodes; the checker `recovery`
+//! for a voter that never creates or opens its replica, since such a node does not become ready.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::membership::{JOIN, MOVING};
 use super::slow::{LATENCY, Slow};
@@ -391,6 +391,7 @@ impl Period<'_> {
                 pacing.burst();
                 sleep(Duration::from_millis(own.u64(BURST_LEAD_MS))).await;
             }
+            let began = Instant::now();
             let effect = fault.begin(self.cluster, &mut own).await;
             let is_installed = effect.is_installed();
             let is_over = fault.is_one_shot();
@@ -400,7 +401,10 @@ impl Period<'_> {
                 ends = self.end_from_now();
             }
             let f = if is_over { name.to_owned() } else { format!("start-{name}") };
-            self.recorder.record(effect.event(f));
+            let mut event = effect.event(f);
+            let took = i64::try_from(began.elapsed().as_millis()).unwrap_or(i64::MAX);
+            event.extra.insert("took-ms".to_owned(), took.into());
+            self.recorder.record(event);
             self.seen.lock().tried.insert(name);
             if is_installed {
                 self.seen.lock().in_force.insert(name);

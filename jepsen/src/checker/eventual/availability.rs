@@ -30,12 +30,9 @@ const HARMLESS: &[&str] = &["join", "move"];
 const NOTES: &[&str] = &["heal", "link-delay"];
 /// How long a node may need after it was down or paused until it answers as before, in nanoseconds.
 const AFTERMATH: u64 = 10_000_000_000;
-/// An instantaneous fault is recorded when it is complete: it may have affected requests for so
-/// long before.
+/// A fault is recorded when it is in force: it may have affected requests for so long before. The nodes
+/// that it names are excused for as long as the nemesis took to inject it, if that is longer.
 const LEAD: u64 = 5_000_000_000;
-/// A removal or replacement is recorded when the first replica moves: the node may have been dead, or
-/// have refused writes, for so long before.
-const LEAD_OF_LEAVING: u64 = 30_000_000_000;
 /// How long a node may refuse writes after its clock was wrong, because it compares clocks
 /// periodically.
 const AFTERMATH_OF_CLOCKS: u64 = 45_000_000_000;
@@ -125,17 +122,17 @@ fn leaving(window: &Window) -> Option<i64> {
 /// Returns whether a fault, other than of links, excuses that this operation was not answered.
 fn excuses(window: &Window, operation: &Operation<'_>) -> bool {
     let node = operation.complete.and_then(|event| event.node).map(i64::from);
+    let since = window.begin.saturating_sub(LEAD);
+    let named_since = since.min(window.attempted);
     if let Some(leaving) = leaving(window) {
-        return node.is_none_or(|node| node == leaving)
-            && ended(operation) >= window.begin.saturating_sub(LEAD_OF_LEAVING);
+        return node.is_none_or(|node| node == leaving) && ended(operation) >= named_since;
     }
     let is_clock = window.name == "clock";
     let after = if is_clock { AFTERMATH_OF_CLOCKS } else { AFTERMATH };
     let named = nodes(&window.value);
-    let is_replaced = window.name == "replace" && node.is_some_and(|node| named.contains(&node));
-    let before = if is_replaced { LEAD_OF_LEAVING } else { LEAD };
-    let touches = operation.invoke.time <= window.end.saturating_add(after)
-        && ended(operation) >= window.begin.saturating_sub(before);
+    let since = if node.is_some_and(|node| named.contains(&node)) { named_since } else { since };
+    let touches =
+        operation.invoke.time <= window.end.saturating_add(after) && ended(operation) >= since;
     if is_clock {
         let failure = operation.complete.filter(|event| event.kind == Kind::Fail);
         let leads = failure.and_then(|event| event.error.as_deref()) == Some(CLOCK_LEADS);
@@ -238,12 +235,17 @@ mod tests {
     }
 
     #[test]
-    fn lost_node_is_excused_long_before_its_replacement_is_recorded() {
-        for (at_node, found) in [(1, Validity::Valid), (2, Validity::Invalid)] {
+    fn named_node_is_excused_while_its_fault_is_injected() {
+        let (valid, invalid) = (Validity::Valid, Validity::Invalid);
+        for (at_node, took_ms, found) in
+            [(1, 11_000, valid), (2, 11_000, invalid), (1, 7_000, invalid)]
+        {
             let mut script = Script::default();
             script.operation("read", 1, Kind::Ok, 1);
             script.operation("write", 1, Kind::Info, 1).node = Some(at_node);
-            fault(&mut script, "replace").time += 2 * LEAD;
+            let replaced = fault(&mut script, "replace");
+            replaced.time += 2 * LEAD;
+            replaced.extra.insert("took-ms".into(), Value::from(i64::from(took_ms)));
             let verdict = Availability.check(&script.history(), Budget::default());
             assert_eq!(verdict.validity, found, "node {at_node}: {verdict:?}");
         }
