@@ -12,6 +12,7 @@
 mod observer;
 mod options;
 pub mod output_dir;
+mod start;
 mod verdicts;
 mod workload_user;
 
@@ -23,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use options::{RunError, Target, TestOptions};
 
-use crate::api::{Api, ETCD_NAMESPACE, Variations, VariationsCount};
+use crate::api::{Api, Variations, VariationsCount};
 use crate::checker::access::AccessFindings;
 use crate::checker::coverage::{Evidence, FinalReads, coverage};
 use crate::checker::moves::Moves;
@@ -33,7 +34,7 @@ use crate::checker::verdict::{Anomaly, Validity, Verdict};
 use crate::checker::voters::Voters;
 use crate::checker::{logs, replicas};
 use crate::clock::Clock;
-use crate::cluster::{Cluster, ClusterError, ClusterOptions};
+use crate::cluster::{Cluster, ClusterError, log_file};
 use crate::failover::Failovers;
 use crate::generator::{Clients, Crashed, LoadOptions};
 use crate::history::{History, Recorder};
@@ -44,13 +45,11 @@ use crate::progress::Progress;
 use crate::report::{self, LogFinding, RunSummary};
 use crate::run::output_dir::RunDirectory;
 use crate::workload::{self, Workload};
+use start::{run_name, start};
 use verdicts::{after_error, finding, judge};
 
 /// How long open operations may continue after all faults are healed.
 const DRAIN: Duration = Duration::from_secs(60);
-
-/// Groups per node. They are few, so that each has many writes and takes several checkpoints.
-const GROUPS_A_NODE: u32 = 2;
 
 /// A finished run with its verdict.
 #[derive(Clone, Debug)]
@@ -103,11 +102,17 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
     let run_dir =
         RunDirectory::create(&options.store, &options.workload, &options.nemesis, options.seed)?;
     progress.set_phase("starting the cluster");
-    let cluster = start(options, &plan, workload.as_ref(), &run_dir).await?;
-    let mut known = Vec::new();
+    let cluster = match start(options, &plan, workload.as_ref(), &run_dir).await {
+        Ok(cluster) => cluster,
+        Err(error) => return not_started(options, &run_dir, error).await,
+    };
+    let (mut known, mut recorder) = (Vec::new(), None);
     progress.set_phase("preparing");
     let seen = match prepare(options, &plan, &run_dir, &cluster, &mut known).await {
-        Ok(prepared) => perform(options, &plan, &workload, prepared, &cluster, progress).await,
+        Ok(prepared) => {
+            recorder = Some(Arc::clone(&prepared.recorder));
+            perform(options, &plan, &workload, prepared, &cluster, progress).await
+        }
         Err(error) => Err(error),
     };
     progress.set_phase("stopping the cluster");
@@ -128,14 +133,49 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
             let evidence = evidence(options, &plan, workload.as_ref(), &cluster, &seen.moves);
             check(options, workload.as_ref(), seen, evidence, known).await
         }
-        Err(error) => (Arc::default(), after_error(error, known)?),
+        Err(error) => {
+            let history = recorder.map(|recorder| recorder.take()).unwrap_or_default();
+            run_dir.keep_history(&history)?;
+            (Arc::new(history), after_error(error, known)?)
+        }
     };
-    let summary = summary(options, &cluster, &run_dir, findings).await;
-    let mut summary = summary.counted(&history).judged(&verdicts);
+    let summary = summary(options, cluster.backend(), &run_dir, findings).await;
+    conclude(options, &run_dir, summary, &history, verdicts)
+}
+
+/// Returns the result of a run whose cluster did not start: `invalid` if the logs show a violation.
+async fn not_started(
+    options: &TestOptions,
+    run_dir: &RunDirectory,
+    error: RunError,
+) -> Result<Finished, RunError> {
+    let logs = (1..=options.target.nodes()).map(|n| (n, log_file(&run_dir.cluster_dir(), n)));
+    let logs: Vec<_> = logs.filter(|(_, log)| log.exists()).collect();
+    let searched = logs::search(&run_dir.keep_logs(&logs)?, false);
+    let findings: Vec<_> = searched.anomalies.iter().filter_map(finding).collect();
+    // A node also logs an error when it refuses the flags of the run.
+    if searched.anomalies.iter().all(|anomaly| anomaly.kind == "log-error") {
+        return Err(error);
+    }
+    let (history, verdicts) = (History::default(), after_error(error, vec![searched])?);
+    run_dir.keep_history(&history)?;
+    let summary = summary(options, "", run_dir, findings).await;
+    conclude(options, run_dir, summary, &history, verdicts)
+}
+
+/// Writes the results and the report.
+fn conclude(
+    options: &TestOptions,
+    run_dir: &RunDirectory,
+    summary: RunSummary,
+    history: &History,
+    verdicts: Vec<Verdict>,
+) -> Result<Finished, RunError> {
+    let mut summary = summary.counted(history).judged(&verdicts);
     run_dir.keep_results(&summary, &verdicts)?;
     summary.files = run_dir.files();
     run_dir.keep_results(&summary, &verdicts)?;
-    report::write(run_dir.dir(), &summary, &history, &verdicts)?;
+    report::write(run_dir.dir(), &summary, history, &verdicts)?;
     if !options.keep_data && summary.validity != Validity::Invalid {
         run_dir.tidy()?;
     }
@@ -199,7 +239,7 @@ fn evidence(
 /// Returns the summary of the run, without counts and verdicts.
 async fn summary(
     options: &TestOptions,
-    cluster: &Cluster,
+    backend: &str,
     run_dir: &RunDirectory,
     findings: Vec<LogFinding>,
 ) -> RunSummary {
@@ -210,7 +250,7 @@ async fn summary(
         revision: options::revision(),
         version: options.version().await,
         nodes: options.target.nodes(),
-        backend: cluster.backend().to_owned(),
+        backend: backend.to_owned(),
         started: run_dir.started(),
         rate: options.rate,
         concurrency: options.concurrency,
@@ -221,68 +261,13 @@ async fn summary(
     }
 }
 
-async fn start(
-    options: &TestOptions,
-    plan: &Plan,
-    workload: &dyn Workload,
-    run_dir: &RunDirectory,
-) -> Result<Arc<Cluster>, RunError> {
-    match &options.target {
-        Target::Attach(urls) => Ok(Cluster::attach(urls).await?),
-        Target::Start {
-            binary,
-            older_binary,
-            nodes,
-            backend,
-            link_delay,
-            flags,
-            environment,
-            secure,
-        } => {
-            let requirements = plan.requirements();
-            let mut flags: Vec<String> =
-                workload.serve_flags().into_iter().chain(flags.iter().cloned()).collect();
-            let is_given = flags.iter().any(|flag| flag.starts_with("--groups"))
-                || environment.iter().any(|(name, _)| name == "TETRARCH_GROUPS");
-            if !options.steady && !is_given {
-                flags.push(format!("--groups={}", nodes * GROUPS_A_NODE));
-            }
-            Ok(Cluster::start(ClusterOptions {
-                binary: binary.clone(),
-                older_binary: older_binary.clone(),
-                nodes: *nodes,
-                dir: run_dir.cluster_dir(),
-                backend: *backend,
-                flags,
-                environment: options::small_logs(options.steady)
-                    .chain(environment.iter().cloned())
-                    .collect(),
-                link_delay: *link_delay,
-                own_disks: requirements.own_disks,
-                shim: requirements.shim,
-                shim_if_possible: !options.steady,
-                grows: requirements.more_nodes,
-                secure: *secure,
-                etcd_namespace: workload
-                    .etcd_layout()
-                    .map(|_| format!("{ETCD_NAMESPACE}-{}", run_name(options, run_dir))),
-            })
-            .await?)
-        }
-    }
-}
-
-/// Returns the end of the names of the run's namespaces.
-fn run_name(options: &TestOptions, run_dir: &RunDirectory) -> String {
-    format!("{}-{}", run_dir.started().replace([':', '-'], "").to_lowercase(), options.seed)
-}
-
 /// What a run has before its workload begins.
 struct Prepared {
     api: Arc<Api>,
     probes: RecoveryProbes,
     voters: Voters,
     isolation: Isolation,
+    recorder: Arc<Recorder>,
 }
 
 /// Runs the fixed schedules, and adds their verdicts to `known`.
@@ -301,7 +286,8 @@ async fn prepare(
     known.extend(Failovers::run(options, &plan.names(), cluster, &probes).await?.verdict());
     let isolation = isolate(options, plan, cluster, &probes).await?;
     known.extend(isolation.verdict());
-    Ok(Prepared { api, probes, voters, isolation })
+    let recorder = Arc::new(Recorder::new(Clock::default()));
+    Ok(Prepared { api, probes, voters, isolation, recorder })
 }
 
 /// Runs the other phases that need the running cluster.
@@ -309,7 +295,7 @@ async fn perform(
     options: &TestOptions,
     plan: &Plan,
     workload: &Arc<dyn Workload>,
-    Prepared { api, probes, voters, isolation }: Prepared,
+    Prepared { api, probes, voters, isolation, recorder }: Prepared,
     cluster: &Arc<Cluster>,
     progress: &Progress,
 ) -> Result<RunObservations, RunError> {
@@ -317,7 +303,6 @@ async fn perform(
     workload.prepare(&api).await?;
 
     progress.set_phase("testing");
-    let recorder = Arc::new(Recorder::new(Clock::default()));
     record_link_delay(&options.target, &recorder);
     let variations = variations(options, workload.as_ref(), rng.u64(..), &recorder);
     let clients_api = Arc::new(clients_api(options, &api, variations).await?);

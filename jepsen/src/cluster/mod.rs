@@ -46,6 +46,7 @@ pub use inject::InjectError;
 pub use membership::ReplicaMove;
 pub use network::links::{LinkBlock, LinkCounts, LinkShape};
 pub use shim::{ClockFault, DiskFault, ShimCounts, StallFault};
+pub use start::log_file;
 
 /// How link faults are injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

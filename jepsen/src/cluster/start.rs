@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpListener};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
@@ -214,8 +215,13 @@ pub(super) async fn node_address(
         source: own.into(),
         inside,
         data: options.dir.join(format!("data/{number}")),
-        log: options.dir.join(format!("nodes/{number}.log")),
+        log: log_file(&options.dir, number),
     })
+}
+
+/// Returns the log of a node of the cluster with this directory.
+pub fn log_file(dir: &Path, number: u32) -> PathBuf {
+    dir.join(format!("nodes/{number}.log"))
 }
 
 /// Starts the proxy of a node and returns the port of both.
