@@ -85,6 +85,7 @@ part_harness() {
   # A node can leave, and a replica move, only with more nodes than replicas. Each run lasts until it has
   # covered its faults, which a fixed time does not ensure.
   local flags=(--http2 --nodes 4 --rate 200 --concurrency 5n --until-ok 400 --time-limit 10m)
+  flags+=(--jobs "${TETRARCH_JOBS:-$((4 * $(nproc)))}")
   # Cargo builds the server only if a test of its package is selected too.
   step "short runs of the harness" all_tests --test matrix --test tidy
   step "optimized server" build tetrarch &&

@@ -95,6 +95,45 @@ fn stale_reads_are_invalid() {
     run("register-stale", "partition:one", 1, &["--steady"], Expected::Invalid("linear"));
 }
 
+/// Runs the harness with these arguments in a new directory for results; returns its exit code and JSON.
+fn harness(arguments: &[&str], binary: &Path, store: &Path) -> (Option<i32>, Json) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tetrarch-jepsen"));
+    command.args(arguments).args(["--json", "--steady", "--nodes", "1", "--seed", "1"]);
+    command.arg("--binary").arg(binary).arg("--store").arg(store);
+    let output = command.env_remove("TETRARCH_OLDER_BINARY").output().expect("the harness starts");
+    eprintln!("{}", String::from_utf8_lossy(&output.stderr));
+    (output.status.code(), serde_json::from_slice(&output.stdout).unwrap_or_default())
+}
+
+#[test]
+fn concurrent_runs_keep_their_order_and_seeds() {
+    let store = tempfile::tempdir().unwrap();
+    let runs = ["test-all", "--jobs", "2", "-w", "set,counter,register", "-n", "none"];
+    let limits = ["--until-ok", "50", "--interval", "1s", "--time-limit", TIME_LIMIT];
+    let (code, table) = harness(&[&runs[..], &limits].concat(), &server(), store.path());
+    assert_eq!(code, Some(0), "{table}");
+    let runs = table["runs"].as_array().unwrap().iter();
+    let runs: Vec<String> =
+        runs.map(|run| format!("{} {}", run["workload"], run["seed"])).collect();
+    assert_eq!(runs, [r#""set" 1"#, r#""counter" 2"#, r#""register" 3"#]);
+}
+
+#[test]
+fn panic_at_the_start_is_invalid_and_a_refusal_is_not() {
+    let refusal = r#"{"level":"ERROR","message":"unknown setting"}"#;
+    for (message, expected) in [("thread main panicked at src/main.rs:1:1", 1), (refusal, 3)] {
+        let store = tempfile::tempdir().unwrap();
+        let binary = store.path().join("server");
+        // Another process writes the script: a child of this one could inherit the open file, and keep it from running.
+        let script = format!("#!/bin/sh\necho '{message}' >&2\nexit 1");
+        let mut write = Command::new("sh");
+        write.args(["-c", r#"echo "$1" >"$0" && chmod +x "$0""#]).arg(&binary).arg(script);
+        assert!(write.status().unwrap().success());
+        let (code, result) = harness(&["test", "-w", "set"], &binary, store.path());
+        assert_eq!(code, Some(expected), "{message}: {result}");
+    }
+}
+
 #[test]
 #[ignore = "long: a control, whose cluster should be secure but serves requests without TLS"]
 fn optional_tls_is_invalid() {

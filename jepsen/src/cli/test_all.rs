@@ -1,13 +1,14 @@
-//! `test-all`: runs every workload with every nemesis, one after the other, and shows one table.
+//! `test-all`: runs every workload with every nemesis, `--jobs` at a time, and shows one table.
 //!
 //! Promises: it continues after failures; tests that this machine does not support are skipped and
 //! named with the reason; the table is written after each run, as `matrix.md`, `matrix.json` and
 //! `matrix.html` in the directory for results.
 
-use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::path::Path;
 
 use clap::Args;
+use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 
 use super::args::RunArgs;
@@ -17,7 +18,7 @@ use crate::checker::verdict::Validity;
 use crate::history::History;
 use crate::progress::Progress;
 use crate::report::{RunSummary, matrix};
-use crate::run::{self, RunError, TestOptions};
+use crate::run::{self, Finished, RunError, TestOptions};
 use crate::{nemesis, workload};
 
 /// How many times longer than `--time-limit` the run of a workload with cases may take.
@@ -44,6 +45,9 @@ pub(super) struct TestAllArgs {
     /// some combinations, and all
     #[arg(short, long, value_parser = known_nemesis)]
     nemesis: Vec<String>,
+    /// Number of runs at a time, each with a cluster of its own
+    #[arg(short, long, default_value_t = NonZeroUsize::MIN, conflicts_with = "attach")]
+    jobs: NonZeroUsize,
     #[command(flatten)]
     run: RunArgs,
 }
@@ -76,43 +80,57 @@ pub(super) async fn test_all(args: TestAllArgs) -> Result<Validity, String> {
         args.workloads.clone()
     };
     let nemeses = nemeses(&args);
-    let seed = args.run.seed();
+    let pairs = workloads.iter().flat_map(|workload| nemeses.iter().map(move |it| (workload, it)));
+    let seeds = std::iter::successors(Some(args.run.seed()), |seed| Some(seed.wrapping_add(1)));
+    let tests = pairs.zip(seeds).map(|((workload, nemesis), seed)| {
+        with_all_cases(args.run.options(workload, nemesis, seed))
+    });
+    // The lines of concurrent runs would overwrite each other.
+    let shows_progress = !args.run.json && args.jobs == NonZeroUsize::MIN;
+    let running = stream::iter(tests).map(|options| run_alone(options, shows_progress));
+    let mut running = running.buffer_unordered(args.jobs.get());
     let mut found = Found::default();
-    // A fault that this machine does not support for one workload is skipped for the others too.
-    let mut impossible: BTreeMap<String, String> = BTreeMap::new();
-    let mut turn = 0;
-    for workload in &workloads {
-        for nemesis in &nemeses {
-            turn += 1;
-            if let Some(why) = impossible.get(nemesis) {
-                found.lacks(workload, nemesis, why.clone(), true);
-                continue;
+    while let Some(ended) = running.next().await {
+        let (TestOptions { workload, nemesis, seed, .. }, done) = ended?;
+        match done {
+            Ok(finished) => {
+                if !args.run.json {
+                    print::finished(&finished);
+                }
+                found.runs.push(finished.summary);
             }
-            let options = with_all_cases(args.run.options(workload, nemesis, seed + turn - 1));
-            let progress = Progress::new(!args.run.json);
-            let done = run::run(&options, &progress).await;
-            progress.done();
-            match done {
-                Ok(finished) => {
-                    if !args.run.json {
-                        print::finished(&finished);
-                    }
-                    found.runs.push(finished.summary);
-                }
-                Err(RunError::Unavailable(why)) => {
-                    impossible.insert(nemesis.clone(), why.clone());
-                    found.lacks(workload, nemesis, why, true);
-                }
-                Err(error) => {
-                    print::complain(format!("{workload} under {nemesis}: {error}"));
-                    found.lacks(workload, nemesis, error.to_string(), false);
-                }
+            Err(RunError::Unavailable(why)) => found.lacks(&workload, &nemesis, why, true),
+            Err(error) => {
+                print::complain(format!("{workload} under {nemesis}: {error} (seed {seed})"));
+                found.lacks(&workload, &nemesis, error.to_string(), false);
             }
-            found.keep(args.run.store()).map_err(|error| format!("the store: {error}"))?;
         }
+        if !args.run.json {
+            let (done, all) =
+                (found.runs.len() + found.without.len(), workloads.len() * nemeses.len());
+            print::line(format!("{done} of {all} runs are done"));
+        }
+        // The table has the order in which the runs began, which is that of their seeds.
+        found.runs.sort_by_key(|run| run.seed);
+        found.keep(args.run.store()).map_err(|error| format!("the store: {error}"))?;
     }
     found.show(args.run.json);
     found.validity()
+}
+
+/// Runs a test on threads of its own, so that its file operations and checks do not delay the clients and
+/// proxies of other runs.
+async fn run_alone(
+    options: TestOptions,
+    shows_progress: bool,
+) -> Result<(TestOptions, Result<Finished, RunError>), String> {
+    let running = tokio::task::spawn_blocking(move || {
+        super::on_a_runtime(async {
+            let done = run::run(&options, &Progress::new(shows_progress)).await;
+            Ok((options, done))
+        })
+    });
+    running.await.map_err(|error| format!("a run has crashed: {error}"))?
 }
 
 /// Lets the run of a workload with cases go on until it has had all of them, which a fixed time

@@ -15,6 +15,9 @@ use crate::checker::verdict::Verdict;
 use crate::history::History;
 use crate::report::RunSummary;
 
+/// Lets one of the concurrent runs of `test-all` replace the link `latest` at a time.
+static LINKING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+
 /// The directory of a run.
 #[derive(Clone, Debug)]
 pub struct RunDirectory {
@@ -40,6 +43,7 @@ impl RunDirectory {
         // An absolute path, because the processes under test have other working directories.
         let dir = dir.canonicalize()?;
         let latest = root.join("latest");
+        let _linking = LINKING.lock();
         if latest.symlink_metadata().is_ok_and(|found| found.is_symlink()) {
             fs::remove_file(&latest)?;
         }
