@@ -16,6 +16,7 @@ use super::support::ports;
 /// Returns the id of the node that answers there.
 async fn id(api: &Api, url: &str) -> Value {
     let answer = api.get_path(url, "/v1/cluster").await.unwrap();
+    assert_eq!(answer.status, 200, "a ready node refuses: {}", answer.text());
     serde_json::from_slice::<Value>(&answer.body).unwrap()["answered_by"].clone()
 }
 
