@@ -225,10 +225,11 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     node.groups.env().tasks.spawn("shards", Arc::clone(&node.shards).run());
     node.groups.env().tasks.spawn("streams", Arc::clone(&node.streams).run());
     let record = node.join_or_bootstrap(config).await?;
-    node.env.tasks.progress().clear();
     let groups = &node.groups;
     let tasks = &groups.env().tasks;
     local_replicas::open_system(groups, &record).await?;
+    // A node without replicas of data groups is ready from here on.
+    tasks.progress().clear();
     node.consensus_rpc.open(Arc::clone(groups));
     tasks.spawn("local replicas", local_replicas::run(Arc::clone(groups)));
     tasks.spawn("rebuild", rebuild::run(Arc::clone(groups)));

@@ -103,6 +103,8 @@ pub struct World {
     /// The leader of all groups.
     pub leader: watch::Sender<Option<NodeId>>,
     pub catalog: watch::Sender<Option<Arc<Catalog>>>,
+    /// Whether the nodes have yet to open their replicas.
+    pub is_opening: watch::Sender<bool>,
     /// Changes whenever a replica may have applied more.
     applied: watch::Sender<u64>,
     /// The newest index.
@@ -147,6 +149,7 @@ impl World {
             }),
             leader: watch::Sender::new(Some(NodeId(1))),
             catalog: watch::Sender::new(Some(Arc::new(catalog))),
+            is_opening: watch::Sender::new(false),
             applied: watch::Sender::new(0),
             newest: watch::Sender::new(1),
             suspects: watch::Sender::default(),
@@ -350,6 +353,9 @@ impl LocalGroups for FakeLocalGroups {
         index: u64,
         deadline: Moment,
     ) -> Result<(), ReadError> {
+        if *self.world.is_opening.borrow() {
+            return Err(ReadError::NotHere);
+        }
         let mut applied = self.world.applied.subscribe();
         let reached = applied.wait_for(|_| self.applied_here() >= index);
         let remaining = deadline.since(self.clock.now());

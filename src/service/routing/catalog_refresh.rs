@@ -13,11 +13,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Mutex;
 
+use tetrarch_consensus::ReadError;
 use tetrarch_model::GroupId;
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::{Env, Moment};
 
 use crate::error::{ErrorKind, ServiceError};
+use crate::limits::REPLICA_READ_RETRY;
 use crate::local_groups::LocalGroups;
 use crate::replica_read::{ReplicaReader, read_index, scan_error};
 
@@ -72,8 +74,19 @@ impl CatalogRefresher {
     async fn refresh(&self, deadline: Moment) -> Result<(), ServiceError> {
         let index = read_index(self.reader.as_ref(), GroupId::SYSTEM, deadline).await;
         let index = index.map_err(scan_error)?;
-        let reached = self.local_groups.wait_applied(GroupId::SYSTEM, index, deadline).await;
-        reached.map_err(|error| unavailable(&format!("this node's catalog is behind: {error}")))
+        loop {
+            let Err(error) = self.local_groups.wait_applied(GroupId::SYSTEM, index, deadline).await
+            else {
+                return Ok(());
+            };
+            // Every node has a replica of the system group, which it opens after it has reached its peers.
+            let is_opening = matches!(error, ReadError::NotHere) && !self.env.tasks.is_stopping();
+            let remaining = deadline.since(self.env.clock.now());
+            if !is_opening || remaining.is_zero() {
+                return Err(unavailable(&format!("this node's catalog is behind: {error}")));
+            }
+            tokio::time::sleep(REPLICA_READ_RETRY.min(remaining)).await;
+        }
     }
 }
 

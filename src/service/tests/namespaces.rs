@@ -118,6 +118,23 @@ async fn read_never_shows_a_deleted_namespace() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn starting_node_waits_for_its_replica_of_the_catalog() {
+    let world = World::new();
+    let (_leader, other) = (world.service(1, true), world.service(2, true));
+    world.is_opening.send_replace(true);
+    let early = other.wait_for_first_confirmation(&within(&other, 200)).await.unwrap_err();
+    assert_eq!((early.code(), early.outcome()), ("unavailable", Outcome::NotApplied));
+    let open = async {
+        tokio::time::sleep(Duration::from_millis(150)).await;
+        world.is_opening.send_replace(false);
+    };
+    let context = within(&other, 5_000);
+    let (confirmed, ()) = tokio::join!(other.wait_for_first_confirmation(&context), open);
+    confirmed.unwrap();
+    assert!(other.has_confirmed_access());
+}
+
+#[tokio::test(start_paused = true)]
 async fn unknown_namespace_refreshes_the_catalog() {
     let world = World::new();
     let (leader, other) = (world.service(1, true), world.service(2, true));
