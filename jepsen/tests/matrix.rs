@@ -118,17 +118,35 @@ fn concurrent_runs_keep_their_order_and_seeds() {
     assert_eq!(runs, [r#""set" 1"#, r#""counter" 2"#, r#""register" 3"#]);
 }
 
+/// Writes a shell script that takes the place of the server, and returns its path.
+fn script(dir: &Path, commands: &str) -> PathBuf {
+    let path = dir.join("server");
+    // Another process writes the script: a child of this one could inherit the open file, and keep it from running.
+    let mut write = Command::new("sh");
+    write.args(["-c", r#"printf '#!/bin/sh\n%s\n' "$1" >"$0" && chmod +x "$0""#]);
+    assert!(write.arg(&path).arg(commands).status().unwrap().success());
+    path
+}
+
+#[test]
+fn jobs_run_at_the_same_time() {
+    let store = tempfile::tempdir().unwrap();
+    // Each server panics once the other one has started. Alone it never gets ready, which gives no verdict.
+    let commands = r#"case "$*" in *--version*) exit ;; esac
+        touch "$0.$$"
+        until [ "$(ls "$0".* | wc -l)" -ge 2 ]; do sleep 0.1; done
+        echo 'thread main panicked at src/main.rs:1:1' >&2; exit 1"#;
+    let runs = ["test-all", "--jobs", "2", "-w", "set,counter", "-n", "none"];
+    let (code, table) = harness(&runs, &script(store.path(), commands), store.path());
+    assert_eq!((code, table["runs"].as_array().map(Vec::len)), (Some(1), Some(2)), "{table}");
+}
+
 #[test]
 fn panic_at_the_start_is_invalid_and_a_refusal_is_not() {
     let refusal = r#"{"level":"ERROR","message":"unknown setting"}"#;
     for (message, expected) in [("thread main panicked at src/main.rs:1:1", 1), (refusal, 3)] {
         let store = tempfile::tempdir().unwrap();
-        let binary = store.path().join("server");
-        // Another process writes the script: a child of this one could inherit the open file, and keep it from running.
-        let script = format!("#!/bin/sh\necho '{message}' >&2\nexit 1");
-        let mut write = Command::new("sh");
-        write.args(["-c", r#"echo "$1" >"$0" && chmod +x "$0""#]).arg(&binary).arg(script);
-        assert!(write.status().unwrap().success());
+        let binary = script(store.path(), &format!("echo '{message}' >&2; exit 1"));
         let (code, result) = harness(&["test", "-w", "set"], &binary, store.path());
         assert_eq!(code, Some(expected), "{message}: {result}");
     }

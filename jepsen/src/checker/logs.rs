@@ -159,6 +159,13 @@ impl Found {
             return;
         };
         self.bad += 1;
+        // A panic or a violated invariant takes the place of a line that merely reports an error.
+        if self.anomalies.len() == SHOWN
+            && kind != "error"
+            && let Some(last) = self.anomalies.iter().rposition(|it| it.kind == "log-error")
+        {
+            self.anomalies.remove(last);
+        }
         if self.anomalies.len() < SHOWN {
             let shown: String = line.chars().take(LINE_SHOWN).collect();
             self.anomalies.push(Anomaly {
@@ -242,6 +249,14 @@ mod tests {
         let verdict =
             of("2026-11-21T15:00:00Z  INFO ready\n2026-11-21T15:00:01Z  WARN slow error=timeout\n");
         assert_eq!(verdict.validity, Validity::Valid, "{verdict:?}");
+    }
+
+    #[test]
+    fn panic_is_shown_after_any_number_of_errors() {
+        let errors = "2026-11-21T15:00:00Z ERROR strange\n".repeat(2 * SHOWN);
+        let verdict = of(&format!("{errors}thread 'main' panicked at src/x.rs:1:2:\n{errors}"));
+        assert_eq!(verdict.anomalies.len(), SHOWN);
+        assert_eq!(verdict.anomalies[SHOWN - 1].kind, "log-panic");
     }
 
     #[test]

@@ -124,13 +124,14 @@ async fn run_alone(
     options: TestOptions,
     shows_progress: bool,
 ) -> Result<(TestOptions, Result<Finished, RunError>), String> {
+    let of_run = options.clone();
     let running = tokio::task::spawn_blocking(move || {
-        super::on_a_runtime(async {
-            let done = run::run(&options, &Progress::new(shows_progress)).await;
-            Ok((options, done))
-        })
+        super::on_a_runtime(async { Ok(run::run(&of_run, &Progress::new(shows_progress)).await) })
     });
-    running.await.map_err(|error| format!("a run has crashed: {error}"))?
+    match running.await {
+        Ok(done) => Ok((options, done?)),
+        Err(panic) => Ok((options, Err(RunError::Panicked(panic.to_string())))),
+    }
 }
 
 /// Lets the run of a workload with cases go on until it has had all of them, which a fixed time

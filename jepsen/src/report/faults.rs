@@ -28,8 +28,8 @@ pub struct Window {
     pub name: String,
     /// The details, as the nemesis recorded them.
     pub value: Value,
-    /// When the nemesis began to inject it, in nanoseconds; `begin` if the history does not say.
-    pub attempted: u64,
+    /// When the nemesis began to inject it, in nanoseconds, if the history says so.
+    pub attempted: Option<u64>,
     /// When it began, in nanoseconds.
     pub begin: u64,
     /// When it ended; for an instantaneous fault the same as `begin`.
@@ -118,11 +118,11 @@ pub fn windows(history: &History) -> Vec<Window> {
 fn window(name: &str, event: &Event, is_instant: bool) -> Window {
     let (outcome, why) = outcome_of(event);
     let took = event.extra.get("took-ms").and_then(Value::as_int);
-    let took = took.and_then(|millis| u64::try_from(millis).ok()).unwrap_or(0);
+    let took = took.and_then(|millis| u64::try_from(millis).ok());
     Window {
         name: name.to_owned(),
         value: event.value.clone(),
-        attempted: event.time.saturating_sub(took.saturating_mul(SECOND / 1000)),
+        attempted: took.map(|took| event.time.saturating_sub(took.saturating_mul(SECOND / 1000))),
         begin: event.time,
         end: event.time,
         // A fault without effect has no duration either.

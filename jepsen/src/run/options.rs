@@ -124,6 +124,9 @@ pub enum RunError {
     /// The harness has a bug.
     #[error(transparent)]
     Crashed(#[from] Crashed),
+    /// The harness has a bug outside its clients.
+    #[error("the harness panicked: {0}")]
+    Panicked(String),
     /// The results could not be written.
     #[error("the store: {0}")]
     Store(#[from] std::io::Error),

@@ -33,6 +33,8 @@ const AFTERMATH: u64 = 10_000_000_000;
 /// A fault is recorded when it is in force: it may have affected requests for so long before. The nodes
 /// that it names are excused for as long as the nemesis took to inject it, if that is longer.
 const LEAD: u64 = 5_000_000_000;
+/// The time that a removal or a replacement is assumed to have taken if the history does not record it.
+const LEAD_OF_LEAVING: u64 = 30_000_000_000;
 /// How long a node may refuse writes after its clock was wrong, because it compares clocks
 /// periodically.
 const AFTERMATH_OF_CLOCKS: u64 = 45_000_000_000;
@@ -123,7 +125,9 @@ fn leaving(window: &Window) -> Option<i64> {
 fn excuses(window: &Window, operation: &Operation<'_>) -> bool {
     let node = operation.complete.and_then(|event| event.node).map(i64::from);
     let since = window.begin.saturating_sub(LEAD);
-    let named_since = since.min(window.attempted);
+    let assumed =
+        if leaving(window).is_some() || window.name == "replace" { LEAD_OF_LEAVING } else { 0 };
+    let named_since = since.min(window.attempted.unwrap_or(window.begin.saturating_sub(assumed)));
     if let Some(leaving) = leaving(window) {
         return node.is_none_or(|node| node == leaving) && ended(operation) >= named_since;
     }
@@ -237,15 +241,21 @@ mod tests {
     #[test]
     fn named_node_is_excused_while_its_fault_is_injected() {
         let (valid, invalid) = (Validity::Valid, Validity::Invalid);
-        for (at_node, took_ms, found) in
-            [(1, 11_000, valid), (2, 11_000, invalid), (1, 7_000, invalid)]
-        {
+        for (at_node, took_ms, found) in [
+            (1, Some(11_000_i64), valid),
+            (2, Some(11_000), invalid),
+            (1, Some(7_000), invalid),
+            (1, None, valid),
+            (2, None, invalid),
+        ] {
             let mut script = Script::default();
             script.operation("read", 1, Kind::Ok, 1);
             script.operation("write", 1, Kind::Info, 1).node = Some(at_node);
             let replaced = fault(&mut script, "replace");
             replaced.time += 2 * LEAD;
-            replaced.extra.insert("took-ms".into(), Value::from(i64::from(took_ms)));
+            if let Some(took_ms) = took_ms {
+                replaced.extra.insert("took-ms".into(), Value::from(took_ms));
+            }
             let verdict = Availability.check(&script.history(), Budget::default());
             assert_eq!(verdict.validity, found, "node {at_node}: {verdict:?}");
         }

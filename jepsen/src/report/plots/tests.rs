@@ -66,7 +66,7 @@ fn installed_faults_are_shaded_and_escaped() {
     let window = Window {
         name: "<b>cut".to_owned(),
         value: Value::Text("\"><script>".to_owned()),
-        attempted: 1_000_000_000,
+        attempted: None,
         begin: 1_000_000_000,
         end: 5_000_000_000,
         ended: true,
