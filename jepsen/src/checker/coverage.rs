@@ -29,6 +29,8 @@ const LEADER_CHANGING: &[&str] = &["kill", "pause", "power"];
 const KILLING: &[&str] = &["kill", "power"];
 /// Operations that are at most one in so many need not have succeeded during a fault.
 const OPTIONAL: u64 = 20;
+/// The number of skipped attempts in a row after which a fault is taken to be no longer possible.
+const EXHAUSTED_AFTER: usize = 2;
 /// Events of the nemesis that are no faults.
 const NOTES: &[&str] = &["heal", "link-delay", SILENCE];
 /// The event while which clients start no operations.
@@ -111,6 +113,7 @@ pub fn coverage(history: &History, evidence: &Evidence) -> Verdict {
     }
     let has_faults = !evidence.faults.is_empty();
     let count: u64 = ok.values().map(|(all, within)| if has_faults { within } else { all }).sum();
+    let count = count + ok_after_last_fault(history, &windows, &spans);
     if count < evidence.ok_during_faults {
         let (least, when) = (evidence.ok_during_faults, has_faults.then_some(" during faults"));
         let when = when.unwrap_or_default();
@@ -135,6 +138,24 @@ pub fn coverage(history: &History, evidence: &Evidence) -> Verdict {
     };
     debug_assert!(verdict.validity != Validity::Invalid, "coverage refutes nothing");
     verdict.with_figures(figures)
+}
+
+/// Returns the number of operations that were ok after the last fault, if no further fault is possible; else 0.
+///
+/// Some faults cannot recur: the last spare node has left, or a damaged node stays down. A longer run would add no
+/// operation during a fault, so those on the cluster that the faults have left behind count in their place.
+fn ok_after_last_fault(history: &History, windows: &[Window], spans: &[(u64, u64)]) -> u64 {
+    let is_exhausted = |name: &str| {
+        let attempts = windows.iter().rev().filter(|window| window.name == name);
+        attempts.take_while(|window| window.outcome == Outcome::Skipped).count() >= EXHAUSTED_AFTER
+    };
+    let Some((_, end)) = spans.last().filter(|_| windows.iter().all(|it| is_exhausted(&it.name)))
+    else {
+        return 0;
+    };
+    let operations = history.operations().into_iter();
+    let completed = operations.filter_map(|operation| operation.complete);
+    completed.filter(|event| event.kind == Kind::Ok && event.time > *end).count() as u64
 }
 
 /// Checks what the run observed besides the history.
@@ -337,6 +358,33 @@ mod tests {
         };
         assert!(is_valid(&["partition"], 1) && !is_valid(&["partition"], 2));
         assert!(is_valid(&[], 2) && !is_valid(&[], 3), "without faults, all operations count");
+    }
+
+    #[test]
+    fn later_operations_count_once_no_fault_is_possible() {
+        for (attempts, is_valid) in [
+            (&[("leave", "skipped"), ("leave", "skipped")][..], true),
+            (&[("leave", "skipped")], false),
+            (&[("leave", "skipped"), ("leave", "failed"), ("leave", "skipped")], false),
+            (&[("leave", "skipped"), ("leave", "skipped"), ("pause", "skipped")], false),
+        ] {
+            let mut script = Script::default();
+            script.operation("read", 1, Kind::Ok, 1);
+            nemesis(&mut script, "start-leave", "installed");
+            script.operation("read", 1, Kind::Ok, 1);
+            nemesis(&mut script, "stop-leave", "installed");
+            for (name, effect) in attempts {
+                nemesis(&mut script, &format!("start-{name}"), effect);
+            }
+            script.operation("read", 1, Kind::Ok, 1);
+            let has = |ok_during_faults| {
+                let faults = vec!["leave".to_owned()];
+                let evidence =
+                    Evidence { faults, moves: 1, ok_during_faults, ..Evidence::default() };
+                !coverage(&script.history(), &evidence).reason.contains("operations were ok during")
+            };
+            assert_eq!((has(1), has(2), has(3)), (true, is_valid, false), "{attempts:?}");
+        }
     }
 
     #[test]
