@@ -124,7 +124,7 @@ fn script(dir: &Path, commands: &str) -> PathBuf {
     // Another process writes the script: a child of this one could inherit the open file, and keep it from running.
     let mut write = Command::new("sh");
     write.args(["-c", r#"printf '#!/bin/sh\n%s\n' "$1" >"$0" && chmod +x "$0""#]);
-    assert!(write.arg(&path).arg(commands).status().unwrap().success());
+    assert!(write.arg(&path).arg(commands).status().expect("sh starts").success());
     path
 }
 
