@@ -29,8 +29,6 @@ const LEADER_CHANGING: &[&str] = &["kill", "pause", "power"];
 const KILLING: &[&str] = &["kill", "power"];
 /// Operations that are at most one in so many need not have succeeded during a fault.
 const OPTIONAL: u64 = 20;
-/// The number of skipped attempts in a row after which a fault is taken to be no longer possible.
-const EXHAUSTED_AFTER: usize = 2;
 /// Events of the nemesis that are no faults.
 const NOTES: &[&str] = &["heal", "link-delay", SILENCE];
 /// The event while which clients start no operations.
@@ -113,7 +111,9 @@ pub fn coverage(history: &History, evidence: &Evidence) -> Verdict {
     }
     let has_faults = !evidence.faults.is_empty();
     let count: u64 = ok.values().map(|(all, within)| if has_faults { within } else { all }).sum();
-    let count = count + ok_after_last_fault(history, &windows, &spans);
+    let lacking = evidence.ok_during_faults.saturating_sub(count);
+    let later = ok_after_last_fault(history, &windows, &spans).min(lacking);
+    let count = count + later;
     if count < evidence.ok_during_faults {
         let (least, when) = (evidence.ok_during_faults, has_faults.then_some(" during faults"));
         let when = when.unwrap_or_default();
@@ -130,9 +130,10 @@ pub fn coverage(history: &History, evidence: &Evidence) -> Verdict {
         "leader_changes": evidence.leader_changes, "moves": evidence.moves, "missing": evidence.missing,
         "final_reads": evidence.final_reads.ok, "load": load, "cases": evidence.cases,
         "http2_responses": evidence.http2_responses, "resolved": evidence.resolved,
+        "counted_after_last_fault": later,
     });
     let verdict = if gaps.is_empty() {
-        Verdict::valid(NAME, summary_sentence(&installed, evidence))
+        Verdict::valid(NAME, summary_sentence(&installed, evidence, later))
     } else {
         Verdict::unknown(NAME, gaps.join("; "))
     };
@@ -142,20 +143,21 @@ pub fn coverage(history: &History, evidence: &Evidence) -> Verdict {
 
 /// Returns the number of operations that were ok after the last fault, if no further fault is possible; else 0.
 ///
-/// Some faults cannot recur: the last spare node has left, or a damaged node stays down. A longer run would add no
-/// operation during a fault, so those on the cluster that the faults have left behind count in their place.
+/// Some faults cannot recur: the last spare node has left, or the cluster has its largest size. A longer run would add
+/// no operation during a fault, so those on the changed cluster count in their place. Final reads do not count.
 fn ok_after_last_fault(history: &History, windows: &[Window], spans: &[(u64, u64)]) -> u64 {
+    let Some(&(_, end)) = spans.last() else { return 0 };
     let is_exhausted = |name: &str| {
-        let attempts = windows.iter().rev().filter(|window| window.name == name);
-        attempts.take_while(|window| window.outcome == Outcome::Skipped).count() >= EXHAUSTED_AFTER
+        let last = windows.iter().rfind(|window| window.name == name);
+        last.is_some_and(|window| window.is_exhausted && window.begin >= end)
     };
-    let Some((_, end)) = spans.last().filter(|_| windows.iter().all(|it| is_exhausted(&it.name)))
-    else {
+    if !windows.iter().all(|window| is_exhausted(&window.name)) {
         return 0;
-    };
+    }
     let operations = history.operations().into_iter();
-    let completed = operations.filter_map(|operation| operation.complete);
-    completed.filter(|event| event.kind == Kind::Ok && event.time > *end).count() as u64
+    let regular = operations.filter(|operation| !operation.invoke.extra.contains_key("final"));
+    let completed = regular.filter_map(|operation| operation.complete);
+    completed.filter(|event| event.kind == Kind::Ok && event.time > end).count() as u64
 }
 
 /// Checks what the run observed besides the history.
@@ -188,20 +190,26 @@ fn check_observations(
     }
 }
 
-fn summary_sentence(installed: &BTreeMap<&str, u64>, evidence: &Evidence) -> String {
+fn summary_sentence(installed: &BTreeMap<&str, u64>, evidence: &Evidence, later: u64) -> String {
     let faults: u64 = installed.values().sum();
-    match faults {
-        0 => "there were no faults, and enough operations of each kind were ok".to_owned(),
-        _ => format!(
-            "{faults} faults were in force, leaders changed {} times{}, operations of each kind were ok meanwhile",
-            evidence.leader_changes,
-            if evidence.moves == 0 {
-                String::new()
-            } else {
-                format!(", {} replicas moved", evidence.moves)
-            }
-        ),
+    if faults == 0 {
+        return "there were no faults, and enough operations of each kind were ok".to_owned();
     }
+    let moves = match evidence.moves {
+        0 => String::new(),
+        moves => format!(", {moves} replicas moved"),
+    };
+    let later = match later {
+        0 => String::new(),
+        later => format!(
+            "; no further fault was possible, so {later} of the {} required operations came after the last one",
+            evidence.ok_during_faults
+        ),
+    };
+    format!(
+        "{faults} faults were in force, leaders changed {} times{moves}, operations of each kind were ok meanwhile{later}",
+        evidence.leader_changes
+    )
 }
 
 fn counted(windows: &[Window], outcome: Outcome) -> BTreeMap<&str, u64> {
@@ -287,6 +295,7 @@ mod tests {
     use super::*;
     use crate::history::test_script::Script;
     use crate::history::{Process, Value};
+    use crate::nemesis::FaultEffect;
 
     fn nemesis(script: &mut Script, f: &str, effect: &str) {
         let event = script.event(0, Kind::Info, f, Value::Nil);
@@ -362,11 +371,13 @@ mod tests {
 
     #[test]
     fn later_operations_count_once_no_fault_is_possible() {
+        let skipped = FaultEffect::skipped(Value::Nil, "not now");
+        let exhausted = FaultEffect::exhausted(Value::Nil, "too few nodes");
         for (attempts, is_valid) in [
-            (&[("leave", "skipped"), ("leave", "skipped")][..], true),
-            (&[("leave", "skipped")], false),
-            (&[("leave", "skipped"), ("leave", "failed"), ("leave", "skipped")], false),
-            (&[("leave", "skipped"), ("leave", "skipped"), ("pause", "skipped")], false),
+            (&[("leave", &exhausted)][..], true),
+            (&[("leave", &skipped), ("leave", &skipped)], false),
+            (&[("leave", &exhausted), ("leave", &skipped)], false),
+            (&[("leave", &exhausted), ("pause", &skipped)], false),
         ] {
             let mut script = Script::default();
             script.operation("read", 1, Kind::Ok, 1);
@@ -374,16 +385,27 @@ mod tests {
             script.operation("read", 1, Kind::Ok, 1);
             nemesis(&mut script, "stop-leave", "installed");
             for (name, effect) in attempts {
-                nemesis(&mut script, &format!("start-{name}"), effect);
+                let event = script.event(0, Kind::Info, &format!("start-{name}"), Value::Nil);
+                (event.process, event.extra) = (Process::Nemesis, effect.event("").extra);
             }
             script.operation("read", 1, Kind::Ok, 1);
-            let has = |ok_during_faults| {
+            let last = script.event(1, Kind::Invoke, "read", Value::Nil);
+            last.extra.insert("final".into(), Value::Bool(true));
+            script.event(1, Kind::Ok, "read", Value::Nil);
+            let [one, two, three] = [1, 2, 3].map(|ok_during_faults| {
                 let faults = vec!["leave".to_owned()];
                 let evidence =
                     Evidence { faults, moves: 1, ok_during_faults, ..Evidence::default() };
-                !coverage(&script.history(), &evidence).reason.contains("operations were ok during")
-            };
-            assert_eq!((has(1), has(2), has(3)), (true, is_valid, false), "{attempts:?}");
+                coverage(&script.history(), &evidence).reason
+            });
+            let has = |reason: &str| !reason.contains("operations were ok during");
+            assert_eq!(
+                (has(&one), has(&two), has(&three)),
+                (true, is_valid, false),
+                "{attempts:?}"
+            );
+            assert!(!one.contains("no further fault"), "{one}");
+            assert_eq!(two.contains("1 of the 2 required operations"), is_valid, "{two}");
         }
     }
 

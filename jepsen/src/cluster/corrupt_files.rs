@@ -19,8 +19,8 @@ use super::{Cluster, InjectError};
 
 /// The time limit for a damaged node to become ready or to report why it does not start.
 const JUDGED_WITHIN: Duration = Duration::from_secs(15);
-/// The time limit for its replacement while other faults may be in force; the rest is done when the
-/// cluster heals.
+/// The time limit for its replacement while other faults may be in force; the rest is done in place
+/// of the next damage, or when the cluster heals.
 const REPLACED_WITHIN: Duration = Duration::from_secs(30);
 /// How often the node is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -135,6 +135,23 @@ impl Cluster {
         let failed = |error: super::ClusterError| InjectError::Failed(error.to_string());
         self.remove_replaced_node(node).await.map_err(failed)?;
         self.settle(node).await.map_err(failed)
+    }
+
+    /// Continues the replacement of a damaged node that took longer than its time limit.
+    ///
+    /// # Errors
+    ///
+    /// When the cluster rejects the replacement, or it is not complete in time.
+    pub async fn continue_replacement(&self, node: u32) -> Result<(), InjectError> {
+        match timeout(REPLACED_WITHIN, self.settle(node)).await {
+            Ok(settled) => settled.map_err(|error| InjectError::Failed(error.to_string())),
+            Err(_late) => InjectError::failed("the replacement is not done yet"),
+        }
+    }
+
+    /// Returns whether a node has not finished replacing another one.
+    pub async fn is_replacing(&self, node: u32) -> bool {
+        self.test_node(node).await.is_ok_and(|test_node| test_node.replaces.is_some())
     }
 
     /// Returns whether no replica moves or is about to.

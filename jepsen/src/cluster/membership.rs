@@ -63,10 +63,8 @@ impl Cluster {
         let Some(growth) = &self.growth else {
             return InjectError::skipped("no node can join an attached cluster");
         };
-        let founders = usize::try_from(growth.options.nodes).unwrap_or(usize::MAX);
-        let size = self.test_nodes().len();
-        if size >= founders.saturating_add(GROWTH_MAX) {
-            return InjectError::skipped(format!("the cluster has {size} nodes already"));
+        if let Some(why) = self.why_full() {
+            return InjectError::skipped(why);
         }
         let members = self.running_urls().await;
         if members.is_empty() {
@@ -98,6 +96,14 @@ impl Cluster {
             Ok(()) => Ok(number),
             Err(_late) => InjectError::failed(format!("node {number} is not ready yet")),
         }
+    }
+
+    /// Returns why no node can join, if the cluster has its largest size.
+    pub fn why_full(&self) -> Option<String> {
+        let founders = usize::try_from(self.growth.as_ref()?.options.nodes).unwrap_or(usize::MAX);
+        let size = self.test_nodes().len();
+        let is_full = size >= founders.saturating_add(GROWTH_MAX);
+        is_full.then(|| format!("the cluster has {size} nodes already"))
     }
 
     /// Requests the removal of a node that runs. It then leaves by itself.

@@ -29,6 +29,8 @@ pub const MOVING: &[&str] = &[JOIN, "leave", "replace", "move"];
 
 /// The time limit for replacing a lost disk while other faults may be in force.
 const REPLACED_WITHIN: Duration = Duration::from_secs(60);
+/// Part of the cluster's refusal to remove a node that is needed for the copies.
+const TOO_FEW_NODES: &str = "copies of each key";
 
 /// Returns the effect of a change that the cluster has accepted or not.
 pub(super) fn effect(value: Value, result: Result<(), InjectError>) -> FaultEffect {
@@ -70,6 +72,9 @@ impl Fault for Join {
     }
 
     async fn begin(&mut self, cluster: &Cluster, rng: &mut Rng) -> FaultEffect {
+        if let Some(why) = cluster.why_full() {
+            return FaultEffect::exhausted(Value::Nil, why);
+        }
         if targets::variant(self.fixed, JOINS, rng) == "slow"
             && let Err(miss) = cluster.copy_slowly().await
         {
@@ -113,6 +118,9 @@ impl Fault for Leave {
         self.node = targets::targets(cluster, variant, rng).await.first().copied().unwrap_or(0);
         let result = match cluster.remove_node(self.node).await {
             Ok(()) => cluster.wait_for_move(self.node).await,
+            Err(InjectError::Skipped(why)) if why.contains(TOO_FEW_NODES) => {
+                return FaultEffect::exhausted(node_value(self.node), why);
+            }
             Err(miss) => Err(miss),
         };
         effect(node_value(self.node), result)

@@ -45,6 +45,8 @@ pub enum Outcome {
     Installed,
     /// The fault does not apply to this cluster or at this moment.
     Skipped(String),
+    /// The fault cannot recur unless another kind of fault changes the number of nodes.
+    Exhausted(String),
     /// The fault was tried and had no effect.
     Failed(String),
 }
@@ -67,6 +69,11 @@ impl FaultEffect {
     /// Creates the result of a fault that does not apply.
     pub fn skipped(value: impl Into<Value>, why: impl Into<String>) -> Self {
         Self { value: value.into(), outcome: Outcome::Skipped(why.into()) }
+    }
+
+    /// Creates the result of a fault that cannot recur.
+    pub fn exhausted(value: impl Into<Value>, why: impl Into<String>) -> Self {
+        Self { value: value.into(), outcome: Outcome::Exhausted(why.into()) }
     }
 
     /// Creates the result of a fault that had no effect.
@@ -100,12 +107,15 @@ impl FaultEffect {
     pub fn event(&self, f: impl Into<String>) -> Event {
         let (name, why) = match &self.outcome {
             Outcome::Installed => ("installed", None),
-            Outcome::Skipped(why) => ("skipped", Some(why)),
+            Outcome::Skipped(why) | Outcome::Exhausted(why) => ("skipped", Some(why)),
             Outcome::Failed(why) => ("failed", Some(why)),
         };
         let mut extra = BTreeMap::from([("effect".to_owned(), Value::Keyword(name.to_owned()))]);
         if let Some(why) = why {
             extra.insert("why".to_owned(), Value::Text(why.clone()));
+        }
+        if matches!(self.outcome, Outcome::Exhausted(_)) {
+            extra.insert("exhausted".to_owned(), Value::Bool(true));
         }
         Event {
             index: 0,

@@ -40,6 +40,8 @@ pub struct Window {
     pub outcome: Outcome,
     /// Why it was not in force.
     pub why: Option<String>,
+    /// Whether it was skipped because it cannot recur.
+    pub is_exhausted: bool,
     /// The indexes of its events.
     pub events: Vec<u64>,
 }
@@ -129,6 +131,7 @@ fn window(name: &str, event: &Event, is_instant: bool) -> Window {
         ended: is_instant || outcome != Outcome::Installed,
         outcome,
         why,
+        is_exhausted: event.extra.get("exhausted") == Some(&Value::Bool(true)),
         events: vec![event.index],
     }
 }

@@ -72,6 +72,7 @@ fn installed_faults_are_shaded_and_escaped() {
         ended: true,
         outcome: super::super::Outcome::Installed,
         why: None,
+        is_exhausted: false,
         events: vec![],
     };
     let history = history(2_000, 100);
