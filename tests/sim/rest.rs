@@ -222,11 +222,13 @@ pub fn copies(
     let voters = &catalog.groups[&group].replicas;
     let usable = voter_nodes.iter().filter(|node| !world.is_dead(node.0) || voters.contains(node));
     let zones = count_by_zone(world, usable);
+    // A dead node cannot become a voter, so it cannot be the fifth.
+    let are_too_few = zones.values().sum::<usize>() < SYSTEM_REPLICAS_MAX;
     // In three zones of which two have one node, three voters survive the loss of any zone, and five do
     // not. With five copies the data groups do not survive it either.
     let five_survive = zones.values().map(|nodes| 2.min(*nodes)).sum::<usize>() >= 5;
     let are_three_safer = zones.len() >= 3 && !five_survive && replicas < 5;
-    odd.min(if are_three_safer { 3 } else { SYSTEM_REPLICAS_MAX })
+    odd.min(if are_too_few || are_three_safer { 3 } else { SYSTEM_REPLICAS_MAX })
 }
 
 /// Returns how many of these nodes each zone has.
