@@ -54,6 +54,7 @@ impl Cluster {
         kind: &'static str,
         rng: &mut Rng,
     ) -> Result<Damage, InjectError> {
+        self.continue_replacement().await?;
         if !self.is_at_rest().await {
             return InjectError::skipped(
                 "replicas move, and their new nodes could not detect the damage",
@@ -137,21 +138,23 @@ impl Cluster {
         self.settle(node).await.map_err(failed)
     }
 
-    /// Continues the replacement of a damaged node that took longer than its time limit.
-    ///
-    /// # Errors
-    ///
-    /// When the cluster rejects the replacement, or it is not complete in time.
-    pub async fn continue_replacement(&self, node: u32) -> Result<(), InjectError> {
-        match timeout(REPLACED_WITHIN, self.settle(node)).await {
-            Ok(settled) => settled.map_err(|error| InjectError::Failed(error.to_string())),
-            Err(_late) => InjectError::failed("the replacement is not done yet"),
+    /// Continues the replacement of a damaged node that took longer than its time limit. Fails if there
+    /// is one, so that the time spent on it is not taken for that of another damage.
+    async fn continue_replacement(&self) -> Result<(), InjectError> {
+        let (mut servers, mut replacing) = (Vec::new(), Vec::new());
+        for (number, test_node) in self.test_nodes() {
+            let test_node = test_node.lock().await;
+            servers.push(test_node.server);
+            replacing.extend(test_node.replaces.map(|old| (number, old)));
         }
-    }
-
-    /// Returns whether a node has not finished replacing another one.
-    pub async fn is_replacing(&self, node: u32) -> bool {
-        self.test_node(node).await.is_ok_and(|test_node| test_node.replaces.is_some())
+        let Some((node, _)) = replacing.into_iter().find(|(_, old)| !servers.contains(old)) else {
+            return Ok(());
+        };
+        InjectError::skipped(match timeout(REPLACED_WITHIN, self.settle(node)).await {
+            Ok(Ok(())) => format!("the replacement of node {node} was completed first"),
+            Ok(Err(error)) => error.to_string(),
+            Err(_late) => format!("the replacement of node {node} is not complete yet"),
+        })
     }
 
     /// Returns whether no replica moves or is about to.

@@ -150,13 +150,11 @@ impl Fault for Power {
 pub(super) struct Files {
     fixed: Option<&'static str>,
     node: Option<u32>,
-    /// The node whose replacement was not complete at the end of the last fault.
-    unfinished: Option<u32>,
 }
 
 impl Files {
     pub(super) fn new(fixed: Option<&'static str>) -> Self {
-        Self { fixed, node: None, unfinished: None }
+        Self { fixed, node: None }
     }
 }
 
@@ -167,16 +165,6 @@ impl Fault for Files {
     }
 
     async fn begin(&mut self, cluster: &Cluster, rng: &mut Rng) -> FaultEffect {
-        if let Some(node) = self.unfinished {
-            let why = match cluster.continue_replacement(node).await {
-                Ok(()) => {
-                    self.unfinished = None;
-                    format!("the replacement of node {node} was completed first")
-                }
-                Err(miss) => format!("node {node} is still damaged: {miss}"),
-            };
-            return FaultEffect::skipped(nodes(&[node]), why);
-        }
         let kind = targets::variant(self.fixed, DAMAGES, rng);
         let node = targets::targets(cluster, "one", rng).await.first().copied().unwrap_or(0);
         match cluster.damage(node, kind, rng).await {
@@ -201,9 +189,7 @@ impl Fault for Files {
         let Some(node) = self.node.take() else {
             return FaultEffect::skipped(nodes(&[]), "it was not there");
         };
-        let result = cluster.wait_for_damaged_node(node).await;
-        self.unfinished = cluster.is_replacing(node).await.then_some(node);
-        match result {
+        match cluster.wait_for_damaged_node(node).await {
             Ok(outcome) => FaultEffect::installed(map([
                 ("node", i64::from(node).into()),
                 ("then", outcome.into()),
