@@ -13,6 +13,7 @@ use futures_util::{Stream, StreamExt};
 
 use super::format::{ExportFormatError, ExportHeader, ExportReader, ExportSection};
 use crate::limits::{EXPORT_RATE_MIN, EXPORT_STALL_MAX, EXPORT_TURN_MAX};
+use crate::shard::state_sync::LossesFirst;
 use crate::shard::types::{ShardStopped, SnapshotPage};
 use crate::stream::namespace_sync::{NamespaceSync, StateSyncGuard};
 use crate::stream::rate_limit::time_of;
@@ -167,6 +168,7 @@ struct RowImport<'a> {
     head: Box<ExportHeader>,
     /// Where the next page begins; `None` before the first.
     next: Option<Bytes>,
+    pages: LossesFirst,
     under_way: StateSyncGuard<'a>,
     turn: tokio::sync::SemaphorePermit<'a>,
     whole: bool,
@@ -288,7 +290,8 @@ impl Importer<'_> {
         let turn = tokio::time::timeout(EXPORT_TURN_MAX, self.sync.wait_for_sync_slot()).await;
         let turn = turn.map_err(|_late| ImportErrorKind::Busy)?.ok_or(ImportErrorKind::Busy)?;
         let under_way = self.sync.sync_to(&head.vector).await;
-        self.rows = Some(RowImport { head, next: None, under_way, turn, whole: false });
+        let pages = LossesFirst::default();
+        self.rows = Some(RowImport { head, next: None, pages, under_way, turn, whole: false });
         Ok(())
     }
 
@@ -308,7 +311,10 @@ impl Importer<'_> {
         rows.whole = page.to.is_none();
         self.partly |= !page.entries.is_empty() || !page.lost.is_empty();
         self.summary.pages += 1;
-        Ok(self.sync.shard.merge(*page).await?)
+        for page in rows.pages.order(*page) {
+            self.sync.shard.merge(page).await?;
+        }
+        Ok(())
     }
 
     async fn end(&mut self) -> Result<(), ImportErrorKind> {

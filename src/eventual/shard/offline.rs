@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::commit_batch::CommitBatch;
 use super::open::{load_heads, replay};
 use super::row_page::{PageBounds, RowSource};
-use super::state_sync::ReceivedPage;
+use super::state_sync::{LossesFirst, ReceivedPage};
 use super::types::{LogStart, ReadError, SnapshotPage};
 use super::write_batch::{ShardRows, WriteBatch, decode_cell};
 use crate::limits::{SHARD_SCAN_ROWS, SNAPSHOT_PAGE_BYTES};
@@ -99,17 +99,19 @@ impl OfflineShard {
     /// When rows cannot be read or written.
     pub fn merge(&self, other: &Self) -> Result<(), ReadError> {
         let (head, local_head) = load_heads(&other.0)?;
-        let mut next = None;
+        let (mut next, mut pages) = (None, LossesFirst::default());
         loop {
             let page =
                 SnapshotPage::read(&other.0, &head.vector, next.take(), None, SNAPSHOT_PAGE_BYTES)?;
             next.clone_from(&page.to);
-            let mut from = Some(page.from.clone());
-            let received = ReceivedPage::of(page);
-            while let Some(position) = from {
-                let mut batch = CommitBatch::new(self.new_batch()?, 0, usize::MAX);
-                from = received.merge_into(&mut batch, &position)?;
-                self.commit(batch.writes)?;
+            for page in pages.order(page) {
+                let mut from = Some(page.from.clone());
+                let received = ReceivedPage::of(page);
+                while let Some(position) = from {
+                    let mut batch = CommitBatch::new(self.new_batch()?, 0, usize::MAX);
+                    from = received.merge_into(&mut batch, &position)?;
+                    self.commit(batch.writes)?;
+                }
             }
             if next.is_none() {
                 break;

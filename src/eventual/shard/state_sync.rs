@@ -9,7 +9,9 @@
 //! page is merged by what its source had applied at that moment, and the vector moves only at the
 //! end, to what the source had applied at the beginning (rule R1). Dots that arrive early are above
 //! the vector, where own writes do not touch them (R3), until their operations arrive and change
-//! nothing. A page that changes nothing writes nothing. Relies on `merge_cell`.
+//! nothing. A page that changes nothing writes nothing. A cell is never merged before its losses:
+//! the merge drops a removed-unseen version whose loss the source has recorded, and no log would
+//! bring that record after an interruption. Relies on `merge_cell`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
@@ -53,6 +55,15 @@ fn replace_kind_byte(kind: u8, row: &Bytes) -> Bytes {
         *first = kind;
     }
     other.into()
+}
+
+/// Returns the row of the cell whose losses may continue at the end of a page.
+fn cell_before(end: &Bytes) -> Option<Bytes> {
+    let last = Bytes::copy_from_slice(end.strip_suffix(&[0])?);
+    let of_loss =
+        || rows::split_lost_at_key(&loss_row_of(&last)).map(|(key, field, _)| (key, field));
+    let (key, field) = rows::split_cell_key(&last).or_else(of_loss)?;
+    Some(rows::cell_key(&key, &field))
 }
 
 fn is_wanted(buckets: Option<&Arc<BucketSet>>, key: &[u8]) -> bool {
@@ -149,7 +160,8 @@ impl SnapshotPage {
         let all = rows::all_cells();
         let range = from.unwrap_or_else(|| all.start.clone())..all.end;
         let cells = shard_rows.part(&range, PAGE)?;
-        let lost = shard_rows.part(&(loss_row_of(&range.start)..loss_row_of(&range.end)), PAGE)?;
+        let lost =
+            shard_rows.part(&(loss_row_of(&range.start)..rows::prefix_lost(b"").end), PAGE)?;
         let ends = cells.next.into_iter().chain(lost.next.as_ref().map(position_of_loss));
         let mut to = ends.min();
         let lost = lost.rows.iter().map(|(row, at)| (position_of_loss(row), at, false));
@@ -210,6 +222,33 @@ impl SnapshotPage {
     }
 }
 
+/// Holds back the last cell of each page until all of its losses have arrived.
+#[derive(Debug, Default)]
+pub(crate) struct LossesFirst {
+    /// A page with only that cell, as the source had it before it read these losses.
+    held: Option<SnapshotPage>,
+}
+
+impl LossesFirst {
+    /// Takes the next page of a sync; returns the pages to merge now, in order.
+    pub(crate) fn order(&mut self, mut page: SnapshotPage) -> Vec<SnapshotPage> {
+        let open = page.to.as_ref().and_then(cell_before);
+        let complete = self.held.take_if(|held| open.as_ref() != Some(&held.from));
+        if let Some(row) = open.filter(|row| *row >= page.from) {
+            let cell = page.entries.pop_if(|(key, field, _)| rows::cell_key(key, field) == row);
+            page.to = Some(row.clone());
+            self.held = Some(SnapshotPage {
+                vector: page.vector.clone(),
+                to: Some(after(&row)),
+                from: row,
+                entries: cell.into_iter().collect(),
+                ..empty(page.buckets.clone())
+            });
+        }
+        std::iter::once(page).chain(complete).collect()
+    }
+}
+
 /// A received page, by position.
 #[derive(Debug)]
 pub(crate) struct ReceivedPage {
@@ -217,7 +256,7 @@ pub(crate) struct ReceivedPage {
     range: Range<Bytes>,
     buckets: Option<Arc<BucketSet>>,
     cells: BTreeMap<Bytes, (Bytes, Field, Cell)>,
-    lost: BTreeMap<Bytes, LostRecord>,
+    lost: Vec<LostRecord>,
     /// The highest timestamp of a version in the page.
     pub(super) hlc: Hlc,
 }
@@ -231,11 +270,7 @@ impl ReceivedPage {
         let hlc = versions.map(|version| version.hlc).max().unwrap_or_default();
         let cells = entries.into_iter();
         let cells = cells.map(|entry| (rows::cell_key(&entry.0, &entry.1), entry)).collect();
-        let lost = lost.into_iter().map(|lost| {
-            let row = rows::lost_at_key(&lost.key, &lost.field, lost.dot);
-            (position_of_loss(&row), lost)
-        });
-        Self { vector, range, buckets, cells, lost: lost.collect(), hlc }
+        Self { vector, range, buckets, cells, lost, hlc }
     }
 
     /// Merges the page from a position on into a batch; returns the position at which to continue.
@@ -268,9 +303,9 @@ impl ReceivedPage {
                 break;
             }
         }
-        if *from < up_to {
-            let here = (Bound::Included(from.clone()), Bound::Excluded(up_to.clone()));
-            for (_, lost) in self.lost.range::<Bytes, _>(here) {
+        // All losses go into the first step, so that none follows its cell.
+        if *from <= self.range.start {
+            for lost in &self.lost {
                 let known = batch.writes.find_loss(&lost.key, &lost.field, lost.dot)?;
                 if known.is_none_or(|known| lost.swept && known.swept_by.is_none()) {
                     merge.lost.push(lost.clone());

@@ -18,6 +18,7 @@ use super::metrics::Kind;
 use super::namespace_sync::NamespaceSync;
 use super::source::{SourceEnd, StreamSource, cost};
 use crate::limits::SNAPSHOT_PAGE_BYTES;
+use crate::shard::state_sync::LossesFirst;
 use crate::shard::types::{ReadError, ShardStopped, SyncHeads};
 use crate::stream::limits::{STATE_SYNC_PAGE_BYTES_MAX, STATE_SYNC_PART_BYTES};
 use tetrarch_model::codec::CodecError;
@@ -124,13 +125,16 @@ pub(super) async fn take(
     if planted::active(Bug::EventualVectorEarly) {
         sync.shard.finish_state_sync(v0.clone(), SyncHeads::default()).await?;
     }
+    let mut pages = LossesFirst::default();
     loop {
         match reader.receive(sync).await? {
             (SourceMessage::Page(page), bytes) => {
                 if page.buckets.as_ref() != Some(&wanted) {
                     return Err(SyncAborted::Protocol);
                 }
-                sync.shard.merge(*page).await?;
+                for page in pages.order(*page) {
+                    sync.shard.merge(page).await?;
+                }
                 reader.taken(sync, bytes).await?;
             }
             (SourceMessage::Done(vector, heads), _) => {

@@ -45,6 +45,71 @@ async fn loss_is_final_only_after_all_acks() {
     assert_eq!(all[0].shard.totals(Bytes::new()).await.unwrap().lost, 1);
 }
 
+/// Lets the first replica lose several long values of each of two keys. The second one removes them unseen.
+async fn lose_values(all: &[Replica]) -> Vec<Dot> {
+    let mut losers = Vec::new();
+    for key in ["a", "b"].repeat(5) {
+        losers.push(all[0].put(key, &"x".repeat(400)).await);
+        all[0].send_to(&all[1]).await;
+        let request = WriteRequest {
+            key: text(key),
+            change: KeyChange::Put { value: text("unseen"), content_type: None },
+            context: Some(Vec::new()),
+            idempotency_key: None,
+            return_view: false,
+            deadline: all[1].host.clock.now() + Duration::from_secs(60),
+        };
+        all[1].shard.write(request).await.unwrap();
+        all[1].send_to(&all[0]).await;
+    }
+    losers
+}
+
+async fn recorded(replica: &Replica) -> Vec<tetrarch_model::eventual::LostRecord> {
+    replica.shard.conflicts(None, 1_000, Bytes::new()).await.unwrap().records
+}
+
+#[tokio::test(start_paused = true)]
+async fn state_sync_brings_the_recorded_losses() {
+    let mut all = three().await;
+    let losers = lose_values(&all).await;
+    heal(&all).await;
+    let new = TestNode::new(4, DataType::Lww, 3).open();
+    assert!(all[0].sync_to(&new, usize::MAX, None).await);
+    assert_eq!(recorded(&new).await.len(), losers.len());
+    assert_eq!(recorded(&new).await, recorded(&all[0]).await);
+    new.audit().await;
+    all.push(new);
+    assert_equal(&all);
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_state_sync_drops_no_loss() {
+    for pages in 0.. {
+        let all = three().await;
+        let losers = lose_values(&all).await;
+        // The first replica gets all acks and records the losses; the third one gets none of the second.
+        all[0].send_to(&all[2]).await;
+        for replica in &all {
+            replica.tick().await;
+        }
+        all[1].send_to(&all[0]).await;
+        all[2].send_to(&all[0]).await;
+        all[0].tick().await;
+        assert_eq!(recorded(&all[0]).await.len(), losers.len());
+        assert_eq!(recorded(&all[2]).await, []);
+        let is_done = all[0].sync_to(&all[2], pages, None).await;
+        heal(&all).await;
+        assert_eq!(recorded(&all[2]).await, recorded(&all[0]).await, "after {pages} pages");
+        assert_equal(&all);
+        all[2].audit().await;
+        if is_done {
+            assert!(pages > 4, "the losses of a key must fill several pages");
+            break;
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn lost_value_can_be_put_back() {
     let all = three().await;

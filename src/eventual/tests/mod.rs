@@ -255,11 +255,14 @@ impl Replica {
     ) -> bool {
         let heads = self.shard.heads();
         let (mut from, mut first) = (None, None);
+        let mut received = crate::shard::state_sync::LossesFirst::default();
         for _ in 0..pages {
             let page = self.shard.snapshot_page(from, buckets.clone(), 600).await.unwrap();
             first.get_or_insert_with(|| page.vector.clone());
             from = page.to.clone();
-            other.shard.merge(page).await.unwrap();
+            for page in received.order(page) {
+                other.shard.merge(page).await.unwrap();
+            }
             if from.is_none() {
                 other.shard.finish_state_sync(first.unwrap(), heads).await.unwrap();
                 return true;

@@ -184,6 +184,40 @@ fn mismatched_import_is_refused_before_merging() {
 }
 
 #[test]
+fn new_node_and_export_of_rows_have_the_lost_writes() {
+    for_seeds(0..2, |seed| async move {
+        let (mut one, other) = two(seed, DataType::Lww).await;
+        for n in 0..30 {
+            let key = format!("k{n}");
+            tokio::join!(one.put(1, &key, "one"), one.put(2, &key, "two"));
+        }
+        one.converge().await;
+        // Later writes remove the lost values from the cells, so that only their records are left.
+        for n in 0..30 {
+            one.put(1, &format!("k{n}"), "later").await;
+        }
+        one.converge().await;
+        one.pass(Duration::from_secs(10)).await;
+        let lost = async |world: &World, node| {
+            world.shard(node).conflicts(None, 100, Bytes::new()).await.unwrap().records
+        };
+        let recorded = lost(&one, 1).await;
+        assert!(!recorded.is_empty());
+        one.trim(1);
+        one.trim(2);
+        one.join(3).await;
+        one.converge().await;
+        assert_eq!(lost(&one, 3).await, recorded);
+        let copy = export(&one, 1, &Vector::default()).await;
+        assert!(import(&other, 1, &copy).await.unwrap().pages > 0);
+        other.converge().await;
+        for node in 1..=3 {
+            assert_eq!(lost(&other, node).await, recorded, "node {node}");
+        }
+    });
+}
+
+#[test]
 fn write_during_export_is_deletable_after_import() {
     for_seeds(0..4, |seed| async move {
         let one = World::new(seed, 1, DataType::Lww, Topology::Mesh).await;
@@ -219,6 +253,7 @@ fn all_seeds() {
     with_all_seeds(&[
         imports_converge_reordered_repeated_or_cut,
         import_replicates_to_other_nodes_at_once,
+        new_node_and_export_of_rows_have_the_lost_writes,
         write_during_export_is_deletable_after_import,
     ]);
 }
