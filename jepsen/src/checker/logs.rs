@@ -44,6 +44,10 @@ const ALLOWED: &[(&[&str], &str)] = &[
         "the disk was full on purpose; the node refuses writes and goes on",
     ),
     (
+        &["cannot trim an eventual log", "make room"],
+        "the disk was full on purpose; the node keeps the log and tries again",
+    ),
+    (
         &["the log is poisoned"],
         "the disk failed on purpose; the node must stop rather than acknowledge what is not on it",
     ),

@@ -52,6 +52,11 @@ impl Write<'_> {
         self.kind == Kind::Ok && self.rivals.is_empty()
     }
 
+    /// Returns whether it was acknowledged, even if its disk was lost later.
+    pub(super) fn was_acknowledged(&self) -> bool {
+        self.operation.kind() == Kind::Ok
+    }
+
     /// Returns when it was sent, or a slightly earlier time.
     pub(super) fn sent(&self) -> u64 {
         let sent_us = self.operation.complete.and_then(|event| extra_number(event, "sent-us"));
@@ -264,7 +269,7 @@ impl<'a> Key<'a> {
             steps.push((after("sent-us"), TimelineEvent::Begins(index)));
             steps.push((after("waited-us"), TimelineEvent::Looks(index)));
             // A write without a response may be applied at any later time.
-            let is_over = write.kind == Kind::Ok;
+            let is_over = write.was_acknowledged();
             let ends = if is_over { ended(&write.operation) } else { u64::MAX };
             steps.push((ends, TimelineEvent::Ends(index)));
         }
@@ -315,7 +320,7 @@ impl Key<'_> {
     fn ask_vectors(&mut self) {
         let dots: Vec<Option<Dot>> =
             self.writes.iter().map(|write| write.receipt.and_then(Dot::read)).collect();
-        for write in self.writes.iter_mut().filter(|write| write.kind == Kind::Ok) {
+        for write in self.writes.iter_mut().filter(|write| write.was_acknowledged()) {
             let vector =
                 |name| extra_of(&write.operation, name)?.as_text().and_then(VersionVector::read);
             let (Some(before), Some(after)) = (vector("heard-before"), vector("heard")) else {

@@ -22,6 +22,10 @@ use crate::checker::{Budget, Checker};
 use crate::history::{Event, History, Kind, Operation, Value};
 use crate::report::windows;
 
+/// Events of the nemesis during which no node need miss more writes than the logs keep.
+const WITHOUT_ABSENCE: &[&str] =
+    &["heal", "silence", "link-delay", "slow", "packet", "clock", "leave", "move"];
+
 /// The checker of deletions.
 #[derive(Clone, Copy, Debug)]
 pub struct Deletions;
@@ -72,10 +76,11 @@ impl Checker for Deletions {
         let figures = json!({
             "items": items.len(), "deletions": deleted, "state_syncs": whole, "state_syncs_cut": cut,
         });
-        // Without a state sync nothing can reappear in the way that this tests: with faults, there
-        // must be one.
-        let broken =
-            windows(history).iter().any(|window| window.has_effect() && window.name != "heal");
+        // Without a state sync nothing can reappear in the way that this tests: if a node was
+        // absent, there must be one.
+        let broken = windows(history)
+            .iter()
+            .any(|window| window.has_effect() && !WITHOUT_ABSENCE.contains(&window.name.as_str()));
         let untried = broken && !syncs.is_empty() && whole + cut == 0;
         if untried && findings.is_empty() {
             let words = "faults were in force, but there was no state sync, which could make items reappear";

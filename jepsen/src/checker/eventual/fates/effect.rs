@@ -46,7 +46,9 @@ impl Bounds {
         recorded: &BTreeSet<(i64, i64)>,
     ) {
         let lost: BTreeSet<i64> = recorded.iter().map(|(_, value)| *value).collect();
-        let shown = |index: usize| key.writes.iter().any(|write| write.shown == Some(index));
+        // A write that was read only at a node whose disk was then lost may be gone with it.
+        let kept = key.writes.iter().filter(|it| it.kind == Kind::Ok || !it.was_acknowledged());
+        let shown = |index: usize| kept.clone().any(|write| write.shown == Some(index));
         // A write without a response took effect if anything shows it; otherwise that is unknown.
         let (mut sure, mut possible) = (0_u64, 0_u64);
         for (index, write) in key.writes.iter().enumerate() {
