@@ -10,6 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
 
@@ -44,7 +46,8 @@ enum Comparison {
 
 /// Compares all replicas; waits until they can be compared, within a time limit.
 pub async fn compare(api: &Api) -> Verdict {
-    let digests = repeat_until_final(async || digests(api).await).await;
+    let equal = Mutex::default();
+    let digests = repeat_until_final(async || digests(api, &equal).await).await;
     let rows = repeat_until_final(async || rows(api).await).await;
     verdict(digests, rows)
 }
@@ -92,17 +95,19 @@ fn verdict(digests: Comparison, rows: Comparison) -> Verdict {
     verdict.with_figures(json!({ "compared": compared }))
 }
 
-async fn digests(api: &Api) -> Comparison {
+async fn digests(api: &Api, equal: &Mutex<BTreeSet<u64>>) -> Comparison {
+    let ask = |node| async move {
+        (node, api.send(node, Request::new(Method::GET, "/v1/cluster/digest")).await)
+    };
     let mut nodes = BTreeMap::new();
-    for node in api.nodes() {
-        let reply = api.send(node, Request::new(Method::GET, "/v1/cluster/digest")).await;
+    for (node, reply) in join_all(api.nodes().into_iter().map(ask)).await {
         match reply.status {
             200 => nodes.insert(node, digests_in(&reply.json())),
             404 | 405 => return Comparison::Never("this binary has no digest".into()),
             status => return Comparison::NotYet(format!("node {node} answers {status}")),
         };
     }
-    equal_digests(&nodes)
+    equal_digests(&nodes, &mut equal.lock())
 }
 
 fn digests_in(answer: &Json) -> Digests {
@@ -115,9 +120,10 @@ fn digests_in(answer: &Json) -> Digests {
     groups.into_iter().flatten().filter_map(group).collect()
 }
 
-/// A group with different indexes on its nodes cannot be compared yet; not every node needs to have
-/// it.
-fn equal_digests(nodes: &BTreeMap<u32, Digests>) -> Comparison {
+/// Compares the digests of each group; not every node needs to have it. A group with different
+/// indexes cannot be compared now. `equal` collects the groups that were equal at some time, since
+/// the nodes go on writing by themselves, for example to compact a history.
+fn equal_digests(nodes: &BTreeMap<u32, Digests>, equal: &mut BTreeSet<u64>) -> Comparison {
     let groups: BTreeSet<u64> = nodes.values().flat_map(|groups| groups.keys().copied()).collect();
     let (mut behind, mut different, mut compared) = (Vec::new(), Vec::new(), 0);
     for group in groups {
@@ -134,9 +140,10 @@ fn equal_digests(nodes: &BTreeMap<u32, Digests>) -> Comparison {
                 words: format!("group {group}: the replicas' states differ: {states:?}"),
                 events: Vec::new(),
             });
-        } else if by_index.len() > 1 {
+        } else if by_index.len() > 1 && !equal.contains(&group) {
             behind.push(group);
         } else {
+            equal.insert(group);
             compared += 1;
         }
     }
@@ -246,23 +253,38 @@ mod tests {
         nodes
     }
 
+    fn compare_once(nodes: &BTreeMap<u32, Digests>) -> Comparison {
+        equal_digests(nodes, &mut BTreeSet::new())
+    }
+
+    #[test]
+    fn groups_may_be_equal_at_different_times() {
+        let mut equal = BTreeSet::new();
+        let first = nodes(&[(1, 0, 5, "a"), (2, 0, 5, "a"), (1, 1, 7, "b"), (2, 1, 8, "c")]);
+        assert!(matches!(equal_digests(&first, &mut equal), Comparison::NotYet(_)));
+        let second = nodes(&[(1, 0, 5, "a"), (2, 0, 6, "d"), (1, 1, 8, "c"), (2, 1, 8, "c")]);
+        assert_eq!(equal_digests(&second, &mut equal), Comparison::Equal(2));
+        let third = nodes(&[(1, 0, 6, "e"), (2, 0, 6, "d")]);
+        assert!(matches!(equal_digests(&third, &mut equal), Comparison::Different(_)));
+    }
+
     #[test]
     fn equal_digests_at_equal_indexes_are_equal() {
         let nodes = nodes(&[(1, 0, 5, "a"), (2, 0, 5, "a"), (2, 1, 7, "b"), (3, 1, 7, "b")]);
-        assert_eq!(equal_digests(&nodes), Comparison::Equal(2));
+        assert_eq!(compare_once(&nodes), Comparison::Equal(2));
     }
 
     #[test]
     fn different_digests_at_one_index_differ() {
         let nodes = nodes(&[(1, 0, 5, "a"), (2, 0, 5, "b"), (3, 0, 6, "c")]);
-        let Comparison::Different(found) = equal_digests(&nodes) else { panic!("not found") };
+        let Comparison::Different(found) = compare_once(&nodes) else { panic!("not found") };
         assert_eq!(found[0].kind, "replica-digest");
     }
 
     #[test]
     fn a_replica_behind_is_not_comparable_yet() {
         let nodes = nodes(&[(1, 0, 5, "a"), (2, 0, 6, "b")]);
-        assert!(matches!(equal_digests(&nodes), Comparison::NotYet(_)));
+        assert!(matches!(compare_once(&nodes), Comparison::NotYet(_)));
     }
 
     #[test]

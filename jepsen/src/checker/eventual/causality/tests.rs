@@ -47,6 +47,19 @@ fn remote_write_is_concurrent_until_received() {
 }
 
 #[test]
+fn write_on_a_lost_disk_has_no_later_rivals() {
+    let mut script = Script::default();
+    write(&mut script, 10, 1, None);
+    write(&mut script, 20, 2, Some(10));
+    let replaced = script.event(0, Kind::Info, "replace", vec![1_i64].into());
+    replaced.process = crate::history::Process::Nemesis;
+    let history = script.history();
+    let keys = keys(&history, &LostDisks::of(&history));
+    let first = &keys[&1].writes[0];
+    assert_eq!((first.kind, first.rivals.len()), (Kind::Info, 0));
+}
+
+#[test]
 fn ancestors_of_a_known_write_are_known() {
     let mut script = Script::default();
     write(&mut script, 20, 2, None);
