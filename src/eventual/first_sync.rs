@@ -55,6 +55,15 @@ fn eventual(catalog: &Catalog) -> BTreeSet<NamespaceId> {
     entries.map(|entry| entry.id).collect()
 }
 
+/// Returns whether a node joins a cluster that may have eventual namespaces. A catalog that is older
+/// than the node's entry may also be older than those.
+fn may_get_namespaces(catalog: &Catalog, me: NodeId) -> bool {
+    match catalog.nodes.get(&me) {
+        Some(entry) => entry.state == NodeState::Joining && !eventual(catalog).is_empty(),
+        None => catalog.is_founded(),
+    }
+}
+
 /// Returns the list as of a catalog.
 fn updated(known: Option<&JoinRecord>, catalog: &Catalog, me: NodeId) -> Option<JoinRecord> {
     let state = catalog.nodes.get(&me).map(|entry| entry.state);
@@ -154,9 +163,7 @@ impl FirstSyncs {
 
     /// Returns whether this node joins and has not opened the namespaces that it got with that.
     pub(crate) fn is_opening(&self, catalog: &Catalog, me: NodeId) -> bool {
-        let state = catalog.nodes.get(&me).map(|entry| entry.state);
-        let joins = matches!(state, None | Some(NodeState::Joining));
-        joins && !self.are_open.load(Ordering::Acquire) && !eventual(catalog).is_empty()
+        !self.are_open.load(Ordering::Acquire) && may_get_namespaces(catalog, me)
     }
 
     /// Returns the epoch of the first known catalog that had this node.
@@ -198,5 +205,18 @@ pub(crate) fn state_of_complete(catalog: &Catalog, me: NodeId) -> ReplicaState {
             ReplicaState::Leaving
         }
         _ => ReplicaState::Complete,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn catalog_from_before_the_join_says_nothing_of_namespaces() {
+        let mut catalog = Catalog::default();
+        assert!(!may_get_namespaces(&catalog, NodeId(4)), "no cluster is founded");
+        catalog.epoch = 1;
+        assert!(may_get_namespaces(&catalog, NodeId(4)));
     }
 }

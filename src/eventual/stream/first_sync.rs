@@ -120,12 +120,13 @@ impl Streams {
     /// serves them. While it receives them after joining, the text has the progress and what it
     /// waits for. A namespace to which the topology has no link for this node does not count.
     pub fn obstacle(&self) -> Option<String> {
+        // Read before the shards: the other way round, one that is opened in between would be missed.
+        let first_syncs = &self.shards().first_syncs;
+        let is_opening = self.catalog().is_some_and(|it| first_syncs.is_opening(&it, self.me()));
         let awaited = self.awaited();
         let Some(shard) = awaited.first() else {
             let is_leaving = |shard: &Shard| shard.replica_state() == ReplicaState::Leaving;
-            let is_opening =
-                |catalog: Arc<Catalog>| self.shards().first_syncs.is_opening(&catalog, self.me());
-            let text = if self.catalog().is_some_and(is_opening) {
+            let text = if is_opening {
                 "this node has joined the cluster and is opening its eventual namespaces"
             } else if self.shards().all().iter().any(is_leaving) {
                 "this node is leaving the cluster and accepts no more writes of eventual namespaces"
