@@ -164,11 +164,13 @@ pub(super) struct Restarts {
     fixed: Option<&'static str>,
     node: Option<u32>,
     kills: i64,
+    /// Whether a kill is not complete: the end of the period cancels the loop at any point.
+    is_killing: bool,
 }
 
 impl Restarts {
     pub(super) fn new(fixed: Option<&'static str>) -> Self {
-        Self { fixed, node: None, kills: 0 }
+        Self { fixed, node: None, kills: 0, is_killing: false }
     }
 }
 
@@ -198,7 +200,9 @@ impl Fault for Restarts {
             // Another fault may also start or kill the node; a restart is then still a restart.
             drop(cluster.start_node(node).await);
             sleep(Duration::from_millis(rng.u64(LIVES))).await;
+            self.is_killing = true;
             self.kills += i64::from(cluster.kill(node).await.is_ok());
+            self.is_killing = false;
         }
     }
 
@@ -206,6 +210,10 @@ impl Fault for Restarts {
         let Some(node) = self.node.take() else {
             return FaultEffect::skipped(nodes(&[]), "it was not there");
         };
+        // A process that was sent SIGKILL still runs for a moment, and would not be started again.
+        if std::mem::take(&mut self.is_killing) {
+            self.kills += i64::from(cluster.kill(node).await.is_ok());
+        }
         if !cluster.runs(node).await {
             drop(cluster.start_node(node).await);
         }
