@@ -17,8 +17,8 @@ use crate::shard::replica_state::ReplicaState;
 use crate::stream::limits::{FIRST_SYNC_TICK, REPLICA_QUERIES_MAX};
 use tetrarch_model::eventual::Vector;
 use tetrarch_model::{NamespaceId, NodeId};
+use tetrarch_placement::LinkMode;
 use tetrarch_placement::links::{Link, holders, links};
-use tetrarch_placement::{Catalog, LinkMode};
 
 /// What another node had of a namespace when it answered.
 #[derive(Clone, Debug)]
