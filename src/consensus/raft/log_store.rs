@@ -1,9 +1,9 @@
 //! openraft's log storage over the node's one shared log.
 //!
-//! Promises: an entry is readable when `append` returns. It is reported as flushed only when it is
-//! durable, strictly in the order of the log; votes use the same queue. The committed log id is
-//! written without a sync of its own and may be behind after a power failure, which is why a
-//! restarted leader must be elected again (`enable_leader_restore` is off).
+//! Promises: an entry is readable when `append` returns, unless the log is poisoned. It is reported as
+//! flushed only when it is durable, strictly in the order of the log; votes use the same queue. The
+//! committed log id is written without a sync of its own and may be behind after a power failure, which is
+//! why a restarted leader must be elected again (`enable_leader_restore` is off).
 //! Relies on: `storage::log`, whose writer completes in queue order and poisons itself on failure.
 
 use std::fmt::Debug;
@@ -79,6 +79,15 @@ impl LogStore {
         Ok(entries)
     }
 
+    /// Returns why an entry that Raft has appended is not in the log. A poisoned log drops new entries, and
+    /// Raft may read one that other nodes have committed before it handles the failure of the append.
+    fn cannot_read(&self, index: u64) -> io::Error {
+        match self.log.poisoned() {
+            Some(reason) => io::Error::other(format!("the log is poisoned: {reason}")),
+            None => missing(self.group, index),
+        }
+    }
+
     fn bounds(&self, range: &impl RangeBounds<u64>) -> (u64, u64) {
         let from = match range.start_bound() {
             Bound::Included(index) => *index,
@@ -144,9 +153,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let chunks = stream::unfold(Some(from), move |next| {
             let chunk = next.filter(|from| *from < to).map(|from| {
                 match store.read(from, to, limits::APPLY_READ_BYTES_MAX) {
-                    Ok(entries) if entries.is_empty() => {
-                        (vec![Err(missing(store.group, from))], None)
-                    }
+                    Ok(entries) if entries.is_empty() => (vec![Err(store.cannot_read(from))], None),
                     Ok(entries) => {
                         let next = from + entries.len() as u64;
                         (entries.into_iter().map(Ok).collect(), Some(next))
@@ -275,5 +282,37 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // durable checkpoint and are harmless.
         self.log.purge(self.group.0, up_to, Box::new(|_result| {}));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::StreamExt;
+
+    use super::*;
+    use crate::testing::{test_env, test_node_on};
+    use tetrarch_model::NodeId;
+    use tetrarch_peer::MemoryNetwork;
+    use tetrarch_storage::disk::SimDisk;
+
+    #[tokio::test(start_paused = true)]
+    async fn entry_that_a_poisoned_log_dropped_is_not_reported_as_missing() {
+        let (disk, network) = (SimDisk::new(), MemoryNetwork::new(1));
+        let (config, _rpc_server) = test_node_on(disk.clone(), &network, NodeId(1), test_env());
+        let mut store = LogStore::new(config.log.clone(), GroupId(4));
+        let error_of = async |store: &mut LogStore| {
+            let entries: Vec<_> = store.entries_stream(0..1).await.collect().await;
+            entries[0].as_ref().unwrap_err().to_string()
+        };
+        assert!(error_of(&mut store).await.contains("entry 0 is missing in the log"));
+
+        disk.fail_sync(disk.syncs() + 1);
+        for group in [5, 4] {
+            let (done, flushed) = completion();
+            config.log.append(group, vec![Record { index: 0, bytes: "entry".into() }], done);
+            assert!(durable(flushed).await.is_err());
+        }
+        let error = error_of(&mut store).await;
+        assert!(error.starts_with("the log is poisoned: cannot sync"), "{error}");
     }
 }
