@@ -16,7 +16,7 @@ use super::{EtcdError, EtcdNamespace};
 use crate::limits::{
     ETCD_COMPACTIONS_PER_AGE, ETCD_STEP_MAX, ETCD_TRIM_AFTER, ETCD_TRIM_PHYSICAL_AFTER,
 };
-use crate::{Context, Service};
+use crate::{Context, ErrorKind, Service};
 
 impl EtcdNamespace {
     /// Ends the history before a revision. With `is_physical` it waits until the rows are removed, or for as long as
@@ -113,6 +113,9 @@ impl Service {
             match step.await {
                 // Another node was first, or nothing was written.
                 Ok(_) | Err(EtcdError::Refused(Refusal::Compacted(_))) => has_failed = false,
+                // The namespace is not created yet, so it has no history.
+                Err(EtcdError::Service(error))
+                    if matches!(error.kind, ErrorKind::NamespaceNotFound { .. }) => {}
                 Err(error) if !std::mem::replace(&mut has_failed, true) => {
                     tracing::warn!(namespace = &*name, %error, "cannot compact the history, which grows meanwhile: trying again");
                 }
