@@ -120,8 +120,7 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
     let logs = run_dir.keep_logs(&cluster.log_files())?;
     let mut findings = Vec::new();
     if !attached {
-        let searched =
-            logs::search(&logs, plan.names().iter().any(|name| name.starts_with("files")));
+        let searched = logs::search(&logs, &plan.names());
         findings = searched.anomalies.iter().filter_map(finding).collect();
         known.push(searched);
     }
@@ -151,7 +150,7 @@ async fn not_started(
 ) -> Result<Finished, RunError> {
     let logs = (1..=options.target.nodes()).map(|n| (n, log_file(&run_dir.cluster_dir(), n)));
     let logs: Vec<_> = logs.filter(|(_, log)| log.exists()).collect();
-    let searched = logs::search(&run_dir.keep_logs(&logs)?, false);
+    let searched = logs::search(&run_dir.keep_logs(&logs)?, &[]);
     let findings: Vec<_> = searched.anomalies.iter().filter_map(finding).collect();
     // A node also logs an error when it refuses the flags of the run.
     if searched.anomalies.iter().all(|anomaly| anomaly.kind == "log-error") {

@@ -40,6 +40,48 @@ const BAD: &[(&str, &str)] = &[
 /// case. Panics are never allowed.
 const ALLOWED: &[(&[&str], &str)] = &[
     (
+        &["openraft::raft::api::management", "has to forward request to"],
+        "Raft's message about a membership change at a node that has just lost the leadership; the \
+         next leader is asked",
+    ),
+    (
+        &["openraft::", "raft stopped"],
+        "Raft's message about a request to a group that has ended normally: a node that stops as planned \
+         waits only a second for requests without a quorum",
+    ),
+    (
+        &["openraft::", "failed to receive from raftcore"],
+        "Raft's message about a request that waited when its group ended normally",
+    ),
+    (
+        &["openraft::core::heartbeat", "failed to send heartbeatprogress"],
+        "Raft's message about a heartbeat that was answered when its group had ended normally",
+    ),
+    (
+        &["openraft::", "the node stops"],
+        "Raft's message about a request whose connection was closed by a planned stop",
+    ),
+    (
+        &["did not stop in time"],
+        "a node that should stop while its disk or its peers hang is ended after its time limit",
+    ),
+    (
+        &["request failed"],
+        "a 500 while the disk fails or the node stops; its outcome is judged in the history",
+    ),
+    (
+        &["torn"],
+        "the end of a log after a power cut: cut off on purpose when the node starts again",
+    ),
+    (
+        &["the disk is in trouble", "no write to the log has finished"],
+        "a busy machine stalls the disk for a second; the node reports that, and goes on when it ends",
+    ),
+];
+
+/// As [`ALLOWED`], but only in runs that fill disks, make them fail, or damage their files.
+const ALLOWED_WITH_DISK_FAULTS: &[(&[&str], &str)] = &[
+    (
         &["no room for the next log segment"],
         "the disk was full on purpose; the node refuses writes and goes on",
     ),
@@ -61,24 +103,6 @@ const ALLOWED: &[(&[&str], &str)] = &[
         "Raft's message about a checkpoint on a disk that fails on purpose; the node stops",
     ),
     (
-        &["openraft::raft::api::management", "has to forward request to"],
-        "Raft's message about a membership change at a node that has just lost the leadership; the \
-         next leader is asked",
-    ),
-    (
-        &["openraft::", "raft stopped"],
-        "Raft's message about a request to a group that has ended normally: a node that stops as planned \
-         waits only a second for requests without a quorum",
-    ),
-    (
-        &["openraft::", "failed to receive from raftcore"],
-        "Raft's message about a request that waited when its group ended normally",
-    ),
-    (
-        &["openraft::core::heartbeat", "failed to send heartbeatprogress"],
-        "Raft's message about a heartbeat that was answered when its group had ended normally",
-    ),
-    (
         &["openraft::", "the disk is full"],
         "Raft's message about a log that a full disk has stopped",
     ),
@@ -95,18 +119,6 @@ const ALLOWED: &[(&[&str], &str)] = &[
         "what follows from a poisoned log; the replica takes part in nothing any more",
     ),
     (&["the node stops"], "what follows from a poisoned log: the node ends itself"),
-    (
-        &["did not stop in time"],
-        "a node that should stop while its disk or its peers hang is ended after its time limit",
-    ),
-    (
-        &["request failed"],
-        "a 500 while the disk fails or the node stops; its outcome is judged in the history",
-    ),
-    (
-        &["torn"],
-        "the end of a log after a power cut: cut off on purpose when the node starts again",
-    ),
 ];
 
 /// What a node prints when it refuses to open a file that was damaged on purpose, or does without it;
@@ -117,10 +129,11 @@ const NOTICES_DAMAGE: &[&[&str]] = &[
     &["a history file cannot be read"],
 ];
 
-/// Searches the logs of the nodes. `damaged` says that the run damaged files on purpose: a node may
-/// then refuse to start on one, with its name and offset.
-pub fn search(files: &[(u32, PathBuf)], damaged: bool) -> Verdict {
-    let mut found = Found { damaged, ..Found::default() };
+/// Searches the logs of the nodes. `faults` has the names of the run's faults, which allow further lines.
+pub fn search(files: &[(u32, PathBuf)], faults: &[String]) -> Verdict {
+    let has = |kind: &str| faults.iter().any(|name| name.starts_with(kind));
+    let (damaged, disks_fail) = (has("files"), has("disk") || has("power") || has("files"));
+    let mut found = Found { damaged, disks_fail, ..Found::default() };
     for (node, path) in files {
         if let Err(error) = found.read(*node, path) {
             found.unread.push(format!("node {node}: {error}"));
@@ -132,6 +145,7 @@ pub fn search(files: &[(u32, PathBuf)], damaged: bool) -> Verdict {
 #[derive(Debug, Default)]
 struct Found {
     damaged: bool,
+    disks_fail: bool,
     lines: u64,
     allowed: u64,
     bad: u64,
@@ -155,7 +169,7 @@ impl Found {
 
     fn line(&mut self, node: u32, number: u64, line: &str) {
         self.lines += 1;
-        let Some(kind) = judge(line) else { return };
+        let Some(kind) = judge(line, self.disks_fail) else { return };
         let has_all = |texts: &&[&str]| texts.iter().all(|text| line.contains(text));
         let refuses = self.damaged && NOTICES_DAMAGE.iter().any(has_all);
         let Some(kind) = kind.filter(|kind| *kind == "panic" || !refuses) else {
@@ -203,15 +217,17 @@ impl Found {
 
 /// Classifies a line: `None` without an error, `Some(None)` for an allowed one, otherwise its kind.
 /// Coloured levels are recognised too.
-fn judge(line: &str) -> Option<Option<&'static str>> {
+fn judge(line: &str, disks_fail: bool) -> Option<Option<&'static str>> {
     let line = plain(line);
     // The level is the word after the time; anywhere else, `error` is part of the message.
     let is_error = line.split_whitespace().take(2).any(|word| word == "ERROR");
     let line = line.to_lowercase();
     let found = BAD.iter().find(|(text, _)| line.contains(text)).map(|(_, kind)| kind);
     let kind = found.or(is_error.then_some(&"error"))?;
+    let mut exceptions =
+        ALLOWED.iter().chain(ALLOWED_WITH_DISK_FAULTS.iter().filter(|_| disks_fail));
     let allowed = *kind != "panic"
-        && ALLOWED.iter().any(|(texts, _)| texts.iter().all(|text| line.contains(text)));
+        && exceptions.any(|(texts, _)| texts.iter().all(|text| line.contains(text)));
     Some((!allowed).then_some(*kind))
 }
 
@@ -242,10 +258,14 @@ mod tests {
     use crate::checker::verdict::Validity;
 
     fn of(text: &str) -> Verdict {
+        under("disk:full", text)
+    }
+
+    fn under(fault: &str, text: &str) -> Verdict {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("1.log");
         std::fs::write(&path, text).unwrap();
-        search(&[(1, path)], false)
+        search(&[(1, path)], &[fault.to_owned()])
     }
 
     #[test]
@@ -310,19 +330,23 @@ mod tests {
 
     #[test]
     fn refused_file_is_allowed_only_after_damage() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("1.log");
         let line =
             "error: log/segment-0000000001.log: corrupt at offset 116224: the checksum is wrong";
-        std::fs::write(&path, format!("{line}\n")).unwrap();
-        let files = [(1, path)];
-        assert_eq!(search(&files, false).validity, Validity::Invalid);
-        assert_eq!(search(&files, true).validity, Validity::Valid);
+        assert_eq!(under("disk", line).validity, Validity::Invalid);
+        assert_eq!(under("files", line).validity, Validity::Valid);
+    }
+
+    #[test]
+    fn failed_disk_is_allowed_only_under_faults_of_disks() {
+        for line in ["ERROR the log is poisoned", "ERROR cannot trim an eventual log: make room"] {
+            assert_eq!(under("kill", line).validity, Validity::Invalid, "{line}");
+            assert_eq!(under("disk", line).validity, Validity::Valid, "{line}");
+        }
     }
 
     #[test]
     fn missing_log_is_not_valid() {
-        let verdict = search(&[(1, PathBuf::from("/nowhere/1.log"))], false);
+        let verdict = search(&[(1, PathBuf::from("/nowhere/1.log"))], &[]);
         assert_eq!(verdict.validity, Validity::Unknown);
     }
 }

@@ -152,7 +152,7 @@ impl Cluster {
         };
         InjectError::skipped(match timeout(REPLACED_WITHIN, self.settle(node)).await {
             Ok(Ok(())) => format!("the replacement of node {node} was completed first"),
-            Ok(Err(error)) => error.to_string(),
+            Ok(Err(error)) => return Err(InjectError::Failed(error.to_string())),
             Err(_late) => format!("the replacement of node {node} is not complete yet"),
         })
     }
