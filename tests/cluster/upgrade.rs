@@ -5,6 +5,7 @@
 
 mod clients;
 mod keyed_additions;
+mod losses;
 mod merged;
 
 use std::path::{Path, PathBuf};

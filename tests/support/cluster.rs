@@ -212,13 +212,14 @@ impl Cluster {
         self.dir = Some(TempDir::with_prefix("tetrarch-test-").unwrap());
     }
 
-    /// Adds a node with an empty directory that joins through a member, and starts it.
+    /// Adds a node with an empty directory that joins through a member, and starts it with that member's binary.
     pub(crate) fn join(&mut self, id: u64, through: u64, flags: &[&str]) {
         let port = ports::free(1)[0];
         let mut all = vec!["--join".to_owned(), self.node(through).url()];
         all.extend(flags.iter().map(|flag| (*flag).to_owned()));
         let data_dir = self.path().join(format!("data-{id}"));
         let mut node = Node::new(id, port, &data_dir, self.path(), &all);
+        node.program.clone_from(&self.node(through).program);
         node.start();
         self.nodes.insert(id, node);
     }

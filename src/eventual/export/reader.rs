@@ -311,10 +311,7 @@ impl Importer<'_> {
         rows.whole = page.to.is_none();
         self.partly |= !page.entries.is_empty() || !page.lost.is_empty();
         self.summary.pages += 1;
-        for page in rows.pages.order(*page) {
-            self.sync.shard.merge(page).await?;
-        }
-        Ok(())
+        Ok(self.sync.shard.merge(&mut rows.pages, *page).await?)
     }
 
     async fn end(&mut self) -> Result<(), ImportErrorKind> {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::commit_batch::CommitBatch;
 use super::open::{load_heads, replay};
 use super::row_page::{PageBounds, RowSource};
-use super::state_sync::{LossesFirst, ReceivedPage};
+use super::state_sync::LossesFirst;
 use super::types::{LogStart, ReadError, SnapshotPage};
 use super::write_batch::{ShardRows, WriteBatch, decode_cell};
 use crate::limits::{SHARD_SCAN_ROWS, SNAPSHOT_PAGE_BYTES};
@@ -104,9 +104,8 @@ impl OfflineShard {
             let page =
                 SnapshotPage::read(&other.0, &head.vector, next.take(), None, SNAPSHOT_PAGE_BYTES)?;
             next.clone_from(&page.to);
-            for page in pages.order(page) {
-                let mut from = Some(page.from.clone());
-                let received = ReceivedPage::of(page);
+            for received in pages.order(page) {
+                let mut from = Some(received.start());
                 while let Some(position) = from {
                     let mut batch = CommitBatch::new(self.new_batch()?, 0, usize::MAX);
                     from = received.merge_into(&mut batch, &position)?;

@@ -9,9 +9,8 @@
 //! page is merged by what its source had applied at that moment, and the vector moves only at the
 //! end, to what the source had applied at the beginning (rule R1). Dots that arrive early are above
 //! the vector, where own writes do not touch them (R3), until their operations arrive and change
-//! nothing. A page that changes nothing writes nothing. A cell is never merged before its losses:
-//! the merge drops a removed-unseen version whose loss the source has recorded, and no log would
-//! bring that record after an interruption. Relies on `merge_cell`.
+//! nothing. A page that changes nothing writes nothing. A cell is never merged before its losses
+//! (R8). Relies on `merge_cell`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
@@ -120,20 +119,20 @@ impl Shard {
         Ok(shard_rows.state.rows_of_now(shard_rows.group)?)
     }
 
-    /// Merges a page of a state sync.
-    ///
-    /// # Errors
-    ///
-    /// When the shard has stopped.
-    pub async fn merge(&self, page: SnapshotPage) -> Result<(), ShardStopped> {
-        let mut from = page.from.clone();
-        let incoming = Arc::new(ReceivedPage::of(page));
-        loop {
-            let part = Arc::clone(&incoming);
-            let rest = self.request(|answer| ShardCommand::Merge(part, from, answer)).await?;
-            let Some(rest) = rest else { return Ok(()) };
-            from = rest;
+    /// Merges the next page of a state sync. All pages of one sync share `pages`.
+    pub(crate) async fn merge(
+        &self,
+        pages: &mut LossesFirst,
+        page: SnapshotPage,
+    ) -> Result<(), ShardStopped> {
+        for page in pages.order(page).into_iter().map(Arc::new) {
+            let mut next = Some(page.start());
+            while let Some(from) = next {
+                let page = Arc::clone(&page);
+                next = self.request(|answer| ShardCommand::Merge(page, from, answer)).await?;
+            }
         }
+        Ok(())
     }
 }
 
@@ -231,7 +230,7 @@ pub(crate) struct LossesFirst {
 
 impl LossesFirst {
     /// Takes the next page of a sync; returns the pages to merge now, in order.
-    pub(crate) fn order(&mut self, mut page: SnapshotPage) -> Vec<SnapshotPage> {
+    pub(super) fn order(&mut self, mut page: SnapshotPage) -> Vec<ReceivedPage> {
         let open = page.to.as_ref().and_then(cell_before);
         let complete = self.held.take_if(|held| open.as_ref() != Some(&held.from));
         if let Some(row) = open.filter(|row| *row >= page.from) {
@@ -245,7 +244,7 @@ impl LossesFirst {
                 ..empty(page.buckets.clone())
             });
         }
-        std::iter::once(page).chain(complete).collect()
+        std::iter::once(page).chain(complete).map(ReceivedPage::of).collect()
     }
 }
 
@@ -262,7 +261,7 @@ pub(crate) struct ReceivedPage {
 }
 
 impl ReceivedPage {
-    pub(super) fn of(page: SnapshotPage) -> Self {
+    fn of(page: SnapshotPage) -> Self {
         let SnapshotPage { vector, from, to, buckets, entries, lost } = page;
         let all = rows::all_cells();
         let range = from.max(all.start)..to.unwrap_or_else(|| all.end.clone()).min(all.end);
@@ -271,6 +270,11 @@ impl ReceivedPage {
         let cells = entries.into_iter();
         let cells = cells.map(|entry| (rows::cell_key(&entry.0, &entry.1), entry)).collect();
         Self { vector, range, buckets, cells, lost, hlc }
+    }
+
+    /// Returns the position at which its merge begins.
+    pub(super) fn start(&self) -> Bytes {
+        self.range.start.clone()
     }
 
     /// Merges the page from a position on into a batch; returns the position at which to continue.

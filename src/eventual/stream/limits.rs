@@ -109,3 +109,9 @@ pub const STREAM_MESSAGE_BYTES: usize = STATE_SYNC_PART_BYTES + 2 * STREAM_BATCH
 
 /// How long a subscriber waits for another state sync to end before it asks its source again.
 pub const STATE_SYNC_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// The first pause between two state syncs that repair a peer's records of lost writes.
+pub const LOSS_REPAIR_PAUSE_MIN: Duration = Duration::from_secs(10);
+
+/// The longest of these pauses, which double while the records differ.
+pub const LOSS_REPAIR_PAUSE_MAX: Duration = Duration::from_secs(3600);

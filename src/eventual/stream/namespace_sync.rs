@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock, Semaphore, SemaphorePermit};
 
 use super::clock_skew::{ClockSkew, SkewedActor};
+use super::loss_repair::LossRepair;
 use super::message::ReplicaDigest;
 use super::metrics::StreamMetrics;
 use super::open_streams::OpenStreams;
@@ -64,6 +65,7 @@ struct PeerProgress {
     behind: Option<(Moment, Arc<Vector>)>,
     /// Whether its rows differ although it has the same operations.
     differs: bool,
+    loss_repair: LossRepair,
 }
 
 /// The result of receiving a batch.
@@ -339,11 +341,23 @@ impl NamespaceSync {
             return;
         }
         let differs = ours.root.is_some_and(|ours| self.have_diverged(ours, root));
-        if differs {
-            let namespace = self.shard.namespace();
+        let in_losses = differs && ours.root.is_some_and(|(rows, _)| rows == root.0);
+        let namespace = self.shard.namespace();
+        if in_losses {
+            tracing::error!(%namespace, %peer, "replicas have different records of lost writes: exchanging them");
+        } else if differs {
             tracing::error!(%namespace, %peer, "replicas have equal operations but different rows");
         }
-        self.peers.lock().entry(peer).or_default().differs = differs;
+        let mut peers = self.peers.lock();
+        let progress = peers.entry(peer).or_default();
+        progress.differs = differs;
+        progress.loss_repair.compared(in_losses, self.env.clock.now());
+    }
+
+    /// Returns whether a peer must get a state sync now, for the records of lost writes.
+    pub(super) fn begin_loss_repair(&self, peer: NodeId) -> bool {
+        let mut peers = self.peers.lock();
+        peers.get_mut(&peer).is_some_and(|peer| peer.loss_repair.begin(self.env.clock.now()))
     }
 
     /// Returns whether digests of the same operations prove that two replicas have diverged.

@@ -132,9 +132,7 @@ pub(super) async fn take(
                 if page.buckets.as_ref() != Some(&wanted) {
                     return Err(SyncAborted::Protocol);
                 }
-                for page in pages.order(*page) {
-                    sync.shard.merge(page).await?;
-                }
+                sync.shard.merge(&mut pages, *page).await?;
                 reader.taken(sync, bytes).await?;
             }
             (SourceMessage::Done(vector, heads), _) => {

@@ -118,6 +118,13 @@ impl StreamSource {
             if self.cursor > self.sync.shard.log_tail() {
                 self.held = None;
             }
+            if self.sync.begin_loss_repair(self.peer) {
+                row_sync::send_rows(&mut self).await?;
+                self.begin().await?;
+                // The digests show the subscriber at once whether it has all records.
+                self.send_state().await?;
+                continue;
+            }
             if self.options.pass && self.cursor > goal && self.outstanding == 0 {
                 return self.push(Kind::Vectors, SourceMessage::Passed.encode()).await;
             }

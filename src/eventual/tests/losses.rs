@@ -1,7 +1,10 @@
 //! Lost writes: which ones, when they are final, and that all replicas agree.
 
 use super::*;
-use tetrarch_model::eventual::Fate;
+use crate::OfflineShard;
+use tetrarch_model::eventual::{Fate, rows};
+use tetrarch_storage::disk::Disk;
+use tetrarch_storage::log::OfflineLog;
 
 async fn three() -> Vec<Replica> {
     (1..=3).map(|node| TestNode::new(node, DataType::Lww, 3).open()).collect()
@@ -81,6 +84,33 @@ async fn state_sync_brings_the_recorded_losses() {
     new.audit().await;
     all.push(new);
     assert_equal(&all);
+}
+
+#[tokio::test(start_paused = true)]
+async fn offline_merge_brings_the_recorded_losses() {
+    let mut all = three().await;
+    let losers = lose_values(&all).await;
+    heal(&all).await;
+    let mut stopped = Vec::new();
+    for replica in [TestNode::new(4, DataType::Lww, 3).open(), all.remove(0)] {
+        let host = replica.host.clone();
+        replica.close().await;
+        let disk: Arc<dyn Disk> = Arc::new(host.disk.clone());
+        let log = OfflineLog::open(&disk, "log".as_ref()).unwrap();
+        let (options, metrics) = (StateOptions::default(), StateMetrics::new(&Metrics::default()));
+        let state = State::open(disk, None, options, &host.env(), metrics, &|_| {}).unwrap();
+        let member = Member { node: host.node, short_incarnation: 7 };
+        let shard = OfflineShard::open(&state, &log, NamespaceId(5), DataType::Lww, member);
+        stopped.push((shard.unwrap(), state));
+    }
+    let [(empty, state), (full, _)] = &stopped[..] else { unreachable!() };
+    empty.merge(full).unwrap();
+    let group = crate::storage_group_id(NamespaceId(5));
+    for lost in recorded(&all[0]).await {
+        let row = state.get(group, &rows::lost_key(lost.hlc, lost.dot, &lost.field)).unwrap();
+        assert_eq!(row.value, Some(lost.encode()));
+    }
+    assert_eq!(recorded(&all[0]).await.len(), losers.len());
 }
 
 #[tokio::test(start_paused = true)]

@@ -260,9 +260,7 @@ impl Replica {
             let page = self.shard.snapshot_page(from, buckets.clone(), 600).await.unwrap();
             first.get_or_insert_with(|| page.vector.clone());
             from = page.to.clone();
-            for page in received.order(page) {
-                other.shard.merge(page).await.unwrap();
-            }
+            other.shard.merge(&mut received, page).await.unwrap();
             if from.is_none() {
                 other.shard.finish_state_sync(first.unwrap(), heads).await.unwrap();
                 return true;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::shard::row_page::RowSource;
+use crate::shard::state_sync::LossesFirst;
 use tetrarch_model::eventual::{
     Actor, CellChange, Content, Field, Hlc, OpKind, OpRejection, Put, rows,
 };
@@ -112,7 +113,7 @@ async fn redundant_state_sync_writes_nothing() {
     assert!(a.sync_to(&b, usize::MAX, None).await);
     let tail = b.shard.log_tail();
     let page = a.shard.snapshot_page(None, None, 1 << 20).await.unwrap();
-    b.shard.merge(page).await.unwrap();
+    b.shard.merge(&mut LossesFirst::default(), page).await.unwrap();
     assert_eq!(b.shard.log_tail(), tail);
 }
 
@@ -128,7 +129,7 @@ async fn state_sync_merges_cell_longer_than_log_entry() {
     let (a, b) = (&nodes[0], &nodes[5]);
     let long = a.shard.snapshot_page(None, None, 1 << 20).await.unwrap();
     let before = b.shard.log_tail();
-    b.shard.merge(long).await.unwrap();
+    b.shard.merge(&mut LossesFirst::default(), long).await.unwrap();
     assert!(b.shard.log_tail() > before + 3, "in several entries");
     assert!(a.sync_to(b, usize::MAX, None).await);
     let shown = b.value("k");

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream;
 
-use super::world::{SPACE, World, until};
+use super::world::{SPACE, World, lose_writes, until};
 use super::{for_seeds, with_all_seeds};
 use crate::export::{
     ExportFormatError, ImportError, ImportErrorKind, ImportSummary, NamespaceExport, take,
@@ -187,24 +187,12 @@ fn mismatched_import_is_refused_before_merging() {
 fn new_node_and_export_of_rows_have_the_lost_writes() {
     for_seeds(0..2, |seed| async move {
         let (mut one, other) = two(seed, DataType::Lww).await;
-        for n in 0..30 {
-            let key = format!("k{n}");
-            tokio::join!(one.put(1, &key, "one"), one.put(2, &key, "two"));
-        }
-        one.converge().await;
-        // Later writes remove the lost values from the cells, so that only their records are left.
-        for n in 0..30 {
-            one.put(1, &format!("k{n}"), "later").await;
-        }
-        one.converge().await;
-        one.pass(Duration::from_secs(10)).await;
+        lose_writes(&one).await;
         let lost = async |world: &World, node| {
             world.shard(node).conflicts(None, 100, Bytes::new()).await.unwrap().records
         };
         let recorded = lost(&one, 1).await;
         assert!(!recorded.is_empty());
-        one.trim(1);
-        one.trim(2);
         one.join(3).await;
         one.converge().await;
         assert_eq!(lost(&one, 3).await, recorded);

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use super::world::{SPACE, World, until};
+use bytes::Bytes;
+
+use super::world::{SPACE, World, cut, lose_writes, until};
 use super::{for_seeds, with_all_seeds};
+use crate::shard::state_sync::LossesFirst;
 use tetrarch_model::NodeId;
-use tetrarch_model::eventual::{DataType, KeyChange};
+use tetrarch_model::eventual::{DataType, KeyChange, LostRecord};
 use tetrarch_placement::Topology;
 
 fn syncs(world: &World, node: u64) -> u64 {
@@ -159,6 +162,58 @@ fn dependent_writes_wait_and_are_applied() {
     });
 }
 
+/// Gives a node the rows of node 1 with some of its records of losses; releases 0.1.0 and 0.2.0 give none.
+async fn fill(world: &World, node: u64, is_sent: impl Fn(&LostRecord) -> bool) {
+    let (source, shard) = (world.shard(1), world.shard(node));
+    let heads = source.heads();
+    let mut page = source.snapshot_page(None, None, usize::MAX).await.unwrap();
+    assert_eq!(page.to, None);
+    page.lost.retain(is_sent);
+    let vector = page.vector.clone();
+    shard.merge(&mut LossesFirst::default(), page).await.unwrap();
+    shard.finish_state_sync(vector, heads).await.unwrap();
+}
+
+#[test]
+fn records_of_losses_that_a_state_sync_left_out_are_repaired() {
+    for_seeds(0..4, |seed| async move {
+        let topology = if seed % 2 == 0 { Topology::Mesh } else { Topology::Ring };
+        let mut world = World::new(seed, 2, DataType::Lww, topology).await;
+        lose_writes(&world).await;
+        let lost = async |world: &World, node| {
+            world.shard(node).conflicts(None, 100, Bytes::new()).await.unwrap().records
+        };
+        let recorded = lost(&world, 1).await;
+        assert!(recorded.len() > 3);
+        for (one, other) in (1..=5).flat_map(|one| (3..=5).map(move |other| (one, other))) {
+            cut(&world, one, other);
+        }
+        for node in 3..=5 {
+            world.join(node).await;
+        }
+        let mut sent = recorded.iter().map(|lost| lost.dot);
+        for (node, dot) in [(3, sent.next()), (4, None), (5, sent.next())] {
+            until("its shard is open", || world.run(node).shards.get(SPACE).is_some()).await;
+            fill(&world, node, |lost| Some(lost.dot) == dot).await;
+        }
+        // Only repairs can bring the records: the vectors are equal from the start.
+        assert_eq!(lost(&world, 4).await, []);
+        world.network.heal_all();
+        let has_all = |node| world.shard(node).digest().losses == world.shard(1).digest().losses;
+        until("all nodes have the records", || (2..=5).all(has_all)).await;
+        until("no alarm", || world.runs().all(|run| run.streams.diverged().is_empty())).await;
+        world.converge().await;
+        let all_syncs = || (1..=5).map(|node| syncs(&world, node)).sum::<u64>();
+        world.pass(Duration::from_secs(60)).await;
+        let before = all_syncs();
+        world.pass(Duration::from_secs(120)).await;
+        assert_eq!(all_syncs(), before, "the repairs end");
+        for node in 1..=5 {
+            assert_eq!(lost(&world, node).await, recorded, "node {node}");
+        }
+    });
+}
+
 #[test]
 #[ignore = "long: runs the tests of this file with all of their seeds"]
 fn all_seeds() {
@@ -168,5 +223,6 @@ fn all_seeds() {
         rows_that_are_the_same_are_not_sent,
         state_sync_under_load_ends_without_spreading,
         dependent_writes_wait_and_are_applied,
+        records_of_losses_that_a_state_sync_left_out_are_repaired,
     ]);
 }

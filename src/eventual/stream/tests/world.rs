@@ -388,6 +388,21 @@ impl World {
     }
 }
 
+/// Makes nodes 1 and 2 lose writes of which only the records are left, and trims their logs.
+pub(super) async fn lose_writes(world: &World) {
+    for key in (0..30).map(|n| format!("k{n}")) {
+        tokio::join!(world.put(1, &key, "one"), world.put(2, &key, "two"));
+    }
+    world.converge().await;
+    for n in 0..30 {
+        world.put(1, &format!("k{n}"), "later").await;
+    }
+    world.converge().await;
+    world.pass(Duration::from_secs(10)).await;
+    world.trim(1);
+    world.trim(2);
+}
+
 /// Cuts the network between two nodes, in both directions.
 pub(super) fn cut(world: &World, one: u64, other: u64) {
     world.network.cut(NodeId(one), NodeId(other));
