@@ -37,6 +37,10 @@ pub const BODY_DISCARD_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The copies of a long body that are reserved: the body, and the command that is made of it.
 pub const BODY_COPIES: usize = 2;
 
+/// The longest wait of an unread body for its memory. The node takes no data meanwhile, and some clients,
+/// such as reqwest, break off after 30 seconds of that (`TCP_USER_TIMEOUT`): they would not get the refusal.
+pub const BODY_MEMORY_WAIT_MAX: Duration = Duration::from_secs(20);
+
 /// Escapes of a JSON response that are written out at once; the others when they are sent.
 pub const JSON_PLAIN_ESCAPES: usize = 1024;
 

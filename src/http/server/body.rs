@@ -25,7 +25,9 @@ use tetrarch_service::ErrorCode;
 use tetrarch_service::limits::MEMORY_UNRESERVED_BYTES;
 use tetrarch_service::memory::{MemoryExhausted, Purpose, Reservation};
 
-use crate::limits::{BODY_COPIES, BODY_DISCARD_BYTES_MAX, HTTP_BODY_STALL_MAX};
+use crate::limits::{
+    BODY_COPIES, BODY_DISCARD_BYTES_MAX, BODY_MEMORY_WAIT_MAX, HTTP_BODY_STALL_MAX,
+};
 
 use super::error::HttpError;
 use crate::parse::{content_type, refuse_query};
@@ -72,7 +74,8 @@ async fn read_limited(
     let bound = usize::try_from(limit).unwrap_or(usize::MAX);
     let reserve = || {
         let bytes = length.and_then(|length| usize::try_from(length).ok()).unwrap_or(bound);
-        let wait = if may_wait { remaining() / 2 } else { Duration::ZERO };
+        let wait_max = if may_wait { BODY_MEMORY_WAIT_MAX } else { Duration::ZERO };
+        let wait = wait_max.min(remaining() / 2);
         state
             .service
             .memory()

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::access::secure;
 use super::*;
-use crate::limits::BATCHES_MAX;
+use crate::limits::{BATCHES_MAX, BODY_MEMORY_WAIT_MAX};
 use tetrarch_service::memory::{MemoryBudget, Purpose, Reservation};
 
 const MIB: usize = 1024 * 1024;
@@ -65,6 +65,15 @@ async fn small_requests_are_served_while_large_ones_are_refused() {
         assert!(waiting.await.body == vec![1; LARGE], "the refused write had no effect");
     }
     assert_eq!(budget.reserved(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_body_with_the_longest_timeout_waits_only_until_its_limit() {
+    let (api, budget) = small_node("lww").await;
+    let _held = exhaust(&budget, &[Purpose::LargeBody]);
+    let (uri, began) = (format!("{KEYS}/k"), tokio::time::Instant::now());
+    assert_overloaded(&api.with("PUT", &uri, &[("request-timeout", "60s")], vec![1; LARGE]).await);
+    assert_eq!(began.elapsed().as_secs(), BODY_MEMORY_WAIT_MAX.as_secs());
 }
 
 #[tokio::test(start_paused = true)]
