@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -14,6 +15,7 @@ use crate::support::ports;
 use crate::support::wait::{POLL_INTERVAL, wait_until};
 
 const MIB: usize = 1024 * 1024;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const ADMIN: &str = "the-token-of-the-administrator-of-this-test";
 
 #[tokio::test]
@@ -70,7 +72,11 @@ impl Setup {
         let mut node = Node::new(1, port, &dir.path().join("data"), dir.path(), &flags);
         node.memory_mib = cap_mib;
         node.start();
-        let setup = Self { node, client: Client::builder().no_proxy().build().unwrap(), _dir: dir };
+        // A body waits unread for its memory, and before that for its turn in the busy debug binary. Together
+        // that can exceed reqwest's default of 30 seconds.
+        let client =
+            Client::builder().no_proxy().tcp_user_timeout(REQUEST_TIMEOUT).build().unwrap();
+        let setup = Self { node, client, _dir: dir };
         wait_until("the node knows its administrator", async || {
             let response = setup.request(ADMIN, Method::GET, "/v1/auth").send().await;
             response.and_then(|it| it.error_for_status()).map_err(|error| error.to_string())
@@ -81,7 +87,9 @@ impl Setup {
 
     fn request(&self, token: &str, method: Method, path: &str) -> RequestBuilder {
         let request = self.client.request(method, format!("{}{path}", self.node.url()));
-        request.bearer_auth(token).header("request-timeout", "60s")
+        request
+            .bearer_auth(token)
+            .header("request-timeout", format!("{}s", REQUEST_TIMEOUT.as_secs()))
     }
 
     /// Sends a request of the administrator, which must succeed.
