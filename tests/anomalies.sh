@@ -31,7 +31,7 @@ see() { # node, namespace, key, text that must be in the answer
 }
 carry() { # namespace: all links, until all nodes have the same
   for _ in $(seq 100); do
-    curl -fs "$(at 1)/v1/ns/$1/convergence" | grep -q '"state":"converged"' && { echo "  links have carried"; return; }
+    curl -fs "$(at 1)/v1/ns/$1/convergence" | grep -v '"reachable":false' | grep -q '"state":"converged"' && { echo "  links have carried"; return; }
     for link in '2 1' '3 1' '1 2' '1 3'; do
       set -- "$1" $link
       curl -fs -o /dev/null -X POST "$(at "$3")/v1/ns/$1/convergence/pass?from=$2"

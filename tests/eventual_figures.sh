@@ -39,7 +39,7 @@ make() { # name, type, more of the JSON
   curl -fs -o /dev/null -d "{\"name\":\"$1\",\"mode\":\"eventual\",\"type\":\"$2\"${3:-}}" "$(at 1)/v1/namespaces"
 }
 converged() { # namespace; whether all nodes have the same
-  curl -fs "$(at 1)/v1/ns/$1/convergence" | grep -q '"state":"converged"'
+  curl -fs "$(at 1)/v1/ns/$1/convergence" | grep -v '"reachable":false' | grep -q '"state":"converged"'
 }
 settle() { until converged "$1"; do sleep 0.2; done; }
 puts() { # from, to: NDJSON with values of 128 bytes
