@@ -5,9 +5,8 @@ use tetrarch::client::{Client, ClientOptions};
 use tetrarch::wire::{NamespaceCreate, RestoreBegin, RestoreSource, RestoreTarget};
 use tetrarch_backup::{EtcdCopyError, copy_etcd};
 use tetrarch_model::limits::ETCD_REQUEST_BYTES_MAX;
-use tokio::runtime::Handle;
+use tokio::runtime::Runtime;
 use tokio::sync::Notify;
-use tokio::task::block_in_place;
 
 use super::*;
 use crate::resharding::{later_moment, reshard};
@@ -201,7 +200,8 @@ async fn a_restore_has_no_lease_that_was_revoked_before_its_moment() {
     assert_eq!(copy.call(prefix("/")).await.count, 4);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// Runs on one thread, so that no response arrives between a report of progress and the copy's next look at `stop`.
+#[tokio::test(flavor = "current_thread")]
 async fn a_stopped_copy_leaves_the_one_that_has_taken_over() {
     let cluster = start(Shape::one_node(), &["--layout", "etcd"]).await;
     let (etcd, at, from) =
@@ -209,7 +209,8 @@ async fn a_stopped_copy_leaves_the_one_that_has_taken_over() {
     fill(&etcd).await;
     let options =
         ClientOptions { endpoints: vec![at.clone()], timeout: RESPONSE_MAX, pinned: true };
-    let client = Client::new(options, &Env::system()).unwrap();
+    let connect = || Client::new(options.clone(), &Env::system()).unwrap();
+    let client = connect();
     let layout = Some("etcd".to_owned());
     let namespace = NamespaceCreate { name: "copy".to_owned(), layout, ..Default::default() };
     let (backup, stop) = (format!("etcd-{}", etcd.revision("a").await), Notify::new());
@@ -220,7 +221,8 @@ async fn a_stopped_copy_leaves_the_one_that_has_taken_over() {
         revisions_above: 0,
     };
     let take_over = |_: u64, _: &str| {
-        block_in_place(|| Handle::current().block_on(client.begin_restore(&other))).unwrap();
+        let begin = async { connect().begin_restore(&other).await.unwrap() };
+        std::thread::scope(|scope| drop(scope.spawn(|| Runtime::new().unwrap().block_on(begin))));
         stop.notify_one();
     };
     let stopped = copy_etcd(&etcd.0, &client, &namespace, &take_over, stop.notified()).await;
