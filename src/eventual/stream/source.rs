@@ -191,12 +191,22 @@ impl StreamSource {
         true
     }
 
+    /// Returns whether the log lacks operations that this stream would have to send next (rule R2). A state
+    /// sync into this node causes that at any time, without a move of the log's start.
+    fn log_has_gap(&self) -> bool {
+        let (has, base) = (self.has(), self.sync.shard.base().vector);
+        base.0.into_iter().any(|(actor, counter)| {
+            has.of(actor) < counter && self.relay.is_eager(actor, self.sync.is_own(actor))
+        })
+    }
+
     /// Sends operations while there are any and the window has room.
     async fn send_ops(&mut self) -> Result<(), SourceEnd> {
         while self.has_credit() && self.cursor <= self.sync.shard.log_tail() {
             let part = match self.sync.shard.read_ops(self.cursor, STREAM_BATCH_BYTES) {
-                Ok(part) => part,
-                Err(LogUnavailable::Trimmed) => {
+                // Checked after the read, so that no operation of the part follows an unnoticed gap.
+                Ok(part) if !self.log_has_gap() => part,
+                Ok(_) | Err(LogUnavailable::Trimmed) => {
                     self.begin().await?;
                     continue;
                 }
@@ -244,6 +254,9 @@ impl StreamSource {
         let silence = self.sync.env.clock.now().since(self.lively_at);
         if self.outstanding > 0 && silence > STREAM_SILENCE_MAX {
             return Err(SourceEnd::Silent);
+        }
+        if self.log_has_gap() {
+            self.begin().await?;
         }
         let (vector, known) = (self.sync.shard.vector(), self.sync.peer_vector(self.peer));
         let sync = Arc::clone(&self.sync);

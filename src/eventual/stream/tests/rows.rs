@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::world::{SPACE, World, cut, lose_writes, until};
-use super::{for_seeds, with_all_seeds};
+use super::{for_cases, for_seeds, with_all_seeds};
 use crate::shard::state_sync::LossesFirst;
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::{DataType, KeyChange, LostRecord};
@@ -46,6 +46,37 @@ fn state_sync_after_absence_restores_no_deleted_key() {
             }
             assert!(world.value(node, "mine").is_some());
         }
+    });
+}
+
+#[test]
+fn node_passes_on_what_it_got_by_a_state_sync() {
+    for_cases(6, 0..18, |seed| async move {
+        let topologies = [Topology::Hub(NodeId(2)), Topology::Ring, Topology::Mesh];
+        let topology = topologies[usize::try_from(seed % 3).unwrap()].clone();
+        let world = World::new(seed, 4, DataType::Lww, topology).await;
+        // The writes of node 1 have only the path through node 2, whose streams stay open.
+        cut(&world, 1, 3);
+        cut(&world, 1, 4);
+        let all_have = |key| (1..=4).all(|node| world.value(node, key).is_some());
+        world.put(1, "before", "v").await;
+        until("all nodes have the first write", || all_have("before")).await;
+        cut(&world, 1, 2);
+        world.put(1, "trimmed", "v").await;
+        world.pass(Duration::from_secs(3)).await;
+        world.trim(1);
+        let last = if seed % 2 == 0 { "trimmed" } else { "logged" };
+        if last == "logged" {
+            world.put(1, last, "v").await;
+        }
+        world.network.heal(NodeId(1), NodeId(2));
+        world.network.heal(NodeId(2), NodeId(1));
+        until("all nodes have the writes", || all_have("trimmed") && all_have(last)).await;
+        assert_eq!(syncs(&world, 2), 1);
+        world.put(1, "after", "v").await;
+        until("all nodes have the last write", || all_have("after")).await;
+        world.network.heal_all();
+        world.converge().await;
     });
 }
 
@@ -176,7 +207,7 @@ async fn fill(world: &World, node: u64, is_sent: impl Fn(&LostRecord) -> bool) {
 
 #[test]
 fn records_of_losses_that_a_state_sync_left_out_are_repaired() {
-    for_seeds(0..4, |seed| async move {
+    for_cases(2, 0..4, |seed| async move {
         let topology = if seed % 2 == 0 { Topology::Mesh } else { Topology::Ring };
         let mut world = World::new(seed, 2, DataType::Lww, topology).await;
         lose_writes(&world).await;
@@ -219,6 +250,7 @@ fn records_of_losses_that_a_state_sync_left_out_are_repaired() {
 fn all_seeds() {
     with_all_seeds(&[
         state_sync_after_absence_restores_no_deleted_key,
+        node_passes_on_what_it_got_by_a_state_sync,
         interrupted_state_sync_converges_later,
         rows_that_are_the_same_are_not_sent,
         state_sync_under_load_ends_without_spreading,
