@@ -48,6 +48,8 @@ pub struct NamespaceSync {
     sync_to: Mutex<Option<Vector>>,
     /// Read-locked while operations are on their way to the shard.
     under_way: RwLock<()>,
+    /// The peers with a link from or to this node. Only their digests are compared again.
+    linked: Mutex<BTreeSet<NodeId>>,
     /// Peers for whose links a pass was requested.
     asked: Mutex<BTreeSet<NodeId>>,
     asking: Notify,
@@ -104,6 +106,7 @@ impl NamespaceSync {
             syncing: Semaphore::new(1),
             sync_to: Mutex::default(),
             under_way: RwLock::default(),
+            linked: Mutex::default(),
             asked: Mutex::default(),
             asking: Notify::new(),
             adopted: Mutex::default(),
@@ -368,8 +371,9 @@ impl NamespaceSync {
         one.0 != other.0 || (one.1 != other.1 && !self.shard.has_foreign_writes())
     }
 
-    /// Forgets peers that have left: their last reports no longer count.
-    pub(super) fn retain_peers(&self, nodes: &BTreeSet<NodeId>) {
+    /// Forgets peers that have left, whose last reports no longer count, and records those with a link.
+    pub(super) fn set_peers(&self, nodes: &BTreeSet<NodeId>, linked: &BTreeSet<NodeId>) {
+        self.linked.lock().clone_from(linked);
         self.peers.lock().retain(|node, _| nodes.contains(node));
         self.pacers.lock().retain(|node, _| nodes.contains(node));
     }
@@ -382,9 +386,10 @@ impl NamespaceSync {
         self.pacers.lock().entry(peer).or_default().wait(bytes, rate, now)
     }
 
-    /// Returns whether a peer has the same operations but different rows.
+    /// Returns whether a peer with a link has the same operations but different rows.
     pub fn diverged(&self) -> bool {
-        self.peers.lock().values().any(|peer| peer.differs)
+        let linked = self.linked.lock();
+        self.peers.lock().iter().any(|(node, peer)| peer.differs && linked.contains(node))
     }
 
     /// Returns this node's vector and digests.

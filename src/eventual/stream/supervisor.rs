@@ -218,7 +218,7 @@ impl Streams {
                 linked: BTreeSet::new(),
             });
             entry.linked = linked(topology, &nodes, self.me);
-            entry.sync.retain_peers(&nodes);
+            entry.sync.set_peers(&nodes, &entry.linked);
             if !catalog.is_leaving(self.me) {
                 // After a cancelled removal, the next one hands over what has arrived since.
                 *entry.sync.received_before_leaving.lock() = None;

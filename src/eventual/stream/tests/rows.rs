@@ -246,6 +246,23 @@ fn records_of_losses_that_a_state_sync_left_out_are_repaired() {
 }
 
 #[test]
+fn alarm_of_different_rows_ends_with_its_link() {
+    for_seeds(0..1, |seed| async move {
+        let world = World::new(seed, 3, DataType::Lww, Topology::Mesh).await;
+        world.put(1, "k", "v").await;
+        world.converge().await;
+        let mut page = world.shard(1).snapshot_page(None, None, usize::MAX).await.unwrap();
+        page.entries.clear();
+        world.shard(3).merge(&mut LossesFirst::default(), page).await.unwrap();
+        let alarms = || [1, 2, 3].map(|node| !world.run(node).streams.diverged().is_empty());
+        until("all nodes notice it", || alarms() == [true; 3]).await;
+        // Node 2 would never learn of a repair of node 3.
+        world.relink(Topology::Hub(NodeId(1)));
+        until("only the link of 1 and 3 shows it", || alarms() == [true, false, true]).await;
+    });
+}
+
+#[test]
 #[ignore = "long: runs the tests of this file with all of their seeds"]
 fn all_seeds() {
     with_all_seeds(&[
