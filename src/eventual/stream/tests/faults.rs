@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::world::{SPACE, World, until};
+use super::links::link;
+use super::world::{SPACE, World, cut, until};
 use super::{for_cases, for_seeds, with_all_seeds};
 use crate::stream::ConvergenceState;
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::DataType;
-use tetrarch_placement::Topology;
+use tetrarch_placement::{LinkMode, Topology};
 
 /// Adds to counters on all nodes while streams are interrupted; returns the expected sums.
 async fn write_under_faults(world: &World, rounds: u64) -> BTreeMap<String, i64> {
@@ -61,6 +62,46 @@ fn counters_stay_exact_under_cuts_in_ring_and_hub() {
         let sums = write_under_faults(&world, 40).await;
         world.converge().await;
         assert_sums(&world, &sums);
+    });
+}
+
+#[test]
+fn counters_stay_exact_under_cuts_trims_and_kills() {
+    for_seeds(0..24, |seed| async move {
+        let chain = (1..4).flat_map(|node| [(node, node + 1), (node + 1, node)]);
+        let chain =
+            Topology::Links(chain.map(|(from, to)| link(from, to, LinkMode::Push)).collect());
+        let topologies = [Topology::Hub(NodeId(2)), Topology::Ring, Topology::Mesh, chain];
+        let topology = topologies[usize::try_from(seed % 4).unwrap()].clone();
+        let mut world = World::new(seed, 4, DataType::Counter, topology).await;
+        let mut sums: BTreeMap<String, i64> = BTreeMap::new();
+        let syncs = |world: &World, node| world.run(node).streams.metrics().state_syncs.get();
+        let mut syncs_of_ended_runs = 0;
+        for _ in 0..30 {
+            let (one, other) = world.pair();
+            match world.rng.below(8) {
+                0..=2 => cut(&world, one, other),
+                3 => world.network.heal_all(),
+                4 => {
+                    syncs_of_ended_runs += syncs(&world, one);
+                    world.kill(one).await;
+                    world.start(one).await;
+                }
+                _ => {}
+            }
+            let key = format!("k{}", world.rng.below(8));
+            world.add(one, &key, 1).await;
+            *sums.entry(key).or_default() += 1;
+            world.pass(Duration::from_millis(world.rng.below(2_000))).await;
+            world.trim([one, other][usize::try_from(world.rng.below(2)).unwrap()]);
+        }
+        world.network.heal_all();
+        world.converge().await;
+        assert_sums(&world, &sums);
+        assert!(
+            syncs_of_ended_runs > 0 || (1..=4).any(|node| syncs(&world, node) > 0),
+            "no state sync"
+        );
     });
 }
 
@@ -205,6 +246,7 @@ fn all_seeds() {
     with_all_seeds(&[
         counters_stay_exact_under_cuts_in_mesh,
         counters_stay_exact_under_cuts_in_ring_and_hub,
+        counters_stay_exact_under_cuts_trims_and_kills,
         operations_are_relayed_around_cut_link,
         repeated_crashes_lose_no_acknowledged_write,
         write_ack_waits_for_flush_at_peers,

@@ -10,7 +10,7 @@ use tetrarch_model::NodeId;
 use tetrarch_model::eventual::{DataType, KeyChange};
 use tetrarch_placement::{LinkMode, SiteLink, Topology};
 
-fn link(from: u64, to: u64, mode: LinkMode) -> SiteLink {
+pub(super) fn link(from: u64, to: u64, mode: LinkMode) -> SiteLink {
     SiteLink { from: NodeId(from), to: NodeId(to), mode, bytes_per_s: None, hours: None }
 }
 
