@@ -75,7 +75,12 @@ part_packages() {
 }
 
 part_simulation() {
-  step "tests of simulation and model" all_tests --test sim --test model
+  local many=(transactions_pass_with_many_seeds reshardings_pass_with_many_seeds each_scenario_passes_with_more_seeds)
+  local tests=(cargo test --workspace --locked --no-fail-fast --test sim)
+  step "tests of simulation and model" "${tests[@]}" --test model -- --include-ignored "${many[@]/#/--skip=}"
+  # These tests end each seed that hangs, and so need no limit on their whole time. A resharding takes up to 20 s.
+  TETRARCH_TEST_LIMIT=86400 TETRARCH_RESHARD_SEEDS=${TETRARCH_RESHARD_SEEDS:-100} \
+    step "scenarios with many seeds" "${tests[@]}" -- --ignored "${many[@]}"
   step "sweep of the simulation" cargo run --release --locked --example sim -- --from "$seed" --seeds 200
   step "sweep with dead nodes" cargo run --release --locked --example sim -- --dead-nodes --from "$seed" --seeds 200
   step "sweep of the model" cargo run --release --locked --example model -- 20000
