@@ -48,7 +48,7 @@ pub struct NamespaceSync {
     sync_to: Mutex<Option<Vector>>,
     /// Read-locked while operations are on their way to the shard.
     under_way: RwLock<()>,
-    /// The peers with a link from or to this node. Only their digests are compared again.
+    /// The peers with a link from or to this node. Other peers report no vectors and digests.
     linked: Mutex<BTreeSet<NodeId>>,
     /// Peers for whose links a pass was requested.
     asked: Mutex<BTreeSet<NodeId>>,
@@ -372,8 +372,8 @@ impl NamespaceSync {
     }
 
     /// Forgets peers that have left, whose last reports no longer count, and records those with a link.
-    pub(super) fn set_peers(&self, nodes: &BTreeSet<NodeId>, linked: &BTreeSet<NodeId>) {
-        self.linked.lock().clone_from(linked);
+    pub(super) fn set_peers(&self, nodes: &BTreeSet<NodeId>, linked: BTreeSet<NodeId>) {
+        *self.linked.lock() = linked;
         self.peers.lock().retain(|node, _| nodes.contains(node));
         self.pacers.lock().retain(|node, _| nodes.contains(node));
     }
@@ -398,10 +398,11 @@ impl NamespaceSync {
         ReplicaDigest { root: root(&digest), vector: (*digest.vector).clone() }
     }
 
-    /// Returns how many operations each peer lacks, and since when it has lacked the oldest of them, at
-    /// least. A peer that gets each write a moment later is not behind since the first write.
+    /// Returns how many operations each peer with a link lacks, and since when it has lacked the oldest of
+    /// them, at least. A peer that gets each write a moment later is not behind since the first write.
     pub(super) fn lags(&self) -> BTreeMap<NodeId, (u64, Option<Moment>)> {
         let (vector, now) = (self.shard.vector(), self.env.clock.now());
+        let linked = self.linked.lock();
         let mut peers = self.peers.lock();
         let lag = |(&node, peer): (&NodeId, &mut PeerProgress)| {
             let ops = peer.has.missing(&vector);
@@ -409,7 +410,7 @@ impl NamespaceSync {
             peer.behind = (ops > 0).then(|| open.unwrap_or_else(|| (now, Arc::clone(&vector))));
             (node, (ops, peer.behind.as_ref().map(|(since, _)| *since)))
         };
-        peers.iter_mut().map(lag).collect()
+        peers.iter_mut().map(lag).filter(|(node, _)| linked.contains(node)).collect()
     }
 
     /// Returns the permit for a state sync, if none is running.

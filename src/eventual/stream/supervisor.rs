@@ -47,8 +47,6 @@ pub struct Streams {
 struct NamespaceStreams {
     sync: Arc<NamespaceSync>,
     reading: BTreeMap<NodeId, SubscriberTask>,
-    /// The nodes at the other ends of links from and to this one.
-    linked: BTreeSet<NodeId>,
 }
 
 /// The task of one subscriber.
@@ -140,14 +138,8 @@ impl Streams {
 
     /// Returns for how long another node has lacked operations of this one in a namespace, at most.
     pub fn behind_for(&self, namespace: NamespaceId) -> Option<Duration> {
-        let (sync, linked) = {
-            let running = self.running.lock();
-            let found = running.get(&namespace)?;
-            (Arc::clone(&found.sync), found.linked.clone())
-        };
-        // Nodes without a link do not report what they have.
-        let lags = sync.lags().into_iter().filter(|(node, _)| linked.contains(node));
-        let since = lags.filter_map(|(_, (_, since))| since).min()?;
+        let sync = Arc::clone(&self.running.lock().get(&namespace)?.sync);
+        let since = sync.lags().into_values().filter_map(|(_, since)| since).min()?;
         Some(self.env.clock.now().since(since))
     }
 
@@ -215,10 +207,8 @@ impl Streams {
             let entry = running.entry(shard.namespace()).or_insert_with(|| NamespaceStreams {
                 sync: Arc::new(NamespaceSync::new(shard, self.env.clone(), self.metrics.clone())),
                 reading: BTreeMap::new(),
-                linked: BTreeSet::new(),
             });
-            entry.linked = linked(topology, &nodes, self.me);
-            entry.sync.set_peers(&nodes, &entry.linked);
+            entry.sync.set_peers(&nodes, linked(topology, &nodes, self.me));
             if !catalog.is_leaving(self.me) {
                 // After a cancelled removal, the next one hands over what has arrived since.
                 *entry.sync.received_before_leaving.lock() = None;
@@ -246,18 +236,13 @@ impl Streams {
     async fn watch_lag(streams: Arc<Self>) {
         let mut measured = BTreeSet::new();
         loop {
-            let syncs: Vec<_> = {
-                let running = streams.running.lock();
-                let one = |one: &NamespaceStreams| (Arc::clone(&one.sync), one.linked.clone());
-                running.values().map(one).collect()
-            };
+            let syncs: Vec<_> =
+                streams.running.lock().values().map(|one| Arc::clone(&one.sync)).collect();
             let now = streams.env.clock.now();
             let mut lags: BTreeMap<NodeId, (u64, u64)> = BTreeMap::new();
             let (mut held, mut skewed, mut diverged) = (0, 0, 0);
-            for (sync, linked) in syncs {
-                // Nodes without a link do not report their vectors, so their lag is unknown.
-                let lags_here = sync.lags().into_iter().filter(|(node, _)| linked.contains(node));
-                for (node, (ops, since)) in lags_here {
+            for sync in syncs {
+                for (node, (ops, since)) in sync.lags() {
                     let lag = lags.entry(node).or_default();
                     lag.0 += ops;
                     lag.1 = lag.1.max(since.map_or(0, |since| now.since(since).as_secs()));
