@@ -30,11 +30,20 @@ const TRIES_FOR: Duration = Duration::from_secs(120);
 /// The pause of a client between two requests. It limits the rate of the load; nothing waits for it.
 const REQUEST_PAUSE: Duration = Duration::from_millis(5);
 
+/// The writes at one node that a step of the test waits for.
+const STEP_WRITES: u64 = 30;
+
+/// The writes that each node takes in a step at most. Nothing else slows the clients while a node is
+/// behind: on a busy machine it would never catch up, and its own clients would wait behind the backlog.
+const STEP_WRITES_MAX: u64 = 2 * STEP_WRITES;
+
 /// The acknowledged writes.
 #[derive(Debug, Default)]
 struct Done {
     adds: AtomicU64,
     at: [AtomicU64; 4],
+    /// The values of `at` at which the clients of each node wait for the next step.
+    limits: [AtomicU64; 4],
     stop: AtomicBool,
 }
 
@@ -61,19 +70,19 @@ async fn counters_and_sets_survive_kills_and_pauses() {
         }
     }
     for round in 0..tetrarch_testkit::number("TETRARCH_ROUNDS", 3) {
-        progress(&done, 1, 30).await;
+        progress(&done, 1).await;
         // Node 1 is a minority of one, and continues.
         cluster.pause(2);
         cluster.pause(3);
-        progress(&done, 1, 30).await;
+        progress(&done, 1).await;
         cluster.resume(2);
         cluster.resume(3);
         let victim = 1 + rng.u64(..3);
         cluster.kill(victim);
-        progress(&done, 1 + victim % 3, 30).await;
+        progress(&done, 1 + victim % 3).await;
         cluster.restart(victim);
         cluster.wait_ready(victim).await;
-        progress(&done, victim, 30).await;
+        progress(&done, victim).await;
         println!("  round {round}: node {victim} was killed");
     }
     done.stop.store(true, Ordering::Relaxed);
@@ -106,7 +115,13 @@ async fn write(
 ) -> BTreeSet<String> {
     let mut elements = BTreeSet::new();
     let mut turn = 0_u64;
+    let node_index = usize::try_from(node).unwrap();
+    let (count, limit) = (&done.at[node_index], &done.limits[node_index]);
     while !done.stop.load(Ordering::Relaxed) {
+        tokio::time::sleep(REQUEST_PAUSE).await;
+        if count.load(Ordering::Relaxed) >= limit.load(Ordering::Relaxed) {
+            continue;
+        }
         turn += 1;
         let name = format!("{node}-{client}-{turn}");
         let add = r#"{"add":1}"#.to_owned();
@@ -117,8 +132,7 @@ async fn write(
             until_done(&api, &base, "sets", &name, add).await;
             elements.insert(name);
         }
-        done.at[usize::try_from(node).unwrap()].fetch_add(1, Ordering::Relaxed);
-        tokio::time::sleep(REQUEST_PAUSE).await;
+        count.fetch_add(1, Ordering::Relaxed);
     }
     elements
 }
@@ -149,10 +163,14 @@ async fn until_done(api: &Api, base: &str, space: &str, once: &str, op: String) 
     }
 }
 
-async fn progress(done: &Done, node: u64, more: u64) {
+/// Begins a step: lets the clients of all nodes write, and waits for those of one node.
+async fn progress(done: &Done, node: u64) {
     let count = &done.at[usize::try_from(node).unwrap()];
-    let goal = count.load(Ordering::Relaxed) + more;
-    wait_until(&format!("{more} more writes are made at node {node}"), async || {
+    let goal = count.load(Ordering::Relaxed) + STEP_WRITES;
+    for (count, limit) in done.at.iter().zip(&done.limits) {
+        limit.store(count.load(Ordering::Relaxed) + STEP_WRITES_MAX, Ordering::Relaxed);
+    }
+    wait_until(&format!("{STEP_WRITES} more writes are made at node {node}"), async || {
         let made = count.load(Ordering::Relaxed);
         if made >= goal { Ok(()) } else { Err(format!("{made} of {goal}")) }
     })
