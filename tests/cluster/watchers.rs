@@ -96,7 +96,8 @@ async fn watchers_see_each_change_once_across_kills() {
         wait_until(&format!("watcher {number} has seen all that was acknowledged"), async || {
             let seen = watcher.seen.lock();
             let has = |group: &u64, index: &u64| {
-                seen.get(group).is_some_and(|all| all.iter().any(|((at, _), _)| at == index))
+                let all = seen.get(group).map_or(&[][..], Vec::as_slice);
+                all.binary_search_by_key(index, |((at, _), _)| *at).is_ok()
             };
             let missing: Vec<_> = acked.iter().filter(|(g, i, _)| !has(g, i)).take(3).collect();
             if missing.is_empty() {
