@@ -29,6 +29,10 @@ const RUN_MAX: Duration = Duration::from_secs(300);
 /// The interval between two checks of that time.
 const CHECK: Duration = Duration::from_secs(1);
 
+/// The limit of consecutive checks at which that time has not grown. A run in virtual time never
+/// waits, so such a run is blocked.
+const IDLE_CHECKS_MAX: u32 = 120;
+
 /// The specification of a run.
 #[derive(Clone, Debug)]
 pub struct RunSpec {
@@ -146,7 +150,7 @@ pub struct ChildOutput {
     pub stdout: String,
     /// Its standard error.
     pub stderr: String,
-    /// Whether it was killed at the limit of its processor time.
+    /// Whether it was killed at the limit of its processor time, or because it was blocked.
     pub has_hung: bool,
 }
 
@@ -171,10 +175,14 @@ pub fn spawn_and_wait(
     let started = Instant::now();
     let mut next = CHECK;
     let mut has_hung = false;
+    let (mut used_before, mut idle_checks) = (Duration::ZERO, 0);
     while child.try_wait().expect("a child can be waited for").is_none() {
         if started.elapsed() > next {
-            next += CHECK;
-            if processor_time(child.id()).unwrap_or(started.elapsed()) > RUN_MAX {
+            next = started.elapsed() + CHECK;
+            let used = processor_time(child.id()).unwrap_or(started.elapsed());
+            idle_checks = if used > used_before { 0 } else { idle_checks + 1 };
+            used_before = used;
+            if used > RUN_MAX || idle_checks > IDLE_CHECKS_MAX {
                 has_hung = true;
                 drop(child.kill());
             }

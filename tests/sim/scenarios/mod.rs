@@ -35,6 +35,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tetrarch_testkit::{SEED_VARIABLE, prerequisite, seed};
 use tokio::time::timeout;
 
@@ -194,7 +195,24 @@ fn reshardings_pass_with_many_seeds() {
 /// Runs a scenario with as many seeds as a variable says.
 fn check_seeds(test: &str, variable: &str) {
     let seeds = (0..tetrarch_testkit::number(variable, 1_000)).map(|n| seed().wrapping_add(n));
-    let failures: Vec<_> = seeds.filter_map(|seed| run_in_child(test, seed, None).err()).collect();
+    check_runs(seeds.map(|seed| (test, seed)));
+}
+
+/// Runs scenarios with their seeds on all processors, and fails with the output of each that failed.
+fn check_runs<'a>(runs: impl Iterator<Item = (&'a str, u64)> + Send) {
+    let (runs, failures) = (Mutex::new(runs), Mutex::new(Vec::new()));
+    let next = || runs.lock().next();
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(|| {
+                while let Some((test, seed)) = next() {
+                    let failure = run_in_child(test, seed, None).err();
+                    failures.lock().extend(failure);
+                }
+            });
+        }
+    });
+    let failures = failures.into_inner();
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
@@ -206,10 +224,7 @@ fn each_scenario_passes_with_more_seeds() {
     // The tests of this file are no scenarios.
     tests.retain(|test| test.matches("::").count() > 1 && !ignored.contains(test));
     assert!(!tests.is_empty(), "there are no scenarios");
-    let mut failures = Vec::new();
-    for offset in 0..tetrarch_testkit::number("TETRARCH_SIM_SCENARIO_SEEDS", SEEDS_LONG) {
-        let seed = seed().wrapping_add(offset);
-        failures.extend(tests.iter().filter_map(|test| run_in_child(test, seed, None).err()));
-    }
-    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    let offsets = 0..tetrarch_testkit::number("TETRARCH_SIM_SCENARIO_SEEDS", SEEDS_LONG);
+    let seeds = offsets.map(|offset| seed().wrapping_add(offset));
+    check_runs(seeds.flat_map(|seed| tests.iter().map(move |test| (test.as_str(), seed))));
 }
