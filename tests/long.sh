@@ -34,7 +34,7 @@ programs=$PWD/target/long
 
 # all_tests ARGUMENT...: runs the selected test programs, with their ignored tests.
 all_tests() {
-  cargo test --workspace --locked --no-fail-fast "$@" -- --include-ignored --skip upgrade::rolling --skip upgrade::upgrade
+  cargo test --workspace --locked --no-fail-fast "$@" -- --include-ignored
 }
 
 # build NAME ARGUMENT...: builds an optimized server as target/long/NAME, where no other build replaces it.
@@ -56,8 +56,12 @@ part_unit() {
 }
 
 part_processes() {
+  # This test needs all processors: beside others, its costly requests reach their deadline.
+  local alone=memory::a_node_of_1_gib_survives_64_of_each_costly_request
   TETRARCH_ROUNDS=${TETRARCH_ROUNDS:-20} TETRARCH_POWER_ROUNDS=${TETRARCH_POWER_ROUNDS:-10} \
-    step "real processes" all_tests --test cluster --test api --test power_cut --test ui
+    step "real processes" cargo test --workspace --locked --no-fail-fast --test cluster --test api --test power_cut \
+    --test ui -- --include-ignored --skip upgrade:: --skip "$alone"
+  step "a node of 1 GiB" named_test cluster "$alone"
 }
 
 part_upgrades() {
@@ -76,11 +80,10 @@ part_packages() {
 
 part_simulation() {
   local many=(transactions_pass_with_many_seeds reshardings_pass_with_many_seeds each_scenario_passes_with_more_seeds)
-  local tests=(cargo test --workspace --locked --no-fail-fast --test sim)
-  step "tests of simulation and model" "${tests[@]}" --test model -- --include-ignored "${many[@]/#/--skip=}"
-  # These tests end each seed that hangs, and so need no limit on their whole time. A resharding takes up to 20 s.
-  TETRARCH_TEST_LIMIT=86400 TETRARCH_RESHARD_SEEDS=${TETRARCH_RESHARD_SEEDS:-100} \
-    step "scenarios with many seeds" "${tests[@]}" -- --ignored "${many[@]}"
+  local tests=(cargo test --locked --no-fail-fast --test sim)
+  step "tests of simulation and model" "${tests[@]}" --workspace --test model -- --include-ignored "${many[@]/#/--skip=}"
+  # These tests end each seed that hangs, and so need no limit on their whole time. Unoptimized, they take hours.
+  TETRARCH_TEST_LIMIT=86400 step "scenarios with many seeds" "${tests[@]}" --release -- --ignored "${many[@]}"
   step "sweep of the simulation" cargo run --release --locked --example sim -- --from "$seed" --seeds 200
   step "sweep with dead nodes" cargo run --release --locked --example sim -- --dead-nodes --from "$seed" --seeds 200
   step "sweep of the model" cargo run --release --locked --example model -- 20000
