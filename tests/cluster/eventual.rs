@@ -4,13 +4,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use reqwest::Method;
 use tetrarch::client::{Client, ClientOptions, HttpVersion, WriteOptions};
 use tetrarch::runtime::Env;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -27,8 +28,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Far longer than any node is down or paused here.
 const TRIES_FOR: Duration = Duration::from_secs(120);
 
-/// The pause of a client between two requests. It limits the rate of the load; nothing waits for it.
-const REQUEST_PAUSE: Duration = Duration::from_millis(5);
+/// The pause of a client before it repeats a failed request.
+const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// The writes at one node that a step of the test waits for.
 const STEP_WRITES: u64 = 30;
@@ -42,10 +43,10 @@ const STEP_WRITES_MAX: u64 = 2 * STEP_WRITES;
 struct Done {
     adds: AtomicU64,
     at: [AtomicU64; 4],
-    /// The values of `at` at which the clients of each node wait for the next step.
-    limits: [AtomicU64; 4],
-    stop: AtomicBool,
 }
+
+/// The values of `Done::at` at which the clients of each node wait for the next step.
+type Limits = [u64; 4];
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: eventual namespaces on real processes"]
@@ -62,30 +63,31 @@ async fn counters_and_sets_survive_kills_and_pauses() {
         assert_eq!(answer.status, 201, "{}", answer.text());
     }
     let done = Arc::new(Done::default());
+    let limits = watch::Sender::new(Limits::default());
     let mut clients = JoinSet::new();
     for node in cluster.ids() {
         for client in 0..CLIENTS {
             let (api, base, done) = (cluster.api.clone(), cluster.url(node), Arc::clone(&done));
-            clients.spawn(write(api, base, node, client, done));
+            clients.spawn(write(api, base, node, client, done, limits.subscribe()));
         }
     }
     for round in 0..tetrarch_testkit::number("TETRARCH_ROUNDS", 3) {
-        progress(&done, 1).await;
+        progress(&done, &limits, 1).await;
         // Node 1 is a minority of one, and continues.
         cluster.pause(2);
         cluster.pause(3);
-        progress(&done, 1).await;
+        progress(&done, &limits, 1).await;
         cluster.resume(2);
         cluster.resume(3);
         let victim = 1 + rng.u64(..3);
         cluster.kill(victim);
-        progress(&done, 1 + victim % 3).await;
+        progress(&done, &limits, 1 + victim % 3).await;
         cluster.restart(victim);
         cluster.wait_ready(victim).await;
-        progress(&done, victim).await;
+        progress(&done, &limits, victim).await;
         println!("  round {round}: node {victim} was killed");
     }
-    done.stop.store(true, Ordering::Relaxed);
+    drop(limits);
     let mut elements = BTreeSet::new();
     while let Some(added) = clients.join_next().await {
         elements.extend(added.expect("a client does not panic"));
@@ -105,23 +107,22 @@ async fn counters_and_sets_survive_kills_and_pauses() {
     println!("  {adds} increments and {} elements, exact at every node", elements.len());
 }
 
-/// Adds to a counter and to a set, each until it is acknowledged. Returns the element of the set.
+/// Adds to a counter and to a set, each until it is acknowledged, to the end of the last step. Returns the
+/// elements that it has added.
 async fn write(
     api: Api,
     base: String,
     node: u64,
     client: u64,
     done: Arc<Done>,
+    mut limits: watch::Receiver<Limits>,
 ) -> BTreeSet<String> {
     let mut elements = BTreeSet::new();
     let mut turn = 0_u64;
     let node_index = usize::try_from(node).unwrap();
-    let (count, limit) = (&done.at[node_index], &done.limits[node_index]);
-    while !done.stop.load(Ordering::Relaxed) {
-        tokio::time::sleep(REQUEST_PAUSE).await;
-        if count.load(Ordering::Relaxed) >= limit.load(Ordering::Relaxed) {
-            continue;
-        }
+    let count = &done.at[node_index];
+    let may_write = |limits: &Limits| count.load(Ordering::Relaxed) < limits[node_index];
+    while limits.wait_for(may_write).await.is_ok() {
         turn += 1;
         let name = format!("{node}-{client}-{turn}");
         let add = r#"{"add":1}"#.to_owned();
@@ -159,17 +160,17 @@ async fn until_done(api: &Api, base: &str, space: &str, once: &str, op: String) 
             Ok(answer) => panic!("{}: {}", answer.status, answer.text()),
             Err(no_response) => last = format!("{no_response:?}"),
         }
-        tokio::time::sleep(REQUEST_PAUSE).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 
 /// Begins a step: lets the clients of all nodes write, and waits for those of one node.
-async fn progress(done: &Done, node: u64) {
+async fn progress(done: &Done, limits: &watch::Sender<Limits>, node: u64) {
     let count = &done.at[usize::try_from(node).unwrap()];
     let goal = count.load(Ordering::Relaxed) + STEP_WRITES;
-    for (count, limit) in done.at.iter().zip(&done.limits) {
-        limit.store(count.load(Ordering::Relaxed) + STEP_WRITES_MAX, Ordering::Relaxed);
-    }
+    limits.send_replace(
+        done.at.each_ref().map(|count| count.load(Ordering::Relaxed) + STEP_WRITES_MAX),
+    );
     wait_until(&format!("{STEP_WRITES} more writes are made at node {node}"), async || {
         let made = count.load(Ordering::Relaxed);
         if made >= goal { Ok(()) } else { Err(format!("{made} of {goal}")) }
