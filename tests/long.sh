@@ -32,9 +32,9 @@ summary+=("TETRARCH_SEED=$seed")
 echo "TETRARCH_SEED=$seed"
 programs=$PWD/target/long
 
-# all_tests ARGUMENT...: runs the selected test programs, with their ignored tests.
+# all_tests ARGUMENT... -- FILTER...: runs the selected test programs, with their ignored tests.
 all_tests() {
-  cargo test --workspace --locked --no-fail-fast "$@" -- --include-ignored
+  cargo test --workspace --locked --no-fail-fast "$@" --include-ignored
 }
 
 # build NAME ARGUMENT...: builds an optimized server as target/long/NAME, where no other build replaces it.
@@ -52,26 +52,26 @@ jepsen() {
 part_unit() {
   step "docs of the code" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
   step "client alone" cargo clippy --locked --package tetrarch-client -- -D warnings
-  step "unit tests" all_tests --lib --test scripts
+  step "unit tests" all_tests --lib --test scripts --
 }
 
 part_processes() {
   # This test needs all processors: beside others, its costly requests reach their deadline.
   local alone=memory::a_node_of_1_gib_survives_64_of_each_costly_request
   TETRARCH_ROUNDS=${TETRARCH_ROUNDS:-20} TETRARCH_POWER_ROUNDS=${TETRARCH_POWER_ROUNDS:-10} \
-    step "real processes" cargo test --workspace --locked --no-fail-fast --test cluster --test api --test power_cut \
-    --test ui -- --include-ignored --skip upgrade:: --skip "$alone"
+    step "real processes" all_tests --test cluster --test api --test power_cut --test ui -- \
+    --skip upgrade:: --skip "$alone"
   step "a node of 1 GiB" named_test cluster "$alone"
 }
 
 part_upgrades() {
   step "build of release 0.1.0" tests/older_binary.sh f397150 &&
     step "build of release 0.2.0" tests/older_binary.sh c439987 &&
-    step "upgrades" cargo test --workspace --locked --test cluster -- --include-ignored upgrade::
+    step "upgrades" all_tests --test cluster -- upgrade::
 }
 
 part_packages() {
-  step "packages" all_tests --test packages
+  step "packages" all_tests --test packages --
   step "tutorial with the Debian package" tests/packages/tutorial.sh deb
   step "tutorial with cargo install" tests/packages/tutorial.sh cargo
   step "optimized server" build tetrarch &&
@@ -80,10 +80,10 @@ part_packages() {
 
 part_simulation() {
   local many=(transactions_pass_with_many_seeds reshardings_pass_with_many_seeds each_scenario_passes_with_more_seeds)
-  local tests=(cargo test --locked --no-fail-fast --test sim)
-  step "tests of simulation and model" "${tests[@]}" --workspace --test model -- --include-ignored "${many[@]/#/--skip=}"
+  step "tests of simulation and model" all_tests --test sim --test model -- "${many[@]/#/--skip=}"
   # These tests end each seed that hangs, and so need no limit on their whole time. Unoptimized, they take hours.
-  TETRARCH_TEST_LIMIT=86400 step "scenarios with many seeds" "${tests[@]}" --release -- --ignored "${many[@]}"
+  TETRARCH_TEST_LIMIT=86400 step "scenarios with many seeds" \
+    cargo test --release --locked --no-fail-fast --test sim -- --ignored "${many[@]}"
   step "sweep of the simulation" cargo run --release --locked --example sim -- --from "$seed" --seeds 200
   step "sweep with dead nodes" cargo run --release --locked --example sim -- --dead-nodes --from "$seed" --seeds 200
   step "sweep of the model" cargo run --release --locked --example model -- 20000
@@ -95,7 +95,7 @@ part_harness() {
   local flags=(--http2 --nodes 4 --rate 200 --concurrency 5n --until-ok 400 --time-limit 10m)
   flags+=(--jobs "${TETRARCH_JOBS:-$((4 * $(nproc)))}")
   # Cargo builds the server only if a test of its package is selected too.
-  step "short runs of the harness" all_tests --test matrix --test tidy
+  step "short runs of the harness" all_tests --test matrix --test tidy --
   step "optimized server" build tetrarch &&
     step "matrix" jepsen test-all --binary "$programs/tetrarch" "${flags[@]}" --seed "$seed"
 }

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -48,7 +47,7 @@ pub struct Total {
 impl Sweep {
     /// Creates a sweep with as many children as processors.
     pub fn new(command: MakeCommand) -> Self {
-        let jobs = std::thread::available_parallelism().map_or(1, usize::from);
+        let jobs = processors();
         Self { command, entropy: super::entropy::library().ok(), jobs, mix: Mix::Faults }
     }
 
@@ -71,33 +70,41 @@ impl Sweep {
         failures_max: usize,
         each: impl Fn(u64, &Outcome) + Sync,
     ) -> Total {
-        let seeds = Mutex::new(seeds);
         let total = Mutex::new(Total::default());
-        let enough = AtomicBool::new(false);
-        std::thread::scope(|scope| {
-            for _ in 0..self.jobs {
-                scope.spawn(|| {
-                    while !enough.load(Ordering::Relaxed)
-                        && until.is_none_or(|until| Instant::now() < until)
-                    {
-                        let Some(seed) = seeds.lock().next() else { return };
-                        let outcome = self.one(&self.spec(seed));
-                        each(seed, &outcome);
-                        let mut total = total.lock();
-                        total.seeds += 1;
-                        total.seeds_beside_dead +=
-                            u64::from(outcome.changes.commands_beside_dead > 0);
-                        total.done += outcome.applied;
-                        total.changes += outcome.changes;
-                        total.lasted += outcome.lasted;
-                        if outcome.violation.is_some() {
-                            total.failed.push((seed, outcome));
-                            enough.fetch_or(total.failed.len() >= failures_max, Ordering::Relaxed);
-                        }
-                    }
-                });
+        let goes_on = |_: &u64| {
+            total.lock().failed.len() < failures_max.max(1)
+                && until.is_none_or(|until| Instant::now() < until)
+        };
+        in_parallel(self.jobs, seeds.take_while(goes_on), |seed| {
+            let outcome = self.one(&self.spec(seed));
+            each(seed, &outcome);
+            let mut total = total.lock();
+            total.seeds += 1;
+            total.seeds_beside_dead += u64::from(outcome.changes.commands_beside_dead > 0);
+            total.done += outcome.applied;
+            total.changes += outcome.changes;
+            total.lasted += outcome.lasted;
+            if outcome.violation.is_some() {
+                total.failed.push((seed, outcome));
             }
         });
         total.into_inner()
     }
+}
+
+/// Returns the number of processors.
+pub fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// Calls `work` for each item, on `jobs` threads.
+pub fn in_parallel<T>(jobs: usize, items: impl Iterator<Item = T> + Send, work: impl Fn(T) + Sync) {
+    let items = Mutex::new(items);
+    // The lock is held only while an item is taken.
+    let next = || items.lock().next();
+    std::thread::scope(|scope| {
+        for _ in 0..jobs {
+            scope.spawn(|| std::iter::from_fn(next).for_each(&work));
+        }
+    });
 }

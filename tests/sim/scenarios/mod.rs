@@ -43,6 +43,7 @@ use self::cluster::Cluster;
 use crate::simulation::observer::Observer;
 use crate::simulation::plan::Plan;
 use crate::simulation::run::virtual_time;
+use crate::simulation::sweep::{in_parallel, processors};
 use crate::simulation::trace::Trace;
 use crate::simulation::world::World;
 use crate::simulation::{child, entropy};
@@ -200,17 +201,10 @@ fn check_seeds(test: &str, variable: &str) {
 
 /// Runs scenarios with their seeds on all processors, and fails with the output of each that failed.
 fn check_runs<'a>(runs: impl Iterator<Item = (&'a str, u64)> + Send) {
-    let (runs, failures) = (Mutex::new(runs), Mutex::new(Vec::new()));
-    let next = || runs.lock().next();
-    std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
-            scope.spawn(|| {
-                while let Some((test, seed)) = next() {
-                    let failure = run_in_child(test, seed, None).err();
-                    failures.lock().extend(failure);
-                }
-            });
-        }
+    let failures = Mutex::new(Vec::new());
+    in_parallel(processors(), runs, |(test, seed)| {
+        let failure = run_in_child(test, seed, None).err();
+        failures.lock().extend(failure);
     });
     let failures = failures.into_inner();
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
