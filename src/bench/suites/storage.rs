@@ -2,7 +2,8 @@
 //!
 //! Why it exists: checkpoints and merges are rare and large, so a load of some seconds does not show them.
 //! Promises: each case has a new node, and a sample of its keys is verified, after a restart where there is
-//! one. Relies on: `/proc` for the bytes that the node writes and for its memory.
+//! one. The load generator does the same work for each PUT, so its CPU time shows when the machine's speed
+//! changes. Relies on: `/proc` for the bytes that the node reads and writes, and for its memory.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -246,11 +247,18 @@ impl Bench<'_> {
         let node = self.start(Part::Keys, keys, 128).await?;
         self.add("keys filled a second", Some(node.fill_per_second()));
         let merges = || node.cluster().metric_sum("tetrarch_state_merge_seconds_count");
-        let before = merges().await?;
+        let read = || process_number(node.pid(), "io", "read_bytes:");
+        let (before, read_before) = (merges().await?, read());
         let result =
             self.run(&node, Load::Closed { callers: CALLERS, puts: 100, duration }).await?;
         self.add(&format!("PUT/s over {} s", duration.as_secs()), Some(result.per_second()));
         self.add("CPU for a PUT, us", result.cpu_us_per_op());
+        self.add("CPU of the load generator for a PUT, us", result.own_us_per_op());
+        let read = read().zip(read_before).map(|(after, before)| after - before);
+        self.add(
+            "bytes read from the disk for a PUT",
+            read.map(|bytes| ratio(bytes, result.operations.ok)),
+        );
         self.add("merges meanwhile", Some(ratio(merges().await? - before, 1)));
         self.add("longest PUT, ms", Some(ratio(result.operations.latency.max_us(), 1_000)));
         self.add(
@@ -282,6 +290,7 @@ impl Bench<'_> {
                 let until = (duration / 20 * part).as_secs();
                 self.add(&format!("PUT/s before second {until}"), Some(result.per_second()));
                 self.add("CPU for a PUT then, us", result.cpu_us_per_op());
+                self.add("CPU of the load generator for a PUT then, us", result.own_us_per_op());
                 self.add(
                     "memory then, MiB",
                     process_number(node.pid(), "status", "VmRSS:").map(|kib| ratio(kib, 1_024)),
