@@ -31,6 +31,7 @@ mod lease_clock;
 mod lock;
 mod maintenance;
 pub(crate) mod metadata_cache;
+mod prefetch;
 pub mod records;
 pub mod reshard;
 pub mod transaction;
@@ -53,6 +54,7 @@ use tetrarch_runtime::planted::{self, Bug};
 
 pub use maintenance::{leases, namespace_has_rows};
 pub use metadata_cache::MetadataCache;
+pub use prefetch::rows_to_prefetch;
 
 /// Read access to the group's rows as of the previous log entry.
 pub trait View {

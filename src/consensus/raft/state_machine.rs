@@ -154,6 +154,7 @@ impl StateMachine {
         let mut membership = self.membership.clone();
         let mut catalog = self.catalog.as_ref().and_then(|(_, current)| current.clone());
         let is_system = self.catalog.is_some();
+        self.state.prefetch(group.0, entries.iter().flat_map(rows_to_prefetch));
         let replies = self.state.apply(group.0, |applying| {
             let mut replies = Vec::with_capacity(entries.len());
             let mut cache = MetadataCache::default();
@@ -220,6 +221,12 @@ impl StateMachine {
         self.membership = membership;
         Ok(replies)
     }
+}
+
+/// Returns the keys of the rows that an entry will probably read.
+fn rows_to_prefetch(entry: &Entry) -> Vec<Bytes> {
+    let EntryPayload::Normal(payload) = &entry.payload else { return Vec::new() };
+    Command::decode(&payload.0).as_ref().map(model::rows_to_prefetch).unwrap_or_default()
 }
 
 /// Stores what the cache has of a batch, and publishes whether the group has open transactions.

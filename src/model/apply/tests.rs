@@ -4,6 +4,7 @@ mod bounds;
 mod floors;
 mod leases;
 mod model;
+mod prefetch;
 mod scenarios;
 
 use std::cell::{Cell, RefCell};

@@ -204,6 +204,12 @@ impl Checkpoint {
         base.table.get(key)
     }
 
+    /// Returns the table that a lookup of a key reads first. It is nearly always the only one.
+    pub(crate) fn likely_table(&self, key: &[u8]) -> Option<&Table> {
+        let hash = KeyHash::of(key);
+        self.0.rows.iter().rev().find(|file| file.may_have(hash)).map(|file| &*file.table)
+    }
+
     /// Returns whether a file after the one with this number has a change of a key.
     pub fn is_changed_after(&self, number: usize, key: &[u8]) -> Result<bool, StorageError> {
         let hash = KeyHash::of(key);

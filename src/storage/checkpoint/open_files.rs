@@ -109,6 +109,18 @@ impl DiskFile for Reopened {
         self.with(|file| file.read_at(offset, buffer))
     }
 
+    fn is_cached(&self, offset: u64) -> bool {
+        self.with(|file| Ok(file.is_cached(offset))).unwrap_or(true)
+    }
+
+    fn prefetch(&self, offset: u64, len: u64) {
+        // The read reports a file that cannot be opened.
+        drop(self.with(|file| {
+            file.prefetch(offset, len);
+            Ok(())
+        }));
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.with(|file| file.sync())
     }

@@ -20,7 +20,9 @@ use super::format::{self, BLOCK_HEAD, HISTORY, RowTotals};
 use super::open_files::OpenFiles;
 use super::reader::{self, CheckpointHeader};
 use super::stored_file::StoredFile;
-use crate::limits::{CHECKPOINT_BLOCK_BYTES_MAX, CHECKPOINT_READ_BUFFER_BYTES_MAX};
+use crate::limits::{
+    CHECKPOINT_BLOCK_BYTES_MAX, CHECKPOINT_READ_BUFFER_BYTES_MAX, PREFETCH_BLOCK_BYTES_MAX,
+};
 use crate::{Disk, DiskFile, GroupId, StorageError};
 
 thread_local! {
@@ -247,14 +249,28 @@ impl Table {
         after.saturating_sub(1)
     }
 
+    /// Returns the number of the block that a lookup reads, unless the index shows that the key is absent.
+    fn block_to_read(&self, key: &[u8]) -> Option<usize> {
+        let number = self.block_of(key);
+        let has_only_other = self.has_one_large_row(number) && self.first_key_of(number) != key;
+        (number < self.row_blocks && !has_only_other).then_some(number)
+    }
+
+    /// Returns whether a lookup of a key probably does not wait for the disk.
+    pub(crate) fn is_cached(&self, key: &[u8]) -> bool {
+        self.block_to_read(key).is_none_or(|number| self.file.is_cached(self.bounds(number).0))
+    }
+
+    /// Starts to read the block of a key into the page cache.
+    pub(crate) fn prefetch(&self, key: &[u8]) {
+        if let Some((at, end)) = self.block_to_read(key).map(|number| self.bounds(number)) {
+            self.file.prefetch(at, end.saturating_sub(at).min(PREFETCH_BLOCK_BYTES_MAX));
+        }
+    }
+
     /// Returns the value of a key.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let number = self.block_of(key);
-        if number >= self.row_blocks
-            || (self.has_one_large_row(number) && self.first_key_of(number) != key)
-        {
-            return Ok(None);
-        }
+        let Some(number) = self.block_to_read(key) else { return Ok(None) };
         let (at, len) = self.block_extent(number)?;
         if len > CHECKPOINT_READ_BUFFER_BYTES_MAX {
             return self.find(at, key, &mut vec![0; len]);

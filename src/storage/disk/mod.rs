@@ -71,6 +71,14 @@ pub trait DiskFile: Send + Sync + Debug + 'static {
     /// Reads up to `buffer.len()` bytes at `offset`; fewer only at the end of the file.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
 
+    /// Returns whether the byte at `offset` is in the page cache; true if the system cannot tell.
+    fn is_cached(&self, _offset: u64) -> bool {
+        true
+    }
+
+    /// Starts to read bytes into the page cache, and does not wait for them. The system may ignore the call.
+    fn prefetch(&self, _offset: u64, _len: u64) {}
+
     /// Makes the contents durable, with the metadata that is needed to read them (`fdatasync`).
     fn sync(&self) -> io::Result<()>;
 

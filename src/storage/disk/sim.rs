@@ -13,6 +13,7 @@
 //! errors.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
@@ -47,6 +48,9 @@ struct Inner {
     cut_sync: Option<u64>,
     dead: bool,
     budget: Option<u64>,
+    /// The bytes in the page cache, by file; `None` if it has all.
+    cached: Option<Vec<(u64, Range<u64>)>>,
+    uncached_reads: u64,
 }
 
 #[derive(Clone)]
@@ -102,6 +106,17 @@ impl SimDisk {
     /// Sets the bytes by which files may still grow before ENOSPC; `None` removes the limit.
     pub fn set_budget(&self, bytes: Option<u64>) {
         self.inner.lock().budget = bytes;
+    }
+
+    /// Empties the page cache. From then on it has only the bytes that are prefetched.
+    pub fn empty_page_cache(&self) {
+        let mut inner = self.inner.lock();
+        (inner.cached, inner.uncached_reads) = (Some(Vec::new()), 0);
+    }
+
+    /// Returns the number of reads that the page cache could not serve since it was emptied.
+    pub fn uncached_reads(&self) -> u64 {
+        self.inner.lock().uncached_reads
     }
 
     /// Sets a hook that runs before every sync, with its number. It may block, like a slow disk.
@@ -173,6 +188,13 @@ impl SimDisk {
 impl Inner {
     fn check(&self) -> io::Result<()> {
         if self.dead { Err(io::Error::other("the power is cut")) } else { Ok(()) }
+    }
+
+    fn is_cached(&self, file: u64, offset: u64, len: u64) -> bool {
+        let has = |(id, bytes): &(u64, Range<u64>)| {
+            *id == file && bytes.start <= offset && offset + len <= bytes.end
+        };
+        self.cached.as_ref().is_none_or(|cached| cached.iter().any(has))
     }
 
     fn lift_faults(&mut self) {
@@ -379,8 +401,10 @@ impl DiskFile for SimFile {
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut inner = self.disk.inner.lock();
+        inner.uncached_reads += u64::from(!inner.is_cached(self.id, offset, buffer.len() as u64));
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
-        self.with(&mut self.disk.inner.lock(), |content| {
+        self.with(&mut inner, |content| {
             let rest = content.seen.get(offset..).unwrap_or_default();
             let count = rest.len().min(buffer.len());
             if let (Some(to), Some(from)) = (buffer.get_mut(..count), rest.get(..count)) {
@@ -388,6 +412,16 @@ impl DiskFile for SimFile {
             }
             count
         })
+    }
+
+    fn is_cached(&self, offset: u64) -> bool {
+        self.disk.inner.lock().is_cached(self.id, offset, 1)
+    }
+
+    fn prefetch(&self, offset: u64, len: u64) {
+        if let Some(cached) = &mut self.disk.inner.lock().cached {
+            cached.push((self.id, offset..offset + len));
+        }
     }
 
     fn sync(&self) -> io::Result<()> {

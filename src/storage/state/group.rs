@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -40,6 +40,8 @@ pub(super) struct Group {
     /// For each time for which a partition's history is kept, in milliseconds: the index up to which
     /// changes are older.
     pub(super) expired: Mutex<BTreeMap<u64, u64>>,
+    /// The number of further batches whose rows are prefetched.
+    pub(super) prefetched_batches: AtomicU32,
     /// Publishes the applied index to waiting tasks; closed when the group is dropped.
     pub(super) announced: watch::Sender<u64>,
 }
@@ -50,7 +52,17 @@ impl Group {
         let history_bytes = AtomicUsize::new(layers.history.bytes());
         let (layers, moving) = (RwLock::new(layers), Mutex::new(()));
         let (compaction, expired) = (Mutex::default(), Mutex::default());
-        Self { id, layers, moving, history_bytes, compaction, expired, announced }
+        let prefetched_batches = AtomicU32::new(0);
+        Self {
+            id,
+            layers,
+            moving,
+            history_bytes,
+            compaction,
+            expired,
+            prefetched_batches,
+            announced,
+        }
     }
 
     /// Publishes the applied index. It ignores a lower one: callers publish after they release the

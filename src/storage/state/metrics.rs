@@ -25,6 +25,7 @@ pub struct StateMetrics {
     pub(super) rows_files: Gauge,
     pub(super) history_disk_bytes: Gauge,
     pub(super) apply_waits: Counter,
+    pub(super) prefetches: Counter,
     pub(super) rebuilds: Counter,
 }
 
@@ -83,6 +84,10 @@ impl StateMetrics {
                 apply_waits: counter(
                     "state_apply_waits",
                     "Applies that waited because the memtables were full",
+                ),
+                prefetches: counter(
+                    "state_prefetches",
+                    "Batches of writes whose rows were prefetched, since the page cache lacked some",
                 ),
                 rebuilds: counter("state_rebuilds", "Starts that removed the working index"),
             }

@@ -31,6 +31,7 @@ mod metrics;
 mod open;
 mod options;
 mod page;
+mod prefetch;
 mod retention;
 mod snapshot;
 mod stored_history;

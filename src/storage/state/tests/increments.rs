@@ -20,14 +20,14 @@ pub(super) fn open_with(disk: &SimDisk, options: StateOptions) -> Result<State, 
     State::open(Arc::new(disk.clone()), None, options, &Env::tokio(), metrics, &|_| {})
 }
 
-fn incremental(disk: &SimDisk) -> State {
+pub(super) fn incremental(disk: &SimDisk) -> State {
     let state = open(disk);
     state.allow_increments();
     state
 }
 
 /// Writes or removes keys of group 1.
-fn write(state: &State, keys: impl Iterator<Item = u64>, bytes: Option<usize>) {
+pub(super) fn write(state: &State, keys: impl Iterator<Item = u64>, bytes: Option<usize>) {
     let value = bytes.map(|bytes| "v".repeat(bytes));
     for key in keys {
         put(state, 1, state.applied_index(1) + 1, &format!("key {key:06}"), value.as_deref());

@@ -9,6 +9,7 @@ mod fixture;
 mod history;
 mod increments;
 mod model;
+mod prefetch;
 mod retention;
 mod threads;
 mod with_log;

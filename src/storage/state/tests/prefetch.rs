@@ -1,0 +1,64 @@
+//! The prefetch of the rows of a batch.
+
+use bytes::Bytes;
+
+use super::fixture::value_of;
+use super::increments::{incremental, write};
+use crate::disk::SimDisk;
+use crate::limits::{PREFETCH_BATCHES, PREFETCH_KEYS_MAX, PREFETCH_KEYS_MIN};
+use crate::state::State;
+
+const KEYS: u64 = 900;
+
+/// Returns a state with a base and two increments, each of which has the newest row of a third of the keys.
+fn filled(disk: &SimDisk) -> State {
+    let state = incremental(disk);
+    for (file, bytes) in [(0, 500), (1, 300), (2, 10_000)] {
+        write(&state, (0..KEYS).filter(|key| file == 0 || key % 3 == file), Some(bytes));
+        state.checkpoint(1).unwrap();
+    }
+    assert_eq!(state.current_checkpoint(1).unwrap().parts().rows.len(), 3);
+    state
+}
+
+fn name(key: u64) -> String {
+    format!("key {key:06}")
+}
+
+/// Prefetches the first `count` of an endless series of keys; returns how many of them were taken.
+fn prefetch(state: &State, count: usize) -> usize {
+    let mut taken = 0;
+    let keys = (0..KEYS).step_by(20).cycle().take(count).inspect(|_| taken += 1);
+    state.prefetch(1, keys.map(|key| Bytes::from(name(key))));
+    taken
+}
+
+#[tokio::test]
+async fn reads_after_a_prefetch_do_not_wait_for_the_disk() {
+    let disk = SimDisk::new();
+    let state = filled(&disk);
+    let read = || (0..KEYS).step_by(20).for_each(|key| drop(value_of(&state, 1, &name(key))));
+    disk.empty_page_cache();
+    read();
+    assert!(disk.uncached_reads() >= KEYS / 20);
+    disk.empty_page_cache();
+    prefetch(&state, 45);
+    read();
+    assert_eq!(disk.uncached_reads(), 0);
+}
+
+#[tokio::test]
+async fn prefetches_begin_with_a_miss_and_end_without_one() {
+    let disk = SimDisk::new();
+    let state = filled(&disk);
+    assert_eq!(prefetch(&state, 10), PREFETCH_KEYS_MIN);
+    disk.empty_page_cache();
+    prefetch(&state, PREFETCH_KEYS_MIN - 1);
+    assert_eq!(state.0.inner.metrics.prefetches.get(), 0);
+    assert_eq!(prefetch(&state, 2 * PREFETCH_KEYS_MAX), PREFETCH_KEYS_MAX);
+    for _ in 1..PREFETCH_BATCHES {
+        assert_eq!(prefetch(&state, 10), 10);
+    }
+    assert_eq!(prefetch(&state, 10), PREFETCH_KEYS_MIN);
+    assert_eq!(state.0.inner.metrics.prefetches.get(), u64::from(PREFETCH_BATCHES));
+}
