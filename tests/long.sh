@@ -52,6 +52,7 @@ jepsen() {
 part_unit() {
   step "docs of the code" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
   step "client alone" cargo clippy --locked --package tetrarch-client -- -D warnings
+  step "tests of storage, built alone" cargo test --locked --package tetrarch-storage --no-run
   step "unit tests" all_tests --lib --test scripts --
 }
 
