@@ -101,7 +101,7 @@ pub const GARBAGE_CHECK_PER_GROUP: Duration = Duration::from_millis(30);
 /// Bytes that can be written anew in the time in which a scan skips one removed row.
 pub const SKIPPED_ROW_BYTES: u64 = 64;
 
-/// Fewest rows of a batch that are prefetched. For fewer the probes cost about as much as they save.
+/// Fewest rows of a batch that are prefetched. Smaller batches, such as a single PUT, make no probe.
 pub const PREFETCH_KEYS_MIN: usize = 4;
 
 /// Most rows of a batch that are prefetched.
@@ -110,11 +110,8 @@ pub const PREFETCH_KEYS_MAX: usize = 1024;
 /// Most bytes of one block that are prefetched.
 pub const PREFETCH_BLOCK_BYTES_MAX: u64 = 64 * 1024;
 
-/// Rows of each batch for which the system is asked whether the page cache has them.
-pub const PREFETCH_PROBES: usize = 2;
-
-/// Batches that are prefetched after the page cache lacked a probed row. So prefetches go on while it lacks
-/// about one row in 64, and a read from a disk takes at least as long as 64 needless prefetches.
+/// Batches that are prefetched after the page cache lacked a probed row. Each batch probes two rows, so
+/// prefetches mostly go on while the cache lacks more than one row in 64.
 pub const PREFETCH_BATCHES: u32 = 32;
 
 /// Bytes buffered for one write to a checkpoint file.

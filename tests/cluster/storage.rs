@@ -1,9 +1,13 @@
-//! Incremental checkpoints and history files at real nodes: damage, quotas, and the space of deleted keys.
+//! Incremental checkpoints and history files at real nodes: damage, quotas, the space of deleted keys,
+//! and prefetches.
 
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use reqwest::Method;
+use tetrarch::storage::disk::RealDisk;
+use tetrarch::storage::{Disk, OpenMode};
+use tetrarch_testkit::prerequisite;
 
 use crate::support::api::Answer;
 use crate::support::cluster::{Cluster, Shape};
@@ -209,6 +213,42 @@ async fn deleted_namespace_frees_its_checkpoints() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_batch_is_prefetched_when_the_page_cache_lacks_its_rows() {
+    let cluster = one_node().await;
+    let dir = &cluster.node(1).data_dir;
+    let stat = std::process::Command::new("stat").args(["-f", "-c", "%T"]).arg(dir).output();
+    let found = match String::from_utf8(stat.unwrap().stdout).unwrap().trim() {
+        "ext2/ext3" | "xfs" | "btrfs" => Ok(()),
+        other => Err(format!("TMPDIR is on {other:?}")),
+    };
+    if prerequisite("a file system that tells what the page cache has", found).is_none() {
+        return;
+    }
+    let write = async || {
+        let lines: String =
+            (0..20).map(|n| format!(r#"{{"put":"k{n}","value":"v"}}"#) + "\n").collect();
+        let answer = send(&cluster, Method::POST, "default/batch", lines.into()).await;
+        assert!(answer.text().contains(r#""failed":0"#), "{}", answer.text());
+    };
+    write().await;
+    checkpoint(&cluster).await;
+    let disk = RealDisk::new(dir).unwrap();
+    // A probe that misses starts a read, which a fast disk may finish before the probe returns.
+    wait_until("a batch is prefetched", async || {
+        for file in files(dir, 1, "rows") {
+            let file = disk.open(file.strip_prefix(dir).unwrap(), OpenMode::Read);
+            file.unwrap().forget().unwrap();
+        }
+        write().await;
+        let text = cluster.api.get_path(&cluster.url(1), "/metrics").await.unwrap().text();
+        let count =
+            text.lines().find_map(|line| line.strip_prefix("tetrarch_state_prefetches_total "));
+        if count.unwrap() == "0" { Err("no prefetch".to_owned()) } else { Ok(()) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: writes more history than the memory holds"]
 async fn writes_elsewhere_and_a_crash_end_no_history() {
     let mut cluster = one_node().await;
@@ -245,4 +285,12 @@ async fn bench_growth_measures_storage() {
             "{report}"
         );
     }
+    let figures = report["figures"].as_array().unwrap().iter();
+    let compared =
+        figures.filter(|figure| figure["what"].as_str().unwrap().contains("fewest keys"));
+    assert_eq!(
+        compared.filter(|figure| figure["value"].as_f64() > Some(0.0)).count(),
+        2,
+        "{report}"
+    );
 }

@@ -8,10 +8,13 @@ use crate::etcd::{EtcdOp, Step};
 use crate::rows::data_key;
 
 /// Returns the keys of the data rows and of the idempotency record that a command names. The rows of leases
-/// and locks are omitted, and so are those of a range after its first key.
+/// and locks are omitted. Of a transaction of etcd's API, only the comparisons and the writes that follow
+/// their success count, each with the first key of its range.
 pub fn rows_to_prefetch(command: &Command) -> Vec<Bytes> {
     let Some(request) = command.request() else { return Vec::new() };
     let mut rows = data_rows(&request.action);
+    // A transaction often compares a key and then writes it.
+    rows.dedup();
     if let (Command::RequestV2(RequestV2 { user, .. }), Some(key)) =
         (command, &request.idempotency_key)
     {

@@ -9,6 +9,15 @@ fn disks() -> Vec<(Arc<dyn Disk>, Option<tempfile::TempDir>)> {
 }
 
 #[test]
+fn bytes_that_were_just_written_are_cached() {
+    for (disk, _dir) in disks() {
+        let file = disk.open(Path::new("f"), OpenMode::Create).unwrap();
+        file.write_at(0, b"new").unwrap();
+        assert!(file.is_cached(2), "{disk:?}");
+    }
+}
+
+#[test]
 fn reads_return_exactly_the_written_bytes() {
     for (disk, _keep) in disks() {
         disk.create_dir(Path::new("a/b")).unwrap();

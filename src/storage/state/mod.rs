@@ -1,8 +1,9 @@
 //! The applied state of all groups: memtables over a working index over the newest checkpoints.
 //!
-//! Why it exists: applying an effect must take about a microsecond and never wait for a disk, a
+//! Why it exists: applying an effect must take about a microsecond and write nothing to a disk, a
 //! read must return the exact applied index that it reflects, and the memtables and the working
-//! index may never hold the only copy.
+//! index may never hold the only copy. A lookup waits for the disk if the page cache lacks its block
+//! (`prefetch`).
 //!
 //! A lookup searches the group's active memtable, its frozen memtables, the working index (changes
 //! since the checkpoint that were flushed from memory) and the newest checkpoint, which is read in

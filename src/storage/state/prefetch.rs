@@ -1,7 +1,7 @@
 //! Lets the system read the rows of a batch from the disk at once, before the batch is applied.
 //!
 //! Why it exists: a write reads the row that it replaces. If the page cache lacks the rows, a batch would
-//! wait for the disk once for each of them. A prefetch of cached rows only costs time, so a few rows of each
+//! wait for the disk once for each of them. A prefetch of cached rows only costs time, so two rows of each
 //! batch are probed first.
 //!
 //! Promises: a prefetch changes no result. It ignores errors, which the read itself then meets.
@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::State;
 use crate::GroupId;
-use crate::limits::{PREFETCH_BATCHES, PREFETCH_KEYS_MAX, PREFETCH_KEYS_MIN, PREFETCH_PROBES};
+use crate::limits::{PREFETCH_BATCHES, PREFETCH_KEYS_MAX, PREFETCH_KEYS_MIN};
 
 impl State {
     /// Starts to read the rows of these keys into the page cache, if the group's recent batches had rows that
@@ -29,7 +29,8 @@ impl State {
         }
         let is_cached =
             |key: &Bytes| checkpoint.likely_table(key).is_none_or(|table| table.is_cached(key));
-        let batches = match first.iter().take(PREFETCH_PROBES).all(is_cached) {
+        // The first key of each command may be the same one, which guards the others.
+        let batches = match [first.first(), first.last()].into_iter().flatten().all(is_cached) {
             true => found.prefetched_batches.load(Ordering::Relaxed),
             false => PREFETCH_BATCHES,
         };

@@ -47,7 +47,9 @@ fn prefetched_rows_are_those_that_a_command_reads() {
     let etcd_put = etcd::Put { key: a, ..etcd::Put::default() };
     let removal = etcd::Delete { span: Span::new(b, Bytes::new()), has_previous: false };
     let steps = vec![Step::Put(etcd_put.clone()), Step::Delete(removal)];
+    let twice = vec![put("a", "1"), delete("a")];
     for (command, count) in [
+        (request(Action::Many(spread(), twice)), 1),
         (request(Action::Key(spread(), delete("a"))), 1),
         (with_record(Action::Key(spread(), put("a", "1"))), 2),
         (request(Action::Many(spread(), vec![put("a", "1"), delete("b")])), 2),
@@ -61,6 +63,8 @@ fn prefetched_rows_are_those_that_a_command_reads() {
         let mut read = view.1.into_inner();
         read.retain(|key| [DATA, RECORD].contains(&key[0]));
         assert_eq!(read.len(), count, "{command:?}");
-        assert_eq!(BTreeSet::from_iter(rows_to_prefetch(&command)), read, "{command:?}");
+        let mut named = rows_to_prefetch(&command);
+        named.sort();
+        assert_eq!(named, Vec::from_iter(read), "{command:?}");
     }
 }

@@ -5,7 +5,9 @@ use bytes::Bytes;
 use super::fixture::value_of;
 use super::increments::{incremental, write};
 use crate::disk::SimDisk;
-use crate::limits::{PREFETCH_BATCHES, PREFETCH_KEYS_MAX, PREFETCH_KEYS_MIN};
+use crate::limits::{
+    PREFETCH_BATCHES, PREFETCH_BLOCK_BYTES_MAX, PREFETCH_KEYS_MAX, PREFETCH_KEYS_MIN,
+};
 use crate::state::State;
 
 const KEYS: u64 = 900;
@@ -61,4 +63,34 @@ async fn prefetches_begin_with_a_miss_and_end_without_one() {
     }
     assert_eq!(prefetch(&state, 10), PREFETCH_KEYS_MIN);
     assert_eq!(state.0.inner.metrics.prefetches.get(), u64::from(PREFETCH_BATCHES));
+}
+
+#[tokio::test]
+async fn a_very_large_row_is_not_prefetched_whole() {
+    let disk = SimDisk::new();
+    let state = incremental(&disk);
+    let limit = usize::try_from(PREFETCH_BLOCK_BYTES_MAX).unwrap();
+    write(&state, [0, 20, 40].into_iter(), Some(limit - 100));
+    write(&state, [60].into_iter(), Some(limit));
+    state.checkpoint(1).unwrap();
+    disk.empty_page_cache();
+    prefetch(&state, 4);
+    for (key, uncached) in [(40, 0), (60, 1)] {
+        drop(value_of(&state, 1, &name(key)));
+        assert_eq!(disk.uncached_reads(), uncached, "key {key}");
+    }
+}
+
+#[tokio::test]
+async fn a_cached_first_key_does_not_hide_the_others() {
+    let disk = SimDisk::new();
+    let state = filled(&disk);
+    disk.empty_page_cache();
+    prefetch(&state, PREFETCH_KEYS_MIN);
+    for _ in 1..PREFETCH_BATCHES {
+        prefetch(&state, PREFETCH_KEYS_MIN);
+    }
+    state.prefetch(1, [0, 500, 0, 800].into_iter().map(|key| Bytes::from(name(key))));
+    drop(value_of(&state, 1, &name(500)));
+    assert_eq!(disk.uncached_reads(), 0);
 }
