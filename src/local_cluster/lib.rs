@@ -17,7 +17,9 @@ mod secure_files;
 use std::path::PathBuf;
 
 pub use credentials::{Credentials, CredentialsError, plain_address};
-pub use node_process::{NodeCommand, NodeProcess, pause_process, processors_of_node};
+pub use node_process::{
+    NodeCommand, NodeProcess, pause_process, processors_of_node, resume_process,
+};
 pub use secure_files::{Protection, SecureFiles, SecureFilesError};
 
 use tetrarch_client::{Client, ClientError};

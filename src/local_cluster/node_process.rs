@@ -52,9 +52,22 @@ fn share_of(processors: u64, nodes: u64) -> u64 {
 ///
 /// When there is no such process.
 pub fn pause_process(pid: u32) -> std::io::Result<()> {
+    send_signal(pid, rustix::process::Signal::STOP)
+}
+
+/// Sends SIGCONT to a child that [`pause_process`] has paused.
+///
+/// # Errors
+///
+/// When there is no such process.
+pub fn resume_process(pid: u32) -> std::io::Result<()> {
+    send_signal(pid, rustix::process::Signal::CONT)
+}
+
+fn send_signal(pid: u32, signal: rustix::process::Signal) -> std::io::Result<()> {
     let pid = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw);
     let pid = pid.ok_or(std::io::ErrorKind::NotFound)?;
-    Ok(rustix::process::kill_process(pid, rustix::process::Signal::STOP)?)
+    Ok(rustix::process::kill_process(pid, signal)?)
 }
 
 /// How to start a child.
@@ -183,11 +196,8 @@ impl NodeProcess {
         if self.over {
             return true;
         }
-        let pid = i32::try_from(self.pid).ok().and_then(rustix::process::Pid::from_raw);
-        if let Some(pid) = pid {
-            // The process may have ended just now.
-            rustix::process::kill_process(pid, rustix::process::Signal::TERM).ok();
-        }
+        // The process may have ended just now.
+        drop(send_signal(self.pid, rustix::process::Signal::TERM));
         let timeout = Duration::from_secs(limits::DEV_STOP_SECONDS);
         if tokio::time::timeout(timeout, self.process.wait()).await.is_err() {
             self.kill().await;

@@ -390,7 +390,7 @@ pub async fn phase_after(
         counted_from: began,
         until,
         stride,
-        next: (0..sequences).map(|_| AtomicU64::new(0)).collect(),
+        next: (0..sequences).map(|_| AtomicU64::new(expected.first_turn())).collect(),
         queue: ArrivalQueue::new(),
         missing: if matches!(load, Load::Fill { .. }) { expected.missing() } else { Vec::new() },
         shards: (0..STATS_SHARDS).map(|_| Mutex::default()).collect(),

@@ -29,6 +29,8 @@ pub struct ExpectedValues {
     busy: Vec<AtomicBool>,
     /// Whether the version is unknown.
     unknown_outcome: Vec<AtomicBool>,
+    /// The position in the sequence of keys at which a phase begins.
+    first_turn: AtomicU64,
 }
 
 /// The newest acknowledged version of a key when a read begins.
@@ -52,7 +54,18 @@ impl ExpectedValues {
             versions: (0..keys).map(|_| AtomicU64::new(0)).collect(),
             busy: flags(),
             unknown_outcome: flags(),
+            first_turn: AtomicU64::new(0),
         })
+    }
+
+    /// Lets later phases begin so many keys further on. All keys must have been written.
+    pub(crate) fn skip_turns(&self, turns: u64) {
+        self.first_turn.fetch_add(turns, Ordering::Relaxed);
+    }
+
+    /// Returns the position in the sequence of keys at which a phase begins.
+    pub(super) fn first_turn(&self) -> u64 {
+        self.first_turn.load(Ordering::Relaxed)
     }
 
     /// Returns the number of keys.

@@ -64,4 +64,13 @@ impl PhaseResult {
         self.wrong += other.wrong;
         self.first_error = self.first_error.take().or_else(|| other.first_error.clone());
     }
+
+    /// Adds a later phase of the same load.
+    pub(crate) fn append(&mut self, later: &Self) {
+        let sum = |own: Option<u64>, other: Option<u64>| Some(own.unwrap_or(0) + other?);
+        self.add(later);
+        self.seconds += later.seconds;
+        self.cpu_us = sum(self.cpu_us, later.cpu_us);
+        self.own_cpu_us = sum(self.own_cpu_us, later.own_cpu_us);
+    }
 }

@@ -118,10 +118,14 @@ impl FilledCluster {
         Ok(Self { cluster, expected, pids, filled, env: env.clone() })
     }
 
-    /// Runs a load, which counts only after a warm-up.
+    /// Runs a load, which counts only after a warm-up. The next load continues with other keys, since the
+    /// nodes have the recent ones in memory.
     pub(super) async fn run(&self, warmup: Duration, load: Load) -> Result<PhaseResult, String> {
         let connections = self.cluster.connections(load.callers()).await?;
-        Ok(phase_after(warmup, &self.env, connections, &self.expected, &self.pids, load).await)
+        let result =
+            phase_after(warmup, &self.env, connections, &self.expected, &self.pids, load).await;
+        self.expected.skip_turns(result.operations.total());
+        Ok(result)
     }
 
     /// Returns the processes of the nodes.

@@ -2,8 +2,9 @@
 //!
 //! Why it exists: checkpoints and merges are rare and large, so a load of some seconds does not show them.
 //! Promises: each case has a new node, and a sample of its keys is verified, after a restart where there is
-//! one. The load generator does the same work for each PUT, so its CPU time shows when the machine's speed
-//! changes. Relies on: `/proc` for the bytes that the node reads and writes, and for its memory.
+//! one. The nodes with few and many keys take their loads in turn, each while the others are paused, so that a
+//! change of the machine's speed affects all. Relies on: `/proc` for the bytes that the node reads and writes,
+//! and for its memory.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -19,8 +20,9 @@ use crate::fast_load::tetrarch::ClientBehaviour;
 use crate::progress::{Progress, ProgressEvent};
 use crate::resource_usage::{self, process_number};
 use crate::results::{Build, Machine};
-use crate::stats::ratio;
+use crate::stats::{median, ratio};
 use crate::test_cluster::TestClusterOptions;
+use tetrarch_local_cluster::{pause_process, resume_process};
 use tetrarch_runtime::Env;
 use tetrarch_wire::NamespaceChange;
 
@@ -28,6 +30,9 @@ const MIB: u64 = 1024 * 1024;
 const CALLERS: u64 = 256;
 /// The most bytes a second that overwrite large values, so that a slow disk keeps up.
 const WRITE_RATE_MAX: u64 = 32 * MIB;
+
+/// The parts into which the load of each node with many keys is divided.
+const ROUNDS: u32 = 20;
 
 /// How long the space of deleted keys may take to come back.
 const FREED_WITHIN: Duration = Duration::from_secs(120);
@@ -119,6 +124,19 @@ struct Bench<'a> {
     case: (Part, String),
 }
 
+/// A node that is paused while other nodes take their loads.
+struct NodeInTurn {
+    node: FilledCluster,
+    case: (Part, String),
+    /// The merges before the first counted round.
+    merges: u64,
+    /// The bytes that were read from the disk before the first counted round.
+    read_bytes: Option<u64>,
+    /// The PUT/s of each round.
+    rates: Vec<f64>,
+    total: PhaseResult,
+}
+
 /// Measures the selected parts.
 ///
 /// # Errors
@@ -149,16 +167,7 @@ pub async fn measure(
                     bench.writes(kib * 1_024, bench.scaled(mib * MIB)).await?;
                 }
             }
-            Part::Keys => {
-                let long = bench.duration(300);
-                for (keys, duration) in [
-                    (settings.keys / 30, long),
-                    (settings.keys / 10, long / 10),
-                    (settings.keys, long),
-                ] {
-                    bench.keys(keys.max(4 * CALLERS), duration).await?;
-                }
-            }
+            Part::Keys => bench.keys(bench.duration(300)).await?,
             Part::Keyed => bench.keyed(bench.duration(1_200)).await?,
             Part::Deletion => bench.deletion(bench.scaled(30_000), 10_000).await?,
         }
@@ -196,10 +205,21 @@ impl Bench<'_> {
         keys: u64,
         value_bytes: u64,
     ) -> Result<FilledCluster, String> {
+        self.start_in("storage", part, keys, value_bytes).await
+    }
+
+    /// Begins a case in a directory below the root.
+    async fn start_in(
+        &mut self,
+        dir: &str,
+        part: Part,
+        keys: u64,
+        value_bytes: u64,
+    ) -> Result<FilledCluster, String> {
         self.case = (part, format!("{keys} keys of {value_bytes} bytes"));
         self.progress.on_event(ProgressEvent::Step(format!("{}, {}", part.name(), self.case.1)));
         let options =
-            TestClusterOptions { nodes: 1, ..options(self.settings.root.join("storage"), GROUPS) };
+            TestClusterOptions { nodes: 1, ..options(self.settings.root.join(dir), GROUPS) };
         let behaviour = ClientBehaviour {
             pinned: false,
             idempotency_keys: part == Part::Keyed,
@@ -243,23 +263,72 @@ impl Bench<'_> {
         Ok(())
     }
 
-    async fn keys(&mut self, keys: u64, duration: Duration) -> Result<(), String> {
-        let node = self.start(Part::Keys, keys, 128).await?;
-        self.add("keys filled a second", Some(node.fill_per_second()));
-        let merges = || node.cluster().metric_sum("tetrarch_state_merge_seconds_count");
-        let read = || process_number(node.pid(), "io", "read_bytes:");
-        let (before, read_before) = (merges().await?, read());
-        let result =
-            self.run(&node, Load::Closed { callers: CALLERS, puts: 100, duration }).await?;
+    /// Loads three nodes with different numbers of keys in turn, and compares them with the smallest.
+    async fn keys(&mut self, duration: Duration) -> Result<(), String> {
+        let mut nodes = Vec::new();
+        // An interrupted run leaves its data; any later case removes that of the largest node.
+        for (dir, divisor) in [("storage-small", 30), ("storage-medium", 10), ("storage", 1)] {
+            let keys = (self.settings.keys / divisor).max(4 * CALLERS);
+            let node = self.start_in(dir, Part::Keys, keys, 128).await?;
+            self.add("keys filled a second", Some(node.fill_per_second()));
+            signal(&node, pause_process)?;
+            let (case, rates, total) = (self.case.clone(), Vec::new(), PhaseResult::default());
+            nodes.push(NodeInTurn { node, case, merges: 0, read_bytes: None, rates, total });
+        }
+        let load = Load::Closed { callers: CALLERS, puts: 100, duration: duration / ROUNDS };
+        // Round 0 is not counted: the first nodes were paused for as long as the last one was filled.
+        for round in 0..=ROUNDS {
+            self.progress.on_event(ProgressEvent::Step(format!("keys, round {round} of {ROUNDS}")));
+            for one in &mut nodes {
+                self.case = one.case.clone();
+                signal(&one.node, resume_process)?;
+                let result = self.run(&one.node, load).await?;
+                if round == 0 {
+                    (one.merges, one.read_bytes) =
+                        (merges(&one.node).await?, read_bytes(&one.node));
+                } else {
+                    one.rates.push(result.per_second());
+                    one.total.append(&result);
+                }
+                signal(&one.node, pause_process)?;
+            }
+        }
+        let mut first: Option<Vec<f64>> = None;
+        for one in nodes {
+            self.case = one.case.clone();
+            match &first {
+                Some(first) => self.compare_rates(&one.rates, first),
+                None => first = Some(one.rates.clone()),
+            }
+            self.finish_keys(one, duration).await?;
+        }
+        Ok(())
+    }
+
+    fn compare_rates(&mut self, rates: &[f64], first: &[f64]) {
+        let rounds = rates.iter().zip(first).filter(|(_, first)| **first > 0.0);
+        let shares: Vec<f64> = rounds.map(|(rate, first)| 100.0 * rate / first).collect();
+        self.add(
+            "PUT/s to those with the fewest keys, %, median of the rounds",
+            median(shares.clone()),
+        );
+        self.add("the same in the worst round", shares.iter().copied().reduce(f64::min));
+        self.add("the same in the best round", shares.iter().copied().reduce(f64::max));
+    }
+
+    /// Adds the figures of a node's rounds, measures its restarts, and stops it.
+    async fn finish_keys(&mut self, one: NodeInTurn, duration: Duration) -> Result<(), String> {
+        let NodeInTurn { node, total: result, .. } = one;
+        signal(&node, resume_process)?;
         self.add(&format!("PUT/s over {} s", duration.as_secs()), Some(result.per_second()));
         self.add("CPU for a PUT, us", result.cpu_us_per_op());
         self.add("CPU of the load generator for a PUT, us", result.own_us_per_op());
-        let read = read().zip(read_before).map(|(after, before)| after - before);
+        let read = read_bytes(&node).zip(one.read_bytes).map(|(after, before)| after - before);
         self.add(
             "bytes read from the disk for a PUT",
             read.map(|bytes| ratio(bytes, result.operations.ok)),
         );
-        self.add("merges meanwhile", Some(ratio(merges().await? - before, 1)));
+        self.add("merges meanwhile", Some(ratio(merges(&node).await? - one.merges, 1)));
         self.add("longest PUT, ms", Some(ratio(result.operations.latency.max_us(), 1_000)));
         self.add(
             "most memory, MiB",
@@ -326,6 +395,20 @@ impl Bench<'_> {
         node.stop().await;
         Ok(())
     }
+}
+
+async fn merges(node: &FilledCluster) -> Result<u64, String> {
+    node.cluster().metric_sum("tetrarch_state_merge_seconds_count").await
+}
+
+fn read_bytes(node: &FilledCluster) -> Option<u64> {
+    process_number(node.pid(), "io", "read_bytes:")
+}
+
+/// Pauses or resumes the process of a node.
+fn signal(node: &FilledCluster, send: fn(u32) -> std::io::Result<()>) -> Result<(), String> {
+    send(node.pid())
+        .map_err(|error| format!("cannot pause or resume process {}: {error}", node.pid()))
 }
 
 /// Returns the bytes that the files below a directory take on the disk; they may vanish meanwhile.

@@ -25,7 +25,7 @@ pub(crate) struct GrowthArgs {
     /// The dimensions to vary: groups, values, connections, keys [default: all].
     #[arg(long, value_delimiter = ',', value_parser = axis)]
     by: Vec<Axis>,
-    /// Measures the cost of storage on one node instead, for about 45 minutes: writes, keys, keyed,
+    /// Measures the cost of storage on one node instead, for about 50 minutes: writes, keys, keyed,
     /// deletion [default: all].
     #[arg(long, value_delimiter = ',', value_parser = part, num_args = 0..=1, value_name = "PARTS", conflicts_with = "by")]
     storage: Option<Vec<Part>>,

@@ -217,3 +217,14 @@ async fn open_load_runs_the_whole_plan() {
     assert_eq!((result.operations.ok, result.failed()), (plan.len() as u64, 0));
     assert!(result.seconds >= plan.last().unwrap().at.as_secs_f64());
 }
+
+#[tokio::test]
+async fn a_phase_after_skipped_turns_writes_other_keys() {
+    let expected = ExpectedValues::new("m/", 10_000, 64);
+    let bench = Bench { expected, ..Bench::new(StoreBugs::default()) };
+    let first = bench.run(closed(100)).await.operations.ok;
+    bench.expected.skip_turns(5_000);
+    let second = bench.run(closed(100)).await.operations.ok;
+    assert!(first > 0 && second > 0);
+    assert_eq!(bench.memory.puts.lock().len() as u64, first + second);
+}
