@@ -144,6 +144,13 @@ fn many_seeds_with_dead_nodes_keep_all_guarantees() {
 }
 
 #[test]
+fn a_sweep_ends_at_its_limit_of_failures() {
+    let sweep = Sweep { jobs: 1, ..Sweep::new(|| Command::new("false")) };
+    let failed = |failures_max| sweep.run(1..=5, None, failures_max, |_, _| {}).failed.len();
+    assert_eq!([0, 1, 3, 9].map(failed), [1, 1, 3, 5]);
+}
+
+#[test]
 #[ignore = "long: runs two seeds twice and compares their traces"]
 fn same_seed_repeats_a_random_run() {
     if prerequisite("a C compiler", entropy::library()).is_none() {
