@@ -13,23 +13,17 @@ use tetrarch::runtime::Env;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use crate::support::api::{Answer, Api};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::seed::seeded;
-use crate::support::wait::wait_until;
+use crate::support::wait::{GIVE_UP_AFTER, wait_until};
 
 /// The number of clients of each node.
 const CLIENTS: u64 = 4;
 
 /// The time after which a client abandons a request and repeats it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Far longer than any node is down or paused here.
-const TRIES_FOR: Duration = Duration::from_secs(120);
-
-/// The pause of a client before it repeats a failed request.
-const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// The writes at one node that a step of the test waits for.
 const STEP_WRITES: u64 = 30;
@@ -140,28 +134,23 @@ async fn write(
 
 /// At one node only: a replica does not know the idempotency keys of another one.
 async fn until_done(api: &Api, base: &str, space: &str, once: &str, op: String) {
-    let began = Instant::now();
-    let mut last = String::new();
-    loop {
-        let waited = began.elapsed();
-        assert!(waited < TRIES_FOR, "{base} does not take {op} for {waited:?}: {last}");
-        let url = format!("{base}/v1/ns/{space}/keys/all");
-        let request = api
-            .request(Method::PATCH, &url)
-            .header("content-type", "application/kv-op+json")
-            .header("idempotency-key", once)
-            .timeout(REQUEST_TIMEOUT)
-            .body(op.clone());
-        match api.send(request).await {
-            Ok(answer) if answer.status < 300 => return,
-            // The namespace is not here yet, the node is overloaded or starting, or it does not
-            // run.
-            Ok(answer) if answer.status == 404 || answer.status >= 500 => last = answer.text(),
-            Ok(answer) => panic!("{}: {}", answer.status, answer.text()),
-            Err(no_response) => last = format!("{no_response:?}"),
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
+    let what = format!("{base} takes {op}");
+    let request = api
+        .request(Method::PATCH, &format!("{base}/v1/ns/{space}/keys/all"))
+        .header("content-type", "application/kv-op+json")
+        .header("idempotency-key", once)
+        .timeout(REQUEST_TIMEOUT)
+        .body(op);
+    // The closure owns what it uses: otherwise the compiler cannot tell that the task is `Send`.
+    let api = api.clone();
+    wait_until(&what, async move || match api.send(request.try_clone().unwrap()).await {
+        Ok(answer) if answer.status < 300 => Ok(()),
+        // The namespace is not here yet, or the node is overloaded or starting.
+        Ok(answer) if answer.status == 404 || answer.status >= 500 => Err(answer.text()),
+        Ok(answer) => panic!("{}: {}", answer.status, answer.text()),
+        Err(no_response) => Err(format!("{no_response:?}")),
+    })
+    .await;
 }
 
 /// Begins a step: lets the clients of all nodes write, and waits for those of one node.
@@ -214,7 +203,7 @@ async fn lost_response_never_makes_a_silent_second_write() {
     let cluster = Cluster::start(&Shape::default()).await;
     cluster.wait_leaders_home(1).await;
     let client = |endpoints: Vec<String>| {
-        let options = ClientOptions { endpoints, timeout: TRIES_FOR, pinned: true };
+        let options = ClientOptions { endpoints, timeout: GIVE_UP_AFTER, pinned: true };
         Client::new(options, &Env::system()).unwrap().with_http_version(HttpVersion::Http1)
     };
     // Node 2 gets the writes of node 1 only on request.
