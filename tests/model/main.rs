@@ -57,6 +57,13 @@ fn few_histories_converge_with_the_same_losses() {
     check_histories(RUNS_SHORT);
 }
 
+/// In this history a replica crashes between a final loss and its next write.
+#[test]
+fn a_crash_withdraws_no_final_loss() {
+    let (verdict, _) = history::run(436_474_284, BrokenRule::Nothing);
+    assert!(verdict.is_right(), "{verdict:?}");
+}
+
 #[test]
 #[ignore = "long: runs many histories of eventual replicas"]
 fn many_histories_converge_with_the_same_losses() {

@@ -28,7 +28,7 @@ impl Replica {
         self.next_op(OpKind::StabilityAck { vector, members: self.members.version }, wall_ms)
     }
 
-    /// Records final losses; returns the new ones.
+    /// Records final losses; returns the new ones, which are flushed before they are shown (rule R4).
     pub fn settle_losses(&mut self) -> Vec<(CellKey, Dot)> {
         let head = &self.state.head;
         let floor = match self.broken {
@@ -68,6 +68,7 @@ impl Replica {
         let new = new.collect();
         if !lost.is_empty() {
             self.log(Record::Final(lost));
+            self.flush();
         }
         new
     }
