@@ -21,6 +21,7 @@ use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NodeId, SlotRange};
 use tetrarch_placement::{Catalog, FaultTolerance, GroupEntry, NodeState};
 
+use super::health::HealthReport;
 use super::{PlacementInfo, Service, UpgradeInfo};
 
 pub use join::READER_WOULD_VOTE;
@@ -119,14 +120,27 @@ pub struct GroupInfo {
     /// The index of the leader's last entry; without a leader, of the last entry of the longest
     /// log.
     pub last: u64,
-    /// The voters.
+    /// The voters; during a joint membership change those of both sets.
     pub voters: Vec<NodeId>,
+    /// Both sets of voters, if the health reports show a joint membership change.
+    pub joint_voters: Vec<Vec<NodeId>>,
     /// The learners: nodes that receive entries without a vote.
     pub learners: Vec<NodeId>,
     /// The slots that it owns.
     pub slots: Vec<SlotRange>,
     /// Its replicas: those that the catalog places and those that reports name.
     pub replicas: Vec<ReplicaInfo>,
+}
+
+impl GroupInfo {
+    /// Returns the set of voters that is nearest to the loss of its majority, and how many of them run. The
+    /// group has a majority if this set has one.
+    pub(crate) fn weakest_voters(&self, runs: impl Fn(NodeId) -> bool) -> (&[NodeId], usize) {
+        let running = |set: &[NodeId]| set.iter().filter(|node| runs(**node)).count();
+        let spare = |set: &&Vec<NodeId>| running(set).checked_sub(set.len() / 2 + 1);
+        let set = self.joint_voters.iter().min_by_key(spare).unwrap_or(&self.voters);
+        (set, running(set))
+    }
 }
 
 /// The cluster as this node sees it.
@@ -165,13 +179,27 @@ impl ClusterView {
         }
     }
 
+    /// Adds the sets of voters of joint membership changes. They are those that the leader reports, or
+    /// without its report those of any replica with the same voters.
+    pub(crate) fn add_joint_voters(&mut self, reports: &BTreeMap<NodeId, HealthReport>) {
+        for group in &mut self.groups {
+            let leader = group.leader.filter(|leader| reports.contains_key(leader));
+            let asked =
+                reports.iter().filter(|(node, _)| leader.is_none_or(|leader| leader == **node));
+            let mut reported = asked.filter_map(|(_, report)| report.joint_voters.get(&group.id));
+            let is_current = |sets: &&Vec<Vec<NodeId>>| {
+                BTreeSet::from_iter(sets.iter().flatten()) == BTreeSet::from_iter(&group.voters)
+            };
+            group.joint_voters = reported.find(is_current).cloned().unwrap_or_default();
+        }
+    }
+
     /// Removes the leaders of the groups of which no majority runs. Their replicas go on naming the last one.
     pub(crate) fn forget_leaders_without_majority(&mut self, running: &BTreeSet<NodeId>) {
         for group in &mut self.groups {
-            let voters = group.voters.iter().filter(|node| running.contains(node)).count();
-            let Some(leader) = group.leader.take_if(|_| voters * 2 <= group.voters.len()) else {
-                continue;
-            };
+            let (voters, count) = group.weakest_voters(|node| running.contains(&node));
+            let lacks_majority = count * 2 <= voters.len();
+            let Some(leader) = group.leader.take_if(|_| lacks_majority) else { continue };
             for node in self.nodes.iter_mut().filter(|node| node.id == leader) {
                 node.leads = node.leads.saturating_sub(1);
             }
@@ -314,6 +342,7 @@ fn group_overview(
         applied: newest(|status| status.applied),
         last,
         voters: members.map_or_else(|| entry.replicas.clone(), |status| status.voters.clone()),
+        joint_voters: Vec::new(),
         learners: members.map(|status| status.learners.clone()).unwrap_or_default(),
         slots: entry.ranges.clone(),
         replicas,

@@ -84,6 +84,11 @@ pub trait LocalGroups: LocalReader {
     /// knows.
     fn confirmation_age(&self, group: GroupId) -> Option<Duration>;
 
+    /// Returns both sets of voters, if the local replica of a group is in a joint membership change.
+    fn joint_voters(&self, _group: GroupId) -> Option<Vec<Vec<NodeId>>> {
+        None
+    }
+
     /// Returns the catalog, as far as this node knows it.
     fn catalog(&self) -> watch::Receiver<Option<Arc<Catalog>>>;
 
@@ -180,6 +185,11 @@ impl LocalGroups for Groups {
 
     fn confirmation_age(&self, group: GroupId) -> Option<Duration> {
         Self::confirmation_age(self, group)
+    }
+
+    fn joint_voters(&self, group: GroupId) -> Option<Vec<Vec<NodeId>>> {
+        let (_, sets) = self.group(group)?.voter_sets().filter(|(_, sets)| sets.len() > 1)?;
+        Some(sets.into_iter().map(|set| set.into_iter().map(NodeId).collect()).collect())
     }
 
     fn catalog(&self) -> watch::Receiver<Option<Arc<Catalog>>> {

@@ -237,10 +237,11 @@ impl Service {
                 None => {}
             }
         }
-        let view = match catalog {
+        let mut view = match catalog {
             Some(catalog) => merge(catalog, here, &statuses),
             None => ClusterView::unknown(here),
         };
+        view.add_joint_voters(&reports);
         (view, reports, clock_leads)
     }
 

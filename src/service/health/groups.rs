@@ -29,7 +29,9 @@ pub(super) enum Availability {
 pub(super) struct Assessed<'a> {
     pub(super) info: &'a GroupInfo,
     pub(super) availability: Availability,
-    /// The voters that run.
+    /// The voters; during a joint membership change the set that is nearer to the loss of its majority.
+    pub(super) voters: &'a [NodeId],
+    /// Those of them that run.
     pub(super) running: usize,
     /// How long it has had no leader, if this is known.
     leaderless_ms: Option<u64>,
@@ -43,7 +45,7 @@ impl Assessed<'_> {
 
     /// Returns the number of voters that must run.
     pub(super) fn needed(&self) -> usize {
-        self.info.voters.len() / 2 + 1
+        self.voters.len() / 2 + 1
     }
 }
 
@@ -58,13 +60,13 @@ impl<'a> Assessment<'a> {
         let ages = ages(facts);
         let running = facts.running();
         let assess = |info: &'a GroupInfo| {
-            let is_running = |node: &&NodeId| {
+            let is_running = |node: NodeId| {
                 let stopped = |status| status == Some(Role::Stopped);
-                running.contains(node) && !stopped(role(info, **node))
+                running.contains(&node) && !stopped(role(info, node))
             };
-            let count = info.voters.iter().filter(is_running).count();
+            let (voters, count) = info.weakest_voters(is_running);
             let confirmation = confirmation(info, &ages);
-            let availability = if count * 2 <= info.voters.len() {
+            let availability = if count * 2 <= voters.len() {
                 Availability::NoMajority
             } else if is_led(info, &running) {
                 Availability::Served
@@ -74,11 +76,11 @@ impl<'a> Assessment<'a> {
                 Availability::Electing
             };
             let leaderless_ms = match (availability, confirmation) {
-                (Availability::NoMajority, _) => majority_lost_ms(facts, info, count),
+                (Availability::NoMajority, _) => majority_lost_ms(facts, voters, count),
                 (_, Confirmation::Old(age)) => Some(age),
                 (_, Confirmation::Recent | Confirmation::Never) => None,
             };
-            Assessed { info, availability, running: count, leaderless_ms }
+            Assessed { info, availability, voters, running: count, leaderless_ms }
         };
         Self { groups: facts.view.groups.iter().map(assess).collect() }
     }
@@ -94,12 +96,12 @@ impl<'a> Assessment<'a> {
 }
 
 /// Returns how long ago a group lost its majority: with the loss of the voter that left too few.
-fn majority_lost_ms(facts: &Facts, info: &GroupInfo, running: usize) -> Option<u64> {
-    let silent = info.voters.iter().filter(|node| !facts.runs(**node));
+fn majority_lost_ms(facts: &Facts, voters: &[NodeId], running: usize) -> Option<u64> {
+    let silent = voters.iter().filter(|node| !facts.runs(**node));
     let mut ages: Vec<Option<u64>> = silent.map(|node| facts.silent_ms(*node)).collect();
     // A loss of unknown age is the oldest one.
     ages.sort_unstable_by_key(|age| age.unwrap_or(u64::MAX));
-    let too_few = (info.voters.len() / 2 + 1).checked_sub(running + 1)?;
+    let too_few = (voters.len() / 2 + 1).checked_sub(running + 1)?;
     ages.get(too_few).copied().flatten()
 }
 
@@ -188,7 +190,7 @@ pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
 }
 
 fn no_majority(facts: &Facts, groups: &[&Assessed<'_>]) -> Option<Problem> {
-    let voters = groups.iter().flat_map(|group| &group.info.voters);
+    let voters = groups.iter().flat_map(|group| group.voters);
     let silent: BTreeSet<&NodeId> = voters.filter(|node| !facts.runs(**node)).collect();
     let silent: Vec<&NodeId> = silent.into_iter().collect();
     let missing = groups.iter().map(|group| group.needed().saturating_sub(group.running)).max()?;

@@ -64,11 +64,11 @@ fn unreachable(facts: &Facts, groups: &Assessment<'_>, node: &NodeInfo) -> Probl
     }
     // The groups with the fewest copies say most.
     if let Some(weakest) = held.iter().min_by_key(|group| group.running) {
-        let (running, of) = (weakest.running, weakest.info.voters.len());
+        let (running, of) = (weakest.running, weakest.voters.len());
         let alike = held.iter().filter(|group| group.running == running).count();
         let (has, them) = if alike == 1 { ("has", "it") } else { ("have", "them") };
         effect.push_str(&format!(" {} {has} {running} of {of} copies", count(alike, "group")));
-        let slow = weakest.info.voters.iter().copied().filter(|node| is_slow(facts, *node));
+        let slow = weakest.voters.iter().copied().filter(|node| is_slow(facts, *node));
         let slow: Vec<NodeId> = slow.collect();
         if !slow.is_empty() {
             let does = if slow.len() == 1 { "does" } else { "do" };

@@ -3,7 +3,7 @@
 //! Promises: it has a bounded size. Times are ages, so that the clocks of two nodes may differ.
 //! Relies on the layers above for what only they know of the machine ([`MachineReport`]).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -50,6 +50,10 @@ pub struct HealthReport {
     /// Its transactions across groups, which follow that list; `None` from a released node.
     #[serde(skip)]
     pub transactions: Option<TransactionHealth>,
+    /// The groups whose replica here is in a joint membership change, with both sets of voters. The list
+    /// follows the transactions.
+    #[serde(skip)]
+    pub joint_voters: BTreeMap<GroupId, Vec<Vec<NodeId>>>,
 }
 
 /// The transactions across groups at a node.
@@ -122,21 +126,23 @@ pub type DescribeMachine = Box<dyn Fn() -> MachineReport + Send + Sync>;
 
 impl HealthReport {
     pub(crate) fn encode(&self) -> Bytes {
-        let lists = codec::seal(&(&self.not_handed_over, self.transactions), &[]);
+        let lists =
+            codec::seal(&(&self.not_handed_over, self.transactions, &self.joint_voters), &[]);
         codec::seal(self, &[&[u8::from(self.has_token_file)], &lists])
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         // A later release may append fields.
         let (report, later_fields) = codec::open(WHAT, bytes)?;
-        let (not_handed_over, transactions) = match later_fields.len() {
-            0 | 1 => (Vec::new(), None),
+        let (not_handed_over, transactions, joint_voters) = match later_fields.len() {
+            0 | 1 => (Vec::new(), None, BTreeMap::new()),
             _ => codec::open(WHAT, &later_fields.slice(1..))?.0,
         };
         Ok(Self {
             has_token_file: later_fields.first() == Some(&1),
             not_handed_over,
             transactions,
+            joint_voters,
             ..report
         })
     }
@@ -152,6 +158,8 @@ impl Coordinator {
         let lost = others.filter(|node| *node != self.node && !self.transport.is_connected(*node));
         let hosted = self.groups.statuses().into_iter().map(|status| status.group);
         let hosted = hosted.filter(|group| routes.catalog.groups.contains_key(group));
+        let joint_voters =
+            hosted.clone().filter_map(|group| Some((group, self.groups.joint_voters(group)?)));
         let unconfirmed = hosted.filter_map(|group| {
             let age = self.groups.confirmation_age(group);
             let is_recent = age.is_some_and(|age| age < HEALTH_CONFIRMED_RECENTLY);
@@ -176,6 +184,7 @@ impl Coordinator {
             eventual,
             has_token_file: self.access_changes.has_token_file(),
             not_handed_over,
+            joint_voters: joint_voters.collect(),
             transactions: Some(TransactionHealth {
                 committed: self.metrics.transactions.committed.get(),
                 conflicts: self.metrics.transactions.conflicts.get(),

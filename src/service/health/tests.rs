@@ -47,6 +47,7 @@ fn group(id: u64, slots: Option<(u16, u16)>) -> GroupInfo {
         applied: 9,
         last: 9,
         voters: (1..=3).map(NodeId).collect(),
+        joint_voters: Vec::new(),
         learners: Vec::new(),
         slots: slots
             .map(|(first, last)| SlotRange { first: slot(first), last: slot(last) })
