@@ -156,8 +156,7 @@ impl Facts {
     /// Returns the nodes that answer and are connected to this one.
     fn connected_to(&self, node: NodeId) -> Vec<NodeId> {
         let others = self.reports.iter().filter(|(from, _)| **from != node);
-        let connected =
-            others.filter(|(_, report)| report.lost_nodes.iter().all(|(lost, _)| *lost != node));
+        let connected = others.filter(|(_, report)| report.is_connected_to(node));
         connected.map(|(from, _)| *from).collect()
     }
 

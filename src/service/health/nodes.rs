@@ -8,7 +8,7 @@ use tetrarch_placement::waits::Wait;
 
 use super::groups::{Assessment, Availability};
 use super::text::{count, names, nodes, unserved_keys};
-use super::{Facts, HealthReport, Problem, Severity, Subject};
+use super::{Facts, Problem, Severity, Subject};
 use crate::cluster::NodeInfo;
 use crate::limits::{HEALTH_CLOCK_MS, HEALTH_RECONNECT_MAX};
 
@@ -177,9 +177,7 @@ fn disconnected(facts: &Facts) -> Vec<Problem> {
 /// Returns whether a node is connected to the one that responds, but has not answered it in time.
 fn is_slow(facts: &Facts, node: NodeId) -> bool {
     let own = facts.reports.get(&facts.view.answered_by);
-    let is_connected =
-        |report: &HealthReport| report.lost_nodes.iter().all(|(lost, _)| *lost != node);
-    own.is_some_and(is_connected) && !facts.answers(node)
+    own.is_some_and(|report| report.is_connected_to(node)) && !facts.answers(node)
 }
 
 /// Returns the nodes that are connected, but have not answered in time.

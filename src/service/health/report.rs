@@ -54,6 +54,9 @@ pub struct HealthReport {
     /// follows the transactions.
     #[serde(skip)]
     pub joint_voters: BTreeMap<GroupId, Vec<Vec<NodeId>>>,
+    /// The members by its catalog, which may be old. They follow that list; `None` from a released node.
+    #[serde(skip)]
+    pub members: Option<BTreeSet<NodeId>>,
 }
 
 /// The transactions across groups at a node.
@@ -125,17 +128,25 @@ pub struct EventualHealth {
 pub type DescribeMachine = Box<dyn Fn() -> MachineReport + Send + Sync>;
 
 impl HealthReport {
+    /// Returns whether the sender has a connection to a node. It does not miss a node that it has not heard of.
+    pub(super) fn is_connected_to(&self, node: NodeId) -> bool {
+        self.members.as_ref().is_none_or(|members| members.contains(&node))
+            && self.lost_nodes.iter().all(|(lost, _)| *lost != node)
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
-        let lists =
-            codec::seal(&(&self.not_handed_over, self.transactions, &self.joint_voters), &[]);
+        let lists = codec::seal(
+            &(&self.not_handed_over, self.transactions, &self.joint_voters, &self.members),
+            &[],
+        );
         codec::seal(self, &[&[u8::from(self.has_token_file)], &lists])
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         // A later release may append fields.
         let (report, later_fields) = codec::open(WHAT, bytes)?;
-        let (not_handed_over, transactions, joint_voters) = match later_fields.len() {
-            0 | 1 => (Vec::new(), None, BTreeMap::new()),
+        let (not_handed_over, transactions, joint_voters, members) = match later_fields.len() {
+            0 | 1 => (Vec::new(), None, BTreeMap::new(), None),
             _ => codec::open(WHAT, &later_fields.slice(1..))?.0,
         };
         Ok(Self {
@@ -143,6 +154,7 @@ impl HealthReport {
             not_handed_over,
             transactions,
             joint_voters,
+            members,
             ..report
         })
     }
@@ -154,8 +166,9 @@ impl Coordinator {
         let now = self.env.clock.now();
         let age = |since: Moment| ms(now.since(since));
         let Some(routes) = self.routing_table() else { return HealthReport::default() };
-        let others = routes.catalog.present_nodes().map(|(node, _)| node);
-        let lost = others.filter(|node| *node != self.node && !self.transport.is_connected(*node));
+        let members = || routes.catalog.present_nodes().map(|(node, _)| node);
+        let lost =
+            members().filter(|node| *node != self.node && !self.transport.is_connected(*node));
         let hosted = self.groups.statuses().into_iter().map(|status| status.group);
         let hosted = hosted.filter(|group| routes.catalog.groups.contains_key(group));
         let joint_voters =
@@ -185,6 +198,7 @@ impl Coordinator {
             has_token_file: self.access_changes.has_token_file(),
             not_handed_over,
             joint_voters: joint_voters.collect(),
+            members: Some(members().collect()),
             transactions: Some(TransactionHealth {
                 committed: self.metrics.transactions.committed.get(),
                 conflicts: self.metrics.transactions.conflicts.get(),

@@ -257,6 +257,16 @@ fn node_that_others_reach_is_only_disconnected() {
 }
 
 #[test]
+fn a_node_with_an_old_catalog_does_not_hide_a_dead_one() {
+    let mut facts = healthy();
+    kill(&mut facts, 3, 60_000);
+    let old = report(&mut facts, 2);
+    (old.lost_nodes, old.members) = (Vec::new(), Some([NodeId(1), NodeId(2)].into()));
+    *old = HealthReport::decode(&old.encode()).unwrap();
+    assert_eq!(codes(&facts), ["node_unreachable"]);
+}
+
+#[test]
 fn slow_and_starting_nodes_are_told_apart() {
     let mut facts = healthy();
     facts.view.nodes[2].answered = None;
