@@ -76,11 +76,21 @@ fn check_copies(world: &World, census: &Census, group: GroupId) -> Result<(), St
     }
     // A dead voter too many costs tolerance. A living one may stand in for a dead one.
     let has_dead = replicas.iter().any(|node| census.dead.contains(node));
-    let is_standing_in = kept < wanted && !has_dead;
+    let is_standing_in =
+        (kept < wanted || replicas.len() <= kept_copies(world, census, group)) && !has_dead;
     if replicas.len() > wanted && !is_standing_in && dead_successors(census, replicas).is_empty() {
         return Err(format!("group {group} has {replicas:?}, and wants only {wanted}"));
     }
     Ok(())
+}
+
+/// Returns how many living copies a group keeps. Dead nodes that the cluster replaces by itself count, since
+/// their death is no reason to give up a copy.
+fn kept_copies(world: &World, census: &Census, group: GroupId) -> usize {
+    let mut staying = census.catalog.staying_voters();
+    staying.retain(|node| !world.plan.is_reader(node.0));
+    let copies = if group == GroupId::SYSTEM { 3 } else { census.catalog.replicas };
+    staying.len().min(usize::try_from(copies).unwrap())
 }
 
 /// Returns the dead nodes that should replace any of these. The cluster waits for a node that the
