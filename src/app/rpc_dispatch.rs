@@ -31,7 +31,7 @@ impl PeerRequestHandler for RpcDispatcher {
     async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
         match channel {
             FORWARD => self.service.handle(from, body).await,
-            STATUS => Ok(self.service.status()),
+            STATUS => Ok(self.service.status(&body)),
             HEALTH_REPORT => Ok(self.service.health()),
             REPLICA_READ => self.service.replica_read(body).await,
             MODE_SWITCH => self.service.mode_switch(body).await,

@@ -287,7 +287,8 @@ async fn status_text(client: &Client, json: bool) -> Result<String, CommandError
     let overview = document.overview;
     let uses_tls = client.endpoints().iter().any(|url| url.starts_with("https://"));
     let scheme = if uses_tls { "https" } else { "http" };
-    let grid = cluster_grid::draw(&overview.status, scheme, width());
+    let grid =
+        cluster_grid::draw(&overview.status, document.fault_tolerance.as_ref(), scheme, width());
     let problems = problems::draw(&overview, width());
     let backup = backup.unwrap_or_default();
     Ok(format!("{name}{}\n{resharding}{tolerance}{backup}{problems}", grid.trim_end())

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use anstyle::{AnsiColor, Style};
 
 use super::print::styled;
-use tetrarch_wire::{ClusterStatus, ClusterView, GroupView, NodeView, UpgradeView};
+use tetrarch_wire::{ClusterStatus, ClusterView, GroupView, NodeView, ToleranceView, UpgradeView};
 
 /// The most blocks of groups that fit on a screen; beyond it counts are clearer.
 const BLOCKS_MAX: usize = 4;
@@ -42,7 +42,12 @@ fn style(mark: char) -> Style {
 }
 
 /// Renders the cluster for a terminal of this width, with the URLs of the nodes in this scheme.
-pub(super) fn draw(status: &ClusterStatus, scheme: &str, width: usize) -> String {
+pub(super) fn draw(
+    status: &ClusterStatus,
+    tolerance: Option<&ToleranceView>,
+    scheme: &str,
+    width: usize,
+) -> String {
     let view = &status.view;
     let mut out = String::new();
     let line = |out: &mut String, text: String| {
@@ -99,7 +104,7 @@ pub(super) fn draw(status: &ClusterStatus, scheme: &str, width: usize) -> String
     if !headless.is_empty() {
         line(&mut out, format!("without a known leader: {}", headless.join(", ")));
     }
-    if let Some(text) = stuck(view) {
+    if let Some(text) = stuck(view, tolerance) {
         line(&mut out, styled(AnsiColor::Red.on_default(), text));
     }
     out
@@ -148,12 +153,17 @@ fn needs_moves(view: &ClusterView) -> bool {
 }
 
 /// The groups without a majority, and the nodes that they need for one.
-fn stuck(view: &ClusterView) -> Option<String> {
+fn stuck(view: &ClusterView, tolerance: Option<&ToleranceView>) -> Option<String> {
     let is_silent = |id: &u64| view.nodes.iter().any(|node| node.id == *id && !node.reachable);
     let (mut groups, mut missing) = (Vec::new(), BTreeSet::new());
     for group in &view.groups {
         let silent: Vec<u64> = group.voters.iter().copied().filter(is_silent).collect();
-        if !silent.is_empty() && 2 * (group.voters.len() - silent.len()) <= group.voters.len() {
+        let lacks_majority = match tolerance {
+            Some(tolerance) => tolerance.groups_without_majority.contains(&group.id),
+            // A released node names only the union of the sets of voters.
+            None => 2 * (group.voters.len() - silent.len()) <= group.voters.len(),
+        };
+        if lacks_majority && !silent.is_empty() {
             groups.push(group.id.to_string());
             missing.extend(silent);
         }
@@ -284,7 +294,7 @@ mod tests {
 
     #[test]
     fn grid_shows_leaders_lag_and_unreachable_nodes() {
-        let text = plain(&draw(&view(5), "http", 80));
+        let text = plain(&draw(&view(5), None, "http", 80));
         assert!(text.contains("group    0  1  2  3  4"), "{text}");
         assert!(text.contains("node 1   ●  ·  ●  ·  ·"), "{text}");
         assert!(text.contains("node 2   ▿  ●  ▿  ●  ▿"), "{text}");
@@ -299,9 +309,17 @@ mod tests {
         let mut view = view(3);
         view.view.nodes[1].reachable = false;
         view.view.groups[1].voters = vec![1];
-        let text = plain(&draw(&view, "http", 80));
+        let text = plain(&draw(&view, None, "http", 80));
         assert!(text.contains("without a majority: 0, 2;"), "{text}");
         assert!(text.contains("nodes answer: 2, 3"), "{text}");
+
+        let mut tolerance = ToleranceView::default();
+        tolerance.groups_without_majority = vec![2];
+        let text = plain(&draw(&view, Some(&tolerance), "http", 80));
+        assert!(
+            text.contains("without a majority: 2;"),
+            "the node knows the sets of voters: {text}"
+        );
     }
 
     #[test]
@@ -309,7 +327,7 @@ mod tests {
         let mut status = view(3);
         let mut shows = |upgrade: UpgradeView, part: &str| {
             status.upgrade = Some(upgrade);
-            let text = plain(&draw(&status, "http", 80));
+            let text = plain(&draw(&status, None, "http", 80));
             assert!(text.contains("the upgrade is not finalized") && text.contains(part), "{text}");
         };
         let upgrade = UpgradeView { format: 1, next_format: 2, ..UpgradeView::default() };
@@ -318,23 +336,23 @@ mod tests {
         shows(UpgradeView { held_back_by: vec![1, 3], ..upgrade.clone() }, "of node 1, 3");
         shows(UpgradeView { seconds_left: Some(7_260), ..upgrade }, "by itself in 2 h 1 min");
         status.upgrade = None;
-        assert!(!plain(&draw(&status, "http", 80)).contains("finalized"));
+        assert!(!plain(&draw(&status, None, "http", 80)).contains("finalized"));
     }
 
     #[test]
     fn waiting_change_is_shown_whatever_the_nodes_do() {
         let waits_for = Some("group 1 has no majority".to_owned());
         let placement = Some(tetrarch_wire::PlacementView { waits_for, ..Default::default() });
-        let text = plain(&draw(&ClusterStatus { placement, ..view(3) }, "http", 80));
+        let text = plain(&draw(&ClusterStatus { placement, ..view(3) }, None, "http", 80));
         assert!(text.contains("waiting: group 1 has no majority"), "{text}");
     }
 
     #[test]
     fn grid_wraps_or_counts_many_groups() {
-        let text = plain(&draw(&view(200), "http", 80));
+        let text = plain(&draw(&view(200), None, "http", 80));
         assert!(text.contains("groups   0 to 70") && text.contains("142 to 199"), "{text}");
         assert!(text.lines().all(|l| l.chars().count() <= 80), "{text}");
-        let text = plain(&draw(&view(1000), "http", 80));
+        let text = plain(&draw(&view(1000), None, "http", 80));
         assert!(text.contains("node 1    leads 499"), "{text}");
     }
 }

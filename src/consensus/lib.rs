@@ -47,7 +47,7 @@ pub use membership::node_report::SelfDescription;
 pub use membership::placement_view::PlacementReport;
 pub use raft::groups::{Groups, GroupsConfig};
 pub use raft::proposal_queue::Proposed;
-pub use raft::status::{GroupStatus, Role};
+pub use raft::status::{GroupStatus, Role, VoterSets};
 pub use reads::follower_vote::FollowerVote;
 pub use reads::newest_commits::ConfirmedCommit;
 pub use rpc_channels::{BACKUP_READ, FORWARD, HEALTH_REPORT, MODE_SWITCH, REPLICA_READ, STATUS};

@@ -15,6 +15,7 @@ pub(super) fn view(cluster: &ClusterView) -> Option<ToleranceView> {
     let tolerance = cluster.fault_tolerance.as_ref()?;
     let mut view = ToleranceView::default();
     view.nodes = tolerance.nodes;
+    view.groups_without_majority = tolerance.without_majority.iter().map(|group| group.0).collect();
     view.critical_nodes = tolerance.critical_nodes.iter().map(|node| node.0).collect();
     for (name, zone) in &tolerance.zones {
         let list = if zone.can_be_lost { &mut view.zones } else { &mut view.critical_zones };

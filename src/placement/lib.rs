@@ -68,5 +68,5 @@ pub use recovery::OnlyNode;
 pub use replica_changes::NOT_FINALIZED;
 pub use resharding::{GroupCount, Lineage, Operation, ReshardCommand, Resharding};
 pub use slots::{SlotTable, ranges, slot_of};
-pub use tolerance::{FaultTolerance, GroupVoters, ZoneTolerance};
+pub use tolerance::{FaultTolerance, GroupVoters, ZoneTolerance, weakest_voters};
 pub use topology::{LinkMode, SiteLink, Topology};

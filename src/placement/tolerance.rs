@@ -16,8 +16,8 @@ use tetrarch_model::{GroupId, NodeId};
 pub struct GroupVoters {
     /// The group.
     pub group: GroupId,
-    /// All nodes with a vote; during a joint change those of both sets.
-    pub voters: BTreeSet<NodeId>,
+    /// The sets of voters of which it needs a majority each: two during a joint change, otherwise one.
+    pub sets: Vec<BTreeSet<NodeId>>,
     /// The nodes whose replicas answer.
     pub answering: BTreeSet<NodeId>,
 }
@@ -27,6 +27,8 @@ pub struct GroupVoters {
 pub struct FaultTolerance {
     /// How many nodes can fail, whichever they are; `None` if a group has no majority.
     pub nodes: Option<u64>,
+    /// The groups that have no majority.
+    pub without_majority: BTreeSet<GroupId>,
     /// The nodes whose failure alone costs a group its majority.
     pub critical_nodes: BTreeSet<NodeId>,
     /// Each zone with a voter, and each wider zone around one: `north/a` and `north`.
@@ -49,6 +51,17 @@ fn spare(set: &BTreeSet<NodeId>, counts: impl Fn(NodeId) -> bool) -> Option<usiz
     set.iter().filter(|node| counts(**node)).count().checked_sub(set.len() / 2 + 1)
 }
 
+/// Returns the set of voters that is nearest to the loss of its majority, and how many of its nodes run. The
+/// group has a majority if this set has one.
+pub fn weakest_voters(
+    sets: &[BTreeSet<NodeId>],
+    runs: impl Fn(NodeId) -> bool,
+) -> (&BTreeSet<NodeId>, usize) {
+    static NONE: BTreeSet<NodeId> = BTreeSet::new();
+    let set = sets.iter().min_by_key(|set| spare(set, &runs)).unwrap_or(&NONE);
+    (set, set.iter().filter(|node| runs(**node)).count())
+}
+
 /// Returns a zone and the wider zones around it.
 fn with_outer_zones(zone: &str) -> impl Iterator<Item = &str> {
     let outer = zone.match_indices('/').filter_map(|(at, _)| zone.get(..at));
@@ -58,19 +71,21 @@ fn with_outer_zones(zone: &str) -> impl Iterator<Item = &str> {
 impl Catalog {
     /// Returns what the cluster can lose if its groups have these voters.
     pub fn fault_tolerance(&self, groups: &[GroupVoters]) -> FaultTolerance {
-        let sets: Vec<(&GroupVoters, Vec<BTreeSet<NodeId>>)> =
-            groups.iter().map(|group| (group, self.voter_sets(group))).collect();
-        let (mut spares, mut critical_nodes) = (Vec::new(), BTreeSet::new());
-        for (group, sets) in &sets {
-            for set in sets {
+        let mut spares = Vec::new();
+        let (mut critical_nodes, mut without_majority) = (BTreeSet::new(), BTreeSet::new());
+        for group in groups {
+            for set in &group.sets {
                 let spare = spare(set, |node| group.answering.contains(&node));
-                if spare == Some(0) {
-                    critical_nodes.extend(set.intersection(&group.answering));
+                match spare {
+                    None => without_majority.extend([group.group]),
+                    Some(0) => critical_nodes.extend(set.intersection(&group.answering)),
+                    Some(_) => {}
                 }
                 spares.push(spare);
             }
         }
-        let voters: BTreeSet<NodeId> = groups.iter().flat_map(|g| &g.voters).copied().collect();
+        let voters: BTreeSet<NodeId> =
+            groups.iter().flat_map(|g| &g.sets).flatten().copied().collect();
         let names: BTreeSet<&str> =
             voters.iter().flat_map(|node| with_outer_zones(self.zone(*node))).collect();
         let of_zone = |name: &str| {
@@ -78,7 +93,7 @@ impl Catalog {
             let outside: BTreeSet<NodeId> = outside.copied().collect();
             let has_all_voters = outside.is_empty();
             let mut zone = ZoneTolerance { can_be_lost: true, majority_of: vec![], has_all_voters };
-            for (group, sets) in &sets {
+            for group @ GroupVoters { sets, .. } in groups {
                 let is_outside = |node| outside.contains(&node);
                 let is_left = |node| is_outside(node) && group.answering.contains(&node);
                 zone.can_be_lost &= sets.iter().all(|set| spare(set, is_left).is_some());
@@ -91,6 +106,7 @@ impl Catalog {
         FaultTolerance {
             // `None` is the least.
             nodes: spares.into_iter().min().flatten().map(super::catalog::wide),
+            without_majority,
             critical_nodes,
             zones: names.into_iter().map(of_zone).collect(),
         }
@@ -100,19 +116,18 @@ impl Catalog {
     pub fn recorded_fault_tolerance(&self, answering: &BTreeSet<NodeId>) -> FaultTolerance {
         let groups = self.groups.iter().map(|(group, entry)| GroupVoters {
             group: *group,
-            voters: entry.replicas.iter().copied().collect(),
+            sets: vec![entry.replicas.iter().copied().collect()],
             answering: answering.clone(),
         });
         self.fault_tolerance(&groups.collect::<Vec<_>>())
     }
 
-    /// Returns the sets of voters of which a group needs a majority each.
+    /// Returns the sets of voters that a group probably has, if only their union is known.
     ///
-    /// Replicas report only the union of the sets. While it has all nodes of the group's planned change,
-    /// the group is between the voters before and after that change, and both sets count.
-    fn voter_sets(&self, group: &GroupVoters) -> Vec<BTreeSet<NodeId>> {
-        let voters = &group.voters;
-        let planned = self.change_of(group.group).map(|change| (change.add, change.remove));
+    /// While the union has all nodes of the group's planned change, the group may be between the voters
+    /// before and after that change, and both sets count.
+    pub fn inferred_voter_sets(&self, group: GroupId, voters: &[NodeId]) -> Vec<BTreeSet<NodeId>> {
+        let planned = self.change_of(group).map(|change| (change.add, change.remove));
         // A catalog of format 1 has replacements in the place of planned changes.
         let replacements = voters.iter().filter_map(|node| match self.nodes.get(node)?.state {
             NodeState::Replaced { by } if self.placement.is_none() => Some((Some(by), Some(*node))),
@@ -124,7 +139,7 @@ impl Catalog {
         let without = |node| voters.iter().copied().filter(|voter| Some(*voter) != node).collect();
         match planned.into_iter().chain(replacements).find(is_joint) {
             Some((add, remove)) => vec![without(add), without(remove)],
-            None => vec![voters.clone()],
+            None => vec![without(None)],
         }
     }
 }

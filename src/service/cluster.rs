@@ -16,12 +16,11 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use tetrarch_consensus::rpc_channels::STATUS;
-use tetrarch_consensus::{GroupStatus, Role};
+use tetrarch_consensus::{GroupStatus, Role, VoterSets};
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NodeId, SlotRange};
-use tetrarch_placement::{Catalog, FaultTolerance, GroupEntry, NodeState};
+use tetrarch_placement::{Catalog, FaultTolerance, GroupEntry, NodeState, weakest_voters};
 
-use super::health::HealthReport;
 use super::{PlacementInfo, Service, UpgradeInfo};
 
 pub use join::READER_WOULD_VOTE;
@@ -39,14 +38,37 @@ pub struct NodeReport {
 
 const WHAT: &str = "node report";
 
+/// The request for a report with the sets of voters. Released nodes ignore it; they send an empty request, and
+/// reject a report with appended fields.
+const WITH_VOTER_SETS: Bytes = Bytes::from_static(&[1]);
+
+/// The sets of voters of the replicas that are in a joint membership change: at most one entry for each
+/// replica of the report.
+type JointChanges = BTreeMap<GroupId, Vec<BTreeSet<NodeId>>>;
+
 impl NodeReport {
-    pub(super) fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
+    /// Encodes the report as the response to a request.
+    pub(super) fn encode(&self, request: &[u8]) -> Bytes {
+        if request.is_empty() {
+            return codec::seal(self, &[]);
+        }
+        let joint = self.groups.iter().filter_map(|status| match &status.voter_sets {
+            VoterSets::Joint(sets) => Some((status.group, sets.clone())),
+            VoterSets::Uniform | VoterSets::Unknown => None,
+        });
+        codec::seal(self, &[&codec::seal(&joint.collect::<JointChanges>(), &[])])
     }
 
     fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        let (report, tail) = codec::open(WHAT, bytes)?;
-        codec::no_tail(WHAT, &tail)?;
+        let (mut report, appended): (Self, _) = codec::open(WHAT, bytes)?;
+        if !appended.is_empty() {
+            // A later release may append more.
+            let (mut joint, _): (JointChanges, _) = codec::open(WHAT, &appended)?;
+            for status in &mut report.groups {
+                status.voter_sets =
+                    joint.remove(&status.group).map_or(VoterSets::Uniform, VoterSets::Joint);
+            }
+        }
         Ok(report)
     }
 
@@ -122,25 +144,14 @@ pub struct GroupInfo {
     pub last: u64,
     /// The voters; during a joint membership change those of both sets.
     pub voters: Vec<NodeId>,
-    /// Both sets of voters, if the health reports show a joint membership change.
-    pub joint_voters: Vec<Vec<NodeId>>,
+    /// The sets of voters of which it needs a majority each.
+    pub voter_sets: Vec<BTreeSet<NodeId>>,
     /// The learners: nodes that receive entries without a vote.
     pub learners: Vec<NodeId>,
     /// The slots that it owns.
     pub slots: Vec<SlotRange>,
     /// Its replicas: those that the catalog places and those that reports name.
     pub replicas: Vec<ReplicaInfo>,
-}
-
-impl GroupInfo {
-    /// Returns the set of voters that is nearest to the loss of its majority, and how many of them run. The
-    /// group has a majority if this set has one.
-    pub(crate) fn weakest_voters(&self, runs: impl Fn(NodeId) -> bool) -> (&[NodeId], usize) {
-        let running = |set: &[NodeId]| set.iter().filter(|node| runs(**node)).count();
-        let spare = |set: &&Vec<NodeId>| running(set).checked_sub(set.len() / 2 + 1);
-        let set = self.joint_voters.iter().min_by_key(spare).unwrap_or(&self.voters);
-        (set, running(set))
-    }
 }
 
 /// The cluster as this node sees it.
@@ -179,25 +190,10 @@ impl ClusterView {
         }
     }
 
-    /// Adds the sets of voters of joint membership changes. They are those that the leader reports, or
-    /// without its report those of any replica with the same voters.
-    pub(crate) fn add_joint_voters(&mut self, reports: &BTreeMap<NodeId, HealthReport>) {
-        for group in &mut self.groups {
-            let leader = group.leader.filter(|leader| reports.contains_key(leader));
-            let asked =
-                reports.iter().filter(|(node, _)| leader.is_none_or(|leader| leader == **node));
-            let mut reported = asked.filter_map(|(_, report)| report.joint_voters.get(&group.id));
-            let is_current = |sets: &&Vec<Vec<NodeId>>| {
-                BTreeSet::from_iter(sets.iter().flatten()) == BTreeSet::from_iter(&group.voters)
-            };
-            group.joint_voters = reported.find(is_current).cloned().unwrap_or_default();
-        }
-    }
-
     /// Removes the leaders of the groups of which no majority runs. Their replicas go on naming the last one.
     pub(crate) fn forget_leaders_without_majority(&mut self, running: &BTreeSet<NodeId>) {
         for group in &mut self.groups {
-            let (voters, count) = group.weakest_voters(|node| running.contains(&node));
+            let (voters, count) = weakest_voters(&group.voter_sets, |node| running.contains(&node));
             let lacks_majority = count * 2 <= voters.len();
             let Some(leader) = group.leader.take_if(|_| lacks_majority) else { continue };
             for node in self.nodes.iter_mut().filter(|node| node.id == leader) {
@@ -239,8 +235,13 @@ impl Service {
     }
 
     async fn fetch_report(&self, node: NodeId) -> Option<(NodeId, NodeReport)> {
-        let response = self.call_node(node, STATUS).await?;
+        let response = self.request_status(node).await?;
         Some((node, NodeReport::read(node, &response)?))
+    }
+
+    /// Requests the encoded [`NodeReport`] of another node; `None` if it does not answer.
+    pub(super) async fn request_status(&self, node: NodeId) -> Option<Bytes> {
+        self.call_node_with(node, STATUS, WITH_VOTER_SETS).await
     }
 
     pub(super) fn report(&self) -> NodeReport {
@@ -269,7 +270,9 @@ pub(super) fn merge(
     let groups: Vec<GroupInfo> = catalog
         .groups
         .iter()
-        .map(|(id, entry)| group_overview(*id, entry, statuses.get(id).unwrap_or(&nothing)))
+        .map(|(id, entry)| {
+            group_overview(catalog, *id, entry, statuses.get(id).unwrap_or(&nothing))
+        })
         .collect();
     let count = |matches: &dyn Fn(&GroupInfo) -> bool| {
         groups.iter().map(|group| u64::from(matches(group))).sum::<u64>()
@@ -302,6 +305,7 @@ pub(super) fn merge(
 }
 
 fn group_overview(
+    catalog: &Catalog,
     id: GroupId,
     entry: &GroupEntry,
     statuses: &BTreeMap<NodeId, &GroupStatus>,
@@ -317,10 +321,10 @@ fn group_overview(
     let named =
         || statuses.values().filter(|status| status.term == term).find_map(|status| status.leader);
     let last = leading.and_then(|(_, status)| status.last).unwrap_or_else(|| newest(|s| s.last));
-    // The membership as the leader reports it; without a leader, as the newest term has it.
+    // The membership as the leader reports it; without a leader, as the longest log of the newest term has it.
     let members = leading
         .map(|(_, status)| *status)
-        .or_else(|| statuses.values().copied().max_by_key(|status| status.term));
+        .or_else(|| statuses.values().copied().max_by_key(|status| (status.term, status.last)));
     let mut holders = entry.replicas.clone();
     holders.extend(statuses.keys().filter(|node| !entry.replicas.contains(node)));
     let replicas = holders
@@ -342,11 +346,31 @@ fn group_overview(
         applied: newest(|status| status.applied),
         last,
         voters: members.map_or_else(|| entry.replicas.clone(), |status| status.voters.clone()),
-        joint_voters: Vec::new(),
+        voter_sets: members.map_or_else(
+            || vec![entry.replicas.iter().copied().collect()],
+            |members| with_known_sets(members, statuses).voter_sets(catalog),
+        ),
         learners: members.map(|status| status.learners.clone()).unwrap_or_default(),
         slots: entry.ranges.clone(),
         replicas,
     }
+}
+
+/// Returns a status that names its sets of voters: this one, or for that of a released node the one with the
+/// longest log of the same term and voters.
+fn with_known_sets<'a>(
+    status: &'a GroupStatus,
+    all: &BTreeMap<NodeId, &'a GroupStatus>,
+) -> &'a GroupStatus {
+    let is_known = |status: &GroupStatus| status.voter_sets != VoterSets::Unknown;
+    if is_known(status) {
+        return status;
+    }
+    let alike = all
+        .values()
+        .copied()
+        .filter(|other| (other.term, &other.voters) == (status.term, &status.voters));
+    alike.filter(|other| is_known(other)).max_by_key(|other| other.last).unwrap_or(status)
 }
 
 #[cfg(test)]

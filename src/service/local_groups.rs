@@ -84,13 +84,11 @@ pub trait LocalGroups: LocalReader {
     /// knows.
     fn confirmation_age(&self, group: GroupId) -> Option<Duration>;
 
-    /// Returns both sets of voters, if the local replica of a group is in a joint membership change.
-    fn joint_voters(&self, _group: GroupId) -> Option<Vec<Vec<NodeId>>> {
-        None
-    }
-
     /// Returns the catalog, as far as this node knows it.
     fn catalog(&self) -> watch::Receiver<Option<Arc<Catalog>>>;
+
+    /// Returns the status of the local replica.
+    fn status(&self, group: GroupId) -> Option<GroupStatus>;
 
     /// Returns the status of each local replica.
     fn statuses(&self) -> Vec<GroupStatus>;
@@ -187,13 +185,12 @@ impl LocalGroups for Groups {
         Self::confirmation_age(self, group)
     }
 
-    fn joint_voters(&self, group: GroupId) -> Option<Vec<Vec<NodeId>>> {
-        let (_, sets) = self.group(group)?.voter_sets().filter(|(_, sets)| sets.len() > 1)?;
-        Some(sets.into_iter().map(|set| set.into_iter().map(NodeId).collect()).collect())
-    }
-
     fn catalog(&self) -> watch::Receiver<Option<Arc<Catalog>>> {
         Self::catalog(self)
+    }
+
+    fn status(&self, group: GroupId) -> Option<GroupStatus> {
+        Some(self.group(group)?.status())
     }
 
     fn statuses(&self) -> Vec<GroupStatus> {

@@ -3,11 +3,29 @@
 //! Why it exists: "no known leader" is what a client sees of a cluster that has lost its majority.
 //! The node that responds knows which nodes it reaches, and adds them and the remedy to the error.
 
+use std::collections::BTreeSet;
+
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_placement::{Catalog, weakest_voters};
 
 use super::{Coordinator, ErrorCode, Service};
 
 impl Coordinator {
+    /// Returns the sets of voters that the local replica of a group uses if it votes, and otherwise the
+    /// voters that the catalog records. A replica that is still being copied knows earlier voters.
+    pub(super) fn known_voter_sets(
+        &self,
+        catalog: &Catalog,
+        group: GroupId,
+    ) -> Option<Vec<BTreeSet<NodeId>>> {
+        let recorded = &catalog.groups.get(&group)?.replicas;
+        let voting = self.groups.status(group).filter(|status| status.voters.contains(&self.node));
+        Some(voting.map_or_else(
+            || vec![recorded.iter().copied().collect()],
+            |status| status.voter_sets(catalog),
+        ))
+    }
+
     /// Returns a sentence that names the unreachable voters and the remedy.
     pub(super) fn describe_unreachable(&self, silent: &[&NodeId]) -> String {
         format!(
@@ -27,11 +45,11 @@ impl Service {
             group.filter(|_| matches!(code, ErrorCode::Unavailable | ErrorCode::Undetermined))?;
         let coordinator = &self.coordinator;
         let routes = coordinator.routing_table()?;
-        let voters = &routes.catalog.groups.get(&group)?.replicas;
-        let answers = |node: &&NodeId| {
-            **node == coordinator.node || coordinator.transport.is_connected(**node)
-        };
-        let (answering, silent): (Vec<&NodeId>, Vec<&NodeId>) = voters.iter().partition(answers);
+        let sets = coordinator.known_voter_sets(&routes.catalog, group)?;
+        let answers = |node| node == coordinator.node || coordinator.transport.is_connected(node);
+        let (voters, _) = weakest_voters(&sets, answers);
+        let (answering, silent): (Vec<&NodeId>, Vec<&NodeId>) =
+            voters.iter().partition(|node| answers(**node));
         let needed = voters.len() / 2 + 1;
         (answering.len() < needed).then(|| {
             format!(

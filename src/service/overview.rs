@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use tetrarch_consensus::rpc_channels::{HEALTH_REPORT, STATUS};
+use tetrarch_consensus::rpc_channels::HEALTH_REPORT;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{Channel, Priority};
 use tetrarch_placement::{Catalog, Mode, NodeState};
@@ -193,8 +193,7 @@ impl Service {
                 };
                 (health, clock.wall_ms())
             };
-            let (status, (health, received_ms)) =
-                tokio::join!(self.call_node(*node, STATUS), health);
+            let (status, (health, received_ms)) = tokio::join!(self.request_status(*node), health);
             Replies { node: *node, status, health, sent_ms, received_ms }
         }))
         .await
@@ -202,8 +201,18 @@ impl Service {
 
     /// Requests a report of another node; `None` if it does not answer, or does not know the channel.
     pub(crate) async fn call_node(&self, node: NodeId, channel: Channel) -> Option<Bytes> {
+        self.call_node_with(node, channel, Bytes::new()).await
+    }
+
+    /// Requests a report like [`Self::call_node`], with a body.
+    pub(crate) async fn call_node_with(
+        &self,
+        node: NodeId,
+        channel: Channel,
+        request: Bytes,
+    ) -> Option<Bytes> {
         let transport = &self.coordinator.transport;
-        let call = transport.call(node, channel, Priority::Data, Bytes::new(), STATUS_TIMEOUT);
+        let call = transport.call(node, channel, Priority::Data, request, STATUS_TIMEOUT);
         // The transport has a timeout of its own; this one holds even if that one does not.
         tokio::time::timeout(STATUS_TIMEOUT, call).await.ok()?.ok()
     }
@@ -237,11 +246,10 @@ impl Service {
                 None => {}
             }
         }
-        let mut view = match catalog {
+        let view = match catalog {
             Some(catalog) => merge(catalog, here, &statuses),
             None => ClusterView::unknown(here),
         };
-        view.add_joint_voters(&reports);
         (view, reports, clock_leads)
     }
 

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::limits::READY_AGE_MAX;
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_placement::weakest_voters;
 
 use super::routing::route::RoutingTable;
 use super::{Coordinator, Service};
@@ -125,7 +126,16 @@ impl Coordinator {
                     unserved.without_majority.push(*group);
                     unserved.silent.extend(silent);
                 } else if leader.is_none() {
-                    unserved.leaderless.push(*group);
+                    // A joint change needs a majority of voters that the catalog does not record yet.
+                    let sets = self.known_voter_sets(&routes.catalog, *group).unwrap_or_default();
+                    let runs = |node| node == self.node || self.transport.is_connected(node);
+                    let (voters, running) = weakest_voters(&sets, runs);
+                    if running * 2 <= voters.len() {
+                        unserved.without_majority.push(*group);
+                        unserved.silent.extend(voters.iter().filter(|node| !runs(**node)));
+                    } else {
+                        unserved.leaderless.push(*group);
+                    }
                 }
             } else if reached * 2 <= entry.replicas.len() {
                 unserved.unreachable.push(*group);

@@ -13,27 +13,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use tetrarch_consensus::{
-    FollowerVote, GroupStatus, PendingUpgrade, PlacementReport, ProposeError, ReadError, Role,
-};
+use tetrarch_consensus::{GroupStatus, PendingUpgrade, ProposeError, Role, VoterSets};
 use tetrarch_model::{
-    ClusterId, GroupId, Incarnation, LeaseId, NodeId, OWNED_KEY, Ownership, Slot, SlotRange,
+    ClusterId, GroupId, Incarnation, NodeId, OWNED_KEY, Ownership, Slot, SlotRange,
 };
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand};
 use tetrarch_runtime::metrics::Metrics;
-use tetrarch_runtime::{Clock, Env, Moment, Rng, Tasks};
-use tetrarch_storage::state::{Change, Digest};
-use tetrarch_storage::{Checkpoint, StorageError};
+use tetrarch_runtime::{Env, Rng, Tasks};
+use tetrarch_storage::state::Change;
 
+use local_groups::FakeLocalGroups;
 use machine::AllRows;
 use transport::FakeTransport;
 
-use super::{LocalGroups, LocalRow, Service, ServiceMetrics, ServiceParts};
+use super::{Service, ServiceMetrics, ServiceParts};
 
 /// The state of the connection to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +46,7 @@ pub enum LinkState {
 mod eventual;
 mod held_catalog;
 mod histories;
+mod local_groups;
 mod machine;
 mod proposals;
 mod transport;
@@ -90,6 +88,8 @@ struct State {
     forwards: Vec<NodeId>,
     age: Option<Duration>,
     pending_upgrade: PendingUpgrade,
+    /// How the nodes 1 to 3 form the sets of voters of all groups.
+    voter_sets: VoterSets,
     /// The source of delays, repetitions and losses of commands, while there are any.
     disturbance: Option<Arc<Rng>>,
     /// The number of times that each node was killed.
@@ -144,6 +144,7 @@ impl World {
                 forwards: Vec::new(),
                 age: Some(Duration::from_millis(20)),
                 pending_upgrade: PendingUpgrade::default(),
+                voter_sets: VoterSets::Uniform,
                 disturbance: None,
                 kills: BTreeMap::new(),
             }),
@@ -259,6 +260,10 @@ impl World {
         self.state.lock().links.insert(NodeId(to), link);
     }
 
+    pub fn set_voter_sets(&self, sets: VoterSets) {
+        self.state.lock().voter_sets = sets;
+    }
+
     pub fn set_age(&self, age: Option<Duration>) {
         self.state.lock().age = age;
     }
@@ -288,189 +293,6 @@ impl World {
     }
 }
 
-#[derive(Clone, Debug)]
-struct FakeLocalGroups {
-    node: NodeId,
-    /// The kills of the node before it was made.
-    life: u64,
-    hosts: bool,
-    world: Arc<World>,
-    /// The clock of the node, by which its deadlines are measured.
-    clock: Arc<dyn Clock>,
-}
-
-impl FakeLocalGroups {
-    fn new(world: &Arc<World>, node: NodeId, hosts: bool, env: &Env) -> Arc<Self> {
-        Arc::new(Self {
-            node,
-            life: world.life(node),
-            hosts,
-            world: Arc::clone(world),
-            clock: Arc::clone(&env.clock),
-        })
-    }
-
-    fn applied_here(&self) -> u64 {
-        let state = self.world.state.lock();
-        state.held.get(&self.node).map_or(state.index, |held| held.index)
-    }
-
-    fn leads(&self) -> Result<(), Option<NodeId>> {
-        let leader = *self.world.leader.borrow();
-        if leader == Some(self.node) && self.world.life(self.node) == self.life {
-            Ok(())
-        } else {
-            Err(leader)
-        }
-    }
-}
-
-#[async_trait]
-impl LocalGroups for FakeLocalGroups {
-    async fn propose(
-        &self,
-        group: GroupId,
-        command: Bytes,
-        _: Moment,
-    ) -> Result<(Bytes, u64), ProposeError> {
-        let disturbance = self.world.state.lock().disturbance.clone();
-        if let Some(rng) = disturbance {
-            return self.propose_disturbed(&rng, group, command).await;
-        }
-        let done = self.propose_now(group, &command);
-        // The response never arrives in the same poll in which the command is submitted.
-        tokio::task::yield_now().await;
-        done
-    }
-
-    fn lease_remaining(&self, _: GroupId, _: LeaseId) -> Option<Duration> {
-        None
-    }
-
-    async fn wait_applied(
-        &self,
-        _: GroupId,
-        index: u64,
-        deadline: Moment,
-    ) -> Result<(), ReadError> {
-        if *self.world.is_opening.borrow() {
-            return Err(ReadError::NotHere);
-        }
-        let mut applied = self.world.applied.subscribe();
-        let reached = applied.wait_for(|_| self.applied_here() >= index);
-        let remaining = deadline.since(self.clock.now());
-        match tokio::time::timeout(remaining, reached).await {
-            Ok(_) => Ok(()),
-            Err(_) => Err(ReadError::TimedOut),
-        }
-    }
-
-    async fn barrier(&self, _: GroupId, _: Moment) -> Result<u64, ReadError> {
-        if !self.hosts {
-            return Err(ReadError::NotHere);
-        }
-        self.leads().map_err(|leader| ReadError::NotLeader { leader })?;
-        Ok(self.world.state.lock().index)
-    }
-
-    async fn read_index(&self, group: GroupId, deadline: Moment) -> Result<u64, ReadError> {
-        self.barrier(group, deadline).await
-    }
-
-    fn get(&self, group: GroupId, key: &[u8]) -> Result<LocalRow, ReadError> {
-        if !self.hosts {
-            return Err(ReadError::NotHere);
-        }
-        let state = self.world.state.lock();
-        let (index, rows) = match state.held.get(&self.node) {
-            Some(held) => (held.index, &held.rows),
-            None => (state.index, &state.rows),
-        };
-        Ok(LocalRow { value: rows.get(&(group, Bytes::copy_from_slice(key))).cloned(), index })
-    }
-
-    fn has_transactions(&self, _: GroupId) -> bool {
-        self.hosts
-    }
-
-    fn leader(&self, _: GroupId) -> Option<NodeId> {
-        if self.hosts { *self.world.leader.borrow() } else { None }
-    }
-
-    fn watch_leader(&self, _: GroupId) -> Option<watch::Receiver<Option<NodeId>>> {
-        self.hosts.then(|| self.world.leader.subscribe())
-    }
-
-    fn staleness(&self, _: GroupId) -> Option<Duration> {
-        self.world.state.lock().age
-    }
-
-    fn confirmation_age(&self, _: GroupId) -> Option<Duration> {
-        self.world.state.lock().age
-    }
-
-    fn catalog(&self) -> watch::Receiver<Option<Arc<Catalog>>> {
-        if let Some(held) = self.world.state.lock().held.get(&self.node) {
-            return held.catalog.subscribe();
-        }
-        let state = self.world.state.lock();
-        state.held_catalogs.get(&self.node).unwrap_or(&self.world.catalog).subscribe()
-    }
-
-    fn count_forwarded(&self, _group: GroupId, _from: NodeId, _command: &Bytes) {}
-
-    async fn placement(&self) -> Option<PlacementReport> {
-        None
-    }
-
-    async fn reshard_progress(
-        self: Arc<Self>,
-    ) -> Option<tetrarch_consensus::resharding::ReshardProgress> {
-        None
-    }
-
-    fn vote(&self, _: GroupId) -> Option<FollowerVote> {
-        None
-    }
-
-    fn read_index_by_vote(&self, _: GroupId, _: FollowerVote) -> Option<u64> {
-        None
-    }
-
-    async fn hold_writes(&self, _node: NodeId, _is_held: bool) -> bool {
-        false
-    }
-
-    async fn pending_upgrade(&self, _catalog: &Catalog) -> PendingUpgrade {
-        self.world.state.lock().pending_upgrade.clone()
-    }
-
-    fn statuses(&self) -> Vec<GroupStatus> {
-        let leader = *self.world.leader.borrow();
-        let role = if leader == Some(self.node) { Role::Leader } else { Role::Follower };
-        let groups = if self.hosts { 0..9 } else { 0..0 };
-        groups.map(|id| status(id, leader, role)).collect()
-    }
-
-    fn digest(&self, group: GroupId, until: Moment) -> Result<Option<Digest>, ReadError> {
-        if self.clock.now() >= until {
-            return Ok(None);
-        }
-        let state = self.world.state.lock();
-        let rows = state.rows.keys().filter(|(of, _)| *of == group).count() as u64;
-        Ok(Some(Digest { applied: state.index, rows, digest: group.0 }))
-    }
-
-    fn check_room(&self, _group: GroupId) -> Result<(), StorageError> {
-        Ok(())
-    }
-
-    fn checkpoint(&self, _group: GroupId) -> Result<Checkpoint, ReadError> {
-        // These replicas have no files.
-        Err(ReadError::NotHere)
-    }
-}
-
 /// Returns the status of a replica with everything at index 5 of term 2.
 pub fn status(group: u64, leader: Option<NodeId>, role: Role) -> GroupStatus {
     GroupStatus {
@@ -485,6 +307,7 @@ pub fn status(group: u64, leader: Option<NodeId>, role: Role) -> GroupStatus {
         purged: None,
         replication: BTreeMap::new(),
         voters: vec![NodeId(1), NodeId(2), NodeId(3)],
+        voter_sets: VoterSets::Uniform,
         learners: vec![],
         waiting: 0,
     }

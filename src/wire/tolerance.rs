@@ -13,6 +13,8 @@ use super::{ClusterOverview, ClusterStatus};
 pub struct ToleranceView {
     /// How many nodes can fail, whichever they are; `null` if a group has no majority.
     pub nodes: Option<u64>,
+    /// The groups that have no majority. During a move a group needs a majority of each set of voters.
+    pub groups_without_majority: Vec<u64>,
     /// The nodes whose failure alone costs a group its majority.
     pub critical_nodes: Vec<u64>,
     /// The zones of which any one can be lost. A wider zone such as `north` is listed beside `north/a`.

@@ -25,7 +25,7 @@ use super::network::NetworkFactory;
 use super::proposal_queue::ProposalQueue;
 use super::request_counters::RequestCounters;
 use super::state_machine::StateMachine;
-use super::status::{GroupStatus, Role};
+use super::status::{GroupStatus, Role, VoterSets};
 use super::types::{Fatal, LeaderId, LogId, Raft};
 use crate::limits;
 use crate::maintenance::lease_deadlines::SharedLeaseDeadlines;
@@ -372,6 +372,7 @@ impl Group {
             purged: m.purged.map(|id| id.index),
             replication,
             voters: membership.voter_ids().map(NodeId).collect(),
+            voter_sets: VoterSets::of(membership.get_joint_config()),
             learners: membership.learner_ids().map(NodeId).collect(),
             waiting: self.proposals.waiting(),
         }

@@ -1,10 +1,11 @@
 //! The status of a replica and its group: for `/v1/cluster`, for metrics, for placement.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_placement::Catalog;
 
 /// The role of a replica in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +20,18 @@ pub enum Role {
     Learner,
     /// No longer runs.
     Stopped,
+}
+
+/// The sets of voters of which a replica needs a majority each.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum VoterSets {
+    /// The report does not say: released nodes name only the union of the sets.
+    #[default]
+    Unknown,
+    /// All voters are one set.
+    Uniform,
+    /// The sets before and after a joint membership change.
+    Joint(Vec<BTreeSet<NodeId>>),
 }
 
 /// The status of a replica in its group. Indexes are log positions; `None` means "nothing yet".
@@ -44,15 +57,38 @@ pub struct GroupStatus {
     pub purged: Option<u64>,
     /// Only at the leader: the last entry that each replica is known to hold.
     pub replication: BTreeMap<NodeId, u64>,
-    /// The voters.
+    /// The voters; during a joint membership change those of both sets.
     pub voters: Vec<NodeId>,
+    /// How the voters form sets. It is sent apart from the other fields, whose format is released.
+    #[serde(skip)]
+    pub voter_sets: VoterSets,
     /// The learners.
     pub learners: Vec<NodeId>,
     /// Proposals that wait here.
     pub waiting: usize,
 }
 
+impl VoterSets {
+    /// Converts the sets of a Raft membership.
+    pub(super) fn of(sets: &[BTreeSet<u64>]) -> Self {
+        if sets.len() < 2 {
+            return Self::Uniform;
+        }
+        Self::Joint(sets.iter().map(|set| set.iter().copied().map(NodeId).collect()).collect())
+    }
+}
+
 impl GroupStatus {
+    /// Returns the sets of voters of which this replica needs a majority each. If its node has not named
+    /// them, they are inferred from the catalog.
+    pub fn voter_sets(&self, catalog: &Catalog) -> Vec<BTreeSet<NodeId>> {
+        match &self.voter_sets {
+            VoterSets::Unknown => catalog.inferred_voter_sets(self.group, &self.voters),
+            VoterSets::Uniform => vec![self.voters.iter().copied().collect()],
+            VoterSets::Joint(sets) => sets.clone(),
+        }
+    }
+
     /// Returns how many committed entries are not yet applied here.
     pub fn apply_lag(&self) -> u64 {
         self.committed.unwrap_or(0).saturating_sub(self.applied.unwrap_or(0))

@@ -27,7 +27,7 @@ fn cluster(zones: &[&str]) -> Catalog {
 }
 
 fn group(group: u64, voters: &[u64], answering: &[u64]) -> GroupVoters {
-    GroupVoters { group: GroupId(group), voters: ids(voters), answering: ids(answering) }
+    GroupVoters { group: GroupId(group), sets: vec![ids(voters)], answering: ids(answering) }
 }
 
 fn losable(tolerance: &FaultTolerance) -> Vec<&str> {
@@ -69,13 +69,16 @@ fn joint_membership_needs_a_majority_of_both_sets() {
     let mut catalog = cluster(&["a", "b", "c", "d"]);
     let change = ReplicaChange::new(Some(NodeId(4)), Some(NodeId(3)));
     catalog.placement.as_mut().unwrap().changes.insert(GroupId(1), change);
-    let nodes = |voters, answering| catalog.fault_tolerance(&[group(1, voters, answering)]).nodes;
+    let tolerance = |voters: &[u64], answering| {
+        let sets = catalog.inferred_voter_sets(GroupId(1), &Vec::from_iter(ids(voters)));
+        catalog.fault_tolerance(&[GroupVoters { sets, ..group(1, voters, answering) }])
+    };
+    let nodes = |voters, answering| tolerance(voters, answering).nodes;
     assert_eq!(nodes(&[1, 2, 3], &[1, 2, 3]), Some(1), "the new replica is a learner");
     assert_eq!(nodes(&[1, 2, 3, 4], &[1, 2]), Some(0), "two of four are a majority of both");
     assert_eq!(nodes(&[1, 2, 3, 4], &[1, 3]), None);
     assert_eq!(nodes(&[1, 2, 4], &[1, 2, 4]), Some(1), "the change is made");
-    let joint = catalog.fault_tolerance(&[group(1, &[1, 2, 3, 4], &[1, 2, 4])]);
-    assert_eq!(joint.critical_nodes, ids(&[1, 2]));
+    assert_eq!(tolerance(&[1, 2, 3, 4], &[1, 2, 4]).critical_nodes, ids(&[1, 2]));
 }
 
 proptest! {
@@ -88,7 +91,7 @@ proptest! {
         let nodes = |mask: u32| (0..6).filter(move |at| mask >> at & 1 == 1).map(|at| NodeId(at + 1));
         let groups = (0..).zip(&voters).map(|(id, mask)| GroupVoters {
             group: GroupId(id),
-            voters: nodes(*mask).collect(),
+            sets: vec![nodes(*mask).collect()],
             answering: nodes(answering).collect(),
         });
         let tolerance = catalog.fault_tolerance(&groups.collect::<Vec<_>>());
@@ -97,6 +100,8 @@ proptest! {
         };
         let fatal = (0..64_u32).filter(|lost| !survives(*lost)).map(u32::count_ones).min().unwrap();
         prop_assert_eq!(tolerance.nodes, u64::from(fatal).checked_sub(1));
+        let stopped = (0..).zip(&voters).filter(|(_, set)| (*set & answering).count_ones() * 2 <= set.count_ones());
+        prop_assert_eq!(&tolerance.without_majority, &stopped.map(|(id, _)| GroupId(id)).collect());
         for (name, lost) in [("a", 0b11), ("b", 0b1100), ("c", 0b11_0000)] {
             let can_be_lost = tolerance.zones.get(name).map_or(survives(0), |zone| zone.can_be_lost);
             prop_assert_eq!(can_be_lost, survives(lost));

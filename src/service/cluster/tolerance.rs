@@ -2,11 +2,11 @@
 //!
 //! Relies on `placement` for the computation.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use tetrarch_consensus::Role;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_placement::{Catalog, FaultTolerance, GroupEntry, GroupVoters};
+use tetrarch_placement::{Catalog, FaultTolerance, GroupVoters};
 
 use crate::Service;
 use crate::cluster::{GroupInfo, ReplicaInfo};
@@ -18,7 +18,7 @@ pub(crate) fn of_reports(catalog: &Catalog, groups: &[GroupInfo]) -> FaultTolera
     };
     let voters = groups.iter().map(|group| GroupVoters {
         group: group.id,
-        voters: group.voters.iter().copied().collect(),
+        sets: group.voter_sets.clone(),
         answering: group.replicas.iter().filter(runs).map(|replica| replica.node).collect(),
     });
     catalog.fault_tolerance(&voters.collect::<Vec<_>>())
@@ -33,15 +33,13 @@ impl Service {
             |node: &NodeId| *node == coordinator.node || coordinator.transport.is_connected(*node);
         let present = catalog.present_nodes().map(|(node, _)| node);
         let answering: BTreeSet<NodeId> = present.filter(answers).collect();
-        // A replica that is still being copied knows earlier voters.
-        let statuses = coordinator.groups.statuses().into_iter();
-        let voting = statuses.filter(|status| status.voters.contains(&coordinator.node));
-        let here: BTreeMap<GroupId, Vec<NodeId>> = voting.map(|s| (s.group, s.voters)).collect();
-        let of_group = |(group, entry): (&GroupId, &GroupEntry)| GroupVoters {
-            group: *group,
-            voters: here.get(group).unwrap_or(&entry.replicas).iter().copied().collect(),
-            answering: answering.clone(),
+        let of_group = |group: &GroupId| {
+            let sets = coordinator.known_voter_sets(&catalog, *group)?;
+            Some(GroupVoters { group: *group, sets, answering: answering.clone() })
         };
-        Some(catalog.fault_tolerance(&catalog.groups.iter().map(of_group).collect::<Vec<_>>()))
+        Some(
+            catalog
+                .fault_tolerance(&catalog.groups.keys().filter_map(of_group).collect::<Vec<_>>()),
+        )
     }
 }

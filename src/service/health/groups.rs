@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tetrarch_consensus::Role;
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_placement::weakest_voters;
 
 use super::text::{capitalized, count, names, nodes, size, time, unserved_keys};
 use super::{Facts, Problem, Severity, Subject};
@@ -30,7 +31,7 @@ pub(super) struct Assessed<'a> {
     pub(super) info: &'a GroupInfo,
     pub(super) availability: Availability,
     /// The voters; during a joint membership change the set that is nearer to the loss of its majority.
-    pub(super) voters: &'a [NodeId],
+    pub(super) voters: &'a BTreeSet<NodeId>,
     /// Those of them that run.
     pub(super) running: usize,
     /// How long it has had no leader, if this is known.
@@ -64,7 +65,7 @@ impl<'a> Assessment<'a> {
                 let stopped = |status| status == Some(Role::Stopped);
                 running.contains(&node) && !stopped(role(info, node))
             };
-            let (voters, count) = info.weakest_voters(is_running);
+            let (voters, count) = weakest_voters(&info.voter_sets, is_running);
             let confirmation = confirmation(info, &ages);
             let availability = if count * 2 <= voters.len() {
                 Availability::NoMajority
@@ -96,7 +97,7 @@ impl<'a> Assessment<'a> {
 }
 
 /// Returns how long ago a group lost its majority: with the loss of the voter that left too few.
-fn majority_lost_ms(facts: &Facts, voters: &[NodeId], running: usize) -> Option<u64> {
+fn majority_lost_ms(facts: &Facts, voters: &BTreeSet<NodeId>, running: usize) -> Option<u64> {
     let silent = voters.iter().filter(|node| !facts.runs(**node));
     let mut ages: Vec<Option<u64>> = silent.map(|node| facts.silent_ms(*node)).collect();
     // A loss of unknown age is the oldest one.

@@ -3,7 +3,7 @@
 //! Promises: it has a bounded size. Times are ages, so that the clocks of two nodes may differ.
 //! Relies on the layers above for what only they know of the machine ([`MachineReport`]).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -50,11 +50,7 @@ pub struct HealthReport {
     /// Its transactions across groups, which follow that list; `None` from a released node.
     #[serde(skip)]
     pub transactions: Option<TransactionHealth>,
-    /// The groups whose replica here is in a joint membership change, with both sets of voters. The list
-    /// follows the transactions.
-    #[serde(skip)]
-    pub joint_voters: BTreeMap<GroupId, Vec<Vec<NodeId>>>,
-    /// The members by its catalog, which may be old. They follow that list; `None` from a released node.
+    /// The members by its catalog, which may be old. They follow the transactions; `None` from a released node.
     #[serde(skip)]
     pub members: Option<BTreeSet<NodeId>>,
 }
@@ -135,25 +131,21 @@ impl HealthReport {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let lists = codec::seal(
-            &(&self.not_handed_over, self.transactions, &self.joint_voters, &self.members),
-            &[],
-        );
+        let lists = codec::seal(&(&self.not_handed_over, self.transactions, &self.members), &[]);
         codec::seal(self, &[&[u8::from(self.has_token_file)], &lists])
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         // A later release may append fields.
         let (report, later_fields) = codec::open(WHAT, bytes)?;
-        let (not_handed_over, transactions, joint_voters, members) = match later_fields.len() {
-            0 | 1 => (Vec::new(), None, BTreeMap::new(), None),
+        let (not_handed_over, transactions, members) = match later_fields.len() {
+            0 | 1 => (Vec::new(), None, None),
             _ => codec::open(WHAT, &later_fields.slice(1..))?.0,
         };
         Ok(Self {
             has_token_file: later_fields.first() == Some(&1),
             not_handed_over,
             transactions,
-            joint_voters,
             members,
             ..report
         })
@@ -171,8 +163,6 @@ impl Coordinator {
             members().filter(|node| *node != self.node && !self.transport.is_connected(*node));
         let hosted = self.groups.statuses().into_iter().map(|status| status.group);
         let hosted = hosted.filter(|group| routes.catalog.groups.contains_key(group));
-        let joint_voters =
-            hosted.clone().filter_map(|group| Some((group, self.groups.joint_voters(group)?)));
         let unconfirmed = hosted.filter_map(|group| {
             let age = self.groups.confirmation_age(group);
             let is_recent = age.is_some_and(|age| age < HEALTH_CONFIRMED_RECENTLY);
@@ -197,7 +187,6 @@ impl Coordinator {
             eventual,
             has_token_file: self.access_changes.has_token_file(),
             not_handed_over,
-            joint_voters: joint_voters.collect(),
             members: Some(members().collect()),
             transactions: Some(TransactionHealth {
                 committed: self.metrics.transactions.committed.get(),

@@ -47,7 +47,7 @@ fn group(id: u64, slots: Option<(u16, u16)>) -> GroupInfo {
         applied: 9,
         last: 9,
         voters: (1..=3).map(NodeId).collect(),
-        joint_voters: Vec::new(),
+        voter_sets: vec![(1..=3).map(NodeId).collect()],
         learners: Vec::new(),
         slots: slots
             .map(|(first, last)| SlotRange { first: slot(first), last: slot(last) })
@@ -336,6 +336,7 @@ fn releases_clocks_and_node_count_are_checked() {
     facts.clock_leads.clear();
     facts.view.groups.iter_mut().for_each(|group| {
         (group.leader, group.voters) = (Some(NodeId(1)), vec![NodeId(1)]);
+        group.voter_sets = vec![[NodeId(1)].into()];
         group.replicas[0].status.as_mut().unwrap().role = Role::Leader;
         group.replicas.truncate(1);
     });

@@ -184,7 +184,7 @@ impl ServiceRpcServer {
     }
 
     /// Returns the encoded status of this node and its groups.
-    pub fn status(&self) -> Bytes {
-        self.service.report().encode()
+    pub fn status(&self, request: &[u8]) -> Bytes {
+        self.service.report().encode(request)
     }
 }

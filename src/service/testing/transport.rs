@@ -83,7 +83,7 @@ impl Transport for FakeTransport {
         } else if channel == HEALTH_REPORT {
             rpc_server.health()
         } else {
-            rpc_server.status()
+            rpc_server.status(&body)
         };
         match link {
             LinkState::NoResponse => {

@@ -75,6 +75,20 @@ pub async fn check_tolerance(world: &World, census: &Census, node: NodeId) -> Re
     } else {
         json!({ "nodes": null, "zones": [] })
     };
+    let groups = status["groups"].as_array().into_iter().flatten();
+    let led =
+        groups.filter(|group| !group["leader"].is_null()).filter_map(|group| group["id"].as_u64());
+    let listed = said["groups_without_majority"].as_array().into_iter().flatten();
+    let listed: BTreeSet<GroupId> = listed.filter_map(Value::as_u64).map(GroupId).collect();
+    let led: BTreeSet<GroupId> = led.map(GroupId).collect();
+    let stopped = &census.without_majority;
+    // While the system group has no majority, a node that starts opens no group.
+    let is_exact = listed == *stopped || stopped.contains(&GroupId::SYSTEM);
+    if !is_exact || !listed.is_superset(stopped) || !led.is_disjoint(stopped) {
+        return Err(format!(
+            "{stopped:?} have no majority; node {node} lists {listed:?}, and leaders of {led:?}"
+        ));
+    }
     let mut fields = expected.as_object().into_iter().flatten();
     if fields.any(|(name, value)| said.get(name) != Some(value)) {
         return Err(format!("the cluster can lose {expected}, and node {node} says {said}"));

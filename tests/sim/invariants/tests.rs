@@ -31,6 +31,7 @@ fn status(role: Role, term: u64, committed: u64) -> GroupStatus {
         purged: None,
         replication: BTreeMap::new(),
         voters: vec![NodeId(1), NodeId(2), NodeId(3)],
+        voter_sets: tetrarch::consensus::VoterSets::Uniform,
         learners: Vec::new(),
         waiting: 0,
     }

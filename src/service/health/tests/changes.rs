@@ -60,15 +60,12 @@ fn copies_on_a_node_that_hangs_are_named() {
     assert!(dead.effect.contains("2 of 3 copies, counting node 2, which does not"), "{dead:?}");
 }
 
-/// Returns the facts after the death of node 3, while a node reports a joint change of group 1.
-fn dead_in_joint_change(reporter: u64, sets: [&[u64]; 2]) -> Facts {
+/// Returns the facts after the death of node 3, while group 1 is in a joint change.
+fn dead_in_joint_change(sets: [&[u64]; 2]) -> Facts {
     let mut facts = healthy();
     kill(&mut facts, 3, 60_000);
-    let sent = report(&mut facts, reporter);
-    let sets = sets.map(|set| set.iter().copied().map(NodeId).collect());
-    sent.joint_voters.insert(GroupId(1), sets.to_vec());
-    *sent = HealthReport::decode(&sent.encode()).unwrap();
-    facts.view.add_joint_voters(&facts.reports);
+    facts.view.groups[1].voter_sets =
+        sets.map(|set| set.iter().copied().map(NodeId).collect()).into();
     facts.view.forget_leaders_without_majority(&facts.running());
     facts
 }
@@ -76,7 +73,7 @@ fn dead_in_joint_change(reporter: u64, sets: [&[u64]; 2]) -> Facts {
 #[test]
 fn a_joint_change_needs_a_majority_of_both_sets() {
     for sets in [[&[1, 2][..], &[1, 3]], [&[1, 3], &[1, 2, 3]]] {
-        let facts = dead_in_joint_change(1, sets);
+        let facts = dead_in_joint_change(sets);
         let found = problems(&facts);
         let lost = found.iter().find(|problem| problem.code == "no_majority").unwrap();
         assert_eq!((lost.subject.group, lost.since_ms), (Some(GroupId(1)), Some(NOW - 60_000)));
@@ -87,12 +84,7 @@ fn a_joint_change_needs_a_majority_of_both_sets() {
 }
 
 #[test]
-fn a_joint_change_with_both_majorities_or_an_old_one_stops_no_group() {
-    // Node 1 leads the group, whose voters are the nodes 1 to 3.
-    for (reporter, sets) in
-        [(1, [&[1, 2][..], &[1, 2, 3]]), (2, [&[1, 2], &[1, 3]]), (1, [&[1], &[1, 3]])]
-    {
-        let facts = dead_in_joint_change(reporter, sets);
-        assert_eq!(only(&facts).severity, Severity::Warning, "{sets:?} from node {reporter}");
-    }
+fn a_joint_change_with_both_majorities_stops_no_group() {
+    let facts = dead_in_joint_change([&[1, 2], &[1, 2, 3]]);
+    assert_eq!(only(&facts).severity, Severity::Warning);
 }

@@ -1,0 +1,207 @@
+//! The linearizable groups of a node of a test.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use tetrarch_consensus::{
+    FollowerVote, GroupStatus, PendingUpgrade, PlacementReport, ProposeError, ReadError, Role,
+};
+use tetrarch_model::{GroupId, LeaseId, NodeId};
+use tetrarch_placement::Catalog;
+use tetrarch_runtime::{Clock, Env, Moment};
+use tetrarch_storage::state::Digest;
+use tetrarch_storage::{Checkpoint, StorageError};
+
+use super::{World, status};
+use crate::{LocalGroups, LocalRow};
+
+#[derive(Clone, Debug)]
+pub(super) struct FakeLocalGroups {
+    pub(super) node: NodeId,
+    /// The kills of the node before it was made.
+    pub(super) life: u64,
+    pub(super) hosts: bool,
+    pub(super) world: Arc<World>,
+    /// The clock of the node, by which its deadlines are measured.
+    pub(super) clock: Arc<dyn Clock>,
+}
+
+impl FakeLocalGroups {
+    pub(super) fn new(world: &Arc<World>, node: NodeId, hosts: bool, env: &Env) -> Arc<Self> {
+        Arc::new(Self {
+            node,
+            life: world.life(node),
+            hosts,
+            world: Arc::clone(world),
+            clock: Arc::clone(&env.clock),
+        })
+    }
+
+    pub(super) fn applied_here(&self) -> u64 {
+        let state = self.world.state.lock();
+        state.held.get(&self.node).map_or(state.index, |held| held.index)
+    }
+
+    pub(super) fn leads(&self) -> Result<(), Option<NodeId>> {
+        let leader = *self.world.leader.borrow();
+        if leader == Some(self.node) && self.world.life(self.node) == self.life {
+            Ok(())
+        } else {
+            Err(leader)
+        }
+    }
+}
+
+#[async_trait]
+impl LocalGroups for FakeLocalGroups {
+    async fn propose(
+        &self,
+        group: GroupId,
+        command: Bytes,
+        _: Moment,
+    ) -> Result<(Bytes, u64), ProposeError> {
+        let disturbance = self.world.state.lock().disturbance.clone();
+        if let Some(rng) = disturbance {
+            return self.propose_disturbed(&rng, group, command).await;
+        }
+        let done = self.propose_now(group, &command);
+        // The response never arrives in the same poll in which the command is submitted.
+        tokio::task::yield_now().await;
+        done
+    }
+
+    fn lease_remaining(&self, _: GroupId, _: LeaseId) -> Option<Duration> {
+        None
+    }
+
+    async fn wait_applied(
+        &self,
+        _: GroupId,
+        index: u64,
+        deadline: Moment,
+    ) -> Result<(), ReadError> {
+        if *self.world.is_opening.borrow() {
+            return Err(ReadError::NotHere);
+        }
+        let mut applied = self.world.applied.subscribe();
+        let reached = applied.wait_for(|_| self.applied_here() >= index);
+        let remaining = deadline.since(self.clock.now());
+        match tokio::time::timeout(remaining, reached).await {
+            Ok(_) => Ok(()),
+            Err(_) => Err(ReadError::TimedOut),
+        }
+    }
+
+    async fn barrier(&self, _: GroupId, _: Moment) -> Result<u64, ReadError> {
+        if !self.hosts {
+            return Err(ReadError::NotHere);
+        }
+        self.leads().map_err(|leader| ReadError::NotLeader { leader })?;
+        Ok(self.world.state.lock().index)
+    }
+
+    async fn read_index(&self, group: GroupId, deadline: Moment) -> Result<u64, ReadError> {
+        self.barrier(group, deadline).await
+    }
+
+    fn get(&self, group: GroupId, key: &[u8]) -> Result<LocalRow, ReadError> {
+        if !self.hosts {
+            return Err(ReadError::NotHere);
+        }
+        let state = self.world.state.lock();
+        let (index, rows) = match state.held.get(&self.node) {
+            Some(held) => (held.index, &held.rows),
+            None => (state.index, &state.rows),
+        };
+        Ok(LocalRow { value: rows.get(&(group, Bytes::copy_from_slice(key))).cloned(), index })
+    }
+
+    fn has_transactions(&self, _: GroupId) -> bool {
+        self.hosts
+    }
+
+    fn leader(&self, _: GroupId) -> Option<NodeId> {
+        if self.hosts { *self.world.leader.borrow() } else { None }
+    }
+
+    fn watch_leader(&self, _: GroupId) -> Option<watch::Receiver<Option<NodeId>>> {
+        self.hosts.then(|| self.world.leader.subscribe())
+    }
+
+    fn staleness(&self, _: GroupId) -> Option<Duration> {
+        self.world.state.lock().age
+    }
+
+    fn confirmation_age(&self, _: GroupId) -> Option<Duration> {
+        self.world.state.lock().age
+    }
+
+    fn catalog(&self) -> watch::Receiver<Option<Arc<Catalog>>> {
+        if let Some(held) = self.world.state.lock().held.get(&self.node) {
+            return held.catalog.subscribe();
+        }
+        let state = self.world.state.lock();
+        state.held_catalogs.get(&self.node).unwrap_or(&self.world.catalog).subscribe()
+    }
+
+    fn count_forwarded(&self, _group: GroupId, _from: NodeId, _command: &Bytes) {}
+
+    async fn placement(&self) -> Option<PlacementReport> {
+        None
+    }
+
+    async fn reshard_progress(
+        self: Arc<Self>,
+    ) -> Option<tetrarch_consensus::resharding::ReshardProgress> {
+        None
+    }
+
+    fn vote(&self, _: GroupId) -> Option<FollowerVote> {
+        None
+    }
+
+    fn read_index_by_vote(&self, _: GroupId, _: FollowerVote) -> Option<u64> {
+        None
+    }
+
+    async fn hold_writes(&self, _node: NodeId, _is_held: bool) -> bool {
+        false
+    }
+
+    async fn pending_upgrade(&self, _catalog: &Catalog) -> PendingUpgrade {
+        self.world.state.lock().pending_upgrade.clone()
+    }
+
+    fn status(&self, group: GroupId) -> Option<GroupStatus> {
+        let leader = *self.world.leader.borrow();
+        let role = if leader == Some(self.node) { Role::Leader } else { Role::Follower };
+        let voter_sets = self.world.state.lock().voter_sets.clone();
+        self.hosts.then(|| GroupStatus { voter_sets, ..status(group.0, leader, role) })
+    }
+
+    fn statuses(&self) -> Vec<GroupStatus> {
+        (0..9).filter_map(|id| self.status(GroupId(id))).collect()
+    }
+
+    fn digest(&self, group: GroupId, until: Moment) -> Result<Option<Digest>, ReadError> {
+        if self.clock.now() >= until {
+            return Ok(None);
+        }
+        let state = self.world.state.lock();
+        let rows = state.rows.keys().filter(|(of, _)| *of == group).count() as u64;
+        Ok(Some(Digest { applied: state.index, rows, digest: group.0 }))
+    }
+
+    fn check_room(&self, _group: GroupId) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn checkpoint(&self, _group: GroupId) -> Result<Checkpoint, ReadError> {
+        // These replicas have no files.
+        Err(ReadError::NotHere)
+    }
+}
