@@ -41,7 +41,8 @@ const MEMBERSHIP_SEEDS: [u64; 2] = [2, 4];
 const REGRESSION_SEEDS: [u64; 7] = [13, 100, 339, 478, 496, 618, 2787];
 
 /// Seeds in which commands are accepted while nodes are dead. The large ones have shown a fault.
-const DEAD_NODES_SEEDS: [u64; 7] = [1, 2, 11, 51, 436_474_247, 436_474_644, 436_474_762];
+const DEAD_NODES_SEEDS: [u64; 8] =
+    [1, 2, 11, 51, 436_474_247, 436_474_644, 436_474_762, 436_474_925];
 
 /// The number of such seeds of the long sweep.
 const DEAD_NODES_SEEDS_LONG: u64 = 12;

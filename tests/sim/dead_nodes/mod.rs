@@ -70,8 +70,16 @@ pub async fn rest(world: &World) -> Result<Rest, String> {
 
 async fn examine(world: &World, census: &Census) -> Result<Rest, String> {
     // A node that starts while the system group has no majority opens no group.
-    let serving = census.running.iter().filter(|(_, node)| !node.groups().all().is_empty());
-    let serving: Vec<_> = serving.map(|(id, _)| *id).collect();
+    let opened = census.running.iter().filter(|(_, node)| !node.groups().all().is_empty());
+    let mut serving = Vec::new();
+    for (id, node) in opened {
+        if node.groups().catalog().borrow().as_ref().is_some_and(|catalog| catalog.is_founded()) {
+            serving.push(*id);
+        } else {
+            // The majority has died while this new node copied the system group.
+            status::check_no_cluster_known(world, *id).await?;
+        }
+    }
     let node = serving.get(usize::try_from(world.plan.seed).unwrap() % serving.len().max(1));
     if census.without_majority.contains(&GroupId::SYSTEM) {
         if let Some(node) = node {

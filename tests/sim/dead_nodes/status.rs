@@ -47,6 +47,19 @@ pub async fn check_problems(world: &World, census: &Census, node: NodeId) -> Res
     Ok(())
 }
 
+/// Checks that a node without a catalog reports this as a critical problem. It knows no members to miss.
+///
+/// # Errors
+///
+/// What it reports instead.
+pub async fn check_no_cluster_known(world: &World, node: NodeId) -> Result<(), String> {
+    let ClusterOverview { problems, .. } = ask(world, node, OVERVIEW_PATH).await?;
+    if !problems.iter().any(|one| one.code == "node_starting" && one.severity == "critical") {
+        return Err(format!("node {node} has no catalog, and reports {problems:?}"));
+    }
+    Ok(())
+}
+
 /// Checks what the status of a node says that the cluster can lose.
 ///
 /// # Errors
