@@ -1,5 +1,6 @@
 //! A node stays within its memory under the most costly requests, and goes on serving small ones.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use futures_util::future::join_all;
 use reqwest::{Client, Method, RequestBuilder};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::sync::watch;
 
 use crate::support::node::Node;
 use crate::support::ports;
@@ -49,6 +51,9 @@ struct Costly {
     path: &'static str,
     body: Bytes,
     status: u16,
+    /// Whether it is sent only after the first response to the request before it in the list. Both wait in
+    /// one queue for memory, and its unread responses would keep that memory until the other is refused.
+    is_sent_later: bool,
 }
 
 struct Setup {
@@ -148,6 +153,7 @@ impl Setup {
             path,
             body: body.into(),
             status,
+            is_sent_later: (path, status) == (txn_path, 200),
         };
         requests.into_iter().map(costly).collect()
     }
@@ -167,8 +173,16 @@ impl Setup {
             }
             response
         };
-        let each = requests.iter().map(async |costly| {
-            let all = join_all((0..times).map(|n| send(costly, if n % 2 == 0 { read } else { 0 })));
+        let answered = watch::Sender::new(BTreeSet::new());
+        let each = requests.iter().enumerate().map(async |(at, costly)| {
+            if let Some(before) = at.checked_sub(1).filter(|_| costly.is_sent_later) {
+                answered.subscribe().wait_for(|all| all.contains(&before)).await.unwrap();
+            }
+            let all = join_all((0..times).map(async |n| {
+                let response = send(costly, if n % 2 == 0 { read } else { 0 }).await;
+                answered.send_if_modified(|all| all.insert(at));
+                response
+            }));
             let all = all.await;
             let served = all.iter().filter(|response| response.status() == costly.status).count();
             println!("{} of {} bytes: {served} of {times} served", costly.path, costly.body.len());
