@@ -76,8 +76,13 @@ fn counters_stay_exact_under_cuts_trims_and_kills() {
         let mut world = World::new(seed, 4, DataType::Counter, topology).await;
         let mut sums: BTreeMap<String, i64> = BTreeMap::new();
         let syncs = |world: &World, node| world.run(node).streams.metrics().state_syncs.get();
-        let mut syncs_of_ended_runs = 0;
-        for _ in 0..30 {
+        let (mut syncs_of_ended_runs, mut rounds) = (0, 0);
+        // A seed does not fix the order of the tasks, and a ring may relay around all cuts of 30 rounds.
+        while rounds < 30
+            || syncs_of_ended_runs + (1..=4).map(|node| syncs(&world, node)).sum::<u64>() == 0
+        {
+            rounds += 1;
+            assert!(rounds <= 300, "no state sync");
             let (one, other) = world.pair();
             match world.rng.below(8) {
                 0..=2 => cut(&world, one, other),
@@ -98,10 +103,6 @@ fn counters_stay_exact_under_cuts_trims_and_kills() {
         world.network.heal_all();
         world.converge().await;
         assert_sums(&world, &sums);
-        assert!(
-            syncs_of_ended_runs > 0 || (1..=4).any(|node| syncs(&world, node) > 0),
-            "no state sync"
-        );
     });
 }
 
