@@ -96,6 +96,13 @@ struct State {
     kills: BTreeMap<NodeId, u64>,
 }
 
+impl State {
+    /// Returns the index that a node has applied, and its rows.
+    fn applied_by(&self, node: NodeId) -> (u64, &AllRows) {
+        self.held.get(&node).map_or((self.index, &self.rows), |held| (held.index, &held.rows))
+    }
+}
+
 /// The state that all nodes share.
 #[derive(Debug)]
 pub struct World {

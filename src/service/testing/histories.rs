@@ -47,10 +47,7 @@ impl LocalReader for FakeLocalGroups {
             return Err(ReadError::NotHere);
         }
         let state = self.world.state.lock();
-        let (index, rows) = match state.held.get(&self.node) {
-            Some(held) => (held.index, &held.rows),
-            None => (state.index, &state.rows),
-        };
+        let (index, rows) = state.applied_by(self.node);
         let at = page.at.unwrap_or(index);
         if at < state.floor {
             return Ok(Err(HistoryTrimmed { floor: state.floor }));

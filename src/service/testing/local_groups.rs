@@ -113,10 +113,7 @@ impl LocalGroups for FakeLocalGroups {
             return Err(ReadError::NotHere);
         }
         let state = self.world.state.lock();
-        let (index, rows) = match state.held.get(&self.node) {
-            Some(held) => (held.index, &held.rows),
-            None => (state.index, &state.rows),
-        };
+        let (index, rows) = state.applied_by(self.node);
         Ok(LocalRow { value: rows.get(&(group, Bytes::copy_from_slice(key))).cloned(), index })
     }
 
