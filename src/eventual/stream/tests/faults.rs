@@ -65,6 +65,18 @@ fn counters_stay_exact_under_cuts_in_ring_and_hub() {
     });
 }
 
+/// Cuts node 4 off, and trims writes that it lacks from all other logs. Returns the sum of these writes.
+async fn trim_what_a_node_lacks(world: &World, key: &str) -> i64 {
+    (1..4).for_each(|node| cut(world, node, 4));
+    for _ in 0..3 {
+        world.add(1, key, 1).await;
+    }
+    // No write may be on its way into a log that is trimmed already.
+    world.pass(Duration::from_secs(5)).await;
+    (1..4).for_each(|node| world.trim(node));
+    3
+}
+
 #[test]
 fn counters_stay_exact_under_cuts_trims_and_kills() {
     for_seeds(0..24, |seed| async move {
@@ -76,13 +88,13 @@ fn counters_stay_exact_under_cuts_trims_and_kills() {
         let mut world = World::new(seed, 4, DataType::Counter, topology).await;
         let mut sums: BTreeMap<String, i64> = BTreeMap::new();
         let syncs = |world: &World, node| world.run(node).streams.metrics().state_syncs.get();
-        let (mut syncs_of_ended_runs, mut rounds) = (0, 0);
-        // A seed does not fix the order of the tasks, and a ring may relay around all cuts of 30 rounds.
-        while rounds < 30
-            || syncs_of_ended_runs + (1..=4).map(|node| syncs(&world, node)).sum::<u64>() == 0
-        {
-            rounds += 1;
-            assert!(rounds <= 300, "no state sync");
+        let mut syncs_of_ended_runs = 0;
+        for round in 0..30 {
+            // Random cuts alone may need no state sync, since the other nodes relay around them.
+            if round == 10 {
+                *sums.entry("k0".to_owned()).or_default() +=
+                    trim_what_a_node_lacks(&world, "k0").await;
+            }
             let (one, other) = world.pair();
             match world.rng.below(8) {
                 0..=2 => cut(&world, one, other),
@@ -103,6 +115,10 @@ fn counters_stay_exact_under_cuts_trims_and_kills() {
         world.network.heal_all();
         world.converge().await;
         assert_sums(&world, &sums);
+        assert!(
+            syncs_of_ended_runs > 0 || (1..=4).any(|node| syncs(&world, node) > 0),
+            "no state sync"
+        );
     });
 }
 
