@@ -11,7 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 
-use tetrarch_model::{Action, LeaseId, LeaseOp, LeaseReply, LeaseRow, NamespaceId, Reply, Slot};
+use tetrarch_model::{
+    Action, GroupId, LeaseId, LeaseOp, LeaseReply, LeaseRow, NamespaceId, Reply, Slot,
+};
 use tetrarch_placement::slot_of;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 
@@ -178,10 +180,9 @@ impl Service {
         let GroupResponse::Lease { index, row, remaining } = response else {
             return Err(internal(group, "a lease read got a response of another kind"));
         };
-        let Some(row) = row else {
+        let Some(row) = living_lease(group, row)? else {
             return Err(ServiceError::from(ErrorKind::NoLease { id }).with_group(group, Some(by)));
         };
-        let row = LeaseRow::decode(&row).map_err(|error| internal(group, &error.to_string()))?;
         Ok(LeaseView { id, ttl: Duration::from_millis(row.ttl_ms), remaining, group, index })
     }
 
@@ -235,6 +236,17 @@ impl Service {
         };
         execute_with_retry(&self.coordinator, context, &router).await?.proposal_result()
     }
+}
+
+/// Decodes the row of a lease in its owner group; `None` if the lease has ended.
+///
+/// A remote row there is that of an ended lease: a merge has brought keys or locks that depend on it.
+pub(super) fn living_lease(
+    group: GroupId,
+    row: Option<Bytes>,
+) -> Result<Option<LeaseRow>, ServiceError> {
+    let row = row.map(|row| LeaseRow::decode(&row)).transpose();
+    Ok(row.map_err(|error| internal(group, &error.to_string()))?.filter(|row| !row.remote))
 }
 
 fn lease_error(id: LeaseId, result: ProposalResult) -> ServiceError {

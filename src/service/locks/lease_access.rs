@@ -31,6 +31,7 @@ use tetrarch_model::{GroupId, LeaseId, LeaseUser, NamespaceId, lease_key, split_
 use tetrarch_placement::Right;
 use tetrarch_runtime::Moment;
 
+use super::lease::living_lease;
 use crate::access::{Access, token_hash};
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
 use crate::limits::{
@@ -157,7 +158,7 @@ impl Service {
         }
         let user = access.identity().map(|identity| lease_user(&identity).encode());
         let (stale, user_key) = (StalenessBound::Stale, lease_user_key(id));
-        let (_, known_owner) = self.lease_row(id, &user_key, stale, 0, context).await?;
+        let (_, _, known_owner) = self.lease_row(id, &user_key, stale, 0, context).await?;
         if known_owner == user {
             return Ok(LeaseCheck::Allowed);
         }
@@ -169,7 +170,7 @@ impl Service {
         // If a replica has the lease, the groups are read while the owner group confirms it.
         let had_owner = known_owner.is_some();
         let is_known =
-            had_owner || self.lease_row(id, &lease_key(id), stale, 0, context).await?.1.is_some();
+            had_owner || self.lease_row(id, &lease_key(id), stale, 0, context).await?.2.is_some();
         let mut rights =
             self.has_rights_to_attached(id, wanted, had_owner, context).boxed().shared();
         let mut confirming = self.newest_owner(id, context).boxed();
@@ -199,16 +200,16 @@ impl Service {
     /// Returns the owner of a lease by the newest state of its group.
     async fn newest_owner(&self, id: LeaseId, context: &Context) -> Result<Owner, ServiceError> {
         let (newest, stale) = (StalenessBound::Linearizable, StalenessBound::Stale);
-        let (index, lease) = self.lease_row(id, &lease_key(id), newest, 0, context).await?;
-        if lease.is_none() {
+        let (group, index, lease) = self.lease_row(id, &lease_key(id), newest, 0, context).await?;
+        if living_lease(group, lease)?.is_none() {
             return Ok(Owner::NoLease);
         }
         // A replica that has the lease has the row of its owner too.
-        let (_, owner) = self.lease_row(id, &lease_user_key(id), stale, index, context).await?;
+        let (_, _, owner) = self.lease_row(id, &lease_user_key(id), stale, index, context).await?;
         Ok(owner.map_or(Owner::Nobody, Owner::User))
     }
 
-    /// Reads a row from the owner group of a lease; returns it with the index of the read.
+    /// Reads a row from the owner group of a lease; returns it with the group and the index of the read.
     async fn lease_row(
         &self,
         id: LeaseId,
@@ -216,13 +217,13 @@ impl Service {
         staleness: StalenessBound,
         min_index: u64,
         context: &Context,
-    ) -> Result<(u64, Option<Bytes>), ServiceError> {
+    ) -> Result<(GroupId, u64, Option<Bytes>), ServiceError> {
         let row_read_for = |_: &RoutingTable| {
             Ok(RowRead { slot: id.slot(), key: key.clone(), staleness, min_index })
         };
         let result = self.read_row(&row_read_for, context).await?;
         match result.response {
-            GroupResponse::Read { index, row, .. } => Ok((index, row)),
+            GroupResponse::Read { index, row, .. } => Ok((result.group, index, row)),
             _ => Err(internal(result.group, "a lease read got a response of another kind")),
         }
     }

@@ -34,6 +34,11 @@ impl World {
         let state = self.state.lock();
         state.rows.iter().filter(|((_, at), _)| at == key).map(|(_, row)| row.clone()).collect()
     }
+
+    /// Stores a row in a group, without a command.
+    pub fn put_row(&self, group: GroupId, key: Bytes, row: Bytes) {
+        self.state.lock().rows.insert((group, key), row);
+    }
 }
 
 impl FakeLocalGroups {

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use super::*;
-use tetrarch_model::LeaseId;
+use crate::response::LeaseGranted;
+use tetrarch_model::{LeaseId, lease_key};
 use tetrarch_placement::{AccessState, Right, Rule};
 
 const TTL: Duration = Duration::from_secs(10);
@@ -103,6 +104,34 @@ async fn lease_is_used_only_by_its_owner_or_with_the_rights() {
 
     let admin = User::new(&leader, "admin", "", &[Right::Admin]);
     assert_eq!([ann.end(ann.grant().await).await, admin.end(ann.grant().await).await], ["ok"; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn ended_lease_stays_ended_after_a_merge() {
+    let world = World::new();
+    let (leader, outside) = (world.service(1, true), world.service(9, false));
+    let ann = User::new(&leader, "ann", "ann/", WORKER);
+    let LeaseGranted { id, group, .. } =
+        leader.lease_grant(TTL, None, ann.context()).await.unwrap();
+    let keys = || (0..20).map(|number| format!("ann/{number}"));
+    for key in keys() {
+        assert_eq!(ann.put(&key, KeyExpiry::Lease(id)).await, "ok");
+    }
+    assert_eq!(ann.end(id).await, "ok");
+    // A merge brings the row of a group that has not yet learned of the end.
+    world.put_row(group, lease_key(id), world.rows_at(&lease_key(id)).remove(0));
+
+    let admin = User::new(&outside, "admin", "", &Right::ALL);
+    for user in [&ann, &admin, &User::new(&outside, "bob", "bob/", WORKER)] {
+        let found = code(user.service.lease_get(id, user.context()).await);
+        assert_eq!([found, user.renew(id).await, user.end(id).await], ["lease_not_found"; 3]);
+    }
+    for user in [&ann, &admin] {
+        for key in keys() {
+            assert_eq!(user.put(&key, KeyExpiry::Lease(id)).await, "lease_not_found");
+            assert_eq!(code(user.lock(&key, LockLifetime::Lease(id)).await), "lease_not_found");
+        }
+    }
 }
 
 const ROUND_TRIP: Duration = Duration::from_millis(100);
