@@ -123,6 +123,8 @@ pub(crate) struct CheckpointStore {
     current: Mutex<BTreeMap<GroupId, Checkpoint>>,
     /// Files that the start could not use, and that stay until their group gets a checkpoint or is removed.
     leftovers: Mutex<BTreeMap<GroupId, Vec<PathBuf>>>,
+    /// The groups whose manifest names history files that were removed.
+    outdated_manifests: Mutex<BTreeSet<GroupId>>,
     is_incremental: AtomicBool,
     /// Whether every new checkpoint is whole, also where the last one is not.
     is_copying: bool,
@@ -180,6 +182,7 @@ impl CheckpointStore {
             files: Arc::new(Files { disk, open, history, next_number: AtomicU64::new(0) }),
             current: Mutex::default(),
             leftovers: Mutex::default(),
+            outdated_manifests: Mutex::default(),
             is_incremental: AtomicBool::new(false),
             is_copying: false,
         }
@@ -300,6 +303,9 @@ impl CheckpointStore {
         if self.current(group).is_none() {
             files.sync_above()?;
         }
+        if self.outdated_manifests.lock().remove(&group) {
+            tracing::info!(group, "the manifest that had no room is written");
+        }
         self.make_current(&checkpoint);
         Ok(checkpoint)
     }
@@ -369,6 +375,7 @@ impl CheckpointStore {
             files.sync(&dir)?;
         }
         let old = self.current.lock().remove(&group);
+        self.outdated_manifests.lock().remove(&group);
         self.remove_files(group, old, None);
         files.sync(&dir)?;
         if has_manifest && list(&*files.disk, &dir)? == [Path::new(DROPPED)] {
@@ -378,11 +385,22 @@ impl CheckpointStore {
     }
 
     /// Removes history files at once, also if the manifest still names them: the disk has no room for a
-    /// new one. The next start then raises the floor of the whole history above them.
+    /// new one. A start before the next commit raises the floor of the whole history above them.
     pub(crate) fn replace_without_manifest(&self, parts: Parts) -> Checkpoint {
-        let checkpoint = Checkpoint::new(parts);
+        let (group, checkpoint) = (parts.group, Checkpoint::new(parts));
+        if self.outdated_manifests.lock().insert(group) {
+            tracing::warn!(
+                group,
+                "the disk has no room for a manifest: removing history files that the old one names; make room while the node runs, or its next start shortens all histories of this replica"
+            );
+        }
         self.make_current(&checkpoint);
         checkpoint
+    }
+
+    /// Returns whether the manifest of a group names history files that were removed.
+    pub(crate) fn has_outdated_manifest(&self, group: GroupId) -> bool {
+        self.outdated_manifests.lock().contains(&group)
     }
 
     fn make_current(&self, checkpoint: &Checkpoint) {

@@ -231,13 +231,15 @@ impl Inner {
     }
 
     /// Replaces the checkpoint of a group by what `shortened` makes of it and of the floor of its history,
-    /// unless its rows are moving.
+    /// unless its rows are moving. It also writes a manifest that had no room earlier.
     fn remove_history(
         &self,
         group: &Group,
         shortened: impl FnOnce(&Checkpoint, u64) -> Option<Parts>,
     ) -> Result<(), StorageError> {
-        if group.layers.read().base.as_ref().is_none_or(|base| base.parts().history.is_empty()) {
+        let is_outdated = || self.checkpoints.has_outdated_manifest(group.id);
+        let has_files = |base: &Checkpoint| !base.parts().history.is_empty();
+        if !group.layers.read().base.as_ref().is_some_and(has_files) && !is_outdated() {
             return Ok(());
         }
         let Some(_moving) = group.moving.try_lock() else { return Ok(()) };
@@ -246,7 +248,25 @@ impl Inner {
             let layers = group.layers.read();
             (layers.base.clone(), layers.history.floor())
         };
-        let Some(parts) = base.and_then(|base| shortened(&base, floor)) else { return Ok(()) };
+        let Some(base) = base else { return Ok(()) };
+        let (is_shorter, parts) = match shortened(&base, floor) {
+            Some(parts) => (true, parts),
+            None => (false, base.parts().clone()),
+        };
+        drop(base);
+        if is_shorter {
+            self.replace_checkpoint(group, parts.clone())?;
+        }
+        // The files that were just removed may have made the room.
+        if is_outdated() {
+            self.replace_checkpoint(group, parts)?;
+        }
+        Ok(())
+    }
+
+    /// Makes these parts the checkpoint of a group, without a manifest if the disk has no room for one.
+    /// The caller holds `moving`.
+    fn replace_checkpoint(&self, group: &Group, parts: Parts) -> Result<(), StorageError> {
         let checkpoint = match self.checkpoints.commit(parts.clone()) {
             Err(error) if error.is_refused_write() => {
                 self.checkpoints.replace_without_manifest(parts)

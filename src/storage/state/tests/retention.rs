@@ -157,6 +157,26 @@ fn full_disk_ends_the_oldest_history_and_expiry_frees_it() {
 }
 
 #[test]
+fn manifest_without_room_is_written_later() {
+    let disk = SimDisk::new();
+    let state = open(&disk);
+    let long = fill(&state);
+    let stored = state.stats().history_disk_bytes;
+    disk.set_budget(Some(0));
+    state.expire_history(1, BTreeMap::from([(1_000, state.applied_index(1))]));
+    for _ in 0..2 {
+        state.compact().unwrap();
+    }
+    assert!(state.stats().history_disk_bytes < stored);
+    disk.set_budget(None);
+    state.compact().unwrap();
+    drop(state);
+    let state = open(&disk);
+    assert_eq!(indexes(&state, LONG, 0), Ok(long));
+    indexes(&state, SHORT, 0).unwrap_err();
+}
+
+#[test]
 fn damaged_history_file_ends_the_history_and_not_the_replica() {
     let disk = SimDisk::new();
     let state = open(&disk);
