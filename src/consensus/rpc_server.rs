@@ -60,8 +60,14 @@ impl ConsensusRpcServer {
     }
 
     fn group(&self, id: GroupId) -> Result<Arc<Group>, Rejected> {
-        let found = self.groups()?.group(id);
-        found.ok_or_else(|| Rejected::new(format!("group {id} is not here")))
+        match self.groups()?.group(id) {
+            None => Err(Rejected::new(format!("group {id} is not here"))),
+            // openraft would log an error for each call.
+            Some(group) if group.is_closing() => {
+                Err(Rejected::new(format!("group {id} has stopped here")))
+            }
+            Some(group) => Ok(group),
+        }
     }
 
     async fn raft_call(&self, from: NodeId, body: &Bytes) -> Result<Bytes, Rejected> {

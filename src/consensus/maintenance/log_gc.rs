@@ -32,6 +32,7 @@ use crate::limits::{
 };
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
+use crate::raft::stopped::log_stopped;
 use tetrarch_model::GroupId;
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
@@ -275,7 +276,7 @@ async fn checkpoint(groups: &Groups, id: GroupId, covering: u64) -> bool {
         return true;
     }
     if let Err(error) = group.raft().trigger().snapshot().await {
-        tracing::error!(group = %id, %error, "the group has stopped");
+        log_stopped(id, &error);
         return false;
     }
     let written = async {
@@ -318,7 +319,7 @@ async fn purge(groups: &Groups, id: GroupId, last: u64, budget: u64) -> bool {
     // openraft forbids a purge index that moves backwards.
     let Some(up_to) = up_to.filter(|up_to| Some(*up_to) > purged) else { return true };
     if let Err(error) = group.raft().trigger().purge_log(up_to).await {
-        tracing::error!(group = %id, %error, "the group has stopped");
+        log_stopped(id, &error);
         return false;
     }
     behind.record_purge_request(up_to);

@@ -427,6 +427,11 @@ impl Group {
         }
     }
 
+    /// Returns whether this node has begun to stop the replica.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.closing.load(Ordering::Acquire)
+    }
+
     /// Waits until no task of the stopped replica uses its state. openraft applies entries and writes
     /// checkpoints in tasks of their own, which end later than the group's.
     pub(super) async fn state_released(&self) {

@@ -20,5 +20,6 @@ mod request_counters;
 mod rows;
 pub mod state_machine;
 pub mod status;
+pub(crate) mod stopped;
 pub mod types;
 pub mod write_hold;

@@ -19,6 +19,7 @@ use openraft::errors::ClientWriteError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use super::batch_pace::BatchPace;
+use super::stopped::log_stopped;
 use super::types::{CommandBytes, Raft};
 use crate::error::ProposeError;
 use crate::limits;
@@ -318,11 +319,7 @@ impl ProposalBatcher {
         let results = match self.raft.client_write_many(commands).await {
             Ok(results) => results,
             Err(fatal) => {
-                tracing::error!(
-                    group = %self.quiesce_state.group(),
-                    error = %fatal,
-                    "the group has stopped"
-                );
+                log_stopped(self.quiesce_state.group(), &fatal);
                 for reply_to in answers {
                     let reason = fatal.to_string();
                     drop(reply_to.send.send(Err(ProposeError::Unknown { reason })));

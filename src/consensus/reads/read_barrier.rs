@@ -22,6 +22,7 @@ use crate::error::ReadError;
 use crate::limits::{BARRIER_QUEUE_MAX, BARRIER_ROUNDS_MAX, BARRIER_WAIT_MAX};
 use crate::metrics::ConsensusMetrics;
 use crate::quiesce::replica_state::QuiesceState;
+use crate::raft::stopped::log_stopped;
 use crate::raft::types::Raft;
 use crate::sent_commit::SentCommit;
 use tetrarch_model::{GroupId, NodeId};
@@ -148,7 +149,7 @@ async fn round(group: GroupId, raft: &Raft, sent_commit: u64) -> Result<u64, Rea
         }
         RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => ReadError::TimedOut,
         RaftError::Fatal(fatal) => {
-            tracing::error!(%group, error = %fatal, "the group has stopped");
+            log_stopped(group, &fatal);
             ReadError::Stopped { reason: fatal.to_string() }
         }
     })?;

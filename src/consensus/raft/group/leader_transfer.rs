@@ -19,6 +19,7 @@ use crate::limits::{
     LEADER_TRANSFER_CATCH_UP_MAX, LEADER_TRANSFER_LAG_MAX, LEADER_TRANSFER_MAX,
     LEADER_TRANSFER_TICK, LEADER_TRANSFER_TRIAL_MAX,
 };
+use crate::raft::stopped::log_stopped;
 use crate::raft::types::LeaderId;
 use tetrarch_model::NodeId;
 
@@ -125,7 +126,7 @@ impl Group {
         }
         let vote = self.raft.server_metrics().borrow_watched().vote.leader_id;
         if let Err(fatal) = self.raft.trigger().transfer_leader(target.0).await {
-            tracing::error!(group = %self.id, error = %fatal, "the group has stopped");
+            log_stopped(self.id, &fatal);
             return false;
         }
         pause.transferred = Some((vote, target));

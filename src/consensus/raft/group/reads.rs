@@ -109,7 +109,7 @@ impl Group {
         let ignores_sent = planted::active(Bug::BarrierIgnoresTold);
         let sent_commit = if ignores_sent { 0 } else { self.sent_commit.index() };
         // The applied state of a replica that is being removed may be deleted already.
-        if self.closing.load(Ordering::Acquire) {
+        if self.is_closing() {
             return Err(ReadError::NotHere);
         }
         Ok(ReadIndex { index: applied.max(sent_commit), applied })
