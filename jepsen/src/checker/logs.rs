@@ -4,6 +4,7 @@
 //! client noticed. Promises: it checks every line; exceptions are listed by their text, with the
 //! reason. A log that cannot be read is `unknown`.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
@@ -129,6 +130,13 @@ const NOTICES_DAMAGE: &[&[&str]] = &[
     &["a history file cannot be read"],
 ];
 
+/// What a node prints before it removes history files from a full disk without a new manifest.
+const REMOVES_HISTORY: &str = "the disk has no room for a manifest";
+/// What it prints when it has written that manifest after all.
+const WRITES_MANIFEST: &str = "the manifest that had no room is written";
+/// What its starts between the two may print about the same group.
+const MISSES_HISTORY: &[&str] = &["a history file cannot be read", "the file is missing"];
+
 /// Searches the logs of the nodes. `faults` has the names of the run's faults, which allow further lines.
 pub fn search(files: &[(u32, PathBuf)], faults: &[String]) -> Verdict {
     let has = |kind: &str| faults.iter().any(|name| name.starts_with(kind));
@@ -146,6 +154,8 @@ pub fn search(files: &[(u32, PathBuf)], faults: &[String]) -> Verdict {
 struct Found {
     damaged: bool,
     disks_fail: bool,
+    /// The nodes that have removed history files without a new manifest, and the directories of these.
+    removed_history: BTreeSet<(u32, String)>,
     lines: u64,
     allowed: u64,
     bad: u64,
@@ -169,10 +179,24 @@ impl Found {
 
     fn line(&mut self, node: u32, number: u64, line: &str) {
         self.lines += 1;
+        let removes = self.disks_fail && line.contains(REMOVES_HISTORY);
+        if (removes || line.contains(WRITES_MANIFEST))
+            && let Some((_, rest)) = plain(line).split_once(" group=")
+        {
+            let group: String = rest.chars().take_while(char::is_ascii_digit).collect();
+            let place = (node, format!("checkpoints/g{group}/"));
+            if removes {
+                self.removed_history.insert(place);
+            } else {
+                self.removed_history.remove(&place);
+            }
+        }
         let Some(kind) = judge(line, self.disks_fail) else { return };
         let has_all = |texts: &&[&str]| texts.iter().all(|text| line.contains(text));
         let refuses = self.damaged && NOTICES_DAMAGE.iter().any(has_all);
-        let Some(kind) = kind.filter(|kind| *kind == "panic" || !refuses) else {
+        let is_removed = |(at, dir): &(u32, String)| *at == node && line.contains(dir);
+        let misses = has_all(&MISSES_HISTORY) && self.removed_history.iter().any(is_removed);
+        let Some(kind) = kind.filter(|kind| *kind == "panic" || !(refuses || misses)) else {
             self.allowed += 1;
             return;
         };
@@ -334,6 +358,28 @@ mod tests {
             "error: log/segment-0000000001.log: corrupt at offset 116224: the checksum is wrong";
         assert_eq!(under("disk", line).validity, Validity::Invalid);
         assert_eq!(under("files", line).validity, Validity::Valid);
+    }
+
+    #[test]
+    fn missing_history_is_allowed_only_after_its_removal() {
+        let removes =
+            "WARN the disk has no room for a manifest: removing history files group=5 []\n";
+        let writes = "INFO the manifest that had no room is written group=5 []\n";
+        let misses = |group: u64| {
+            format!(
+                "WARN a history file cannot be read error=\"checkpoints/g{group}/19.history: corrupt at \
+                 offset 0: the file is missing\"\n"
+            )
+        };
+        for (fault, log, expected) in [
+            ("disk", removes.to_owned() + &misses(5), Validity::Valid),
+            ("kill", removes.to_owned() + &misses(5), Validity::Invalid),
+            ("disk", removes.to_owned() + &misses(55), Validity::Invalid),
+            ("disk", removes.to_owned() + writes + &misses(5), Validity::Invalid),
+            ("disk", misses(5) + removes, Validity::Invalid),
+        ] {
+            assert_eq!(under(fault, &log).validity, expected, "{fault}: {log}");
+        }
     }
 
     #[test]
