@@ -19,6 +19,8 @@ use super::{
 const STOPPED_WITHIN: Duration = Duration::from_secs(60);
 /// How often the counters are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The last message of a node that has stopped because of a failure.
+const FAILED_TEXT: &str = "error: the node had to stop";
 
 /// Why a fault was not injected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -166,6 +168,21 @@ impl Cluster {
         let started = test_node.start().await;
         started
             .or_else(|error| InjectError::failed(format!("node {node} cannot be started: {error}")))
+    }
+
+    /// Starts the nodes that had to stop, as their service manager would. A node whose disk has failed
+    /// may end only after the fault, because it first answers its requests.
+    pub async fn restart_failed_nodes(&self) {
+        for (number, test_node) in self.test_nodes() {
+            let has_failed = {
+                let mut test_node = test_node.lock().await;
+                !test_node.runs() && !test_node.leaves && test_node.tail().contains(FAILED_TEXT)
+            };
+            if has_failed {
+                // A node that does not start is tried again when the cluster heals.
+                drop(self.start_node(number).await);
+            }
+        }
     }
 
     /// Sends SIGSTOP and waits until the process is stopped.

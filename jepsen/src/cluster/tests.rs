@@ -114,6 +114,27 @@ async fn secure_cluster_requires_tls_and_a_token() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: lets a sync fail; needs root"]
+async fn failed_node_is_restarted_and_killed_one_is_not() {
+    let _permit = CLUSTERS.acquire().await.unwrap();
+    let dir = tempfile::TempDir::with_prefix("jepsen-").unwrap();
+    let Some(options) = options(&dir, Backend::Proxy, "disk:sync-error").await else { return };
+    let cluster = start_cluster(options).await;
+    let fault =
+        DiskFault { sync_fails_ppm: 1_000_000, sync_fails_left: -1, ..DiskFault::default() };
+    cluster.set_disk(1, fault).await.unwrap();
+    tokio::select! {
+        () = eventually("node 1 ends", async || !cluster.runs(1).await) => {}
+        () = load(cluster.urls().all().into_values().collect()) => {}
+    }
+    cluster.set_disk(1, DiskFault::default()).await.unwrap();
+    cluster.kill(2).await.unwrap();
+    cluster.restart_failed_nodes().await;
+    assert_eq!((cluster.runs(1).await, cluster.runs(2).await), (true, false));
+    cluster.stop().await;
+}
+
 /// Runs a plan on three nodes under a low load until each of these events was `installed` as often
 /// as it is listed, and checks that the cluster is healed then.
 async fn run_plan(backend: Backend, spec: &str, events: &[&str]) {

@@ -230,6 +230,7 @@ impl Plan {
                 if faults.is_empty() && silence.is_some() { PAUSE_AFTER } else { interval };
             period(interval).run(faults, &mut own).await;
             sleep_within(until, interval / 4).await;
+            cluster.restart_failed_nodes().await;
         }
         let healed = cluster.heal().await;
         if !self.is_empty() {
