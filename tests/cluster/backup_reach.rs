@@ -1,9 +1,11 @@
 //! A backup needs one endpoint, takes nothing of another cluster, and survives lost nodes and connections.
 
+use std::collections::VecDeque;
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::json;
 use tempfile::TempDir;
@@ -11,7 +13,8 @@ use tetrarch::client::{Client, ClientOptions, ReadMode};
 use tetrarch::model::NodeId;
 use tetrarch::runtime::Env;
 use tetrarch::wire::ClusterView;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::support::cluster::{Cluster, Shape};
@@ -45,21 +48,45 @@ async fn value(client: &Client, ns: &str, key: &str) -> Option<Vec<u8>> {
     found.map(|found| found.value.to_vec())
 }
 
-/// Starts a TCP proxy. For each connection, `route` returns the address to which it leads, and the bytes of
-/// responses after which it is cut.
-async fn proxy(mut route: impl FnMut() -> (String, u64) + Send + 'static) -> String {
+/// The bytes of responses until each next cut, over all connections that share them.
+type Cuts = Arc<Mutex<VecDeque<usize>>>;
+
+fn cuts(bytes: &[usize]) -> Cuts {
+    Arc::new(Mutex::new(bytes.iter().copied().collect()))
+}
+
+/// Copies responses until they end or reach a cut.
+async fn copy_until_cut(from: OwnedReadHalf, mut to: OwnedWriteHalf, cuts: Cuts) -> io::Result<()> {
+    let mut from = BufReader::new(from);
+    loop {
+        let bytes = from.fill_buf().await?;
+        let (count, is_cut) = {
+            let mut cuts = cuts.lock();
+            let count = cuts.front().map_or(bytes.len(), |left| bytes.len().min(*left));
+            cuts.iter_mut().take(1).for_each(|left| *left -= count);
+            (count, cuts.front() == Some(&0) && cuts.pop_front().is_some())
+        };
+        to.write_all(&bytes[..count]).await?;
+        if is_cut || count == 0 {
+            return to.shutdown().await;
+        }
+        from.consume(count);
+    }
+}
+
+/// Starts a TCP proxy. For each connection, `route` returns the address to which it leads, and its cuts.
+async fn proxy(mut route: impl FnMut() -> (String, Cuts) + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            let (target, bytes) = route();
+            let (target, cuts) = route();
             tokio::spawn(async move {
                 let (from_node, mut to_node) = TcpStream::connect(target).await?.into_split();
-                let (mut from_client, mut to_client) = client.into_split();
-                let mut from_node = from_node.take(bytes);
+                let (mut from_client, to_client) = client.into_split();
                 tokio::select! {
                     _ = tokio::io::copy(&mut from_client, &mut to_node) => Ok(()),
-                    _ = tokio::io::copy(&mut from_node, &mut to_client) => to_client.shutdown().await,
+                    copied = copy_until_cut(from_node, to_client, cuts) => copied,
                 }
             });
         }
@@ -178,16 +205,13 @@ async fn broken_streams_are_read_again_and_never_from_another_cluster() {
             client(cluster.url(1)).put(ns, b"k", vec![byte; 300_000].into()).await.unwrap();
         }
     }
-    // The first connection breaks within the rows, the second one leads to the other cluster and breaks
-    // soon, and the third one breaks within the export.
-    let (right, wrong) = (ours.node(1).address(), theirs.node(1).address());
-    let connections = Arc::new(AtomicU64::new(0));
-    let counter = Arc::clone(&connections);
-    let balancer = proxy(move || match counter.fetch_add(1, Ordering::SeqCst) {
-        0 => (right.clone(), 100_000),
-        1 => (wrong.clone(), 300),
-        2 => (right.clone(), 450_000),
-        _ => (right.clone(), u64::MAX),
+    // The first cut is within the rows. The next connection leads to the other cluster and breaks soon, and
+    // the second cut is within the export. The client may open any number of connections for all that.
+    let (right, mut wrong) = (ours.node(1).address(), Some(theirs.node(1).address()));
+    let left = cuts(&[100_000, 450_000]);
+    let balancer = proxy(move || match wrong.take_if(|_| left.lock().len() < 2) {
+        Some(wrong) => (wrong, cuts(&[300])),
+        None => (right.clone(), Arc::clone(&left)),
     });
     let (_dir, place) = directory();
     let made = run(&balancer.await, &["backup", "create", &place]).await;
