@@ -251,7 +251,8 @@ impl Inner {
         let Some(base) = base else { return Ok(()) };
         let (is_shorter, parts) = match shortened(&base, floor) {
             Some(parts) => (true, parts),
-            None => (false, base.parts().clone()),
+            None if is_outdated() => (false, base.parts().clone()),
+            None => return Ok(()),
         };
         drop(base);
         if is_shorter {
