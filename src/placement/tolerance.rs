@@ -113,7 +113,8 @@ impl Catalog {
     }
 
     /// Returns what the cluster can lose if its groups have the voters that the catalog records.
-    pub fn recorded_fault_tolerance(&self, answering: &BTreeSet<NodeId>) -> FaultTolerance {
+    #[cfg(test)]
+    pub(crate) fn recorded_fault_tolerance(&self, answering: &BTreeSet<NodeId>) -> FaultTolerance {
         let groups = self.groups.iter().map(|(group, entry)| GroupVoters {
             group: *group,
             sets: vec![entry.replicas.iter().copied().collect()],
