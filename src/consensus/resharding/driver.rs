@@ -74,6 +74,8 @@ struct Driver {
     /// The pause after the next abort, and the end of the one after the last.
     backoff: Backoff,
     paused_until: Moment,
+    /// The last operation whose abort was logged. A leader without a majority proposes it again and again.
+    aborted: Option<u64>,
     /// The number of groups for each node that the facts suggest, and since when.
     suggested: Option<(u64, Moment)>,
     /// When this driver first saw each committed operation.
@@ -90,6 +92,7 @@ impl Driver {
             heard: now,
             backoff,
             paused_until: now,
+            aborted: None,
             suggested: None,
             committed: BTreeMap::new(),
         }
@@ -200,7 +203,9 @@ impl Driver {
             _ => Ok(()),
         };
         if let Err(reason) = result {
-            tracing::warn!(reason, "resharding is aborted: the old groups go on");
+            if self.aborted.replace(operation.id) != Some(operation.id) {
+                tracing::warn!(reason, "resharding is aborted: the old groups go on");
+            }
             self.change(ReshardCommand::Abort { operation: operation.id, reason }).await;
         }
         ReshardProgress { stage: ReshardStage::Copying, copied_bytes, total_bytes }
