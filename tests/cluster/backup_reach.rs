@@ -208,9 +208,10 @@ async fn broken_streams_are_read_again_and_never_from_another_cluster() {
     // The first cut is within the rows. The next connection leads to the other cluster and breaks soon, and
     // the second cut is within the export. The client may open any number of connections for all that.
     let (right, mut wrong) = (ours.node(1).address(), Some(theirs.node(1).address()));
-    let left = cuts(&[100_000, 450_000]);
+    let (left, foreign) = (cuts(&[100_000, 450_000]), cuts(&[300]));
+    let unread = Arc::clone(&foreign);
     let balancer = proxy(move || match wrong.take_if(|_| left.lock().len() < 2) {
-        Some(wrong) => (wrong, cuts(&[300])),
+        Some(wrong) => (wrong, Arc::clone(&foreign)),
         None => (right.clone(), Arc::clone(&left)),
     });
     let (_dir, place) = directory();
@@ -218,6 +219,7 @@ async fn broken_streams_are_read_again_and_never_from_another_cluster() {
     for broken in ["the rows of group 1 broke off", "an export of the namespace notes broke off"] {
         assert!(made.stderr.contains(broken), "{made:?}");
     }
+    assert_ne!(unread.lock().front(), Some(&300), "the other cluster answered no request");
     let names = ["--ns", "default=rows", "--ns", "notes=export"];
     run(&theirs.url(1), &[&["backup", "restore", &place][..], &names].concat()).await;
     for ns in ["rows", "export"] {
