@@ -123,15 +123,22 @@ async fn failed_node_is_restarted_and_killed_one_is_not() {
     let cluster = start_cluster(options).await;
     let fault =
         DiskFault { sync_fails_ppm: 1_000_000, sync_fails_left: -1, ..DiskFault::default() };
-    cluster.set_disk(1, fault).await.unwrap();
+    cluster.set_disk(2, fault).await.unwrap();
     tokio::select! {
-        () = eventually("node 1 ends", async || !cluster.runs(1).await) => {}
+        () = eventually("node 2 ends", async || !cluster.runs(2).await) => {}
         () = load(cluster.urls().all().into_values().collect()) => {}
     }
-    cluster.set_disk(1, DiskFault::default()).await.unwrap();
-    cluster.kill(2).await.unwrap();
-    cluster.restart_failed_nodes().await;
-    assert_eq!((cluster.runs(1).await, cluster.runs(2).await), (true, false));
+    cluster.set_disk(2, DiskFault::default()).await.unwrap();
+    // The plan examines the nodes in the order of their numbers.
+    cluster.kill(1).await.unwrap();
+    let (plan, recorder) = (parse("none").unwrap(), Recorder::new(Clock::default()));
+    let mut rng = fastrand::Rng::with_seed(tetrarch_testkit::seed());
+    let timing = Timing { interval: INTERVAL, until: Deadline::after(TIME_LIMIT), goal: None };
+    tokio::select! {
+        () = eventually("node 2 runs again", async || cluster.runs(2).await) => {}
+        ended = plan.run(&cluster, &recorder, &mut rng, &timing) => panic!("the plan ended: {ended:?}"),
+    }
+    assert!(!cluster.runs(1).await);
     cluster.stop().await;
 }
 
