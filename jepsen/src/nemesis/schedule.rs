@@ -194,7 +194,7 @@ impl Plan {
             if number > 0 && timing.is_over(recorder) {
                 break;
             }
-            let interval = timing.interval_of(number);
+            let interval = self.interval_of(timing, number);
             let is_faultless = rng.u8(..FAULTLESS_ONE_IN) == 0;
             let missing = self.missing(&seen.lock().in_force);
             let untried = self.missing(&seen.lock().tried);
@@ -241,6 +241,17 @@ impl Plan {
             recorder.record(effect.event("heal"));
         }
         healed
+    }
+
+    /// Returns the length of a period. It does not grow if all faults end as soon as they have begun:
+    /// longer periods would only make these faults, and the operations that meet them, rarer.
+    fn interval_of(&self, timing: &Timing<'_>, number: usize) -> Duration {
+        // A replacement chooses only at its beginning whether it lasts.
+        let is_one_shot = |planned: &PlannedFault| {
+            !MOVING.contains(&planned.kind.name) && planned.kind.make(planned.variant).is_one_shot()
+        };
+        let grows = self.is_empty() || !self.planned_faults.iter().all(is_one_shot);
+        timing.interval_of(if grows { number } else { 0 })
     }
 
     /// Returns the slowness faults that the plan does not name; none if clients have an even rate.
@@ -436,12 +447,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn periods_grow_only_with_a_goal() {
+    fn periods_grow_only_with_a_goal_and_not_for_power_cuts_alone() {
         let (interval, until) = (Duration::from_secs(4), Deadline::after(Duration::MAX));
         let seconds = |timing: &Timing<'_>| [0, 1, 4, 99].map(|n| timing.interval_of(n).as_secs());
         let timing = Timing { interval, until, goal: None };
         assert_eq!(seconds(&timing), [4; 4]);
-        assert_eq!(seconds(&Timing { goal: Some(&|_| false), ..timing }), [4, 5, 8, 32]);
+        let timing = Timing { goal: Some(&|_| false), ..timing };
+        assert_eq!(seconds(&timing), [4, 5, 8, 32]);
+        let longest =
+            |plan| crate::nemesis::parse(plan).unwrap().interval_of(&timing, 99).as_secs();
+        assert_eq!(["power", "power,kill", "replace", "none"].map(longest), [4, 32, 32, 32]);
     }
 
     #[test]
