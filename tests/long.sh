@@ -123,6 +123,8 @@ part_planted() {
 # is_found_by BUG ARGUMENT...: succeeds if one of the selected tests fails with this bug.
 is_found_by() {
   local output
+  # A failure with a planted bug is no regression to record.
+  local -x PROPTEST_DISABLE_FAILURE_PERSISTENCE=1
   output=$(TETRARCH_PLANTED_BUG=$1 cargo test --locked --features planted-bugs --workspace "${@:2}")
   grep -E '^test .* FAILED$' <<<"$output" | sed -E 's/^test (.*) \.\.\. FAILED$/found by \1/'
 }
