@@ -436,7 +436,7 @@ impl Catalog {
         if self.is_founded() && owned != u64::from(Slot::COUNT) {
             return Err(format!("{owned} slots belong to a group, expected {}", Slot::COUNT));
         }
-        for (group, entry) in &self.groups {
+        for (group, entry) in self.placed() {
             entry.check(self).map_err(|wrong| format!("group {group}: {wrong}"))?;
         }
         self.check_changes()?;

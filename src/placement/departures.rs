@@ -50,6 +50,17 @@ impl Catalog {
         has_handed_over || (facts.is_gone(node) && !self.waits_for_writes_of(node))
     }
 
+    /// Returns whether a retired parent is only on dead nodes that the operator has given up. Their removal
+    /// would wait for a history that no node can serve.
+    pub fn is_parent_lost(&self, parent: GroupId, facts: &ClusterFacts) -> bool {
+        let added = self.change_of(parent).and_then(|change| change.add);
+        let is_given_up = |node: &NodeId| {
+            self.is_leaving(*node) && facts.is_gone(*node) && !self.waits_for_writes_of(*node)
+        };
+        self.retired(parent)
+            .is_some_and(|(entry, _)| entry.replicas.iter().chain(&added).all(is_given_up))
+    }
+
     /// Gives a node a state in which it leaves.
     pub(super) fn begin_departure(&mut self, node: NodeId, state: NodeState) {
         if self.allows_commands_2() {

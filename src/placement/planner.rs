@@ -7,7 +7,7 @@
 //! ```
 //!
 //! One function, [`plan`], serves growing, shrinking, replacing and balancing. The driver executes
-//! what it returns, and calls it again.
+//! what it returns, and calls it again. Retired parents get only repairs, after the groups that serve.
 //!
 //! Promises: the result depends on the arguments alone. With unchanged facts the plans come to rest:
 //! each balancing step lowers one sum over all nodes by more than a minimum, so no step is undone by
@@ -212,9 +212,10 @@ impl<'a> Planner<'a> {
         self.changes.get(&group).unwrap_or(&none).voters_after(&entry.replicas)
     }
 
-    /// Returns the share of a replica. Replicas of the system group are small and count nothing.
+    /// Returns the share of a replica. Those of the system group are small, and those of retired parents
+    /// are deleted later; neither counts.
     fn share(&self, group: GroupId) -> Share {
-        if group == GroupId::SYSTEM {
+        if group == GroupId::SYSTEM || !self.catalog.groups.contains_key(&group) {
             return Share::default();
         }
         Share { count: UNIT, size: scaled(self.facts.bytes(group), self.byte_scale) }
@@ -284,7 +285,7 @@ impl<'a> Planner<'a> {
     fn finished_removals(&self) -> Vec<Action> {
         let leaving = self.catalog.nodes.iter().filter(|(_, entry)| entry.state.is_leaving());
         let is_used = |node: NodeId| {
-            self.catalog.groups_on(node).next().is_some()
+            self.catalog.has_replicas_on(node)
                 || self.changes.values().any(|c| c.add == Some(node) || c.remove == Some(node))
         };
         leaving
@@ -300,17 +301,17 @@ impl<'a> Planner<'a> {
         let catalog = self.catalog;
         let mut places = CHANGES_MAX.saturating_sub(self.places_taken());
         let mut needs_repair = false;
-        for (group, entry) in &catalog.groups {
+        for (group, entry) in catalog.placed() {
             if places == 0 {
                 break;
             }
-            if self.changes.contains_key(group) {
+            if self.changes.contains_key(&group) {
                 continue;
             }
-            let Some(change) = self.repair(*group, entry) else { continue };
+            let Some(change) = self.repair(group, entry) else { continue };
             needs_repair = true;
             places -= 1;
-            self.begin(*group, change, &mut actions);
+            self.begin(group, change, &mut actions);
         }
         // A move would abort a resharding.
         while !needs_repair && places > 0 && catalog.running_operation().is_none() {

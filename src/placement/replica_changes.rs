@@ -171,7 +171,7 @@ impl Catalog {
             return Ok(Change::None);
         }
         let is_leaving = matches!(state, NodeState::Leaving | NodeState::Replaced { .. });
-        let is_used = self.groups_on(node).next().is_some()
+        let is_used = self.has_replicas_on(node)
             || self
                 .placement
                 .iter()
@@ -195,7 +195,7 @@ impl Catalog {
         group: GroupId,
         change: ReplicaChange,
     ) -> Result<Change, CatalogRejection> {
-        let Some(entry) = self.groups.get(&group) else { return unknown_group(group) };
+        let Some(entry) = self.placed_group(group) else { return unknown_group(group) };
         if self.change_of(group) == Some(change) {
             return Ok(Change::None);
         }
@@ -283,7 +283,7 @@ impl Catalog {
                 known.remove(&gone);
             }
         }
-        let Some(entry) = self.groups.get_mut(&group) else { return unknown_group(group) };
+        let Some(entry) = self.placed_group_mut(group) else { return unknown_group(group) };
         if change.is_cancelled {
             return Ok(Change::Made);
         }
@@ -328,7 +328,7 @@ impl Catalog {
     /// Checks the planned changes; the error names the one that is wrong.
     pub(super) fn check_changes(&self) -> Result<(), String> {
         for (group, change) in self.placement.iter().flat_map(|placement| &placement.changes) {
-            let replicas = self.groups.get(group).map(|entry| &entry.replicas[..]);
+            let replicas = self.placed_group(*group).map(|entry| &entry.replicas[..]);
             let Some(replicas) = replicas else { return Err(format!("there is no group {group}")) };
             let is_new = |node: NodeId| !replicas.contains(&node) && self.nodes.contains_key(&node);
             if !change.add.is_none_or(is_new)

@@ -2,7 +2,8 @@
 //! groups that were replaced lately.
 //!
 //! An operation replaces adjacent *parents* by new *children* with the same slots. [`Catalog::groups`] has only
-//! the groups that serve; [`Catalog::hosted`] also has children that are being filled, and retired parents.
+//! the groups that serve. [`Catalog::placed`] also has the retired parents, whose replicas move like those of any
+//! group, and [`Catalog::hosted`] also has the children that are being filled.
 //!
 //! Promises: one operation runs at a time, and ends with either a commit or an abort. No id of a group is
 //! assigned twice, and children have higher ids than all groups before them. A change of the catalog that an
@@ -119,16 +120,36 @@ impl Catalog {
     /// Returns every group that has replicas: also children that are being filled, and retired parents.
     pub fn hosted(&self) -> impl Iterator<Item = (GroupId, &GroupEntry)> {
         let children = self.resharding.operation.iter().flat_map(|running| &running.children);
-        let parents = self.resharding.lineage.iter().flat_map(|past| &past.parents);
-        let all =
-            self.groups.iter().chain(children).chain(parents.map(|(id, (entry, _))| (id, entry)));
-        all.map(|(id, entry)| (*id, entry))
+        self.placed().chain(children.map(|(id, entry)| (*id, entry)))
     }
 
     /// Returns the entry of one of the [`hosted`](Self::hosted) groups.
     pub fn hosted_group(&self, group: GroupId) -> Option<&GroupEntry> {
         let child = || self.resharding.operation.as_ref()?.children.get(&group);
-        self.groups.get(&group).or_else(child).or_else(|| Some(&self.retired(group)?.0))
+        self.placed_group(group).or_else(child)
+    }
+
+    /// Returns the groups whose replicas can change: first those that serve, then the retired parents.
+    pub fn placed(&self) -> impl Iterator<Item = (GroupId, &GroupEntry)> {
+        let parents = self.resharding.lineage.iter().flat_map(|past| &past.parents);
+        let all = self.groups.iter().chain(parents.map(|(id, (entry, _))| (id, entry)));
+        all.map(|(id, entry)| (*id, entry))
+    }
+
+    /// Returns the entry of one of the [`placed`](Self::placed) groups.
+    pub fn placed_group(&self, group: GroupId) -> Option<&GroupEntry> {
+        self.groups.get(&group).or_else(|| Some(&self.retired(group)?.0))
+    }
+
+    pub(super) fn placed_group_mut(&mut self, group: GroupId) -> Option<&mut GroupEntry> {
+        let mut lineage = self.resharding.lineage.iter_mut();
+        let retired = || lineage.find_map(|past| Some(&mut past.parents.get_mut(&group)?.0));
+        self.groups.get_mut(&group).or_else(retired)
+    }
+
+    /// Returns whether a node is a voter of one of the [`placed`](Self::placed) groups.
+    pub fn has_replicas_on(&self, node: NodeId) -> bool {
+        self.placed().any(|(_, entry)| entry.replicas.contains(&node))
     }
 
     /// Returns the entry of a retired parent, and the index of its seal.
@@ -199,6 +220,7 @@ impl Catalog {
         }
         if let Some(mut placement) = self.placement.take() {
             placement.counts_from.retain(|group, _| self.hosted_group(*group).is_some());
+            placement.changes.retain(|group, _| self.placed_group(*group).is_some());
             self.placement = Some(placement);
         }
         Ok(if self.resharding == before { Change::None } else { Change::Made })

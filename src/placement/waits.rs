@@ -57,6 +57,8 @@ pub enum Wait {
         leaving: BTreeSet<NodeId>,
         /// The reason.
         obstacle: Obstacle,
+        /// Whether the groups are retired parents. Then the wait ends with their history at the latest.
+        are_retired: bool,
     },
     /// A leaving node answers, and has writes of eventual namespaces that other nodes lack.
     Handover(NodeId),
@@ -75,7 +77,7 @@ pub fn waits(catalog: &Catalog, facts: &ClusterFacts) -> Vec<Wait> {
     let mut waits = Forecast::new(catalog, facts).into_waits();
     for (node, _) in catalog.present_nodes().filter(|(_, entry)| entry.state.is_leaving()) {
         let Some(known) = facts.nodes.get(&node) else { continue };
-        let is_empty = catalog.groups_on(node).next().is_none();
+        let is_empty = !catalog.has_replicas_on(node);
         if known.silent_ms > 0 && catalog.waits_for_writes_of(node) {
             waits.push(Wait::DropOrder(node));
         } else if is_empty && !catalog.may_end_removal(node, facts) {
@@ -95,7 +97,8 @@ pub fn reported_waits(catalog: &Catalog, steps: &BTreeMap<GroupId, String>) -> V
         let obstacle = Obstacle::Reported(step.strip_prefix(BLOCKED_STEP)?.to_owned());
         let removed = catalog.change_of(*group)?.remove;
         let leaving = removed.into_iter().filter(|node| catalog.is_leaving(*node)).collect();
-        Some(Wait::Groups { groups: vec![*group], leaving, obstacle })
+        let are_retired = catalog.retired(*group).is_some();
+        Some(Wait::Groups { groups: vec![*group], leaving, obstacle, are_retired })
     };
     steps.iter().filter_map(reported).collect()
 }
@@ -139,14 +142,20 @@ impl Forecast {
                 break;
             }
         }
-        let mut by_obstacle: BTreeMap<Obstacle, (Vec<GroupId>, BTreeSet<NodeId>)> = BTreeMap::new();
+        let mut by_obstacle: BTreeMap<_, (Vec<GroupId>, BTreeSet<NodeId>)> = BTreeMap::new();
         for (group, entry) in self.unfinished() {
             let Some(obstacle) = self.obstacle(group, entry) else { continue };
-            let (groups, leaving) = by_obstacle.entry(obstacle).or_default();
+            let is_retired = self.catalog.retired(group).is_some();
+            let (groups, leaving) = by_obstacle.entry((is_retired, obstacle)).or_default();
             groups.push(group);
             leaving.extend(entry.replicas.iter().filter(|node| self.catalog.is_leaving(**node)));
         }
-        let wait = |(obstacle, (groups, leaving))| Wait::Groups { groups, leaving, obstacle };
+        let wait = |((are_retired, obstacle), (groups, leaving))| Wait::Groups {
+            groups,
+            leaving,
+            obstacle,
+            are_retired,
+        };
         by_obstacle.into_iter().map(wait).collect()
     }
 
@@ -171,8 +180,7 @@ impl Forecast {
     fn unfinished(&self) -> impl Iterator<Item = (GroupId, &GroupEntry)> {
         let max = usize::try_from(self.catalog.replicas).unwrap_or(usize::MAX);
         let wanted = max.min(self.eligible.len())..=max;
-        let groups = self.catalog.groups.iter().map(|(group, entry)| (*group, entry));
-        groups.filter(move |(group, entry)| {
+        self.catalog.placed().filter(move |(group, entry)| {
             self.catalog.change_of(*group).is_some()
                 || entry.replicas.iter().any(|node| !self.eligible.contains(node))
                 || (*group != GroupId::SYSTEM && !wanted.contains(&entry.replicas.len()))
@@ -213,7 +221,7 @@ impl Forecast {
 
     /// Returns why a planned change cannot end.
     fn obstacle_of_change(&self, group: GroupId, change: ReplicaChange) -> Option<Obstacle> {
-        let replicas = &self.catalog.groups.get(&group)?.replicas;
+        let replicas = &self.catalog.placed_group(group)?.replicas;
         let needed = match change.is_cancelled {
             false => change.add,
             // Before format 3, a change whose new voters are committed is undone like any other.

@@ -84,7 +84,7 @@ impl Members {
                 self.removed.insert(node.0);
             }
             let is_elsewhere = |group: &GroupId| !catalog.assigns_replica(*group, *node);
-            let elsewhere = catalog.groups.keys().copied().filter(is_elsewhere);
+            let elsewhere = catalog.placed().map(|(group, _)| group).filter(is_elsewhere);
             self.given_up.entry(node.0).or_default().extend(elsewhere.map(|group| group.0));
         }
         let dropped =

@@ -52,13 +52,18 @@ pub fn work_left(world: &World) -> Option<String> {
         }
     }
     let voter_nodes = voter_nodes(&catalog, &running);
-    let of_group = |group: &GroupId| {
-        copies_left(world, &catalog, *group, &voter_nodes)
-            .or_else(|| group_work_left(world, &catalog, &running, *group))
+    let of_group = |(group, _)| {
+        copies_left(world, &catalog, group, &voter_nodes)
+            .or_else(|| group_work_left(world, &catalog, &running, group))
     };
     node_work_left(&catalog, &running)
         .or_else(|| replica_work_left(world, &catalog, &running))
-        .or_else(|| catalog.groups.keys().find_map(of_group))
+        .or_else(|| catalog.placed().find_map(of_group))
+}
+
+/// Returns the replicas of a group that serves or is retired.
+pub fn replicas_of(catalog: &Catalog, group: GroupId) -> &[NodeId] {
+    &catalog.placed_group(group).unwrap().replicas
 }
 
 /// Returns the nodes that run.
@@ -121,8 +126,8 @@ pub fn replica_work_left(
         if held != placed {
             return Some(format!("node {node} runs the groups {held:?} instead of {placed:?}"));
         }
-        for group in catalog.groups.keys().filter(|group| !placed.contains(group)) {
-            if let Some(part) = remains(world, run, *group) {
+        for (group, _) in catalog.placed().filter(|(group, _)| !placed.contains(group)) {
+            if let Some(part) = remains(world, run, group) {
                 return Some(format!("node {node} keeps {part} of group {group}"));
             }
         }
@@ -151,8 +156,7 @@ fn copies_left(
     group: GroupId,
     voter_nodes: &BTreeSet<NodeId>,
 ) -> Option<String> {
-    let (has, wanted) =
-        (&catalog.groups[&group].replicas, copies(world, catalog, group, voter_nodes));
+    let (has, wanted) = (replicas_of(catalog, group), copies(world, catalog, group, voter_nodes));
     (has.len() != wanted || !has.iter().all(|node| voter_nodes.contains(node)))
         .then(|| format!("group {group} has replicas {has:?}, not {wanted} of {voter_nodes:?}"))
 }
@@ -164,7 +168,7 @@ pub fn group_work_left(
     running: &BTreeMap<NodeId, Arc<Node>>,
     group: GroupId,
 ) -> Option<String> {
-    let entry = &catalog.groups[&group];
+    let entry = catalog.placed_group(group).unwrap();
     let Some(leader) = world.leader(group.0).map(NodeId) else {
         return Some(format!("group {group} has no leader"));
     };

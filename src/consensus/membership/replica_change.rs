@@ -49,7 +49,7 @@ pub(super) async fn step(groups: &Groups, id: GroupId, change: ReplicaChange) ->
     if !is_settled(&group) {
         return pending("the last membership change is not committed yet");
     }
-    let Some(entry) = catalog.groups.get(&id) else { return pending("there is no such group") };
+    let Some(entry) = catalog.placed_group(id) else { return pending("there is no such group") };
     let members = Members::of(&group);
     let mut voters = change.voters_after(&entry.replicas);
     let new_voters = ReplicaChange { is_cancelled: false, ..change }.voters_after(&entry.replicas);

@@ -265,7 +265,7 @@ pub(super) fn likely_leader(
     group: GroupId,
     hint: Option<NodeId>,
 ) -> Option<NodeId> {
-    let replicas = catalog.groups.get(&group).map_or(&[][..], |entry| &entry.replicas);
+    let replicas = catalog.placed_group(group).map_or(&[][..], |entry| &entry.replicas);
     let added = catalog.change_of(group).and_then(|change| change.add);
     let holders: Vec<NodeId> = replicas.iter().copied().chain(added).collect();
     // The first candidate varies: a replica may answer and yet know no leader.

@@ -74,8 +74,6 @@ struct Driver {
     /// The pause after the next abort, and the end of the one after the last.
     backoff: Backoff,
     paused_until: Moment,
-    /// The last operation whose abort was logged. A leader without a majority proposes it again and again.
-    aborted: Option<u64>,
     /// The number of groups for each node that the facts suggest, and since when.
     suggested: Option<(u64, Moment)>,
     /// When this driver first saw each committed operation.
@@ -92,7 +90,6 @@ impl Driver {
             heard: now,
             backoff,
             paused_until: now,
-            aborted: None,
             suggested: None,
             committed: BTreeMap::new(),
         }
@@ -203,12 +200,21 @@ impl Driver {
             _ => Ok(()),
         };
         if let Err(reason) = result {
-            if self.aborted.replace(operation.id) != Some(operation.id) {
-                tracing::warn!(reason, "resharding is aborted: the old groups go on");
-            }
-            self.change(ReshardCommand::Abort { operation: operation.id, reason }).await;
+            self.abort(operation, reason).await;
         }
         ReshardProgress { stage: ReshardStage::Copying, copied_bytes, total_bytes }
+    }
+
+    /// Proposes the abort of an operation, and warns if the catalog then has it. The proposal changes nothing
+    /// without a majority, or after a commit whose answer was lost.
+    async fn abort(&self, operation: &Operation, reason: String) {
+        self.change(ReshardCommand::Abort { operation: operation.id, reason: reason.clone() })
+            .await;
+        let catalog = self.groups.catalog().borrow().clone();
+        let newest = catalog.as_ref().and_then(|catalog| catalog.resharding.operation.as_ref());
+        if newest.is_some_and(|it| it.id == operation.id && it.is_aborted) {
+            tracing::warn!(reason, "resharding is aborted: the old groups go on");
+        }
     }
 
     /// Drains and seals the parents, and commits the operation when the children have the rest of their rows.
@@ -305,17 +311,16 @@ impl Driver {
         ReshardStage::Undoing
     }
 
-    /// Drops the parents whose history has expired, or whose nodes have all left.
+    /// Drops the parents whose history has expired, or is lost with their nodes.
     async fn drop_old_parents(&mut self, catalog: &Catalog) {
         let (now, lineage) = (self.now(), &catalog.resharding.lineage);
         let seen = |past: &Lineage| (past.id, self.committed.get(&past.id).copied().unwrap_or(now));
         self.committed = lineage.iter().map(seen).collect();
+        let facts = self.groups.placement_view().facts();
         let is_over = |past: &&Lineage| {
             let age = self.committed.get(&past.id).map_or(Duration::ZERO, |seen| now.since(*seen));
-            let is_held = |parent: &GroupId| {
-                catalog.present_nodes().any(|(node, _)| catalog.assigns_replica(*parent, node))
-            };
-            age >= catalog.longest_history() || !past.parents.keys().all(is_held)
+            let is_lost = |parent: &GroupId| catalog.is_parent_lost(*parent, &facts);
+            age >= catalog.longest_history() || past.parents.keys().any(is_lost)
         };
         if let Some(past) = lineage.iter().rfind(is_over) {
             self.change(ReshardCommand::DropParents(past.id)).await;

@@ -92,15 +92,16 @@ function problems(doc) {
 }
 
 /** Shows what is being moved, and why. */
-function moves({ placement, nodes }) {
+function moves({ placement, nodes, groups }) {
   const changes = placement?.changes ?? [];
   const isMoving = changes.length > 0 || placement?.changes_left > 0 || placement?.leaders_left > 0 || placement?.waits_for;
   if (!isMoving) return null;
   const move = (change) => {
     const { group, add, remove, step } = change;
     const ways = [remove && `from node ${remove}`, add && `to node ${add}`].filter(Boolean).join(" ");
-    return el("li", { key: `m${group}` },
-      el("button.plain", { onclick: () => choose(group) }, `Group ${group}`), ` ${ways}, because ${cause(change, nodes)}: `, el("span.faint", {}, step));
+    // A group that a resharding has replaced is not on the page.
+    const name = groups.some(({ id }) => id === group) ? el("button.plain", { onclick: () => choose(group) }, `Group ${group}`) : `The history of group ${group}`;
+    return el("li", { key: `m${group}` }, name, ` ${ways}, because ${cause(change, nodes)}: `, el("span.faint", {}, step));
   };
   const left = [
     placement.changes_left > 0 && plural(placement.changes_left, "replica"),

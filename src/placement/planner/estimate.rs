@@ -49,7 +49,7 @@ pub fn work_left(catalog: &Catalog, facts: &ClusterFacts) -> WorkLeft {
         let planned = catalog.placement.iter().flat_map(|p| p.changes.clone());
         let (ready, stalled): (Vec<_>, Vec<_>) = planned.partition(|(group, change)| {
             let is_silent = |node| facts.silent_ms(node) > 0;
-            let entry = catalog.groups.get(group);
+            let entry = catalog.placed_group(*group);
             entry.is_some_and(|entry| awaited_nodes(entry, *change, is_silent).is_none())
         });
         let is_last = ready.is_empty() && is_at_rest;

@@ -54,7 +54,7 @@ impl Planner<'_> {
     pub(super) fn places_taken(&self) -> usize {
         let is_absent = |node| self.facts.silent_ms(node) >= STALLED_MS;
         let takes_place = |(group, change): &(&GroupId, &ReplicaChange)| {
-            let entry = self.catalog.groups.get(group);
+            let entry = self.catalog.placed_group(**group);
             !change.is_cancelled
                 && entry.is_some_and(|entry| awaited_nodes(entry, **change, is_absent).is_none())
         };
@@ -80,7 +80,7 @@ impl Planner<'_> {
     fn is_unwanted(&self, group: GroupId, change: ReplicaChange) -> bool {
         let is_silent = |node| self.facts.silent_ms(node) > 0;
         let Some(added) = change.add else {
-            return self.catalog.groups.get(&group).is_some_and(|entry| {
+            return self.catalog.placed_group(group).is_some_and(|entry| {
                 let after = change.voters_after(&entry.replicas);
                 let is_needed = !change.remove.is_some_and(is_silent)
                     && missing_majority(after, is_silent).is_some();

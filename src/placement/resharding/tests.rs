@@ -1,5 +1,7 @@
 //! Tests of the operations in the catalog, and of their plans.
 
+mod retired;
+
 use super::policy::{NextOperation, groups_per_node, next_operation};
 use super::*;
 use crate::limits::{GROUP_BYTES_MAX, GROUP_LOAD_MAX, RESHARD_PARENTS_MAX};

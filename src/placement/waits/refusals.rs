@@ -13,7 +13,8 @@ use crate::planner::ClusterFacts;
 use tetrarch_model::{GroupId, NodeId};
 
 /// Returns why a removal, a replacement, a move or a new number of replicas could not end. `None` for
-/// other commands, for those that the catalog rejects itself, and for those that change nothing.
+/// other commands, for those that the catalog rejects itself, and for those that change nothing. An order that
+/// waits only for retired parents is accepted, since they are dropped later.
 pub fn refusal(
     catalog: &Catalog,
     facts: &ClusterFacts,
@@ -64,7 +65,9 @@ fn of_departure(
         return Some(reason);
     }
     after.into_waits().into_iter().find_map(|wait| match wait {
-        Wait::Groups { groups, leaving, obstacle } if leaving.contains(&node) => {
+        Wait::Groups { groups, leaving, obstacle, are_retired: false }
+            if leaving.contains(&node) =>
+        {
             Some(format!("node {node} could not leave: {}", obstacle.describe(&groups)))
         }
         _ => None,
@@ -116,7 +119,9 @@ fn of_replicas(before: Forecast, after: Forecast) -> Option<String> {
         }
     }
     after.into_waits().into_iter().find_map(|wait| match wait {
-        Wait::Groups { groups, obstacle, .. } if groups.iter().any(|g| !waiting.contains(g)) => {
+        Wait::Groups { groups, obstacle, are_retired: false, .. }
+            if groups.iter().any(|g| !waiting.contains(g)) =>
+        {
             let reason = obstacle.describe(&groups);
             Some(format!("the number of copies could not become {replicas}: {reason}"))
         }

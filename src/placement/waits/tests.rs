@@ -126,7 +126,12 @@ fn cancelled_move_names_the_majority_that_its_new_voters_lack() {
     assert_eq!(cluster.waits(), [], "the old and the new voters have a majority");
     cluster.silence(2, 1);
     let obstacle = Obstacle::NoMajority(BTreeSet::from([NodeId(2), NodeId(4)]));
-    let wait = Wait::Groups { groups: vec![group], leaving: BTreeSet::new(), obstacle };
+    let wait = Wait::Groups {
+        groups: vec![group],
+        leaving: BTreeSet::new(),
+        obstacle,
+        are_retired: false,
+    };
     assert_eq!(cluster.waits(), [wait]);
 }
 

@@ -24,15 +24,35 @@ pub fn listed(noun: &str, items: impl IntoIterator<Item = impl Display>) -> Stri
     }
 }
 
+fn silent(nodes: &BTreeSet<NodeId>) -> String {
+    match nodes.len() {
+        1 => format!("{} does not answer: start it", listed("node", nodes)),
+        _ => format!("{} do not answer: start them", listed("node", nodes)),
+    }
+}
+
 impl Obstacle {
+    /// Returns a sentence about these retired parents, with the remedies. A recovery is not among them: it
+    /// would replace a cluster that serves all keys.
+    fn describe_retired(&self, groups: &[GroupId]) -> String {
+        let (has, is) = if groups.len() == 1 { ("has", "is") } else { ("have", "are") };
+        let named = listed("group", groups);
+        let cause = match self {
+            Self::NoMajority(nodes) => {
+                format!("{named} {has} no majority, since {}", silent(nodes))
+            }
+            _ => self.describe(groups),
+        };
+        format!(
+            "{cause} (after a split or merge, {named} {is} kept only for the longest history of a \
+             namespace: you can also wait for its end, or shorten it with `tetrarch ns set --history`)"
+        )
+    }
+
     /// Returns a sentence about these groups, with the remedy.
     pub(super) fn describe(&self, groups: &[GroupId]) -> String {
         let (has, needs) = if groups.len() == 1 { ("has", "needs") } else { ("have", "need") };
         let groups = listed("group", groups);
-        let silent = |nodes: &BTreeSet<NodeId>| match nodes.len() {
-            1 => format!("{} does not answer: start it", listed("node", nodes)),
-            _ => format!("{} do not answer: start them", listed("node", nodes)),
-        };
         match self {
             Self::NoMajority(nodes) => format!(
                 "{groups} {has} no majority, since {}, or see `tetrarch recover` if the disks are \
@@ -60,16 +80,14 @@ impl Obstacle {
 impl Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Groups { groups, leaving, obstacle } if leaving.is_empty() => {
-                f.write_str(&obstacle.describe(groups))
-            }
-            Self::Groups { groups, leaving, obstacle } => {
-                write!(
-                    f,
-                    "{} cannot leave yet: {}",
-                    listed("node", leaving),
-                    obstacle.describe(groups)
-                )
+            Self::Groups { groups, leaving, obstacle, are_retired } => {
+                if !leaving.is_empty() {
+                    write!(f, "{} cannot leave yet: ", listed("node", leaving))?;
+                }
+                f.write_str(&match are_retired {
+                    true => obstacle.describe_retired(groups),
+                    false => obstacle.describe(groups),
+                })
             }
             Self::Handover(node) => {
                 write!(f, "node {node} leaves when it has handed over its eventual writes")

@@ -11,7 +11,7 @@ use tetrarch::model::{GroupId, NodeId};
 use tetrarch::placement::Catalog;
 use tetrarch::placement::limits::REPLACE_NODES_MIN;
 
-use crate::simulation::rest::running_nodes;
+use crate::simulation::rest::{replicas_of, running_nodes};
 use crate::simulation::world::World;
 
 /// The state of a cluster.
@@ -25,8 +25,10 @@ pub struct Census {
     /// The nodes that should have voters: all that stay, except readers and those that the cluster
     /// replaces by itself.
     pub voter_nodes: BTreeSet<NodeId>,
-    /// The groups whose living replicas cannot elect a leader.
+    /// The serving groups whose living replicas cannot elect a leader.
     pub without_majority: BTreeSet<GroupId>,
+    /// The same groups, and the retired parents in that state. Their replicas cannot change.
+    pub immovable: BTreeSet<GroupId>,
 }
 
 impl Census {
@@ -49,14 +51,17 @@ impl Census {
         if is_replacing && voter_nodes.len() >= REPLACE_NODES_MIN {
             voter_nodes.retain(|node| !dead.contains(node));
         }
-        let groups = catalog.groups.keys().copied();
-        let without_majority = groups.filter(|id| !has_majority(world, &running, *id)).collect();
-        Some(Self { catalog, running, dead, voter_nodes, without_majority })
+        let groups = catalog.placed().map(|(id, _)| id);
+        let immovable: BTreeSet<GroupId> =
+            groups.filter(|id| !has_majority(world, &running, *id)).collect();
+        let without_majority =
+            immovable.iter().copied().filter(|id| catalog.groups.contains_key(id)).collect();
+        Some(Self { catalog, running, dead, voter_nodes, without_majority, immovable })
     }
 
     /// Returns the living nodes that could take another replica of a group.
     pub fn free_nodes(&self, group: GroupId) -> Vec<NodeId> {
-        let replicas = &self.catalog.groups[&group].replicas;
+        let replicas = replicas_of(&self.catalog, group);
         let living = self.voter_nodes.difference(&self.dead).copied();
         living.filter(|node| !replicas.contains(node)).collect()
     }
@@ -76,7 +81,7 @@ fn has_majority(world: &World, running: &BTreeMap<NodeId, Arc<Node>>, group: Gro
     let Some((_, sets)) = known.max_by_key(|(id, _)| *id) else {
         // A living node may not have opened its replica yet.
         let catalog = world.catalog();
-        let replicas = catalog.iter().flat_map(|catalog| &catalog.groups[&group].replicas);
+        let replicas = catalog.iter().flat_map(|catalog| replicas_of(catalog, group));
         return world.has_living_majority(&replicas.map(|node| node.0).collect());
     };
     sets.iter().all(|set| world.has_living_majority(set))

@@ -9,7 +9,9 @@ use tetrarch::model::{GroupId, NodeId};
 use tetrarch::placement::NodeState;
 
 use super::census::Census;
-use crate::simulation::rest::{copies, count_by_zone, group_work_left, replica_work_left};
+use crate::simulation::rest::{
+    copies, count_by_zone, group_work_left, replica_work_left, replicas_of,
+};
 use crate::simulation::world::World;
 
 /// Why a node that should leave cannot.
@@ -44,13 +46,14 @@ pub fn obstacles(world: &World, census: &Census) -> Result<Obstacles, String> {
             return Err(format!("node {node} has the zone and role {described:?}"));
         }
     }
-    let groups = catalog.groups.keys().copied();
-    for group in groups.filter(|group| !census.without_majority.contains(group)) {
+    for (group, _) in catalog.placed().filter(|(group, _)| !census.immovable.contains(group)) {
         if let Some(change) = catalog.change_of(group) {
             return Err(format!("group {group} has a majority, and {change:?} does not end"));
         }
         check_copies(world, census, group)?;
-        check_zones(world, census, group)?;
+        if catalog.retired(group).is_none() {
+            check_zones(world, census, group)?;
+        }
         group_work_left(world, catalog, &census.running, group).map_or(Ok(()), Err)?;
     }
     replica_work_left(world, catalog, &census.running).map_or(Ok(()), Err)?;
@@ -65,7 +68,7 @@ pub fn obstacles(world: &World, census: &Census) -> Result<Obstacles, String> {
 
 /// Checks that a group has as many copies as it should and can have, on nodes that keep them.
 fn check_copies(world: &World, census: &Census, group: GroupId) -> Result<(), String> {
-    let replicas = &census.catalog.groups[&group].replicas;
+    let replicas = replicas_of(&census.catalog, group);
     let wanted = copies(world, &census.catalog, group, &census.voter_nodes);
     let kept = replicas.iter().filter(|node| census.voter_nodes.contains(node)).count();
     let free = census.free_nodes(group);
@@ -124,19 +127,19 @@ fn check_zones(world: &World, census: &Census, group: GroupId) -> Result<(), Str
 /// Returns why a node has not left.
 fn obstacles_of(world: &World, census: &Census, node: NodeId) -> Result<Vec<Obstacle>, String> {
     let mut obstacles = Vec::new();
-    for (group, entry) in &census.catalog.groups {
-        let is_added = census.catalog.change_of(*group).is_some_and(|c| c.add == Some(node));
+    for (group, entry) in census.catalog.placed() {
+        let is_added = census.catalog.change_of(group).is_some_and(|c| c.add == Some(node));
         if !entry.replicas.contains(&node) && !is_added {
             continue;
         }
         let before = obstacles.len();
         let successors = dead_successors(census, &entry.replicas);
         obstacles.extend(successors.into_iter().map(Obstacle::DeadSuccessor));
-        if census.without_majority.contains(group) {
-            obstacles.push(Obstacle::NoMajority(*group));
+        if census.immovable.contains(&group) {
+            obstacles.push(Obstacle::NoMajority(group));
         }
-        if census.free_nodes(*group).is_empty() && !census.dead.is_empty() {
-            obstacles.push(Obstacle::NoFreeNode(*group));
+        if census.free_nodes(group).is_empty() && !census.dead.is_empty() {
+            obstacles.push(Obstacle::NoFreeNode(group));
         }
         if obstacles.len() == before {
             return Err(format!("node {node} should leave, and could give up group {group}"));

@@ -93,6 +93,6 @@ async fn examine(world: &World, census: &Census) -> Result<Rest, String> {
     status::check_status(world, census, &obstacles, node).await?;
     status::check_problems(world, census, node).await?;
     status::check_tolerance(world, census, node).await?;
-    let is_complete = obstacles.is_empty() && census.without_majority.is_empty();
+    let is_complete = obstacles.is_empty() && census.immovable.is_empty();
     Ok(if is_complete { Rest::Complete } else { Rest::Waiting })
 }

@@ -123,7 +123,7 @@ pub async fn check_status(
     let status: ClusterStatus = ask(world, node, CLUSTER_PATH).await?;
     let placement = status.placement.as_ref().ok_or("the status does not say what moves")?;
     let waits_for = placement.waits_for.as_deref().unwrap_or_default();
-    let is_complete = obstacles.is_empty() && census.without_majority.is_empty();
+    let is_complete = obstacles.is_empty() && census.immovable.is_empty();
     if is_complete && placement.changes_left + placement.leaders_left > 0 {
         return Err(format!("the status says that more will move: {placement:?}"));
     }
@@ -151,8 +151,7 @@ fn check_causes(census: &Census, obstacles: &Obstacles, text: &str) -> Result<()
         return Err(format!("node {node} lives"));
     }
     let stopped = subjects(text, &[" has no majority", " have no majority"]);
-    if let Some(group) = stopped.iter().find(|id| !census.without_majority.contains(&GroupId(**id)))
-    {
+    if let Some(group) = stopped.iter().find(|id| !census.immovable.contains(&GroupId(**id))) {
         return Err(format!("group {group} has a majority"));
     }
     let lacking = subjects(text, &[" needs a node", " need a node"]);

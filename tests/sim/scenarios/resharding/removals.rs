@@ -1,0 +1,104 @@
+//! The history of retired parents outlasts the nodes that had it.
+
+use std::time::Duration;
+
+use axum::http::Method;
+use serde_json::json;
+use tetrarch::model::{GroupId, NodeId};
+use tetrarch::placement::NodeState;
+use tokio::time::sleep;
+
+use super::{Call, Cluster, Failure, PAUSE, key_path, order, plan, run_with, wait_for_groups};
+use crate::simulation::plan::Plan;
+
+/// The group with which the clusters of these scenarios are founded.
+const FIRST: GroupId = GroupId(1);
+
+/// Writes a key in each generation of groups, and returns the nodes of the first group.
+async fn write_and_reshard(cluster: &Cluster, numbers: &[u64]) -> Vec<NodeId> {
+    cluster.expect(201, &Call::put(&key_path("key"), "0")).await;
+    for (done, groups) in (1..).zip(numbers) {
+        order(cluster, *groups).await;
+        wait_for_groups(cluster, *groups).await;
+        cluster.expect(204, &Call::put(&key_path("key"), &format!("{done}"))).await;
+    }
+    cluster.world.catalog().unwrap().retired(FIRST).unwrap().0.replicas.clone()
+}
+
+async fn remove(cluster: &Cluster, node: NodeId) {
+    cluster.expect(200, &Call::post("/v1/cluster/remove", &json!({"node": node.0}))).await;
+}
+
+fn is_removed(cluster: &Cluster, node: NodeId) -> bool {
+    cluster.world.catalog().unwrap().nodes[&node].state == NodeState::Removed
+}
+
+/// Checks that a node shows all values of the key, from the first one on.
+async fn check_history(cluster: &Cluster, node: u64, values: usize) {
+    let (mut since, mut seen) = ("start".to_owned(), 0);
+    while seen < values {
+        let call = Call::get(&format!("/v1/ns/default/watch?prefix=key&since={since}"));
+        let polled = cluster.decide_at(node, &call.header("prefer", "wait=1")).await;
+        assert_eq!(polled.status, 200, "{}", polled.text());
+        let polled = polled.json();
+        for event in polled["events"].as_array().unwrap() {
+            assert_eq!(event["value"], seen.to_string(), "at node {node}");
+            seen += 1;
+        }
+        polled["cursor"].as_str().unwrap().clone_into(&mut since);
+    }
+}
+
+/// Waits until the status says that a change waits for this.
+async fn wait_for_cause(cluster: &Cluster, cause: &str) {
+    loop {
+        let status = cluster.decide(&Call::get("/v1/cluster")).await.json();
+        if status["placement"]["waits_for"].as_str().is_some_and(|text| text.contains(cause)) {
+            return;
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+#[test]
+fn history_moves_off_nodes_that_leave() {
+    run_with(Plan { nodes: 6, groups: 1, ..plan() }, async |cluster| {
+        // The second generation of parents has no log from its beginning, and moves as checkpoints.
+        let holders = write_and_reshard(cluster, &[2, 3]).await;
+        for node in holders {
+            remove(cluster, node).await;
+            cluster.wait_until("the node is removed", || is_removed(cluster, node)).await;
+            for (member, _) in cluster.world.catalog().unwrap().present_nodes() {
+                check_history(cluster, member.0, 3).await;
+            }
+        }
+    });
+}
+
+#[test]
+fn last_copy_of_a_history_stays_until_the_history_is_shortened() {
+    run_with(Plan { nodes: 7, groups: 1, ..plan() }, async |cluster| {
+        let holders = write_and_reshard(cluster, &[2]).await;
+        // The serving groups and the catalog must outlast two nodes of the parent.
+        let catalog = cluster.world.catalog().unwrap();
+        let mut free = cluster.nodes().filter(|node| !holders.contains(&NodeId(*node))).rev();
+        for (group, entry) in catalog.groups.iter().filter(|(id, _)| **id != GroupId::SYSTEM) {
+            if holders[..2].iter().all(|node| entry.replicas.contains(node)) {
+                let body = json!({"group": group.0, "from": holders[0].0, "to": free.next()});
+                cluster.expect(200, &Call::post("/v1/cluster/move", &body)).await;
+                let has_moved = || cluster.world.catalog().unwrap().change_of(*group).is_none();
+                cluster.wait_until("the replica has moved", has_moved).await;
+            }
+        }
+        let _outages = [0, 1].map(|at| cluster.fail(holders[at].0, Failure::Crash));
+        remove(cluster, holders[2]).await;
+        wait_for_cause(cluster, "group 1 is kept only for the longest history").await;
+        check_history(cluster, cluster.world.leader(0).unwrap(), 2).await;
+        assert!(!is_removed(cluster, holders[2]));
+        let shorter = Call::new(Method::PATCH, "/v1/namespaces/default", r#"{"history":"1s"}"#);
+        cluster.expect(200, &shorter.header("content-type", "application/json")).await;
+        // A minute of history is always kept.
+        sleep(Duration::from_secs(60)).await;
+        cluster.wait_until("the node is removed", || is_removed(cluster, holders[2])).await;
+    });
+}
