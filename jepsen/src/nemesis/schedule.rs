@@ -11,7 +11,8 @@
 //! force, and just before it ends.
 //!
 //! A plan with a [`Goal`] ends after the period in which the goal is reached. Its periods become
-//! longer, so that a slow machine also completes elections and operations within one.
+//! longer, so that a slow machine also completes elections and operations within one. Those of a
+//! plan whose faults all end at once do not.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
