@@ -19,8 +19,8 @@ use tetrarch_model::{GroupId, NodeId};
 pub struct Departure {
     /// Whether the node was joining when it began to leave.
     pub was_joining: bool,
-    /// Whether an operator has given up the writes of eventual namespaces that only this node has,
-    /// in case that it does not answer.
+    /// Whether an operator has given up the writes of eventual namespaces, and the history of retired
+    /// parents, that only this node has, in case that it does not answer.
     pub drops_writes: bool,
 }
 
@@ -40,8 +40,11 @@ impl Catalog {
     /// Returns whether the removal of a node must wait while the node does not answer. Such a node
     /// may be cut off and accept writes of eventual namespaces, so no report proves that it has none.
     pub fn waits_for_writes_of(&self, node: NodeId) -> bool {
-        let is_dropped = self.departures.get(&node).is_some_and(|known| known.drops_writes);
-        !is_dropped && self.entries().any(|entry| entry.mode == Mode::Eventual)
+        !self.drops_writes_of(node) && self.entries().any(|entry| entry.mode == Mode::Eventual)
+    }
+
+    fn drops_writes_of(&self, node: NodeId) -> bool {
+        self.departures.get(&node).is_some_and(|known| known.drops_writes)
     }
 
     /// Returns whether a leaving node may be removed once it holds no replica.
@@ -50,13 +53,11 @@ impl Catalog {
         has_handed_over || (facts.is_gone(node) && !self.waits_for_writes_of(node))
     }
 
-    /// Returns whether a retired parent is only on dead nodes that the operator has given up. Their removal
-    /// would wait for a history that no node can serve.
+    /// Returns whether a retired parent is only on dead nodes whose data an operator has given up. Their
+    /// removal would wait for a history that no node can serve.
     pub fn is_parent_lost(&self, parent: GroupId, facts: &ClusterFacts) -> bool {
         let added = self.change_of(parent).and_then(|change| change.add);
-        let is_given_up = |node: &NodeId| {
-            self.is_leaving(*node) && facts.is_gone(*node) && !self.waits_for_writes_of(*node)
-        };
+        let is_given_up = |node: &NodeId| self.drops_writes_of(*node) && facts.is_gone(*node);
         self.retired(parent)
             .is_some_and(|(entry, _)| entry.replicas.iter().chain(&added).all(is_given_up))
     }

@@ -77,6 +77,9 @@ pub const NODE_STABLE_MS: u64 = 5_000;
 /// Most planned changes at a time: each costs the leader of its group a copy of the group's data.
 pub const CHANGES_MAX: usize = 4;
 
+/// Most of these changes that are of retired parents. The other places stay free for groups that serve.
+pub const RETIRED_CHANGES_MAX: usize = CHANGES_MAX / 2;
+
 /// The share of a node's free disk space that a new replica may take is one divided by this.
 pub const FREE_SPACE_PART: u64 = 2;
 

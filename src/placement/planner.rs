@@ -32,7 +32,8 @@ use super::catalog::{Catalog, GroupEntry};
 use super::command::PlacementCommand;
 use super::placement_state::ReplicaChange;
 use crate::limits::{
-    CHANGES_MAX, FREE_SPACE_PART, NODE_STABLE_MS, REPLACE_NODES_MIN, SYSTEM_REPLICAS_MAX,
+    CHANGES_MAX, FREE_SPACE_PART, NODE_STABLE_MS, REPLACE_NODES_MIN, RETIRED_CHANGES_MAX,
+    SYSTEM_REPLICAS_MAX,
 };
 use tetrarch_model::{GroupId, NodeId};
 use zones::Zones;
@@ -127,6 +128,8 @@ struct Planner<'a> {
     lost: BTreeSet<NodeId>,
     /// What each home holds, with planned changes counted as done.
     shares: BTreeMap<NodeId, Share>,
+    /// How many replicas of retired parents each node has, with those that are planned for it.
+    retired: BTreeMap<NodeId, u64>,
     /// The bytes that weigh as much as a replica itself.
     byte_scale: u64,
     zones: Zones<'a>,
@@ -194,13 +197,14 @@ impl<'a> Planner<'a> {
             targets,
             lost,
             shares: BTreeMap::new(),
+            retired: BTreeMap::new(),
             byte_scale,
             zones: Zones::new(catalog),
         };
         planner.shares = planner.eligible.iter().map(|node| (*node, Share::default())).collect();
-        for (group, entry) in &catalog.groups {
-            for node in planner.replicas_after(*group, entry) {
-                planner.add_share(node, planner.share(*group));
+        for (group, entry) in catalog.placed() {
+            for node in planner.replicas_after(group, entry) {
+                planner.add_replica(node, group);
             }
         }
         Some(planner)
@@ -212,16 +216,25 @@ impl<'a> Planner<'a> {
         self.changes.get(&group).unwrap_or(&none).voters_after(&entry.replicas)
     }
 
+    /// Returns whether a placed group is a retired parent.
+    fn is_retired(&self, group: GroupId) -> bool {
+        !self.catalog.groups.contains_key(&group)
+    }
+
     /// Returns the share of a replica. Those of the system group are small, and those of retired parents
     /// are deleted later; neither counts.
     fn share(&self, group: GroupId) -> Share {
-        if group == GroupId::SYSTEM || !self.catalog.groups.contains_key(&group) {
+        if group == GroupId::SYSTEM || self.is_retired(group) {
             return Share::default();
         }
         Share { count: UNIT, size: scaled(self.facts.bytes(group), self.byte_scale) }
     }
 
-    fn add_share(&mut self, node: NodeId, share: Share) {
+    fn add_replica(&mut self, node: NodeId, group: GroupId) {
+        if self.is_retired(group) {
+            *self.retired.entry(node).or_default() += 1;
+        }
+        let share = self.share(group);
         if let Some(held) = self.shares.get_mut(&node) {
             held.count += share.count;
             held.size += share.size;
@@ -274,10 +287,12 @@ impl<'a> Planner<'a> {
             && survived(TOLERANT_VOTERS_MIN) > survived(SYSTEM_REPLICAS_MAX)
     }
 
-    /// Returns whether a node has room for a replica of a group.
+    /// Returns whether a node has room for a replica of a group, after those that are planned for it.
     fn has_room(&self, node: NodeId, group: GroupId) -> bool {
         let free = self.facts.nodes.get(&node).map_or(0, |node| node.free_bytes);
-        self.facts.bytes(group) < free / FREE_SPACE_PART
+        let coming = self.changes.iter().filter(|(_, it)| it.add == Some(node) && !it.is_cancelled);
+        let planned: u64 = coming.map(|(other, _)| self.facts.bytes(*other)).sum();
+        self.facts.bytes(group) < free.saturating_sub(planned) / FREE_SPACE_PART
     }
 
     /// Returns the nodes that leave and hold nothing more. Each must first have handed over its
@@ -299,10 +314,10 @@ impl<'a> Planner<'a> {
     fn changes(&mut self) -> Vec<Action> {
         let mut actions = Vec::new();
         let catalog = self.catalog;
-        let mut places = CHANGES_MAX.saturating_sub(self.places_taken());
+        let mut places = CHANGES_MAX.saturating_sub(self.running_changes().count());
         let mut needs_repair = false;
         for (group, entry) in catalog.placed() {
-            if places == 0 {
+            if places == 0 || (self.is_retired(group) && !self.has_place_for_retired()) {
                 break;
             }
             if self.changes.contains_key(&group) {
@@ -322,10 +337,14 @@ impl<'a> Planner<'a> {
         actions
     }
 
+    fn has_place_for_retired(&self) -> bool {
+        self.running_changes().filter(|group| self.is_retired(*group)).count() < RETIRED_CHANGES_MAX
+    }
+
     fn begin(&mut self, group: GroupId, change: ReplicaChange, actions: &mut Vec<Action>) {
         let share = self.share(group);
         if let Some(add) = change.add {
-            self.add_share(add, share);
+            self.add_replica(add, group);
         }
         if let Some(held) = change.remove.and_then(|remove| self.shares.get_mut(&remove)) {
             held.count = held.count.saturating_sub(share.count);

@@ -2,8 +2,8 @@
 //! groups that were replaced lately.
 //!
 //! An operation replaces adjacent *parents* by new *children* with the same slots. [`Catalog::groups`] has only
-//! the groups that serve. [`Catalog::placed`] also has the retired parents, whose replicas move like those of any
-//! group, and [`Catalog::hosted`] also has the children that are being filled.
+//! the groups that serve. [`Catalog::placed`] also has the retired parents, whose replicas the planner
+//! repairs, and [`Catalog::hosted`] also has the children that are being filled.
 //!
 //! Promises: one operation runs at a time, and ends with either a commit or an abort. No id of a group is
 //! assigned twice, and children have higher ids than all groups before them. A change of the catalog that an

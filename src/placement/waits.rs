@@ -57,7 +57,7 @@ pub enum Wait {
         leaving: BTreeSet<NodeId>,
         /// The reason.
         obstacle: Obstacle,
-        /// Whether the groups are retired parents. Then the wait ends with their history at the latest.
+        /// Whether the groups are retired parents. Then the wait also ends when they are dropped.
         are_retired: bool,
     },
     /// A leaving node answers, and has writes of eventual namespaces that other nodes lack.

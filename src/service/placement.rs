@@ -148,6 +148,13 @@ impl Service {
         group: GroupId,
     ) -> Result<(Explanation, Option<NodeId>), ServiceError> {
         let catalog = self.catalog().ok_or_else(no_catalog)?;
+        if catalog.retired(group).is_some() {
+            let reason = format!(
+                "group {group} was replaced in a split or merge, and only keeps history; the \
+                 cluster's status says when its replicas move or wait"
+            );
+            return Err(ErrorKind::Refused { code: RejectionCode::UnknownGroup, reason }.into());
+        }
         let view = self.nodes_and_groups().await;
         let leader = view.groups.iter().find(|info| info.id == group).and_then(|info| info.leader);
         let report = self.coordinator.groups.placement().await;

@@ -16,8 +16,8 @@ pub struct RemoveOrder {
     /// The node.
     pub node: u64,
     /// Whether the node is removed also if it does not answer, which loses the writes of eventual
-    /// namespaces that no other node has. This may be ordered later, also for a node that is being
-    /// replaced.
+    /// namespaces, and the history from before a split or merge, that no other node has. This may be
+    /// ordered later, also for a node that is being replaced.
     #[serde(default)]
     pub drop_writes: bool,
 }
@@ -31,7 +31,7 @@ pub struct ReplaceOrder {
     /// The node that takes over; it must have joined before.
     pub new: u64,
     /// Whether the old node is removed also if it does not answer, which loses the writes of eventual
-    /// namespaces that no other node has.
+    /// namespaces, and the history from before a split or merge, that no other node has.
     #[serde(default)]
     pub drop_writes: bool,
 }

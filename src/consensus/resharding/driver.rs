@@ -33,6 +33,8 @@ pub async fn run(groups: Arc<Groups>) {
 
 async fn drive(groups: &Arc<Groups>) {
     let (mut changes, mut driver) = (groups.catalog(), None);
+    // Every node keeps these times, so that the age of a parent outlasts a change of the leader.
+    let mut first_seen = FirstSeen::new();
     loop {
         let catalog = changes.borrow_and_update().clone().filter(|it| it.allows_commands_2());
         let running = catalog.as_ref().and_then(|catalog| Some(catalog.running_operation()?.id));
@@ -43,11 +45,14 @@ async fn drive(groups: &Arc<Groups>) {
             .copiers
             .lock()
             .retain(|(id, _), _| Some(*id) == running || *id > epoch);
+        let now = groups.env().clock.now();
+        let seen = |past: &Lineage| (past.id, first_seen.get(&past.id).copied().unwrap_or(now));
+        first_seen = catalog.iter().flat_map(|it| &it.resharding.lineage).map(seen).collect();
         let is_leading = groups.group(GroupId::SYSTEM).is_some_and(|group| group.is_leader());
         let progress = match catalog.filter(|_| is_leading) {
-            Some(catalog) => {
-                Some(driver.get_or_insert_with(|| Driver::new(groups)).act(&catalog).await)
-            }
+            Some(catalog) => Some(
+                driver.get_or_insert_with(|| Driver::new(groups)).act(&catalog, &first_seen).await,
+            ),
             None => driver.take().and(None),
         };
         let is_busy = |it: &ReshardProgress| {
@@ -67,6 +72,9 @@ async fn drive(groups: &Arc<Groups>) {
     }
 }
 
+/// When this node first saw each committed operation.
+type FirstSeen = BTreeMap<u64, Moment>;
+
 struct Driver {
     groups: Arc<Groups>,
     /// When the copiers last answered all.
@@ -76,8 +84,6 @@ struct Driver {
     paused_until: Moment,
     /// The number of groups for each node that the facts suggest, and since when.
     suggested: Option<(u64, Moment)>,
-    /// When this driver first saw each committed operation.
-    committed: BTreeMap<u64, Moment>,
 }
 
 impl Driver {
@@ -85,14 +91,7 @@ impl Driver {
         let (now, backoff) =
             (groups.env().clock.now(), Backoff::new(ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX));
         let groups = Arc::clone(groups);
-        Self {
-            groups,
-            heard: now,
-            backoff,
-            paused_until: now,
-            suggested: None,
-            committed: BTreeMap::new(),
-        }
+        Self { groups, heard: now, backoff, paused_until: now, suggested: None }
     }
 
     fn now(&self) -> Moment {
@@ -107,13 +106,13 @@ impl Driver {
         is_made
     }
 
-    async fn act(&mut self, catalog: &Catalog) -> ReshardProgress {
+    async fn act(&mut self, catalog: &Catalog, first_seen: &FirstSeen) -> ReshardProgress {
         let stage = match &catalog.resharding.operation {
             Some(operation) if operation.is_aborted => self.undo(operation).await,
             Some(operation) => return self.advance(catalog, operation).await,
             None => {
                 self.heard = self.now();
-                self.drop_old_parents(catalog).await;
+                self.drop_old_parents(catalog, first_seen).await;
                 self.plan(catalog).await
             }
         };
@@ -312,13 +311,11 @@ impl Driver {
     }
 
     /// Drops the parents whose history has expired, or is lost with their nodes.
-    async fn drop_old_parents(&mut self, catalog: &Catalog) {
+    async fn drop_old_parents(&self, catalog: &Catalog, first_seen: &FirstSeen) {
         let (now, lineage) = (self.now(), &catalog.resharding.lineage);
-        let seen = |past: &Lineage| (past.id, self.committed.get(&past.id).copied().unwrap_or(now));
-        self.committed = lineage.iter().map(seen).collect();
         let facts = self.groups.placement_view().facts();
         let is_over = |past: &&Lineage| {
-            let age = self.committed.get(&past.id).map_or(Duration::ZERO, |seen| now.since(*seen));
+            let age = first_seen.get(&past.id).map_or(Duration::ZERO, |seen| now.since(*seen));
             let is_lost = |parent: &GroupId| catalog.is_parent_lost(*parent, &facts);
             age >= catalog.longest_history() || past.parents.keys().any(is_lost)
         };

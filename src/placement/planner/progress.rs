@@ -49,16 +49,16 @@ impl Planner<'_> {
         awaited_nodes(entry, change, |node| !self.answers(node)).is_none()
     }
 
-    /// Returns how many planned changes take a place. One that is cancelled or stalled copies
+    /// Returns the groups whose planned changes take a place. One that is cancelled or stalled copies
     /// nothing.
-    pub(super) fn places_taken(&self) -> usize {
+    pub(super) fn running_changes(&self) -> impl Iterator<Item = GroupId> {
         let is_absent = |node| self.facts.silent_ms(node) >= STALLED_MS;
-        let takes_place = |(group, change): &(&GroupId, &ReplicaChange)| {
+        let takes_place = move |(group, change): &(&GroupId, &ReplicaChange)| {
             let entry = self.catalog.placed_group(**group);
             !change.is_cancelled
                 && entry.is_some_and(|entry| awaited_nodes(entry, **change, is_absent).is_none())
         };
-        self.changes.iter().filter(takes_place).count()
+        self.changes.iter().filter(takes_place).map(|(group, _)| *group)
     }
 
     /// Returns the planned changes that should be undone. This is a request: only the leader of the

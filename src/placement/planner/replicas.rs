@@ -90,7 +90,9 @@ impl Planner<'_> {
         fit.filter(|node| self.has_room(*node, group)).min_by_key(|node| {
             let mut after = rest.clone();
             after.insert(*node);
-            (self.zones.concentration(&after), self.weight_of(*node), *node)
+            // The weight leaves retired parents out, so all of them would go to one node.
+            let retired = self.retired.get(node).filter(|_| self.is_retired(group));
+            (self.zones.concentration(&after), retired, self.weight_of(*node), *node)
         })
     }
 

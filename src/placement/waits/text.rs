@@ -45,7 +45,8 @@ impl Obstacle {
         };
         format!(
             "{cause} (after a split or merge, {named} {is} kept only for the longest history of a \
-             namespace: you can also wait for its end, or shorten it with `tetrarch ns set --history`)"
+             namespace: you can also wait until that time has passed, or shorten it with \
+             `tetrarch ns set NAME --history TIME`)"
         )
     }
 

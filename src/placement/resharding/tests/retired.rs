@@ -1,10 +1,12 @@
 //! Tests of retired parents whose nodes leave or are lost.
 
+use std::collections::BTreeSet;
+
 use super::*;
 use crate::departures::tests::{Cluster, drop_node, remove};
-use crate::limits::{CHANGES_MAX, NODE_GONE_MS, REPLACE_AFTER_MS_DEFAULT};
+use crate::limits::{NODE_GONE_MS, REPLACE_AFTER_MS_DEFAULT, RETIRED_CHANGES_MAX};
 use crate::waits::{refusal, waits};
-use crate::{Action, NodeState, Topology, plan};
+use crate::{Action, NodeState, plan};
 
 /// Returns a cluster that has merged its groups into one, a parent that shares at most one node with
 /// that group, and the nodes of the parent.
@@ -59,23 +61,47 @@ fn parents_get_new_copies_for_those_of_a_lost_node() {
 }
 
 #[test]
-fn parents_move_after_serving_groups_and_not_for_balance() {
+fn parents_do_not_move_for_balance() {
     let (mut cluster, _, _) = merged();
     cluster.join(10);
     let before = cluster.catalog.resharding.lineage.clone();
     cluster.settle();
     assert_eq!(cluster.catalog.resharding.lineage, before);
-    let serving = cluster.catalog.newest_group();
-    for node in cluster.catalog.groups[&serving].replicas.clone() {
-        cluster.order(remove(node.0));
-    }
-    let changed = |action| match action {
-        Action::Change { group, .. } => Some(group),
+}
+
+/// Returns the groups that the next plan copies, each with its new node.
+fn copies(cluster: &Cluster) -> BTreeMap<GroupId, NodeId> {
+    let copy = |action| match action {
+        Action::Change { group, change } => Some((group, change.add?)),
         _ => None,
     };
-    let groups: Vec<_> =
-        plan(&cluster.catalog, &cluster.facts).into_iter().filter_map(changed).collect();
-    assert!(groups.len() == CHANGES_MAX && groups.contains(&serving), "{groups:?}");
+    plan(&cluster.catalog, &cluster.facts).into_iter().filter_map(copy).collect()
+}
+
+#[test]
+fn parents_leave_places_to_serving_groups_and_go_to_several_nodes() {
+    let (mut cluster, _, _) = merged();
+    let serving = cluster.catalog.newest_group();
+    cluster.order(remove(cluster.catalog.groups[&serving].preferred.0));
+    let mut copies = copies(&cluster);
+    assert!(copies.contains_key(&serving), "{copies:?}");
+    copies.retain(|group, _| cluster.catalog.retired(*group).is_some());
+    let targets: BTreeSet<_> = copies.values().collect();
+    assert_eq!([copies.len(), targets.len()], [RETIRED_CHANGES_MAX; 2], "{copies:?}");
+}
+
+#[test]
+fn planned_copies_count_against_the_free_space_of_their_node() {
+    let mut cluster = Cluster::new(3);
+    cluster.join(4);
+    cluster.order(remove(1));
+    cluster.facts.groups =
+        (1..=12).map(|id| (GroupId(id), GroupFacts { bytes: 40, load: 0 })).collect();
+    for (free_bytes, expected) in [(100, 1), (130, 2)] {
+        cluster.facts.nodes.get_mut(&NodeId(4)).unwrap().free_bytes = free_bytes;
+        let data = copies(&cluster).into_keys().filter(|group| *group != GroupId::SYSTEM);
+        assert_eq!(data.count(), expected, "{free_bytes} bytes are free");
+    }
 }
 
 #[test]
@@ -103,7 +129,7 @@ fn removal_waits_for_a_parent_without_a_majority_until_it_is_dropped() {
     let waits = waits(&cluster.catalog, &cluster.facts);
     let text = waits.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
     assert!(text.contains("cannot leave yet") && text.contains("no majority"), "{text}");
-    assert!(text.contains("ns set --history") && !text.contains("recover"), "{text}");
+    assert!(text.contains("ns set NAME --history") && !text.contains("recover"), "{text}");
     drop_parents(&mut cluster);
     cluster.settle();
     assert!(holders.iter().all(|node| state(&cluster, *node) == NodeState::Removed));
@@ -112,7 +138,6 @@ fn removal_waits_for_a_parent_without_a_majority_until_it_is_dropped() {
 #[test]
 fn parent_is_lost_only_when_all_its_nodes_are_given_up() {
     let (mut cluster, parent, holders) = merged();
-    cluster.create_eventual(Topology::default());
     holders.iter().for_each(|node| cluster.silence(node.0, NODE_GONE_MS));
     let is_lost = |cluster: &Cluster| cluster.catalog.is_parent_lost(parent, &cluster.facts);
     for order in [remove, drop_node] {

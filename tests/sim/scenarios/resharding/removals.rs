@@ -1,12 +1,10 @@
 //! The history of retired parents outlasts the nodes that had it.
 
-use std::time::Duration;
-
 use axum::http::Method;
 use serde_json::json;
 use tetrarch::model::{GroupId, NodeId};
 use tetrarch::placement::NodeState;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{Call, Cluster, Failure, PAUSE, key_path, order, plan, run_with, wait_for_groups};
 use crate::simulation::plan::Plan;
@@ -27,6 +25,11 @@ async fn write_and_reshard(cluster: &Cluster, numbers: &[u64]) -> Vec<NodeId> {
 
 async fn remove(cluster: &Cluster, node: NodeId) {
     cluster.expect(200, &Call::post("/v1/cluster/remove", &json!({"node": node.0}))).await;
+}
+
+async fn shorten_history(cluster: &Cluster) {
+    let call = Call::new(Method::PATCH, "/v1/namespaces/default", r#"{"history":"1m"}"#);
+    cluster.expect(200, &call.header("content-type", "application/json")).await;
 }
 
 fn is_removed(cluster: &Cluster, node: NodeId) -> bool {
@@ -95,10 +98,24 @@ fn last_copy_of_a_history_stays_until_the_history_is_shortened() {
         wait_for_cause(cluster, "group 1 is kept only for the longest history").await;
         check_history(cluster, cluster.world.leader(0).unwrap(), 2).await;
         assert!(!is_removed(cluster, holders[2]));
-        let shorter = Call::new(Method::PATCH, "/v1/namespaces/default", r#"{"history":"1s"}"#);
-        cluster.expect(200, &shorter.header("content-type", "application/json")).await;
-        // A minute of history is always kept.
-        sleep(Duration::from_secs(60)).await;
+        shorten_history(cluster).await;
+        sleep(cluster.world.catalog().unwrap().longest_history()).await;
         cluster.wait_until("the node is removed", || is_removed(cluster, holders[2])).await;
+    });
+}
+
+#[test]
+fn age_of_a_parent_outlasts_the_leader_of_the_system_group() {
+    run_with(Plan { groups: 1, ..plan() }, async |cluster| {
+        shorten_history(cluster).await;
+        write_and_reshard(cluster, &[2]).await;
+        let retired_at = Instant::now();
+        let kept = cluster.world.catalog().unwrap().longest_history();
+        sleep(kept * 3 / 4).await;
+        let _outage = cluster.fail_leader(0, Failure::Crash).await;
+        let is_dropped = || cluster.world.catalog().unwrap().is_dropped(FIRST);
+        cluster.wait_until("the parent is dropped", is_dropped).await;
+        let age = retired_at.elapsed();
+        assert!((kept * 9 / 10..kept * 5 / 4).contains(&age), "it was kept for {age:?}");
     });
 }
