@@ -9,12 +9,14 @@ use futures_util::future::join_all;
 
 use tetrarch_consensus::rpc_channels::HEALTH_REPORT;
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
+use tetrarch_placement::limits::HISTORY_KEPT_MIN_MS;
 use tetrarch_placement::links::{Link, holders, links};
 use tetrarch_placement::waits::{Wait, listed};
 use tetrarch_placement::{Catalog, LinkMode, Mode, NamespaceEntry, Topology};
 
 use super::Service;
 use super::health::HealthReport;
+use super::health::text::time;
 use super::limits::WAIT_NAMESPACES_MAX;
 
 /// What an unfinished change waits for.
@@ -47,6 +49,9 @@ impl Service {
                     let namespaces = of_silent_node(catalog, node);
                     std::iter::once(namespaces).chain(early_order(catalog, node)).collect()
                 }
+                Wait::Groups { ref groups, are_retired: true, .. } => {
+                    vec![of_retired(catalog, groups)]
+                }
                 Wait::Groups { .. } | Wait::Silence(_) => Vec::new(),
             };
             let text = match details.is_empty() {
@@ -66,6 +71,22 @@ impl Service {
         let reply = self.call_node(node, HEALTH_REPORT).await;
         let report = reply.and_then(|bytes| HealthReport::decode(&bytes).ok());
         report.unwrap_or_default().not_handed_over
+    }
+}
+
+/// Says how long retired parents are kept, and which namespace is the reason.
+fn of_retired(catalog: &Catalog, groups: &[GroupId]) -> String {
+    let is = if groups.len() == 1 { "is" } else { "are" };
+    let (groups, time) = (listed("group", groups), time(catalog.longest_history()));
+    let kept = format!(
+        "you can also wait: {groups} {is} deleted {time} after the split or merge, since only history is read there"
+    );
+    let longest = catalog.namespaces.iter().max_by_key(|(_, entry)| entry.history_ms);
+    match longest.filter(|(_, entry)| entry.history_ms > HISTORY_KEPT_MIN_MS) {
+        Some((name, _)) => {
+            format!("{kept}. `tetrarch ns set {name} --history TIME` shortens the longest history")
+        }
+        None => kept,
     }
 }
 

@@ -32,22 +32,12 @@ fn silent(nodes: &BTreeSet<NodeId>) -> String {
 }
 
 impl Obstacle {
-    /// Returns a sentence about these retired parents, with the remedies. A recovery is not among them: it
-    /// would replace a cluster that serves all keys.
+    /// Returns a sentence about these retired parents, with the remedy. A recovery is none: it would replace
+    /// a cluster that serves all keys.
     fn describe_retired(&self, groups: &[GroupId]) -> String {
-        let (has, is) = if groups.len() == 1 { ("has", "is") } else { ("have", "are") };
-        let named = listed("group", groups);
-        let cause = match self {
-            Self::NoMajority(nodes) => {
-                format!("{named} {has} no majority, since {}", silent(nodes))
-            }
-            _ => self.describe(groups),
-        };
-        format!(
-            "{cause} (after a split or merge, {named} {is} kept only for the longest history of a \
-             namespace: you can also wait until that time has passed, or shorten it with \
-             `tetrarch ns set NAME --history TIME`)"
-        )
+        let Self::NoMajority(nodes) = self else { return self.describe(groups) };
+        let has = if groups.len() == 1 { "has" } else { "have" };
+        format!("{} {has} no majority, since {}", listed("group", groups), silent(nodes))
     }
 
     /// Returns a sentence about these groups, with the remedy.

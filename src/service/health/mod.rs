@@ -18,7 +18,7 @@ mod nodes;
 pub(crate) mod report;
 #[cfg(test)]
 mod tests;
-mod text;
+pub(crate) mod text;
 mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -39,7 +39,7 @@ pub(super) fn size(bytes: u64) -> String {
 }
 
 /// Returns a time such as `3 days`.
-pub(super) fn time(time: Duration) -> String {
+pub(crate) fn time(time: Duration) -> String {
     let seconds = usize::try_from(time.as_secs()).unwrap_or(usize::MAX);
     let units = [("day", 86_400), ("hour", 3_600), ("minute", 60)];
     match units.into_iter().find(|(_, unit)| seconds >= 2 * unit) {

@@ -50,16 +50,19 @@ impl RoutedReplicaReader {
         let Some(catalog) = catalog else { return Vec::new() };
         let Some(entry) = catalog.hosted_group(group) else { return Vec::new() };
         let mut order: Vec<NodeId> = Vec::new();
+        let is_local = self.local_groups.hosts(group);
+        let is_behind = is_local && self.is_far_behind(group, query);
         if matches!(query, ReplicaQuery::ReadIndex) {
             order.extend(hint.into_iter().chain(self.leaders.known(group)));
             order.push(entry.preferred);
-        } else if self.local_groups.hosts(group) {
+        } else if is_local && !is_behind {
             order.push(self.node);
         }
         let connected = |node: &&NodeId| self.transport.is_connected(**node);
         // The preferred leader is least likely to lag.
         order.extend(Some(&entry.preferred).filter(connected));
         order.extend(entry.replicas.iter().filter(connected));
+        order.extend(is_behind.then_some(self.node));
         order.extend(entry.replicas.iter());
         let mut seen = Vec::new();
         order.retain(|node| {
@@ -69,6 +72,14 @@ impl RoutedReplicaReader {
         });
         order.sort_by_key(|node| self.leaders.is_suspected(*node));
         order
+    }
+
+    /// Returns whether a query demands changes that follow entries which the local replica still lacks. That
+    /// replica would delay each page by the time for which it waits.
+    fn is_far_behind(&self, group: GroupId, query: &ReplicaQuery) -> bool {
+        let ReplicaQuery::Changes(changes) = query else { return false };
+        let applied = *self.local_groups.applied_watch(group).borrow();
+        applied < changes.after.min(changes.at_least)
     }
 
     async fn attempt(

@@ -42,6 +42,11 @@ impl Confirmation {
         self.at
     }
 
+    /// Returns the commit that the position must reach to be confirmed for the first time.
+    pub(super) fn first_awaited(&self) -> Option<u64> {
+        self.pending.filter(|_| self.at.is_none()).map(|(commit, _)| commit.index)
+    }
+
     /// Returns whether the position has been behind a commit for longer than replication takes.
     pub(super) fn is_lagging(&self, now: Moment) -> bool {
         self.pending.is_some_and(|(_, since)| now.since(since) >= WATCH_LAG_MAX)

@@ -1,6 +1,6 @@
 //! Follows one group for all watches of the node.
 //!
-//! Promises: every entry is processed once and in order, from a local replica or from another
+//! Promises: from the first watch on, every entry is processed once and in order, from a local replica or from another
 //! node's; a change between the two neither skips nor repeats entries. When the history is trimmed
 //! before the follower has read it, every watch is notified, and checks its own position. A replica
 //! that lags behind the reports of the leader is bypassed. Ends when no watch needs the group any
@@ -46,6 +46,7 @@ pub(super) async fn follow(hub: Arc<WatchHub>, followed: Arc<FollowedGroup>) {
 async fn step(hub: &WatchHub, followed: &FollowedGroup) {
     let mut is_lagging = followed.is_lagging.subscribe();
     if *is_lagging.borrow() {
+        skip_to_first_commit(hub, followed);
         // The previous step may have caught up.
         hub.confirmed_at(followed);
     }
@@ -74,6 +75,17 @@ async fn step(hub: &WatchHub, followed: &FollowedGroup) {
         biased;
         () = usual => {}
         () = bypass => {}
+    }
+}
+
+/// Leaves out the entries by which a lagging replica was behind before the first watch, as a new replica is
+/// by its whole log. Each watch reads the changes before its start for itself.
+fn skip_to_first_commit(hub: &WatchHub, followed: &FollowedGroup) {
+    if let Some((position, commit)) = followed.reached().zip(followed.first_awaited())
+        && position < commit
+    {
+        followed.restart_buffer(commit);
+        notify_all_watches(hub, followed, position, commit);
     }
 }
 

@@ -122,6 +122,11 @@ impl FollowedGroup {
         reservation.resize(0);
     }
 
+    /// Returns the commit that the position must reach before the first watch can begin.
+    pub(super) fn first_awaited(&self) -> Option<u64> {
+        self.confirmation.lock().first_awaited()
+    }
+
     pub(super) fn reached(&self) -> Option<u64> {
         *self.position.borrow()
     }

@@ -170,6 +170,10 @@ impl Service {
         if self.query_context.catch_up_with(&vector, namespace, context.deadline).await? {
             return Err(ErrorKind::Resharded.into());
         }
+        if vector.keys().any(|group| catalog.is_dropped(*group)) {
+            // The refusal of this cursor names the oldest changes that are kept.
+            return Ok(namespace.earlier_groups(&catalog).last());
+        }
         Ok(namespace.covers_any(&catalog, &vector).then(|| vector.into_keys().collect()))
     }
 
@@ -301,7 +305,7 @@ struct WatchStart<'a> {
 impl WatchStart<'_> {
     async fn position(&self, now: Vector) -> Result<Started, ServiceError> {
         let cursor = match &self.request.since {
-            Since::Cursor(text) => Some(self.cursor(text, &now)?),
+            Since::Cursor(text) => Some(self.cursor(text, &now).await?),
             Since::Now | Since::Start => None,
         };
         if let Some((cursor, position)) = cursor {
@@ -323,7 +327,11 @@ impl WatchStart<'_> {
         Ok((Position::at(now.into_iter().map(seen).collect()), None, None))
     }
 
-    fn cursor(&self, text: &str, now: &Vector) -> Result<(WatchCursor, Position), ServiceError> {
+    async fn cursor(
+        &self,
+        text: &str,
+        now: &Vector,
+    ) -> Result<(WatchCursor, Position), ServiceError> {
         let invalid = |reason: String| ErrorKind::InvalidCursor { reason };
         let cursor = WatchCursor::decode(text, self.namespace.scope())
             .map_err(|error| invalid(error.to_string()))?;
@@ -340,7 +348,8 @@ impl WatchStart<'_> {
             let reason =
                 "a resharding has replaced the groups of the cursor, and their history has expired"
                     .to_owned();
-            let restart = Some(Position::at(now.clone()).cursor(self.namespace).encode());
+            let oldest = Position::at_or_after(self.floors(now).await?, &cursor);
+            let restart = Some(oldest.cursor(self.namespace).encode());
             return Err(
                 ErrorKind::CursorGone { expired: ExpiredCursor::History, reason, restart }.into()
             );

@@ -53,6 +53,22 @@ impl Position {
         Some(position)
     }
 
+    /// Returns the position of a vector, or of a cursor in those of its groups in which the cursor is further.
+    pub(super) fn at_or_after(vector: Vector, cursor: &WatchCursor) -> Self {
+        let mut position = Self::at(vector);
+        for (group, index) in cursor.at.vector().unwrap_or_default() {
+            if position.base.contains_key(&group) {
+                position.reach(group, index);
+            }
+        }
+        for (group, index, seq) in &cursor.parts {
+            if position.base.contains_key(group) && position.of_group(*group) < *index {
+                position.reach_part(*group, *index, *seq);
+            }
+        }
+        position
+    }
+
     /// Returns the last entry of a group that is delivered completely.
     pub(super) fn of_group(&self, group: GroupId) -> u64 {
         let of = |vector: &Vector| vector.get(&group).copied().unwrap_or(0);

@@ -129,7 +129,7 @@ fn removal_waits_for_a_parent_without_a_majority_until_it_is_dropped() {
     let waits = waits(&cluster.catalog, &cluster.facts);
     let text = waits.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
     assert!(text.contains("cannot leave yet") && text.contains("no majority"), "{text}");
-    assert!(text.contains("ns set NAME --history") && !text.contains("recover"), "{text}");
+    assert!(text.contains("start them") && !text.contains("recover"), "{text}");
     drop_parents(&mut cluster);
     cluster.settle();
     assert!(holders.iter().all(|node| state(&cluster, *node) == NodeState::Removed));

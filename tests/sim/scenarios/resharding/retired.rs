@@ -1,4 +1,7 @@
-//! The history of retired parents outlasts the nodes that had it.
+//! The history of retired parents outlasts the nodes that had it, and ends when its time is over.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use axum::http::Method;
 use serde_json::json;
@@ -7,6 +10,7 @@ use tetrarch::placement::NodeState;
 use tokio::time::{Instant, sleep};
 
 use super::{Call, Cluster, Failure, PAUSE, key_path, order, plan, run_with, wait_for_groups};
+use crate::simulation::node_run::NodeRun;
 use crate::simulation::plan::Plan;
 
 /// The group with which the clusters of these scenarios are founded.
@@ -36,12 +40,18 @@ fn is_removed(cluster: &Cluster, node: NodeId) -> bool {
     cluster.world.catalog().unwrap().nodes[&node].state == NodeState::Removed
 }
 
+fn watch(since: &str) -> Call {
+    let call = Call::get(&format!("/v1/ns/default/watch?prefix=key&since={since}"));
+    // The default time of a request, which suffices to notice and bypass a lagging replica.
+    let time = Duration::from_secs(5);
+    call.header("prefer", "wait=5").timeout(time).wait(time)
+}
+
 /// Checks that a node shows all values of the key, from the first one on.
 async fn check_history(cluster: &Cluster, node: u64, values: usize) {
     let (mut since, mut seen) = ("start".to_owned(), 0);
     while seen < values {
-        let call = Call::get(&format!("/v1/ns/default/watch?prefix=key&since={since}"));
-        let polled = cluster.decide_at(node, &call.header("prefer", "wait=1")).await;
+        let polled = cluster.send(node, &watch(&since)).await.expect("the watch is served");
         assert_eq!(polled.status, 200, "{}", polled.text());
         let polled = polled.json();
         for event in polled["events"].as_array().unwrap() {
@@ -95,7 +105,7 @@ fn last_copy_of_a_history_stays_until_the_history_is_shortened() {
         }
         let _outages = [0, 1].map(|at| cluster.fail(holders[at].0, Failure::Crash));
         remove(cluster, holders[2]).await;
-        wait_for_cause(cluster, "group 1 is kept only for the longest history").await;
+        wait_for_cause(cluster, "`tetrarch ns set default --history TIME`").await;
         check_history(cluster, cluster.world.leader(0).unwrap(), 2).await;
         assert!(!is_removed(cluster, holders[2]));
         shorten_history(cluster).await;
@@ -117,5 +127,66 @@ fn age_of_a_parent_outlasts_the_leader_of_the_system_group() {
         cluster.wait_until("the parent is dropped", is_dropped).await;
         let age = retired_at.elapsed();
         assert!((kept * 9 / 10..kept * 5 / 4).contains(&age), "it was kept for {age:?}");
+    });
+}
+
+/// Watches at a node while it slowly receives a parent.
+fn watch_at_the_receiver_of(parent: GroupId) {
+    run_with(Plan { nodes: 4, groups: 1, ..plan() }, async |cluster| {
+        let large = "v".repeat(256 << 10);
+        for groups in [2, 1] {
+            for at in 0..48 {
+                cluster.decide(&Call::put(&key_path(&format!("large/{at}")), &large)).await;
+            }
+            cluster.decide(&Call::put(&key_path("key"), &format!("{}", 2 - groups))).await;
+            order(cluster, groups).await;
+            wait_for_groups(cluster, groups).await;
+        }
+        let slow =
+            Call::new(Method::PATCH, "/v1/cluster/settings", r#"{"copy_bytes_per_s":1048576}"#);
+        cluster.expect(200, &slow.header("content-type", "application/json")).await;
+        let catalog = cluster.world.catalog().unwrap();
+        let holders = &catalog.retired(parent).unwrap().0.replicas;
+        let to = cluster.nodes().find(|node| !holders.contains(&NodeId(*node))).unwrap();
+        let body = json!({"group": parent.0, "from": holders[1].0, "to": to});
+        cluster.expect(200, &Call::post("/v1/cluster/move", &body)).await;
+        let receiver = cluster.world.node_run(to).unwrap().up().unwrap();
+        cluster.wait_until("the copy begins", || receiver.groups().group(parent).is_some()).await;
+        check_history(cluster, to, 2).await;
+        let is_moving = || cluster.world.catalog().unwrap().change_of(parent).is_some();
+        assert!(is_moving(), "the watch has waited for the copy of group {parent}");
+        cluster.wait_until("the replica has moved", || !is_moving()).await;
+        check_history(cluster, to, 2).await;
+    });
+}
+
+#[test]
+fn node_serves_a_history_whose_log_it_is_receiving() {
+    watch_at_the_receiver_of(FIRST);
+}
+
+#[test]
+fn node_serves_a_history_whose_checkpoint_it_is_receiving() {
+    watch_at_the_receiver_of(GroupId(2));
+}
+
+#[test]
+fn cursor_of_a_dropped_parent_restarts_at_the_oldest_change() {
+    run_with(Plan { groups: 1, ..plan() }, async |cluster| {
+        shorten_history(cluster).await;
+        cluster.expect(201, &Call::put(&key_path("key"), "0")).await;
+        let old = cluster.expect(200, &watch("start")).await.json();
+        order(cluster, 2).await;
+        wait_for_groups(cluster, 2).await;
+        sleep(cluster.world.catalog().unwrap().longest_history() / 2).await;
+        cluster.expect(204, &Call::put(&key_path("key"), "1")).await;
+        order(cluster, 3).await;
+        wait_for_groups(cluster, 3).await;
+        let is_dropped = |run: Arc<NodeRun>| run.up().unwrap().groups().group(FIRST).is_none();
+        let are_dropped = || cluster.world.node_runs().into_iter().all(is_dropped);
+        cluster.wait_until("the first parent is dropped", are_dropped).await;
+        let gone = cluster.expect(410, &watch(old["cursor"].as_str().unwrap())).await.json();
+        let kept = cluster.expect(200, &watch(gone["restart"].as_str().unwrap())).await.json();
+        assert_eq!(kept["events"][0]["value"], "1");
     });
 }
