@@ -56,8 +56,9 @@ fn parents_get_new_copies_for_those_of_a_lost_node() {
     let (mut cluster, _, holders) = merged();
     cluster.silence(holders[0].0, REPLACE_AFTER_MS_DEFAULT);
     cluster.settle();
-    assert!(!cluster.catalog.has_replicas_on(holders[0]));
-    assert!(cluster.catalog.placed().all(|(_, entry)| entry.replicas.len() >= 3));
+    for (group, GroupEntry { replicas, .. }) in cluster.catalog.placed() {
+        assert!(replicas.len() >= 3 && !replicas.contains(&holders[0]), "group {group}");
+    }
 }
 
 #[test]
