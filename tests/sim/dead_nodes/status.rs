@@ -123,7 +123,9 @@ pub async fn check_status(
     let status: ClusterStatus = ask(world, node, CLUSTER_PATH).await?;
     let placement = status.placement.as_ref().ok_or("the status does not say what moves")?;
     let waits_for = placement.waits_for.as_deref().unwrap_or_default();
-    let is_complete = obstacles.is_empty() && census.immovable.is_empty();
+    let is_planned = |group: &GroupId| census.catalog.change_of(*group).is_some();
+    let is_held_up = !census.without_majority.is_empty() || census.immovable.iter().any(is_planned);
+    let is_complete = obstacles.is_empty() && !is_held_up;
     if is_complete && placement.changes_left + placement.leaders_left > 0 {
         return Err(format!("the status says that more will move: {placement:?}"));
     }
