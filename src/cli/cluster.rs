@@ -53,8 +53,9 @@ pub(super) enum ClusterCommand {
         /// The node that takes its place; it must already run, started with `serve --join`.
         #[arg(long = "with", value_name = "NEW")]
         new: u64,
-        /// Removes the node also if it does not answer. This loses the writes of eventual namespaces,
-        /// and the history from before a split or merge, that no other node has.
+        /// Removes the node also if it does not answer. This loses the writes of eventual namespaces
+        /// that no other node has. If it had the last copy of a group from before a split or merge,
+        /// all history up to that split or merge is deleted, also on the other nodes.
         #[arg(long)]
         drop_writes: bool,
         /// Prints the response as one JSON line.
@@ -68,8 +69,9 @@ pub(super) enum ClusterCommand {
         /// The node to remove. It may be dead.
         #[arg(value_name = "NODE")]
         node: u64,
-        /// Removes the node also if it does not answer. This loses the writes of eventual namespaces,
-        /// and the history from before a split or merge, that no other node has.
+        /// Removes the node also if it does not answer. This loses the writes of eventual namespaces
+        /// that no other node has. If it had the last copy of a group from before a split or merge,
+        /// all history up to that split or merge is deleted, also on the other nodes.
         #[arg(long)]
         drop_writes: bool,
         /// Prints the response as one JSON line.

@@ -166,7 +166,8 @@ impl Client {
     }
 
     /// Removes a node, or replaces it by `successor`, also if it does not answer. The writes of
-    /// eventual namespaces that no other node has are then lost.
+    /// eventual namespaces that no other node has are then lost. If it had the last copy of a group
+    /// from before a split or merge, all history up to that split or merge is deleted.
     ///
     /// # Errors
     ///

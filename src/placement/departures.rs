@@ -19,8 +19,8 @@ use tetrarch_model::{GroupId, NodeId};
 pub struct Departure {
     /// Whether the node was joining when it began to leave.
     pub was_joining: bool,
-    /// Whether an operator has given up the writes of eventual namespaces, and the history of retired
-    /// parents, that only this node has, in case that it does not answer.
+    /// Whether an operator has given up the node's writes of eventual namespaces, and its replicas of
+    /// retired parents, in case that it does not answer.
     pub drops_writes: bool,
 }
 

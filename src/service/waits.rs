@@ -11,7 +11,7 @@ use tetrarch_consensus::rpc_channels::HEALTH_REPORT;
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_placement::limits::HISTORY_KEPT_MIN_MS;
 use tetrarch_placement::links::{Link, holders, links};
-use tetrarch_placement::waits::{Wait, listed};
+use tetrarch_placement::waits::{Obstacle, Wait, listed};
 use tetrarch_placement::{Catalog, LinkMode, Mode, NamespaceEntry, Topology};
 
 use super::Service;
@@ -49,8 +49,9 @@ impl Service {
                     let namespaces = of_silent_node(catalog, node);
                     std::iter::once(namespaces).chain(early_order(catalog, node)).collect()
                 }
-                Wait::Groups { ref groups, are_retired: true, .. } => {
-                    vec![of_retired(catalog, groups)]
+                Wait::Groups { ref groups, ref obstacle, are_retired: true, .. } => {
+                    let kept = of_retired(catalog, groups);
+                    std::iter::once(kept).chain(of_lost(catalog, groups, obstacle)).collect()
                 }
                 Wait::Groups { .. } | Wait::Silence(_) => Vec::new(),
             };
@@ -88,6 +89,18 @@ fn of_retired(catalog: &Catalog, groups: &[GroupId]) -> String {
         }
         None => kept,
     }
+}
+
+/// Says how to give up retired parents, if no node of one of them answers.
+fn of_lost(catalog: &Catalog, groups: &[GroupId], obstacle: &Obstacle) -> Option<String> {
+    let Obstacle::NoMajority(silent) = obstacle else { return None };
+    let mut replicas = groups.iter().filter_map(|group| Some(&catalog.retired(*group)?.0.replicas));
+    let nodes = replicas.find(|nodes| nodes.iter().all(|node| silent.contains(node)))?;
+    Some(format!(
+        "If no copy will return, `tetrarch cluster remove NODE --drop-writes` for {} deletes all \
+         history up to that split or merge, also on the other nodes",
+        listed("node", nodes)
+    ))
 }
 
 fn links_of(catalog: &Catalog, entry: &NamespaceEntry) -> Vec<Link> {

@@ -25,7 +25,7 @@ use super::voters::Voters;
 use super::world::World;
 
 /// The rows are read only in one check of so many, because that is the most expensive part.
-const DIGEST_EVERY: u64 = 4;
+pub const DIGEST_EVERY: u64 = 4;
 
 /// The present state of a replica.
 pub struct Replica {

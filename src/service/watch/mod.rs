@@ -345,9 +345,9 @@ impl WatchStart<'_> {
         let is_dropped =
             |group: &GroupId| self.service.catalog().is_some_and(|it| it.is_dropped(*group));
         if cursor.at.vector().is_some_and(|vector| vector.keys().any(is_dropped)) {
-            let reason =
-                "a resharding has replaced the groups of the cursor, and their history has expired"
-                    .to_owned();
+            let reason = "a resharding has replaced the groups of the cursor, and their history \
+                          has expired or was given up with their nodes"
+                .to_owned();
             let oldest = Position::at_or_after(self.floors(now).await?, &cursor);
             let restart = Some(oldest.cursor(self.namespace).encode());
             return Err(

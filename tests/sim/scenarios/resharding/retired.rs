@@ -7,10 +7,13 @@ use axum::http::Method;
 use serde_json::json;
 use tetrarch::model::{GroupId, NodeId};
 use tetrarch::placement::NodeState;
+use tetrarch::placement::limits::NODE_GONE_MS;
 use tokio::time::{Instant, sleep};
 
 use super::{Call, Cluster, Failure, PAUSE, key_path, order, plan, run_with, wait_for_groups};
+use crate::scenarios::CHECK_EVERY;
 use crate::simulation::node_run::NodeRun;
+use crate::simulation::observer::DIGEST_EVERY;
 use crate::simulation::plan::Plan;
 
 /// The group with which the clusters of these scenarios are founded.
@@ -62,12 +65,13 @@ async fn check_history(cluster: &Cluster, node: u64, values: usize) {
     }
 }
 
-/// Waits until the status says that a change waits for this.
-async fn wait_for_cause(cluster: &Cluster, cause: &str) {
+/// Waits until the status says that a change waits for this, and returns all that it says.
+async fn wait_for_cause(cluster: &Cluster, cause: &str) -> String {
     loop {
         let status = cluster.decide(&Call::get("/v1/cluster")).await.json();
-        if status["placement"]["waits_for"].as_str().is_some_and(|text| text.contains(cause)) {
-            return;
+        let text = status["placement"]["waits_for"].as_str().unwrap_or_default();
+        if text.contains(cause) {
+            return text.to_owned();
         }
         sleep(PAUSE).await;
     }
@@ -105,12 +109,44 @@ fn last_copy_of_a_history_stays_until_the_history_is_shortened() {
         }
         let _outages = [0, 1].map(|at| cluster.fail(holders[at].0, Failure::Crash));
         remove(cluster, holders[2]).await;
-        wait_for_cause(cluster, "`tetrarch ns set default --history TIME`").await;
+        let text = wait_for_cause(cluster, "`tetrarch ns set default --history TIME`").await;
+        assert!(!text.contains("--drop-writes"), "a copy is left: {text}");
         check_history(cluster, cluster.world.leader(0).unwrap(), 2).await;
         assert!(!is_removed(cluster, holders[2]));
         shorten_history(cluster).await;
         sleep(cluster.world.catalog().unwrap().longest_history()).await;
         cluster.wait_until("the node is removed", || is_removed(cluster, holders[2])).await;
+    });
+}
+
+#[test]
+fn history_without_a_copy_ends_only_when_it_is_given_up() {
+    run_with(Plan { replicas: 1, has_eventual_namespace: false, ..plan() }, async |cluster| {
+        cluster.expect(201, &Call::put(&key_path("key"), "0")).await;
+        let old = cluster.expect(200, &watch("start")).await.json();
+        order(cluster, 1).await;
+        wait_for_groups(cluster, 1).await;
+        cluster.expect(204, &Call::put(&key_path("key"), "1")).await;
+        let catalog = cluster.world.catalog().unwrap();
+        let holder = |parent| (parent, catalog.retired(parent).unwrap().0.replicas[0]);
+        let (_, serving) = catalog.groups.last_key_value().unwrap();
+        let mut parents = (1..=3).map(GroupId).map(holder);
+        let (parent, dead) = parents.find(|(_, node)| !serving.replicas.contains(node)).unwrap();
+        // The observer must read that the parent has given up its slots, while the only replica lives.
+        sleep(CHECK_EVERY * u32::try_from(DIGEST_EVERY + 1).unwrap()).await;
+        let _outage = cluster.fail(dead.0, Failure::Crash);
+        remove(cluster, dead).await;
+        wait_for_cause(cluster, &format!("--drop-writes` for node {dead} deletes")).await;
+        sleep(Duration::from_millis(2 * NODE_GONE_MS)).await;
+        assert!(!is_removed(cluster, dead) && !cluster.world.catalog().unwrap().is_dropped(parent));
+
+        let give_up = json!({"node": dead.0, "drop_writes": true});
+        cluster.expect(200, &Call::post("/v1/cluster/remove", &give_up)).await;
+        cluster.wait_until("the node is removed", || is_removed(cluster, dead)).await;
+        let gone = cluster.expect(410, &watch(old["cursor"].as_str().unwrap())).await;
+        assert!(gone.text().contains("was given up"), "{}", gone.text());
+        let kept = cluster.expect(200, &watch(gone.json()["restart"].as_str().unwrap())).await;
+        assert_eq!(kept.json()["events"][0]["value"], "1");
     });
 }
 
