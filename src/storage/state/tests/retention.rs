@@ -177,6 +177,24 @@ fn manifest_without_room_is_written_later() {
 }
 
 #[test]
+fn manifest_is_written_later_also_when_no_history_file_is_left() {
+    let disk = SimDisk::new();
+    let state = open(&disk);
+    (0..8).for_each(|_| _ = write(&state, SHORT, VALUE_BYTES));
+    state.checkpoint(1).unwrap();
+    assert!(state.stats().history_disk_bytes > 0);
+    disk.set_budget(Some(0));
+    state.trim_history(1, state.applied_index(1));
+    state.compact().unwrap();
+    assert_eq!(state.stats().history_disk_bytes, 0);
+    let is_outdated = || state.0.inner.checkpoints.has_outdated_manifest(1);
+    assert!(is_outdated());
+    disk.set_budget(None);
+    state.compact().unwrap();
+    assert!(!is_outdated());
+}
+
+#[test]
 fn damaged_history_file_ends_the_history_and_not_the_replica() {
     let disk = SimDisk::new();
     let state = open(&disk);
