@@ -10,10 +10,10 @@ use std::process::Command;
 
 use tetrarch::bench::results::Report;
 
-fn compare(out: &Path, choice: &[&str]) -> Report {
+fn compare(out: &Path, choice: &str) -> Report {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tetrarch"));
-    command.args(["bench", "compare", "--quick", "--json", "--seed", "5", "--out"]).arg(out);
-    let done = command.args(choice).output().unwrap();
+    command.args(["bench", "compare", "--json", "--seed", "5", "--out"]).arg(out);
+    let done = command.args(choice.split(' ')).output().unwrap();
     let errors = String::from_utf8_lossy(&done.stderr).into_owned();
     assert!(done.status.success(), "{errors}");
     let report: Report = serde_json::from_slice(&done.stdout).unwrap();
@@ -27,14 +27,14 @@ fn compare(out: &Path, choice: &[&str]) -> Report {
 #[test]
 fn compare_respects_the_delay_and_reuses_results() {
     let dir = tempfile::tempdir().unwrap();
-    let choice = ["--modes", "lww", "--workloads", "ycsb-f", "--rtt-ms", "80", "--duration", "2s"];
-    let report = compare(dir.path(), &choice);
+    let choice = "--quick --modes lww --workloads ycsb-f --rtt-ms 80 --duration 2s";
+    let report = compare(dir.path(), choice);
     let [run] = report.runs.as_slice() else { panic!("{} runs", report.runs.len()) };
     let seen = run.visibility.as_ref().unwrap();
     assert!(seen.samples > seen.never);
     // 40 ms one way; the nodes' delay has an error of up to a millisecond.
     assert!(seen.shortest_ms >= 39.0, "{} ms", seen.shortest_ms);
-    let again = compare(dir.path(), &choice);
+    let again = compare(dir.path(), choice);
     assert_eq!(again.runs, report.runs);
     assert!(!dir.path().join("nodes/1/node-1").exists(), "the nodes' data is removed");
 }
@@ -43,8 +43,8 @@ fn compare_respects_the_delay_and_reuses_results() {
 #[ignore = "long: two benchmark runs with a partition"]
 fn partitioned_site_serves_only_eventual_requests() {
     let dir = tempfile::tempdir().unwrap();
-    let choice = ["--faults", "partition", "--duration", "4s", "--rate", "60"];
-    let report = compare(dir.path(), &choice);
+    let choice = "--quick --faults partition --duration 4s --rate 60";
+    let report = compare(dir.path(), choice);
     // Counts the operations of site 3 in the seconds that were wholly within the partition, and
     // `margin` seconds before its end.
     let during = |mode: &str, margin: u32| {
@@ -67,6 +67,21 @@ fn partitioned_site_serves_only_eventual_requests() {
     assert_eq!(ok, 0, "a minority has no quorum");
     let (ok, failed) = during("lww", 0);
     assert!(ok > 0 && failed == 0, "{ok} {failed}");
+}
+
+#[test]
+#[ignore = "long: two benchmark runs with a wrong clock"]
+fn fault_of_one_run_does_not_reach_the_next() {
+    let dir = tempfile::tempdir().unwrap();
+    let choice =
+        "--modes lww --workloads ycsb-a --faults clock-off --times 2 --duration 5s --rate 60";
+    let report = compare(dir.path(), choice);
+    assert_eq!(report.runs.len(), 2);
+    for run in &report.runs {
+        let failed: Vec<u64> = run.per_second.iter().map(|at| at.sites[&3].failed).collect();
+        assert!(failed.iter().any(|count| *count > 0), "the wrong clock had no effect");
+        assert_eq!(failed[0], 0, "{}: writes failed before the fault: {failed:?}", run.name);
+    }
 }
 
 #[test]

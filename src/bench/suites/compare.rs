@@ -6,8 +6,9 @@
 //!
 //! Promises: the results are stored in the output directory after each run; a command with the same
 //! list continues after the last one. Runs with the same distance share their nodes, each with its
-//! own namespace; after a failed run the nodes are replaced. Relies on: [`crate::run`] for each
-//! run, [`super::run_lists`] for the lists, [`crate::results_file`] for the directory.
+//! own namespace; after a run that has failed or had a fault, the nodes are replaced. Relies on:
+//! [`crate::run`] for each run, [`super::run_lists`] for the lists, [`crate::results_file`] for the
+//! directory.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -157,14 +158,14 @@ pub async fn compare(
         let mut result = run(&context, spec).await;
         result.name.clone_from(name);
         result.groups = settings.groups;
-        let failed = result.trouble.is_some();
+        let may_be_impaired = result.trouble.is_some() || spec.fault != Fault::None;
         report.runs.push(result);
         write_report(&settings.out, &report)?;
         if let Some(result) = report.runs.last() {
             progress.on_event(ProgressEvent::Ended(result));
         }
-        // The next run must not be measured on nodes that may be broken.
-        if let (true, Some((old, _))) = (failed, cluster.take_if(|_| failed)) {
+        // A fault outlasts its run: a node refuses writes for a while after its clock is corrected.
+        if let Some((old, _)) = cluster.take_if(|_| may_be_impaired) {
             old.stop().await;
         }
     }

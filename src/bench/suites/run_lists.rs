@@ -238,18 +238,18 @@ fn apply_options(runs: Vec<RunSpec>, options: &RunListOptions) -> Vec<RunSpec> {
 }
 
 /// The seconds that starting and stopping nodes take.
-const START: f64 = 5.0;
+const START: f64 = 3.0;
 
 /// Returns the estimated duration of runs in seconds, including starts, filling and verification.
 pub fn estimate<'a>(runs: impl Iterator<Item = &'a RunSpec>) -> f64 {
     let mut seconds = 0.0;
     let mut last = None;
     for run in runs {
-        let kind = (run.rtt, run.nodes, run.fault != Fault::None);
-        if last != Some(kind) {
+        let shared = (run.fault == Fault::None).then_some((run.rtt, run.nodes));
+        if shared.is_none() || shared != last {
             seconds += START;
-            last = Some(kind);
         }
+        last = shared;
         // The verification requests each write's fate, and distant sites need some time to become
         // equal.
         let after = 1.5 + run.duration.as_secs_f64() / 10.0 + run.rtt.as_secs_f64() * 4.0;
