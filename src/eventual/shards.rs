@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 use tokio::sync::{oneshot, watch};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::clock_offsets::ClockOffsets;
+use super::clock_offsets::{ClockOffsets, ClockReading};
 use super::first_sync::{FirstSyncs, state_of_complete};
 use super::shard::open::{ShardConfig, open};
 use super::shard::replica_state::ReplicaState;
@@ -172,9 +172,12 @@ impl Shards {
         self.changed.subscribe()
     }
 
-    /// Records a node's wall clock. `asked_ms` is this node's own time when it sent the request.
-    pub fn clock_heard(&self, node: NodeId, wall_ms: u64, asked_ms: u64) {
-        self.clocks.record(node, wall_ms, asked_ms, self.config.env.clock.now());
+    /// Records a node's wall clock, which has just arrived. `asked_ms` is this node's own time when
+    /// it sent the request.
+    pub fn clock_heard(&self, node: NodeId, theirs_ms: u64, asked_ms: u64) {
+        let clock = &self.config.env.clock;
+        let reading = ClockReading { asked_ms, theirs_ms, answered_ms: clock.wall_ms() };
+        self.clocks.record(node, reading, clock.now());
     }
 
     /// Returns by how many milliseconds this node's clock is ahead of the others.
