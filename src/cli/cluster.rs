@@ -54,8 +54,8 @@ pub(super) enum ClusterCommand {
         #[arg(long = "with", value_name = "NEW")]
         new: u64,
         /// Removes the node also if it does not answer. This loses the writes of eventual namespaces
-        /// that no other node has. If it had the last copy of a group from before a split or merge,
-        /// all history up to that split or merge is deleted, also on the other nodes.
+        /// that no other node has. If all nodes of a group from before a split or merge are dead and
+        /// removed with this flag, all history up to that split or merge is deleted on every node.
         #[arg(long)]
         drop_writes: bool,
         /// Prints the response as one JSON line.
@@ -70,8 +70,8 @@ pub(super) enum ClusterCommand {
         #[arg(value_name = "NODE")]
         node: u64,
         /// Removes the node also if it does not answer. This loses the writes of eventual namespaces
-        /// that no other node has. If it had the last copy of a group from before a split or merge,
-        /// all history up to that split or merge is deleted, also on the other nodes.
+        /// that no other node has. If all nodes of a group from before a split or merge are dead and
+        /// removed with this flag, all history up to that split or merge is deleted on every node.
         #[arg(long)]
         drop_writes: bool,
         /// Prints the response as one JSON line.

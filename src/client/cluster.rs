@@ -166,8 +166,9 @@ impl Client {
     }
 
     /// Removes a node, or replaces it by `successor`, also if it does not answer. The writes of
-    /// eventual namespaces that no other node has are then lost. If it had the last copy of a group
-    /// from before a split or merge, all history up to that split or merge is deleted.
+    /// eventual namespaces that no other node has are then lost. If all nodes of a group from before
+    /// a split or merge are dead and removed like this, all history up to that split or merge is
+    /// deleted.
     ///
     /// # Errors
     ///

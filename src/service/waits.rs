@@ -95,6 +95,7 @@ fn of_retired(catalog: &Catalog, groups: &[GroupId]) -> String {
 fn of_lost(catalog: &Catalog, groups: &[GroupId], obstacle: &Obstacle) -> Option<String> {
     let Obstacle::NoMajority(silent) = obstacle else { return None };
     let mut replicas = groups.iter().filter_map(|group| Some(&catalog.retired(*group)?.0.replicas));
+    // The groups of one wait have the same silent nodes, so the first stands for all.
     let nodes = replicas.find(|nodes| nodes.iter().all(|node| silent.contains(node)))?;
     Some(format!(
         "If no copy will return, `tetrarch cluster remove NODE --drop-writes` for {} deletes all \

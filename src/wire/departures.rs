@@ -16,9 +16,9 @@ pub struct RemoveOrder {
     /// The node.
     pub node: u64,
     /// Whether the node is removed also if it does not answer, which loses the writes of eventual
-    /// namespaces that no other node has. If it had the last copy of a group from before a split or
-    /// merge, all history up to that split or merge is deleted, also on the other nodes. This may be
-    /// ordered later, also for a node that is being replaced.
+    /// namespaces that no other node has. If all nodes of a group from before a split or merge are
+    /// dead and removed like this, all history up to that split or merge is deleted on every node.
+    /// This may be ordered later, also for a node that is being replaced.
     #[serde(default)]
     pub drop_writes: bool,
 }
@@ -32,8 +32,8 @@ pub struct ReplaceOrder {
     /// The node that takes over; it must have joined before.
     pub new: u64,
     /// Whether the old node is removed also if it does not answer, which loses the writes of eventual
-    /// namespaces that no other node has. If it had the last copy of a group from before a split or
-    /// merge, all history up to that split or merge is deleted, also on the other nodes.
+    /// namespaces that no other node has. If all nodes of a group from before a split or merge are
+    /// dead and removed like this, all history up to that split or merge is deleted on every node.
     #[serde(default)]
     pub drop_writes: bool,
 }
