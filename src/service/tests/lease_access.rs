@@ -205,14 +205,21 @@ async fn leases_of_a_ttl_and_of_a_lock_are_protected() {
 
 #[tokio::test(start_paused = true)]
 async fn lease_without_an_owner_serves_those_with_the_rights() {
+    use_leases_without_an_owner(false).await;
+    use_leases_without_an_owner(true).await;
+}
+
+async fn use_leases_without_an_owner(finalizes: bool) {
     let world = World::new();
+    world.begin_upgrade(tetrarch_consensus::PendingUpgrade::default());
     let service = world.service(1, true);
     let ann = User::new(&service, "ann", "ann/", WORKER);
     let bob = User::new(&service, "bob", "bob/", &Right::ALL);
-    let before_tokens = service.lease_grant(TTL, None, within(&service, 1_000)).await.unwrap().id;
-    world.begin_upgrade(tetrarch_consensus::PendingUpgrade::default());
-    world.edit_catalog(|catalog| catalog.epoch += 1);
     let before_upgrade = ann.grant().await;
+    if finalizes {
+        service.finalize_upgrade(None, within(&service, 5_000)).await.unwrap();
+    }
+    let before_tokens = service.lease_grant(TTL, None, within(&service, 1_000)).await.unwrap().id;
     for (id, name) in [(before_tokens, "ann/a"), (before_upgrade, "ann/b")] {
         assert_eq!([ann.renew(id).await, bob.renew(id).await], ["ok"; 2], "nothing is attached");
         assert_eq!(ann.put(name, KeyExpiry::Lease(id)).await, "ok");
