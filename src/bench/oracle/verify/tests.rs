@@ -27,7 +27,7 @@ enum StoreBug {
     None,
     /// One write in so many is acknowledged and not executed.
     Drops(u64),
-    /// One conditional write in so many ignores its condition.
+    /// Of the writes whose condition fails, one in so many is executed, beginning with the first.
     IgnoresCondition(u64),
     /// One write in so many is refused, and executed all the same.
     RefusesAndDoes(u64),
@@ -53,6 +53,7 @@ struct Memory {
     values: Mutex<BTreeMap<String, StoredValue>>,
     fates: Mutex<BTreeMap<String, Fate>>,
     revision: AtomicU64,
+    conflicts: AtomicU64,
 }
 
 impl Memory {
@@ -70,7 +71,8 @@ impl Memory {
             Replaces::Seen(view) => view.token == old.as_ref().map(|old| old.revision.to_string()),
         };
         let due = |every: u64| revision.is_multiple_of(every);
-        let ignores = matches!(self.bug, StoreBug::IgnoresCondition(every) if due(every));
+        let conflicts = self.conflicts.fetch_add(u64::from(!matches), Ordering::Relaxed);
+        let ignores = matches!(self.bug, StoreBug::IgnoresCondition(every) if conflicts.is_multiple_of(every));
         if !matches && !self.lww && !ignores {
             return Err(OperationError::ConditionFailed);
         }
