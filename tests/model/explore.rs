@@ -18,6 +18,8 @@
     reason = "a command-line tool that is not part of a node"
 )]
 
+#[path = "first_sync.rs"]
+mod first_sync;
 #[path = "history.rs"]
 mod history;
 #[path = "replica.rs"]

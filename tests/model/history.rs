@@ -10,6 +10,7 @@ use tetrarch::model::eventual::{
     DataType, Dot, KeyChange, LocalError, Member, Members, Op, OpKind, read,
 };
 
+use crate::first_sync::Goals;
 use crate::replica::{CellKey, Replica};
 use crate::rules::BrokenRule;
 use crate::verdict::{Verdict, check};
@@ -39,6 +40,8 @@ pub struct World {
     pub finals: BTreeSet<(CellKey, Dot)>,
     pub counts: Counts,
     members: Members,
+    /// The replicas that have joined and accept no writes yet.
+    joining: BTreeMap<usize, Goals>,
     seen: Vec<(Bytes, Vec<Dot>)>,
     skew: Vec<u64>,
     drift_ms: u64,
@@ -77,6 +80,7 @@ impl World {
             counts: Counts::default(),
             skew: (0..nodes).map(|_| rng.u64(..40)).collect(),
             members,
+            joining: BTreeMap::new(),
             seen: Vec::new(),
             drift_ms,
             now: 0,
@@ -95,6 +99,7 @@ impl World {
 
     fn step(&mut self) {
         self.now += 1;
+        self.joining.retain(|at, goals| !goals.are_reached(&self.replicas[*at]));
         let at = self.any_replica();
         match self.rng.u8(..48) {
             0..=17 => self.write(at),
@@ -133,7 +138,7 @@ impl World {
     }
 
     fn write(&mut self, at: usize) {
-        if self.replicas[at].retired {
+        if self.replicas[at].retired || self.joining.contains_key(&at) {
             return;
         }
         let number = self.ops.len() as u64;
@@ -190,6 +195,10 @@ impl World {
         }
         let chance = self.rng.u8(..10) < 7;
         self.replicas[from].before_shipping(chance);
+        let is_complete = !self.joining.contains_key(&from);
+        if let Some(goals) = self.joining.get_mut(&to) {
+            goals.ask(&self.replicas[from], is_complete);
+        }
         let limit = self.rng.usize(1..8);
         let all = self.rng.bool();
         if self.reaches_back(from, to) {
@@ -276,6 +285,9 @@ impl World {
             members.all.insert(Member { node, short_incarnation: 7 });
             self.counts.joined += 1;
             let replica = Replica::new(node, members.clone(), self.drift_ms, self.broken);
+            if self.broken != BrokenRule::WritesWhileJoining {
+                self.joining.insert(self.replicas.len(), Goals::default());
+            }
             self.replicas.push(replica);
             self.skew.push(self.rng.u64(..40));
         } else if let (Some(successor), true, false) = (successor, staying > 2, leaver.retired) {

@@ -19,6 +19,7 @@
     reason = "it is a test"
 )]
 
+mod first_sync;
 mod history;
 mod reference;
 mod replica;

@@ -25,6 +25,8 @@ pub enum BrokenRule {
     AnyMembers,
     /// R6: a write counts as read if its client knows it, however long ago it was removed unseen.
     SeesLate,
+    /// R6: a node that has joined accepts writes before its first sync has ended.
+    WritesWhileJoining,
     /// R7: during a state sync, operations are applied that the sync contains.
     StreamsIntoSync,
     /// Removed-unseen versions are merged as a plain union.
@@ -34,7 +36,7 @@ pub enum BrokenRule {
 }
 
 /// All broken rules.
-pub const BROKEN_RULES: [BrokenRule; 12] = [
+pub const BROKEN_RULES: [BrokenRule; 13] = [
     BrokenRule::VectorEarly,
     BrokenRule::NoBaseCheck,
     BrokenRule::RemovesAboveVector,
@@ -44,6 +46,7 @@ pub const BROKEN_RULES: [BrokenRule; 12] = [
     BrokenRule::FinalEarly,
     BrokenRule::AnyMembers,
     BrokenRule::SeesLate,
+    BrokenRule::WritesWhileJoining,
     BrokenRule::StreamsIntoSync,
     BrokenRule::MarksUnion,
     BrokenRule::NarrowsByLive,
@@ -57,7 +60,8 @@ impl BrokenRule {
     /// Returns a seed that is known to detect the rule, so that one history is enough.
     pub const fn first_seed(self) -> u64 {
         match self {
-            Self::AnyMembers => 6_476,
+            Self::WritesWhileJoining => 901_321_913,
+            Self::AnyMembers => 95_259,
             Self::StreamsIntoSync => 825,
             Self::SweepsNothing => 209,
             Self::RemovesAboveVector => 36,
