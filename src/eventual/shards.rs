@@ -7,12 +7,16 @@
 //! log and on state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures_util::FutureExt;
 use parking_lot::RwLock;
 use tokio::sync::{oneshot, watch};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::catalog_replay::{last_system_index, replayed_epoch};
 use super::clock_offsets::{ClockOffsets, ClockReading};
 use super::first_sync::{FirstSyncs, state_of_complete};
 use super::shard::open::{ShardConfig, open};
@@ -57,6 +61,10 @@ pub struct Shards {
     config: ShardsConfig,
     clocks: Arc<ClockOffsets>,
     pub(crate) first_syncs: FirstSyncs,
+    /// The last index of the system group's log when this run began.
+    system_index_at_start: Option<u64>,
+    /// No earlier run had a catalog with a higher epoch; `u64::MAX` until that is known.
+    replayed_epoch: AtomicU64,
     open: RwLock<BTreeMap<NamespaceId, Shard>>,
     changed: watch::Sender<u64>,
     /// Locked while shards are opened and closed; `true` once no more are.
@@ -69,6 +77,7 @@ fn shard_settings(
     entry: &NamespaceEntry,
     me: NodeId,
     replica_state: ReplicaState,
+    replayed_epoch: u64,
 ) -> ShardSettings {
     let present = catalog.present_nodes();
     let leaves = |state| matches!(state, NodeState::Leaving | NodeState::Replaced { .. });
@@ -118,6 +127,7 @@ fn shard_settings(
         replica_state,
         allows_commands_2: catalog.allows_commands_2(),
         epoch: catalog.epoch,
+        may_be_outdated: catalog.epoch < replayed_epoch,
     }
 }
 
@@ -126,6 +136,8 @@ impl Shards {
     pub fn new(config: ShardsConfig) -> Arc<Self> {
         Arc::new(Self {
             first_syncs: FirstSyncs::new(config.log.clone()),
+            system_index_at_start: last_system_index(&config.log),
+            replayed_epoch: AtomicU64::new(u64::MAX),
             config,
             clocks: Arc::default(),
             open: RwLock::default(),
@@ -191,14 +203,19 @@ impl Shards {
     }
 
     async fn follow_catalog(&self) {
+        let ShardsConfig { log, state, env, .. } = &self.config;
         let mut catalog = self.config.catalog.clone();
+        let mut replay =
+            pin!(replayed_epoch(log, state, &env.tasks, self.system_index_at_start).fuse());
         loop {
             let known = catalog.borrow_and_update().clone();
             if let Some(known) = known {
                 self.reconcile(&known).await;
             }
-            if catalog.changed().await.is_err() {
-                return;
+            tokio::select! {
+                biased;
+                epoch = &mut replay => self.replayed_epoch.store(epoch, Ordering::Release),
+                changed = catalog.changed() => if changed.is_err() { return },
             }
         }
     }
@@ -214,12 +231,13 @@ impl Shards {
             self.fail(&error);
             return;
         }
+        let replayed_epoch = self.replayed_epoch.load(Ordering::Acquire);
         let mut wanted = BTreeMap::new();
         for entry in catalog.entries() {
             if let (Mode::Eventual, Some(data_type)) = (entry.mode, entry.data_type) {
                 let me = self.config.node;
                 let state = self.first_syncs.replica_state(catalog, entry, me);
-                let settings = shard_settings(catalog, entry, me, state);
+                let settings = shard_settings(catalog, entry, me, state, replayed_epoch);
                 wanted.insert(entry.id, (data_type, settings));
             }
         }
@@ -395,7 +413,7 @@ impl Shards {
             }
             let group = storage_group_id(shard.namespace());
             let bytes = live.get(&group).copied().unwrap_or(0);
-            shard.inner.counts.log_bytes.store(bytes, std::sync::atomic::Ordering::Relaxed);
+            shard.inner.counts.log_bytes.store(bytes, Ordering::Relaxed);
             let (state, is_due) = (self.config.state.clone(), due.contains(&group));
             let kept = self.config.env.tasks.blocking(move || {
                 if is_due {

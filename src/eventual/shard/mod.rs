@@ -88,6 +88,8 @@ pub struct ShardSettings {
     pub allows_commands_2: bool,
     /// The catalog epoch of these settings.
     pub epoch: u64,
+    /// Whether an earlier run of this node may have had a newer catalog.
+    pub may_be_outdated: bool,
 }
 
 /// The flushed and applied state, which readers see.

@@ -22,18 +22,19 @@ impl ShardWorker {
     pub(crate) fn send_stability_ack(&mut self, batch: &mut CommitBatch) -> Result<(), ReadError> {
         let now = self.inner.env.clock.now();
         let me = self.inner.shard_rows.member;
-        let (members, is_member, can_confirm) = {
+        let (members, may_ack, can_confirm) = {
             let (settings, head) = (self.inner.settings.read(), &batch.writes.head);
             let can_confirm =
                 can_acknowledge(me, &head.vector, &head.stability_acks, &settings.members);
-            (settings.members.version, settings.members.all.contains(&me), can_confirm)
+            let may_ack = settings.members.all.contains(&me) && !settings.may_be_outdated;
+            (settings.members.version, may_ack, can_confirm)
         };
         let is_early = self.last_ack_at.is_some_and(|last| now.since(last) < STABILITY_ACK_EVERY);
         let head = &batch.writes.head;
         let ack = head.stability_acks.get(&self.inner.shard_rows.member);
         let is_news = self.inner.live.read().needs_ack || batch.writes.is_news;
         let is_due = is_news || ack.is_none_or(|ack| ack.members != members);
-        if !is_member || is_early || !is_due || head.vector.0.is_empty() {
+        if !may_ack || is_early || !is_due || head.vector.0.is_empty() {
             return Ok(());
         }
         self.actor(batch);

@@ -105,6 +105,7 @@ fn settings(nodes: u64) -> ShardSettings {
         replica_state: super::ReplicaState::Complete,
         allows_commands_2: true,
         epoch: 1,
+        may_be_outdated: false,
     }
 }
 

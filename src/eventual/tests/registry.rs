@@ -128,3 +128,18 @@ async fn interrupted_drop_completes_at_next_start() {
         run.driver.cancel();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_answer_of_a_peer_does_not_hide_a_clock_lead() {
+    let host = TestNode::new(1, DataType::Counter, 2);
+    let run = start(&host);
+    let now_ms = host.clock.wall_ms();
+    run.shards.clock_heard(NodeId(2), now_ms - 700, now_ms);
+    assert_eq!(run.shards.clock_lead_ms(), 700);
+    // The peer reads its clock at the end of a round trip of 2 s.
+    run.shards.clock_heard(NodeId(2), now_ms - 700, now_ms - 2_000);
+    assert_eq!(run.shards.clock_lead_ms(), 700);
+    run.shards.clock_heard(NodeId(2), now_ms, now_ms);
+    assert_eq!(run.shards.clock_lead_ms(), 0);
+    run.driver.cancel();
+}

@@ -56,7 +56,7 @@ pub(super) struct NodeRun {
     pub(super) env: Env,
     pub(super) shards: Arc<Shards>,
     pub(super) streams: Arc<Streams>,
-    log: Log,
+    pub(super) log: Log,
 }
 
 /// A node over all of its runs.
@@ -210,6 +210,20 @@ impl World {
 
     /// Starts a run of a node.
     pub(super) async fn start(&mut self, id: u64) {
+        self.start_with(id, self.catalog.subscribe()).await;
+    }
+
+    /// Returns a copy of the catalog that does not follow its changes.
+    pub(super) fn copy_of_catalog(&self) -> watch::Sender<Option<Arc<Catalog>>> {
+        watch::Sender::new(self.catalog.borrow().clone())
+    }
+
+    /// Starts a run of a node that follows a catalog of its own.
+    pub(super) async fn start_with(
+        &mut self,
+        id: u64,
+        catalog: watch::Receiver<Option<Arc<Catalog>>>,
+    ) {
         let node = self.nodes.get_mut(&id).unwrap();
         let seed = self.rng.next();
         let env = Env {
@@ -244,7 +258,7 @@ impl World {
             env: env.clone(),
             log: log.clone(),
             state,
-            catalog: self.catalog.subscribe(),
+            catalog,
             log_bytes: EVENTUAL_LOG_BYTES,
         });
         let policy = Arc::new(AcceptAllPeers { node: NodeId(id) });
