@@ -237,7 +237,9 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     tasks.spawn("commit reports", commit_reports::run(Arc::clone(groups)));
     tasks.spawn("takeover", takeover::run(Arc::clone(groups)));
     tasks.spawn("check quorum", check_quorum::run(Arc::clone(groups)));
-    tasks.spawn("log gc", log_gc::run(Arc::clone(groups), config.log.checkpoint_after_bytes));
+    let (log_budget, shards) = (config.log.checkpoint_after_bytes, Arc::clone(&node.shards));
+    let catalog_stored = move |epoch| shards.set_stored_epoch(epoch);
+    tasks.spawn("log gc", log_gc::run(Arc::clone(groups), log_budget, catalog_stored));
     let lease_owners = Arc::new(RemoteLeaseOwners::new(Arc::clone(groups)));
     tasks.spawn("maintenance", maintenance::run(Arc::clone(groups), lease_owners));
     tasks.spawn("usage", usage::run(Arc::clone(groups) as Arc<_>, node.usage()));

@@ -12,7 +12,6 @@
 //! Relies on `model::eventual` for the meaning of operations, on `storage` for log and rows, and on
 //! the catalog for the list of namespaces. docs/consistency.md defines the rules R1 to R8.
 
-mod catalog_replay;
 mod clock_offsets;
 pub mod export;
 mod first_sync;

@@ -7,16 +7,13 @@
 //! log and on state.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures_util::FutureExt;
 use parking_lot::RwLock;
 use tokio::sync::{oneshot, watch};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::catalog_replay::{last_system_index, replayed_epoch};
 use super::clock_offsets::{ClockOffsets, ClockReading};
 use super::first_sync::{FirstSyncs, state_of_complete};
 use super::shard::open::{ShardConfig, open};
@@ -61,10 +58,10 @@ pub struct Shards {
     config: ShardsConfig,
     clocks: Arc<ClockOffsets>,
     pub(crate) first_syncs: FirstSyncs,
-    /// The last index of the system group's log when this run began.
-    system_index_at_start: Option<u64>,
-    /// No earlier run had a catalog with a higher epoch; `u64::MAX` until that is known.
-    replayed_epoch: AtomicU64,
+    /// The epoch of the catalog in the system group's checkpoint; 0 until it is known.
+    stored_epoch: Arc<AtomicU64>,
+    /// The epoch of the first catalog by which this node leaves; `None` if it stays.
+    leaving_since: RwLock<Option<u64>>,
     open: RwLock<BTreeMap<NamespaceId, Shard>>,
     changed: watch::Sender<u64>,
     /// Locked while shards are opened and closed; `true` once no more are.
@@ -77,7 +74,6 @@ fn shard_settings(
     entry: &NamespaceEntry,
     me: NodeId,
     replica_state: ReplicaState,
-    replayed_epoch: u64,
 ) -> ShardSettings {
     let present = catalog.present_nodes();
     let leaves = |state| matches!(state, NodeState::Leaving | NodeState::Replaced { .. });
@@ -127,7 +123,6 @@ fn shard_settings(
         replica_state,
         allows_commands_2: catalog.allows_commands_2(),
         epoch: catalog.epoch,
-        may_be_outdated: catalog.epoch < replayed_epoch,
     }
 }
 
@@ -136,10 +131,10 @@ impl Shards {
     pub fn new(config: ShardsConfig) -> Arc<Self> {
         Arc::new(Self {
             first_syncs: FirstSyncs::new(config.log.clone()),
-            system_index_at_start: last_system_index(&config.log),
-            replayed_epoch: AtomicU64::new(u64::MAX),
             config,
             clocks: Arc::default(),
+            stored_epoch: Arc::default(),
+            leaving_since: RwLock::default(),
             open: RwLock::default(),
             changed: watch::Sender::new(0),
             following: tokio::sync::Mutex::new(false),
@@ -197,25 +192,31 @@ impl Shards {
         self.clocks.lead_ms(self.config.env.clock.now())
     }
 
+    /// Records that this node will never restart with a catalog that is older than this epoch.
+    pub fn set_stored_epoch(&self, epoch: u64) {
+        self.stored_epoch.store(epoch, Ordering::Release);
+    }
+
+    /// Returns whether this node leaves the cluster, and would know that after a crash too.
+    pub(crate) fn is_leaving_stored(&self) -> bool {
+        let since = *self.leaving_since.read();
+        since.is_some_and(|since| since <= self.stored_epoch.load(Ordering::Acquire))
+    }
+
     /// Follows the catalog and runs the periodic tasks. Never returns.
     pub async fn run(self: Arc<Self>) {
         tokio::join!(self.follow_catalog(), self.tick(), self.maintain_shards(), self.audits());
     }
 
     async fn follow_catalog(&self) {
-        let ShardsConfig { log, state, env, .. } = &self.config;
         let mut catalog = self.config.catalog.clone();
-        let mut replay =
-            pin!(replayed_epoch(log, state, &env.tasks, self.system_index_at_start).fuse());
         loop {
             let known = catalog.borrow_and_update().clone();
             if let Some(known) = known {
                 self.reconcile(&known).await;
             }
-            tokio::select! {
-                biased;
-                epoch = &mut replay => self.replayed_epoch.store(epoch, Ordering::Release),
-                changed = catalog.changed() => if changed.is_err() { return },
+            if catalog.changed().await.is_err() {
+                return;
             }
         }
     }
@@ -231,13 +232,14 @@ impl Shards {
             self.fail(&error);
             return;
         }
-        let replayed_epoch = self.replayed_epoch.load(Ordering::Acquire);
+        let since = self.leaving_since.read().unwrap_or(catalog.epoch);
+        *self.leaving_since.write() = catalog.is_leaving(self.config.node).then_some(since);
         let mut wanted = BTreeMap::new();
         for entry in catalog.entries() {
             if let (Mode::Eventual, Some(data_type)) = (entry.mode, entry.data_type) {
                 let me = self.config.node;
                 let state = self.first_syncs.replica_state(catalog, entry, me);
-                let settings = shard_settings(catalog, entry, me, state, replayed_epoch);
+                let settings = shard_settings(catalog, entry, me, state);
                 wanted.insert(entry.id, (data_type, settings));
             }
         }
@@ -299,6 +301,7 @@ impl Shards {
             state: self.config.state.clone(),
             env: self.config.env.clone(),
             clocks: Arc::clone(&self.clocks),
+            stored_epoch: Arc::clone(&self.stored_epoch),
             settings,
         };
         let (shard, worker) = self.config.env.tasks.blocking(move || open(shard_config)).await?;

@@ -39,8 +39,9 @@ use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::{State, StorageError};
 
-/// Keeps the log within its budget, for ever. `budget` is in bytes of live log.
-pub async fn run(groups: Arc<Groups>, budget: u64) {
+/// Keeps the log within its budget, for ever. `budget` is in bytes of live log. `catalog_stored` gets the
+/// epoch of each catalog that is in a checkpoint: the node never restarts with an older one.
+pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64)) {
     let mut tick = tokio::time::interval(UPKEEP_TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut epoch = None;
@@ -51,8 +52,13 @@ pub async fn run(groups: Arc<Groups>, budget: u64) {
         let is_finalized = catalog.as_ref().is_some_and(|catalog| catalog.allows_commands_2());
         let budget = present_budget(state, budget);
         let now = catalog.map(|catalog| catalog.epoch);
-        if now != epoch && checkpoint_and_purge(&groups, GroupId::SYSTEM, budget).await {
-            epoch = now;
+        let system = GroupId::SYSTEM;
+        if now != epoch && checkpoint(&groups, system, u64::MAX).await {
+            catalog_stored(now.unwrap_or(0));
+            let last = purgeable(&groups, system, budget / LOG_KEPT_PART);
+            if purge(&groups, system, last, budget).await {
+                epoch = now;
+            }
         }
         // The stored catalog is what keeps release 0.2.0 from this directory.
         if is_finalized && epoch == now {

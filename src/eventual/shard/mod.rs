@@ -88,8 +88,6 @@ pub struct ShardSettings {
     pub allows_commands_2: bool,
     /// The catalog epoch of these settings.
     pub epoch: u64,
-    /// Whether an earlier run of this node may have had a newer catalog.
-    pub may_be_outdated: bool,
 }
 
 /// The flushed and applied state, which readers see.
@@ -133,6 +131,10 @@ pub(crate) struct ShardInner {
     pub(super) env: Env,
     pub(super) clocks: Arc<ClockOffsets>,
     pub(super) settings: RwLock<ShardSettings>,
+    /// The epoch of the catalog in the system group's checkpoint.
+    pub(super) stored_epoch: Arc<AtomicU64>,
+    /// The epoch of the first settings with the present members; changed under the lock of `settings`.
+    pub(super) members_since: AtomicU64,
     /// When a member was last removed, as far as this run knows.
     pub(super) removed_at: Mutex<Moment>,
     /// Locked before the storage's own locks, and held as long as they are.
@@ -213,6 +215,9 @@ impl Shard {
         let mut current = self.inner.settings.write();
         if current.removed != settings.removed {
             *self.inner.removed_at.lock() = self.inner.env.clock.now();
+        }
+        if current.members != settings.members {
+            self.inner.members_since.store(settings.epoch, Ordering::Release);
         }
         *current = settings;
         drop(current);

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -42,6 +42,8 @@ pub(crate) struct ShardConfig {
     pub(crate) state: State,
     pub(crate) env: Env,
     pub(crate) clocks: Arc<ClockOffsets>,
+    /// The epoch of the catalog in the system group's checkpoint.
+    pub(crate) stored_epoch: Arc<AtomicU64>,
     pub(crate) settings: ShardSettings,
 }
 
@@ -60,8 +62,17 @@ impl LogStart {
 
 /// Opens a shard. Blocks: it reads all rows and the end of the log.
 pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), ReadError> {
-    let ShardConfig { namespace, data_type, member, log, state, env, clocks, settings } =
-        shard_config;
+    let ShardConfig {
+        namespace,
+        data_type,
+        member,
+        log,
+        state,
+        env,
+        clocks,
+        stored_epoch,
+        settings,
+    } = shard_config;
     let group = crate::storage_group_id(namespace);
     let shard_rows = ShardRows { state, group, data_type, member };
     let index = replay(&shard_rows, &log, settings.allows_commands_2)?;
@@ -93,6 +104,8 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
         log,
         env,
         clocks,
+        stored_epoch,
+        members_since: AtomicU64::new(settings.epoch),
         settings: RwLock::new(settings),
         live: RwLock::new(live),
         actor: Mutex::new(actor),

@@ -82,11 +82,13 @@ impl Shard {
     }
 
     /// Returns the epoch of the catalog whose list of members all later stability acks of this node
-    /// confirm; `None` while its vector may lack what an ack under an older list covers.
+    /// confirm, also after a crash; `None` while its vector may lack what an ack under an older list
+    /// covers.
     pub(crate) fn confirmed_epoch(&self) -> Option<u64> {
         let settings = self.settings();
-        let is_settled = settings.is_reader || !self.needs_ack(&self.inner.live.read().head);
-        is_settled.then_some(settings.epoch)
+        let head = &self.inner.live.read().head;
+        let is_settled = settings.is_reader || !self.needs_ack(head);
+        (is_settled && self.inner.are_members_stored(&settings, head)).then_some(settings.epoch)
     }
 
     /// Returns what this data directory has accepted from clients, by actor. Stability acks behind

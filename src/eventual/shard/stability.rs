@@ -5,20 +5,36 @@
 //! every member covers both the lost write and the one that replaced it. Relies on the rows of
 //! cells with open losses, which the write batch keeps, and on `model::eventual::fate`.
 
+use std::sync::atomic::Ordering;
+
 use super::commit_batch::CommitBatch;
 use super::rows::{after, all_open, opened_cell};
 use super::types::ReadError;
 use super::worker::ShardWorker;
 use super::write_batch::{decode_cell, is_ranked};
+use super::{ShardInner, ShardSettings};
 use crate::limits::{SNAPSHOT_PAGE_BYTES, STABILITY_ACK_EVERY, STABILITY_LOOK_ROWS, STABILITY_MAX};
 use tetrarch_model::eventual::{
-    Content, LostRecord, OpKind, Record, can_acknowledge, stable, stable_losses,
+    Content, Head, LostRecord, OpKind, Record, can_acknowledge, stable, stable_losses,
 };
 use tetrarch_runtime::planted::{self, Bug};
 
+impl ShardInner {
+    /// Returns whether this node would have no older list of members after a crash.
+    ///
+    /// A node that has joined relies on that: an ack under a list without it could make a loss final
+    /// although it has read the write. The list of this node's last ack was stored when it was written.
+    pub(super) fn are_members_stored(&self, settings: &ShardSettings, head: &Head) -> bool {
+        let ack = head.stability_acks.get(&self.shard_rows.member);
+        ack.is_some_and(|ack| ack.members == settings.members.version)
+            || self.members_since.load(Ordering::Acquire)
+                <= self.stored_epoch.load(Ordering::Acquire)
+    }
+}
+
 impl ShardWorker {
-    /// Writes a stability ack if there is something new to acknowledge and the last ack is old
-    /// enough.
+    /// Writes a stability ack if there is something new to acknowledge, the last ack is old enough,
+    /// and the list of members is stored.
     pub(crate) fn send_stability_ack(&mut self, batch: &mut CommitBatch) -> Result<(), ReadError> {
         let now = self.inner.env.clock.now();
         let me = self.inner.shard_rows.member;
@@ -26,7 +42,8 @@ impl ShardWorker {
             let (settings, head) = (self.inner.settings.read(), &batch.writes.head);
             let can_confirm =
                 can_acknowledge(me, &head.vector, &head.stability_acks, &settings.members);
-            let may_ack = settings.members.all.contains(&me) && !settings.may_be_outdated;
+            let may_ack = settings.members.all.contains(&me)
+                && self.inner.are_members_stored(&settings, head);
             (settings.members.version, may_ack, can_confirm)
         };
         let is_early = self.last_ack_at.is_some_and(|last| now.since(last) < STABILITY_ACK_EVERY);

@@ -45,6 +45,7 @@ impl Streams {
     /// Without eventual namespaces, and where nothing was accepted, the result is true at once.
     /// For a node that does not leave, the result concerns the writes up to now. Before a node is
     /// removed, it must therefore know that it leaves: a result of an older catalog does not count.
+    /// That catalog must be in a checkpoint, or the node could accept writes again after a crash.
     pub fn has_handed_over(&self) -> bool {
         self.catalog().is_some() && self.not_handed_over().is_empty()
     }
@@ -65,7 +66,7 @@ impl Streams {
                 continue;
             };
             let is_leaving = catalog.is_leaving(self.me());
-            if is_leaving && !sync.shard.has_ended_writes() {
+            if is_leaving && !(sync.shard.has_ended_writes() && self.shards().is_leaving_stored()) {
                 open.push((entry.id, staying.clone()));
                 continue;
             }

@@ -105,7 +105,6 @@ fn settings(nodes: u64) -> ShardSettings {
         replica_state: super::ReplicaState::Complete,
         allows_commands_2: true,
         epoch: 1,
-        may_be_outdated: false,
     }
 }
 
@@ -154,6 +153,7 @@ impl TestNode {
             state: state.clone(),
             env: env.clone(),
             clocks: Arc::clone(&clocks),
+            stored_epoch: Arc::new(u64::MAX.into()),
             settings: settings(self.nodes),
         };
         let (shard, worker) = open(shard_config).unwrap();

@@ -72,6 +72,8 @@ impl World {
             catalog: self.catalog.subscribe(),
             log_bytes: EVENTUAL_LOG_BYTES,
         });
+        // The catalog of a test survives each crash.
+        shards.set_stored_epoch(u64::MAX);
         let policy = Arc::new(AcceptAllPeers { node });
         let peer_pool = Arc::new(MemoryPeerPool::new(network.clone(), env.clone(), policy));
         let transport = Arc::clone(&peer_pool) as Arc<_>;

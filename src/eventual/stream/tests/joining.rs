@@ -2,16 +2,13 @@
 
 use std::time::Duration;
 
-use tokio::sync::oneshot;
-
 use super::world::{World, cut, until};
 use super::{for_cases, for_seeds, with_all_seeds};
 use crate::ReplicaState;
 use crate::shard::types::WriteError;
 use tetrarch_model::eventual::{DataType, KeyChange};
-use tetrarch_model::{GroupId, NamespaceId, NodeId};
+use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::{LinkMode, NodeState, SiteLink, Topology};
-use tetrarch_storage::log::Entry;
 
 fn state(world: &World, node: u64) -> ReplicaState {
     world.shard(node).replica_state()
@@ -234,45 +231,46 @@ fn loss_is_not_final_before_first_sync() {
     });
 }
 
-/// Node 3 replaces a write that it has read, while the others know no node 3: node 1 has missed the
-/// joining, and node 2 has crashed and not yet applied it again.
+/// Node 2 would restart with a catalog that lacks node 3. Its acks under that list could make a write
+/// a final loss that node 3 has read and replaced.
 #[test]
-fn outdated_catalog_after_a_crash_makes_no_loss_final() {
-    for_seeds(0..3, |seed| async move {
+fn first_sync_waits_until_its_source_has_stored_the_joining() {
+    for_cases(2, 0..4, |seed| async move {
+        let mut world = World::new(seed, 2, DataType::Lww, Topology::Mesh).await;
+        // Without operations there is no ack, and only the answer to node 3 shows the list.
+        put_many(&world, 2, seed % 2 * 10).await;
+        world.pass(Duration::from_secs(5)).await;
+        world.kill(1).await;
+        let before = world.shard(2).vector();
+        world.run(2).shards.set_stored_epoch(world.epoch());
+        world.join(3).await;
+        let joining = world.epoch();
+        world.pass(Duration::from_secs(30)).await;
+        assert_eq!(state(&world, 3), ReplicaState::Receiving);
+        let actor = world.shard(2).actor();
+        assert_eq!(world.shard(2).vector().of(actor), before.of(actor), "it has written an ack");
+
+        // Later changes of the catalog need not be stored.
+        world.change(|_| {});
+        world.pass(Duration::from_secs(1)).await;
+        world.run(2).shards.set_stored_epoch(joining);
+        until("it is received", || state(&world, 3) == ReplicaState::Complete).await;
+    });
+}
+
+#[test]
+fn restarted_node_acknowledges_under_the_list_of_its_last_ack() {
+    for_seeds(0..2, |seed| async move {
         let mut world = World::new(seed, 2, DataType::Lww, Topology::Mesh).await;
         put_many(&world, 2, 10).await;
-        let old = world.copy_of_catalog();
-        cut(&world, 1, 2);
-        world.put(2, "k", "read at node 3").await;
-        world.pass(Duration::from_secs(1)).await;
-        world.put(1, "k", "later").await;
-        world.kill(1).await;
-
-        let (system, (done, flushed)) = (GroupId::SYSTEM.0, oneshot::channel());
-        let joining = Entry { index: 0, bytes: "node 3 joins".into() };
-        world.run(2).log.append(system, vec![joining], Box::new(|result| drop(done.send(result))));
-        flushed.await.unwrap().unwrap();
-        world.join(3).await;
-        until("it is received", || state(&world, 3) == ReplicaState::Complete).await;
+        world.pass(Duration::from_secs(5)).await;
         world.kill(2).await;
-        assert_eq!(world.value(3, "k").unwrap(), "read at node 3");
-        world.put(3, "k", "latest").await;
-        world.kill(3).await;
-
+        world.start(2).await;
+        world.run(2).shards.set_stored_epoch(0);
+        cut(&world, 1, 2);
+        tokio::join!(world.put(1, "k", "one"), world.put(2, "k", "two"));
         world.network.heal_all();
-        world.start_with(1, old.subscribe()).await;
-        world.start_with(2, old.subscribe()).await;
-        until("they have both", || world.value(2, "k").unwrap() == "later").await;
-        world.pass(Duration::from_secs(30)).await;
-        assert_eq!((world.shard(1).stats().lost, world.shard(2).stats().lost), (0, 0));
-
-        // The test has no system group that could apply the entry.
-        world.run(2).log.drop_group(system, Box::new(|_| {}));
-        old.send_replace(world.copy_of_catalog().borrow().clone());
-        world.start(3).await;
-        let has_one_loss = |node| world.shard(node).stats().lost == 1;
-        until("the write of node 1 is lost", || (1..=3).all(has_one_loss)).await;
-        world.converge().await;
+        until("it is final", || (1..=2).all(|node| world.shard(node).stats().lost == 1)).await;
     });
 }
 
@@ -285,6 +283,7 @@ fn all_seeds() {
         new_nodes_complete_each_other_only_when_alone,
         unlinked_namespace_is_served_by_other_nodes,
         loss_is_not_final_before_first_sync,
-        outdated_catalog_after_a_crash_makes_no_loss_final,
+        first_sync_waits_until_its_source_has_stored_the_joining,
+        restarted_node_acknowledges_under_the_list_of_its_last_ack,
     ]);
 }

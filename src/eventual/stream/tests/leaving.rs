@@ -264,6 +264,30 @@ fn removed_node_accepts_no_writes() {
     });
 }
 
+/// The node would restart as one that stays, and accept writes although it is removed.
+#[test]
+fn handover_waits_until_the_leaving_is_stored() {
+    for_seeds(0..2, |seed| async move {
+        let world = World::new(seed, 3, DataType::Counter, Topology::Mesh).await;
+        world.add(3, "k", 1).await;
+        world.converge().await;
+        for _removal in 0..2 {
+            world.run(3).shards.set_stored_epoch(world.epoch());
+            world.mark(3, NodeState::Leaving);
+            let leaving = world.epoch();
+            world.pass(Duration::from_secs(30)).await;
+            assert!(!has_handed_over(&world, 3));
+            // Later changes of the catalog need not be stored.
+            world.change(|_| {});
+            world.pass(Duration::from_secs(1)).await;
+            world.run(3).shards.set_stored_epoch(leaving);
+            until("it may leave", || has_handed_over(&world, 3)).await;
+            world.mark(3, NodeState::Active);
+            until("it stays", || world.shard(3).replica_state() == ReplicaState::Complete).await;
+        }
+    });
+}
+
 #[test]
 #[ignore = "long: runs the tests of this file with all of their seeds"]
 fn all_seeds() {
@@ -274,5 +298,6 @@ fn all_seeds() {
         stability_acks_do_not_delay_leaving,
         staying_node_confirms_for_unlinked_nodes,
         leaving_replica_does_not_count_for_acks,
+        handover_waits_until_the_leaving_is_stored,
     ]);
 }

@@ -56,7 +56,7 @@ pub(super) struct NodeRun {
     pub(super) env: Env,
     pub(super) shards: Arc<Shards>,
     pub(super) streams: Arc<Streams>,
-    pub(super) log: Log,
+    log: Log,
 }
 
 /// A node over all of its runs.
@@ -210,20 +210,6 @@ impl World {
 
     /// Starts a run of a node.
     pub(super) async fn start(&mut self, id: u64) {
-        self.start_with(id, self.catalog.subscribe()).await;
-    }
-
-    /// Returns a copy of the catalog that does not follow its changes.
-    pub(super) fn copy_of_catalog(&self) -> watch::Sender<Option<Arc<Catalog>>> {
-        watch::Sender::new(self.catalog.borrow().clone())
-    }
-
-    /// Starts a run of a node that follows a catalog of its own.
-    pub(super) async fn start_with(
-        &mut self,
-        id: u64,
-        catalog: watch::Receiver<Option<Arc<Catalog>>>,
-    ) {
         let node = self.nodes.get_mut(&id).unwrap();
         let seed = self.rng.next();
         let env = Env {
@@ -258,9 +244,11 @@ impl World {
             env: env.clone(),
             log: log.clone(),
             state,
-            catalog,
+            catalog: self.catalog.subscribe(),
             log_bytes: EVENTUAL_LOG_BYTES,
         });
+        // The catalog of a test survives each crash.
+        shards.set_stored_epoch(u64::MAX);
         let policy = Arc::new(AcceptAllPeers { node: NodeId(id) });
         let peer_pool = Arc::new(MemoryPeerPool::new(self.network.clone(), env.clone(), policy));
         let transport = Arc::clone(&peer_pool) as Arc<_>;
