@@ -51,7 +51,8 @@ impl Streams {
     }
 
     /// Returns the namespaces that keep this node from leaving, each with the connected nodes that
-    /// lack its writes. See [`Streams::has_handed_over`].
+    /// lack its writes, or with this node alone until it refuses writes also after a crash. See
+    /// [`Streams::has_handed_over`].
     pub fn not_handed_over(&self) -> Vec<(NamespaceId, BTreeSet<NodeId>)> {
         let Some(catalog) = self.catalog() else { return Vec::new() };
         let staying = self.others().into_iter();
@@ -67,7 +68,7 @@ impl Streams {
             };
             let is_leaving = catalog.is_leaving(self.me());
             if is_leaving && !(sync.shard.has_ended_writes() && self.shards().is_leaving_stored()) {
-                open.push((entry.id, staying.clone()));
+                open.push((entry.id, BTreeSet::from([self.me()])));
                 continue;
             }
             let accepted = sync.to_hand_over(is_leaving);

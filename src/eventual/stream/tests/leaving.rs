@@ -277,6 +277,8 @@ fn handover_waits_until_the_leaving_is_stored() {
             let leaving = world.epoch();
             world.pass(Duration::from_secs(30)).await;
             assert!(!has_handed_over(&world, 3));
+            let open = world.run(3).streams.not_handed_over();
+            assert!(open[0].1.iter().eq([&NodeId(3)]), "no other node lacks a write: {open:?}");
             // Later changes of the catalog need not be stored.
             world.change(|_| {});
             world.pass(Duration::from_secs(1)).await;
