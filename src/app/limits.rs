@@ -11,8 +11,8 @@ pub const ANNOUNCE_RETRY: Duration = Duration::from_millis(500);
 /// How often joining is attempted before the node stops with the reason.
 pub const JOIN_RETRIES: u32 = 20;
 
-/// How often a joining reader checks whether it has all its copies.
-pub const READER_CHECK_EVERY: Duration = Duration::from_millis(500);
+/// How often a joining node checks whether it has all that it will get.
+pub const ACTIVATION_CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// How long the only node of a cluster waits at its start for the nodes that `join` names.
 pub const JOIN_PROBE_MAX: Duration = Duration::from_secs(2);

@@ -253,9 +253,7 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     tasks.spawn("used log", used_log::record(Arc::clone(groups), Arc::clone(&node.disk)));
     tasks.spawn("peers", node.track_peers());
     tasks.spawn("quiesce", quiesce::driver::run(Arc::clone(groups)));
-    if config.is_reader {
-        tasks.spawn("reader", node.service.clone().activate_reader(limits::READER_CHECK_EVERY));
-    }
+    tasks.spawn("activation", node.service.clone().activate(limits::ACTIVATION_CHECK_EVERY));
     if let Some(token) = &node.admin_token {
         let keep = administrator::keep(node.service.clone(), node.router.clone(), token.clone());
         tasks.spawn("administrator", keep);

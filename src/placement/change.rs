@@ -74,7 +74,7 @@ impl Catalog {
             CatalogCommand::Join { node, address, incarnation, attributes } => {
                 self.join(*node, address, *incarnation, attributes)
             }
-            CatalogCommand::ActivateReader { node } => self.activate_reader(*node),
+            CatalogCommand::Activate { node } => self.activate(*node),
             CatalogCommand::SetAddress { node, incarnation, address } => {
                 self.set_address(*node, *incarnation, address)
             }
@@ -180,7 +180,7 @@ impl Catalog {
             | CatalogCommand::Authorized { .. }
             | CatalogCommand::Finalize { .. }
             | CatalogCommand::Join { .. }
-            | CatalogCommand::ActivateReader { .. }
+            | CatalogCommand::Activate { .. }
             | CatalogCommand::FoundInZones { .. }
             | CatalogCommand::Reshard(_)
             | CatalogCommand::SetEtcdUrls { .. }
@@ -413,7 +413,7 @@ impl Catalog {
     }
 
     /// Returns the nodes that are replacing another one.
-    fn replacement_chain(&self) -> BTreeSet<NodeId> {
+    pub(super) fn replacement_chain(&self) -> BTreeSet<NodeId> {
         let successor = |entry: &NodeEntry| match entry.state {
             NodeState::Replaced { by } => Some(by),
             NodeState::Active | NodeState::Joining | NodeState::Removed | NodeState::Leaving => {

@@ -194,9 +194,11 @@ pub enum CatalogCommand {
         /// Its zone and role.
         attributes: NodeAttributes,
     },
-    /// Records that a joining reader has all its copies. The catalog must have format 3.
-    ActivateReader {
-        /// The reader.
+    /// Records that a node has joined although it gets no vote in a group: a reader with all its
+    /// copies, or a node for which the planner has no replica. The command is ignored for a voter
+    /// that is replacing another node. The catalog must have format 3.
+    Activate {
+        /// The node.
         node: NodeId,
     },
     /// Splits and merges groups. Needs format 3.

@@ -66,11 +66,13 @@ impl Catalog {
         Ok(change)
     }
 
-    pub(super) fn activate_reader(&mut self, node: NodeId) -> Result<Change, CatalogRejection> {
+    pub(super) fn activate(&mut self, node: NodeId) -> Result<Change, CatalogRejection> {
         if !self.allows_commands_2() {
             return refuse(RejectionCode::NotFinalized, NEEDS_FORMAT_3);
         }
-        if self.state_of(node)? != NodeState::Joining || !self.is_reader(node) {
+        // A voter becomes active when its replacement ends, but a reader never gets the replicas for that.
+        let replaces = self.replacement_chain().contains(&node) && !self.is_reader(node);
+        if self.state_of(node)? != NodeState::Joining || replaces {
             return Ok(Change::None);
         }
         self.set_state(node, NodeState::Active);

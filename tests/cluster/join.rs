@@ -9,6 +9,7 @@ use tetrarch::storage::disk::RealDisk;
 use tetrarch::wire::StatusDocument;
 
 use super::cluster_secret::secret;
+use super::grow::wait_rest;
 use super::support::cluster::{Cluster, Shape};
 use super::support::command::tetrarch;
 use super::support::ports;
@@ -210,6 +211,18 @@ async fn reader_of_a_single_node_becomes_active_without_a_vote() {
     assert_eq!((tolerance.nodes, tolerance.critical_nodes), (Some(0), vec![1]));
     cluster.kill(2);
     cluster.api.put_surely(&cluster.url(1), b"key", "value".into()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_no_group_needs_becomes_active_and_can_replace_one() {
+    let mut cluster = Cluster::start(&Shape { groups: Some(1), ..Shape::default() }).await;
+    cluster.api.put_surely(&cluster.url(1), b"key", "value".into()).await;
+    cluster.join(4, 1, &[]);
+    let status = wait_rest(&cluster, &[1, 2, 3, 4], 3).await;
+    assert!(status.view.groups.iter().all(|group| group.voters == [1, 2, 3]));
+    tetrarch(&["cluster", "replace", "2", "--with", "4", "--endpoint", &cluster.url(1)]).await;
+    wait_rest(&cluster, &[1, 3, 4], 3).await;
+    assert_eq!(cluster.api.get(&cluster.url(4), b"key").await.unwrap().text(), "value");
 }
 
 #[tokio::test(flavor = "multi_thread")]

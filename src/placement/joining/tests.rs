@@ -67,15 +67,19 @@ fn refused_join_leaves_nothing_in_the_catalog() {
 }
 
 #[test]
-fn only_a_joining_reader_is_activated() {
+fn joining_node_is_activated_unless_it_takes_over_votes() {
     let mut catalog = founded(CATALOG_FORMAT, 1, 3);
     catalog.apply(&join(2, "", true));
     catalog.apply(&join(3, "", false));
-    for node in [2, 3].map(NodeId) {
-        catalog.apply(&CatalogCommand::ActivateReader { node });
+    catalog.apply(&join(4, "", false));
+    let (old, new) = (NodeId(1), NodeId(4));
+    assert!(catalog.apply(&CatalogCommand::Replace { old, new }).epoch().is_some());
+    for node in [1, 2, 3, 4].map(NodeId) {
+        catalog.apply(&CatalogCommand::Activate { node });
     }
-    let states = [2, 3].map(|id| catalog.nodes[&NodeId(id)].state);
-    assert_eq!(states, [NodeState::Active, NodeState::Joining]);
+    let states = [1, 2, 3, 4].map(|id| catalog.nodes[&NodeId(id)].state);
+    let replaced = NodeState::Replaced { by: new };
+    assert_eq!(states, [replaced, NodeState::Active, NodeState::Active, NodeState::Joining]);
 }
 
 #[test]

@@ -4,10 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::facts::ClusterFacts;
 use super::progress::awaited_nodes;
-use super::{Action, plan};
+use super::{Action, plan, plan_replicas};
 use crate::catalog::Catalog;
 use crate::command::{CatalogCommand, CatalogReply, PlacementCommand};
 use crate::limits::NODE_STABLE_MS;
+use tetrarch_model::NodeId;
 
 /// Most rounds of planning that an estimate simulates.
 const ROUNDS_MAX: usize = 4_096;
@@ -30,6 +31,23 @@ pub(super) fn when_stable(facts: &ClusterFacts) -> ClusterFacts {
         node.stable_ms = node.stable_ms.max(NODE_STABLE_MS);
     }
     facts
+}
+
+/// Returns whether a node has answered for long enough to get a replica of a serving group, and the
+/// planner has none for it: the groups have their replicas elsewhere, or none can move now.
+pub fn is_spare(catalog: &Catalog, facts: &ClusterFacts, node: NodeId) -> bool {
+    may_be_spare(catalog, node)
+        && facts.nodes.get(&node).is_some_and(|node| node.stable_ms >= NODE_STABLE_MS)
+        && plan_replicas(catalog, &when_stable(facts)).is_empty()
+}
+
+/// Returns whether the conditions of [`is_spare`] hold that need no facts.
+pub fn may_be_spare(catalog: &Catalog, node: NodeId) -> bool {
+    // As in `finish_replacement`, the replicas of retired parents do not count.
+    catalog.groups_on(node).next().is_none()
+        && !catalog.replacement_chain().contains(&node)
+        && catalog.placement.as_ref().is_some_and(|placement| placement.changes.is_empty())
+        && catalog.running_operation().is_none()
 }
 
 /// Returns what is left to move if nothing else happens: executes all plans on a copy of the catalog.

@@ -7,7 +7,7 @@ mod random;
 mod stalls;
 mod zones;
 
-use super::estimate::work_left;
+use super::estimate::{is_spare, work_left};
 use super::explain::{explain_with_leader as explain, obstacles};
 use super::*;
 use crate::limits::NODE_GONE_MS;
@@ -378,4 +378,21 @@ fn named_replacement_gets_the_missing_replicas() {
     cluster.settle();
     assert_eq!(cluster.catalog.nodes[&NodeId(2)].state, NodeState::Removed);
     assert_eq!(cluster.held(), [12; 3]);
+}
+
+#[test]
+fn node_is_spare_only_if_no_group_needs_it() {
+    for (groups, is_needed) in [(1, false), (2, true)] {
+        let mut cluster = Cluster::new(3, groups, 3);
+        let is_spare = |cluster: &Cluster| is_spare(&cluster.catalog, &cluster.facts, NodeId(4));
+        cluster.join(4);
+        cluster.facts.nodes.get_mut(&NodeId(4)).unwrap().stable_ms = NODE_STABLE_MS - 1;
+        assert!(!is_spare(&cluster), "it can still be named as a replacement");
+        cluster.set_live(4);
+        assert_eq!(is_spare(&cluster), !is_needed);
+        cluster.record_plan();
+        assert_eq!(is_spare(&cluster), !is_needed);
+        cluster.settle();
+        assert_eq!(is_spare(&cluster), !is_needed);
+    }
 }

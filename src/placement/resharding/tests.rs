@@ -188,3 +188,14 @@ fn children_have_a_replica_in_each_zone() {
         assert_eq!(zones, ["a", "b", "c"]);
     }
 }
+
+#[test]
+fn node_with_only_retired_parents_may_be_spare() {
+    let (mut catalog, facts) = founded(9, 9);
+    change(&mut catalog, ReshardCommand::SetGroups(Some(1)));
+    let operation = begin(&mut catalog, &facts).unwrap();
+    assert!(commit(&mut catalog, &operation));
+    let node = (1..=9).map(NodeId).find(|node| catalog.groups_on(*node).next().is_none()).unwrap();
+    assert!(catalog.has_replicas_on(node));
+    assert!(crate::planner::estimate::may_be_spare(&catalog, node));
+}

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
 use tetrarch_model::{GroupId, Incarnation, NodeId};
+use tetrarch_placement::planner::estimate::{is_spare, may_be_spare};
 use tetrarch_placement::{
     Catalog, CatalogCommand, CatalogReply, NodeAttributes, NodeState, PlacementCommand,
     RejectionCode,
@@ -79,12 +80,13 @@ impl Service {
         self.change(&CatalogCommand::Placement(describe), &context).await
     }
 
-    /// Records that this reader has joined, as soon as it has all its copies.
-    pub async fn activate_reader(self, check_every: Duration) {
+    /// Records that this node has joined, if no vote in a group will make it active. Returns when the
+    /// node is active or removed.
+    ///
+    /// Only the node itself proposes that, because it must first store which eventual namespaces it
+    /// awaits. It begins that list only while it is joining.
+    pub async fn activate(self, check_every: Duration) {
         let (coordinator, node) = (&self.coordinator, self.coordinator.node);
-        let is_current = |group: &GroupId| {
-            coordinator.groups.staleness(*group).is_some_and(|age| age <= READY_AGE_MAX)
-        };
         loop {
             tokio::time::sleep(check_every).await;
             let Some(catalog) = self.catalog() else { continue };
@@ -93,16 +95,29 @@ impl Service {
                 Some(NodeState::Joining) if catalog.allows_commands_2() => {}
                 _ => continue,
             }
-            let has_copies =
-                catalog.groups.keys().all(is_current) && coordinator.shards.obstacle().is_none();
-            if has_copies && catalog.is_reader(node) {
+            if coordinator.shards.obstacle().is_none() && self.awaits_no_replica(catalog).await {
                 let deadline = coordinator.env.clock.now() + CATALOG_PROPOSE_MAX;
                 let (activate, context) =
-                    (CatalogCommand::ActivateReader { node }, Context::new(deadline, "reader"));
+                    (CatalogCommand::Activate { node }, Context::new(deadline, "activate"));
                 if let Err(error) = self.change(&activate, &context).await {
-                    tracing::info!(%error, "cannot record that this reader has joined, retrying");
+                    tracing::info!(%error, "cannot record that this node has joined, retrying");
                 }
             }
         }
+    }
+
+    /// Returns whether this node is a reader with all its copies, or the planner has none for it.
+    async fn awaits_no_replica(&self, catalog: Arc<Catalog>) -> bool {
+        let (groups, node) = (&self.coordinator.groups, self.coordinator.node);
+        if catalog.is_reader(node) {
+            let is_current =
+                |group: &GroupId| groups.staleness(*group).is_some_and(|age| age <= READY_AGE_MAX);
+            return catalog.groups.keys().all(is_current);
+        }
+        if !may_be_spare(&catalog, node) {
+            return false;
+        }
+        let Some(report) = groups.placement().await else { return false };
+        self.coordinator.env.tasks.blocking(move || is_spare(&catalog, &report.facts, node)).await
     }
 }
