@@ -191,11 +191,14 @@ fn children_have_a_replica_in_each_zone() {
 
 #[test]
 fn node_with_only_retired_parents_may_be_spare() {
-    let (mut catalog, facts) = founded(9, 9);
+    let (mut catalog, facts) = founded(3, 3);
     change(&mut catalog, ReshardCommand::SetGroups(Some(1)));
     let operation = begin(&mut catalog, &facts).unwrap();
     assert!(commit(&mut catalog, &operation));
-    let node = (1..=9).map(NodeId).find(|node| catalog.groups_on(*node).next().is_none()).unwrap();
+    // The node has replaced one that held only a parent.
+    let node = NodeId(4);
+    let mut parents = catalog.resharding.lineage.iter_mut().flat_map(|it| it.parents.values_mut());
+    parents.next().unwrap().0.replicas[2] = node;
     assert!(catalog.has_replicas_on(node));
     assert!(crate::planner::estimate::may_be_spare(&catalog, node));
 }
