@@ -125,7 +125,7 @@ fn of_handover(
         let mut next =
             links.iter().filter(|l| !lacking.contains(&l.from) && lacking.contains(&l.to));
         let reason = if lacking.contains(&node) {
-            format!("node {node} has not yet stored that it leaves; if this lasts, check its disk")
+            format!("node {node} has not yet closed it for writes; if this lasts, check its disk")
         } else if lacking.is_empty() {
             "no node that stays is connected; start one".to_owned()
         } else if links.iter().all(|link| link.from != node) {
@@ -226,7 +226,7 @@ mod tests {
                       convergence far --pass 3` at node 1";
         assert_eq!(text(3, &[1, 2]), manual);
         assert!(text(2, &[1, 3]).contains("no link leads away from node 2"));
-        assert!(text(3, &[3]).contains("node 3 has not yet stored that it leaves"));
+        assert!(text(3, &[3]).contains("node 3 has not yet closed it for writes"));
         assert!(text(3, &[]).contains("no node that stays is connected"));
         assert_eq!(of_silent_node(&catalog, from), "namespace far with its delayed link to node 1");
     }

@@ -51,8 +51,8 @@ impl Streams {
     }
 
     /// Returns the namespaces that keep this node from leaving, each with the connected nodes that
-    /// lack its writes, or with this node alone until it refuses writes also after a crash. See
-    /// [`Streams::has_handed_over`].
+    /// lack its writes, or with this node alone until it has opened the namespace and refuses writes also
+    /// after a crash. See [`Streams::has_handed_over`].
     pub fn not_handed_over(&self) -> Vec<(NamespaceId, BTreeSet<NodeId>)> {
         let Some(catalog) = self.catalog() else { return Vec::new() };
         let staying = self.others().into_iter();
@@ -63,7 +63,7 @@ impl Streams {
         for entry in catalog.entries().filter(|entry| entry.mode == Mode::Eventual) {
             let Some(sync) = self.namespace_sync(entry.id) else {
                 // Its writes of earlier runs are not known yet.
-                open.push((entry.id, staying.clone()));
+                open.push((entry.id, BTreeSet::from([self.me()])));
                 continue;
             };
             let is_leaving = catalog.is_leaving(self.me());

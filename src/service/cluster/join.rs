@@ -106,7 +106,7 @@ impl Service {
         }
     }
 
-    /// Returns whether this node is a reader with all its copies, or the planner has none for it.
+    /// Returns whether this node is a reader with all its copies, or the planner has no replica for it.
     async fn awaits_no_replica(&self, catalog: Arc<Catalog>) -> bool {
         let (groups, node) = (&self.coordinator.groups, self.coordinator.node);
         if catalog.is_reader(node) {

@@ -42,7 +42,7 @@ pub trait LocalShards: Send + Sync {
     fn health(&self) -> Vec<EventualHealth>;
 
     /// Returns the namespaces that keep this node from leaving, each with the nodes that lack its
-    /// writes, or with this node until it has stored that it leaves.
+    /// writes, or with this node until it has closed the namespace for writes.
     fn not_handed_over(&self) -> Vec<(NamespaceId, BTreeSet<NodeId>)>;
 
     /// Requests a synchronization pass over the link from a node, if the link runs on request.

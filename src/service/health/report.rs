@@ -44,7 +44,7 @@ pub struct HealthReport {
     #[serde(skip)]
     pub has_token_file: bool,
     /// If it leaves: the first eventual namespaces that it has not handed over, each with the nodes
-    /// that lack its writes, or with itself until it has stored that it leaves. The list follows that byte.
+    /// that lack its writes, or with itself until it has closed it for writes. The list follows that byte.
     #[serde(skip)]
     pub not_handed_over: Vec<(NamespaceId, BTreeSet<NodeId>)>,
     /// Its transactions across groups, which follow that list; `None` from a released node.
