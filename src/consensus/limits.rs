@@ -75,6 +75,9 @@ pub const ENTRY_HEAD_BYTES_MAX: usize = 64;
 /// Proposals in one batch.
 pub const PROPOSAL_QUEUE_BATCH_ENTRIES_MAX: usize = 512;
 
+/// Bytes from which on a batch counts as full: they then cost far more than its messages.
+pub const PROPOSAL_QUEUE_FULL_BYTES: usize = 256 * 1024;
+
 /// Batches in flight per group when each takes longer than [`PROPOSAL_QUEUE_LINGER_MAX`] or is
 /// full.
 pub const PROPOSAL_QUEUE_BATCHES_MAX: usize = 4;

@@ -24,8 +24,8 @@ use super::types::{CommandBytes, Raft};
 use crate::error::ProposeError;
 use crate::limits;
 use crate::limits::{
-    PROPOSAL_QUEUE_BATCH_ENTRIES_MAX, PROPOSAL_QUEUE_BATCHES_MAX, PROPOSAL_QUEUE_LINGER_MAX,
-    PROPOSAL_QUEUE_QUEUE_MAX,
+    PROPOSAL_QUEUE_BATCH_ENTRIES_MAX, PROPOSAL_QUEUE_BATCHES_MAX, PROPOSAL_QUEUE_FULL_BYTES,
+    PROPOSAL_QUEUE_LINGER_MAX, PROPOSAL_QUEUE_QUEUE_MAX,
 };
 use crate::membership::leader_balancer::known::KnownLeader;
 use crate::metrics::ConsensusMetrics;
@@ -271,13 +271,13 @@ impl ProposalBatcher {
             if waiting.recv_many(&mut batch, PROPOSAL_QUEUE_BATCH_ENTRIES_MAX).await == 0 {
                 return;
             }
-            let Some(permit) = acquire_batch_slot(&slots, batch.len()).await else { return };
+            let Some(permit) = acquire_batch_slot(&slots, is_full(&batch)).await else { return };
             let pause = self.pace.pause(self.env.clock.now());
-            if !pause.is_zero() && batch.len() < PROPOSAL_QUEUE_BATCH_ENTRIES_MAX {
+            take_waiting(&mut waiting, &mut batch);
+            if !pause.is_zero() && !is_full(&batch) {
                 tokio::time::sleep(pause).await;
+                take_waiting(&mut waiting, &mut batch);
             }
-            let room = PROPOSAL_QUEUE_BATCH_ENTRIES_MAX - batch.len();
-            batch.extend(std::iter::from_fn(|| waiting.try_recv().ok()).take(room));
             // A pause that began while the queue was empty also applies to proposals that have just
             // arrived.
             if is_paused.wait_for(|paused| !paused).await.is_err() {
@@ -342,13 +342,22 @@ impl ProposalBatcher {
     }
 }
 
-/// Waits for a permit to submit a batch of `proposals`. It waits until no other batch is in flight;
+/// Adds the waiting proposals to a batch, as far as it has room.
+fn take_waiting(waiting: &mut mpsc::Receiver<QueuedProposal>, batch: &mut Vec<QueuedProposal>) {
+    let room = PROPOSAL_QUEUE_BATCH_ENTRIES_MAX - batch.len();
+    batch.extend(std::iter::from_fn(|| waiting.try_recv().ok()).take(room));
+}
+
+/// Returns whether a batch gains nothing by waiting for more proposals.
+fn is_full(batch: &[QueuedProposal]) -> bool {
+    let bytes: usize = batch.iter().map(|proposal| proposal.command.len()).sum();
+    batch.len() >= PROPOSAL_QUEUE_BATCH_ENTRIES_MAX || bytes >= PROPOSAL_QUEUE_FULL_BYTES
+}
+
+/// Waits for a permit to submit a batch. It waits until no other batch is in flight;
 /// if the batches before take long, or this batch is full, one of several permits is enough.
-async fn acquire_batch_slot(
-    slots: &Arc<Semaphore>,
-    proposals: usize,
-) -> Option<OwnedSemaphorePermit> {
-    if proposals < PROPOSAL_QUEUE_BATCH_ENTRIES_MAX {
+async fn acquire_batch_slot(slots: &Arc<Semaphore>, is_full: bool) -> Option<OwnedSemaphorePermit> {
+    if !is_full {
         let count = u32::try_from(PROPOSAL_QUEUE_BATCHES_MAX).expect("a few batches at a time");
         let alone = Arc::clone(slots).acquire_many_owned(count);
         if let Ok(all) = tokio::time::timeout(PROPOSAL_QUEUE_LINGER_MAX, alone).await {

@@ -32,7 +32,7 @@ async fn command_that_does_not_fit_into_the_log_is_refused() {
 #[tokio::test(start_paused = true)]
 async fn idle_group_grants_one_batch_slot_at_once() {
     let (slots, began) = (slots(), Instant::now());
-    let one = acquire_batch_slot(&slots, 1).await.unwrap();
+    let one = acquire_batch_slot(&slots, false).await.unwrap();
     assert_eq!((one.num_permits(), began.elapsed()), (1, Duration::ZERO));
     assert_eq!(slots.available_permits(), PROPOSAL_QUEUE_BATCHES_MAX - 1);
     drop(one);
@@ -42,8 +42,8 @@ async fn idle_group_grants_one_batch_slot_at_once() {
 #[tokio::test(start_paused = true)]
 async fn batch_waits_for_batch_in_flight() {
     let slots = slots();
-    let first = acquire_batch_slot(&slots, 1).await.unwrap();
-    let (began, mut second) = (Instant::now(), Box::pin(acquire_batch_slot(&slots, FULL - 1)));
+    let first = acquire_batch_slot(&slots, false).await.unwrap();
+    let (began, mut second) = (Instant::now(), Box::pin(acquire_batch_slot(&slots, false)));
     assert!(poll!(&mut second).is_pending());
     advance(PROPOSAL_QUEUE_LINGER_MAX - MOMENT).await;
     assert!(poll!(&mut second).is_pending());
@@ -61,9 +61,9 @@ async fn batch_waits_for_batch_in_flight() {
 #[tokio::test(start_paused = true)]
 async fn batch_follows_a_slow_one_after_the_bound() {
     let slots = slots();
-    let slow = acquire_batch_slot(&slots, 1).await.unwrap();
+    let slow = acquire_batch_slot(&slots, false).await.unwrap();
     let began = Instant::now();
-    let second = acquire_batch_slot(&slots, 1).await.unwrap();
+    let second = acquire_batch_slot(&slots, false).await.unwrap();
     let waited = began.elapsed();
     assert!(
         (PROPOSAL_QUEUE_LINGER_MAX..PROPOSAL_QUEUE_LINGER_MAX + MOMENT * 2).contains(&waited),
@@ -80,9 +80,9 @@ async fn batch_follows_a_slow_one_after_the_bound() {
 #[tokio::test(start_paused = true)]
 async fn full_batch_does_not_wait() {
     let slots = slots();
-    let _first = acquire_batch_slot(&slots, 1).await.unwrap();
+    let _first = acquire_batch_slot(&slots, false).await.unwrap();
     let began = Instant::now();
-    let second = acquire_batch_slot(&slots, FULL).await.unwrap();
+    let second = acquire_batch_slot(&slots, true).await.unwrap();
     assert_eq!((second.num_permits(), began.elapsed()), (1, Duration::ZERO));
 }
 
@@ -91,10 +91,10 @@ async fn batches_in_flight_never_exceed_limit() {
     let slots = slots();
     let mut in_flight = Vec::new();
     for _ in 0..PROPOSAL_QUEUE_BATCHES_MAX {
-        in_flight.push(acquire_batch_slot(&slots, FULL).await.unwrap());
+        in_flight.push(acquire_batch_slot(&slots, true).await.unwrap());
     }
     let (mut small, mut full) =
-        (Box::pin(acquire_batch_slot(&slots, 1)), Box::pin(acquire_batch_slot(&slots, FULL)));
+        (Box::pin(acquire_batch_slot(&slots, false)), Box::pin(acquire_batch_slot(&slots, true)));
     assert!(poll!(&mut small).is_pending() && poll!(&mut full).is_pending());
     advance(PROPOSAL_QUEUE_LINGER_MAX * 100).await;
     assert!(poll!(&mut small).is_pending() && poll!(&mut full).is_pending());
@@ -109,13 +109,13 @@ async fn batches_in_flight_never_exceed_limit() {
 #[tokio::test(start_paused = true)]
 async fn stopped_group_grants_no_batch_slot() {
     let slots = slots();
-    let _first = acquire_batch_slot(&slots, 1).await.unwrap();
-    let mut waiting = Box::pin(acquire_batch_slot(&slots, 1));
+    let _first = acquire_batch_slot(&slots, false).await.unwrap();
+    let mut waiting = Box::pin(acquire_batch_slot(&slots, false));
     assert!(poll!(&mut waiting).is_pending());
     slots.close();
     assert!(waiting.await.is_none());
-    assert!(acquire_batch_slot(&slots, FULL).await.is_none());
-    assert!(acquire_batch_slot(&slots, 1).await.is_none());
+    assert!(acquire_batch_slot(&slots, true).await.is_none());
+    assert!(acquire_batch_slot(&slots, false).await.is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -134,4 +134,20 @@ async fn all_proposals_of_a_group_that_stops_are_answered() {
     for answer in answered {
         assert!(matches!(answer.await, Ok(Err(ProposeError::Unknown { .. }))));
     }
+}
+
+#[test]
+fn batch_is_full_by_its_entries_or_its_bytes() {
+    let is_full = |count: usize, bytes: usize| {
+        let proposal = |_| {
+            let (send, _permit) = (oneshot::channel().0, slots().try_acquire_owned().unwrap());
+            let reply_to = ProposalReply { send, _permit };
+            QueuedProposal { command: vec![0; bytes].into(), stage: Arc::default(), reply_to }
+        };
+        is_full(&(0..count).map(proposal).collect::<Vec<_>>())
+    };
+    assert!(is_full(FULL, 1) && !is_full(FULL - 1, 1));
+    assert!(
+        is_full(2, PROPOSAL_QUEUE_FULL_BYTES / 2) && !is_full(1, PROPOSAL_QUEUE_FULL_BYTES - 1)
+    );
 }
