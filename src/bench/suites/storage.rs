@@ -351,10 +351,9 @@ impl Bench<'_> {
 
     async fn keyed(&mut self, duration: Duration) -> Result<(), String> {
         let node = self.start(Part::Keyed, self.scaled(200_000), 128).await?;
+        let load = Load::Closed { callers: CALLERS, puts: 100, duration: duration / 20 };
         for part in 1..=20 {
-            let result = self
-                .run(&node, Load::Closed { callers: CALLERS, puts: 100, duration: duration / 20 })
-                .await?;
+            let result = self.run(&node, load).await?;
             if part == 1 || part % 5 == 0 {
                 let until = (duration / 20 * part).as_secs();
                 self.add(&format!("PUT/s before second {until}"), Some(result.per_second()));
@@ -366,7 +365,14 @@ impl Bench<'_> {
                 );
             }
         }
-        self.report.wrong += node.verify_and_stop().await.wrong;
+        // A new node shows how much the machine's speed has changed meanwhile. The files of the old one are
+        // removed later, since that keeps the disk busy.
+        signal(&node, pause_process)?;
+        let new = self.start_in("storage-small", Part::Keyed, self.scaled(200_000), 128).await?;
+        let result = self.run(&new, load).await?;
+        self.add("PUT/s of a new node directly afterwards", Some(result.per_second()));
+        signal(&node, resume_process)?;
+        self.report.wrong += new.verify_and_stop().await.wrong + node.verify_and_stop().await.wrong;
         Ok(())
     }
 
@@ -411,12 +417,13 @@ fn signal(node: &FilledCluster, send: fn(u32) -> std::io::Result<()>) -> Result<
         .map_err(|error| format!("cannot pause or resume process {}: {error}", node.pid()))
 }
 
-/// Returns the bytes that the files below a directory take on the disk; they may vanish meanwhile.
+/// Returns the bytes that the files below a directory take on the disk; they may vanish meanwhile. Each
+/// name of a file counts with its share.
 fn disk_bytes(dir: &Path) -> u64 {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let bytes = |entry: std::fs::DirEntry| match entry.metadata() {
         Ok(found) if found.is_dir() => disk_bytes(&entry.path()),
-        found => found.map_or(0, |found| found.blocks() * 512),
+        found => found.map_or(0, |found| found.blocks() * 512 / found.nlink().max(1)),
     };
     entries.map(bytes).sum()
 }
