@@ -391,6 +391,7 @@ fn open_files<'a>(
         let state_options = StateOptions {
             opens_without_damaged: true,
             reserve_bytes: RESERVE_SEGMENTS * log.segment_bytes(),
+            log: log.durable_entries(),
             ..state_options
         };
         let state =

@@ -112,7 +112,7 @@ impl NodeDirectory {
                 format!("{}; everything that was written after it is left out", causes(found));
             damage.push(Damage { group: None, reason });
         }
-        let checkpoints = examine(&*disk)?;
+        let checkpoints = examine(&disk)?;
         for checkpoint in &checkpoints {
             if let Some(found) = &checkpoint.damage {
                 let group = Some(checkpoint.group);

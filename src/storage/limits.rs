@@ -11,7 +11,7 @@ pub const MEMTABLE_BYTES_MAX: usize = 4 * MEMTABLE_BYTES;
 
 /// Bytes that a row costs in a memtable beside its content: entries of a hash table and a tree,
 /// allocations.
-pub const MEMTABLE_ROW_OVERHEAD: usize = 176;
+pub const MEMTABLE_ROW_OVERHEAD: usize = 192;
 
 /// Rows for which a new memtable has room from the start, if the previous one had as many: about
 /// 1.5 MiB a group. Growing beyond takes milliseconds under the group's lock, but room that stays
@@ -46,6 +46,10 @@ pub const VERIFY_AT_START_BYTES: u64 = 256 * 1024 * 1024;
 
 /// Bits of an increment's filter for each key: about one lookup in 200 reads a block in vain.
 pub const FILTER_BITS_PER_KEY: u64 = 12;
+
+/// Fewest bits of a base's filter for each key: about one lookup in 40 reads a block in vain. It may have twice
+/// as many.
+pub const BASE_FILTER_BITS_PER_KEY: u64 = 8;
 
 /// Most bytes of one filter.
 pub const FILTER_BYTES_MAX: u64 = 128 * 1024 * 1024;
@@ -114,7 +118,8 @@ pub const PREFETCH_BLOCK_BYTES_MAX: u64 = 64 * 1024;
 /// prefetches mostly go on while the cache lacks more than one row in 64.
 pub const PREFETCH_BATCHES: u32 = 32;
 
-/// Bytes buffered for one write to a checkpoint file.
+/// Bytes buffered for one write to a checkpoint file. Writes end at multiples of it, for which the page
+/// cache takes few large pages.
 pub const CHECKPOINT_WRITE_BYTES: usize = 256 * 1024;
 
 /// Bytes after which a checkpoint is synced while it is written: syncs of the log wait for as long
@@ -180,6 +185,36 @@ pub const HISTORY_FILES_MAX: u64 = 128 * 1024;
 /// that change. Following the reference reads one more block.
 pub const HISTORY_REFERENCE_BYTES_MIN: usize = 1024;
 
+/// Bytes of a new value from which on a history file may leave it in a segment of the log. Reading it then
+/// opens one more file.
+pub const LINK_VALUE_BYTES_MIN: usize = 4 * 1024;
+
+/// Bytes at the beginning of such a value that are copied all the same: the log lacks the header of a row.
+pub const LINK_ROW_HEAD_BYTES: usize = 160;
+
+/// Bytes after these for which an entry is searched.
+pub const LINK_SEARCH_BYTES: usize = 32;
+
+/// Most places in an entry that have these bytes, and are compared with the whole value.
+pub const LINK_SEARCH_TRIES: usize = 8;
+
+/// A history file links to a segment only if its values fill this part of it.
+pub const LINK_SEGMENT_PART: u64 = 32;
+
+/// Bytes of linked segments that a class of histories may leave unused. The first group that writes its
+/// history links to most of the log, and uses only its own part.
+pub const LINK_UNUSED_BYTES: u64 = 256 * 1024 * 1024;
+
+/// These bytes are at most this part of the free disk.
+pub const LINK_UNUSED_FREE_PART: u64 = 8;
+
+/// A class may also leave this part of its used bytes unused, for the heads of entries and short values.
+pub const LINK_UNUSED_PART: u64 = 4;
+
+/// Free bytes of the disk, beyond the reserve, below which no link is made: on a full disk the log needs
+/// segments that it can reuse.
+pub const LINK_FREE_BYTES_MIN: u64 = 512 * 1024 * 1024;
+
 /// Segments of the log for which histories leave room on the disk.
 pub const RESERVE_SEGMENTS: u64 = 4;
 
@@ -209,6 +244,9 @@ pub const HISTORY_CHUNK_CHANGES: usize = 1024;
 /// Bytes after which a chunk of a history is sealed. A chunk is dropped as a whole, and an unsealed
 /// chunk is searched change by change.
 pub const HISTORY_CHUNK_BYTES: usize = 512 * 1024;
+
+/// Average bytes of a chunk's changes from which on its memory is freed only as new changes need it.
+pub const HISTORY_PACED_CHANGE_BYTES_MIN: usize = 4 * 1024;
 
 /// Most sealed chunks that one call of `changes` reads: about a millisecond.
 pub const CHANGES_CHUNKS_MAX: usize = 64;
@@ -245,6 +283,10 @@ pub const LOG_BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Bytes of recent entries cached in memory per node, for followers that are nearly up to date.
 pub const LOG_CACHE_BYTES: usize = 64 * 1024 * 1024;
+
+/// One eviction takes this part of a group's cached entries. The allocator would return the memory of a larger
+/// part to the system before new entries use it.
+pub const LOG_EVICTED_PART: u64 = 32;
 
 /// Bytes in the queue of the log writer above which callers refuse new work.
 pub const LOG_QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;

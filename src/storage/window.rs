@@ -72,3 +72,12 @@ pub(crate) fn successor(key: &[u8]) -> Bytes {
     next.push(0);
     next.into()
 }
+
+/// Returns the eight bytes of a key from `from` on as a number with the same order.
+pub(crate) fn key_head(key: &[u8], from: usize) -> u64 {
+    let mut bytes = [0; 8];
+    for (to, byte) in bytes.iter_mut().zip(key.iter().skip(from)) {
+        *to = *byte;
+    }
+    u64::from_be_bytes(bytes)
+}

@@ -22,10 +22,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use reqwest::Method;
 use support::cluster::{Cluster, Shape};
 use support::load::{Load, Plan};
 use support::mount::Mount;
 use support::seed::seeded;
+use support::wait::wait_until;
 use support::write_log::Reading;
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -120,6 +122,50 @@ async fn failed_fsync_stops_one_node_without_loss() {
     let write_log = load.stop().await;
     write_log.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
     write_log.check(&cluster.api, &cluster.urls(&[2]), Reading::OwnCopy).await;
+    drop(cluster);
+    drop(disks);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn history_in_purged_segments_outlasts_a_power_cut() {
+    let mut rng = seeded();
+    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let Some(mut disks) = disks(dir.path(), 1..=1) else { return };
+    let Shape { flags, data_dirs, .. } = shape(&disks);
+    let mut cluster =
+        Cluster::start(&Shape { groups: Some(1), flags, data_dirs, ..Shape::one_node() }).await;
+    let (data, url) = (cluster.node(1).data_dir.clone(), cluster.url(1));
+    let is_purged_link = |name: &str| {
+        let number = name.strip_suffix(".segment").and_then(|name| name.split_once('.'));
+        number.is_some_and(|(_, at)| !data.join(format!("log/segment-{at:0>10}.log")).exists())
+    };
+    let mut values = Vec::new();
+    wait_until("only the history has a segment", async || {
+        let value = format!("{} ", rng.u64(..)).repeat(20_000);
+        cluster.api.put_surely(&url, b"key", value.clone().into()).await;
+        values.push(value);
+        let mut files = std::fs::read_dir(data.join("checkpoints/g1")).into_iter().flatten();
+        let found = files.any(|file| is_purged_link(file.unwrap().file_name().to_str().unwrap()));
+        if found { Ok(()) } else { Err(format!("none after {} values", values.len())) }
+    })
+    .await;
+    cluster.kill_all();
+    let disk = disks.get_mut(&1).unwrap();
+    disk.cut_power().unwrap();
+    disk.power_returns();
+    cluster.restart_all();
+    cluster.wait_all_ready().await;
+    let (mut since, mut seen) = ("start".to_owned(), Vec::new());
+    while seen.len() < values.len() {
+        let watch = format!("{url}/v1/ns/default/watch?key=key&since={since}");
+        let request = cluster.api.request(Method::GET, &watch).header("prefer", "wait=5");
+        let text = cluster.api.send(request).await.unwrap().text();
+        let page: serde_json::Value = serde_json::from_str(&text).unwrap();
+        let events = page["events"].as_array().filter(|events| !events.is_empty()).expect(&text);
+        seen.extend(events.iter().map(|event| event["value"].as_str().unwrap().to_owned()));
+        since = page["cursor"].as_str().unwrap().to_owned();
+    }
+    assert!(seen == values, "the watch has other values than were written");
     drop(cluster);
     drop(disks);
 }

@@ -86,6 +86,10 @@ impl Disk for NodeRunDisk {
         self.running()?.rename(from, to)
     }
 
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.running()?.link(from, to)
+    }
+
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.running()?.remove(path)
     }

@@ -195,7 +195,9 @@ fn files(data: &Path) -> io::Result<Vec<PathBuf>> {
                 dirs.push(path);
             } else if name.starts_with("segment-")
                 || name == "manifest"
-                || [".ckpt", ".rows", ".history"].iter().any(|kind| name.ends_with(kind))
+                || [".ckpt", ".rows", ".history", ".segment"]
+                    .iter()
+                    .any(|kind| name.ends_with(kind))
             {
                 found.push(path);
             }

@@ -52,8 +52,10 @@ impl CheckpointReader {
             return Ok(Some(self.head.split_to(max.min(self.head.len()))));
         }
         let Some((stored, len)) = self.files.get(self.sent) else { return Ok(None) };
-        let file =
-            self.open.take().map_or_else(|| reader::open(stored.disk(), stored.path()), Ok)?;
+        let file = match self.open.take() {
+            Some(file) => file,
+            None => reader::open_complete(stored.shared_disk(), stored.path())?.0,
+        };
         let want = usize::try_from(len - self.offset).unwrap_or(usize::MAX).min(max);
         let bytes = reader::read_exactly(&*file, stored.path(), self.offset, want)?;
         self.offset += bytes.len() as u64;

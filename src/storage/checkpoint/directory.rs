@@ -24,6 +24,7 @@ pub(super) const ROOT: &str = "checkpoints";
 pub(super) const DROPPED: &str = "dropped";
 pub(super) const ROWS_FILE: &str = "rows";
 pub(super) const HISTORY_FILE: &str = "history";
+const LINK: &str = "segment";
 pub(super) const TEMPORARY_FILE: &str = "tmp";
 
 pub(super) fn directory(group: GroupId) -> PathBuf {
@@ -43,10 +44,19 @@ pub(super) fn parse_name(name: &Path) -> Option<(u64, u64)> {
     }
 }
 
-/// Returns the number in the name of a file that is not a whole checkpoint.
+/// Returns the path of a history file's link to a segment of the log.
+pub(super) fn link_path(history: &Path, segment: u64) -> PathBuf {
+    history.with_extension(format!("{segment}.{LINK}"))
+}
+
+/// Returns the number in the name of a file that is not a whole checkpoint. A link has that of its history file.
 pub(super) fn number_of(name: &Path) -> Option<u64> {
     let (number, kind) = name.to_str()?.split_once('.')?;
-    [ROWS_FILE, HISTORY_FILE, TEMPORARY_FILE].contains(&kind).then(|| number.parse().ok())?
+    let is_own = match kind.split_once('.') {
+        Some((segment, kind)) => kind == LINK && segment.parse::<u64>().is_ok(),
+        None => [ROWS_FILE, HISTORY_FILE, TEMPORARY_FILE].contains(&kind),
+    };
+    is_own.then(|| number.parse().ok())?
 }
 
 pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, StorageError> {
@@ -99,15 +109,17 @@ impl<'a> Directory<'a> {
                 verify(parts)?;
             }
             self.names.remove(Path::new(MANIFEST));
-            for file in parts.files().filter_map(|file| file.path().file_name()) {
-                self.names.remove(Path::new(file));
+            for path in parts.files().flat_map(StoredFile::paths) {
+                self.names.remove(Path::new(path.file_name().unwrap_or_default()));
             }
         }
         // Without `manifest` or `dropped`, nothing shows that the files of a manifest are not needed.
         let is_proven = self.has(DROPPED) || parts.as_ref().is_some_and(|parts| !parts.is_whole);
         let is_unproven = |name: &Path| {
             !is_proven
-                && name.extension().is_some_and(|kind| kind == ROWS_FILE || kind == HISTORY_FILE)
+                && name
+                    .extension()
+                    .is_some_and(|kind| kind == ROWS_FILE || kind == HISTORY_FILE || kind == LINK)
         };
         self.remove(|name| name != Path::new(DROPPED) && !is_unproven(name));
         if self.has(DROPPED) {

@@ -3,6 +3,7 @@
 //! Promises: nothing is written, and a damaged file does not hide the others.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::directory::{DROPPED, ROOT, directory, group_of, list, parse_name};
 use super::manifest::{MANIFEST, Manifest};
@@ -44,11 +45,11 @@ pub struct ExaminedCheckpoint {
 /// # Errors
 ///
 /// When a directory cannot be listed.
-pub fn examine(disk: &dyn Disk) -> Result<Vec<ExaminedCheckpoint>, StorageError> {
+pub fn examine(disk: &Arc<dyn Disk>) -> Result<Vec<ExaminedCheckpoint>, StorageError> {
     let mut examined = Vec::new();
-    for group in list(disk, Path::new(ROOT))?.iter().filter_map(|name| group_of(name)) {
+    for group in list(&**disk, Path::new(ROOT))?.iter().filter_map(|name| group_of(name)) {
         let dir = directory(group);
-        let names = list(disk, &dir)?;
+        let names = list(&**disk, &dir)?;
         let file = |kind, index, name: &Path| {
             let path = dir.join(name);
             let (bytes, damage) = match check(disk, &path, (group, index)) {
@@ -59,7 +60,7 @@ pub fn examine(disk: &dyn Disk) -> Result<Vec<ExaminedCheckpoint>, StorageError>
         };
         if names.contains(&MANIFEST.into()) {
             let (kind, path) = (FileKind::Manifest, dir.join(MANIFEST));
-            let (manifest, damage) = match Manifest::read(disk, &path, group) {
+            let (manifest, damage) = match Manifest::read(&**disk, &path, group) {
                 Ok(manifest) => (manifest, None),
                 Err(error) => (Manifest::default(), Some(error)),
             };
@@ -94,12 +95,12 @@ pub fn examine(disk: &dyn Disk) -> Result<Vec<ExaminedCheckpoint>, StorageError>
 }
 
 /// Checks every checksum of a file; returns its length.
-fn check(disk: &dyn Disk, path: &Path, named: (GroupId, u64)) -> Result<u64, StorageError> {
-    let found = reader::inspect(disk, path)?;
-    if (found.group, found.applied.index) != named {
+fn check(disk: &Arc<dyn Disk>, path: &Path, named: (GroupId, u64)) -> Result<u64, StorageError> {
+    let table = Table::of(reader::open_complete(disk, path)?.0, path)?;
+    if (table.group(), table.applied().index) != named {
         let reason = "the group or index in the header differs from the file name";
         return Err(super::format::corrupt(path, 0, reason));
     }
-    Table::open(disk, path)?.verify()?;
-    Ok(found.bytes)
+    table.verify()?;
+    Ok(table.bytes())
 }

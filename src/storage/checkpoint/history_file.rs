@@ -1,7 +1,7 @@
 //! A file with recorded changes, which is written once and removed when they have expired.
 //!
 //! It has the format of `format`; `state::stored_history` defines its rows. Its header says which
-//! partitions it has, so that a start reads nothing else. Promises: the block indexes of all such files
+//! partitions it has, so that a start reads none of its blocks. Promises: the block indexes of all such files
 //! take a bounded amount of memory.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -11,10 +11,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::format::corrupt;
+use super::format::{FOOTER_BYTES, corrupt};
 use super::open_files::OpenFiles;
 use super::stored_file::StoredFile;
-use super::{Table, reader};
+use super::{LinkedSegment, Table, reader};
 use crate::limits::HISTORY_INDEX_BYTES_MAX;
 use crate::{GroupId, StorageError};
 
@@ -38,7 +38,10 @@ pub(crate) struct HistoryFile {
     pub(super) group: GroupId,
     /// The applied index of the checkpoint that has added it.
     pub(crate) index: u64,
+    /// Its length, with the values that are in segments of the log.
     pub(crate) bytes: u64,
+    /// These segments, in ascending order.
+    pub(crate) segments: Vec<LinkedSegment>,
     /// The wall clock when it was written, in milliseconds since 1970.
     pub(crate) written_ms: u64,
     pub(crate) partitions: Summary,
@@ -66,16 +69,20 @@ impl HistoryTables {
         self: &Arc<Self>,
         stored: StoredFile,
     ) -> Result<Arc<HistoryFile>, StorageError> {
-        let found = reader::inspect(stored.disk(), stored.path())?;
+        let (file, segments) = reader::open_complete(stored.shared_disk(), stored.path())?;
+        stored.set_segments(segments.iter().map(|segment| segment.number));
+        let found = reader::read_header(&*file, stored.path())?;
         let (written_ms, partitions) = postcard::from_bytes(&found.applied.metadata)
             .map_err(|_invalid| corrupt(stored.path(), 0, "the list of partitions is not valid"))?;
-        let (group, index, bytes) = (found.group, found.applied.index, found.bytes);
+        let (group, index, bytes) =
+            (found.group, found.applied.index, found.footer_offset + FOOTER_BYTES as u64);
         let (table, tables) = (Mutex::new(None), Arc::clone(self));
         Ok(Arc::new(HistoryFile {
             stored,
             group,
             index,
             bytes,
+            segments,
             written_ms,
             partitions,
             table,
@@ -105,6 +112,20 @@ impl HistoryTables {
 }
 
 impl HistoryFile {
+    /// Returns the bytes that the file keeps on the disk. Of its segments it counts those above the number
+    /// `counted`, and raises that number for the next file.
+    pub(crate) fn kept_bytes(&self, counted: &mut u64) -> u64 {
+        let new = self.segments.iter().filter(|segment| segment.number > *counted);
+        let bytes = self.written_bytes() + new.map(|segment| segment.bytes).sum::<u64>();
+        *counted = self.segments.last().map_or(0, |last| last.number).max(*counted);
+        bytes
+    }
+
+    /// Returns the bytes that were written for the file.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.bytes.saturating_sub(self.segments.iter().map(|segment| segment.used).sum())
+    }
+
     /// Returns the rows of the file.
     pub(crate) fn table(self: &Arc<Self>) -> Result<Arc<Table>, StorageError> {
         if let Some(table) = &*self.table.lock() {
@@ -112,7 +133,9 @@ impl HistoryFile {
         }
         let table = Arc::new(self.read_table()?);
         *self.table.lock() = Some(Arc::clone(&table));
-        self.tables.add(self, table.index_bytes());
+        // Each block has at most one extent, which is smaller than its entry in the index.
+        let lists = if self.segments.is_empty() { 1 } else { 2 };
+        self.tables.add(self, lists * table.index_bytes());
         Ok(table)
     }
 

@@ -19,6 +19,7 @@ mod examine;
 mod filter;
 mod format;
 mod history_file;
+mod linked_file;
 mod manifest;
 mod open_files;
 mod patched_file;
@@ -52,6 +53,7 @@ pub use examine::{ExaminedCheckpoint, FileKind, examine};
 pub(crate) use format::HISTORY;
 pub use format::RowTotals;
 pub(crate) use history_file::{HistoryFile, PartitionSummary, Summary};
+pub(crate) use linked_file::{Extent, LinkedSegment};
 pub(crate) use manifest::HistoryFloors;
 pub use receive::CheckpointReceiver;
 pub use row_stream::{RowPart, RowReader, RowStream, RowStreamError, decode_rows, encode_row};
@@ -76,7 +78,6 @@ pub(crate) struct CheckpointFile {
     pub(crate) path: PathBuf,
     pub(crate) group: GroupId,
     pub(crate) applied: Applied,
-    pub(crate) bytes: u64,
 }
 
 /// A handle to a checkpoint; cheap to clone. Its files are kept as long as a handle exists.
@@ -156,7 +157,7 @@ impl Checkpoint {
         &self.0.applied
     }
 
-    /// Returns the length of all files.
+    /// Returns the length of all files, as they are sent to another node.
     pub fn bytes(&self) -> u64 {
         self.rows_files_bytes() + self.history_files_bytes()
     }
@@ -192,16 +193,9 @@ impl Checkpoint {
 
     /// Returns the value of a key.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let Some((base, increments)) = self.0.rows.split_first() else { return Ok(None) };
-        if !increments.is_empty() {
-            let hash = KeyHash::of(key);
-            for file in increments.iter().rev().filter(|file| file.may_have(hash)) {
-                if let Some(found) = file.get(key)? {
-                    return Ok(found);
-                }
-            }
-        }
-        base.table.get(key)
+        let hash = KeyHash::of(key);
+        let mut files = self.0.rows.iter().rev().filter(|file| file.may_have(hash));
+        files.find_map(|file| file.get(key).transpose()).unwrap_or(Ok(None))
     }
 
     /// Returns the table that a lookup of a key reads first. It is nearly always the only one.

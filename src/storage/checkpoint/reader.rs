@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::format::{self, FOOTER_BYTES, Footer};
-use super::{Applied, CheckpointFile};
+use super::{Applied, LinkedSegment, linked_file};
 use crate::{Disk, DiskFile, GroupId, OpenMode, StorageError};
 
 /// The contents of a checkpoint's header and footer.
@@ -41,23 +41,19 @@ pub(super) fn read_header(
     Ok(CheckpointHeader { group, applied, first_block, footer_offset, footer })
 }
 
-/// Reads the header and footer of a file, without checking the rest.
-pub(super) fn inspect(disk: &dyn Disk, path: &Path) -> Result<CheckpointFile, StorageError> {
-    let file = open(disk, path)?;
-    let found = read_header(&*file, path)?;
-    Ok(CheckpointFile {
-        path: path.to_owned(),
-        group: found.group,
-        applied: found.applied,
-        bytes: found.footer_offset + FOOTER_BYTES as u64,
-    })
+/// Opens a file with the parts that it has in segments of the log; also returns these segments.
+pub(super) fn open_complete(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+) -> Result<(Arc<dyn DiskFile>, Vec<LinkedSegment>), StorageError> {
+    linked_file::complete(disk, path, open(&**disk, path)?)
 }
 
 pub(super) fn open(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, StorageError> {
     disk.open(path, OpenMode::Read).map_err(|error| failed("open checkpoint", path, error))
 }
 
-fn failed(action: &'static str, path: &Path, error: std::io::Error) -> StorageError {
+pub(super) fn failed(action: &'static str, path: &Path, error: std::io::Error) -> StorageError {
     match error.kind() {
         std::io::ErrorKind::NotFound => format::corrupt(path, 0, "the file is missing"),
         _ => StorageError::io(action, path, error),

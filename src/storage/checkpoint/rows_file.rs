@@ -1,14 +1,14 @@
 //! A file with rows of a checkpoint: its base, or an increment.
 //!
-//! Both have the format of `format`. The values of an increment are changes (`changed_row`), and its only
-//! row after them is its filter.
+//! Both have the format of `format`. The values of an increment are changes (`changed_row`). The only row after
+//! a file's rows is its filter, but a whole checkpoint has its history there.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::filter::{Filter, FilterBuilder, KeyHash};
+use super::filter::{BASE_FILTER, Filter, FilterBuilder, KeyHash};
 use super::stored_file::StoredFile;
 use super::{HISTORY, Table, Writer};
 use crate::StorageError;
@@ -20,7 +20,7 @@ use tetrarch_runtime::planted::{self, Bug};
 pub(crate) struct RowsFile {
     pub(super) stored: StoredFile,
     pub(crate) table: Arc<Table>,
-    /// `None` in a base.
+    is_increment: bool,
     filter: Option<Filter>,
 }
 
@@ -30,8 +30,9 @@ impl RowsFile {
         table: Table,
         is_increment: bool,
     ) -> Result<Self, StorageError> {
-        let filter = is_increment.then(|| Filter::read(&table)).transpose()?;
-        Ok(Self { stored, table: Arc::new(table), filter })
+        let has_filter = is_increment || table.first_key_of(table.blocks()) == BASE_FILTER;
+        let filter = has_filter.then(|| Filter::read(&table)).transpose()?;
+        Ok(Self { stored, table: Arc::new(table), is_increment, filter })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -39,7 +40,12 @@ impl RowsFile {
     }
 
     pub(super) const fn is_increment(&self) -> bool {
-        self.filter.is_some()
+        self.is_increment
+    }
+
+    /// Returns the bytes of the history that the file has if it was a whole checkpoint.
+    pub(crate) fn history_bytes(&self) -> u64 {
+        if self.filter.is_some() { 0 } else { self.table.history_bytes() }
     }
 
     /// Returns whether both are handles of one file.
@@ -76,6 +82,25 @@ pub(crate) fn write_base(writer: &mut Writer, next: &mut NextRow<'_>) -> Result<
         }
     }
     Ok(())
+}
+
+/// Writes the rows that exist, at most about `rows_max`, and their filter.
+pub(super) fn write_filtered_base(
+    writer: &mut Writer,
+    rows_max: u64,
+    next: &mut NextRow<'_>,
+) -> Result<(), StorageError> {
+    let (mut filter, mut rows) = (FilterBuilder::for_base(rows_max), 0);
+    write_base(writer, &mut || {
+        let row = next()?;
+        if let Some((key, Some(_))) = &row {
+            filter.add(key);
+            rows += 1;
+        }
+        Ok(row)
+    })?;
+    filter.shrink_to(rows);
+    writer.push_history(BASE_FILTER, &[filter.bytes()])
 }
 
 /// Writes changed rows and their filter, which is made for about `rows` of them.

@@ -53,7 +53,8 @@ impl SalvagedCheckpoint {
 /// Returns a manifest that names only these files: a base and its first increments, all of them whole.
 pub fn manifest_of(disk: &dyn Disk, rows: &[&ExaminedCheckpoint]) -> Option<Arc<dyn DiskFile>> {
     let last = rows.last()?;
-    let Applied { index, metadata } = reader::inspect(disk, &last.path).ok()?.applied;
+    let file = reader::open(disk, &last.path).ok()?;
+    let Applied { index, metadata } = reader::read_header(&*file, &last.path).ok()?.applied;
     let entry = |file: &&ExaminedCheckpoint| {
         let name = file.path.file_name()?.to_str()?.to_owned();
         Some(FileEntry { name, index: file.index, bytes: file.bytes })

@@ -6,6 +6,7 @@
 //! Relies on: callers that change one group's checkpoint from one thread at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,20 +14,21 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::directory::{
-    DROPPED, Directory, HISTORY_FILE, ROOT, ROWS_FILE, TEMPORARY_FILE, directory, group_of, list,
-    parse_name,
+    DROPPED, Directory, HISTORY_FILE, ROOT, ROWS_FILE, TEMPORARY_FILE, directory, group_of,
+    link_path, list, parse_name,
 };
 use super::format::corrupt;
 use super::history_file::HistoryTables;
 use super::manifest::{FileEntry, MANIFEST, Manifest};
 use super::open_files::OpenFiles;
-use super::rows_file::{NextRow, write_base, write_increment};
+use super::rows_file::{NextRow, write_filtered_base, write_increment};
 use super::stored_file::{SUSPECT, StoredFile, remove_quietly};
 use super::{
-    Applied, Checkpoint, CheckpointFile, CheckpointReceiver, HistoryFile, Parts, RowsFile, Table,
-    Writer,
+    Applied, Checkpoint, CheckpointFile, CheckpointReceiver, HistoryFile, LinkedSegment, Parts,
+    RowsFile, Table, Writer,
 };
 use crate::limits::{CHECKPOINT_BLOCK_BYTES_MAX, CHECKPOINT_BLOCKS_USUAL};
+use crate::log::Segment;
 use crate::{Disk, GroupId, OpenMode, StorageError};
 use tetrarch_runtime::descriptors::Descriptors;
 
@@ -128,6 +130,8 @@ pub(crate) struct CheckpointStore {
     is_incremental: AtomicBool,
     /// Whether every new checkpoint is whole, also where the last one is not.
     is_copying: bool,
+    /// False once the file system has shown that it has no hard links from checkpoints to the log.
+    can_link: AtomicBool,
 }
 
 impl CheckpointStore {
@@ -185,6 +189,7 @@ impl CheckpointStore {
             outdated_manifests: Mutex::default(),
             is_incremental: AtomicBool::new(false),
             is_copying: false,
+            can_link: AtomicBool::new(true),
         }
     }
 
@@ -231,6 +236,12 @@ impl CheckpointStore {
         self.current.lock().values().map(Checkpoint::bytes).sum()
     }
 
+    /// Visits all current history files. A caller that held their checkpoints instead could be the last
+    /// one, and would then have to remove their files.
+    pub(crate) fn for_each_history(&self, visit: impl FnMut(&Arc<HistoryFile>)) {
+        self.current.lock().values().flat_map(|found| &found.parts().history).for_each(visit);
+    }
+
     /// Returns an unused temporary path in the group's directory.
     pub(crate) fn temporary(&self, group: GroupId) -> Result<PathBuf, StorageError> {
         self.files.new_path(group, TEMPORARY_FILE)
@@ -240,11 +251,12 @@ impl CheckpointStore {
         CheckpointReceiver::new(Arc::clone(&self.files), group)
     }
 
-    /// Writes and syncs a base, or an increment for about so many rows. No checkpoint has it yet.
+    /// Writes and syncs a base or an increment of at most so many rows. No checkpoint has it yet.
     pub(crate) fn write_rows(
         &self,
         (group, applied): (GroupId, &Applied),
-        increment_rows: Option<u64>,
+        rows_max: u64,
+        is_base: bool,
         next: &mut NextRow<'_>,
     ) -> Result<RowsFile, StorageError> {
         let stored = self.files.new_file(group, ROWS_FILE)?;
@@ -254,25 +266,59 @@ impl CheckpointStore {
         writer.set_block_bytes(
             usize::try_from(bytes / CHECKPOINT_BLOCKS_USUAL).unwrap_or(usize::MAX),
         );
-        match increment_rows {
-            Some(rows) => write_increment(&mut writer, rows, next)?,
-            None => write_base(&mut writer, next)?,
+        match is_base {
+            true => write_filtered_base(&mut writer, rows_max, next)?,
+            false => write_increment(&mut writer, rows_max, next)?,
         }
         writer.finish()?;
-        self.files.open_rows(stored, increment_rows.is_some())
+        self.files.open_rows(stored, !is_base)
     }
 
-    /// Writes and syncs a history file. No checkpoint has it yet.
+    /// Returns whether history files may be able to link to segments of the log.
+    pub(crate) fn can_link(&self) -> bool {
+        self.can_link.load(Ordering::Relaxed)
+    }
+
+    /// Links a history file to a segment; returns whether that has worked.
+    fn link(&self, file: &StoredFile, segment: &Segment) -> bool {
+        let link = link_path(file.path(), segment.seq);
+        let linked = file.disk().link(&segment.path, &link).and_then(|()| segment.file.is_linked());
+        let error = match linked {
+            Ok(true) => return true,
+            // The log would reuse the segment.
+            Ok(false) => ErrorKind::Unsupported.into(),
+            Err(error) => error,
+        };
+        remove_quietly(file.disk(), &link);
+        let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+        if !is_full && self.can_link.swap(false, Ordering::Relaxed) {
+            tracing::info!(
+                link = %link.display(), %error,
+                "cannot make a hard link to a log segment: history files have copies of all values until the next start"
+            );
+        }
+        false
+    }
+
+    /// Writes and syncs a history file, with links to the segments of which it uses so many bytes. No
+    /// checkpoint has it yet.
     pub(crate) fn write_history(
         &self,
         group: GroupId,
         header: Applied,
+        segments: impl Iterator<Item = (Arc<Segment>, u64)>,
         write: impl FnOnce(&mut Writer) -> Result<(), StorageError>,
     ) -> Result<Arc<HistoryFile>, StorageError> {
         let stored = self.files.new_file(group, HISTORY_FILE)?;
         let mut writer = Writer::create(stored.disk(), stored.path().into(), group, header)?;
         writer.set_block_bytes(CHECKPOINT_BLOCK_BYTES_MAX);
         writer.bypass_cache();
+        let segments: Vec<_> = segments
+            .filter(|(segment, _)| self.link(&stored, segment))
+            .map(|(segment, used)| LinkedSegment { number: segment.seq, bytes: segment.len, used })
+            .collect();
+        stored.set_segments(segments.iter().map(|segment| segment.number));
+        writer.set_segments(segments);
         write(&mut writer)?;
         writer.finish()?;
         self.files.history.open(stored)
@@ -313,7 +359,7 @@ impl CheckpointStore {
     /// Moves the finished file of a whole checkpoint to its final path and makes it current; it is
     /// durable when this returns.
     pub(crate) fn publish(&self, file: CheckpointFile) -> Result<Checkpoint, StorageError> {
-        let CheckpointFile { path, group, applied: Applied { index, .. }, .. } = file;
+        let CheckpointFile { path, group, applied: Applied { index, .. } } = file;
         let (files, dir) = (&*self.files, directory(group));
         // A second checkpoint at the same index gets another name, because a reader may have the first
         // one open.
@@ -353,8 +399,7 @@ impl CheckpointStore {
             return self.commit(self.files.open_parts(&parts.manifest(), &mut next, fails)?);
         }
         if !self.is_incremental(group) {
-            let (path, bytes) = (received.path(), received.bytes());
-            return self.publish(CheckpointFile { path, group, applied, bytes });
+            return self.publish(CheckpointFile { path: received.path(), group, applied });
         }
         let stored = self.files.new_file(group, ROWS_FILE)?;
         self.files.rename(file.path(), stored.path())?;

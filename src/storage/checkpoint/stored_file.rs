@@ -4,6 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
+
+use super::directory::link_path;
 use crate::{Disk, OpenMode};
 
 /// The name of the empty file that makes the next start check all files of a group.
@@ -19,16 +22,37 @@ struct Shared {
     path: PathBuf,
     /// Whether the last handle leaves the file: only while a durable checkpoint has it.
     is_kept: AtomicBool,
+    /// The segments to which the file has links, which are removed with it.
+    segments: Mutex<Vec<u64>>,
 }
 
 impl StoredFile {
     /// Creates the handle of a file that is removed with its last handle, unless it is kept.
     pub(super) fn new(disk: Arc<dyn Disk>, path: PathBuf, is_kept: bool) -> Self {
-        Self(Arc::new(Shared { disk, path, is_kept: AtomicBool::new(is_kept) }))
+        Self(Arc::new(Shared {
+            disk,
+            path,
+            is_kept: AtomicBool::new(is_kept),
+            segments: Mutex::default(),
+        }))
     }
 
     pub(super) fn disk(&self) -> &dyn Disk {
         &*self.0.disk
+    }
+
+    pub(super) fn shared_disk(&self) -> &Arc<dyn Disk> {
+        &self.0.disk
+    }
+
+    /// Sets the segments to which the file may have links.
+    pub(super) fn set_segments(&self, segments: impl Iterator<Item = u64>) {
+        *self.0.segments.lock() = segments.collect();
+    }
+
+    /// Returns the paths of the file and of its links.
+    pub(super) fn paths(&self) -> Vec<PathBuf> {
+        self.0.paths()
     }
 
     /// Returns the path, relative to the data directory.
@@ -53,10 +77,18 @@ impl StoredFile {
     }
 }
 
+impl Shared {
+    fn paths(&self) -> Vec<PathBuf> {
+        let segments = self.segments.lock();
+        let links = segments.iter().map(|segment| link_path(&self.path, *segment));
+        std::iter::once(self.path.clone()).chain(links).collect()
+    }
+}
+
 impl Drop for Shared {
     fn drop(&mut self) {
         if !self.is_kept.load(Ordering::Acquire) {
-            remove_quietly(&*self.disk, &self.path);
+            self.paths().iter().for_each(|path| remove_quietly(&*self.disk, path));
         }
     }
 }

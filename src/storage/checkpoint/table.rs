@@ -15,14 +15,15 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::Applied;
 use super::format::{self, BLOCK_HEAD, HISTORY, RowTotals};
 use super::open_files::OpenFiles;
 use super::reader::{self, CheckpointHeader};
 use super::stored_file::StoredFile;
+use super::{Applied, linked_file};
 use crate::limits::{
     CHECKPOINT_BLOCK_BYTES_MAX, CHECKPOINT_READ_BUFFER_BYTES_MAX, PREFETCH_BLOCK_BYTES_MAX,
 };
+use crate::window::key_head;
 use crate::{Disk, DiskFile, GroupId, StorageError};
 
 thread_local! {
@@ -67,7 +68,9 @@ impl Table {
 
     /// Opens a file of a checkpoint, which stays as long as the table.
     pub(super) fn stored(file: &StoredFile, files: &Arc<OpenFiles>) -> Result<Self, StorageError> {
-        let table = Self::of(files.file(file.clone()), file.path())?;
+        let own = files.file(file.clone());
+        let (complete, _) = linked_file::complete(file.shared_disk(), file.path(), own)?;
+        let table = Self::of(complete, file.path())?;
         Ok(Self { stored: Some(file.clone()), ..table })
     }
 
@@ -112,7 +115,7 @@ impl Table {
         if let (Some(first), Some(last)) = (rows.first(), rows.last()) {
             let (first, last) = (self.first_key(first), self.first_key(last));
             let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
-            let head = |start| head(self.first_key(start), common);
+            let head = |start| key_head(self.first_key(start), common);
             let heads = rows.iter().map(head).collect();
             (self.common, self.heads) = (common, heads);
         }
@@ -235,7 +238,7 @@ impl Table {
         let Some(first) = self.rows().first() else { return 0 };
         let common = self.first_key(first).get(..self.common).unwrap_or_default();
         let after = if key.starts_with(common) {
-            let wanted = head(key, self.common);
+            let wanted = key_head(key, self.common);
             let from = self.heads.partition_point(|head| *head < wanted);
             let rest = self.heads.get(from..).unwrap_or_default();
             let equal = rest.partition_point(|head| *head == wanted);
@@ -392,15 +395,6 @@ impl Table {
         bytes.advance(BLOCK_HEAD);
         Ok((at, bytes.freeze()))
     }
-}
-
-/// Returns the eight bytes of a key from `from` on as a number with the same order.
-fn head(key: &[u8], from: usize) -> u64 {
-    let mut bytes = [0; 8];
-    for (to, byte) in bytes.iter_mut().zip(key.iter().skip(from)) {
-        *to = *byte;
-    }
-    u64::from_be_bytes(bytes)
 }
 
 #[cfg(test)]

@@ -7,9 +7,10 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{Buf, BufMut, BytesMut};
 
 use super::format::{self, BLOCK_HEAD, Footer, HISTORY, ROW_HEAD, RowTotals};
+use super::linked_file::{Extent, LinkedSegment, Links};
 use super::{Applied, CheckpointFile};
 use crate::limits::{
     CHECKPOINT_BLOCK_BYTES, CHECKPOINT_BLOCK_BYTES_MAX, CHECKPOINT_SYNC_BYTES,
@@ -39,6 +40,9 @@ pub(crate) struct Writer {
     block_bytes: usize,
     /// Whether synced bytes stay in the page cache.
     is_cached: bool,
+    links: Links,
+    /// The bytes of all extents, which count for offsets and are not written.
+    linked: u64,
 }
 
 impl Writer {
@@ -67,6 +71,8 @@ impl Writer {
             in_history: false,
             block_bytes: CHECKPOINT_BLOCK_BYTES,
             is_cached: true,
+            links: Links::default(),
+            linked: 0,
         })
     }
 
@@ -78,6 +84,26 @@ impl Writer {
     /// Drops the bytes from the page cache once they are synced, for a file that is seldom read.
     pub(crate) const fn bypass_cache(&mut self) {
         self.is_cached = false;
+    }
+
+    /// Sets the segments to which the file has links, in ascending order.
+    pub(super) fn set_segments(&mut self, segments: Vec<LinkedSegment>) {
+        self.links.segments = segments;
+    }
+
+    /// Omits the end of the last row, which equals an extent, if the file links to that segment.
+    pub(crate) fn omit_end(&mut self, extent: Extent) -> Result<(), StorageError> {
+        let segments = &self.links.segments;
+        if segments.binary_search_by_key(&extent.segment, |segment| segment.number).is_err() {
+            return Ok(());
+        }
+        let kept = self.pending.len().saturating_sub(extent.len as usize);
+        assert!(self.block_start.is_some_and(|start| start < kept), "an extent is part of a row");
+        self.seal_block();
+        self.pending.truncate(kept);
+        self.links.extents.push((self.written + kept as u64, extent));
+        self.linked += u64::from(extent.len);
+        self.end_block()
     }
 
     /// Adds a row. Keys must ascend and be below [`HISTORY`].
@@ -135,36 +161,40 @@ impl Writer {
         };
         self.pending.put_slice(&self.index);
         self.pending.put_slice(&format::encode_footer(&footer));
-        self.write_pending()?;
+        self.pending.put_slice(&self.links.encode());
+        self.write_pending(self.pending.len())?;
         self.sync()?;
-        Ok(CheckpointFile {
-            path: self.path,
-            group: self.group,
-            applied: self.applied,
-            bytes: self.written,
-        })
+        Ok(CheckpointFile { path: self.path, group: self.group, applied: self.applied })
     }
 
     fn offset(&self) -> u64 {
-        self.written + self.pending.len() as u64
+        self.written + self.linked + self.pending.len() as u64
     }
 
     /// Completes the head of the unfinished block, if there is one.
     #[allow(clippy::indexing_slicing, reason = "a started block has its head")]
-    fn end_block(&mut self) -> Result<(), StorageError> {
-        let Some(start) = self.block_start.take() else { return Ok(()) };
+    fn seal_block(&mut self) {
+        let Some(start) = self.block_start.take() else { return };
         let (mut head, payload) = self.pending[start..].split_at_mut(BLOCK_HEAD);
         head.put_u32_le(format::length(payload.len()));
         head.put_u32_le(crc32c::crc32c(payload));
-        if self.pending.len() >= CHECKPOINT_WRITE_BYTES { self.write_pending() } else { Ok(()) }
     }
 
-    fn write_pending(&mut self) -> Result<(), StorageError> {
+    /// Seals the unfinished block, and writes the pending bytes if they are many.
+    fn end_block(&mut self) -> Result<(), StorageError> {
+        self.seal_block();
+        match self.pending.len() / CHECKPOINT_WRITE_BYTES {
+            0 => Ok(()),
+            parts => self.write_pending(parts * CHECKPOINT_WRITE_BYTES),
+        }
+    }
+
+    fn write_pending(&mut self, len: usize) -> Result<(), StorageError> {
         self.file
-            .write_at(self.written, &self.pending)
+            .write_at(self.written, self.pending.split_at(len).0)
             .map_err(|e| StorageError::io("write checkpoint", &self.path, e))?;
-        self.written = self.offset();
-        self.pending.clear();
+        self.written += len as u64;
+        self.pending.advance(len);
         if self.written - self.synced >= CHECKPOINT_SYNC_BYTES {
             self.sync()?;
         }

@@ -44,7 +44,12 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Renames a file; replaces the file at `to` if there is one.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes a file.
+    /// Gives a file a second name (a hard link); fails if that name is taken.
+    fn link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Removes a name of a file, and the file with its last name.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
     /// Creates a directory and its parents; no error if it exists.
@@ -92,6 +97,11 @@ pub trait DiskFile: Send + Sync + Debug + 'static {
     /// Extends the file with zeros for which the disk reserves space, without writing them. Returns false
     /// if the file system cannot do that.
     fn allocate(&self, _len: u64) -> io::Result<bool> {
+        Ok(false)
+    }
+
+    /// Returns whether the file has more than one name.
+    fn is_linked(&self) -> io::Result<bool> {
         Ok(false)
     }
 

@@ -6,7 +6,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -61,6 +61,10 @@ impl Disk for RealDisk {
     #[allow(clippy::disallowed_methods, reason = "this is the disk that others must go through")]
     fn remove(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(self.root.join(path))
+    }
+
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::hard_link(self.root.join(from), self.root.join(to))
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
@@ -154,6 +158,10 @@ impl DiskFile for RealFile {
             // Writing the zeros shows any other trouble.
             Err(_unsupported) => Ok(false),
         }
+    }
+
+    fn is_linked(&self) -> io::Result<bool> {
+        Ok(self.file.metadata()?.nlink() > 1)
     }
 
     fn len(&self) -> io::Result<u64> {

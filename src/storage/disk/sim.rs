@@ -298,6 +298,16 @@ impl Disk for SimDisk {
         inner.change_name(NameChange::Rename(from.to_owned(), to.to_owned()))
     }
 
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut inner = self.inner.lock();
+        inner.check()?;
+        let id = *inner.names.get(from).ok_or(io::ErrorKind::NotFound)?;
+        if inner.names.contains_key(to) {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        inner.change_name(NameChange::Create(to.to_owned(), id))
+    }
+
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut inner = self.inner.lock();
         inner.check()?;
@@ -444,6 +454,12 @@ impl DiskFile for SimFile {
                 change.run(&mut content.seen);
             }
         })
+    }
+
+    fn is_linked(&self) -> io::Result<bool> {
+        let mut inner = self.disk.inner.lock();
+        self.with(&mut inner, |_| ())?;
+        Ok(inner.names.values().filter(|id| **id == self.id).count() > 1)
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -59,6 +59,23 @@ fn names_are_listed_renamed_and_removed() {
 }
 
 #[test]
+fn link_keeps_a_file_whose_first_name_is_removed() {
+    for (disk, _keep) in disks() {
+        let (a, b) = (Path::new("a"), Path::new("b"));
+        assert_eq!(disk.link(a, b).unwrap_err().kind(), std::io::ErrorKind::NotFound);
+        let file = disk.open(a, OpenMode::Create).unwrap();
+        assert!(!file.is_linked().unwrap());
+        disk.link(a, b).unwrap();
+        assert_eq!(disk.link(a, b).unwrap_err().kind(), std::io::ErrorKind::AlreadyExists);
+        assert!(file.is_linked().unwrap());
+        file.write_at(0, b"x").unwrap();
+        disk.remove(a).unwrap();
+        assert!(!file.is_linked().unwrap());
+        assert_eq!(disk.open(b, OpenMode::Read).unwrap().len().unwrap(), 1);
+    }
+}
+
+#[test]
 fn power_cut_keeps_synced_bytes_and_some_sectors() {
     let mut patterns = std::collections::BTreeSet::new();
     for seed in 0..200 {

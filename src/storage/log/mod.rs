@@ -20,6 +20,7 @@
 //!
 //! Relies on: `Disk`, and on callers that purge only entries covered by a checkpoint.
 
+mod durable_entries;
 mod format;
 mod index;
 mod metrics;
@@ -49,8 +50,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
+pub use durable_entries::DurableEntries;
 pub use metrics::LogMetrics;
 pub use offline::OfflineLog;
+pub(crate) use segment::Segment;
 pub use segment::has_segments;
 pub use space::segment_bytes_for;
 pub use trouble::DiskProblem;

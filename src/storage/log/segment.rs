@@ -4,7 +4,8 @@
 //! one that grows. `preallocate` makes the new ones.
 //!
 //! Promises: a renamed file is written to only after its directory was synced, so that a power cut
-//! never leaves new content under an old name. The content of a spare file is never read.
+//! never leaves new content under an old name. The content of a spare file is never read. A segment to
+//! which a history file links is never reused.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,11 +16,11 @@ use tetrarch_runtime::Tasks;
 
 /// A segment file in use.
 #[derive(Debug)]
-pub(super) struct Segment {
-    pub(super) seq: u64,
-    pub(super) path: PathBuf,
-    pub(super) file: Arc<dyn DiskFile>,
-    pub(super) len: u64,
+pub(crate) struct Segment {
+    pub(crate) seq: u64,
+    pub(crate) path: PathBuf,
+    pub(crate) file: Arc<dyn DiskFile>,
+    pub(crate) len: u64,
 }
 
 /// Returns the path of a segment.
@@ -112,18 +113,23 @@ impl SegmentPool {
         self.preallocator.start_thread(tasks);
     }
 
-    /// Puts an emptied segment into the pool, or removes it if the pool has `max` files.
+    /// Puts an emptied segment into the pool, or removes it if the pool has `max` files or the file has
+    /// another name.
     pub(super) fn recycle(
         &mut self,
         path: &Path,
         len: u64,
         max: usize,
     ) -> Result<(), StorageError> {
-        if len == self.bytes && self.free.len() < max {
+        let failed = |error| StorageError::io("recycle log segment", path, error);
+        let file = self.disk.open(path, OpenMode::Read).map_err(failed)?;
+        if file.is_linked().map_err(failed)? {
+            // This is only advice: histories are seldom read.
+            drop(file.forget());
+            self.remove(path)?;
+        } else if len == self.bytes && self.free.len() < max {
             let spare = next_path(&self.dir, &mut self.next_number);
-            self.disk
-                .rename(path, &spare)
-                .map_err(|error| StorageError::io("recycle log segment", path, error))?;
+            self.disk.rename(path, &spare).map_err(failed)?;
             self.free.push(spare);
         } else {
             self.remove(path)?;

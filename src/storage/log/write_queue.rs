@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::format::Record;
 use super::index::LogIndex;
 use super::types::{EncodedLogId, Entry, FlushCallback, GroupState};
-use crate::limits::LOG_DEFERRED_WRITE;
+use crate::limits::{LOG_DEFERRED_WRITE, LOG_EVICTED_PART};
 use crate::{GroupId, StorageError};
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
@@ -418,7 +418,7 @@ impl WriteQueue {
         }
     }
 
-    /// Evicts the older half of one group's durable entries; groups take turns.
+    /// Evicts the oldest of one group's durable entries; groups take turns.
     fn evict_cached(&mut self) -> bool {
         let after = (std::ops::Bound::Excluded(self.evict_after), std::ops::Bound::Unbounded);
         let next = self.groups.range(after).next().or_else(|| self.groups.iter().next());
@@ -426,7 +426,7 @@ impl WriteQueue {
         self.evict_after = id;
         let Some(group) = self.groups.get_mut(&id) else { return false };
         let evictable = group.flushed.saturating_sub(group.first_cached());
-        for _ in 0..evictable.div_ceil(2) {
+        for _ in 0..evictable.div_ceil(LOG_EVICTED_PART) {
             if let Some(bytes) = group.cached_entries.pop_front() {
                 self.cached_bytes -= bytes.len();
             }

@@ -212,6 +212,8 @@ impl Inner {
 
     /// Enforces the node's limit for all histories. The caller holds no lock.
     pub(super) fn make_history_room(&self) {
+        let used = self.history_bytes.load(Ordering::Relaxed);
+        self.stored_chunks.free_above((self.options.history_bytes / 2).saturating_sub(used));
         if !self.stores_history() {
             self.forget_history_above(self.options.history_bytes);
         }

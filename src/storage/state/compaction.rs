@@ -90,6 +90,7 @@ impl Inner {
     /// Removes expired history, and finds the groups with much garbage.
     pub(super) fn check_groups(&self) -> Result<(), StorageError> {
         self.lacks_room.store(false, Ordering::Relaxed);
+        self.stored_chunks.tick();
         let groups = self.all_groups();
         let checked = groups.iter().try_for_each(|group| {
             self.remove_expired_history(group, groups.len())?;
@@ -225,8 +226,7 @@ impl Inner {
         let (Some(first), Some(last)) = (inputs.first(), inputs.last()) else { return Ok(()) };
         let started = self.env.clock.now();
         let mut rows = Cursor::new(inputs, &Window::all())?;
-        let increment_rows =
-            (!is_base).then(|| inputs.iter().map(|file| file.table.totals().rows).sum());
+        let rows_max = inputs.iter().map(|file| file.table.totals().rows).sum();
         let mut unchecked = 0;
         let mut next = || {
             if self.stopping.load(Ordering::Relaxed) {
@@ -245,7 +245,8 @@ impl Inner {
         };
         let output = self.checkpoints.write_rows(
             (group.id, last.table.applied()),
-            increment_rows,
+            rows_max,
+            is_base,
             &mut next,
         )?;
         self.metrics.merge_written_bytes.inc_by(output.table.bytes());

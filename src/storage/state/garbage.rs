@@ -33,7 +33,7 @@ impl Inner {
         }
         let is_in_base = checkpoint.parts().floors.is_in_base;
         let kept = if is_in_base { group.layers.read().history.bytes() as u64 } else { 0 };
-        Ok(garbage.min(total) + checkpoint.base().table.history_bytes().saturating_sub(kept))
+        Ok(garbage.min(total) + checkpoint.base().history_bytes().saturating_sub(kept))
     }
 
     /// Returns whether the row of a key in the file with this number is not needed.

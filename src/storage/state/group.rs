@@ -112,7 +112,7 @@ impl Layers {
 
     /// Returns about how many bytes an incremental checkpoint would add.
     pub(super) fn increment_bytes(&self) -> u64 {
-        self.delta.bytes + (self.memtable_row_bytes() + self.history.row_bytes()) as u64
+        self.delta.bytes + (self.memtable_row_bytes() + self.history.file_bytes()) as u64
     }
 
     /// Returns about how many bytes a new whole checkpoint would have: those of the last one and of the

@@ -91,6 +91,7 @@ pub(super) fn add_replaced(totals: &mut ReplacedBytes, partition: &[u8], bytes: 
 pub(super) struct Chunk {
     changes: Vec<Change>,
     bytes: usize,
+    shared_bytes: usize,
     /// Numbers of the changes, sorted by key, then by age; computed at the first use.
     by_key: OnceLock<Vec<u32>>,
     /// Computed at the first use as well.
@@ -98,6 +99,11 @@ pub(super) struct Chunk {
 }
 
 impl Chunk {
+    /// Returns about the memory that the chunk takes.
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Returns the index of the last entry.
     pub(super) fn last(&self) -> u64 {
         self.changes.last().map_or(0, |change| change.index)
@@ -160,6 +166,7 @@ pub(super) struct History {
     changes: usize,
     bytes: usize,
     row_bytes: usize,
+    shared_bytes: usize,
     /// Index and number of the newest change that was ever recorded.
     newest: (u64, u32),
 }
@@ -175,14 +182,20 @@ impl History {
         self.floor
     }
 
-    /// Returns an upper bound of the memory that the history takes.
+    /// Returns about the memory that the history takes. A shared value whose first change was dropped is
+    /// missing; such values are at most those of one memtable.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Returns the bytes of keys and values, which is about the size in a file.
+    /// Returns the bytes of keys and values, which is about the size in a whole checkpoint.
     pub(super) const fn row_bytes(&self) -> usize {
         self.row_bytes
+    }
+
+    /// Returns about the size of a history file without links, which has shared values once.
+    pub(super) const fn file_bytes(&self) -> usize {
+        self.row_bytes - self.shared_bytes
     }
 
     /// Returns the number of changes.
@@ -190,18 +203,24 @@ impl History {
         self.changes
     }
 
-    /// Records a change of the entry `index`.
+    /// Records a change of the entry `index`. A shared old value takes no memory of its own.
     pub(super) fn record(
         &mut self,
         index: u64,
         key: Bytes,
         after: Option<Bytes>,
         recorded: Recorded,
+        is_shared: bool,
     ) {
         let (last, seq) = self.newest;
         let seq = if index == last && last > 0 { seq + 1 } else { 0 };
         let Recorded { before, change_kind } = recorded;
+        let shared = before.as_ref().filter(|_| is_shared).map_or(0, Bytes::len);
         self.push(Change { index, seq, key, before, after, change_kind });
+        self.open.bytes -= shared;
+        self.bytes -= shared;
+        self.open.shared_bytes += shared;
+        self.shared_bytes += shared;
     }
 
     /// Adds a change, which must be newer than all others.
@@ -263,6 +282,7 @@ impl History {
         let chunk = self.sealed.pop_front()?;
         self.changes -= chunk.changes.len();
         self.bytes -= chunk.bytes;
+        self.shared_bytes -= chunk.shared_bytes;
         self.row_bytes -= chunk.changes.iter().map(Change::row_bytes).sum::<usize>();
         Some(chunk)
     }

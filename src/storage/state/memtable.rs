@@ -19,16 +19,29 @@ use crate::changed_row::Layered;
 use crate::limits::{
     MEMTABLE_BLOCK_BYTES, MEMTABLE_PACKED_BYTES_MAX, MEMTABLE_ROOM_ROWS_MAX, MEMTABLE_ROW_OVERHEAD,
 };
-use crate::window::Window;
+use crate::window::{Window, key_head};
 
 type Rows = HashMap<Bytes, Option<Bytes>, RandomState>;
+
+/// A key with its first 16 bytes as numbers, so that most comparisons of hashed keys read no other memory.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct OrderedKey {
+    head: (u64, u64),
+    key: Bytes,
+}
+
+impl OrderedKey {
+    fn of(key: &Bytes) -> Self {
+        Self { head: (key_head(key, 0), key_head(key, 8)), key: key.clone() }
+    }
+}
 
 /// The changed rows of a group since the previous memtable was frozen.
 #[derive(Debug, Default)]
 pub(super) struct Memtable {
     rows: Rows,
     /// The keys of `rows`.
-    keys: BTreeSet<Bytes>,
+    keys: BTreeSet<OrderedKey>,
     bytes: usize,
     /// The free part of the block that [`Self::put_packed`] fills.
     block: BytesMut,
@@ -71,7 +84,7 @@ impl Memtable {
             Entry::Occupied(mut row) => self.bytes -= value_len(&row.insert(value)),
             Entry::Vacant(row) => {
                 self.bytes += row.key().len() + MEMTABLE_ROW_OVERHEAD;
-                self.keys.insert(row.key().clone());
+                self.keys.insert(OrderedKey::of(row.key()));
                 row.insert(value);
             }
         }
@@ -100,8 +113,8 @@ impl Memtable {
 
     /// Returns the rows of a window, in the order of their keys. The window must not be empty.
     pub(super) fn range(&self, window: &Window) -> MemtableRange<'_> {
-        let to = window.to.clone().map_or(Bound::Unbounded, Bound::Excluded);
-        let keys = self.keys.range((Bound::Included(window.from.clone()), to));
+        let to = window.to.as_ref().map(OrderedKey::of).map_or(Bound::Unbounded, Bound::Excluded);
+        let keys = self.keys.range((Bound::Included(OrderedKey::of(&window.from)), to));
         MemtableRange { rows: &self.rows, keys }
     }
 }
@@ -110,11 +123,11 @@ impl Memtable {
 #[derive(Debug)]
 pub(super) struct MemtableRange<'a> {
     rows: &'a Rows,
-    keys: btree_set::Range<'a, Bytes>,
+    keys: btree_set::Range<'a, OrderedKey>,
 }
 
 impl MemtableRange<'_> {
-    fn row(&self, key: &Bytes) -> Layered {
+    fn row(&self, OrderedKey { key, .. }: &OrderedKey) -> Layered {
         (key.clone(), self.rows.get(key).cloned().flatten())
     }
 }
@@ -142,6 +155,15 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn heads_keep_the_order_of_keys(
+            prefix in proptest::collection::vec(0..2u8, 0..20),
+            ends in proptest::array::uniform2(proptest::collection::vec(0..2u8, 0..4)),
+        ) {
+            let [one, other] = ends.map(|end| Bytes::from([&prefix[..], &end].concat()));
+            prop_assert_eq!(OrderedKey::of(&one).cmp(&OrderedKey::of(&other)), one.cmp(&other));
+        }
+
         #[test]
         fn rows_bytes_and_order_are_those_of_an_ordered_map(
             puts in proptest::collection::vec((any::<u8>(), proptest::option::of(0..120usize), any::<bool>()), 0..500),

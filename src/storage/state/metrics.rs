@@ -45,7 +45,7 @@ impl StateMetrics {
             let rows = gauge("state_rows", "Upper bound of the number of rows");
             let history_bytes = gauge("state_history_bytes", "Bytes of recorded changes in memory");
             let history_changes = gauge("state_history_changes", "Recorded changes in memory");
-            let history_disk_bytes = gauge("state_history_disk_bytes", "Bytes of history files");
+            let history_disk_bytes = gauge("state_history_disk_bytes", "Bytes of history files, and of the log segments that only they keep");
             let mut seconds = |name, help| r.add(name, help, histogram());
             let flush_seconds = seconds(
                 "state_flush_seconds",

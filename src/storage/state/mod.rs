@@ -26,6 +26,7 @@ mod garbage;
 mod group;
 mod history;
 mod history_format;
+mod logged_values;
 mod memtable;
 mod merge;
 mod metrics;
@@ -35,6 +36,7 @@ mod page;
 mod prefetch;
 mod retention;
 mod snapshot;
+mod stored_chunks;
 mod stored_history;
 
 #[cfg(test)]
@@ -50,9 +52,11 @@ use parking_lot::{Condvar, Mutex, RwLock};
 
 use self::checkpoint_policy::GroupSize;
 use self::group::{Group, Layers};
+use self::stored_chunks::StoredChunks;
 use super::checkpoint::{Applied, Checkpoint, CheckpointReceiver, CheckpointStore, HISTORY};
 use super::engine::{Engine, Failure};
 use super::{Disk, Effect, GroupId, StorageError};
+use crate::limits::HISTORY_REFERENCE_BYTES_MIN;
 use crate::window::{Window, successor};
 use tetrarch_runtime::Env;
 
@@ -92,6 +96,7 @@ struct Inner {
     memtable_bytes: AtomicUsize,
     /// Bytes of the histories of all groups.
     history_bytes: AtomicUsize,
+    stored_chunks: StoredChunks,
     /// Whether the disk had no room for an incremental checkpoint in the last second.
     lacks_room: AtomicBool,
     retention: Mutex<Option<Arc<dyn Retention>>>,
@@ -173,7 +178,8 @@ impl Applying<'_> {
                 "keys from {HISTORY:#x} on are reserved for the history in checkpoints"
             );
             if let Some(recorded) = recorded {
-                self.layers.history.record(index, key.clone(), value.clone(), recorded);
+                let is_shared = self.is_shared(&key, recorded.before.as_ref());
+                self.layers.history.record(index, key.clone(), value.clone(), recorded, is_shared);
                 self.layers.active.put(key, value);
             } else {
                 self.layers.active.put_packed(key, value);
@@ -182,6 +188,16 @@ impl Applying<'_> {
         // One change of the shared counter for all effects; a negative difference wraps.
         let grown = self.layers.active.bytes().wrapping_sub(before);
         self.inner.memtable_bytes.fetch_add(grown, Ordering::Relaxed);
+    }
+
+    /// Returns whether a replaced value is long, and was written since the last checkpoint. The change that
+    /// wrote it has the same buffer, and their history file will have it once too.
+    fn is_shared(&self, key: &[u8], before: Option<&Bytes>) -> bool {
+        before.is_some_and(|before| {
+            before.len() >= HISTORY_REFERENCE_BYTES_MIN
+                && self.inner.checkpoints.is_incremental(self.group)
+                && matches!(self.layers.active.get(key), Some(Some(row)) if row.as_ptr() == before.as_ptr())
+        })
     }
 
     /// Sets the index up to which the log is applied.
@@ -422,6 +438,10 @@ impl Inner {
             }
             stats.index_rows += layers.delta.rows;
             stats.history_changes += layers.history.len() as u64;
+        }
+        let (linked, segments) = self.linked_bytes();
+        for bytes in [&mut stats.checkpoint_bytes, &mut stats.history_disk_bytes] {
+            *bytes = bytes.saturating_sub(linked) + segments;
         }
         let m = &self.metrics;
         for (gauge, value) in [

@@ -20,6 +20,7 @@ use super::group::{Group, Layers};
 use super::history_format::{self, FrozenHistory};
 use super::options::{IndexRebuild, RebuildProgress, StateOptions};
 use super::snapshot::from_checkpoint;
+use super::stored_chunks::StoredChunks;
 use super::{FlushSignals, Handle, Inner, State, StateMetrics};
 use crate::checkpoint::{Applied, CheckpointStore, RowTotals};
 use crate::engine::{
@@ -113,6 +114,7 @@ impl State {
             groups: RwLock::new(groups.into_iter().map(group).collect()),
             memtable_bytes: AtomicUsize::new(0),
             history_bytes: AtomicUsize::new(history_bytes),
+            stored_chunks: StoredChunks::default(),
             lacks_room: false.into(),
             retention: Mutex::default(),
             damaged: Mutex::new(
@@ -230,8 +232,11 @@ fn open_groups(
         layers.delta = RowTotals { rows: totals.rows, digest: totals.digest, bytes: totals.bytes };
     }
     if reusable {
-        history_format::add_stop(disk, &mut groups, options.history_bytes);
-        attach_histories(&mut groups, options.history_bytes);
+        // Values that two changes shared are read twice. The flusher then writes what exceeds the limit.
+        let copies = if checkpoints.has_increments() { 2 } else { 1 };
+        let bytes_max = options.history_bytes.saturating_mul(copies);
+        history_format::add_stop(disk, &mut groups, bytes_max);
+        attach_histories(&mut groups, bytes_max);
     }
     history_format::remove_stop(disk)?;
     Ok((groups, done))

@@ -5,9 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::limits::{
-    HISTORY_BYTES, HISTORY_FILES_MAX, INDEX_CACHE_BYTES, MEMTABLE_BYTES, MEMTABLE_BYTES_MAX,
-    VERIFY_AT_START_BYTES,
+    HISTORY_BYTES, HISTORY_FILES_MAX, INDEX_CACHE_BYTES, LINK_UNUSED_BYTES, MEMTABLE_BYTES,
+    MEMTABLE_BYTES_MAX, VERIFY_AT_START_BYTES,
 };
+use crate::log::DurableEntries;
 
 /// Limits of the state.
 #[derive(Clone, Debug)]
@@ -31,6 +32,10 @@ pub struct StateOptions {
     pub opens_without_damaged: bool,
     /// Whether every new checkpoint is whole, because it goes to another directory than the old ones.
     pub copies_checkpoints: bool,
+    /// The log on the same disk, in whose segments history files leave long values.
+    pub log: DurableEntries,
+    /// Bytes of these segments that a class of histories may leave unused.
+    pub unused_segment_bytes: u64,
 }
 
 impl Default for StateOptions {
@@ -45,6 +50,8 @@ impl Default for StateOptions {
             verify_at_start_bytes: VERIFY_AT_START_BYTES,
             opens_without_damaged: false,
             copies_checkpoints: false,
+            log: DurableEntries::default(),
+            unused_segment_bytes: LINK_UNUSED_BYTES,
         }
     }
 }
@@ -95,7 +102,7 @@ pub struct StateStats {
     pub index_disk_bytes: u64,
     /// Bytes of the current checkpoints on disk, with their history files.
     pub checkpoint_bytes: u64,
-    /// Bytes of the history files.
+    /// Bytes of the history files, and of the segments that only they keep.
     pub history_disk_bytes: u64,
     /// Number of the bases and increments.
     pub rows_files: u64,

@@ -43,6 +43,8 @@ pub(super) struct Expiry {
     stored: Option<(Checkpoint, u64)>,
     /// A partition whose files up to an index must make room.
     given_up: Option<(Bytes, u64)>,
+    /// A class whose files must make room if they link to a segment up to this number.
+    given_up_segments: Option<(u32, u64)>,
     floor: u64,
 }
 
@@ -76,11 +78,21 @@ impl Expiry {
         self.kept_ms(partition).map_or(u32::MAX, u64::leading_zeros)
     }
 
+    /// Returns the class of the longest history in a file.
+    pub(super) fn class_of(&self, file: &HistoryFile) -> u32 {
+        file.partitions.keys().map(|name| self.class(name)).min().unwrap_or(u32::MAX)
+    }
+
     fn has_expired(&self, file: &HistoryFile) -> bool {
         let has =
             |(name, last): &(Bytes, u64)| file.index <= *last && file.partitions.contains_key(name);
+        let links = |(class, last): (u32, u64)| {
+            file.segments.first().is_some_and(|first| first.number <= last)
+                && self.class_of(file) == class
+        };
         let mut partitions = file.partitions.iter();
         self.given_up.as_ref().is_some_and(has)
+            || self.given_up_segments.is_some_and(links)
             || partitions.all(|(name, found)| found.last <= self.older_than(self.kept_ms(name)))
     }
 }
@@ -152,6 +164,7 @@ impl Inner {
             expired: group.expired.lock().clone(),
             stored: self.checkpoints.current(group.id).zip(Some(self.env.clock.wall_ms())),
             given_up: None,
+            given_up_segments: None,
             floor,
         }
     }
@@ -165,7 +178,7 @@ impl Inner {
         let checkpoints = groups.iter().filter_map(|group| self.checkpoints.current(group.id));
         let files: u64 = checkpoints.map(|found| found.parts().history.len() as u64).sum();
         if let Some(surplus @ 1..) = files.checked_sub(self.options.history_files_max)
-            && let Some(largest) = largest_history(groups, |_| 1)
+            && let Some(largest) = largest_history(groups, |_, _| 1)
         {
             tracing::warn!(
                 files,
@@ -179,14 +192,15 @@ impl Inner {
         if missing == 0 {
             return Ok(());
         }
-        let largest = largest_history(groups, |file| file.bytes);
+        let largest = largest_history(groups, HistoryFile::kept_bytes);
         if let Some(largest) = largest.filter(|found| found.size > HISTORY_KEPT_BYTES_MIN) {
             tracing::warn!(
                 group = largest.group.id,
                 free,
-                "the disk is nearly full: dropping the oldest changes of the largest history; make room, or shorten histories"
+                "the disk is nearly full: dropping the oldest changes of the largest history, and those in the same files; make room, or shorten histories"
             );
-            return self.give_up(&largest, missing);
+            let segments = self.give_up(&largest, missing)?;
+            return segments.map_or(Ok(()), |segments| self.give_up_segments(groups, segments));
         }
         // No checkpoint could be written with the history in memory, and so no log be purged.
         let room = free.saturating_sub(CHECKPOINT_SPARE_BYTES) / 5 * 4;
@@ -201,20 +215,49 @@ impl Inner {
         Ok(())
     }
 
-    /// Removes the oldest files of a history, until their sizes add up to `wanted`.
-    fn give_up(&self, history: &StoredHistory<'_>, wanted: u64) -> Result<(), StorageError> {
+    /// Removes the oldest files of a history, until their sizes add up to `wanted`. If they had links, it
+    /// returns their class and their newest segment.
+    fn give_up(
+        &self,
+        history: &StoredHistory<'_>,
+        wanted: u64,
+    ) -> Result<Option<(u32, u64)>, StorageError> {
         let StoredHistory { group, partition, size_of, .. } = history;
+        let mut segments = None;
         self.remove_history(group, |checkpoint, floor| {
-            let (mut expiry, mut freed) = (self.expiry(group, floor), 0);
+            let (mut expiry, mut freed, mut counted) = (self.expiry(group, floor), 0, 0);
             let files = checkpoint.parts().history.iter();
-            let files = files.filter(|file| file.partitions.contains_key(partition));
-            let last = files.take_while(|file| {
-                freed += size_of(file);
-                freed - size_of(file) < wanted
-            });
-            expiry.given_up = last.last().map(|file| (partition.clone(), file.index));
+            for file in files.filter(|file| file.partitions.contains_key(partition)) {
+                expiry.given_up = Some((partition.clone(), file.index));
+                if let Some(last) = file.segments.last() {
+                    segments = Some((expiry.class_of(file), last.number));
+                }
+                freed += size_of(file, &mut counted);
+                if freed >= wanted {
+                    break;
+                }
+            }
             self.metrics.history_forgotten.inc();
             without_expired(checkpoint, &expiry, 0)
+        })?;
+        Ok(segments)
+    }
+
+    /// Removes all files of a class that link to a segment up to a number: only its last link frees a segment.
+    fn give_up_segments(
+        &self,
+        groups: &[Arc<Group>],
+        segments: (u32, u64),
+    ) -> Result<(), StorageError> {
+        groups.iter().try_for_each(|group| {
+            self.remove_history(group, |checkpoint, floor| {
+                let given_up_segments = Some(segments);
+                without_expired(
+                    checkpoint,
+                    &Expiry { given_up_segments, ..self.expiry(group, floor) },
+                    0,
+                )
+            })
         })
     }
 
@@ -281,28 +324,29 @@ impl Inner {
     }
 }
 
+/// A measure of a history file, which takes the last counted segment as [`HistoryFile::kept_bytes`] does.
+type FileSize = fn(&HistoryFile, &mut u64) -> u64;
+
 /// The history files of one partition in one group.
 struct StoredHistory<'a> {
     group: &'a Group,
     partition: Bytes,
     /// The sum of `size_of` over the files.
     size: u64,
-    size_of: fn(&HistoryFile) -> u64,
+    size_of: FileSize,
 }
 
 /// Returns the largest history by a measure of its files.
-fn largest_history(
-    groups: &[Arc<Group>],
-    size_of: fn(&HistoryFile) -> u64,
-) -> Option<StoredHistory<'_>> {
+fn largest_history(groups: &[Arc<Group>], size_of: FileSize) -> Option<StoredHistory<'_>> {
     let largest = groups.iter().filter_map(|group| {
         let (checkpoint, mut sizes) = (group.layers.read().base.clone()?, BTreeMap::new());
         for file in &checkpoint.parts().history {
-            file.partitions
-                .keys()
-                .for_each(|name| *sizes.entry(name).or_insert(0) += size_of(file));
+            for name in file.partitions.keys() {
+                let (size, counted) = sizes.entry(name).or_insert((0, 0));
+                *size += size_of(file, counted);
+            }
         }
-        let (partition, size) = sizes.into_iter().max_by_key(|(_, size)| *size)?;
+        let (partition, (size, _)) = sizes.into_iter().max_by_key(|(_, (size, _))| *size)?;
         Some(StoredHistory { group, partition: partition.clone(), size, size_of })
     });
     largest.max_by_key(|found| found.size)
@@ -317,8 +361,8 @@ fn without_expired(checkpoint: &Checkpoint, expiry: &Expiry, mut allowed: u64) -
         let is_readable = file.partitions.values().any(|partition| partition.last > floor);
         if is_readable && !expiry.has_expired(file) {
             history.push(Arc::clone(file));
-        } else if is_readable && file.bytes <= allowed {
-            allowed -= file.bytes;
+        } else if is_readable && file.kept_bytes(&mut 0) <= allowed {
+            allowed -= file.kept_bytes(&mut 0);
             history.push(Arc::clone(file));
         } else if is_readable {
             allowed = 0;

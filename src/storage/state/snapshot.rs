@@ -272,17 +272,17 @@ impl Inner {
         let mut written = 0;
         if changed > 0 || rows.is_empty() {
             let mut changes = Merge::new(view.changes(self, group.id), Window::all())?;
-            let increment_rows = (!rows.is_empty()).then_some(changed);
             let file = self.checkpoints.write_rows(
                 (group.id, &view.applied),
-                increment_rows,
+                changed,
+                rows.is_empty(),
                 &mut || changes.visit(),
             )?;
             written += file.table.bytes();
             rows.push(file);
         }
         let added = self.store_history(group, &view.history, view.applied.index)?;
-        written += added.iter().map(|file| file.bytes).sum::<u64>();
+        written += added.iter().map(|file| file.written_bytes()).sum::<u64>();
         history.extend(added);
         self.metrics.checkpoint_written_bytes.inc_by(written);
         let floors = HistoryFloors { all: view.history.floor, is_in_base: false, ..floors };
@@ -318,7 +318,9 @@ impl Inner {
                 history: std::mem::take(&mut old.history),
                 skipped_rows: skipped.into(),
             }
-        })
+        })?;
+        self.stored_chunks.add(stored);
+        Ok(())
     }
 
     /// Replaces the layers of a group by new ones without rows in the working index, and frees what `new`

@@ -7,7 +7,8 @@
 //!
 //! A checkpoint adds one file for the partitions whose histories are kept about equally long, so that
 //! a long history does not keep a short one on the disk. Promises: each change is written once, and a
-//! long value is not repeated as the old value of a change in the same file. Reads take a bounded amount of memory.
+//! long value is not repeated as the old value of a change in the same file. Long new values may stay in the
+//! log (`logged_values`). Reads take a bounded amount of memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use super::history_format::{
 };
 use crate::StorageError;
 use crate::checkpoint::{
-    Applied, Checkpoint, HistoryFile, PartitionSummary, Summary, Table, TableCursor, Writer,
+    Applied, Checkpoint, Extent, HistoryFile, PartitionSummary, Summary, Table, TableCursor, Writer,
 };
 use crate::limits::HISTORY_REFERENCE_BYTES_MIN;
 use crate::window::Window;
@@ -62,15 +63,21 @@ impl Inner {
             let metadata = postcard::to_stdvec(&(self.env.clock.wall_ms(), summary))
                 .expect("a summary is plain data")
                 .into();
-            self.checkpoints.write_history(group.id, Applied { index, metadata }, |writer| {
-                write_changes(writer, &changes)
+            let logged = self.logged_values(group.id, &changes, (&expiry, class));
+            let (header, segments) = (Applied { index, metadata }, logged.segments.into_values());
+            self.checkpoints.write_history(group.id, header, segments, |writer| {
+                write_changes(writer, &changes, &logged.extents)
             })
         };
         classes.into_iter().map(write).collect()
     }
 }
 
-fn write_changes(writer: &mut Writer, changes: &[&Change]) -> Result<(), StorageError> {
+fn write_changes(
+    writer: &mut Writer,
+    changes: &[&Change],
+    extents: &BTreeMap<Position, Extent>,
+) -> Result<(), StorageError> {
     let mut by_key: Vec<(&[u8], u64, u32)> =
         changes.iter().map(|change| (&change.key[..], change.index, change.seq)).collect();
     by_key.sort_unstable();
@@ -86,13 +93,18 @@ fn write_changes(writer: &mut Writer, changes: &[&Change]) -> Result<(), Storage
     let mut long_values: BTreeMap<&[u8], &Change> = BTreeMap::new();
     for change in changes {
         // A change that was not recorded may lie between the two, so the values are compared.
-        let earlier =
-            long_values.remove(&change.key[..]).filter(|found| found.after == change.before);
+        let earlier = long_values.remove(&change.key[..]).filter(|found| {
+            let values = found.after.as_deref().zip(change.before.as_deref());
+            values.is_some_and(|(after, before)| std::ptr::eq(after, before) || after == before)
+        });
         if change.after.as_ref().is_some_and(|after| after.len() >= HISTORY_REFERENCE_BYTES_MIN) {
             long_values.insert(&change.key, change);
         }
         let earlier = earlier.map(|found| (found.index, found.seq));
         write_change(writer, &change_key(change.index, change.seq), change, earlier)?;
+        if let Some(extent) = extents.get(&(change.index, change.seq)) {
+            writer.omit_end(*extent)?;
+        }
     }
     Ok(())
 }

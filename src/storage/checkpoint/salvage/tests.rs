@@ -24,7 +24,8 @@ fn checkpoint(rows: &Rows, version: u8) -> Vec<u8> {
     if version > 1 {
         writer.push_history(&[HISTORY], &[&[0; 8]]).unwrap();
     }
-    let mut bytes = vec![0; usize::try_from(writer.finish().unwrap().bytes).unwrap()];
+    let len = disk.open(&writer.finish().unwrap().path, OpenMode::Read).unwrap().len().unwrap();
+    let mut bytes = vec![0; usize::try_from(len).unwrap()];
     disk.open(Path::new("file"), OpenMode::Read).unwrap().read_at(0, &mut bytes).unwrap();
     bytes[8] = version;
     let crc = crc32c::crc32c(&bytes[..header - 4]);

@@ -8,6 +8,7 @@ mod digest;
 mod fixture;
 mod history;
 mod increments;
+mod links;
 mod model;
 mod prefetch;
 mod retention;

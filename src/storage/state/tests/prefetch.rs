@@ -1,8 +1,8 @@
-//! The prefetch of the rows of a batch.
+//! The prefetch of the rows of a batch, and the reads that filters save.
 
 use bytes::Bytes;
 
-use super::fixture::value_of;
+use super::fixture::{merge, value_of};
 use super::increments::{incremental, write};
 use crate::disk::SimDisk;
 use crate::limits::{
@@ -93,4 +93,14 @@ async fn a_cached_first_key_does_not_hide_the_others() {
     state.prefetch(1, [0, 500, 0, 800].into_iter().map(|key| Bytes::from(name(key))));
     drop(value_of(&state, 1, &name(500)));
     assert_eq!(disk.uncached_reads(), 0);
+}
+
+#[tokio::test]
+async fn new_key_is_seldom_searched_on_the_disk() {
+    let disk = SimDisk::new();
+    merge(&filled(&disk), 1, (0, 2)).unwrap();
+    let state = incremental(&disk);
+    disk.empty_page_cache();
+    assert!((0..KEYS).all(|key| value_of(&state, 1, &format!("{} new", name(key))).is_none()));
+    assert!(disk.uncached_reads() < KEYS / 20, "{} reads", disk.uncached_reads());
 }

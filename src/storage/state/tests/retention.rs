@@ -16,12 +16,12 @@ use tetrarch_runtime::Env;
 use tetrarch_runtime::clock::ManualClock;
 use tetrarch_runtime::metrics::Metrics;
 
-const LONG: &str = "long one:";
-const SHORT: &str = "shortone:";
+pub(super) const LONG: &str = "long one:";
+pub(super) const SHORT: &str = "shortone:";
 const VALUE_BYTES: usize = 256 * 1024;
 
 #[derive(Debug)]
-struct Times;
+pub(super) struct Times;
 
 impl Retention for Times {
     fn promised_ms(&self, partition: &[u8]) -> Option<u64> {

@@ -1,0 +1,36 @@
+//! Tells where durable entries are on the disk, for history files that link to their segments.
+//!
+//! Promises: a segment keeps its name and its durable bytes while a caller holds it.
+
+use std::sync::{Arc, Weak};
+
+use super::Log;
+use super::segment::Segment;
+use super::shared::Shared;
+use crate::GroupId;
+
+/// A view of a log that does not keep it open. Without a log it has no entries.
+#[derive(Clone, Debug, Default)]
+pub struct DurableEntries(Weak<Shared>);
+
+impl Log {
+    /// Returns the view through which the state finds values in the segments.
+    pub fn durable_entries(&self) -> DurableEntries {
+        DurableEntries(Arc::downgrade(&self.shared))
+    }
+}
+
+impl DurableEntries {
+    /// Returns the segment, the offset and the length of an entry, if it is durable and not purged.
+    pub(crate) fn locate(&self, group: GroupId, index: u64) -> Option<(Arc<Segment>, u32, u32)> {
+        let shared = self.0.upgrade()?;
+        let log_index = shared.log_index.lock();
+        let location = log_index.groups.get(&group)?.location(index)?;
+        Some((Arc::clone(log_index.segments.get(&location.seq)?), location.offset, location.len))
+    }
+
+    /// Returns the number of the log's oldest segment.
+    pub(crate) fn oldest_segment(&self) -> Option<u64> {
+        self.0.upgrade()?.log_index.lock().segments.keys().next().copied()
+    }
+}
