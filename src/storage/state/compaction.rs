@@ -34,6 +34,19 @@ pub(super) struct Compaction {
     estimated: Option<(Moment, [u64; 3])>,
     /// The disk had no room: nothing is merged before this moment.
     paused_until: Option<Moment>,
+    /// The bytes of a new base that is due, and for which the disk had no room.
+    pub(super) refused_base: Option<u64>,
+}
+
+impl Compaction {
+    fn is_paused(&self, now: Moment) -> bool {
+        self.paused_until.is_some_and(|until| now < until)
+    }
+
+    /// Makes the refused base due at once, since room was made for it.
+    pub(super) fn retry_base(&mut self) {
+        (self.base_due, self.paused_until) = (self.refused_base.take().or(self.base_due), None);
+    }
 }
 
 impl State {
@@ -137,6 +150,7 @@ impl Inner {
         let is_current =
             group.layers.read().base.as_ref().is_some_and(|base| base.base().is(checkpoint.base()));
         compaction.base_due = (is_due && is_current).then(|| total.saturating_sub(garbage));
+        compaction.refused_base = compaction.base_due.filter(|_| compaction.is_paused(now));
         self.wake_mergers();
         Ok(())
     }
@@ -154,7 +168,7 @@ impl Inner {
     /// does not hold `moving`.
     pub(super) fn merge(&self, group: &Group, bytes_max: u64) -> Result<bool, StorageError> {
         let now = self.env.clock.now();
-        if group.compaction.lock().paused_until.is_some_and(|until| now < until) {
+        if group.compaction.lock().is_paused(now) {
             return Ok(false);
         }
         match self.try_merge(group, bytes_max) {
@@ -212,7 +226,9 @@ impl Inner {
             return true;
         };
         tracing::warn!(group = group.id, %error, "the disk has no room to rewrite a checkpoint without its garbage: trying again later");
-        group.compaction.lock().estimated = Some((self.env.clock.now(), [0; 3]));
+        let mut compaction = group.compaction.lock();
+        compaction.estimated = Some((self.env.clock.now(), [0; 3]));
+        compaction.refused_base = Some(bytes);
         false
     }
 
@@ -267,6 +283,7 @@ impl Inner {
         layers.base = Some(checkpoint);
         if is_base {
             (*layers.skipped_rows.get_mut(), compaction.base_due) = (0, None);
+            compaction.refused_base = None;
         }
         self.metrics.merge_seconds.observe(self.env.clock.now().since(started).as_secs_f64());
         Ok(())

@@ -130,6 +130,10 @@ impl Inner {
         sizes.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
         for (_, group) in sizes {
             self.limit_increments(&group)?;
+            // Writes may have taken the room since the last tick, and the working index needs much more of it.
+            if self.check_room(self.checkpoint_bytes(&group)).is_err() {
+                self.give_up_for_room(&self.all_groups())?;
+            }
             if let Some(_moving) = group.moving.try_lock() {
                 self.flush(&group, is_for_history)?;
                 return Ok(true);

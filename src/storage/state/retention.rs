@@ -186,21 +186,12 @@ impl Inner {
             );
             self.give_up(&largest, surplus)?;
         }
-        let Ok(free) = self.disk.free_bytes() else { return Ok(()) };
-        let in_memory = self.history_bytes.load(Ordering::Relaxed) as u64 / 4 * 5;
-        let missing = (self.options.reserve_bytes + in_memory).saturating_sub(free);
-        if missing == 0 {
+        if self.give_up_for_room(groups)? {
             return Ok(());
         }
-        let largest = largest_history(groups, HistoryFile::kept_bytes);
-        if let Some(largest) = largest.filter(|found| found.size > HISTORY_KEPT_BYTES_MIN) {
-            tracing::warn!(
-                group = largest.group.id,
-                free,
-                "the disk is nearly full: dropping the oldest changes of the largest history, and those in the same files; make room, or shorten histories"
-            );
-            let segments = self.give_up(&largest, missing)?;
-            return segments.map_or(Ok(()), |segments| self.give_up_segments(groups, segments));
+        let Ok(free) = self.disk.free_bytes() else { return Ok(()) };
+        if free >= self.room_needed(groups) {
+            return Ok(());
         }
         // No checkpoint could be written with the history in memory, and so no log be purged.
         let room = free.saturating_sub(CHECKPOINT_SPARE_BYTES) / 5 * 4;
@@ -213,6 +204,45 @@ impl Inner {
             self.forget_history_above(room);
         }
         Ok(())
+    }
+
+    /// Returns the free bytes that the log and the next checkpoints need.
+    fn room_needed(&self, groups: &[Arc<Group>]) -> u64 {
+        let changes = groups.iter().map(|group| group.layers.read().increment_bytes() / 4 * 5);
+        self.options.reserve_bytes + changes.sum::<u64>()
+    }
+
+    /// Gives up files of the largest history if the disk is short; returns whether there was such a history.
+    /// The caller does not hold `moving`.
+    pub(super) fn give_up_for_room(&self, groups: &[Arc<Group>]) -> Result<bool, StorageError> {
+        let Ok(free) = self.disk.free_bytes() else { return Ok(false) };
+        let missing = self.room_needed(groups).saturating_sub(free);
+        if missing == 0 {
+            return Ok(false);
+        }
+        let largest = largest_history(groups, HistoryFile::kept_bytes);
+        let Some(largest) = largest.filter(|found| found.size > HISTORY_KEPT_BYTES_MIN) else {
+            return Ok(false);
+        };
+        tracing::warn!(
+            group = largest.group.id,
+            free,
+            "the disk is nearly full: dropping the oldest changes of the largest history, and those in the same files; make room, or shorten histories"
+        );
+        // A new base frees more than it takes. Without it, garbage would displace all of the history.
+        let base = groups.iter().find_map(|group| {
+            let bytes = group.compaction.lock().refused_base?;
+            (missing + bytes <= largest.size).then_some((group, bytes))
+        });
+        let wanted = missing + base.map_or(0, |(_, bytes)| bytes);
+        if let Some(segments) = self.give_up(&largest, wanted)? {
+            self.give_up_segments(groups, segments)?;
+        }
+        if let Some((group, _)) = base {
+            group.compaction.lock().retry_base();
+            self.wake_mergers();
+        }
+        Ok(true)
     }
 
     /// Removes the oldest files of a history, until their sizes add up to `wanted`. If they had links, it

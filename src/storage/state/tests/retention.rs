@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::fixture::{applied, send};
+use super::fixture::{applied, flush_all, put, send};
 use super::increments::{flip, open_with};
 use crate::disk::SimDisk;
 use crate::limits::{HISTORY_CLOCK_MARGIN_MS, HISTORY_EXPIRED_BYTES_MAX};
@@ -271,4 +271,22 @@ fn history_with_the_most_files_makes_room_at_their_limit() {
     assert_eq!(indexes(&state, LONG, 0), Ok(vec![1]));
     assert_eq!(indexes(&state, SHORT, 0), Err(HistoryTrimmed { floor: 3 }));
     assert_eq!(indexes(&state, SHORT, 3), Ok(vec![4, 5, 6]));
+}
+
+#[test]
+fn history_makes_room_for_the_rows_in_memory() {
+    let triggers: [fn(&State); 2] = [|state| state.compact().unwrap(), flush_all];
+    for trigger in triggers {
+        let disk = SimDisk::new();
+        let state = open(&disk);
+        let long = fill(&state);
+        state.checkpoint(1).unwrap();
+        put(&state, 1, state.applied_index(1) + 1, "row", Some(&"v".repeat(4 << 20)));
+        let stored = state.stats().history_disk_bytes;
+        disk.set_budget(Some(1 << 20));
+        trigger(&state);
+        let freed = stored - state.stats().history_disk_bytes;
+        assert!((4 << 20..stored / 2).contains(&freed), "{freed} of {stored} bytes");
+        assert_eq!(indexes(&state, LONG, 0), Ok(long));
+    }
 }
