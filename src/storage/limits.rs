@@ -40,6 +40,9 @@ pub const CHECKPOINT_BLOCK_BYTES_MAX: usize = 8 * 1024;
 /// Blocks of a node's checkpoints above which new files get larger blocks: about 20 MiB of indexes.
 pub const CHECKPOINT_BLOCKS_USUAL: u64 = 256 * 1024;
 
+/// Blocks whose first keys are compared after their common prefix: eight cache lines of heads.
+pub const SEARCH_RUN_BLOCKS: usize = 64;
+
 /// Bytes of the checkpoints that are checked before a node serves after an unclean stop. The rest is
 /// checked in the background; every read checks its block anyway.
 pub const VERIFY_AT_START_BYTES: u64 = 256 * 1024 * 1024;

@@ -11,6 +11,7 @@
 //! place. A file is removed once a durable checkpoint does without it and no handle is left.
 //! Relies on: `Disk`, whose rename is atomic.
 
+mod block_search;
 mod bundle;
 mod change_page;
 mod cursor;

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use super::block_search::BlockSearch;
 use super::format::{self, BLOCK_HEAD, HISTORY, RowTotals};
 use super::open_files::OpenFiles;
 use super::reader::{self, CheckpointHeader};
@@ -23,7 +24,6 @@ use super::{Applied, linked_file};
 use crate::limits::{
     CHECKPOINT_BLOCK_BYTES_MAX, CHECKPOINT_READ_BUFFER_BYTES_MAX, PREFETCH_BLOCK_BYTES_MAX,
 };
-use crate::window::key_head;
 use crate::{Disk, DiskFile, GroupId, StorageError};
 
 thread_local! {
@@ -46,10 +46,7 @@ pub(crate) struct Table {
     row_blocks: usize,
     /// The block index as it was read, which contains the first keys.
     keys: Bytes,
-    /// Length of the common prefix of all first keys.
-    common: usize,
-    /// The eight bytes after the common prefix as numbers, so that a search reads few cache lines.
-    heads: Vec<u64>,
+    search: BlockSearch,
 }
 
 /// The position of a block in the file, and its first key.
@@ -101,9 +98,8 @@ impl Table {
             bytes.advance(key_len);
         }
         index.shrink_to_fit();
-        let (common, heads, path, stored) = (0, Vec::new(), path.to_owned(), None);
-        let mut table =
-            Self { file, path, stored, header, index, row_blocks: 0, keys, common, heads };
+        let (search, path, stored) = (BlockSearch::default(), path.to_owned(), None);
+        let mut table = Self { file, path, stored, header, index, row_blocks: 0, keys, search };
         table.prepare_search();
         Ok(table)
     }
@@ -111,14 +107,7 @@ impl Table {
     fn prepare_search(&mut self) {
         let is_row = |start: &Start| self.first_key(start) < &[HISTORY][..];
         self.row_blocks = self.index.partition_point(is_row);
-        let rows = self.rows();
-        if let (Some(first), Some(last)) = (rows.first(), rows.last()) {
-            let (first, last) = (self.first_key(first), self.first_key(last));
-            let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
-            let head = |start| key_head(self.first_key(start), common);
-            let heads = rows.iter().map(head).collect();
-            (self.common, self.heads) = (common, heads);
-        }
+        self.search = BlockSearch::new(self.rows(), |start| self.first_key(start));
     }
 
     /// Returns the blocks that hold rows.
@@ -235,21 +224,7 @@ impl Table {
 
     /// Returns the number of the block that holds `key` if any block does.
     pub(crate) fn block_of(&self, key: &[u8]) -> usize {
-        let Some(first) = self.rows().first() else { return 0 };
-        let common = self.first_key(first).get(..self.common).unwrap_or_default();
-        let after = if key.starts_with(common) {
-            let wanted = key_head(key, self.common);
-            let from = self.heads.partition_point(|head| *head < wanted);
-            let rest = self.heads.get(from..).unwrap_or_default();
-            let equal = rest.partition_point(|head| *head == wanted);
-            let among = self.rows().get(from..from + equal).unwrap_or_default();
-            from + among.partition_point(|start| self.first_key(start) <= key)
-        } else if key < common {
-            0
-        } else {
-            self.row_blocks
-        };
-        after.saturating_sub(1)
+        self.search.count_up_to(key, self.rows(), |start| self.first_key(start)).saturating_sub(1)
     }
 
     /// Returns the number of the block that a lookup reads, unless the index shows that the key is absent.

@@ -1,19 +1,20 @@
 //! A memtable: the newest changes of a group's rows, in memory.
 //!
-//! Why a hash table beside an ordered set: each applied command reads and changes single rows. A
+//! Why a hash table beside an ordered map: each applied command reads and changes single rows. A
 //! hash table finds a row, or that there is none, with two or three accesses to uncached memory,
 //! and an ordered map of many rows needs dozens. So the order of the keys is separate, and changes
-//! only with a new key.
+//! only with a new key. Rows keep their numbers, so that an ordered pass hashes no key.
 //!
 //! Promises: a removed row stays as `None`, because it hides that of older layers. The hash table's
 //! order is never visible.
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeSet, HashMap, btree_set};
+use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound;
 
 use ahash::RandomState;
 use bytes::{Bytes, BytesMut};
+use indexmap::IndexMap;
+use indexmap::map::Entry;
 
 use crate::changed_row::Layered;
 use crate::limits::{
@@ -21,7 +22,7 @@ use crate::limits::{
 };
 use crate::window::{Window, key_head};
 
-type Rows = HashMap<Bytes, Option<Bytes>, RandomState>;
+type Rows = IndexMap<Bytes, Option<Bytes>, RandomState>;
 
 /// A key with its first 16 bytes as numbers, so that most comparisons of hashed keys read no other memory.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,8 +41,8 @@ impl OrderedKey {
 #[derive(Debug, Default)]
 pub(super) struct Memtable {
     rows: Rows,
-    /// The keys of `rows`.
-    keys: BTreeSet<OrderedKey>,
+    /// The keys of `rows`, with their numbers.
+    keys: BTreeMap<OrderedKey, usize>,
     bytes: usize,
     /// The free part of the block that [`Self::put_packed`] fills.
     block: BytesMut,
@@ -84,7 +85,7 @@ impl Memtable {
             Entry::Occupied(mut row) => self.bytes -= value_len(&row.insert(value)),
             Entry::Vacant(row) => {
                 self.bytes += row.key().len() + MEMTABLE_ROW_OVERHEAD;
-                self.keys.insert(OrderedKey::of(row.key()));
+                self.keys.insert(OrderedKey::of(row.key()), row.index());
                 row.insert(value);
             }
         }
@@ -123,12 +124,13 @@ impl Memtable {
 #[derive(Debug)]
 pub(super) struct MemtableRange<'a> {
     rows: &'a Rows,
-    keys: btree_set::Range<'a, OrderedKey>,
+    keys: btree_map::Range<'a, OrderedKey, usize>,
 }
 
 impl MemtableRange<'_> {
-    fn row(&self, OrderedKey { key, .. }: &OrderedKey) -> Layered {
-        (key.clone(), self.rows.get(key).cloned().flatten())
+    fn row(&self, number: usize) -> Layered {
+        let (key, value) = self.rows.get_index(number).expect("no row leaves a memtable");
+        (key.clone(), value.clone())
     }
 }
 
@@ -136,20 +138,18 @@ impl Iterator for MemtableRange<'_> {
     type Item = Layered;
 
     fn next(&mut self) -> Option<Layered> {
-        self.keys.next().map(|key| self.row(key))
+        self.keys.next().map(|(_, number)| self.row(*number))
     }
 }
 
 impl DoubleEndedIterator for MemtableRange<'_> {
     fn next_back(&mut self) -> Option<Layered> {
-        self.keys.next_back().map(|key| self.row(key))
+        self.keys.next_back().map(|(_, number)| self.row(*number))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use proptest::prelude::*;
 
     use super::*;
