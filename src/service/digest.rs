@@ -74,8 +74,9 @@ impl Coordinator {
             match self.groups.digest(group, until) {
                 Ok(Some(digest)) => digests.push((group, digest)),
                 Ok(None) => {
-                    let reason =
-                        format!("the digest of group {group} was not complete at the deadline");
+                    let reason = format!(
+                        "the digest of group {group} was not complete at the deadline, or the disk is full"
+                    );
                     return Err(ErrorKind::Unavailable { reason }.into());
                 }
                 // The replica has left this node since the list was made.

@@ -43,7 +43,7 @@ use tetrarch_placement::Catalog;
 use tetrarch_runtime::clock::Moment;
 use tetrarch_runtime::{Env, causes};
 use tetrarch_storage::StorageError;
-use tetrarch_storage::log::Log;
+use tetrarch_storage::log::{DiskProblem, Log};
 use tetrarch_storage::state::{Read, State};
 
 /// Why a group could not be opened.
@@ -452,6 +452,11 @@ impl Groups {
     /// Returns whether a majority has confirmed a leader of a group lately.
     pub(crate) fn has_leader(&self, group: GroupId) -> bool {
         self.confirmation_age(group).is_some_and(|age| age < LEADER_CONFIRMED_LATELY)
+    }
+
+    /// Returns the current problem of this node's disk, if there is one.
+    pub fn disk_problem(&self) -> Option<DiskProblem> {
+        self.log().disk_problem().or(self.state().is_full().then_some(DiskProblem::StateFull))
     }
 
     /// Returns since when this node's disk has been in trouble.

@@ -85,10 +85,10 @@ pub(super) fn admit(
     if bytes > max {
         return Err(ProposeError::TooLarge { bytes, max });
     }
-    let frees_space = || {
-        log.takes_only_deletions(bytes) && Command::decode(command).is_ok_and(|it| it.frees_space())
-    };
-    if (log.is_overloaded() && !frees_space()) || state.is_overloaded() {
+    let frees_space = || Command::decode(command).is_ok_and(|it| it.frees_space());
+    if (log.is_overloaded() && !(log.takes_only_deletions(bytes) && frees_space()))
+        || (state.is_overloaded() && !(state.takes_only_deletions() && frees_space()))
+    {
         return Err(ProposeError::Overloaded);
     }
     Ok(())

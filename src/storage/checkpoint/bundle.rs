@@ -29,6 +29,8 @@ pub struct CheckpointReader {
     sent: usize,
     open: Option<Arc<dyn DiskFile>>,
     offset: u64,
+    /// Tells the store that the files are in use.
+    _checkpoint: Checkpoint,
 }
 
 impl CheckpointReader {
@@ -43,7 +45,14 @@ impl CheckpointReader {
         }
         let lengths = manifest.files().map(|file| file.bytes);
         let files = parts.files().cloned().zip(lengths).collect();
-        Self { head: head.freeze(), files, sent: 0, open: None, offset: 0 }
+        Self {
+            head: head.freeze(),
+            files,
+            sent: 0,
+            open: None,
+            offset: 0,
+            _checkpoint: checkpoint.clone(),
+        }
     }
 
     /// Returns the next bytes, at most `max` of them; `None` at the end. Blocks.

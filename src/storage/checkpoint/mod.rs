@@ -26,6 +26,7 @@ mod open_files;
 mod patched_file;
 mod reader;
 mod receive;
+mod replaced;
 mod row_stream;
 mod rows_file;
 mod salvage;
@@ -142,6 +143,11 @@ impl Checkpoint {
 
     pub(crate) fn parts(&self) -> &Parts {
         &self.0
+    }
+
+    /// Returns a handle that keeps only the files of the rows.
+    pub(crate) fn without_history(&self) -> Self {
+        Self::new(Parts { history: Vec::new(), ..self.parts().clone() })
     }
 
     pub(crate) fn base(&self) -> &RowsFile {

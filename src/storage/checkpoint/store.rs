@@ -21,6 +21,7 @@ use super::format::corrupt;
 use super::history_file::HistoryTables;
 use super::manifest::{FileEntry, MANIFEST, Manifest};
 use super::open_files::OpenFiles;
+use super::replaced::ReplacedCheckpoints;
 use super::rows_file::{NextRow, write_filtered_base, write_increment};
 use super::stored_file::{SUSPECT, StoredFile, remove_quietly};
 use super::{
@@ -123,6 +124,7 @@ impl Files {
 pub(crate) struct CheckpointStore {
     files: Arc<Files>,
     current: Mutex<BTreeMap<GroupId, Checkpoint>>,
+    pub(crate) replaced: ReplacedCheckpoints,
     /// Files that the start could not use, and that stay until their group gets a checkpoint or is removed.
     leftovers: Mutex<BTreeMap<GroupId, Vec<PathBuf>>>,
     /// The groups whose manifest names history files that were removed.
@@ -185,6 +187,7 @@ impl CheckpointStore {
         Self {
             files: Arc::new(Files { disk, open, history, next_number: AtomicU64::new(0) }),
             current: Mutex::default(),
+            replaced: ReplacedCheckpoints::default(),
             leftovers: Mutex::default(),
             outdated_manifests: Mutex::default(),
             is_incremental: AtomicBool::new(false),
@@ -290,8 +293,11 @@ impl CheckpointStore {
             Err(error) => error,
         };
         remove_quietly(file.disk(), &link);
-        let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
-        if !is_full && self.can_link.swap(false, Ordering::Relaxed) {
+        let lasting =
+            [ErrorKind::Unsupported, ErrorKind::CrossesDevices, ErrorKind::PermissionDenied];
+        if !lasting.contains(&error.kind()) {
+            tracing::warn!(link = %link.display(), %error, "cannot make a hard link to a log segment: copying its values");
+        } else if self.can_link.swap(false, Ordering::Relaxed) {
             tracing::info!(
                 link = %link.display(), %error,
                 "cannot make a hard link to a log segment: history files have copies of all values until the next start"
@@ -465,7 +471,7 @@ impl CheckpointStore {
         {
             file.set_kept(false);
         }
-        drop(old);
+        drop(old.inspect(|old| self.replaced.add(old)));
         let leftovers = self.leftovers.lock().remove(&group);
         for path in leftovers.iter().flatten().filter(|path| !kept.contains(path.as_path())) {
             remove_quietly(&*self.files.disk, path);

@@ -340,8 +340,15 @@ impl Table {
     /// Reads the block at `at` into a buffer of its length; returns its payload if the checksum matches.
     fn read_checked<'a>(&self, at: u64, buffer: &'a mut [u8]) -> Result<&'a [u8], StorageError> {
         let read = reader::fill(&*self.file, &self.path, at, buffer);
-        let checked = read.and_then(|()| self.checked(at, buffer));
-        if let (Err(StorageError::Corrupt { .. }), Some(stored)) = (&checked, &self.stored) {
+        let mut checked = read.and_then(|()| self.checked(at, buffer));
+        if let (Err(StorageError::Corrupt { reason, .. }), Some(stored)) =
+            (&mut checked, &self.stored)
+        {
+            if stored.paths().len() > 1 {
+                reason.push_str(
+                    "; the damage may be in a .segment file whose name begins with the same number",
+                );
+            }
             stored.suspect();
         }
         checked

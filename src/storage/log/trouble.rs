@@ -8,19 +8,22 @@
 use super::Log;
 use crate::limits::LOG_STALL_MAX;
 
-/// A problem of the disk that holds the log.
+/// A problem of the disk that holds the log and the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiskProblem {
     /// The next segment cannot be allocated.
     #[error("the disk has no room for the next log segment")]
     Full,
+    /// The state cannot write its memtables.
+    #[error("the disk has no room for the next checkpoint")]
+    StateFull,
     /// Requests are waiting, and none has become durable for longer than [`LOG_STALL_MAX`].
     #[error("no write to the log has finished for more than {LOG_STALL_MAX:?}")]
     Stalled,
 }
 
 impl Log {
-    /// Returns the current problem of the disk, if there is one.
+    /// Returns the current problem of the log, if there is one.
     pub fn disk_problem(&self) -> Option<DiskProblem> {
         let (is_full, waits_since) = {
             let queue = self.shared.queue.lock();

@@ -25,7 +25,7 @@ impl State {
     ///
     /// Those of [`State::checkpoint_if_room`].
     pub fn rows_of_now(&self, group: GroupId) -> Result<CheckpointRows, StorageError> {
-        Ok(CheckpointRows { checkpoint: self.checkpoint_if_room(group)? })
+        Ok(CheckpointRows { checkpoint: self.checkpoint_if_room(group)?.without_history() })
     }
 }
 

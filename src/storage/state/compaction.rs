@@ -35,12 +35,17 @@ pub(super) struct Compaction {
     /// The disk had no room: nothing is merged before this moment.
     paused_until: Option<Moment>,
     /// The bytes of a new base that is due, and for which the disk had no room.
-    pub(super) refused_base: Option<u64>,
+    refused_base: Option<u64>,
 }
 
 impl Compaction {
     fn is_paused(&self, now: Moment) -> bool {
         self.paused_until.is_some_and(|until| now < until)
+    }
+
+    /// Returns the bytes of a new base that waits only for room.
+    pub(super) fn base_without_room(&self) -> Option<u64> {
+        self.refused_base.filter(|_| self.merging.is_empty())
     }
 
     /// Makes the refused base due at once, since room was made for it.
@@ -103,6 +108,8 @@ impl Inner {
     /// Removes expired history, and finds the groups with much garbage.
     pub(super) fn check_groups(&self) -> Result<(), StorageError> {
         self.lacks_room.store(false, Ordering::Relaxed);
+        // A checkpoint or deletions may have emptied the memtables without the flusher.
+        self.is_flush_refused.fetch_and(self.is_full(), Ordering::Relaxed);
         self.stored_chunks.tick();
         let groups = self.all_groups();
         let checked = groups.iter().try_for_each(|group| {
@@ -138,6 +145,7 @@ impl Inner {
             let is_known = compaction.estimated.is_some_and(|(at, known)| {
                 now.since(at) < every || (known == sizes && !slows_scans)
             });
+            compaction.refused_base.take_if(|_| total < GARBAGE_BYTES_MIN);
             if is_known || (total < GARBAGE_BYTES_MIN && !slows_scans) {
                 return Ok(());
             }
@@ -223,6 +231,7 @@ impl Inner {
         // A whole checkpoint that fills the disk stops the node, so no estimate is used for it.
         let merged = if self.checkpoints.is_incremental(group.id) { bytes } else { 0 };
         let Err(error) = self.check_room(merged + self.checkpoint_bytes(group)) else {
+            group.compaction.lock().refused_base = None;
             return true;
         };
         tracing::warn!(group = group.id, %error, "the disk has no room to rewrite a checkpoint without its garbage: trying again later");

@@ -28,7 +28,7 @@ pub struct Digest {
 
 impl State {
     /// Computes the digest of a group's rows at the current applied index; returns `None` if that
-    /// is not done by `until`. Blocks for as long as it takes to read the group's rows once.
+    /// is not done by `until`, or the disk has no room for a flush. Blocks for as long as it takes to read the group's rows once.
     ///
     /// # Errors
     ///
@@ -43,6 +43,9 @@ impl State {
         inner.check()?;
         // Each digest adds a frozen table, and every lookup searches all of them.
         if found.layers.read().frozen.len() >= DIGEST_FROZEN_MAX {
+            if inner.waits_for_index_room(&found) {
+                return Ok(None);
+            }
             inner.flush_frozen(&found).inspect_err(|error| inner.fail(error))?;
         }
         let (applied, frozen, delta, base) = {

@@ -1,5 +1,7 @@
 //! Frees the memory of memtables and histories in the background: by an incremental checkpoint, or if the
-//! changes are few, the disk has no room or checkpoints are whole, by a flush to the working index.
+//! changes are few, the disk has no room or checkpoints are whole, by a flush to the working index. Rows that
+//! fit into neither stay in memory, since a failed write of the index stops the node. At `memtable_bytes_max`
+//! the index is tried all the same: applies would otherwise wait for ever.
 //!
 //! Why one thread: the working index is fastest with one writer, and a limit on memory needs one
 //! place that decides what to flush next. Without a thread (simulation) `apply` flushes inline.
@@ -15,7 +17,7 @@ use super::group::Group;
 use super::{Handle, Inner};
 use crate::StorageError;
 use crate::changed_row::tagged;
-use crate::limits::{APPLY_DELAY_MAX, INCREMENT_BYTES_MIN};
+use crate::limits::{APPLY_DELAY_MAX, INCREMENT_BYTES_MIN, INDEX_BYTES_PER_BYTE};
 use crate::window::Window;
 use tetrarch_runtime::causes;
 
@@ -30,6 +32,11 @@ impl Inner {
 
     fn has_full_memtables(&self) -> bool {
         self.memtable_bytes.load(Ordering::Relaxed) > self.options.memtable_bytes
+    }
+
+    /// Returns whether the memtables are full, and the disk has no room for their rows.
+    pub(super) fn is_full(&self) -> bool {
+        self.is_flush_refused.load(Ordering::Relaxed) && self.has_full_memtables()
     }
 
     /// Returns whether histories are written to the disk when their memory is full, instead of dropped.
@@ -101,7 +108,10 @@ impl Inner {
                 Ok(false) => {
                     let mut guard = self.signals.lock.lock();
                     if !self.stopping.load(Ordering::Acquire) {
-                        self.signals.work.wait_for(&mut guard, RECHECK_INTERVAL);
+                        // Each apply asks for a flush, and makes no room for one.
+                        let signal =
+                            if self.is_full() { &self.signals.room } else { &self.signals.work };
+                        signal.wait_for(&mut guard, RECHECK_INTERVAL);
                     }
                 }
                 Err(error) => self.fail_unless_closed(&error),
@@ -117,7 +127,8 @@ impl Inner {
     }
 
     /// Flushes the group with the largest memtables, or the longest history if only the histories are too
-    /// large. It skips groups whose rows another thread is moving; returns false if there is none.
+    /// large. It skips groups whose rows another thread is moving, or that wait for room; returns false if
+    /// it has skipped all.
     pub(super) fn flush_largest(&self) -> Result<bool, StorageError> {
         let is_for_history = !self.has_full_memtables() && self.is_above_budget();
         let size = |group: &Group| match is_for_history {
@@ -128,29 +139,38 @@ impl Inner {
         let sizes = self.all_groups().into_iter().map(|group| (size(&group), group));
         let mut sizes: Vec<_> = sizes.filter(|(bytes, _)| *bytes > 0).collect();
         sizes.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+        let mut is_refused = false;
         for (_, group) in sizes {
             self.limit_increments(&group)?;
             // Writes may have taken the room since the last tick, and the working index needs much more of it.
-            if self.check_room(self.checkpoint_bytes(&group)).is_err() {
+            if !is_refused && self.check_room(self.checkpoint_bytes(&group)).is_err() {
                 self.give_up_for_room(&self.all_groups())?;
             }
-            if let Some(_moving) = group.moving.try_lock() {
-                self.flush(&group, is_for_history)?;
+            let Some(_moving) = group.moving.try_lock() else { continue };
+            if self.flush(&group, is_for_history)? {
+                // Small groups may have room while large ones have none.
+                self.is_flush_refused.store(is_refused && self.is_full(), Ordering::Relaxed);
                 return Ok(true);
             }
+            is_refused = true;
+            self.is_flush_refused.store(true, Ordering::Relaxed);
+        }
+        if is_refused && !self.lacks_room.swap(true, Ordering::Relaxed) {
+            self.wake_all();
         }
         Ok(false)
     }
 
-    /// Moves the memtables of a group to a lower layer. The caller holds `moving`.
-    pub(super) fn flush(&self, group: &Group, is_for_history: bool) -> Result<(), StorageError> {
+    /// Frees the memtables or the history of a group; returns false if its rows wait for room. The caller
+    /// holds `moving`.
+    pub(super) fn flush(&self, group: &Group, is_for_history: bool) -> Result<bool, StorageError> {
         let (bytes, least) = (
             self.checkpoint_bytes(group),
             INCREMENT_BYTES_MIN.min(self.options.memtable_bytes / 2),
         );
         if self.checkpoints.is_incremental(group.id) && (is_for_history || bytes >= least as u64) {
             match self.check_room(bytes).and_then(|()| self.checkpoint(group)) {
-                Ok(_) => return Ok(()),
+                Ok(_) => return Ok(true),
                 Err(StorageError::NoRoom { .. }) => self.lacks_room.store(true, Ordering::Relaxed),
                 // Rows were changed before the first entry.
                 Err(StorageError::NoGroup) => {}
@@ -159,10 +179,20 @@ impl Inner {
         }
         if is_for_history {
             self.wake_all();
-            return Ok(());
+            return Ok(true);
+        }
+        if self.waits_for_index_room(group) {
+            return Ok(false);
         }
         group.layers.write().freeze();
-        self.flush_frozen(group)
+        self.flush_frozen(group).map(|()| true)
+    }
+
+    /// Returns whether the working index has no room for the memtables of a group, and they can stay in memory.
+    pub(super) fn waits_for_index_room(&self, group: &Group) -> bool {
+        let bytes = group.layers.read().memtable_row_bytes() as u64 * INDEX_BYTES_PER_BYTE;
+        self.memtable_bytes.load(Ordering::Relaxed) < self.options.memtable_bytes_max
+            && self.disk.free_bytes().is_ok_and(|free| free < bytes)
     }
 
     /// Flushes all frozen tables of a group, oldest first. The caller holds `moving`.

@@ -97,8 +97,12 @@ struct Inner {
     /// Bytes of the histories of all groups.
     history_bytes: AtomicUsize,
     stored_chunks: StoredChunks,
-    /// Whether the disk had no room for an incremental checkpoint in the last second.
+    /// Whether the disk had no room for a flush in the last second.
     lacks_room: AtomicBool,
+    /// Held while history is given up, so that two threads do not both make the missing room.
+    making_room: Mutex<()>,
+    /// Whether the last flush has left its rows in memory for lack of room.
+    is_flush_refused: AtomicBool,
     retention: Mutex<Option<Arc<dyn Retention>>>,
     /// The groups whose checkpoint could not be opened, with the reason.
     damaged: Mutex<BTreeMap<GroupId, String>>,
@@ -385,11 +389,24 @@ impl State {
     }
 
     /// Returns whether the memtables or the histories are so far above their limit that callers should
-    /// accept fewer writes.
+    /// accept fewer writes, or the state [is full](Self::is_full).
     pub fn is_overloaded(&self) -> bool {
         let inner = &*self.0.inner;
         inner.memtable_bytes.load(Ordering::Relaxed) > 2 * inner.options.memtable_bytes
             || inner.has_history_above(inner.options.history_bytes / 8 * 7)
+            || inner.is_full()
+    }
+
+    /// Returns whether the disk has no room for the rows in memory.
+    pub fn is_full(&self) -> bool {
+        self.0.inner.is_full()
+    }
+
+    /// Returns whether the state is full, but its memory still has room for deletions.
+    pub fn takes_only_deletions(&self) -> bool {
+        let inner = &*self.0.inner;
+        let bytes = inner.memtable_bytes.load(Ordering::Relaxed);
+        inner.is_full() && bytes < inner.options.memtable_bytes_max / 4 * 3
     }
 
     /// Returns why the working index was removed at open, if it was.

@@ -116,6 +116,8 @@ impl State {
             history_bytes: AtomicUsize::new(history_bytes),
             stored_chunks: StoredChunks::default(),
             lacks_room: false.into(),
+            making_room: Mutex::default(),
+            is_flush_refused: false.into(),
             retention: Mutex::default(),
             damaged: Mutex::new(
                 damaged.iter().map(|(group, error)| (*group, causes(error))).collect(),
@@ -132,7 +134,7 @@ impl State {
     }
 
     /// Stops cleanly: writes all changes to a checkpoint or the working index, syncs its files, then
-    /// writes the marker. Later calls that change the state fail. Blocks.
+    /// writes the marker; a full disk gets none. Later calls that change the state fail. Blocks.
     pub fn close(&self) -> Result<(), StorageError> {
         let inner = &*self.0.inner;
         inner.check()?;
@@ -143,7 +145,12 @@ impl State {
         let mut histories = Vec::new();
         for group in groups {
             let _moving = group.moving.lock();
-            inner.flush(&group, false)?;
+            if !inner.flush(&group, false)? {
+                tracing::warn!(
+                    "the disk has no room for the rows in memory: the next start applies the log again"
+                );
+                return inner.engine.close();
+            }
             let base = inner.checkpoints.current(group.id).map(|base| base.applied().index);
             let mut layers = group.layers.write();
             let Some(Applied { index, metadata }) = layers.applied.clone() else { continue };

@@ -178,7 +178,7 @@ impl Inner {
         let checkpoints = groups.iter().filter_map(|group| self.checkpoints.current(group.id));
         let files: u64 = checkpoints.map(|found| found.parts().history.len() as u64).sum();
         if let Some(surplus @ 1..) = files.checked_sub(self.options.history_files_max)
-            && let Some(largest) = largest_history(groups, |_, _| 1)
+            && let Some(largest) = largest_history(groups, |_, _| 1, |_, _| true)
         {
             tracing::warn!(
                 files,
@@ -212,18 +212,34 @@ impl Inner {
         self.options.reserve_bytes + changes.sum::<u64>()
     }
 
-    /// Gives up files of the largest history if the disk is short; returns whether there was such a history.
-    /// The caller does not hold `moving`.
+    /// Gives up files of the largest history if the disk is short; returns whether there was such a history,
+    /// also if its files are in use and stay. The caller does not hold `moving`.
     pub(super) fn give_up_for_room(&self, groups: &[Arc<Group>]) -> Result<bool, StorageError> {
+        let _making_room = self.making_room.lock();
         let Ok(free) = self.disk.free_bytes() else { return Ok(false) };
         let missing = self.room_needed(groups).saturating_sub(free);
         if missing == 0 {
             return Ok(false);
         }
-        let largest = largest_history(groups, HistoryFile::kept_bytes);
+        let largest = largest_history(groups, HistoryFile::kept_bytes, |_, _| true);
         let Some(largest) = largest.filter(|found| found.size > HISTORY_KEPT_BYTES_MIN) else {
             return Ok(false);
         };
+        // Files that are in use would make no room, and other partitions must not lose theirs instead.
+        let makes_room = |name: &Bytes, oldest: &HistoryFile| {
+            *name == largest.partition && !self.checkpoints.replaced.keep(oldest)
+        };
+        let unused = largest_history(groups, HistoryFile::kept_bytes, makes_room);
+        let Some(largest) = unused.filter(|found| found.size > HISTORY_KEPT_BYTES_MIN) else {
+            tracing::warn!(
+                free,
+                "the disk is nearly full, and the largest history is being read or sent to another node; make room"
+            );
+            return Ok(true);
+        };
+        if largest.group.moving.is_locked() {
+            return Ok(true);
+        }
         tracing::warn!(
             group = largest.group.id,
             free,
@@ -231,7 +247,7 @@ impl Inner {
         );
         // A new base frees more than it takes. Without it, garbage would displace all of the history.
         let base = groups.iter().find_map(|group| {
-            let bytes = group.compaction.lock().refused_base?;
+            let bytes = group.compaction.lock().base_without_room()?;
             (missing + bytes <= largest.size).then_some((group, bytes))
         });
         let wanted = missing + base.map_or(0, |(_, bytes)| bytes);
@@ -366,17 +382,22 @@ struct StoredHistory<'a> {
     size_of: FileSize,
 }
 
-/// Returns the largest history by a measure of its files.
-fn largest_history(groups: &[Arc<Group>], size_of: FileSize) -> Option<StoredHistory<'_>> {
+/// Returns the largest history by a measure of its files, of those whose partition and oldest file are accepted.
+fn largest_history(
+    groups: &[Arc<Group>],
+    size_of: FileSize,
+    accepts: impl Fn(&Bytes, &HistoryFile) -> bool,
+) -> Option<StoredHistory<'_>> {
     let largest = groups.iter().filter_map(|group| {
         let (checkpoint, mut sizes) = (group.layers.read().base.clone()?, BTreeMap::new());
         for file in &checkpoint.parts().history {
             for name in file.partitions.keys() {
-                let (size, counted) = sizes.entry(name).or_insert((0, 0));
+                let (size, counted, _) = sizes.entry(name).or_insert((0, 0, file));
                 *size += size_of(file, counted);
             }
         }
-        let (partition, (size, _)) = sizes.into_iter().max_by_key(|(_, (size, _))| *size)?;
+        let accepted = sizes.into_iter().filter(|(name, (.., oldest))| accepts(name, oldest));
+        let (partition, (size, ..)) = accepted.max_by_key(|(_, (size, ..))| *size)?;
         Some(StoredHistory { group, partition: partition.clone(), size, size_of })
     });
     largest.max_by_key(|found| found.size)

@@ -32,7 +32,7 @@ pub(super) async fn run(groups: Arc<Groups>) {
     loop {
         tick.tick().await;
         let now = relief.groups.env().clock.now();
-        let trouble = relief.groups.log().disk_problem();
+        let trouble = relief.groups.disk_problem();
         // After a pause of the process, writes seem to have waited for very long; they are complete
         // by the next check.
         let is_in_trouble = trouble.is_some() && was_suspect;

@@ -129,6 +129,40 @@ fn disk_that_fills_during_a_merge_or_increment_loses_nothing() {
 }
 
 #[test]
+fn rows_without_room_stay_in_memory_up_to_its_limit() {
+    for is_incremental in [false, true] {
+        let disk = SimDisk::new();
+        let options = StateOptions {
+            memtable_bytes: 100_000,
+            memtable_bytes_max: 400_000,
+            ..Default::default()
+        };
+        let state = open_with(&disk, options).unwrap();
+        if is_incremental {
+            state.allow_increments();
+        }
+        let status = || (state.is_full(), state.is_overloaded(), state.stats().index_rows);
+        disk.set_budget(Some(50_000));
+        write(&state, 0..15, Some(10_000));
+        assert_eq!(status(), (true, true, 0));
+        write(&state, 0..15, None);
+        assert_eq!(status(), (false, false, 0));
+        write(&state, 0..20, Some(10_000));
+        assert!(state.takes_only_deletions());
+        write(&state, 20..35, Some(10_000));
+        assert!(!state.takes_only_deletions());
+        write(&state, 35..40, Some(10_000));
+        assert_eq!(status(), (false, false, 40), "an apply must not wait for ever");
+        write(&state, 0..15, Some(10_000));
+        put(&state, 2, 1, "a small group", Some("has room"));
+        assert_eq!(status(), (true, true, 41));
+        disk.set_budget(None);
+        flush_all(&state);
+        assert_eq!((state.is_full(), state.stats().memtable_bytes), (false, 0));
+    }
+}
+
+#[test]
 fn files_are_whole_checkpoints_until_increments_are_allowed() {
     let disk = SimDisk::new();
     let state = prepare(&disk);

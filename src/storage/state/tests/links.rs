@@ -205,7 +205,7 @@ fn values_are_copied_if_they_cannot_be_linked() {
         },
         |node| {
             node.drive().unwrap();
-            // The link fails, as on a file system without hard links.
+            // The link fails.
             node.disk.remove(Path::new("log/segment-0000000001.log")).unwrap();
         },
     ];
@@ -215,6 +215,7 @@ fn values_are_copied_if_they_cannot_be_linked() {
         obstacle(&node);
         node.state.checkpoint(1).unwrap();
         assert_eq!((node.segments(1).len(), check_history(&node.state, 1)), (0, 0));
+        assert!(node.state.0.inner.checkpoints.can_link(), "the next file tries again");
     }
 }
 
@@ -243,6 +244,21 @@ fn nearly_full_disk_gets_whole_segments_back() {
 }
 
 #[test]
+fn history_stays_while_a_transfer_keeps_its_segments() {
+    let node = Node::filled(HISTORY_KEPT_BYTES_MIN / ENTRY_BYTES / 10);
+    let transfer = node.state.current_checkpoint(1).unwrap().open().unwrap();
+    node.round().unwrap();
+    node.disk.set_budget(Some(0));
+    let floors = || {
+        node.state.0.inner.check_groups().unwrap();
+        GROUPS.map(|group| check_history(&node.state, group))
+    };
+    assert_eq!(floors(), [0, 0]);
+    drop(transfer);
+    assert!(!floors().contains(&0));
+}
+
+#[test]
 fn damaged_link_costs_only_the_history_up_to_its_file() {
     let damages: [fn(&SimDisk, &Path); 3] = [
         |disk, link| flip(disk, link, |_| 2_000),
@@ -261,6 +277,7 @@ fn damaged_link_costs_only_the_history_up_to_its_file() {
         assert_eq!(damaged_files(), 1);
         let read = node.state.changes(1, 0, b"", usize::MAX);
         assert!(matches!(read, Err(StorageError::Corrupt { .. })));
+        assert!(read.unwrap_err().to_string().contains(".segment"));
         drop(node);
         let node = Node::open(&disk);
         assert_eq!((check_history(&node.state, 1), node.state.applied_index(1)), (10, 30));

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::fixture::{applied, flush_all, put, send};
+use super::fixture::{Fixture, applied, flush_all, put, send};
 use super::increments::{flip, open_with};
 use crate::disk::SimDisk;
-use crate::limits::{HISTORY_CLOCK_MARGIN_MS, HISTORY_EXPIRED_BYTES_MAX};
+use crate::limits::{GARBAGE_CHECK_EVERY, HISTORY_CLOCK_MARGIN_MS, HISTORY_EXPIRED_BYTES_MAX};
 use crate::state::{HistoryTrimmed, Page, Retention, State, StateMetrics, StateOptions};
 use crate::{Disk, Effect, Recorded};
 use tetrarch_runtime::Env;
@@ -289,4 +289,66 @@ fn history_makes_room_for_the_rows_in_memory() {
         assert!((4 << 20..stored / 2).contains(&freed), "{freed} of {stored} bytes");
         assert_eq!(indexes(&state, LONG, 0), Ok(long));
     }
+}
+
+#[test]
+fn history_stays_while_a_transfer_keeps_its_files() {
+    let disk = SimDisk::new();
+    fill(&open(&disk));
+    let options = StateOptions { reserve_bytes: 2 << 20, ..Default::default() };
+    let state = open_with(&disk, options).unwrap();
+    state.set_retention(Arc::new(Times));
+    let _export = state.rows_of_now(1).unwrap();
+    let transfer = state.current_checkpoint(1).unwrap().open().unwrap();
+    write(&state, LONG, 10);
+    state.checkpoint(1).unwrap();
+    disk.set_budget(Some(1 << 20));
+    state.compact().unwrap();
+    indexes(&state, "", 0).unwrap();
+    drop(transfer);
+    state.compact().unwrap();
+    indexes(&state, SHORT, 0).unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_makes_room_for_a_base_without_garbage() {
+    let disk = SimDisk::new();
+    fill(&open(&disk));
+    let options = StateOptions { reserve_bytes: 1 << 20, ..Default::default() };
+    let state = open_with(&disk, options).unwrap();
+    state.set_retention(Arc::new(Times));
+    for _ in 0..3 {
+        put(&state, 1, state.applied_index(1) + 1, "row", Some(&"v".repeat(6 << 20)));
+        state.checkpoint(1).unwrap();
+    }
+    tokio::time::advance(GARBAGE_CHECK_EVERY).await;
+    disk.set_budget(Some(1 << 20));
+    state.compact().unwrap();
+    let stored = state.stats().history_disk_bytes;
+    disk.set_budget(Some(1_000_000));
+    state.0.inner.check_groups().unwrap();
+    let freed = stored - state.stats().history_disk_bytes;
+    assert!((5 << 20..stored / 2).contains(&freed), "{freed} of {stored} bytes");
+    // The budget of the simulated disk does not grow by itself.
+    disk.set_budget(None);
+    state.compact().unwrap();
+    assert_eq!(state.stats().rows_files, 1, "the base is written without a pause");
+}
+
+#[test]
+fn clean_restart_keeps_a_history_whose_values_were_shared() {
+    let fixture = Fixture::on_sled();
+    let state = fixture.open();
+    state.allow_increments();
+    write(&state, LONG, 10);
+    state.checkpoint(1).unwrap();
+    (0..40).for_each(|_| _ = write(&state, LONG, 10_000));
+    let history_bytes = usize::try_from(state.stats().history_bytes).unwrap();
+    state.close().unwrap();
+    assert_eq!(state.current_checkpoint(1).unwrap().applied().index, 1);
+    drop(state);
+    let options = StateOptions { history_bytes, ..Default::default() };
+    let (root, metrics) = (Some(fixture.root().into()), StateMetrics::new(&Metrics::default()));
+    let state = State::open(fixture.disk(), root, options, &Env::tokio(), metrics, &|_| {});
+    assert_eq!(indexes(&state.unwrap(), LONG, 0), Ok((1..=41).collect()));
 }
