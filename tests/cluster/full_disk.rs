@@ -48,6 +48,36 @@ async fn full_disk_stops_one_node_without_loss() {
     drop(disk);
 }
 
+/// Sets a key of a single node to 100 kB; returns the text of a refusal.
+async fn put(cluster: &Cluster, key: &str) -> Result<(), String> {
+    let (api, url) = (&cluster.api, cluster.url(1));
+    let request = api.request(Method::PUT, &format!("{url}/v1/ns/default/keys/{key}"));
+    let request = request.header("request-timeout", "1s").body(vec![7; 100_000]);
+    let answer = api.send(request).await.unwrap();
+    if answer.status < 300 { Ok(()) } else { Err(answer.text()) }
+}
+
+/// Writes keys until the node takes only deletions; returns their number.
+async fn fill(cluster: &Cluster) -> u64 {
+    let mut keys = 0;
+    loop {
+        if let Err(refusal) = put(cluster, &format!("k/{keys}")).await {
+            assert!(refusal.contains("takes only deletions"), "{keys} keys: {refusal}");
+            return keys;
+        }
+        keys += 1;
+    }
+}
+
+/// Deletes these keys, and waits until the node takes writes again.
+async fn make_room(cluster: &Cluster) {
+    let (api, url) = (&cluster.api, cluster.url(1));
+    let request = api.request(Method::DELETE, &format!("{url}/v1/ns/default/keys?prefix=k/"));
+    let answer = api.send(request.header("kv-confirm", "prefix")).await.unwrap();
+    assert_eq!(answer.status, 200, "{}", answer.text());
+    wait_until("the node takes writes again", async || put(cluster, "again").await).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn deletions_free_the_full_disk_of_a_single_node() {
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
@@ -56,29 +86,41 @@ async fn deletions_free_the_full_disk_of_a_single_node() {
     let flags = vec!["--segment-mib", "9", "--checkpoint-after-mib", "1"];
     let shape = Shape { flags, data_dirs, groups: Some(2), ..Shape::one_node() };
     let cluster = Cluster::start(&shape).await;
-    let (api, url) = (&cluster.api, cluster.url(1));
-    let put = async |key: &str| {
-        let request = api.request(Method::PUT, &format!("{url}/v1/ns/default/keys/{key}"));
-        api.send(request.header("request-timeout", "1s").body(vec![7; 100_000])).await.unwrap()
-    };
-    let mut keys = 0;
-    let refusal = loop {
-        match put(&format!("k/{keys}")).await {
-            answer if answer.status == 201 => keys += 1,
-            answer => break answer.text(),
-        }
-    };
+    let keys = fill(&cluster).await;
     // The count moves in steps of a segment, 94 keys. A value is in the log, the rows and the history, which is dropped
     // only once a second: so the third segment may find no room, although up to five can fit.
-    assert!(keys >= 2 * 94 && refusal.contains("takes only deletions"), "{keys} keys: {refusal}");
-    let request = api.request(Method::DELETE, &format!("{url}/v1/ns/default/keys?prefix=k/"));
-    let answer = api.send(request.header("kv-confirm", "prefix")).await.unwrap();
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    wait_until("the node takes writes again", async || match put("again").await {
-        answer if answer.status < 300 => Ok(()),
-        answer => Err(answer.text()),
+    assert!(keys >= 2 * 94, "{keys} keys");
+    make_room(&cluster).await;
+    // The node must end before its file system is removed.
+    drop(cluster);
+    drop(disk);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_without_room_for_its_rows_restarts_and_takes_deletions() {
+    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+    // The log of full memtables fits, but not their checkpoint too.
+    let Some(disk) = Mount::tmpfs(dir.path(), "small", 140) else { return };
+    let data_dirs = [(1, disk.at.join("data"))].into();
+    let flags = vec!["--checkpoint-after-mib", "64"];
+    let shape = Shape { flags, data_dirs, groups: Some(1), ..Shape::one_node() };
+    let mut cluster = Cluster::start(&shape).await;
+    let keys = fill(&cluster).await;
+    wait_until("the node logs the cause", async || {
+        let node = cluster.node(1);
+        let has_cause = node.log().contains("no room for the next checkpoint");
+        has_cause.then_some(()).ok_or_else(|| node.tail())
     })
     .await;
+    cluster.terminate(1).await;
+    cluster.restart(1);
+    cluster.wait_ready(1).await;
+    for key in [0, keys - 1] {
+        let url = format!("{}/v1/ns/default/keys/k/{key}", cluster.url(1));
+        let answer = cluster.api.send(cluster.api.request(Method::GET, &url)).await.unwrap();
+        assert_eq!((answer.status, answer.text().len()), (200, 100_000));
+    }
+    make_room(&cluster).await;
     // The node must end before its file system is removed.
     drop(cluster);
     drop(disk);
