@@ -301,6 +301,10 @@ pub const LOG_SPARES_MAX: usize = 8;
 /// written group does not keep all later segments on disk.
 pub const LOG_SEGMENTS_SOFT_MAX: usize = 8;
 
+/// A shrinking log rewrites its oldest segment if less than this part of it is live, however full the others are.
+/// On a full disk, shrinking leaves this part of the last segment free.
+pub const LOG_SPARSE_PART: u64 = 64;
+
 /// Bytes rewritten per batch, so that freeing segments does not delay appends.
 pub const LOG_REWRITE_BYTES_PER_BATCH: usize = 1024 * 1024;
 

@@ -125,3 +125,29 @@ async fn node_without_room_for_its_rows_restarts_and_takes_deletions() {
     drop(cluster);
     drop(disk);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: fills a disk of 600 MiB"]
+async fn log_makes_room_for_the_keys_that_a_deletion_leaves() {
+    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let Some(disk) = Mount::tmpfs(dir.path(), "small", 600) else { return };
+    let data_dirs = [(1, disk.at.join("data"))].into();
+    let flags = vec!["--checkpoint-after-mib", "64"];
+    let shape = Shape { flags, data_dirs, groups: Some(1), ..Shape::one_node() };
+    let cluster = Cluster::start(&shape).await;
+    // These keys need more room than a full disk has left.
+    for key in 0..1_000 {
+        put(&cluster, &format!("kept/{key}")).await.unwrap();
+    }
+    fill(&cluster).await;
+    make_room(&cluster).await;
+    wait_until("half of the disk is free", async || {
+        let found = rustix::fs::statvfs(&disk.at).unwrap();
+        let is_free = found.f_bavail > found.f_blocks / 2;
+        is_free.then_some(()).ok_or_else(|| cluster.node(1).tail())
+    })
+    .await;
+    // The node must end before its file system is removed.
+    drop(cluster);
+    drop(disk);
+}

@@ -10,6 +10,7 @@
 //! part of a group's log: segments then become free one by one. A whole checkpoint copies all rows and the
 //! history of its group, however little log it replaces. So while checkpoints are whole, the budget grows
 //! with the rows. A node with few writes purges a log that is larger than its rows, and frees the space.
+//! So does a busy node whose disk needs that space to remove the garbage of a checkpoint.
 //!
 //! A slow follower delays the purge of its leader's log, because a checkpoint costs more than the
 //! entries that the follower lacks. It may do so until the log exceeds several budgets; then it
@@ -27,8 +28,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::limits::{
     CHECKPOINT_WAIT_MAX, HELD_LOG_BUDGETS, HELD_LOG_BUDGETS_MAX, LOG_BUDGETS_MAX, LOG_KEPT_PART,
-    LOG_PURGED_PART, LOG_QUIET_AFTER, LOG_QUIET_BYTES, PURGE_WAIT_MAX, UPKEEP_TICK,
-    WHOLE_LOG_BUDGETS_MAX,
+    LOG_PURGED_PART, LOG_QUIET_AFTER, LOG_QUIET_BYTES, LOG_ROOM_PURGE_EVERY, PURGE_WAIT_MAX,
+    UPKEEP_TICK, WHOLE_LOG_BUDGETS_MAX,
 };
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
@@ -46,6 +47,7 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut epoch = None;
     let mut writes = Writes { since: groups.env().clock.now(), bytes: 0, live: 0, is_quiet: false };
+    let mut next_room_purge = writes.since;
     loop {
         tick.tick().await;
         let (state, catalog) = (groups.state(), groups.catalog().borrow().clone());
@@ -77,7 +79,12 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
         if writes.record(groups.env().clock.now(), live, has_purged) {
             purge_quiet_log(&groups, budget).await;
         }
-        groups.log().set_shrinking(writes.is_quiet);
+        let needs_room = base_needs_log_room(&groups);
+        if needs_room && groups.env().clock.now() >= next_room_purge {
+            purge_all(&groups, budget).await;
+            next_room_purge = groups.env().clock.now() + LOG_ROOM_PURGE_EVERY;
+        }
+        groups.log().set_shrinking(writes.is_quiet || needs_room);
         if state.compact().is_err() {
             // The state has stopped the node.
             return;
@@ -168,10 +175,20 @@ async fn reduce_log(groups: &Groups, budget: u64) -> bool {
 async fn purge_quiet_log(groups: &Groups, budget: u64) {
     let all = groups.all();
     let rows: u64 = all.iter().map(|group| groups.state().group_bytes(group.id().0)).sum();
-    if live_bytes_by_group(groups).values().sum::<u64>() <= 2 * rows.max(LOG_QUIET_BYTES) {
-        return;
+    if live_bytes_by_group(groups).values().sum::<u64>() > 2 * rows.max(LOG_QUIET_BYTES) {
+        purge_all(groups, budget).await;
     }
-    for id in all.iter().map(|group| group.id()) {
+}
+
+/// Returns whether a new base would fit if the log had only its present segment and the next.
+fn base_needs_log_room(groups: &Groups) -> bool {
+    let (log, missing) = (groups.log(), groups.state().missing_base_bytes());
+    missing.is_some_and(|bytes| bytes + 2 * log.segment_bytes() <= log.disk_bytes())
+}
+
+/// Checkpoints each group for which the disk has room, and purges nearly all log that checkpoints cover.
+async fn purge_all(groups: &Groups, budget: u64) {
+    for id in groups.all().iter().map(|group| group.id()) {
         if checkpoint(groups, id, u64::MAX).await {
             purge(groups, id, purgeable(groups, id, LOG_QUIET_BYTES), budget).await;
         }

@@ -107,8 +107,8 @@ pub enum WriteError {
         /// Why.
         reason: &'static str,
     },
-    /// Too many writes are waiting; this one was not made.
-    #[error("too many writes are waiting on this node; retry later")]
+    /// Too many writes are waiting, or the disk is full; this one was not made.
+    #[error("too many writes are waiting on this node, or its disk is full; retry later")]
     Overloaded,
     /// This node's clock is ahead of the others, so its writes would win unfairly.
     #[error("this node's clock is {ms} ms ahead of the other nodes; synchronize it")]

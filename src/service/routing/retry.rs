@@ -435,6 +435,10 @@ impl RetryLoop<'_> {
             (Some(ForwardError::NotCaughtUp), _) => {
                 ErrorKind::SessionBehind { asked: self.session_index }
             }
+            (None, Some(group)) if self.coordinator.groups.leader(group).is_some() => {
+                let reason = format!("the deadline passed before group {group} took the request");
+                ErrorKind::Unavailable { reason }
+            }
             (last, Some(group)) => ErrorKind::Unavailable { reason: describe(group, last) },
         };
         let error = ServiceError::from(kind);

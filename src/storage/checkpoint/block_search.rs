@@ -76,7 +76,11 @@ mod tests {
             }
             let blocks: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
             let search = BlockSearch::new(&blocks, |key| *key);
-            for wanted in (0..5_000).map(|_| key()).chain(keys.iter().cloned()) {
+            // Some of these follow a run, and lack its prefix.
+            let beyond = keys
+                .iter()
+                .flat_map(|key| (0..key.len()).map(|end| [&key[..end], b"\xff"].concat()));
+            for wanted in (0..5_000).map(|_| key()).chain(keys.iter().cloned()).chain(beyond) {
                 let expected = blocks.partition_point(|key| **key <= *wanted);
                 assert_eq!(
                     search.count_up_to(&wanted, &blocks, |key| *key),

@@ -18,6 +18,7 @@ use super::segment::Segment;
 use super::space::segment_bytes_for;
 use super::types::EncodedLogId;
 use crate::GroupId;
+use crate::limits::LOG_SPARSE_PART;
 
 /// The position of an entry's bytes. `len` does not count the length and checksum before them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,10 +106,16 @@ impl GroupIndex {
 }
 
 impl LogIndex {
-    /// Returns whether there are several segments, and their live records would fill a quarter of one.
+    /// Returns whether there are several segments, and their live records would fill a quarter of one, or the
+    /// oldest has hardly any.
     pub(super) fn is_sparse(&self) -> bool {
         let live: u64 = self.live.values().map(|live| live.bytes).sum();
-        self.segments.len() > 1 && self.segments.values().all(|segment| live < segment.len / 4)
+        let is_oldest_unused = self
+            .segments
+            .first_key_value()
+            .is_some_and(|(seq, oldest)| self.live_of(*seq).bytes < oldest.len / LOG_SPARSE_PART);
+        self.segments.len() > 1
+            && (is_oldest_unused || self.segments.values().all(|segment| live < segment.len / 4))
     }
 
     /// Returns the smallest size of a segment into which the longest live entry can be rewritten.

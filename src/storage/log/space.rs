@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use super::Log;
 use super::format::SECTOR;
 use crate::GroupId;
-use crate::limits::LOG_ENTRY_PART;
+use crate::limits::{LOG_ENTRY_PART, LOG_SPARSE_PART};
 
 /// Returns the smallest size of a segment that takes an entry of so many bytes.
 pub const fn segment_bytes_for(entry_bytes: u64) -> u64 {
@@ -56,7 +56,11 @@ impl Log {
         }
         let can_shrink = self.shared.spares.load(Ordering::Relaxed) > 1
             || self.shared.log_index.lock().is_sparse();
-        if can_shrink {
+        // Repeated records must not fill the last segment of a full disk.
+        let has_room = !self.shared.queue.lock().full
+            || self.shared.segment_room.load(Ordering::Relaxed)
+                > self.segment_bytes() / LOG_SPARSE_PART;
+        if can_shrink && has_room {
             let now = self.shared.clock.now();
             // Only a batch can raise the floor, so a record is written again.
             self.write_deferred(|queue| {

@@ -19,7 +19,7 @@ use super::segment::{Segment, SegmentPool};
 use super::shared::Shared;
 use super::write_queue::QueuedWrite;
 use crate::StorageError;
-use crate::limits::{LOG_LARGE_BATCH_BYTES, LOG_ROOM_RETRY};
+use crate::limits::{LOG_LARGE_BATCH_BYTES, LOG_ROOM_RETRY, LOG_SPARSE_PART};
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Moment, Rng, Tasks, causes};
 
@@ -295,7 +295,8 @@ impl Writer {
 
     /// Decides whether to rewrite the live records of the oldest segment: when there are many
     /// segments, and most of their bytes are dead. If all live records were rewritten, fewer
-    /// segments would be left than are needed to start a rewrite, so rewriting ends.
+    /// segments would be left than are needed to start a rewrite, so rewriting ends. A shrinking log rewrites
+    /// while it is sparse, which ends at its first well-used segment or its last one.
     fn plan_rewrite(&mut self) {
         let log_index = self.shared.log_index.lock();
         let Some((seq, _)) = log_index.segments.first_key_value() else { return };
@@ -307,7 +308,11 @@ impl Writer {
         let total: u64 = log_index.segments.values().map(|segment| segment.len).sum();
         let many = log_index.segments.len() > self.shared.options.segments_soft_max;
         let gains = 2 * (live + self.segment.len) < total;
-        let shrinks = self.shared.is_shrinking.load(Ordering::Relaxed) && log_index.is_sparse();
+        // A rewrite that needs the next segment would stop a node that has no room for one.
+        let needed = log_index.live_of(*seq).bytes + self.segment.len / LOG_SPARSE_PART;
+        let fits = self.out_of_room.is_none() || self.offset + needed <= self.segment.len;
+        let shrinks =
+            fits && self.shared.is_shrinking.load(Ordering::Relaxed) && log_index.is_sparse();
         if (many && gains || shrinks)
             && *seq != self.segment.seq
             && log_index.live_of(*seq).items > 0

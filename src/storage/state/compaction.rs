@@ -36,6 +36,8 @@ pub(super) struct Compaction {
     paused_until: Option<Moment>,
     /// The bytes of a new base that is due, and for which the disk had no room.
     refused_base: Option<u64>,
+    /// Whether the last base ran out of room although it seemed to fit.
+    has_base_failed: bool,
 }
 
 impl Compaction {
@@ -55,6 +57,13 @@ impl Compaction {
 }
 
 impl State {
+    /// Returns about how many more free bytes the smallest base needs, of those that wait for room.
+    pub fn missing_base_bytes(&self) -> Option<u64> {
+        let groups = self.0.inner.all_groups();
+        let refused = groups.iter().filter_map(|group| group.compaction.lock().base_without_room());
+        Some(refused.min()?.saturating_sub(self.free_bytes()))
+    }
+
     /// Does the background work of a state without threads: merges files, and removes garbage and
     /// expired history. With threads it returns at once.
     ///
@@ -67,6 +76,9 @@ impl State {
             return Ok(());
         }
         inner.check_groups()?;
+        if inner.is_full() {
+            inner.request_flush()?;
+        }
         while inner.merge_groups(u64::MAX)? {}
         Ok(())
     }
@@ -108,12 +120,11 @@ impl Inner {
     /// Removes expired history, and finds the groups with much garbage.
     pub(super) fn check_groups(&self) -> Result<(), StorageError> {
         self.lacks_room.store(false, Ordering::Relaxed);
-        // A checkpoint or deletions may have emptied the memtables without the flusher.
-        self.is_flush_refused.fetch_and(self.is_full(), Ordering::Relaxed);
         self.stored_chunks.tick();
         let groups = self.all_groups();
         let checked = groups.iter().try_for_each(|group| {
             self.remove_expired_history(group, groups.len())?;
+            self.retry_base_with_room(group);
             self.estimate(group, groups.len())
         });
         let checked = checked.and_then(|()| self.free_history_space(&groups));
@@ -125,6 +136,18 @@ impl Inner {
             }
         });
         shrunk.inspect_err(|error| self.fail_unless_closed(error))
+    }
+
+    /// Makes a refused base due if it fits now, before writes take the room. One that has failed keeps its pause.
+    fn retry_base_with_room(&self, group: &Group) {
+        let mut compaction = group.compaction.lock();
+        let Some(bytes) = compaction.base_without_room() else { return };
+        if !compaction.has_base_failed
+            && self.check_room(bytes + self.checkpoint_bytes(group)).is_ok()
+        {
+            compaction.retry_base();
+            self.wake_mergers();
+        }
     }
 
     /// Decides whether a group needs a new base, if that was not done lately.
@@ -217,11 +240,11 @@ impl Inner {
             base_bytes.unwrap_or_else(|| inputs.iter().map(|file| file.table.bytes()).sum());
         let merged =
             self.check_room(bytes).and_then(|()| self.merge_files(group, &inputs, is_base));
-        group
-            .compaction
-            .lock()
-            .merging
-            .retain(|claimed| !inputs.iter().any(|file| file.is(claimed)));
+        let mut compaction = group.compaction.lock();
+        if base_bytes.is_some() {
+            compaction.has_base_failed = merged.is_err();
+        }
+        compaction.merging.retain(|claimed| !inputs.iter().any(|file| file.is(claimed)));
         merged.map(|()| true)
     }
 

@@ -1,7 +1,8 @@
 //! Frees the memory of memtables and histories in the background: by an incremental checkpoint, or if the
 //! changes are few, the disk has no room or checkpoints are whole, by a flush to the working index. Rows that
-//! fit into neither stay in memory, since a failed write of the index stops the node. At `memtable_bytes_max`
-//! the index is tried all the same: applies would otherwise wait for ever.
+//! fit into neither stay in memory, since a failed write of the index stops the node. The state is then *full*,
+//! and large changes wait for their checkpoint. At `memtable_bytes_max` the index is tried all the same:
+//! applies would otherwise wait for ever.
 //!
 //! Why one thread: the working index is fastest with one writer, and a limit on memory needs one
 //! place that decides what to flush next. Without a thread (simulation) `apply` flushes inline.
@@ -27,16 +28,19 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Inner {
     pub(super) fn is_above_budget(&self) -> bool {
-        self.has_full_memtables() || self.has_history_above(self.options.history_bytes / 2)
+        self.has_rows_to_flush() || self.has_history_above(self.options.history_bytes / 2)
+    }
+
+    fn has_rows_to_flush(&self) -> bool {
+        self.is_full() || self.has_full_memtables()
     }
 
     fn has_full_memtables(&self) -> bool {
         self.memtable_bytes.load(Ordering::Relaxed) > self.options.memtable_bytes
     }
 
-    /// Returns whether the memtables are full, and the disk has no room for their rows.
     pub(super) fn is_full(&self) -> bool {
-        self.is_flush_refused.load(Ordering::Relaxed) && self.has_full_memtables()
+        self.is_full.load(Ordering::Relaxed)
     }
 
     /// Returns whether histories are written to the disk when their memory is full, instead of dropped.
@@ -130,7 +134,7 @@ impl Inner {
     /// large. It skips groups whose rows another thread is moving, or that wait for room; returns false if
     /// it has skipped all.
     pub(super) fn flush_largest(&self) -> Result<bool, StorageError> {
-        let is_for_history = !self.has_full_memtables() && self.is_above_budget();
+        let is_for_history = !self.has_rows_to_flush() && self.is_above_budget();
         let size = |group: &Group| match is_for_history {
             true if !self.checkpoints.is_incremental(group.id) => 0,
             true => group.history_bytes.load(Ordering::Relaxed),
@@ -139,8 +143,14 @@ impl Inner {
         let sizes = self.all_groups().into_iter().map(|group| (size(&group), group));
         let mut sizes: Vec<_> = sizes.filter(|(bytes, _)| *bytes > 0).collect();
         sizes.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+        if sizes.is_empty() {
+            self.is_full.store(false, Ordering::Relaxed);
+        }
         let mut is_refused = false;
-        for (_, group) in sizes {
+        for (rank, (_, group)) in sizes.into_iter().enumerate() {
+            if rank > 0 && self.is_full() && !self.has_full_memtables() {
+                break;
+            }
             self.limit_increments(&group)?;
             // Writes may have taken the room since the last tick, and the working index needs much more of it.
             if !is_refused && self.check_room(self.checkpoint_bytes(&group)).is_err() {
@@ -149,11 +159,13 @@ impl Inner {
             let Some(_moving) = group.moving.try_lock() else { continue };
             if self.flush(&group, is_for_history)? {
                 // Small groups may have room while large ones have none.
-                self.is_flush_refused.store(is_refused && self.is_full(), Ordering::Relaxed);
+                if rank == 0 {
+                    self.is_full.store(false, Ordering::Relaxed);
+                }
                 return Ok(true);
             }
             is_refused = true;
-            self.is_flush_refused.store(true, Ordering::Relaxed);
+            self.is_full.store(true, Ordering::Relaxed);
         }
         if is_refused && !self.lacks_room.swap(true, Ordering::Relaxed) {
             self.wake_all();
@@ -171,6 +183,10 @@ impl Inner {
         if self.checkpoints.is_incremental(group.id) && (is_for_history || bytes >= least as u64) {
             match self.check_room(bytes).and_then(|()| self.checkpoint(group)) {
                 Ok(_) => return Ok(true),
+                // The index would take the room that deletions are making for the checkpoint.
+                Err(StorageError::NoRoom { .. }) if self.is_full() && self.can_keep_rows() => {
+                    return Ok(false);
+                }
                 Err(StorageError::NoRoom { .. }) => self.lacks_room.store(true, Ordering::Relaxed),
                 // Rows were changed before the first entry.
                 Err(StorageError::NoGroup) => {}
@@ -191,8 +207,11 @@ impl Inner {
     /// Returns whether the working index has no room for the memtables of a group, and they can stay in memory.
     pub(super) fn waits_for_index_room(&self, group: &Group) -> bool {
         let bytes = group.layers.read().memtable_row_bytes() as u64 * INDEX_BYTES_PER_BYTE;
+        self.can_keep_rows() && self.disk.free_bytes().is_ok_and(|free| free < bytes)
+    }
+
+    fn can_keep_rows(&self) -> bool {
         self.memtable_bytes.load(Ordering::Relaxed) < self.options.memtable_bytes_max
-            && self.disk.free_bytes().is_ok_and(|free| free < bytes)
     }
 
     /// Flushes all frozen tables of a group, oldest first. The caller holds `moving`.

@@ -112,7 +112,12 @@ impl Layers {
 
     /// Returns about how many bytes an incremental checkpoint would add.
     pub(super) fn increment_bytes(&self) -> u64 {
-        self.delta.bytes + (self.memtable_row_bytes() + self.history.file_bytes()) as u64
+        self.changed_bytes() + self.history.file_bytes() as u64
+    }
+
+    /// Returns the bytes of the rows that have changed since the checkpoint.
+    pub(super) fn changed_bytes(&self) -> u64 {
+        self.delta.bytes + self.memtable_row_bytes() as u64
     }
 
     /// Returns about how many bytes a new whole checkpoint would have: those of the last one and of the
@@ -124,7 +129,7 @@ impl Layers {
     /// Returns about how many bytes the rows have. Rows that were written again since the last
     /// checkpoint count twice.
     pub(super) fn row_bytes(&self) -> u64 {
-        self.base_row_bytes() + self.delta.bytes + self.memtable_row_bytes() as u64
+        self.base_row_bytes() + self.changed_bytes()
     }
 
     pub(super) fn get(

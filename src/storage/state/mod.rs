@@ -101,8 +101,9 @@ struct Inner {
     lacks_room: AtomicBool,
     /// Held while history is given up, so that two threads do not both make the missing room.
     making_room: Mutex<()>,
-    /// Whether the last flush has left its rows in memory for lack of room.
-    is_flush_refused: AtomicBool,
+    /// Whether rows wait for room. Only a flush of the largest group ends that: after deletions, new writes
+    /// would else take the room of the checkpoint that frees the space.
+    is_full: AtomicBool,
     retention: Mutex<Option<Arc<dyn Retention>>>,
     /// The groups whose checkpoint could not be opened, with the reason.
     damaged: Mutex<BTreeMap<GroupId, String>>,

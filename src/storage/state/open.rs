@@ -117,7 +117,7 @@ impl State {
             stored_chunks: StoredChunks::default(),
             lacks_room: false.into(),
             making_room: Mutex::default(),
-            is_flush_refused: false.into(),
+            is_full: false.into(),
             retention: Mutex::default(),
             damaged: Mutex::new(
                 damaged.iter().map(|(group, error)| (*group, causes(error))).collect(),
@@ -163,8 +163,16 @@ impl State {
         }
         inner.engine.close()?;
         if inner.background {
-            history_format::write_stop(&*inner.disk, &histories)?;
-            write_marker(&*inner.disk, inner.generation)?;
+            let written = history_format::write_stop(&*inner.disk, &histories);
+            match written.and_then(|()| write_marker(&*inner.disk, inner.generation)) {
+                Err(error) if error.is_refused_write() => {
+                    tracing::warn!(
+                        "the disk has no room for the history in memory: the next start applies the log again"
+                    );
+                    history_format::remove_stop(&*inner.disk)?;
+                }
+                written => written?,
+            }
         }
         Ok(())
     }

@@ -195,6 +195,9 @@ impl Inner {
         }
         // No checkpoint could be written with the history in memory, and so no log be purged.
         let room = free.saturating_sub(CHECKPOINT_SPARE_BYTES) / 5 * 4;
+        let rows = groups.iter().map(|group| group.layers.read().changed_bytes()).max();
+        // A shorter history does not help rows that are too large by themselves.
+        let room = room.checked_sub(rows.unwrap_or(0)).unwrap_or(room);
         let room = usize::try_from(room.max(HISTORY_KEPT_BYTES_MIN)).unwrap_or(usize::MAX);
         if self.history_bytes.load(Ordering::Relaxed) > room {
             tracing::warn!(
@@ -231,10 +234,13 @@ impl Inner {
         };
         let unused = largest_history(groups, HistoryFile::kept_bytes, makes_room);
         let Some(largest) = unused.filter(|found| found.size > HISTORY_KEPT_BYTES_MIN) else {
-            tracing::warn!(
-                free,
-                "the disk is nearly full, and the largest history is being read or sent to another node; make room"
-            );
+            // The flusher tries ten times for each tick.
+            if !self.lacks_room.load(Ordering::Relaxed) {
+                tracing::warn!(
+                    free,
+                    "the disk is nearly full, and the largest history is being read or sent to another node; make room"
+                );
+            }
             return Ok(true);
         };
         if largest.group.moving.is_locked() {

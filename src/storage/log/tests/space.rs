@@ -38,6 +38,29 @@ fn shrinking_log_frees_its_files_and_keeps_its_records() {
 }
 
 #[test]
+fn shrinking_log_frees_old_files_before_full_ones() {
+    let disk = SimDisk::new();
+    let log = open(&disk);
+    log.append(2, entries(0, 1, 10), no_callback());
+    for index in 0..200 {
+        log.append(1, entries(index, 1, 1_000), no_callback());
+        log.drive();
+    }
+    let files = || disk.list(Path::new("log")).unwrap().len();
+    let before = files();
+    log.purge(1, log_id(39), no_callback());
+    for _ in 0..5 {
+        log.set_shrinking(true);
+        log.save_vote(3, Bytes::from_static(b"vote"), no_callback());
+        log.drive();
+    }
+    assert!(files() < before, "{before} files");
+    drop(log);
+    let log = open(&disk);
+    assert_eq!((all(&log, 1).len(), all(&log, 2)), (160, entries(0, 1, 10)));
+}
+
+#[test]
 fn longest_entry_is_rewritten_beside_another_one_and_deferred_records() {
     let disk = SimDisk::new();
     let log = open(&disk);

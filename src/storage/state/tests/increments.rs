@@ -103,6 +103,21 @@ async fn merge_without_room_is_made_later() {
     assert_eq!((state.stats().rows_files, whole(&state, 1)), (1, at_round(MERGE_FILES as u64)));
 }
 
+#[tokio::test(start_paused = true)]
+async fn base_without_room_is_written_as_soon_as_it_fits() {
+    let disk = SimDisk::new();
+    let state = incremental(&disk);
+    write(&state, 0..20, Some(50_000));
+    state.checkpoint(1).unwrap();
+    write(&state, 0..15, None);
+    for (budget, waits) in [(100_000, true), (1_000_000, false)] {
+        disk.set_budget(Some(budget));
+        state.compact().unwrap();
+        let has_garbage = state.stats().checkpoint_bytes > 300_000;
+        assert_eq!((state.missing_base_bytes().is_some(), has_garbage), (waits, waits));
+    }
+}
+
 #[test]
 fn disk_that_fills_during_a_merge_or_increment_loses_nothing() {
     let mut refused = 0;
@@ -145,8 +160,10 @@ fn rows_without_room_stay_in_memory_up_to_its_limit() {
         disk.set_budget(Some(50_000));
         write(&state, 0..15, Some(10_000));
         assert_eq!(status(), (true, true, 0));
-        write(&state, 0..15, None);
-        assert_eq!(status(), (false, false, 0));
+        write(&state, 0..8, None);
+        assert_eq!(status(), (true, true, 0), "new writes would take the room");
+        write(&state, 8..15, None);
+        assert_eq!(status(), (false, false, 15));
         write(&state, 0..20, Some(10_000));
         assert!(state.takes_only_deletions());
         write(&state, 20..35, Some(10_000));
@@ -157,7 +174,7 @@ fn rows_without_room_stay_in_memory_up_to_its_limit() {
         put(&state, 2, 1, "a small group", Some("has room"));
         assert_eq!(status(), (true, true, 41));
         disk.set_budget(None);
-        flush_all(&state);
+        state.compact().unwrap();
         assert_eq!((state.is_full(), state.stats().memtable_bytes), (false, 0));
     }
 }

@@ -352,3 +352,29 @@ fn clean_restart_keeps_a_history_whose_values_were_shared() {
     let state = State::open(fixture.disk(), root, options, &Env::tokio(), metrics, &|_| {});
     assert_eq!(indexes(&state.unwrap(), LONG, 0), Ok((1..=41).collect()));
 }
+
+#[test]
+fn history_in_memory_leaves_room_for_the_rows() {
+    let disk = SimDisk::new();
+    let options = StateOptions { reserve_bytes: 16 << 20, ..Default::default() };
+    let state = open_with(&disk, options).unwrap();
+    state.allow_increments();
+    (0..60).for_each(|key| _ = write(&state, &format!("{LONG}{key}"), VALUE_BYTES));
+    disk.set_budget(Some(44 << 20));
+    state.check_room(1).unwrap_err();
+    state.compact().unwrap();
+    state.check_room(1).unwrap();
+    assert_eq!(indexes(&state, LONG, 40), Ok((41..=60).collect()));
+}
+
+#[test]
+fn stop_without_room_for_the_history_leaves_no_marker() {
+    let (disk, fixture) = (SimDisk::new(), Fixture::on_sled());
+    let (root, metrics) = (Some(fixture.root().into()), StateMetrics::new(&Metrics::default()));
+    let (options, env) = (StateOptions::default(), Env::tokio());
+    let state = State::open(Arc::new(disk.clone()), root, options, &env, metrics, &|_| {}).unwrap();
+    (0..40).for_each(|_| _ = write(&state, LONG, 10_000));
+    disk.set_budget(Some(100_000));
+    state.close().unwrap();
+    assert!(disk.list(Path::new("")).unwrap().is_empty());
+}
