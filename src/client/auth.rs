@@ -145,7 +145,8 @@ impl Client {
         path: &str,
         change: &impl Serialize,
     ) -> Result<ChangeReply, ClientError> {
-        let call = Call::new(Method::PUT, format!("{AUTH_PATH}/{path}"), Repeat::Free);
+        // A late first try could give back a right that the caller has revoked since.
+        let call = Call::new(Method::PUT, format!("{AUTH_PATH}/{path}"), Repeat::IfSure);
         self.call(call.json(change)).await?.json()
     }
 

@@ -11,6 +11,7 @@ use reqwest::Method;
 use super::ClientError;
 use tetrarch_model::limits;
 use tetrarch_runtime::Env;
+use tetrarch_wire::Outcome;
 
 /// The idempotency key of a write, by which the server recognises a retry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,8 +47,22 @@ pub(super) enum Repeat {
     Free,
     /// Always: the server recognises the idempotency key.
     Keyed(String),
+    /// Not while a node may still begin it: a late execution would undo the caller's next writes.
+    IfEnded,
     /// Only when the request certainly had no effect.
     IfSure,
+}
+
+impl Repeat {
+    /// Returns whether a request may be sent again after this error. None is if the result would be the same.
+    pub(super) fn allows_after(&self, error: &ClientError) -> bool {
+        let is_harmless = match self {
+            Self::Free | Self::Keyed(_) => true,
+            Self::IfEnded => matches!(error, ClientError::Refused { .. }),
+            Self::IfSure => false,
+        };
+        error.is_transient() && (is_harmless || error.outcome() == Outcome::NotApplied)
+    }
 }
 
 /// The target of a call: any node, or the leader of a key's group.

@@ -1,7 +1,7 @@
 //! One call: its tries, their deadline, and the retries.
 //!
 //! Why it exists: the rule "retry only what has no second effect" stands in one place,
-//! [`may_repeat`].
+//! [`Repeat::allows_after`].
 //!
 //! Promises: no try starts after the deadline. Pauses between tries grow and have jitter. An
 //! endpoint that sent `Retry-After` gets no request before. The server receives the remaining time,
@@ -102,13 +102,6 @@ impl Answer {
     }
 }
 
-/// Whether a failed request may be sent again. Idempotent requests always may; any other only when
-/// it certainly had no effect. No request is retried when the result would be the same.
-fn may_repeat(call: &Call<'_>, error: &ClientError) -> bool {
-    let harmless = !matches!(call.repeat, Repeat::IfSure);
-    error.is_transient() && (harmless || error.outcome() == Outcome::NotApplied)
-}
-
 /// Whether a try tells its endpoint that another one may have made the write.
 fn is_tried_elsewhere(call: &Call<'_>, endpoint: &str) -> bool {
     call.has_patch && call.tried_at.as_ref().is_some_and(|first| first != endpoint)
@@ -159,7 +152,7 @@ impl Client {
             if error.is_transient() {
                 self.note_failure(&endpoint);
             }
-            if !may_repeat(&call, &error) {
+            if !call.repeat.allows_after(&error) {
                 return Err(state.end(error));
             }
             if error.is_slow_body() {
@@ -326,11 +319,12 @@ impl Client {
     ) -> Result<Answer, ClientError> {
         // A node that hangs must not use up the whole timeout: another one may answer.
         let share = call.try_timeout.unwrap_or_else(|| (remaining / 3).max(Duration::from_secs(1)));
-        let timeout = if call.repeat == Repeat::IfSure { remaining } else { remaining.min(share) };
+        let needs_answer = matches!(call.repeat, Repeat::IfEnded | Repeat::IfSure);
+        let timeout = if needs_answer { remaining } else { remaining.min(share) };
         let began = self.inner.env.clock.now();
         if self.expected.is_some() {
             // Boxed, because every call would be larger by this future.
-            Box::pin(self.check_cluster_at(endpoint, timeout)).await?;
+            Box::pin(self.check_cluster_at(endpoint, timeout.min(share))).await?;
         }
         let http = self.http_for(endpoint, call, timeout).await?;
         let timeout = timeout.saturating_sub(self.inner.env.clock.now().since(began));

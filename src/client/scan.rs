@@ -28,7 +28,7 @@ use futures_util::Stream;
 use reqwest::Method;
 use serde::Deserialize;
 
-use super::call::{Call, Idempotency};
+use super::call::{Call, Repeat};
 use super::encoding::{Query, space_path};
 use super::lines::Lines;
 use super::row::{Fields, Item};
@@ -234,7 +234,9 @@ impl Client {
     }
 
     /// Deletes all keys that begin with `prefix` and returns their number. Each group deletes its
-    /// own keys: after an error some keys may be deleted and others not.
+    /// own keys: after an error some keys may be deleted and others not. The request is repeated if a node
+    /// reports such an error, and the number is then that of the last try. It is not repeated if the
+    /// answer is missing, since the node may still execute it: the outcome is then unknown.
     ///
     /// # Errors
     ///
@@ -242,8 +244,8 @@ impl Client {
     pub async fn delete_prefix(&self, ns: &str, prefix: &[u8]) -> Result<u64, ClientError> {
         let mut query = Query::after(format!("{}/keys", space_path(ns)));
         query.add_bytes("prefix", prefix);
-        let repeat = Idempotency::Generated.repeat(&self.inner.env);
-        let mut call = Call::new(Method::DELETE, query.path(), repeat).header(KV_CONFIRM, "prefix");
+        let mut call =
+            Call::new(Method::DELETE, query.path(), Repeat::IfEnded).header(KV_CONFIRM, "prefix");
         call.needs_body = true;
         Ok(self.call(call).await?.json::<Deleted>()?.deleted)
     }

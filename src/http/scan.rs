@@ -264,8 +264,8 @@ fn lines(
 
 /// Deletes all keys with a prefix.
 ///
-/// This is not atomic: keys that are written meanwhile may remain. Repeating the request is safe,
-/// with the same restriction.
+/// This is not atomic: keys that are written meanwhile may remain. An `Idempotency-Key` is ignored:
+/// a repetition also deletes the keys that were written in between.
 #[utoipa::path(
     delete,
     path = "/v1/ns/{ns}/keys",

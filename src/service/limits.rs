@@ -100,6 +100,12 @@ pub const ORDER_CHECK_MAX: Duration = Duration::from_secs(2);
 /// The pause between two checks of such an order.
 pub const ORDER_CHECK_PAUSE: Duration = Duration::from_millis(300);
 
+/// How long after its start a node may be silent in the driver's facts, although it answers.
+pub const START_UNOBSERVED_MAX: Duration = Duration::from_secs(10);
+
+/// The most concurrent transactions of the deletion of a range, for keys that have changed since its scan.
+pub const CHANGED_DELETES_PARALLEL_MAX: usize = 128;
+
 /// Most namespaces for which the status says why a leaving node has not handed them over.
 pub const WAIT_NAMESPACES_MAX: usize = 8;
 

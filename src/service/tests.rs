@@ -19,6 +19,7 @@ mod membership;
 mod memory;
 mod multi_key;
 mod namespaces;
+mod range_deletion;
 mod reads;
 mod restore;
 mod switch;

@@ -431,3 +431,16 @@ async fn only_the_second_try_goes_to_another_endpoint_without_a_pause() {
         assert_eq!(state.hint, None);
     }
 }
+
+#[tokio::test]
+async fn prefix_deletion_is_repeated_only_after_an_answer_of_the_node() {
+    for loss in losses() {
+        let expected = match loss {
+            Step::Problem(..) => (Ok(7), 2),
+            _ => (Err(Outcome::Unknown), 1),
+        };
+        let (url, script) = serve(vec![loss, Step::Answer(200, r#"{"deleted":7}"#)]).await;
+        let deleted = client(&[&url], 20_000).delete_prefix("default", b"a/").await;
+        assert_eq!((deleted.map_err(|error| error.outcome()), script.seen.lock().len()), expected);
+    }
+}

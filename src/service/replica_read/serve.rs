@@ -83,13 +83,17 @@ async fn rows(
                 query.limit = COUNT_ROWS_MAX;
                 query.bytes_max = SCAN_PAGE_BYTES_MAX;
             }
-            let mut found = page(&query, |page| here.page(group, page))?;
+            let mut found = page(&query, |page| {
+                let mut read = here.page(group, page)?;
+                if let (Ok(page), RowFields::Heads) = (&mut read, query.fields) {
+                    strip_values(&mut page.rows);
+                }
+                Ok(read)
+            })?;
             if let Ok(response) = &mut found {
                 response.count = response.items.len() as u64;
                 if count {
                     response.items.clear();
-                } else if query.fields == RowFields::Heads {
-                    strip_values(response);
                 }
             }
             Ok(found)
@@ -129,13 +133,13 @@ fn check_unsealed(
     }
 }
 
-/// Removes the values of rows.
-fn strip_values(response: &mut PageResponse) {
-    for item in &mut response.items {
+/// Removes the values of rows, so that they do not count for the bytes of a page.
+fn strip_values(rows: &mut [(Bytes, Bytes)]) {
+    for (key, bytes) in rows {
+        // The key may share its memory with the value.
+        *key = Bytes::copy_from_slice(key);
         // A row that cannot be decoded is returned unchanged, and the requesting node reports it.
-        if let Some(bytes) = &mut item.row
-            && let Ok(row) = Row::decode(bytes)
-        {
+        if let Ok(row) = Row::decode(bytes) {
             *bytes = Row { value: Bytes::new(), ..row }.encode();
         }
     }

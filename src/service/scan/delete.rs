@@ -1,17 +1,24 @@
 //! Deletes a range of keys: scans it, and deletes each key.
 //!
 //! Promises: every key of the scan's view is deleted, or an error says that some are not; keys that
-//! are written after the view may remain or be deleted. Not atomic; repeating it is harmless.
-//! Relies on batches for the deletes.
+//! are written after the view may remain or be deleted. Not atomic; a repetition has a new view.
+//! Each delete is conditional, so that one with an unknown outcome cannot remove a key that
+//! the client writes after a successful repetition. Relies on batches for the deletes.
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 
 use crate::error::{ErrorKind, Outcome, ServiceError};
-use crate::limits::{BATCH_PORTION, SCAN_PAGE_BYTES_MAX};
+use crate::limits::{BATCH_PORTION, CHANGED_DELETES_PARALLEL_MAX, SCAN_PAGE_BYTES_MAX};
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::{RowFields, scan_error};
 use crate::resharding::across_resharding;
 use crate::session::Session;
-use crate::{BatchOp, Condition, Context, KeyRequest, KeyStep, ReadMode, Service, Step};
-use tetrarch_model::{KeyReply, ReturnRow, WriteOp};
+use crate::{
+    BatchOp, Comparison, Condition, Context, EntityTag, KeyRequest, KeyStep, KeyTest, ReadMode,
+    Service, Step, TxnRequest,
+};
+use tetrarch_model::{Cmp, GroupId, KeyReply, WriteOp};
 
 use super::{Item, KeyRange, Scan, ScanRequest, item};
 
@@ -38,6 +45,34 @@ pub struct RangeDeleted {
     pub keys: u64,
     /// The session that a read must carry to not see the deleted keys.
     pub seen: Session,
+}
+
+impl RangeDeleted {
+    fn record(&mut self, group: GroupId, index: u64, reply: Option<&KeyReply>) {
+        self.seen.note(group, index);
+        self.keys += u64::from(matches!(reply, Some(KeyReply::Deleted { existed: true, .. })));
+    }
+}
+
+/// A key as the scan has found it.
+struct FoundKey {
+    key: Bytes,
+    tag: EntityTag,
+    created: u64,
+}
+
+impl FoundKey {
+    fn delete_if(&self, precondition: Condition) -> KeyStep {
+        let step = Step::Write(KeyRequest { precondition, ..WriteOp::Delete.into() });
+        KeyStep { key: self.key.clone(), step }
+    }
+
+    /// Returns a transaction that deletes the key with any value, unless it was deleted and created again.
+    fn delete_unless_recreated(&self) -> TxnRequest {
+        let test = KeyTest::Created(Cmp::Eq, self.created);
+        let compare = vec![Comparison { key: self.key.clone(), test }];
+        TxnRequest { compare, then: vec![self.delete_if(Condition::None)], or_else: Vec::new() }
+    }
 }
 
 impl Service {
@@ -73,7 +108,7 @@ impl Service {
         let mut namespace = self.query_context.namespace_groups(name, context.deadline).await?;
         let request = ScanRequest {
             range,
-            fields: RowFields::Keys,
+            fields: RowFields::Heads,
             read: ReadMode::Linearizable,
             ..ScanRequest::default()
         };
@@ -85,7 +120,6 @@ impl Service {
         let mut merge = begin(&namespace).await?;
         let bytes = merge.bytes_max(BATCH_PORTION, SCAN_PAGE_BYTES_MAX);
         let _memory = self.reserve_for_scan(bytes, &context).await?;
-        let batch = self.batch(name);
         loop {
             let deadline = context.deadline;
             let taken = merge.take(BATCH_PORTION, SCAN_PAGE_BYTES_MAX, deadline).await;
@@ -98,34 +132,48 @@ impl Service {
             if taken.is_empty() {
                 return Ok(());
             }
-            let mut ops = Vec::with_capacity(taken.len());
+            let mut keys = Vec::with_capacity(taken.len());
             for merged in taken {
-                if let Item::Key { key, .. } = item(merged, namespace.tags)? {
-                    let precondition = Condition::None;
-                    let request = KeyRequest {
-                        precondition,
-                        op: WriteOp::Delete,
-                        return_row: ReturnRow::Nothing,
-                    };
-                    let step = KeyStep { key, step: Step::Write(request) };
-                    ops.push(BatchOp::new(ops.len() as u64, step));
-                }
+                let Item::Key { key, group, row: Some(row) } = item(merged, namespace.tags)? else {
+                    let reason = "a scan found a key without its row".to_owned();
+                    return Err(ErrorKind::Internal { reason }.into());
+                };
+                let tag = EntityTag { group, at: row.write_index };
+                keys.push(FoundKey { key, tag, created: row.created });
             }
-            let mut errors = Vec::new();
-            for result in batch.run(ops, context.clone()).await {
-                match result {
-                    Ok(result) => {
-                        deleted.seen.note(result.group, result.index);
-                        let existed =
-                            matches!(result.reply, KeyReply::Deleted { existed: true, .. });
-                        deleted.keys += u64::from(existed);
-                    }
-                    Err(error) => errors.push(error),
+            self.delete_keys(name, &keys, &context, deleted).await?;
+        }
+    }
+
+    /// Deletes keys in a batch, on the condition of their ETags. A key that has changed needs a transaction.
+    async fn delete_keys(
+        &self,
+        name: &str,
+        keys: &[FoundKey],
+        context: &Context,
+        deleted: &mut RangeDeleted,
+    ) -> Result<(), ServiceError> {
+        let steps = keys.iter().map(|key| key.delete_if(Condition::Any(vec![key.tag])));
+        let ops = (0..).zip(steps).map(|(number, step)| BatchOp::new(number, step)).collect();
+        let results = self.batch(name).run(ops, context.clone()).await;
+        let (mut changed, mut errors) = (Vec::new(), Vec::new());
+        for (key, result) in keys.iter().zip(results) {
+            match result {
+                Ok(result) => deleted.record(result.group, result.index, Some(&result.reply)),
+                Err(ServiceError { kind: ErrorKind::PreconditionFailed { .. }, .. }) => {
+                    changed.push(key.delete_unless_recreated());
                 }
-            }
-            if let Some(error) = error_to_report(errors) {
-                return Err(error);
+                Err(error) => errors.push(error),
             }
         }
+        let txns = stream::iter(changed).map(|txn| self.txn(name, txn, context.clone()));
+        let mut results = txns.buffer_unordered(CHANGED_DELETES_PARALLEL_MAX);
+        while let Some(result) = results.next().await {
+            match result {
+                Ok(txn) => deleted.record(txn.group, txn.index, txn.reply.results.first()),
+                Err(error) => errors.push(error),
+            }
+        }
+        error_to_report(errors).map_or(Ok(()), Err)
     }
 }
