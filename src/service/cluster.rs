@@ -234,7 +234,7 @@ impl Service {
         merge(&routes.catalog, here, &reports)
     }
 
-    async fn fetch_report(&self, node: NodeId) -> Option<(NodeId, NodeReport)> {
+    pub(super) async fn fetch_report(&self, node: NodeId) -> Option<(NodeId, NodeReport)> {
         let response = self.request_status(node).await?;
         Some((node, NodeReport::read(node, &response)?))
     }

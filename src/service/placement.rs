@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+
 use tetrarch_consensus::PlacementReport;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::limits::CHANGES_MAX;
@@ -13,10 +15,12 @@ use tetrarch_placement::planner::estimate::{WorkLeft, work_left};
 use tetrarch_placement::planner::explain::{Explanation, describe_change, explain_with_leader};
 use tetrarch_placement::waits::{reported_waits, waits};
 use tetrarch_placement::{
-    Catalog, CatalogCommand, PlacementCommand, PlacementSettings, RejectionCode, ReplicaChange,
+    Catalog, CatalogCommand, ClusterFacts, PlacementCommand, PlacementSettings, RejectionCode,
+    ReplicaChange,
 };
 
 use super::error::{ErrorKind, ServiceError};
+use super::limits::START_UNOBSERVED_MAX;
 use super::request::Context;
 use super::resharding::ReshardingInfo;
 use super::upgrade::UpgradeInfo;
@@ -190,6 +194,28 @@ impl Service {
         };
         (info, upgrade)
     }
+
+    /// Removes the silence of the nodes that have just started from the driver's facts, which are some seconds
+    /// old. Any other silence stays although the node answers here: the driver may be unable to reach it.
+    async fn without_started_nodes(&self, mut facts: ClusterFacts) -> ClusterFacts {
+        let (here, transport) = (self.coordinator.node, &self.coordinator.transport);
+        let ask = |node| async move {
+            if node == here {
+                return Some((node, self.report()));
+            }
+            let may_answer = transport.is_connected(node) && transport.suspicion(node).is_none();
+            if may_answer { self.fetch_report(node).await } else { None }
+        };
+        let silent: Vec<NodeId> =
+            facts.nodes.keys().copied().filter(|node| facts.silent_ms(*node) > 0).collect();
+        for (node, report) in join_all(silent.into_iter().map(ask)).await.into_iter().flatten() {
+            if Duration::from_millis(report.uptime_ms) < START_UNOBSERVED_MAX {
+                // No change waits for a node without facts.
+                facts.nodes.remove(&node);
+            }
+        }
+        facts
+    }
 }
 
 /// Returns what moves, and how much is left.
@@ -199,7 +225,8 @@ async fn moves(
     report: PlacementReport,
     waits_for: Option<String>,
 ) -> PlacementInfo {
-    let (planned_from, facts) = (Arc::clone(&catalog), report.facts);
+    let planned_from = Arc::clone(&catalog);
+    let facts = service.without_started_nodes(report.facts).await;
     let tasks = &service.coordinator.env.tasks;
     let clock = Arc::clone(&service.coordinator.env.clock);
     let plan = move || {

@@ -17,7 +17,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use tetrarch_consensus::{GroupStatus, PendingUpgrade, ProposeError, Role, VoterSets};
+use tetrarch_consensus::{
+    GroupStatus, PendingUpgrade, PlacementReport, ProposeError, Role, VoterSets,
+};
 use tetrarch_model::{
     ClusterId, GroupId, Incarnation, NodeId, OWNED_KEY, Ownership, Slot, SlotRange,
 };
@@ -88,6 +90,7 @@ struct State {
     forwards: Vec<NodeId>,
     age: Option<Duration>,
     pending_upgrade: PendingUpgrade,
+    placement: Option<PlacementReport>,
     /// How the nodes 1 to 3 form the sets of voters of all groups.
     voter_sets: VoterSets,
     /// The source of delays, repetitions and losses of commands, while there are any.
@@ -151,6 +154,7 @@ impl World {
                 forwards: Vec::new(),
                 age: Some(Duration::from_millis(20)),
                 pending_upgrade: PendingUpgrade::default(),
+                placement: None,
                 voter_sets: VoterSets::Uniform,
                 disturbance: None,
                 kills: BTreeMap::new(),
@@ -265,6 +269,10 @@ impl World {
 
     pub fn set_link(&self, to: u64, link: LinkState) {
         self.state.lock().links.insert(NodeId(to), link);
+    }
+
+    pub fn set_placement(&self, report: PlacementReport) {
+        self.state.lock().placement = Some(report);
     }
 
     pub fn set_voter_sets(&self, sets: VoterSets) {

@@ -148,7 +148,7 @@ impl LocalGroups for FakeLocalGroups {
     fn count_forwarded(&self, _group: GroupId, _from: NodeId, _command: &Bytes) {}
 
     async fn placement(&self) -> Option<PlacementReport> {
-        None
+        self.world.state.lock().placement.clone()
     }
 
     async fn reshard_progress(

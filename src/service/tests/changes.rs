@@ -2,7 +2,7 @@
 
 use super::*;
 use tetrarch_model::{Incarnation, NodeId};
-use tetrarch_placement::NodeState;
+use tetrarch_placement::{NodeFacts, NodeState};
 
 /// Returns the service of node 1 in a cluster of four nodes, of which node 4 is dead.
 async fn with_dead_node(world: &Arc<World>) -> Service {
@@ -51,4 +51,24 @@ async fn older_catalog_drops_an_emptied_node_but_cancels_nothing() {
     assert!(error.to_string().contains("tetrarch cluster finalize"), "{error}");
     service.drop_node(dead, None, within(&service, 5_000)).await.unwrap();
     assert_eq!(state(&service, 4), NodeState::Removed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_change_waits_for_a_node_that_has_just_started() {
+    let world = World::new();
+    let (service, new) = (with_dead_node(&world).await, world.service(4, false));
+    let mut outdated = tetrarch_consensus::PlacementReport::default();
+    outdated.facts.nodes.insert(NodeId(4), NodeFacts { silent_ms: 900, ..NodeFacts::default() });
+    world.set_placement(outdated);
+    world.set_link(4, LinkState::Open);
+    service.replace(NodeId(3), NodeId(4), within(&service, 5_000)).await.unwrap();
+    let waits_for = async |at: &Service| at.cluster().await.placement.unwrap().waits_for;
+    assert_eq!((waits_for(&service).await, waits_for(&new).await), (None, None));
+
+    world.set_link(4, LinkState::Closed);
+    assert!(waits_for(&service).await.unwrap().contains("node 4 does not answer"));
+    // Only the driver cannot reach the node.
+    world.set_link(4, LinkState::Open);
+    tokio::time::advance(limits::START_UNOBSERVED_MAX).await;
+    assert!(waits_for(&service).await.unwrap().contains("node 4 does not answer"));
 }
