@@ -1,5 +1,5 @@
 //! A node with a full disk reports that and stops; the others serve; with free space it works
-//! again. A single node takes deletions that free the space.
+//! again. A leader without room transfers its groups, and a single node takes deletions that free the space.
 
 use reqwest::Method;
 use tempfile::TempDir;
@@ -14,15 +14,40 @@ use crate::support::write_log::Reading;
 /// Enough to start, not enough for what is written then.
 const MIB_BEFORE: u64 = 28;
 const MIB_AFTER: u64 = 1024;
+/// Enough for the log of full memtables, but not for their checkpoint too.
+const MIB_WITHOUT_CHECKPOINT: u64 = 140;
+
+/// A cluster in which one node has a small disk.
+struct SmallDisk {
+    /// Fields are dropped in their order: the node must end before its file system is removed.
+    cluster: Cluster,
+    disk: Mount,
+    _dir: TempDir,
+}
+
+impl SmallDisk {
+    /// Starts the cluster; returns `None` if this machine cannot mount the disk.
+    async fn start(node: u64, mib: u64, shape: Shape) -> Option<Self> {
+        let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+        let disk = Mount::tmpfs(dir.path(), "small", mib)?;
+        let data_dirs = [(node, disk.at.join("data"))].into();
+        let cluster = Cluster::start(&Shape { data_dirs, ..shape }).await;
+        Some(Self { cluster, disk, _dir: dir })
+    }
+}
+
+/// Returns the shape of a cluster with one group, whose log is as long as that of users.
+fn one_group(founders: u64) -> Shape {
+    let flags = vec!["--checkpoint-after-mib", "64"];
+    Shape { flags, founders, groups: Some(1), ..Shape::default() }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_disk_stops_one_node_without_loss() {
     let mut rng = seeded();
-    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let Some(disk) = Mount::tmpfs(dir.path(), "small", MIB_BEFORE) else { return };
-    let data_dirs = [(2, disk.at.join("data"))].into();
-    let flags = vec!["--segment-mib", "9"];
-    let mut cluster = Cluster::start(&Shape { flags, data_dirs, ..Shape::default() }).await;
+    let shape = Shape { flags: vec!["--segment-mib", "9"], ..Shape::default() };
+    let mut started = SmallDisk::start(2, MIB_BEFORE, shape).await;
+    let Some(SmallDisk { cluster, disk, .. }) = &mut started else { return };
     cluster.wait_leaders_home(1).await;
     let plan = Plan { value_bytes: 10_000..60_000, ..Plan::spread(16) };
     let load = Load::start(&cluster.api, &cluster.all_urls(), &plan, &mut rng);
@@ -43,12 +68,9 @@ async fn full_disk_stops_one_node_without_loss() {
     let write_log = load.stop().await;
     write_log.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
     write_log.check(&cluster.api, &cluster.urls(&[2]), Reading::OwnCopy).await;
-    // The node must end before its file system is removed.
-    drop(cluster);
-    drop(disk);
 }
 
-/// Sets a key of a single node to 100 kB; returns the text of a refusal.
+/// Sets a key at node 1 to 100 kB; returns the text of a refusal.
 async fn put(cluster: &Cluster, key: &str) -> Result<(), String> {
     let (api, url) = (&cluster.api, cluster.url(1));
     let request = api.request(Method::PUT, &format!("{url}/v1/ns/default/keys/{key}"));
@@ -80,32 +102,22 @@ async fn make_room(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deletions_free_the_full_disk_of_a_single_node() {
-    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let Some(disk) = Mount::tmpfs(dir.path(), "small", 64) else { return };
-    let data_dirs = [(1, disk.at.join("data"))].into();
     let flags = vec!["--segment-mib", "9", "--checkpoint-after-mib", "1"];
-    let shape = Shape { flags, data_dirs, groups: Some(2), ..Shape::one_node() };
-    let cluster = Cluster::start(&shape).await;
-    let keys = fill(&cluster).await;
+    let started =
+        SmallDisk::start(1, 64, Shape { flags, groups: Some(2), ..Shape::one_node() }).await;
+    let Some(SmallDisk { cluster, .. }) = &started else { return };
+    let keys = fill(cluster).await;
     // The count moves in steps of a segment, 94 keys. A value is in the log, the rows and the history, which is dropped
     // only once a second: so the third segment may find no room, although up to five can fit.
     assert!(keys >= 2 * 94, "{keys} keys");
-    make_room(&cluster).await;
-    // The node must end before its file system is removed.
-    drop(cluster);
-    drop(disk);
+    make_room(cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_without_room_for_its_rows_restarts_and_takes_deletions() {
-    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    // The log of full memtables fits, but not their checkpoint too.
-    let Some(disk) = Mount::tmpfs(dir.path(), "small", 140) else { return };
-    let data_dirs = [(1, disk.at.join("data"))].into();
-    let flags = vec!["--checkpoint-after-mib", "64"];
-    let shape = Shape { flags, data_dirs, groups: Some(1), ..Shape::one_node() };
-    let mut cluster = Cluster::start(&shape).await;
-    let keys = fill(&cluster).await;
+    let mut started = SmallDisk::start(1, MIB_WITHOUT_CHECKPOINT, one_group(1)).await;
+    let Some(SmallDisk { cluster, .. }) = &mut started else { return };
+    let keys = fill(cluster).await;
     wait_until("the node logs the cause", async || {
         let node = cluster.node(1);
         let has_cause = node.log().contains("no room for the next checkpoint");
@@ -120,34 +132,50 @@ async fn node_without_room_for_its_rows_restarts_and_takes_deletions() {
         let answer = cluster.api.send(cluster.api.request(Method::GET, &url)).await.unwrap();
         assert_eq!((answer.status, answer.text().len()), (200, 100_000));
     }
-    make_room(&cluster).await;
-    // The node must end before its file system is removed.
-    drop(cluster);
-    drop(disk);
+    make_room(cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: fills a disk of 600 MiB"]
 async fn log_makes_room_for_the_keys_that_a_deletion_leaves() {
-    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let Some(disk) = Mount::tmpfs(dir.path(), "small", 600) else { return };
-    let data_dirs = [(1, disk.at.join("data"))].into();
-    let flags = vec!["--checkpoint-after-mib", "64"];
-    let shape = Shape { flags, data_dirs, groups: Some(1), ..Shape::one_node() };
-    let cluster = Cluster::start(&shape).await;
+    let started = SmallDisk::start(1, 600, one_group(1)).await;
+    let Some(SmallDisk { cluster, disk, .. }) = &started else { return };
     // These keys need more room than a full disk has left.
     for key in 0..1_000 {
-        put(&cluster, &format!("kept/{key}")).await.unwrap();
+        put(cluster, &format!("kept/{key}")).await.unwrap();
     }
-    fill(&cluster).await;
-    make_room(&cluster).await;
+    fill(cluster).await;
+    make_room(cluster).await;
     wait_until("half of the disk is free", async || {
         let found = rustix::fs::statvfs(&disk.at).unwrap();
         let is_free = found.f_bavail > found.f_blocks / 2;
         is_free.then_some(()).ok_or_else(|| cluster.node(1).tail())
     })
     .await;
-    // The node must end before its file system is removed.
-    drop(cluster);
-    drop(disk);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: replicates 64 MiB"]
+async fn leader_without_room_for_its_rows_transfers_its_groups() {
+    let started = SmallDisk::start(1, MIB_WITHOUT_CHECKPOINT, one_group(3)).await;
+    let Some(SmallDisk { cluster, disk, .. }) = &started else { return };
+    let view = cluster.wait_leaders_home(2).await;
+    assert!(view.groups.iter().any(|group| group.leader == Some(1)), "{view:?}");
+    let (api, url, mut keys) = (&cluster.api, cluster.url(2), 0);
+    while !cluster.node(1).log().contains("no room for the next checkpoint") {
+        assert!(keys < 10 * MIB_WITHOUT_CHECKPOINT, "{}", cluster.node(1).tail());
+        api.put_surely(&url, format!("k/{keys}").as_bytes(), vec![7; 100_000].into()).await;
+        keys += 1;
+    }
+    cluster
+        .wait_view(2, "other nodes lead all groups", |view| {
+            let is_done = view.groups.iter().all(|group| group.leader.is_some_and(|id| id != 1));
+            is_done.then_some(()).ok_or_else(|| cluster.node(1).tail())
+        })
+        .await;
+    // The node still runs, and forwards writes.
+    api.put_surely(&cluster.url(1), b"again", "1".into()).await;
+
+    disk.resize(MIB_AFTER);
+    cluster.wait_leaders_home(2).await;
 }
