@@ -77,7 +77,6 @@ use tetrarch_runtime::{Env, planted};
 /// requires, or its result could not be written; 6 the inspected directory is damaged; 7 a
 /// condition of `kv txn --exit-code` did not hold. `lock` exits with the code of its command; 70 when
 /// the lock was lost, 75 when another client holds it.
-/// `kv txn --exit-code` exits with 7 if a condition fails.
 /// `cluster health` exits with 10 for a warning, 11 for a critical problem, and 12 if it does not know.
 #[derive(Debug, Parser)]
 #[command(name = "tetrarch", version = planted::version())]

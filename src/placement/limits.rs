@@ -46,8 +46,7 @@ pub const NAMESPACE_NAME_BYTES_MAX: usize = 64;
 /// after a restart.
 pub const HISTORY_MS_DEFAULT: u64 = 300_000;
 
-/// Longest time for which a change history can be requested, in milliseconds. The history is held
-/// in memory, and its bytes are limited separately.
+/// Longest time for which a change history can be requested, in milliseconds.
 pub const HISTORY_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
 /// Shortest time for which a change history is kept, in milliseconds, whatever the settings of the

@@ -391,8 +391,8 @@ pub(super) fn check_history(history_ms: u64) -> Result<(), CatalogRejection> {
     refuse(
         RejectionCode::Invalid,
         format!(
-            "history is kept for at most {HISTORY_MS_MAX} ms, not {history_ms}; it lies in memory, \
-             and older changes are better read from an export"
+            "history is kept for at most {HISTORY_MS_MAX} ms, not {history_ms}; an archive of \
+             backups keeps older changes"
         ),
     )
 }
