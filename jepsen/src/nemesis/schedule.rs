@@ -36,6 +36,8 @@ const FAULTLESS_ONE_IN: u8 = 4;
 const TOGETHER_MAX: usize = 4;
 /// The part of a period over which its faults begin.
 const BEGIN_WITHIN: u32 = 4;
+/// The part of a period for which its faults last at least, however long they took to begin.
+const LAST_AT_LEAST: u32 = 4;
 /// How long clients pause before a fault: groups quiesce after 2 s without requests.
 const SILENCE: Duration = Duration::from_millis(3_600);
 /// How long the pause continues if no fault follows.
@@ -378,9 +380,9 @@ impl Period<'_> {
         self.resume_clients();
     }
 
-    /// Returns the end of a period that begins now.
-    fn end_from_now(&self) -> Deadline {
-        Deadline::after(self.until.left().unwrap_or_default().min(self.interval))
+    /// Returns the end of a period that lasts for this time from now.
+    fn end_after(&self, time: Duration) -> Deadline {
+        Deadline::after(self.until.left().unwrap_or_default().min(time))
     }
 
     /// Begins the faults one after the other; returns those that last, and the end of the period.
@@ -389,7 +391,7 @@ impl Period<'_> {
         faults: Vec<Box<dyn Fault>>,
         rng: &mut Rng,
     ) -> (Vec<(Box<dyn Fault>, Rng)>, Deadline) {
-        let mut ends = self.end_from_now();
+        let mut ends = self.end_after(self.interval);
         let apart = u64::try_from((self.interval / BEGIN_WITHIN).as_millis()).unwrap_or(u64::MAX);
         let mut lasting: Vec<(Box<dyn Fault>, Rng)> = Vec::new();
         for mut fault in faults {
@@ -411,7 +413,7 @@ impl Period<'_> {
             let name = fault.name();
             // It takes some seconds until replicas move; only then does the period begin.
             if MOVING.contains(&name) {
-                ends = self.end_from_now();
+                ends = self.end_after(self.interval);
             }
             let f = if is_over { name.to_owned() } else { format!("start-{name}") };
             let mut event = effect.event(f);
@@ -427,7 +429,8 @@ impl Period<'_> {
                 lasting.push((fault, own));
             }
         }
-        (lasting, ends)
+        let left = ends.left().unwrap_or_default().max(self.interval / LAST_AT_LEAST);
+        (lasting, self.end_after(left))
     }
 
     fn are_clients_paused(&self) -> bool {
