@@ -87,6 +87,10 @@ const ALLOWED_WITH_DISK_FAULTS: &[(&[&str], &str)] = &[
         "the disk was full on purpose; the node refuses writes and goes on",
     ),
     (
+        &["the disk is in trouble", "no room for the next checkpoint"],
+        "the disk was full on purpose; the node transfers its groups and goes on",
+    ),
+    (
         &["cannot trim an eventual log", "make room"],
         "the disk was full on purpose; the node keeps the log and tries again",
     ),
@@ -100,8 +104,8 @@ const ALLOWED_WITH_DISK_FAULTS: &[(&[&str], &str)] = &[
     ),
     (&["openraft::", "cannot write log segment"], "Raft's message about the same failed write"),
     (
-        &["openraft::", "checkpoint", "input/output error"],
-        "Raft's message about a checkpoint on a disk that fails on purpose; the node stops",
+        &["openraft::", "input/output error"],
+        "Raft's message about any file on a disk that fails on purpose; the node stops",
     ),
     (
         &["openraft::", "the disk is full"],
@@ -384,7 +388,12 @@ mod tests {
 
     #[test]
     fn failed_disk_is_allowed_only_under_faults_of_disks() {
-        for line in ["ERROR the log is poisoned", "ERROR cannot trim an eventual log: make room"] {
+        for line in [
+            "ERROR the log is poisoned",
+            "ERROR cannot trim an eventual log: make room",
+            "ERROR openraft::core: cannot preallocate log segment: Input/output error",
+            "ERROR the disk is in trouble: the disk has no room for the next checkpoint",
+        ] {
             assert_eq!(under("kill", line).validity, Validity::Invalid, "{line}");
             assert_eq!(under("disk", line).validity, Validity::Valid, "{line}");
         }
