@@ -198,7 +198,7 @@ fn invalid_names_and_limits_are_refused() {
     refused(&mut catalog, &limits("z", 1, 1), RejectionCode::UnknownNamespace, "\"z\"");
     changes(&mut catalog, &limits("a", 1, 0));
     let ages = settings("h", |settings| settings.history_ms = HISTORY_MS_MAX + 1);
-    refused(&mut catalog, &ages, RejectionCode::Invalid, "in memory");
+    refused(&mut catalog, &ages, RejectionCode::Invalid, "at most 86400000 ms");
 }
 
 #[test]
