@@ -123,7 +123,16 @@ impl Service {
         loop {
             let deadline = context.deadline;
             let taken = merge.take(BATCH_PORTION, SCAN_PAGE_BYTES_MAX, deadline).await;
-            let taken = taken.map_err(scan_error)?;
+            let taken = match taken.map_err(scan_error) {
+                // A node with a full disk drops the history of the view. A newer one has all remaining keys.
+                Err(ServiceError { kind: ErrorKind::CursorGone { .. }, .. })
+                    if self.coordinator.env.clock.now() < deadline =>
+                {
+                    merge = begin(&namespace).await?;
+                    continue;
+                }
+                taken => taken?,
+            };
             if !self.query_context.is_current(&namespace, merge.epoch(), deadline).await? {
                 namespace = self.query_context.namespace_groups(name, deadline).await?;
                 merge = begin(&namespace).await?;

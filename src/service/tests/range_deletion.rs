@@ -83,3 +83,26 @@ async fn key_that_is_created_again_during_a_deletion_stays() {
     }
     assert!(exists(&leader).await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn deletion_outlasts_the_history_of_its_view() {
+    let world = World::new();
+    let (leader, far) = (world.service(1, true), world.service(2, true));
+    let keys = 4 * limits::BATCH_PORTION as u64;
+    for n in 0..keys {
+        let (key, context) = (format!("{{tag}}{n}").into(), within(&leader, 1_000));
+        leader.write("default", key, value("v").into(), context).await.unwrap();
+    }
+    world.set_round_trip(Duration::from_millis(10));
+    let trimming = async {
+        loop {
+            world.trim(world.index());
+            tokio::time::sleep(Duration::from_millis(7)).await;
+        }
+    };
+    tokio::select! {
+        deleted = delete_all(&far) => assert_eq!(deleted.unwrap(), keys),
+        _ = trimming => {}
+    }
+    assert_eq!(delete_all(&leader).await.unwrap(), 0);
+}
