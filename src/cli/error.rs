@@ -41,7 +41,7 @@ impl CommandError {
             Outcome::Unknown => Self {
                 code: Self::UNKNOWN,
                 text: format!(
-                    "{error}\nwhether it took effect is unknown: read the key before writing again"
+                    "{error}\nwhether it took effect is unknown: check the present state before another change"
                 ),
             },
             Outcome::Applied => {

@@ -6,7 +6,7 @@ use reqwest::Method;
 use reqwest::header::{HeaderValue, InvalidHeaderValue};
 use serde::Serialize;
 
-use super::call::{Call, Repeat};
+use super::call::Call;
 use super::encoding::segment;
 use super::{Client, ClientError, InvalidToken};
 use tetrarch_wire::{
@@ -53,7 +53,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
     pub async fn require_auth(&self, request: &TokenRequest) -> Result<TokenCreated, ClientError> {
         self.create_with("require", request).await
     }
@@ -63,7 +63,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
     pub async fn create_token(&self, request: &TokenRequest) -> Result<TokenCreated, ClientError> {
         self.create_with("tokens", request).await
     }
@@ -73,8 +73,7 @@ impl Client {
         path: &str,
         request: &TokenRequest,
     ) -> Result<TokenCreated, ClientError> {
-        let repeat = if request.token.is_some() { Repeat::Free } else { Repeat::IfSure };
-        let call = Call::new(Method::POST, format!("{AUTH_PATH}/{path}"), repeat).json(request);
+        let call = Call::administrative(Method::POST, format!("{AUTH_PATH}/{path}")).json(request);
         self.call(call).await?.json()
     }
 
@@ -82,7 +81,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
     pub async fn open_auth(&self) -> Result<ChangeReply, ClientError> {
         self.change_auth(Method::POST, "open").await
     }
@@ -91,7 +90,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
     pub async fn put_user(
         &self,
         user: &str,
@@ -104,7 +103,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
     pub async fn delete_user(&self, user: &str) -> Result<ChangeReply, ClientError> {
         self.change_auth(Method::DELETE, &format!("users/{}", segment(user))).await
     }
@@ -113,7 +112,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
     pub async fn put_role(
         &self,
         role: &str,
@@ -126,7 +125,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
     pub async fn delete_role(&self, role: &str) -> Result<ChangeReply, ClientError> {
         self.change_auth(Method::DELETE, &format!("roles/{}", segment(role))).await
     }
@@ -135,7 +134,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
     pub async fn revoke_token(&self, id: &str) -> Result<ChangeReply, ClientError> {
         self.change_auth(Method::DELETE, &format!("tokens/{}", segment(id))).await
     }
@@ -145,15 +144,11 @@ impl Client {
         path: &str,
         change: &impl Serialize,
     ) -> Result<ChangeReply, ClientError> {
-        // A late first try could give back a right that the caller has revoked since.
-        let call = Call::new(Method::PUT, format!("{AUTH_PATH}/{path}"), Repeat::IfSure);
+        let call = Call::administrative(Method::PUT, format!("{AUTH_PATH}/{path}"));
         self.call(call.json(change)).await?.json()
     }
 
     async fn change_auth(&self, method: Method, path: &str) -> Result<ChangeReply, ClientError> {
-        // A deletion that is repeated after it took effect would report that there is nothing.
-        let mut call = Call::new(method, format!("{AUTH_PATH}/{path}"), Repeat::IfSure);
-        call.needs_body = true;
-        self.call(call).await?.json()
+        self.call(Call::administrative(method, format!("{AUTH_PATH}/{path}"))).await?.json()
     }
 }

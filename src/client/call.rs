@@ -106,6 +106,9 @@ pub(super) struct Call<'a> {
     /// Whether the call has a patch. In an eventual namespace only the node that made a patch
     /// recognises its repetition, and a second execution would change the value again.
     pub(super) has_patch: bool,
+    /// Whether an endpoint must answer a probe before it gets the request.
+    /// The request then does not wait at a node that hangs, where its outcome would stay unknown.
+    pub(super) needs_probe: bool,
     /// The first endpoint at which a try may have taken effect.
     pub(super) tried_at: Option<String>,
 }
@@ -113,6 +116,12 @@ pub(super) struct Call<'a> {
 impl<'a> Call<'a> {
     pub(super) fn read(path: String) -> Self {
         Self::new(Method::GET, path, Repeat::Free)
+    }
+
+    /// Returns a change of members, settings or access. No node recognises its repetition, and a late
+    /// first try could undo the caller's next change.
+    pub(super) fn administrative(method: Method, path: String) -> Self {
+        Self { needs_body: true, needs_probe: true, ..Self::new(method, path, Repeat::IfSure) }
     }
 
     pub(super) fn new(method: Method, path: String, repeat: Repeat) -> Self {
@@ -130,6 +139,7 @@ impl<'a> Call<'a> {
             needs_body,
             session: false,
             has_patch: false,
+            needs_probe: false,
             tried_at: None,
         }
     }

@@ -16,7 +16,7 @@
 
 use reqwest::Method;
 
-use super::call::{Call, Idempotency, Repeat};
+use super::call::{Call, Repeat};
 use super::encoding::{encode, segment};
 use super::{Client, ClientError};
 use tetrarch_wire::{
@@ -125,7 +125,7 @@ impl Client {
     ///
     /// As [`Client::put`].
     pub async fn join(&self, request: &JoinRequest) -> Result<ChangeReply, ClientError> {
-        self.change(NODES_PATH, request).await
+        self.change_irreversibly(NODES_PATH, request).await
     }
 
     /// Registers a node with the cluster, with its zone and role. Release 0.2.0 ignores these two.
@@ -134,7 +134,7 @@ impl Client {
     ///
     /// As [`Client::put`].
     pub async fn add_node(&self, request: &NewNode) -> Result<ChangeReply, ClientError> {
-        self.change(NODES_PATH, request).await
+        self.change_irreversibly(NODES_PATH, request).await
     }
 
     /// One index of each group, all of one moment. All writes of the cluster wait meanwhile.
@@ -151,7 +151,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
     pub async fn replace(&self, request: &ReplaceRequest) -> Result<ChangeReply, ClientError> {
         self.change(REPLACE_PATH, request).await
     }
@@ -160,7 +160,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
     pub async fn remove_node(&self, request: &RemoveRequest) -> Result<ChangeReply, ClientError> {
         self.change(REMOVE_PATH, request).await
     }
@@ -172,7 +172,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
     pub async fn drop_node(
         &self,
         node: u64,
@@ -191,7 +191,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
     pub async fn cancel_removal(&self, node: u64) -> Result<ChangeReply, ClientError> {
         self.change(CANCEL_REMOVAL_PATH, &CancelRemovalRequest { node }).await
     }
@@ -200,7 +200,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
     pub async fn move_replica(&self, request: &MoveRequest) -> Result<ChangeReply, ClientError> {
         self.change(MOVE_PATH, request).await
     }
@@ -214,7 +214,7 @@ impl Client {
         &self,
         request: &FinalizeRequest,
     ) -> Result<ChangeReply, ClientError> {
-        self.change(FINALIZE_PATH, request).await
+        self.change_irreversibly(FINALIZE_PATH, request).await
     }
 
     /// The settings that decide about replicas and leaders.
@@ -230,12 +230,12 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
     pub async fn change_cluster_settings(
         &self,
         change: &SettingsChange,
     ) -> Result<ChangeReply, ClientError> {
-        let call = Call::new(Method::PATCH, SETTINGS_PATH.to_owned(), Repeat::Free).json(change);
+        let call = Call::administrative(Method::PATCH, SETTINGS_PATH.to_owned()).json(change);
         self.call(call).await?.json()
     }
 
@@ -252,9 +252,9 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
     pub async fn set_groups(&self, groups: Option<u64>) -> Result<ChangeReply, ClientError> {
-        let call = Call::new(Method::PUT, RESHARDING_PATH.to_owned(), Repeat::Free);
+        let call = Call::administrative(Method::PUT, RESHARDING_PATH.to_owned());
         self.call(call.json(&ReshardOrder { groups })).await?.json()
     }
 
@@ -274,9 +274,9 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`].
+    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
     pub async fn set_cluster_name(&self, name: Option<String>) -> Result<ChangeReply, ClientError> {
-        let call = Call::new(Method::PUT, NAME_PATH.to_owned(), Repeat::Free);
+        let call = Call::administrative(Method::PUT, NAME_PATH.to_owned());
         self.call(call.json(&ClusterName { name })).await?.json()
     }
 
@@ -289,13 +289,23 @@ impl Client {
         self.call(Call::read(format!("{GROUPS_PATH}/{group}"))).await?.json()
     }
 
+    /// Makes a change that may be repeated, since it cannot take effect a second time.
+    async fn change_irreversibly<T: serde::Serialize + Sync>(
+        &self,
+        path: &str,
+        request: &T,
+    ) -> Result<ChangeReply, ClientError> {
+        self.call(Call::new(Method::POST, path.to_owned(), Repeat::Free).json(request))
+            .await?
+            .json()
+    }
+
     async fn change<T: serde::Serialize + Sync>(
         &self,
         path: &str,
         request: &T,
     ) -> Result<ChangeReply, ClientError> {
-        let repeat = Idempotency::Generated.repeat(&self.inner.env);
-        let call = Call::new(Method::POST, path.to_owned(), repeat).json(request);
+        let call = Call::administrative(Method::POST, path.to_owned()).json(request);
         self.call(call).await?.json()
     }
 }

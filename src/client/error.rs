@@ -116,11 +116,16 @@ impl ClientError {
         Self::Unreachable { endpoint: endpoint.to_owned(), reason: NOT_BEGUN.to_owned() }
     }
 
+    /// The error of a request that was not sent, since no node answered its probe.
+    pub(super) fn not_answering(endpoint: &str) -> Self {
+        Self::Unreachable { endpoint: endpoint.to_owned(), reason: NOT_ANSWERING.to_owned() }
+    }
+
     /// Whether certainly no process listens at the address now: a retry has another result only
     /// after something there changes.
     pub(super) fn is_refusal(&self) -> bool {
         matches!(self, Self::Unreachable { reason, .. }
-            if reason != NO_CONNECTION && reason != NOT_BEGUN)
+            if ![NO_CONNECTION, NOT_BEGUN, NOT_ANSWERING].contains(&reason.as_str()))
     }
 
     /// Whether the node sent no response at all.
@@ -290,6 +295,9 @@ const NO_CONNECTION: &str = "no connection within a second";
 
 /// The reason of a request that the node did not begin.
 const NOT_BEGUN: &str = "it did not accept the request";
+
+/// The reason why an endpoint did not get a request that needs a probe.
+const NOT_ANSWERING: &str = "it did not answer a probe, so the request was not sent";
 
 const KEY_NOT_FOUND: &str = "key_not_found";
 const LEASE_NOT_FOUND: &str = "lease_not_found";

@@ -5,7 +5,7 @@
 //! effect, at other endpoints too, until the timeout. By default a write carries a random
 //! `Idempotency-Key`, by which the server recognises a retry. The client may therefore retry a
 //! write even after its response was lost, and the outcome is `unknown` only when the timeout has
-//! passed.
+//! passed. Changes of members, settings and access take no such key, and can be `unknown` earlier.
 //!
 //! Promises: a call ends within its timeout. The client skips an unreachable endpoint for a moment
 //! and sends an endpoint nothing before its `Retry-After` is over. Requests go straight to the

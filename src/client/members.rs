@@ -3,7 +3,7 @@
 //! Why it exists: a lock, a watch or an archive can outlive all nodes that it was started with.
 //! Promises: a client that ends within a second sends no request for this, and a pinned client never
 //! does. An address gets the token only after it has shown the id of the cluster. No call waits for
-//! any of this. The task ends with the last clone of the client.
+//! any of this, only for its own probe. The task ends with the last clone of the client.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 
 use super::auth::Authorization;
 use super::call::Call;
-use super::{Answer, Client, ExpectedCluster, HttpVersion, Inner, RetryPolicy};
+use super::retry::classify;
+use super::{Answer, Client, ClientError, ExpectedCluster, HttpVersion, Inner, RetryPolicy};
 use crate::limits;
 use tetrarch_wire::{CLUSTER_PATH, ClusterView, MEMBERS_PATH, MembersView};
 
@@ -124,6 +125,32 @@ impl Client {
             Err(_) => return limits::CLIENT_MEMBERS_EVERY_OLDER,
         }
         if is_older { limits::CLIENT_MEMBERS_EVERY_OLDER } else { limits::CLIENT_MEMBERS_EVERY }
+    }
+
+    /// Checks that a node answers at an address, if the client may know another one. The probe has a path
+    /// of the API, since a proxy may pass on no others.
+    pub(super) async fn check_node_answers(
+        &self,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<(), ClientError> {
+        if self.endpoints().len() == 1 && !self.inner.members.is_running.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let (http, call) = (&self.inner.http, Call::read(MEMBERS_PATH.to_owned()));
+        let answer = match http.send(self.request(http, address, &call, timeout)).await {
+            Ok(response) => Answer::read(response, address).await,
+            Err(error) => Err(classify(address, &error)),
+        };
+        let is_of_a_node = |answer: &Answer| {
+            answer.status < 500
+                || matches!(ClientError::of(answer, false), ClientError::Refused { .. })
+        };
+        match answer {
+            Ok(answer) if is_of_a_node(&answer) => Ok(()),
+            Err(error @ ClientError::Unreachable { .. }) => Err(error),
+            Ok(_) | Err(_) => Err(ClientError::not_answering(address)),
+        }
     }
 
     /// Returns to an endpoint that is ready again, if it still belongs to the cluster.

@@ -34,7 +34,7 @@ impl Client {
     pub async fn begin_restore(&self, begin: &RestoreBegin) -> Result<RestoreRun, ClientError> {
         // A second execution takes over from the first.
         let call = self.restore_call(Method::POST, RESTORES_PATH.to_owned(), Repeat::Free);
-        self.call(call.json(begin)).await?.json()
+        self.call(Call { needs_probe: true, ..call.json(begin) }).await?.json()
     }
 
     /// Records what a run has written.

@@ -326,6 +326,9 @@ impl Client {
             // Boxed, because every call would be larger by this future.
             Box::pin(self.check_cluster_at(endpoint, timeout.min(share))).await?;
         }
+        if call.needs_probe {
+            Box::pin(self.check_node_answers(endpoint, timeout.min(share))).await?;
+        }
         let http = self.http_for(endpoint, call, timeout).await?;
         let timeout = timeout.saturating_sub(self.inner.env.clock.now().since(began));
         let request = self.request(http, endpoint, call, timeout);

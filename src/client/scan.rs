@@ -246,7 +246,7 @@ impl Client {
         query.add_bytes("prefix", prefix);
         let mut call =
             Call::new(Method::DELETE, query.path(), Repeat::IfEnded).header(KV_CONFIRM, "prefix");
-        call.needs_body = true;
+        (call.needs_body, call.needs_probe) = (true, true);
         Ok(self.call(call).await?.json::<Deleted>()?.deleted)
     }
 }

@@ -16,6 +16,7 @@ use tetrarch_wire::{
     KV_REPLAYED, NodeView, Outcome, TokenRequest,
 };
 
+mod administration;
 mod expected_cluster;
 mod http2;
 mod leases;

@@ -16,7 +16,7 @@ async fn a_write_that_was_certainly_not_applied_is_retried() {
 }
 
 /// Responses after which a write may have taken effect.
-fn losses() -> Vec<Step> {
+pub(super) fn losses() -> Vec<Step> {
     vec![
         Step::Problem(504, "timeout", "unknown"),
         Step::Answer(502, "a proxy's page"),
@@ -55,14 +55,10 @@ async fn retried_write_keeps_its_idempotency_key() {
 
 #[tokio::test]
 async fn refused_retry_leaves_outcome_unknown() {
-    let refusals = || vec![Step::Lose, Step::Problem(401, "unauthenticated", "not_applied")];
-    let (url, _script) = serve(refusals()).await;
+    let steps = vec![Step::Lose, Step::Problem(401, "unauthenticated", "not_applied")];
+    let (url, _script) = serve(steps).await;
     let error = client(&[&url], 20_000).put("default", b"k", Bytes::new()).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
-    let (url, _script) = serve(refusals()).await;
-    let request = TokenRequest { token: Some("t".repeat(32)), ..TokenRequest::default() };
-    let error = client(&[&url], 20_000).require_auth(&request).await.unwrap_err();
-    assert_eq!(error.outcome(), Outcome::Unknown, "it may have the only token: {error}");
 }
 
 #[tokio::test]

@@ -1,0 +1,81 @@
+//! Tests of changes whose late execution would undo a newer change.
+
+use super::retries::losses;
+use super::*;
+
+const CHANGES: [&str; 9] =
+    ["remove", "cancel", "settings", "groups", "name", "require", "token", "revoke", "open"];
+
+/// A response that each of the calls can read.
+const DONE: Step =
+    Step::Answer(200, r#"{"epoch":2,"nodes":[],"id":"i","user":"u","token":"t","deleted":1}"#);
+
+async fn change(client: &Client, name: &str) -> Result<(), Outcome> {
+    let token = TokenRequest { token: Some("t".repeat(32)), ..TokenRequest::default() };
+    let settings = wire::SettingsChange::default();
+    let result = match name {
+        "remove" => client.drop_node(2, None).await.map(drop),
+        "cancel" => client.cancel_removal(2).await.map(drop),
+        "settings" => client.change_cluster_settings(&settings).await.map(drop),
+        "groups" => client.set_groups(Some(4)).await.map(drop),
+        "name" => client.set_cluster_name(None).await.map(drop),
+        "require" => client.require_auth(&token).await.map(drop),
+        "token" => client.create_token(&token).await.map(drop),
+        "revoke" => client.revoke_token("i").await.map(drop),
+        "open" => client.open_auth().await.map(drop),
+        "prefix" => client.delete_prefix("default", b"a/").await.map(drop),
+        _ => panic!("there is no change {name}"),
+    };
+    result.map_err(|error| error.outcome())
+}
+
+#[tokio::test]
+async fn change_is_repeated_only_if_it_had_no_effect() {
+    for name in CHANGES {
+        for loss in losses() {
+            let refusal = Step::Problem(503, "no_leader", "not_applied");
+            let (url, script) = serve(vec![refusal, loss, DONE]).await;
+            assert_eq!(
+                change(&client(&[&url], 60_000), name).await,
+                Err(Outcome::Unknown),
+                "{name}"
+            );
+            assert_eq!(script.seen.lock().len(), 2, "{name}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn finalizing_is_repeated() {
+    let (url, _) = serve(vec![Step::Lose, DONE]).await;
+    let request = wire::FinalizeRequest { without: None };
+    client(&[&url], 60_000).finalize_upgrade(&request).await.unwrap();
+}
+
+/// Makes a change with a working endpoint, and one that hangs or is the proxy of a dead node.
+async fn change_beside_a_failed_endpoint(name: &str, hangs: bool) {
+    let methods = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&methods);
+    let router = axum::Router::new().fallback(move |method: axum::http::Method| async move {
+        seen.lock().push(method.to_string());
+        if hangs {
+            std::future::pending::<()>().await;
+        }
+        axum::http::StatusCode::BAD_GATEWAY
+    });
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let failed = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move { axum::serve(listener, router).await });
+    let (working, script) = serve(vec![DONE]).await;
+    assert_eq!(change(&client(&[&failed, &working], 15_000), name).await, Ok(()), "{name}");
+    assert_eq!(*methods.lock(), ["GET"], "{name}");
+    assert_eq!(script.seen.lock().len(), 1, "{name}");
+}
+
+#[tokio::test]
+async fn failed_endpoint_gets_only_a_probe() {
+    for name in CHANGES.into_iter().chain(["prefix"]) {
+        change_beside_a_failed_endpoint(name, false).await;
+    }
+    change_beside_a_failed_endpoint("remove", true).await;
+}
