@@ -5,7 +5,7 @@
 //! order of the other steps before it reports a mismatch. A write with an unknown outcome gets each
 //! index that a response shows and no other request has, or an index that no response shows.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde_json::Value as Json;
 
@@ -41,6 +41,10 @@ impl Set {
         self.0.get(step / 64).is_some_and(|word| word >> (step % 64) & 1 == 1)
     }
 
+    fn without(&self, other: &Self) -> Self {
+        Self(self.0.iter().zip(&other.0).map(|(own, other)| own & !other).collect())
+    }
+
     fn is_within(&self, other: &Self) -> bool {
         self.0.iter().zip(&other.0).all(|(own, other)| own & !other == 0)
     }
@@ -55,6 +59,40 @@ struct Prefix {
     last: Stamp,
 }
 
+/// The prefixes that one search has yet to continue, and those that it has continued.
+struct Frontier {
+    /// Whether the prefix with the lowest sum of [`Search::cost`] comes first. Otherwise the search is depth-first.
+    is_by_cost: bool,
+    stacks: BTreeMap<usize, Vec<Prefix>>,
+    /// The sets of steps of visited prefixes, by the prefix without its optional steps.
+    visited: HashMap<Prefix, Vec<Set>>,
+}
+
+impl Frontier {
+    fn new(steps: usize, is_by_cost: bool) -> Self {
+        let empty = Prefix { done: Set::new(steps), state: State::default(), last: 0 };
+        Self { is_by_cost, stacks: [(0, vec![empty])].into(), visited: HashMap::new() }
+    }
+
+    fn push(&mut self, cost: usize, prefix: Prefix) {
+        self.stacks.entry(if self.is_by_cost { cost } else { 0 }).or_default().push(prefix);
+    }
+
+    fn pop(&mut self) -> Option<(usize, Prefix)> {
+        self.stacks.iter_mut().find_map(|(cost, stack)| Some((*cost, stack.pop()?)))
+    }
+
+    /// Records a prefix, and returns whether it allows new orders. It allows none if a visited prefix
+    /// differs only in lacking some of its optional steps.
+    fn visit(&mut self, prefix: &Prefix, optional: &Set) -> bool {
+        let required = Prefix { done: prefix.done.without(optional), ..prefix.clone() };
+        let sets = self.visited.entry(required).or_default();
+        let is_new = !sets.iter().any(|set| set.is_within(&prefix.done));
+        sets.extend(is_new.then(|| prefix.done.clone()));
+        is_new
+    }
+}
+
 struct Search<'a> {
     space: &'a Space,
     steps: &'a [Step<'a>],
@@ -62,6 +100,8 @@ struct Search<'a> {
     before: Vec<Set>,
     /// The indexes that a write without a position may have.
     indexes: BTreeSet<u64>,
+    /// For each key, the indexes of the ETags that responses show.
+    shown: HashMap<String, BTreeSet<u64>>,
 }
 
 /// Returns whether a step that certainly happened must come before another one.
@@ -97,6 +137,20 @@ fn free_indexes(space: &Space, steps: &[Step<'_>]) -> BTreeSet<u64> {
     indexes
 }
 
+fn shown_indexes(steps: &[Step<'_>]) -> HashMap<String, BTreeSet<u64>> {
+    let mut shown: HashMap<_, BTreeSet<_>> = HashMap::new();
+    for step in steps {
+        let Some(seen) = &step.seen else { continue };
+        walk(seen, &mut |object| {
+            if let Some(key) = object.get("key").and_then(Json::as_str).or(step.key()) {
+                let index = object.get("etag").and_then(Json::as_str).and_then(index_of);
+                shown.entry(key.to_owned()).or_default().extend(index);
+            }
+        });
+    }
+    shown
+}
+
 /// Replays the steps of a namespace, until `is_late` returns true.
 pub(super) fn replay(space: &Space, steps: &[Step<'_>], is_late: &dyn Fn() -> bool) -> Replay {
     let before = steps.iter().map(|step| {
@@ -105,24 +159,34 @@ pub(super) fn replay(space: &Space, steps: &[Step<'_>], is_late: &dyn Fn() -> bo
         earlier.map(|it| it.0).chain(step.after.iter().copied()).for_each(|it| set.insert(it));
         set
     });
-    let search =
-        Search { space, steps, before: before.collect(), indexes: free_indexes(space, steps) };
-    let mut stack = vec![Prefix { done: Set::new(steps.len()), state: State::default(), last: 0 }];
-    let mut visited = HashSet::new();
+    let search = Search {
+        space,
+        steps,
+        before: before.collect(),
+        indexes: free_indexes(space, steps),
+        shown: shown_indexes(steps),
+    };
+    let optional = search.optional();
+    // Two complete searches take turns. The depth-first one is fast in most histories, but it tries all
+    // orders of the unknown writes before it corrects an early choice.
+    let [mut frontier, mut other] = [false, true].map(|it| Frontier::new(steps.len(), it));
     let mut best: Option<(usize, Prefix)> = None;
-    while let Some(mut prefix) = stack.pop() {
+    while let Some((cost, mut prefix)) = frontier.pop() {
         search.take_reads(&mut prefix);
         let left = search.open(&prefix).filter(|(_, step)| step.seen.is_some()).count();
         if left == 0 {
             return Replay::Explained;
         }
-        if !visited.insert(prefix.clone()) {
+        if !frontier.visit(&prefix, &optional) {
             continue;
         }
         if is_late() {
             return Replay::Unfinished;
         }
-        stack.extend(search.continuations(&prefix));
+        for (added, longer) in search.continuations(&prefix) {
+            frontier.push(cost + added, longer);
+        }
+        std::mem::swap(&mut frontier, &mut other);
         if best.as_ref().is_none_or(|(least, _)| left < *least) {
             best = Some((left, prefix));
         }
@@ -133,6 +197,14 @@ pub(super) fn replay(space: &Space, steps: &[Step<'_>], is_late: &dyn Fn() -> bo
 impl<'a> Search<'a> {
     fn open(&self, prefix: &Prefix) -> impl Iterator<Item = (usize, &'a Step<'a>)> {
         self.steps.iter().enumerate().filter(|(number, _)| !prefix.done.has(*number))
+    }
+
+    /// Returns the steps that need not happen, and that no other step needs.
+    fn optional(&self) -> Set {
+        let mut unknown = Set::new(self.steps.len());
+        let steps = self.steps.iter().enumerate();
+        steps.filter(|(_, step)| step.seen.is_none()).for_each(|it| unknown.insert(it.0));
+        self.before.iter().fold(unknown, |set, needed| set.without(needed))
     }
 
     /// Returns the steps that may come next.
@@ -199,8 +271,22 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Returns the prefixes that are one change longer, the most likely one last.
-    fn continuations(&self, prefix: &Prefix) -> Vec<Prefix> {
+    /// Returns how unlikely a step is at this place. That orders the search, and changes no verdict.
+    fn cost(&self, prefix: &Prefix, step: &Step<'_>, at: Stamp) -> usize {
+        let skips_index =
+            self.indexes.range(prefix.last / 2 + 1..).next().is_some_and(|it| *it < at / 2);
+        let is_shown = |key: &str| self.shown.get(key).is_some_and(|it| it.contains(&(at / 2)));
+        match (&step.seen, step.key().map(is_shown)) {
+            (Some(_), _) => 0,
+            _ if at % 2 == 1 => 1,
+            (_, Some(true)) if !skips_index && at > prefix.last => 0,
+            (_, Some(true) | None) if !skips_index => 2,
+            _ => 5,
+        }
+    }
+
+    /// Returns the prefixes that are one change longer, with its cost; the most likely one last.
+    fn continuations(&self, prefix: &Prefix) -> Vec<(usize, Prefix)> {
         let ready = self.ready(prefix);
         let writes = self.open(prefix).filter(|(_, step)| !step.is_read);
         let next_index = writes.filter_map(|(_, step)| self.index(step)).min().unwrap_or(u64::MAX);
@@ -220,7 +306,7 @@ impl<'a> Search<'a> {
                 let Some(state) = self.after(prefix, step, at) else { continue };
                 let mut done = prefix.done.clone();
                 done.insert(*number);
-                let longer = Prefix { done, state, last: at };
+                let longer = (self.cost(prefix, step, at), Prefix { done, state, last: at });
                 if step.seen.is_some() { known.push(longer) } else { unknown.push(longer) }
             }
         }
@@ -229,7 +315,7 @@ impl<'a> Search<'a> {
         let expired = prefix.state.expiring(now, &named).into_iter().map(|expiring| {
             let mut longer = prefix.clone();
             longer.state.expire(&expiring);
-            longer
+            (0, longer)
         });
         unknown.into_iter().chain(expired).chain(known).collect()
     }

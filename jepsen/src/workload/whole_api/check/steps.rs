@@ -71,6 +71,16 @@ impl<'a> Step<'a> {
         Self { of, action, lease, seen, position, is_read, begin, end, after: Vec::new() }
     }
 
+    /// Returns its key, if it reads or writes a single one.
+    pub(super) fn key(&self) -> Option<&str> {
+        match &self.action {
+            Action::Line(line) => Some(line.key()),
+            Action::Op(Op::Get(get)) => Some(&get.key),
+            Action::Op(Op::Write(write, _)) => Some(&write.key),
+            _ => None,
+        }
+    }
+
     /// Returns whether it has succeeded in attaching something to its lease.
     fn has_attached(&self) -> bool {
         let Some(seen) = self.seen.as_ref().filter(|seen| code(seen).is_empty()) else {

@@ -398,3 +398,32 @@ fn cases_count_only_answered_requests() {
     assert!(!counts.contains_key("forbidden: get"));
     assert_eq!(cases::count(&run.script.history(), true)["forbidden: get"], 0);
 }
+
+#[test]
+fn many_unknown_writes_do_not_hide_a_wrong_read() {
+    for (value, kinds) in [("v", vec![]), ("w", vec!["wrong-response"])] {
+        let mut run = Run::default();
+        for _ in 0..40 {
+            let delete = Write { change: Change::Delete, ..put(B, "", Expiry::Never) };
+            run.lost(alone(delete), Kind::Info);
+        }
+        run.create(A, "v", Expiry::Never, 5);
+        run.create(B, "v", Expiry::Never, 6);
+        run.read(A, 9, Some((value, 5)));
+        assert_eq!(run.kinds(), kinds);
+    }
+}
+
+#[test]
+fn order_of_many_unknown_writes_is_found() {
+    let mut run = Run::default();
+    let keys: Vec<String> = (0..14).map(|number| format!("k{number}")).collect();
+    for key in &keys {
+        run.lost(alone(put(key, "v", Expiry::Never)), Kind::Info);
+    }
+    run.create(A, "v", Expiry::Never, 30);
+    for (number, key) in (0..).zip(&keys) {
+        run.read(key, 30, Some(("v", 10 + number * 5 % 14)));
+    }
+    assert!(run.kinds().is_empty());
+}
