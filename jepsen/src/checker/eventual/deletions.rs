@@ -30,6 +30,20 @@ const WITHOUT_ABSENCE: &[&str] =
 #[derive(Clone, Copy, Debug)]
 pub struct Deletions;
 
+impl Deletions {
+    /// The entry in `extra` of an operation whose node has reported a state sync.
+    pub const HAS_SYNCED: &str = "has-synced";
+
+    /// Returns whether a node was absent, and no operation has seen a state sync. Without one, nothing
+    /// can reappear in the way that this checker tests.
+    pub fn lacks_state_sync(history: &History) -> bool {
+        let was_absent = windows(history)
+            .iter()
+            .any(|window| window.has_effect() && !WITHOUT_ABSENCE.contains(&window.name.as_str()));
+        was_absent && !history.events.iter().any(|event| event.extra.contains_key(Self::HAS_SYNCED))
+    }
+}
+
 /// The operations on an item.
 #[derive(Default)]
 struct Item<'a> {
@@ -76,12 +90,7 @@ impl Checker for Deletions {
         let figures = json!({
             "items": items.len(), "deletions": deleted, "state_syncs": whole, "state_syncs_cut": cut,
         });
-        // Without a state sync nothing can reappear in the way that this tests: if a node was
-        // absent, there must be one.
-        let broken = windows(history)
-            .iter()
-            .any(|window| window.has_effect() && !WITHOUT_ABSENCE.contains(&window.name.as_str()));
-        let untried = broken && !syncs.is_empty() && whole + cut == 0;
+        let untried = Self::lacks_state_sync(history) && !syncs.is_empty() && whole + cut == 0;
         if untried && findings.is_empty() {
             let words = "faults were in force, but there was no state sync, which could make items reappear";
             return Verdict::unknown(self.name(), words).with_figures(figures);

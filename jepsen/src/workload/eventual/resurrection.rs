@@ -25,9 +25,7 @@ use crate::checker::Checker;
 use crate::checker::anomalies::{at, int};
 use crate::checker::eventual::{Agreement, Availability, Deletions};
 use crate::completion::{Completion, OperationOutcome};
-use crate::history::{History, Kind, Value};
-use crate::nemesis::RESHARD;
-use crate::report::windows;
+use crate::history::{History, Value};
 use crate::workload::test_namespace::foreign;
 use crate::workload::{ClientId, Task, Workload, requests};
 
@@ -43,8 +41,8 @@ const DEAD: usize = 30;
 const BALLAST: usize = 700;
 /// The maximum log size of each namespace at a node: some seconds of this workload.
 const LOG_KIB: u32 = 24;
-/// The number of creations that a node must miss, so that they exceed the logs and the buffers of its links.
-const MISSED_MIN: usize = 200;
+/// One creation in so many also reads whether its node has had a state sync.
+const SYNC_READ_ONE_IN: i64 = 25;
 /// The number of an element of a set, which has none.
 const MEMBER: i64 = -1;
 
@@ -156,13 +154,9 @@ impl Workload for Resurrection {
         vec![("create", 60), ("delete", 40), ("read", 10)]
     }
 
-    /// A resharding takes a part of its period, so the node is often cut off too briefly.
+    /// A node is often absent too briefly to miss more writes than the logs keep.
     fn may_end(&self, history: &History) -> bool {
-        let created = history.events.iter().filter(|it| it.f == "create" && it.kind == Kind::Ok);
-        let missed = windows(history).into_iter().filter(|it| it.name == RESHARD).map(|window| {
-            created.clone().filter(|it| (window.begin..window.end).contains(&it.time)).count()
-        });
-        missed.max().is_none_or(|most| most >= MISSED_MIN)
+        !Deletions::lacks_state_sync(history)
     }
 }
 
@@ -220,7 +214,14 @@ impl ItemAtNode<'_> {
             _ => eventual_requests::put(&self.space, &self.key(), text, None),
         };
         let reply = self.api.send(self.node, request).await;
-        eventual_requests::written(&reply, task.value.clone())
+        let mut completion = eventual_requests::written(&reply, task.value.clone());
+        if number % SYNC_READ_ONE_IN == 0
+            && matches!(completion.outcome, OperationOutcome::Ok)
+            && eventual_requests::metric_sum(self.api, self.node, "state_syncs_total").await > 0
+        {
+            completion.extra.insert(Deletions::HAS_SYNCED.into(), Value::Bool(true));
+        }
+        completion
     }
 
     async fn delete(&self, task: &Task) -> Completion {
