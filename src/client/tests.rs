@@ -154,6 +154,23 @@ async fn serve(steps: Vec<Step>) -> (String, Script) {
     (url, script)
 }
 
+/// Starts a server that hangs, or else is the proxy of a dead node. Returns its URL and the methods that it gets.
+async fn serve_failure(hangs: bool) -> (String, Arc<Mutex<Vec<String>>>) {
+    let methods = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&methods);
+    let router = axum::Router::new().fallback(move |method: axum::http::Method| async move {
+        seen.lock().push(method.to_string());
+        if hangs {
+            std::future::pending::<()>().await;
+        }
+        axum::http::StatusCode::BAD_GATEWAY
+    });
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move { axum::serve(listener, router).await });
+    (url, methods)
+}
+
 /// The timeout of calls that must not reach it on the real clock.
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -52,20 +52,9 @@ async fn finalizing_is_repeated() {
     client(&[&url], 60_000).finalize_upgrade(&request).await.unwrap();
 }
 
-/// Makes a change with a working endpoint, and one that hangs or is the proxy of a dead node.
+/// Makes a change with a working endpoint, and one of [`serve_failure`].
 async fn change_beside_a_failed_endpoint(name: &str, hangs: bool) {
-    let methods = Arc::new(Mutex::new(Vec::new()));
-    let seen = Arc::clone(&methods);
-    let router = axum::Router::new().fallback(move |method: axum::http::Method| async move {
-        seen.lock().push(method.to_string());
-        if hangs {
-            std::future::pending::<()>().await;
-        }
-        axum::http::StatusCode::BAD_GATEWAY
-    });
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let failed = format!("http://{}", listener.local_addr().unwrap());
-    tokio::spawn(async move { axum::serve(listener, router).await });
+    let (failed, methods) = serve_failure(hangs).await;
     let (working, script) = serve(vec![DONE]).await;
     assert_eq!(change(&client(&[&failed, &working], 15_000), name).await, Ok(()), "{name}");
     assert_eq!(*methods.lock(), ["GET"], "{name}");
