@@ -245,6 +245,7 @@ fn finally(items: &Items<'_>, end: &Event, findings: &mut Findings) {
 mod tests {
     use super::*;
     use crate::checker::verdict::Validity;
+    use crate::history::Process;
     use crate::history::test_script::Script;
 
     fn op(script: &mut Script, f: &str, data_type: &str, number: i64, at_node: u32) {
@@ -267,6 +268,18 @@ mod tests {
         let verdict = Deletions.check(&script.history(), Budget::default());
         assert_ne!(verdict.validity, Validity::Unknown);
         verdict.anomalies.into_iter().map(|anomaly| anomaly.kind).collect()
+    }
+
+    #[test]
+    fn absence_of_a_node_needs_a_state_sync() {
+        for (fault, is_needed) in [("start-pause", true), ("start-clock", false)] {
+            let mut script = Script::default();
+            script.event(0, Kind::Info, fault, Value::Nil).process = Process::Nemesis;
+            op(&mut script, "create", "lww", 7, 1);
+            assert_eq!(Deletions::lacks_state_sync(&script.history()), is_needed, "{fault}");
+            script.last_two()[1].with(Deletions::HAS_SYNCED, Value::Bool(true));
+            assert!(!Deletions::lacks_state_sync(&script.history()), "{fault}");
+        }
     }
 
     #[test]

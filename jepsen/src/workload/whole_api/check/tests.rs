@@ -404,8 +404,12 @@ fn many_unknown_writes_do_not_hide_a_wrong_read() {
     for (value, kinds) in [("v", vec![]), ("w", vec!["wrong-response"])] {
         let mut run = Run::default();
         for _ in 0..40 {
+            // In a transaction, the deletion of a missing key succeeds, so every subset may have happened.
             let delete = Write { change: Change::Delete, ..put(B, "", Expiry::Never) };
-            run.lost(alone(delete), Kind::Info);
+            run.lost(
+                Op::Txn(Txn { then: vec![Line::Write(delete)], ..Txn::default() }),
+                Kind::Info,
+            );
         }
         run.create(A, "v", Expiry::Never, 5);
         run.create(B, "v", Expiry::Never, 6);
