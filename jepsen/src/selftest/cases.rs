@@ -100,6 +100,8 @@ pub const CASES: &[SelfTestCase] = &[
         "the leader's read barrier ignores the indexes that it sent to followers",
     )
     .by("register", "slow:leaders")
+    // A follower and then the leader must read the same key within one stall.
+    .rate(1500)
     .flags(ONE_GROUP)
     .seconds(30),
     SelfTestCase::new("cas-old-value", "a condition is compared with a value of just before, too"),
