@@ -19,9 +19,12 @@ use super::{Fault, FaultEffect, SLOW, keyword, map, nodes, targets};
 use crate::cluster::{Cluster, DiskFault, InjectError, LinkShape, StallFault};
 use crate::history::Value;
 
-/// The nodes whose threads stall; `machine`: other programs load every processor; `latency`: see
-/// [`LATENCY`].
-pub(super) const VARIANTS: &[&str] = &["leaders", "all", "one", "machine", LATENCY];
+/// The nodes whose threads stall; `machine`: other programs load every processor; [`LATENCY`];
+/// [`FREQUENT`].
+pub(super) const VARIANTS: &[&str] = &["leaders", "all", "one", "machine", LATENCY, FREQUENT];
+/// The threads of the leaders stall briefly and often. Few stalls fall between the commit of an
+/// entry and its application, so a test of that interval needs many.
+const FREQUENT: &str = "frequent";
 /// Every sync and every message between nodes takes longer: when a leader is lost, the other nodes
 /// do not know yet everything that it has acknowledged, and a new leader takes a while to commit
 /// its first entry.
@@ -37,10 +40,14 @@ const STALLS: std::ops::Range<u64> = 20..400;
 /// Every second time the stall is as short as this. A leader answers nothing while all of its
 /// threads stall; if it continues at once with other threads, it shows what it has not applied yet.
 const SHORT_STALLS: std::ops::Range<u64> = 20..120;
+/// The stalls of [`FREQUENT`], which last for a few reads.
+const FREQUENT_STALLS: std::ops::Range<u64> = 5..20;
 /// How often a thread stalls, of a million times that a thread wakes another one. The next value is
 /// used if no thread stalled: a busy node should not stall all the time, and an idle one should
 /// stall now and then.
 const CHANCES: [i64; 4] = [2_000, 10_000, 50_000, 250_000];
+/// The same for [`FREQUENT`].
+const FREQUENT_CHANCES: [i64; 4] = [250_000; 4];
 /// How long to wait for a stall with each of these values.
 const EFFECT_WITHIN: Duration = Duration::from_millis(500);
 /// How often the counters are read.
@@ -95,9 +102,16 @@ impl Fault for Slow {
     async fn begin(&mut self, cluster: &Cluster, rng: &mut Rng) -> FaultEffect {
         let kind = targets::variant(self.fixed, VARIANTS, rng);
         self.has_latency = kind == LATENCY;
-        let variant = if kind == LATENCY { "all" } else { kind };
+        let variant = match kind {
+            LATENCY => "all",
+            FREQUENT => "leaders",
+            _ => kind,
+        };
         let targets = targets::targets(cluster, variant, rng).await;
-        let stalls = if rng.bool() { STALLS } else { SHORT_STALLS };
+        let (stalls, chances) = match kind {
+            FREQUENT => (FREQUENT_STALLS, FREQUENT_CHANCES),
+            _ => (if rng.bool() { STALLS } else { SHORT_STALLS }, CHANCES),
+        };
         let (still, late) = (rng.u64(stalls), rng.u64(SYNCS));
         let time = Duration::from_millis(still);
         let disk = DiskFault { sync_delay: Duration::from_millis(late), ..DiskFault::default() };
@@ -136,7 +150,7 @@ impl Fault for Slow {
         if kind == LATENCY {
             set_links(cluster, link);
         }
-        for ppm in CHANCES {
+        for ppm in chances {
             let setting = targets.iter().map(async |node| match kind {
                 LATENCY => (*node, cluster.set_disk(*node, disk).await),
                 _ => (*node, cluster.set_stalls(*node, StallFault { time, ppm }).await),

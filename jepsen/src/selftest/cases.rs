@@ -99,10 +99,11 @@ pub const CASES: &[SelfTestCase] = &[
         "barrier-ignores-told",
         "the leader's read barrier ignores the indexes that it sent to followers",
     )
-    .by("register", "slow:leaders")
+    .by("register", "slow:frequent")
     // A follower and then the leader must read the same key within one stall.
     .rate(1500)
-    .flags(ONE_GROUP)
+    // One thread stalls while the other answers. With one thread or four, the bug did not show.
+    .flags(&["--groups", "1", "--worker-threads", "2"])
     .seconds(30),
     SelfTestCase::new("cas-old-value", "a condition is compared with a value of just before, too"),
     SelfTestCase::new("swapped-answers", "requests of a batch get each other's answers")
