@@ -41,6 +41,14 @@ impl Checker for ModelChecker {
     }
 
     fn check(&self, history: &History, budget: Budget) -> Verdict {
+        let clock = Clock::default();
+        Self::check_until(history, &|| u128::from(clock.now()) > budget.time.as_nanos())
+    }
+}
+
+impl ModelChecker {
+    /// Checks a history until `is_late`, which is called for each visited prefix, returns true.
+    fn check_until(history: &History, is_late: &dyn Fn() -> bool) -> Verdict {
         let Some(mut calls) = call::recorded(history) else {
             return Verdict::unknown(NAME, "the history has operations of another workload");
         };
@@ -69,12 +77,10 @@ impl Checker for ModelChecker {
                 first_answers.insert((call.user, key), answer);
             }
         }
-        let clock = Clock::default();
-        let is_late = || u128::from(clock.now()) > budget.time.as_nanos();
         let mut unfinished = 0;
         for Steps(steps) in namespaces.values() {
             let Some(first) = steps.first() else { continue };
-            match search::replay(&first.of.call.space, steps, &is_late) {
+            match search::replay(&first.of.call.space, steps, is_late) {
                 Replay::Explained => {}
                 Replay::Unfinished => unfinished += 1,
                 Replay::Stuck(obstacles) => report(&mut findings, steps, &obstacles),

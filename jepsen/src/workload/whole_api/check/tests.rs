@@ -1,10 +1,11 @@
 //! Tests of the checker: each right history has a wrong one that differs in one response.
 
+use std::cell::Cell;
+
 use serde_json::{Value as Json, json};
 
 use super::ModelChecker;
 use crate::checker::verdict::Validity;
-use crate::checker::{Budget, Checker};
 use crate::history::test_script::Script;
 use crate::history::{Kind, Process, Value};
 use crate::workload::whole_api::call::{
@@ -16,6 +17,8 @@ use crate::workload::whole_api::model::{refusal, with};
 
 const A: &str = KEYS[0];
 const B: &str = KEYS[1];
+/// The most prefixes that the search may visit for a history of these tests.
+const PREFIXES_MAX: u32 = 2_000;
 
 /// A history of one namespace in group 1.
 #[derive(Default)]
@@ -99,7 +102,10 @@ impl Run {
         for (from, millis) in &self.pauses {
             history.events[*from..].iter_mut().for_each(|event| event.time += millis * 1_000_000);
         }
-        let verdict = ModelChecker.check(&history, Budget::default());
+        let visited = Cell::new(0);
+        let is_late = || visited.replace(visited.get() + 1) >= PREFIXES_MAX;
+        let verdict = ModelChecker::check_until(&history, &is_late);
+        assert!(visited.get() <= PREFIXES_MAX, "the search visits too many prefixes");
         assert_ne!(verdict.validity, Validity::Unknown, "{}", verdict.reason);
         verdict.anomalies.into_iter().map(|anomaly| anomaly.kind).collect()
     }
