@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::page::Page;
+use super::page::Page;
 use crate::support::cluster::Cluster;
 
 /// Checks that there is an example for each request that the cluster's description lists.

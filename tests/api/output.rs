@@ -4,7 +4,7 @@
 //! that line; alone on a line, it stands for any number of lines. A line that begins with a space
 //! continues the line before it.
 
-use crate::form;
+use super::form;
 
 /// Stands for omitted text.
 pub(crate) const OMITTED: &str = "…";

@@ -13,8 +13,8 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
-use crate::output::{OMITTED, lines_before_omission};
-use crate::page::Example;
+use super::output::{OMITTED, lines_before_omission};
+use super::page::Example;
 use crate::support::cluster::Cluster;
 use crate::support::wait::wait_until;
 

@@ -11,8 +11,8 @@ use tetrarch::config::{Machine, RawSetting, SETTINGS, Source, resolve};
 use tetrarch::service::ErrorCode;
 use tetrarch::wire::LimitsView;
 
+use super::{UPDATE, is_updating};
 use crate::support::cluster::{Cluster, Shape};
-use crate::{UPDATE, is_updating};
 
 /// A generated table stands between lines that begin with these.
 const BEGIN: &str = "<!-- generated from ";

@@ -12,9 +12,18 @@
     reason = "a test fails by panicking and prints its progress; it is no part of a node"
 )]
 
-#[allow(dead_code, reason = "each test target uses its part of the support")]
 #[path = "../support/mod.rs"]
 mod support;
+
+// Modules of this program, so that the support is compiled and the server is linked only once.
+#[path = "../api/mod.rs"]
+mod api;
+#[path = "../packages/mod.rs"]
+mod packages;
+#[path = "../power_cut/mod.rs"]
+mod power_cut;
+#[path = "../ui/mod.rs"]
+mod ui;
 
 mod access;
 mod alerts;

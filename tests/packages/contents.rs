@@ -5,7 +5,7 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-use super::support::command::{require_tool, tool};
+use crate::support::command::{require_tool, tool};
 
 const SOURCES: &str = env!("CARGO_MANIFEST_DIR");
 

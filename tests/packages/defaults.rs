@@ -9,9 +9,9 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::Server;
-use super::support::api::Api;
-use super::support::node::binary;
-use super::support::ports;
+use crate::support::api::Api;
+use crate::support::node::binary;
+use crate::support::ports;
 
 /// Returns the id of the node that answers there.
 async fn id(api: &Api, url: &str) -> Value {

@@ -7,8 +7,8 @@ use std::process::Command;
 
 use tetrarch_testkit::prerequisite;
 
-use super::support::command::{require_tool, tool};
-use super::support::mount::Mount;
+use crate::support::command::{require_tool, tool};
+use crate::support::mount::Mount;
 
 /// The service of the Debian package.
 pub(crate) const UNIT: &str = "/usr/lib/systemd/system/tetrarch.service";

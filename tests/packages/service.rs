@@ -10,13 +10,13 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use tetrarch_testkit::prerequisite;
 
-use super::support::api::Api;
-use super::support::cluster::{Cluster, Shape};
-use super::support::command::tetrarch;
-use super::support::node::binary;
-use super::support::ports;
-use super::support::wait::wait_until;
 use super::{Server, printed};
+use crate::support::api::Api;
+use crate::support::cluster::{Cluster, Shape};
+use crate::support::command::tetrarch;
+use crate::support::node::binary;
+use crate::support::ports;
+use crate::support::wait::wait_until;
 
 /// Returns the words of a setting of the unit.
 fn unit(key: &str) -> Vec<&'static str> {

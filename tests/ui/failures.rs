@@ -1,6 +1,6 @@
 //! What the page shows while nodes fail: leaders move, and a dead node needs its operator.
 
-use crate::browser::{Browser, Screen, css, role};
+use super::browser::{Browser, Screen, css, role};
 use crate::support::cluster::{Cluster, Shape};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use fantoccini::key::Key;
 
-use crate::browser::{Browser, Screen, css, role};
+use super::browser::{Browser, Screen, css, role};
 use crate::support::cluster::{Cluster, Shape};
 
 /// The message after a change.

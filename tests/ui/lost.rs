@@ -2,7 +2,7 @@
 
 use reqwest::Method;
 
-use crate::browser::{Browser, Screen, css, role};
+use super::browser::{Browser, Screen, css, role};
 use crate::support::api::{Answer, Api};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::wait::wait_until;

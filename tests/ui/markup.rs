@@ -3,8 +3,8 @@
 use fantoccini::key::Key;
 use reqwest::Method;
 
+use super::browser::{Browser, Screen, css, role};
 use super::lost::lose;
-use crate::browser::{Browser, Screen, css, role};
 use crate::support::api::Api;
 use crate::support::cluster::{Cluster, Shape};
 

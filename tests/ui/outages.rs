@@ -4,9 +4,9 @@ mod network;
 
 use reqwest::Method;
 
-use crate::browser::{Browser, Screen, css, role};
-use crate::lists::send;
-use crate::lost::lose;
+use super::browser::{Browser, Screen, css, role};
+use super::lists::send;
+use super::lost::lose;
 use crate::support::api::Api;
 use crate::support::cluster::{Cluster, Shape};
 use network::Network;

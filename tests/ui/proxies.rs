@@ -3,7 +3,7 @@
 use reqwest::Method;
 use serde_json::json;
 
-use crate::browser::{Browser, Screen, css, role};
+use super::browser::{Browser, Screen, css, role};
 use crate::support::api::Api;
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::proxy::{Kind, Proxy};

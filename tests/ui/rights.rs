@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tempfile::TempDir;
 
-use crate::browser::{Browser, Screen, css, role};
+use super::browser::{Browser, Screen, css, role};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::tetrarch;
 

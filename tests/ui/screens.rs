@@ -1,6 +1,6 @@
 //! The page on each kind of screen.
 
-use crate::browser::{Browser, Screen, css, role};
+use super::browser::{Browser, Screen, css, role};
 use crate::support::cluster::{Cluster, Shape};
 
 #[tokio::test(flavor = "multi_thread")]

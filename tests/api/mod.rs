@@ -7,21 +7,8 @@
 //!
 //! `routes.md` has the examples that would not help a reader, so that every route has one.
 //!
-//! `TETRARCH_UPDATE_DOCS=1 cargo test --test api` rewrites the generated tables, and the outputs that
+//! `TETRARCH_UPDATE_DOCS=1 cargo test --test cluster api::` rewrites the generated tables, and the outputs that
 //! are wrong. It writes them in full, also where the page had abridged them.
-
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stdout,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    reason = "a test fails by panicking and prints its progress; it is no part of a node"
-)]
-
-#[allow(dead_code, reason = "each test target uses its part of the support")]
-#[path = "../support/mod.rs"]
-mod support;
 
 mod covered;
 mod form;
@@ -32,8 +19,7 @@ mod tables;
 
 use std::path::Path;
 
-use support::cluster::{Cluster, Shape};
-
+use crate::support::cluster::{Cluster, Shape};
 use page::{Example, Page};
 use runner::Runner;
 

@@ -6,23 +6,11 @@
 //! without them the test is left out. There is no systemd in it: the node is started with
 //! the command line of the unit, and systemd only checks the unit.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stdout,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    reason = "a test fails by panicking and prints its progress; it is no part of a node"
-)]
-
 mod contents;
 mod defaults;
 mod kubernetes;
 mod root;
 mod service;
-#[allow(dead_code, reason = "each test target uses its part of the support")]
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -30,12 +18,12 @@ use std::process::{Child, Command, Stdio};
 
 use bytes::Bytes;
 use rustix::process::{Pid, Signal, kill_process};
-use support::api::Api;
-use support::command::{require_tool, tool};
-use support::ports;
-use support::wait::wait_until;
 use tempfile::TempDir;
 
+use crate::support::api::Api;
+use crate::support::command::{require_tool, tool};
+use crate::support::ports;
+use crate::support::wait::wait_until;
 use root::Root;
 
 /// Builds the packages; returns the tarball and, where there is `dpkg-deb`, the Debian package.

@@ -5,32 +5,20 @@
 //! file that was written and not synced must be lost each time, or the test fails: a run without
 //! the fault proves nothing. It needs root, loop devices and python3; without them it is left out.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stdout,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    reason = "a test fails by panicking and prints its progress; it is no part of a node"
-)]
-
-#[allow(dead_code, reason = "each test target uses its part of the support")]
-#[path = "../support/mod.rs"]
-mod support;
-
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use reqwest::Method;
-use support::cluster::{Cluster, Shape};
-use support::load::{Load, Plan};
-use support::mount::Mount;
-use support::seed::seeded;
-use support::wait::wait_until;
-use support::write_log::Reading;
 use tempfile::TempDir;
 use tokio::time::Instant;
+
+use crate::support::cluster::{Cluster, Shape};
+use crate::support::load::{Load, Plan};
+use crate::support::mount::Mount;
+use crate::support::seed::seeded;
+use crate::support::wait::wait_until;
+use crate::support::write_log::Reading;
 
 /// Small logs, so that segments are reused and checkpoints are being written when the power fails.
 const SMALL: [&str; 4] = ["--segment-mib", "9", "--checkpoint-after-mib", "1"];
