@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use tetrarch::model::eventual::Vector;
 
-use crate::replica::Replica;
+use super::replica::Replica;
 
 /// What other nodes had when they answered, and whether they had finished their own first sync.
 #[derive(Default)]

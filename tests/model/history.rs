@@ -10,11 +10,11 @@ use tetrarch::model::eventual::{
     DataType, Dot, KeyChange, LocalError, Member, Members, Op, OpKind, read,
 };
 
-use crate::first_sync::Goals;
-use crate::replica::{CellKey, Replica};
-use crate::rules::BrokenRule;
-use crate::verdict::{Verdict, check};
-use crate::writes::{self, type_of};
+use super::first_sync::Goals;
+use super::replica::{CellKey, Replica};
+use super::rules::BrokenRule;
+use super::verdict::{Verdict, check};
+use super::writes::{self, type_of};
 
 /// Counters of events.
 #[derive(Clone, Copy, Debug, Default)]

@@ -16,7 +16,7 @@ use tetrarch::model::eventual::{
     Vector, apply, local, merge_cell, read,
 };
 
-use crate::replica::State;
+use super::replica::State;
 
 const REPLICAS: usize = 3;
 

@@ -15,7 +15,7 @@ use tetrarch::model::eventual::{
     rows,
 };
 
-use crate::rules::BrokenRule;
+use super::rules::BrokenRule;
 
 /// The position of a version.
 pub type CellKey = (Bytes, Field);

@@ -7,8 +7,8 @@ use tetrarch::model::eventual::{
     Dot, LostRecord, Op, OpKind, Record, Vector, can_acknowledge, stable, stable_losses,
 };
 
-use crate::replica::{CellKey, Replica};
-use crate::rules::BrokenRule;
+use super::replica::{CellKey, Replica};
+use super::rules::BrokenRule;
 
 impl Replica {
     pub(crate) fn acknowledged_vector(&self) -> Option<Vector> {
@@ -44,7 +44,7 @@ impl Replica {
         let mut lost = Vec::new();
         for (key, fields) in &self.state.cells {
             for (field, cell) in fields {
-                for loss in stable_losses(crate::writes::type_of(key).ranks(), cell, &floor) {
+                for loss in stable_losses(super::writes::type_of(key).ranks(), cell, &floor) {
                     let known = self.state.record(key, field, loss.loser);
                     if known.is_some_and(|known| known.swept || !loss.swept) {
                         continue;

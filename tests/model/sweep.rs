@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::history::{Counts, run};
-use crate::rules::BrokenRule;
-use crate::verdict::Verdict;
+use super::history::{Counts, run};
+use super::rules::BrokenRule;
+use super::verdict::Verdict;
 
 /// The combined results of several histories.
 #[derive(Clone, Debug, Default)]
@@ -22,7 +22,7 @@ pub struct Total {
 }
 
 /// Runs these seeds, or fewer once `enough` of them have failed.
-pub fn sweep(broken: BrokenRule, seeds: Range<u64>, enough: u64, done: impl Fn() + Sync) -> Total {
+pub fn sweep(broken: BrokenRule, seeds: Range<u64>, enough: u64) -> Total {
     let next = AtomicU64::new(seeds.start);
     let total = Mutex::new(Total::default());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -36,7 +36,6 @@ pub fn sweep(broken: BrokenRule, seeds: Range<u64>, enough: u64, done: impl Fn()
                     }
                     let (verdict, counts) = run(seed, broken);
                     add(&mut total.lock().unwrap(), seed, verdict, &counts);
-                    done();
                 }
             });
         }

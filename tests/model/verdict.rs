@@ -10,9 +10,9 @@ use tetrarch::model::eventual::{
     Content, Dot, Fate, FieldKind, Hlc, KeyContent, LostRecord, Op, OpKind, Vector, fate, read,
 };
 
-use crate::history::World;
-use crate::replica::{CellKey, State};
-use crate::writes::type_of;
+use super::history::World;
+use super::replica::{CellKey, State};
+use super::writes::type_of;
 
 /// The result of the checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

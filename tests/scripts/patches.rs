@@ -12,7 +12,7 @@ use tetrarch::model::{
     Precondition, Reply, Request, ReturnRow, Slot, SlotRange, WriteOp, apply,
 };
 
-use crate::model::Rows;
+use super::model::Rows;
 
 /// Returns the patched value; `None` when the patch is refused.
 fn patched(old: &str, patch: Patch) -> Option<Value> {

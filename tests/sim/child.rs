@@ -11,6 +11,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use tetrarch_testkit::SEED_VARIABLE;
+
 use super::dead_nodes;
 use super::members::Changes;
 use super::plan::{Mix, Plan};
@@ -21,6 +23,7 @@ const DEAD_NODES: &str = "TETRARCH_SIM_DEAD_NODES";
 const FAULTS: &str = "TETRARCH_SIM_FAULTS";
 /// The variable that names the file for the trace.
 pub const TRACE: &str = "TETRARCH_SIM_TRACE";
+const LOG: &str = "TETRARCH_SIM_LOG";
 const MARK: &str = "SIM-OUTCOME ";
 
 /// The limit of the processor time of one run. On a busy machine, a run may take much longer.
@@ -54,6 +57,13 @@ impl RunSpec {
         Self { seed, mix: Mix::Faults, faults: None, trace: None, bug: None }
     }
 
+    /// Returns the specification of a run of a seed, with the kind, faults and trace that variables set.
+    pub fn from_env(seed: u64) -> Self {
+        let faults = std::env::var(FAULTS).ok().map(|text| numbers(&text));
+        let mix = if std::env::var_os(DEAD_NODES).is_some() { Mix::DeadNodes } else { Mix::Faults };
+        Self { seed, mix, faults, trace: std::env::var(TRACE).ok(), bug: None }
+    }
+
     /// Returns the plan of the run.
     pub fn plan(&self) -> Plan {
         let plan = match self.mix {
@@ -68,19 +78,17 @@ impl RunSpec {
 
     /// Returns the command that repeats the run.
     pub fn command_line(&self) -> String {
-        let mix = if self.mix == Mix::DeadNodes { " --dead-nodes" } else { "" };
-        let faults = self.faults.as_ref().map(|faults| format!(" --faults {}", listed(faults)));
-        let (seed, faults) = (self.seed, faults.unwrap_or_default());
-        format!("cargo run --release --example sim --{mix} --seed {seed}{faults} --trace trace.txt")
+        let mix = (self.mix == Mix::DeadNodes).then(|| format!(" {DEAD_NODES}=1"));
+        let faults = self.faults.as_ref().map(|faults| format!(" {FAULTS}={}", listed(faults)));
+        let (seed, mix, faults) = (self.seed, mix.unwrap_or_default(), faults.unwrap_or_default());
+        let cargo = crate::cargo_command("sweeps::replay");
+        format!("{SEED_VARIABLE}={seed}{mix}{faults} {TRACE}=trace.txt {cargo}")
     }
 }
 
 /// Returns the specification of the run, if this process is a child.
 pub fn spec_from_env() -> Option<RunSpec> {
-    let seed = std::env::var(SEED).ok()?.parse().ok()?;
-    let faults = std::env::var(FAULTS).ok().map(|text| numbers(&text));
-    let mix = if std::env::var_os(DEAD_NODES).is_some() { Mix::DeadNodes } else { Mix::Faults };
-    Some(RunSpec { seed, mix, faults, trace: std::env::var(TRACE).ok(), bug: None })
+    std::env::var(SEED).ok()?.parse().ok().map(RunSpec::from_env)
 }
 
 fn listed(numbers: &[usize]) -> String {
@@ -88,13 +96,13 @@ fn listed(numbers: &[usize]) -> String {
 }
 
 /// Parses numbers separated by commas.
-pub fn numbers(text: &str) -> Vec<usize> {
+fn numbers(text: &str) -> Vec<usize> {
     text.split(',').filter_map(|number| number.trim().parse().ok()).collect()
 }
 
 /// Prints the logs of the nodes, if `TETRARCH_SIM_LOG` names a level.
 pub fn show_logs() {
-    if let Ok(level) = std::env::var("TETRARCH_SIM_LOG") {
+    if let Ok(level) = std::env::var(LOG) {
         let filter = tracing_subscriber::EnvFilter::new(level);
         tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time().init();
     }
@@ -124,6 +132,8 @@ pub fn execute(spec: &RunSpec) -> Outcome {
 /// Starts a child and waits for its result. `command` is this program with the arguments of a
 /// child.
 pub fn run_in_child(spec: &RunSpec, mut command: Command, entropy: Option<&Path>) -> Outcome {
+    // The specification alone determines the run, whatever variables this process has.
+    command.env_remove(FAULTS).env_remove(DEAD_NODES).env_remove(TRACE);
     command.env(SEED, spec.seed.to_string());
     if let Some(faults) = &spec.faults {
         command.env(FAULTS, listed(faults));
@@ -135,6 +145,9 @@ pub fn run_in_child(spec: &RunSpec, mut command: Command, entropy: Option<&Path>
         command.env(TRACE, trace);
     }
     let output = spawn_and_wait(command, spec.seed, spec.bug, entropy);
+    if std::env::var_os(LOG).is_some() {
+        print!("{}", output.stdout);
+    }
     let result = output.stdout.lines().find_map(|line| parse_outcome(line.strip_prefix(MARK)?));
     result.unwrap_or_else(|| {
         let what = if output.has_hung { "the run hangs" } else { "the run's process ended" };

@@ -8,9 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
+use xxhash_rust::xxh3::xxh3_64;
+
 const SOURCE: &str = include_str!("entropy.c");
 
-/// Returns the library that must be preloaded, compiled once per process.
+/// Returns the library that must be preloaded, which the first process that needs it compiles.
 ///
 /// # Errors
 ///
@@ -22,6 +24,12 @@ pub fn library() -> Result<&'static Path, &'static str> {
 
 fn compile() -> Option<PathBuf> {
     let program = std::env::current_exe().expect("this program has a path");
+    let hash = xxh3_64(SOURCE.as_bytes());
+    let library = program.with_file_name(format!("libtetrarch_entropy-{hash:016x}.so"));
+    if library.exists() {
+        return Some(library);
+    }
+    // Several processes may compile at once: each renames a complete file of its own.
     let compiled = program.with_file_name(format!("libtetrarch_entropy-{}.so", std::process::id()));
     let source = compiled.with_extension("c");
     std::fs::write(&source, SOURCE).expect("the directory of this program is writable");
@@ -35,8 +43,6 @@ fn compile() -> Option<PathBuf> {
     }
     let output = output.expect("cc can be started");
     assert!(output.status.success(), "cc: {}", String::from_utf8_lossy(&output.stderr));
-    // One name for all processes: each replaces it by the same file.
-    let library = program.with_file_name("libtetrarch_entropy.so");
     std::fs::rename(&compiled, &library).expect("the library can be renamed");
     Some(library)
 }

@@ -1,7 +1,7 @@
 //! Seeded simulations of whole clusters in one thread: random faults (`simulation.rs`), and
-//! scripted ones (`scenarios`).
+//! scripted ones (`scenarios`). The other tests that start no server (`model`, `scripts`) are part of
+//! this program, since each further program would be linked on its own.
 //!
-//! `TETRARCH_SEED` sets the first seed, `TETRARCH_SIM_SEEDS` the number of seeds of the long sweep.
 //! A failure prints its seed, the relevant faults, and the command that repeats it.
 
 #![allow(
@@ -14,12 +14,17 @@
     reason = "a test fails by panicking and prints its progress; it is no part of a node"
 )]
 
+#[path = "../model/mod.rs"]
+mod model;
 mod planner_model;
 #[cfg(feature = "planted-bugs")]
 mod planted;
 mod scenarios;
+#[path = "../scripts/mod.rs"]
+mod scripts;
 #[path = "simulation.rs"]
 mod simulation;
+mod sweeps;
 mod thirty_nodes;
 
 use std::process::Command;
@@ -27,12 +32,9 @@ use std::process::Command;
 use simulation::child::{self, RunSpec};
 use simulation::entropy;
 use simulation::plan::{FaultKind, Mix, Plan};
-use simulation::shrink::shrink;
-use simulation::sweep::{Sweep, Total};
-use tetrarch_testkit::{number, prerequisite, seed};
-
-/// The number of seeds of the long sweep.
-const SEEDS_LONG: u64 = 14;
+use simulation::sweep::Sweep;
+use sweeps::check_seeds;
+use tetrarch_testkit::{prerequisite, seed};
 
 /// Seeds in which nodes join, nodes are removed, and replicas move.
 const MEMBERSHIP_SEEDS: [u64; 2] = [2, 4];
@@ -44,8 +46,20 @@ const REGRESSION_SEEDS: [u64; 7] = [13, 100, 339, 478, 496, 618, 2787];
 const DEAD_NODES_SEEDS: [u64; 8] =
     [1, 2, 11, 51, 436_474_247, 436_474_644, 436_474_762, 436_474_925];
 
-/// The number of such seeds of the long sweep.
-const DEAD_NODES_SEEDS_LONG: u64 = 12;
+/// Returns the command that runs a test of this very build, since in another one a seed may have
+/// another course.
+fn cargo_command(test: &str) -> String {
+    // The program is `target/PROFILE/deps/sim-HASH`.
+    let program = std::env::current_exe().unwrap();
+    let profile = match program.iter().nth_back(2) {
+        Some(name) if name != "debug" => format!(" --profile {}", name.display()),
+        _ => String::new(),
+    };
+    let features = if cfg!(feature = "planted-bugs") { " --features planted-bugs" } else { "" };
+    format!(
+        "cargo test --workspace{profile}{features} --test sim {test} -- --include-ignored --nocapture"
+    )
+}
 
 fn command() -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
@@ -66,32 +80,6 @@ fn seeds(count: u64) -> impl Iterator<Item = u64> {
     (0..count).map(|offset| seed().wrapping_add(offset))
 }
 
-/// Runs seeds; fails with the relevant faults of the first one that violates a guarantee.
-fn check_seeds(mix: Mix, seeds: impl Iterator<Item = u64> + Send) -> Total {
-    let sweep = Sweep { mix, ..Sweep::new(command) };
-    let total = sweep.run(seeds, None, 1, |seed, outcome| {
-        let verdict = outcome.violation.as_deref().unwrap_or("passed");
-        println!(
-            "seed {seed}: {:016x}, {} of {} requests done, {}, {:.0?}: {verdict}",
-            outcome.hash, outcome.applied, outcome.sent, outcome.changes, outcome.lasted
-        );
-    });
-    let (seeds, changes) = (total.seeds, total.changes);
-    println!("{seeds} seeds, {} requests done, {changes}, {:.0?}", total.done, total.lasted);
-    if let Some((seed, outcome)) = total.failed.first() {
-        let (faults, smallest) = shrink(&sweep, *seed, outcome, 20);
-        let spec = RunSpec { faults: Some(faults), ..sweep.spec(*seed) };
-        panic!(
-            "seed {seed} violates a guarantee: {}\nwith fewer faults: {}\n{}\nrepeat with: {}",
-            outcome.violation.as_deref().unwrap_or_default(),
-            smallest.violation.as_deref().unwrap_or_default(),
-            spec.plan(),
-            spec.command_line()
-        );
-    }
-    total
-}
-
 #[test]
 fn one_seed_with_a_join_keeps_all_guarantees() {
     let has_join = |seed: &u64| {
@@ -99,12 +87,6 @@ fn one_seed_with_a_join_keeps_all_guarantees() {
     };
     let total = check_seeds(Mix::Faults, seeds(u64::MAX).filter(has_join).take(1));
     assert!(total.changes.joined > 0, "no node has joined: {}", total.changes);
-}
-
-#[test]
-#[ignore = "long: runs random faults with many seeds, `TETRARCH_SIM_SEEDS` of them"]
-fn many_seeds_keep_all_guarantees() {
-    check_seeds(Mix::Faults, seeds(number("TETRARCH_SIM_SEEDS", SEEDS_LONG)));
 }
 
 #[test]
@@ -131,23 +113,9 @@ fn commands_beside_dead_nodes_end_or_name_what_they_wait_for() {
 }
 
 #[test]
-#[ignore = "long: runs seeds until `TETRARCH_SIM_SEEDS` had a command beside a dead node"]
-fn many_seeds_with_dead_nodes_keep_all_guarantees() {
-    let wanted = number("TETRARCH_SIM_SEEDS", DEAD_NODES_SEEDS_LONG);
-    let (mut run, mut counted) = (0, 0);
-    while counted < wanted {
-        assert!(run < 4 * wanted + 8, "only {counted} of {run} seeds count");
-        let next = seeds(run + wanted - counted).skip(usize::try_from(run).unwrap());
-        let total = check_seeds(Mix::DeadNodes, next);
-        run += total.seeds;
-        counted += total.seeds_beside_dead;
-    }
-}
-
-#[test]
 fn a_sweep_ends_at_its_limit_of_failures() {
     let sweep = Sweep { jobs: 1, ..Sweep::new(|| Command::new("false")) };
-    let failed = |failures_max| sweep.run(1..=5, None, failures_max, |_, _| {}).failed.len();
+    let failed = |failures_max| sweep.run(1..=5, failures_max, |_, _| {}).failed.len();
     assert_eq!([0, 1, 3, 9].map(failed), [1, 1, 3, 5]);
 }
 

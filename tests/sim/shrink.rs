@@ -17,9 +17,14 @@ fn kind(outcome: &Outcome) -> Option<String> {
 }
 
 /// Removes as many faults as possible, in at most so many tries.
-pub fn shrink(sweep: &Sweep, seed: u64, failed: &Outcome, tries: usize) -> (Vec<usize>, Outcome) {
+pub fn shrink(
+    sweep: &Sweep,
+    spec: &RunSpec,
+    failed: &Outcome,
+    tries: usize,
+) -> (Vec<usize>, Outcome) {
     let wanted = kind(failed);
-    let plan = sweep.spec(seed).plan();
+    let plan = spec.plan();
     let mut left: Vec<usize> = plan.faults.iter().map(|fault| fault.number).collect();
     let mut best = failed.clone();
     let mut tried = 0;
@@ -31,7 +36,7 @@ pub fn shrink(sweep: &Sweep, seed: u64, failed: &Outcome, tries: usize) -> (Vec<
             let mut fewer = left.clone();
             fewer.drain(at..(at + portion).min(left.len()));
             tried += 1;
-            let spec = RunSpec { faults: Some(fewer.clone()), ..sweep.spec(seed) };
+            let spec = RunSpec { faults: Some(fewer.clone()), trace: None, ..spec.clone() };
             let outcome = sweep.one(&spec);
             if kind(&outcome) == wanted {
                 (left, best, is_smaller) = (fewer, outcome, true);

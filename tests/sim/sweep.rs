@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -61,20 +61,15 @@ impl Sweep {
         child::run_in_child(spec, (self.command)(), self.entropy)
     }
 
-    /// Runs seed after seed until there are none, the time is over, or enough have failed; calls
-    /// `each` for every result.
+    /// Runs seed after seed until there are none or enough have failed; calls `each` for every result.
     pub fn run(
         &self,
         seeds: impl Iterator<Item = u64> + Send,
-        until: Option<Instant>,
         failures_max: usize,
         each: impl Fn(u64, &Outcome) + Sync,
     ) -> Total {
         let total = Mutex::new(Total::default());
-        let goes_on = |_: &u64| {
-            total.lock().failed.len() < failures_max.max(1)
-                && until.is_none_or(|until| Instant::now() < until)
-        };
+        let goes_on = |_: &u64| total.lock().failed.len() < failures_max.max(1);
         in_parallel(self.jobs, seeds.take_while(goes_on), |seed| {
             let outcome = self.one(&self.spec(seed));
             each(seed, &outcome);

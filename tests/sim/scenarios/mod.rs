@@ -133,10 +133,11 @@ pub fn run_in_child(test: &str, seed: u64, bug: Option<&str>) -> Result<String, 
     let what = if output.has_hung { "hangs" } else { "failed" };
     Err(format!(
         "{test} {what} with seed {seed}:\n{}\n{}\nrepeat with: {SEED_VARIABLE}={seed} \
-         {}=trace.txt cargo test --test sim {test} -- --include-ignored",
+         {}=trace.txt {}",
         output.stdout,
         output.stderr,
-        child::TRACE
+        child::TRACE,
+        crate::cargo_command(test)
     ))
 }
 

@@ -3,7 +3,7 @@
 //! Why it exists: a trace shows, in one place and readable without Rust, the effect of a sequence
 //! of commands, and any change of behaviour appears as a diff of it. Every file under `model/` and
 //! `placement/` beside this one is run. After an intended change, `UPDATE_GOLDENFILES=1 cargo test
-//! --test scripts` writes the traces again: read the diff.
+//! --test sim scripts::` writes the traces again: read the diff.
 
 mod model;
 mod patches;
@@ -15,7 +15,6 @@ use std::path::{Path, PathBuf};
 type ScriptError = Box<dyn Error>;
 
 /// Runs every script of a directory with a new runner. The diff names those that differ.
-#[allow(clippy::panic, reason = "a test fails by panicking")]
 fn run_all<R: goldenscript::Runner>(directory: &str, runner: impl Fn() -> R) {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts").join(directory);
     let mut scripts: Vec<PathBuf> = std::fs::read_dir(&directory)

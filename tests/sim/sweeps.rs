@@ -1,0 +1,119 @@
+//! Random runs whose seeds, number and duration the variables of `docs/testing.md` choose, and the
+//! replay of one run.
+//!
+//! Promises: a sweep that fails names the faults that its first failure needs, and the command that
+//! repeats it.
+
+use std::time::{Duration, Instant};
+
+use tetrarch_testkit::{number, seed};
+
+use crate::simulation::child::RunSpec;
+use crate::simulation::plan::Mix;
+use crate::simulation::run::Outcome;
+use crate::simulation::shrink::shrink;
+use crate::simulation::sweep::{Sweep, Total, processors};
+use crate::{command, seeds};
+
+/// The default number of seeds of a sweep without a time budget.
+const SEEDS: u64 = 20;
+
+/// The default limit of the runs that look for the faults that a failure needs.
+const SHRINK_RUNS: usize = 20;
+
+/// The variable that sets this limit.
+const SHRINK: &str = "TETRARCH_SIM_SHRINK";
+
+/// Returns the number in a variable, or `default` if the variable is not set.
+fn count(variable: &str, default: usize) -> usize {
+    number(variable, default.try_into().unwrap()).try_into().unwrap()
+}
+
+fn print_outcome(seed: u64, outcome: &Outcome) {
+    let verdict = outcome.violation.as_deref().unwrap_or("passed");
+    println!(
+        "seed {seed}: {:016x}, {} of {} requests done, {}, {:.0?}: {verdict}",
+        outcome.hash, outcome.applied, outcome.sent, outcome.changes, outcome.lasted
+    );
+}
+
+/// Fails the test, with as few faults of a failed run as still violate the guarantee.
+fn shrink_and_fail(sweep: &Sweep, failed: RunSpec, outcome: &Outcome, runs_max: usize) -> ! {
+    let (faults, smallest) = shrink(sweep, &failed, outcome, runs_max);
+    let spec = RunSpec { faults: Some(faults), ..failed };
+    panic!(
+        "seed {} violates a guarantee: {}\nwith these faults: {}\n{}\nrepeat with: {}",
+        spec.seed,
+        outcome.violation.as_deref().unwrap_or_default(),
+        smallest.violation.as_deref().unwrap_or_default(),
+        spec.plan(),
+        spec.command_line()
+    );
+}
+
+/// Runs seeds; fails with the relevant faults of the first one that violates a guarantee.
+pub fn check_seeds(mix: Mix, seeds: impl Iterator<Item = u64> + Send) -> Total {
+    let jobs = count("TETRARCH_SIM_JOBS", processors()).max(1);
+    let sweep = Sweep { mix, jobs, ..Sweep::new(command) };
+    let total = sweep.run(seeds, count("TETRARCH_SIM_FAILURES", 1), print_outcome);
+    println!(
+        "{} seeds, {} of them with a command beside a dead node, {} requests done, {}, {:.0?}, {} failed",
+        total.seeds,
+        total.seeds_beside_dead,
+        total.done,
+        total.changes,
+        total.lasted,
+        total.failed.len()
+    );
+    for (seed, outcome) in &total.failed {
+        print_outcome(*seed, outcome);
+    }
+    if let Some((seed, outcome)) = total.failed.first() {
+        shrink_and_fail(&sweep, sweep.spec(*seed), outcome, count(SHRINK, SHRINK_RUNS));
+    }
+    total
+}
+
+/// Returns the seeds of a sweep, which end with their number or with the time budget.
+fn chosen_seeds() -> impl Iterator<Item = u64> + Send {
+    let (started, seconds) = (Instant::now(), number("TETRARCH_SIM_SECONDS", u64::MAX));
+    let default = if seconds == u64::MAX { SEEDS } else { u64::MAX };
+    seeds(number("TETRARCH_SIM_SEEDS", default))
+        .take_while(move |_| started.elapsed() < Duration::from_secs(seconds))
+}
+
+#[test]
+#[ignore = "long: runs random faults with `TETRARCH_SIM_SEEDS` seeds"]
+fn random_runs() {
+    assert!(check_seeds(Mix::Faults, chosen_seeds()).seeds > 0, "no seed has run");
+}
+
+#[test]
+#[ignore = "long: changes the members while nodes are dead, with `TETRARCH_SIM_SEEDS` seeds"]
+fn runs_with_dead_nodes() {
+    let Total { seeds, seeds_beside_dead, .. } = check_seeds(Mix::DeadNodes, chosen_seeds());
+    assert!(seeds > 0, "no seed has run");
+    // A seed may have all its commands refused, but about one in four at least must not.
+    assert!(
+        seeds < 4 * seeds_beside_dead + 8,
+        "only {seeds_beside_dead} of {seeds} seeds had a command beside a dead node"
+    );
+}
+
+#[test]
+#[ignore = "repeats the run of `TETRARCH_SEED`; a failure prints the command"]
+fn replay() {
+    let spec = RunSpec::from_env(seed());
+    let sweep = Sweep::new(command);
+    if sweep.entropy.is_none() {
+        println!("without a C compiler (cc): runs are seeded, but not repeated exactly");
+    }
+    println!("{}", spec.plan());
+    for _ in 0..number("TETRARCH_SIM_TIMES", 1) {
+        let outcome = sweep.one(&spec);
+        print_outcome(spec.seed, &outcome);
+        if outcome.violation.is_some() {
+            shrink_and_fail(&sweep, spec, &outcome, count(SHRINK, 0));
+        }
+    }
+}
