@@ -10,8 +10,9 @@
 //! nothing.
 
 /// The planted bugs. `jepsen/src/selftest/cases.rs` lists the workload that finds each.
+/// The name of a bug is that of its variant in kebab case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::missing_docs_in_private_items, reason = "`NAMES` has the name of each bug")]
+#[cfg_attr(feature = "planted-bugs", derive(serde::Deserialize), serde(rename_all = "kebab-case"))]
 pub enum Bug {
     /// A node answers linearizable reads from its own replica.
     StaleRead,
@@ -195,79 +196,14 @@ mod switches {
     use std::sync::OnceLock;
 
     use parking_lot::Mutex;
+    use serde::Deserialize;
+    use serde::de::value::{Error, StrDeserializer};
 
     use super::Bug;
 
     const SETTING: &str = "TETRARCH_PLANTED_BUG";
 
-    const NAMES: [(&str, Bug); 64] = [
-        ("stale-read", Bug::StaleRead),
-        ("read-index-without-quorum", Bug::ReadIndexWithoutQuorum),
-        ("lease-read-ungated", Bug::LeaseReadUngated),
-        ("confirmed-unlooked", Bug::ConfirmedUnlooked),
-        ("no-step-down", Bug::NoStepDown),
-        ("follower-read-unapplied", Bug::FollowerReadUnapplied),
-        ("barrier-ignores-told", Bug::BarrierIgnoresTold),
-        ("ack-before-flush", Bug::AckBeforeFlush),
-        ("ack-before-commit", Bug::AckBeforeCommit),
-        ("skip-vote-fsync", Bug::SkipVoteFsync),
-        ("forget-vote", Bug::ForgetVote),
-        ("truncate-committed", Bug::TruncateCommitted),
-        ("snapshot-misses-last", Bug::SnapshotMissesLast),
-        ("apply-twice", Bug::ApplyTwice),
-        ("lose-last-of-group-commit", Bug::LoseLastOfGroupCommit),
-        ("old-epoch-route", Bug::OldEpochRoute),
-        ("once-lost-on-failover", Bug::OnceLostOnFailover),
-        ("once-not-in-snapshots", Bug::OnceNotInSnapshots),
-        ("cas-old-value", Bug::CasOldValue),
-        ("watch-drops-at-failover", Bug::WatchDropsAtFailover),
-        ("lease-early", Bug::LeaseEarly),
-        ("fencing-token-reset", Bug::FencingTokenReset),
-        ("scan-mixes-views", Bug::ScanMixesViews),
-        ("swapped-answers", Bug::SwappedAnswers),
-        ("counter-doubled", Bug::CounterDoubled),
-        ("session-ignored", Bug::SessionIgnored),
-        ("age-understated", Bug::AgeUnderstated),
-        ("deleted-namespace-kept", Bug::DeletedNamespaceKept),
-        ("removed-row-reappears", Bug::RemovedRowReappears),
-        ("increment-loses-deletions", Bug::IncrementLosesDeletions),
-        ("purged-before-sync", Bug::PurgedBeforeSync),
-        ("eventual-remove-unseen", Bug::EventualRemoveUnseen),
-        ("eventual-total-lost", Bug::EventualTotalLost),
-        ("eventual-loss-unsaid", Bug::EventualLossUnsaid),
-        ("eventual-final-early", Bug::EventualFinalEarly),
-        ("eventual-sync-union", Bug::EventualSyncUnion),
-        ("eventual-vector-early", Bug::EventualVectorEarly),
-        ("quiet-lagging", Bug::QuietLagging),
-        ("quiet-forgotten", Bug::QuietForgotten),
-        ("voter-forgotten", Bug::VoterForgotten),
-        ("learner-counted", Bug::LearnerCounted),
-        ("replica-dropped-early", Bug::ReplicaDroppedEarly),
-        ("takeover-without-poll", Bug::TakeoverWithoutPoll),
-        ("shorter-log-campaigns", Bug::ShorterLogCampaigns),
-        ("forward-never-released", Bug::ForwardNeverReleased),
-        ("age-trusts-leader-lease", Bug::AgeTrustsLeaderLease),
-        ("participant-aborts", Bug::ParticipantAborts),
-        ("forget-too-early", Bug::ForgetTooEarly),
-        ("commit-after-abort", Bug::CommitAfterAbort),
-        ("finish-takes-any-intent", Bug::FinishTakesAnyIntent),
-        ("read-ignores-lock", Bug::ReadIgnoresLock),
-        ("lock-checked-after-read", Bug::LockCheckedAfterRead),
-        ("compared-keys-unlocked", Bug::ComparedKeysUnlocked),
-        ("snapshot-unvalidated", Bug::SnapshotUnvalidated),
-        ("cut-accepts-intents", Bug::CutAcceptsIntents),
-        ("fence-unseals", Bug::FenceUnseals),
-        ("sealed-parent-ends-leases", Bug::SealedParentEndsLeases),
-        ("view-of-sealed-parent", Bug::ViewOfSealedParent),
-        ("copy-misses-changes", Bug::CopyMissesChanges),
-        ("records-not-copied", Bug::RecordsNotCopied),
-        ("session-ignores-children", Bug::SessionIgnoresChildren),
-        ("watch-skips-parents", Bug::WatchSkipsParents),
-        ("batch-not-regrouped", Bug::BatchNotRegrouped),
-        ("confirmed-by-any-follower", Bug::ConfirmedByAnyFollower),
-    ];
-
-    type Chosen = Result<Vec<(&'static str, Bug)>, String>;
+    type Chosen = Result<Vec<(String, Bug)>, String>;
 
     fn chosen() -> &'static Chosen {
         static CHOSEN: OnceLock<Chosen> = OnceLock::new();
@@ -276,11 +212,9 @@ mod switches {
 
     fn parse(text: &str) -> Chosen {
         let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
-        let find = |name: &str| {
-            let found = NAMES.iter().find(|(known, _)| *known == name).copied();
-            let known = NAMES.map(|(known, _)| known).join(", ");
-            found
-                .ok_or_else(|| format!("{SETTING}: unknown bug {name}; the known bugs are {known}"))
+        let find = |name: &str| match Bug::deserialize(StrDeserializer::<Error>::new(name)) {
+            Ok(bug) => Ok((name.to_owned(), bug)),
+            Err(error) => Err(format!("{SETTING}: {error}")),
         };
         names.map(find).collect()
     }
@@ -330,7 +264,7 @@ mod switches {
     ///
     /// When the setting names an unknown bug.
     pub fn warning() -> Result<Option<String>, String> {
-        let names: Vec<&str> = chosen().clone()?.into_iter().map(|(name, _)| name).collect();
+        let names: Vec<String> = chosen().clone()?.into_iter().map(|(name, _)| name).collect();
         let on = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
         Ok(Some(format!("THIS BINARY HAS PLANTED BUGS and must not hold data; switched on: {on}")))
     }
