@@ -196,10 +196,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        if planted::active(Bug::ForgetVote) {
-            return Ok(None);
-        }
-        let vote = self.log.state(self.group.0).vote;
+        let vote = self.log.state(self.group.0).vote.filter(|_| !planted::active(Bug::ForgetVote));
         let vote: Option<Vote> =
             vote.map(|bytes| codec::decode("vote", &bytes).map_err(invalid)).transpose()?;
         if let Some(vote) = &vote {

@@ -39,6 +39,7 @@ use crate::rpc_channels::{self, CHECK_LEADER};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{Priority, Transport};
 use tetrarch_runtime::Tasks;
+use tetrarch_runtime::planted::{self, Bug};
 
 /// A replica's claim that it leads its group.
 #[derive(Clone, Debug)]
@@ -269,6 +270,7 @@ impl CheckTask {
         Box::pin(async move {
             let body = codec::encode(&keys);
             let timeout = CHECK_LEADER_WAIT_MAX + transport.round_trip(peer).unwrap_or_default();
+            let timeout = if planted::active(Bug::NoStepDown) { timeout / 10 } else { timeout };
             let call = transport.call(peer, CHECK_LEADER, Priority::Control, body, timeout);
             let votes = call.await.ok().and_then(|answer| {
                 let (lsn, payload) = rpc_channels::decode_reply(&answer)?;

@@ -13,9 +13,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::async_runtime::watch::WatchReceiver;
+use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
-use openraft::{Instant as _, ReadPolicy};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::error::ReadError;
@@ -28,7 +27,6 @@ use crate::sent_commit::SentCommit;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_runtime::Env;
 use tetrarch_runtime::clock::Moment;
-use tetrarch_runtime::planted::{self, Bug};
 
 type BarrierReply = oneshot::Sender<Result<u64, ReadError>>;
 
@@ -118,31 +116,12 @@ impl BarrierRounds {
     }
 }
 
-/// Returns whether a planted bug of this file is active: every read must then pass this barrier.
-pub(crate) fn is_planted() -> bool {
-    [Bug::ReadIndexWithoutQuorum, Bug::LeaseReadUngated, Bug::NoStepDown]
-        .into_iter()
-        .any(planted::active)
-}
-
 /// Runs one quorum round. `sent_commit` is the highest commit index that was sent to other replicas
 /// when the round began.
 async fn round(group: GroupId, raft: &Raft, sent_commit: u64) -> Result<u64, ReadError> {
-    if planted::active(Bug::ReadIndexWithoutQuorum)
-        || planted::active(Bug::LeaseReadUngated) && confirmed_recently(raft)
-    {
-        return applied_index_unchecked(raft);
-    }
     let confirm = raft.get_read_linearizer(ReadPolicy::ReadIndex);
-    let timeout = BARRIER_WAIT_MAX / if planted::active(Bug::NoStepDown) { 10 } else { 1 };
-    let confirmed = match tokio::time::timeout(timeout, confirm).await {
-        Ok(confirmed) => confirmed,
-        Err(_elapsed) if planted::active(Bug::NoStepDown) => return applied_index_unchecked(raft),
-        Err(_elapsed) => return Err(ReadError::TimedOut),
-    };
-    if planted::active(Bug::NoStepDown) && confirmed.is_err() {
-        return applied_index_unchecked(raft);
-    }
+    let confirmed = tokio::time::timeout(BARRIER_WAIT_MAX, confirm).await;
+    let confirmed = confirmed.map_err(|_elapsed| ReadError::TimedOut)?;
     let linearizer = confirmed.map_err(|error| match error {
         RaftError::APIError(LinearizableReadError::ForwardToLeader(to)) => {
             ReadError::NotLeader { leader: to.leader_id.map(NodeId) }
@@ -167,21 +146,6 @@ async fn round(group: GroupId, raft: &Raft, sent_commit: u64) -> Result<u64, Rea
         Ok(Err(_behind)) => Err(ReadError::TimedOut),
         Err(fatal) => Err(ReadError::Stopped { reason: fatal.to_string() }),
     }
-}
-
-/// Returns the applied index without confirmation, if this node believes that it leads.
-fn applied_index_unchecked(raft: &Raft) -> Result<u64, ReadError> {
-    if raft.as_leader().is_err() {
-        return Err(ReadError::NotLeader { leader: None });
-    }
-    let applied = raft.data_metrics().borrow_watched().last_applied.map(|log_id| log_id.index);
-    applied.ok_or(ReadError::TimedOut)
-}
-
-/// Returns whether a quorum confirmed the leader here within the last seconds.
-fn confirmed_recently(raft: &Raft) -> bool {
-    let acked = raft.as_leader().ok().and_then(|leader| leader.last_quorum_acked());
-    acked.is_some_and(|acked| acked.elapsed() < BARRIER_WAIT_MAX * 10)
 }
 
 const _: () = assert!(BARRIER_WAIT_MAX.as_millis() > Duration::from_millis(100).as_millis());

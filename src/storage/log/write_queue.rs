@@ -193,11 +193,8 @@ impl WriteQueue {
     pub(super) fn save_vote(&mut self, id: GroupId, vote: Bytes, done: FlushCallback) {
         self.groups.entry(id).or_insert_with(|| QueuedGroup::new(self.queued)).vote =
             Some(vote.clone());
-        if planted::active(Bug::SkipVoteFsync) {
-            self.push(None, Some(done));
-            return;
-        }
-        self.push(Some(Record::Vote { group: id, vote }), Some(done));
+        let record = Record::Vote { group: id, vote };
+        self.push((!planted::active(Bug::SkipVoteFsync)).then_some(record), Some(done));
     }
 
     pub(super) fn save_committed(&mut self, id: GroupId, committed: Bytes, now: Moment) {

@@ -124,9 +124,7 @@ impl<'a> Merge<'a> {
         for (source, head) in &mut self.layers {
             if head.as_ref().is_some_and(|(found, _)| *found == key) {
                 let taken = std::mem::replace(head, source.next()?);
-                if planted::active(Bug::RemovedRowReappears) && newest == Some(None) {
-                    newest = None;
-                }
+                newest.take_if(|row| planted::active(Bug::RemovedRowReappears) && row.is_none());
                 newest = newest.or(taken.map(|(_, value)| value));
             }
         }

@@ -16,7 +16,6 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::Group;
 use crate::error::ReadError;
 use crate::reads::check_leader::{LeadershipCheck, LeadershipClaim};
-use crate::reads::read_barrier;
 use tetrarch_runtime::clock::Moment;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -59,8 +58,7 @@ impl Group {
     pub async fn read_index(&self, deadline: Moment) -> Result<ReadIndex, ReadError> {
         self.count_read();
         loop {
-            if !read_barrier::is_planted()
-                && let Some(claim) = self.claim()
+            if let Some(claim) = self.claim()
                 && let Some(confirmed) = self.confirmed_index(claim, deadline).await?
             {
                 return Ok(confirmed);
@@ -70,10 +68,7 @@ impl Group {
             tokio::time::timeout(remaining, elected)
                 .await
                 .map_err(|_elapsed| ReadError::TimedOut)?;
-            let index = self.barrier.wait(&self.env, deadline).await?;
-            if read_barrier::is_planted() {
-                return Ok(ReadIndex { index, applied: index });
-            }
+            self.barrier.wait(&self.env, deadline).await?;
         }
     }
 
@@ -95,10 +90,20 @@ impl Group {
     ) -> Result<Option<ReadIndex>, ReadError> {
         // The index is read before the peers are asked.
         let index = self.unconfirmed_index()?;
+        let trusts_lease = planted::active(Bug::LeaseReadUngated) && self.had_quorum();
+        if trusts_lease || planted::active(Bug::ReadIndexWithoutQuorum) {
+            return Ok(Some(index));
+        }
         let remaining = deadline.since(self.env.clock.now());
         let check = tokio::time::timeout(remaining, self.leadership_checker.check(claim)).await;
         let check = check.map_err(|_elapsed| ReadError::TimedOut)??;
-        Ok((check == LeadershipCheck::Confirmed).then_some(index))
+        let leads = check == LeadershipCheck::Confirmed || planted::active(Bug::NoStepDown);
+        Ok(leads.then_some(index))
+    }
+
+    /// Returns whether a quorum has answered this leader at any time. Used by a planted bug.
+    fn had_quorum(&self) -> bool {
+        self.raft.as_leader().is_ok_and(|leader| leader.last_quorum_acked().is_some())
     }
 
     /// Returns the index that a read must reflect if this replica leads: every write that it has
