@@ -153,7 +153,7 @@ impl<'a> Call<'a> {
         let is_anonymous = !self.head.headers.contains_key(AUTHORIZATION)
             && self.head.extensions.get::<ClientCertificate>().is_none();
         if refused.code == ErrorCode::Unauthenticated && is_anonymous {
-            let failure = Failure::new(Code::INVALID_ARGUMENT, "user name is empty");
+            let failure = Failure::anonymous("user name is empty");
             return Err(Failure { detail: Some(refused.detail), ..failure });
         }
         Err(refused.into())

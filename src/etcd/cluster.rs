@@ -115,10 +115,7 @@ pub(crate) async fn authenticate(call: &mut Call<'_>) -> Result<AuthenticateResp
         Err(failure)
             if matches!(failure.status.code, Code::UNAUTHENTICATED | Code::PERMISSION_DENIED) =>
         {
-            Err(Failure::new(
-                Code::INVALID_ARGUMENT,
-                "authentication failed, invalid user ID or password",
-            ))
+            Err(Failure::anonymous("authentication failed, invalid user ID or password"))
         }
         Err(failure) => Err(failure),
         Ok(()) if call.request.access().user().is_none() => {

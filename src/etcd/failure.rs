@@ -15,12 +15,32 @@ pub(crate) struct Failure {
     pub(crate) status: Status,
     pub(crate) outcome: Outcome,
     pub(crate) detail: Option<String>,
+    pub(crate) kind: FailureKind,
+}
+
+/// The failures that the node treats specially, and that their status code does not identify.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FailureKind {
+    /// The node reaches no leader.
+    NoLeader,
+    /// The client has presented no credentials, or a wrong password.
+    Anonymous,
+    Other,
 }
 
 impl Failure {
     /// Creates a failure without an effect, with a text in etcd's form.
     pub(crate) fn new(code: Code, text: impl std::fmt::Display) -> Self {
         Status::new(code, format!("etcdserver: {text}")).into()
+    }
+
+    /// Creates the failure of a client without credentials, or with a wrong password.
+    pub(crate) fn anonymous(text: &str) -> Self {
+        Self { kind: FailureKind::Anonymous, ..Self::new(Code::INVALID_ARGUMENT, text) }
+    }
+
+    fn no_leader(detail: Option<String>) -> Self {
+        Self { kind: FailureKind::NoLeader, detail, ..Self::new(Code::UNAVAILABLE, "no leader") }
     }
 
     /// Returns the failure for a native error code.
@@ -35,7 +55,9 @@ impl Failure {
             ErrorCode::Overloaded | ErrorCode::TooManyWatches => {
                 (Code::RESOURCE_EXHAUSTED, "too many requests")
             }
-            ErrorCode::Unavailable | ErrorCode::SessionBehind => (Code::UNAVAILABLE, "no leader"),
+            ErrorCode::Unavailable | ErrorCode::SessionBehind => {
+                return Self::no_leader(Some(detail));
+            }
             ErrorCode::TooLarge => return Refusal::TooLarge.into(),
             ErrorCode::ResultTooLarge => return Self::new(Code::RESOURCE_EXHAUSTED, detail),
             ErrorCode::ModeUnsupported => return Self::new(Code::FAILED_PRECONDITION, detail),
@@ -57,7 +79,7 @@ impl Failure {
     /// Returns the failure of a stream, after which clients go on at another node. The Go client does not after
     /// `no leader`, so only a client gets that text that has asked for it.
     pub(crate) fn of_stream(self, requires_leader: bool) -> Self {
-        if requires_leader || !self.status.message.ends_with("no leader") {
+        if requires_leader || self.kind != FailureKind::NoLeader {
             return self;
         }
         Self {
@@ -69,7 +91,7 @@ impl Failure {
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
-        Self { status, outcome: Outcome::NotApplied, detail: None }
+        Self { status, outcome: Outcome::NotApplied, detail: None, kind: FailureKind::Other }
     }
 }
 
@@ -134,17 +156,14 @@ impl From<Refused> for Failure {
 
 impl From<WatchEnd> for Failure {
     fn from(end: WatchEnd) -> Self {
-        let text = match end {
-            WatchEnd::NoLeader => "no leader",
-            WatchEnd::Stopping => "server stopped",
+        match end {
+            WatchEnd::NoLeader => Self::no_leader(None),
+            WatchEnd::Stopping => Self::new(Code::UNAVAILABLE, "server stopped"),
             // A client must not go on from its revision in the next namespace of this name.
-            WatchEnd::NamespaceGone => {
-                return Self::new(
-                    Code::FAILED_PRECONDITION,
-                    "the namespace was deleted or replaced: read the keys again",
-                );
-            }
-        };
-        Self::new(Code::UNAVAILABLE, text)
+            WatchEnd::NamespaceGone => Self::new(
+                Code::FAILED_PRECONDITION,
+                "the namespace was deleted or replaced: read the keys again",
+            ),
+        }
     }
 }

@@ -11,7 +11,7 @@ use tetrarch_etcd_client::Code;
 use tetrarch_service::Outcome;
 
 use crate::call::Call;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::limits::ETCD_VERSION;
 use crate::protocol::Protocol;
 use crate::{Listener, cluster, kv, leases, watch};
@@ -102,8 +102,7 @@ pub(crate) async fn handle(listener: Arc<Listener>, request: Request) -> Respons
             response
         }
         Err(failure) => {
-            let is_anonymous = failure.status.message.ends_with("user name is empty")
-                || failure.status.message.contains("authentication failed");
+            let is_anonymous = failure.kind == FailureKind::Anonymous;
             if let Some(reason) = failure.denial() {
                 call.request.audit().refused(reason);
             }

@@ -38,6 +38,8 @@ pub enum StorageError {
         action: &'static str,
         /// The file, relative to the data directory.
         path: PathBuf,
+        /// Whether the action created or wrote a file.
+        is_write: bool,
     },
     /// An earlier write or sync failed; nothing is accepted until the node is restarted.
     #[error("poisoned by an earlier failure: {reason}")]
@@ -90,16 +92,24 @@ impl StorageError {
         let path = path.into();
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                Self::Full { action, path }
+                Self::Full { action, path, is_write: false }
             }
             _ => Self::Io { action, path, source },
+        }
+    }
+
+    /// Wraps an error of creating or writing a file, like [`Self::io`].
+    pub(crate) fn write(action: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
+        match Self::io(action, path, source) {
+            Self::Full { action, path, .. } => Self::Full { action, path, is_write: true },
+            other => other,
         }
     }
 
     /// Returns whether the disk had no room for a write. The file is useless then, but unlike after a
     /// failed sync nothing is in doubt.
     pub(crate) fn is_refused_write(&self) -> bool {
-        matches!(self, Self::Full { action, .. } if action.starts_with("write") || action.starts_with("create"))
+        matches!(self, Self::Full { is_write: true, .. })
     }
 }
 

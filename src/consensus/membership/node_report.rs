@@ -136,7 +136,8 @@ fn milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns whether a node has rejected the request for its report because it does not know it.
+/// Returns whether a node has rejected a request because it does not know its channel. Older releases
+/// say so only by this text.
 pub fn is_from_older_release(error: &PeerError) -> bool {
     matches!(error, PeerError::Refused { reason } if reason == UNKNOWN_CHANNEL)
 }

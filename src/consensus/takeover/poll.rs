@@ -19,11 +19,12 @@ use super::campaign::Campaign;
 use super::choice::{Answers, is_quorum};
 use super::limits::{POLL_LINGER_MAX, POLL_WAIT_MAX, TAKEOVER_ROUND_TRIPS};
 use super::messages::{Activity, Eligibility, ReplicaState, Request};
+use crate::membership::node_report::is_from_older_release;
 use crate::raft::codec;
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::raft::types::{StoredMembership, Vote};
-use crate::rpc_channels::{TAKEOVER, UNKNOWN_CHANNEL};
+use crate::rpc_channels::TAKEOVER;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{PeerError, Priority, Rejected, Suspicion};
 use tetrarch_runtime::Moment;
@@ -194,7 +195,7 @@ impl Poller {
             }),
             Err(error) => {
                 tracing::debug!(%node, %error, "a node has not answered a poll");
-                if matches!(error, PeerError::Refused { reason } if reason == UNKNOWN_CHANNEL) {
+                if is_from_older_release(&error) {
                     self.older.insert(node, groups.transport().connected_since(node));
                 }
                 Vec::new()

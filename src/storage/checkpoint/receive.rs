@@ -84,7 +84,7 @@ impl CheckpointReceiver {
             let (now, later) = bytes.split_at(room.min(bytes.len()));
             let written = open.file.write_at(open.offset, now);
             written.map_err(|e| {
-                StorageError::io("write received checkpoint", open.stored.path(), e)
+                StorageError::write("write received checkpoint", open.stored.path(), e)
             })?;
             let before = open.offset;
             (open.offset, bytes) = (before + now.len() as u64, later);
@@ -114,7 +114,7 @@ impl CheckpointReceiver {
         let stored = self.files.new_file(self.group, TEMPORARY_FILE)?;
         let file = stored.disk().open(stored.path(), OpenMode::Create);
         let file =
-            file.map_err(|e| StorageError::io("create received checkpoint", stored.path(), e))?;
+            file.map_err(|e| StorageError::write("create received checkpoint", stored.path(), e))?;
         Ok(OpenFile { file, stored, offset: 0, len })
     }
 

@@ -52,7 +52,7 @@ impl Files {
         let dir = directory(group);
         self.disk
             .create_dir(&dir)
-            .map_err(|e| StorageError::io("create checkpoint directory", &dir, e))?;
+            .map_err(|e| StorageError::write("create checkpoint directory", &dir, e))?;
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         Ok(dir.join(format!("{number}.{kind}")))
     }
@@ -338,14 +338,14 @@ impl CheckpointStore {
             (directory(group), Checkpoint::new(Parts { is_whole: false, ..parts }));
         let temporary = files.new_file(group, TEMPORARY_FILE)?;
         let path = &dir.join(MANIFEST);
-        let failed = |action| move |error| StorageError::io(action, path, error);
+        let failed = |action| move |error| StorageError::write(action, path, error);
         let file = files
             .disk
             .open(temporary.path(), OpenMode::Create)
             .map_err(failed("create manifest"))?;
         file.write_at(0, &checkpoint.parts().manifest().encode().repeat(2))
             .map_err(failed("write manifest"))?;
-        file.sync().map_err(failed("sync manifest"))?;
+        file.sync().map_err(|error| StorageError::io("sync manifest", path, error))?;
         // The names of the files must be durable before the manifest that has them.
         files.sync(&dir)?;
         // From the rename on, the next start may find this manifest, whatever fails.

@@ -55,7 +55,7 @@ impl Writer {
     ) -> Result<Self, StorageError> {
         let file = disk
             .open(&path, OpenMode::Create)
-            .map_err(|e| StorageError::io("create checkpoint", &path, e))?;
+            .map_err(|e| StorageError::write("create checkpoint", &path, e))?;
         let pending = BytesMut::from(&format::encode_header(group, &applied)[..]);
         Ok(Self {
             file,
@@ -192,7 +192,7 @@ impl Writer {
     fn write_pending(&mut self, len: usize) -> Result<(), StorageError> {
         self.file
             .write_at(self.written, self.pending.split_at(len).0)
-            .map_err(|e| StorageError::io("write checkpoint", &self.path, e))?;
+            .map_err(|e| StorageError::write("write checkpoint", &self.path, e))?;
         self.written += len as u64;
         self.pending.advance(len);
         if self.written - self.synced >= CHECKPOINT_SYNC_BYTES {

@@ -252,7 +252,7 @@ impl PreallocatedFile {
     fn begin(disk: &Arc<dyn Disk>, path: PathBuf) -> Result<Self, StorageError> {
         let file = disk
             .open(&path, OpenMode::Create)
-            .map_err(|error| StorageError::io("create log spare", &path, error))?;
+            .map_err(|error| StorageError::write("create log spare", &path, error))?;
         Ok(Self { path, file, filled: 0, synced: 0 })
     }
 

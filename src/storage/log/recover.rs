@@ -65,7 +65,8 @@ pub(super) fn recover(
     dir: &Path,
     options: &LogOptions,
 ) -> Result<Recovered, StorageError> {
-    disk.create_dir(dir).map_err(|error| StorageError::io("create log directory", dir, error))?;
+    disk.create_dir(dir)
+        .map_err(|error| StorageError::write("create log directory", dir, error))?;
     for synced in dir.parent().into_iter().chain([dir]) {
         disk.sync_dir(synced)
             .map_err(|error| StorageError::io("sync log directory", synced, error))?;

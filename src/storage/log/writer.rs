@@ -195,7 +195,7 @@ impl Writer {
         self.segment
             .file
             .write_at(self.offset, &self.buffer)
-            .map_err(|error| StorageError::io("write log segment", path, error))?;
+            .map_err(|error| StorageError::write("write log segment", path, error))?;
         let clock = &self.shared.clock;
         let start = clock.now();
         if !planted::active(Bug::AckBeforeFlush) {

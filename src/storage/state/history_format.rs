@@ -218,7 +218,7 @@ pub(super) fn write_stop(
         history.write(&mut writer, &prefix(*group), *after, *up_to)?;
     }
     writer.finish()?;
-    let io = |e| StorageError::io("write history file", FILE, e);
+    let io = |e| StorageError::write("write history file", FILE, e);
     disk.rename(Path::new(TEMPORARY), Path::new(FILE)).map_err(io)?;
     disk.sync_dir(Path::new("")).map_err(io)
 }

@@ -421,7 +421,7 @@ pub(super) fn write_marker(disk: &dyn Disk, generation: u64) -> Result<(), Stora
     bytes.put_slice(MARKER_MAGIC);
     bytes.put_u64_le(generation);
     bytes.put_u32_le(crc32c::crc32c(&bytes));
-    let io = |e| StorageError::io("write clean marker", path, e);
+    let io = |e| StorageError::write("write clean marker", path, e);
     let file = disk.open(temporary, OpenMode::Create).map_err(io)?;
     file.write_at(0, &bytes).map_err(io)?;
     file.sync().map_err(io)?;
