@@ -9,7 +9,7 @@
 
 pub mod arrivals;
 pub mod distributions;
-mod etcd_client;
+mod etcd_callers;
 pub mod fast_load;
 pub mod fault;
 mod http2_client;

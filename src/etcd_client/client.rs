@@ -3,7 +3,6 @@
 //! Promises: nothing is repeated, and no call has a timeout of its own. A call that fails for its connection has the
 //! code `UNAVAILABLE`, and an unknown outcome.
 
-use std::fmt::Display;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
@@ -11,8 +10,7 @@ use bytes::{Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use hyper::Uri;
-use hyper::header::{self, HeaderValue};
-use hyper::http::uri::PathAndQuery;
+use hyper::header::HeaderValue;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -21,6 +19,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tetrarch_runtime::Env;
 use tetrarch_tls::ClientTls;
 
+use crate::calls::{self, broken};
 use crate::messages::{AuthenticateRequest, Request};
 use crate::{Code, Status, frames};
 
@@ -49,10 +48,6 @@ pub struct Receiver<Q> {
     body: Option<RecvStream>,
     buffer: BytesMut,
     request: PhantomData<Q>,
-}
-
-fn broken(error: impl Display) -> Status {
-    Status::new(Code::UNAVAILABLE, error.to_string())
 }
 
 impl EtcdClient {
@@ -118,15 +113,9 @@ impl EtcdClient {
     ///
     /// When the connection is broken.
     pub async fn stream<Q: Request>(&self) -> Result<(Sender<Q>, Receiver<Q>), Status> {
-        let (mut parts, mut request) = (self.url.clone().into_parts(), hyper::Request::new(()));
-        parts.path_and_query = Some(PathAndQuery::from_static(Q::PATH));
-        *request.uri_mut() = Uri::from_parts(parts).map_err(broken)?;
-        *request.method_mut() = hyper::Method::POST;
-        let headers = request.headers_mut();
-        headers.insert(header::TE, HeaderValue::from_static("trailers"));
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        let mut request = calls::head::<Q>(&self.url)?;
         if let Some(token) = &self.token {
-            headers.insert("token", token.clone());
+            request.headers_mut().insert("token", token.clone());
         }
         let mut connection = self.connection.clone().ready().await.map_err(broken)?;
         let (head, stream) = connection.send_request(request, false).map_err(broken)?;
@@ -165,9 +154,7 @@ impl<Q: Request> Sender<Q> {
     }
 
     fn send_frame(&mut self, request: &Q, is_last: bool) -> Result<(), Status> {
-        let mut frame = Vec::new();
-        frames::write(request, &mut frame);
-        self.0.send_data(frame.into(), is_last).map_err(broken)
+        self.0.send_data(calls::body(request), is_last).map_err(broken)
     }
 }
 
@@ -201,9 +188,6 @@ impl<Q: Request> Receiver<Q> {
         }
         let trailers = body.trailers().await.map_err(broken)?;
         self.body = None;
-        let status = trailers.as_ref().and_then(Status::of);
-        status
-            .unwrap_or_else(|| Err(broken("the stream has ended without a status")))
-            .map(|()| None)
+        calls::final_status(trailers.as_ref()).map(|()| None)
     }
 }

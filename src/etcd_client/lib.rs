@@ -5,6 +5,7 @@
 //!
 //! Does not know: what a request does.
 
+pub mod calls;
 mod client;
 pub mod frames;
 mod json;
@@ -12,4 +13,5 @@ pub mod messages;
 mod status;
 
 pub use client::{EtcdClient, Receiver, Sender};
+pub use prost::Message;
 pub use status::{Code, Status};

@@ -2,20 +2,21 @@
 //!
 //! Promises: each caller uses one member, and the callers of a connection run on one thread; a
 //! batch is one transaction, as large as members accept by default. Relies on:
-//! [`crate::etcd_client`] for the calls and the certainty of their outcomes.
+//! [`crate::etcd_callers`] for the calls and the certainty of their outcomes.
 
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::BytesMut;
+use bytes::Bytes;
 
 use super::{LoadConnection, LoadConnections, site_of};
-use crate::etcd_client::{EtcdCaller, EtcdClient, messages};
+use crate::etcd_callers::{EtcdCaller, EtcdConnections, put_request};
 use crate::limits::{BENCH_PEER_TXN_BYTES_MAX, BENCH_PEER_TXN_OPS_MAX};
 use crate::targets::OperationError;
+use tetrarch_etcd_client::messages::TxnRequest;
 use tetrarch_wire::Outcome;
 
-impl LoadConnections for EtcdClient {
+impl LoadConnections for EtcdConnections {
     fn sites(&self) -> u64 {
         self.members()
     }
@@ -30,14 +31,16 @@ impl LoadConnections for EtcdClient {
         // connections.
         let turn = usize::try_from(number).unwrap_or(0);
         let caller = self.caller(site_of(number, self.members()), turn);
-        Box::new(EtcdConnection { caller, batch: BytesMut::new() })
+        Box::new(EtcdConnection { caller, batch: TxnRequest::default(), value: None })
     }
 }
 
 struct EtcdConnection {
     caller: EtcdCaller,
     /// The operations of the next batch.
-    batch: BytesMut,
+    batch: TxnRequest,
+    /// The value of the last read.
+    value: Option<Bytes>,
 }
 
 #[async_trait]
@@ -51,7 +54,8 @@ impl LoadConnection for EtcdConnection {
     }
 
     async fn get(&mut self, key: &str) -> Result<Option<&[u8]>, OperationError> {
-        Ok(self.caller.get(key.as_bytes()).await?.map(|found| found.value))
+        self.value = self.caller.get(key.as_bytes()).await?.map(|found| found.value);
+        Ok(self.value.as_deref())
     }
 
     async fn transfer(&mut self, from: &str, to: &str) -> Result<(), OperationError> {
@@ -62,12 +66,12 @@ impl LoadConnection for EtcdConnection {
     }
 
     fn add(&mut self, key: &str, value: &[u8]) {
-        messages::write_txn_put(&mut self.batch, key.as_bytes(), value);
+        self.batch.success.push(put_request(key.as_bytes(), value).into());
     }
 
     async fn send(&mut self) -> Result<Vec<Outcome>, OperationError> {
-        let sent = self.caller.put_all(&self.batch).await;
-        self.batch.clear();
+        let sent = self.caller.write(&self.batch).await;
+        self.batch.success.clear();
         // A transaction takes effect as a whole.
         sent.map(|_revision| Vec::new())
     }

@@ -1,6 +1,6 @@
 //! etcd as a [`Target`], through its gRPC API.
 //!
-//! Promises: each site uses only its own member. Relies on: [`crate::etcd_client`] for the calls
+//! Promises: each site uses only its own member. Relies on: [`crate::etcd_callers`] for the calls
 //! and the certainty of their outcomes.
 
 use std::sync::Arc;
@@ -9,15 +9,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::etcd_client::messages::MemberStatus;
-use crate::etcd_client::{EtcdCaller, EtcdClient};
+use crate::etcd_callers::{EtcdCaller, EtcdConnections, MemberStatus};
 use crate::targets::{Change, OperationError, ReadValue, ReadView, Replaces, Target, WriteAck};
 use tetrarch_runtime::Env;
 
 /// The members of an etcd cluster, each a site.
 #[derive(Debug)]
 pub(crate) struct Etcd {
-    client: EtcdClient,
+    client: EtcdConnections,
     /// The number of calls, which take the connections of a member in turn.
     calls: AtomicUsize,
 }
@@ -47,7 +46,7 @@ impl Target for Etcd {
     async fn read(&self, site: u64, key: &str) -> Result<ReadView, OperationError> {
         let mut caller = self.caller(site);
         let Some(found) = caller.get(key.as_bytes()).await? else { return Ok(ReadView::default()) };
-        let read_value = ReadValue { value: Bytes::copy_from_slice(found.value), name: None };
+        let read_value = ReadValue { value: found.value, name: None };
         Ok(ReadView { values: vec![read_value], token: Some(found.mod_revision.to_string()) })
     }
 
@@ -87,7 +86,7 @@ impl Target for Etcd {
 ///
 /// When a URL is not valid, or a member does not answer.
 pub(crate) async fn connect(urls: &[String], env: &Env) -> Result<(Arc<Etcd>, String), String> {
-    let client = EtcdClient::new(urls, env)?;
+    let client = EtcdConnections::new(urls, env)?;
     let etcd = Arc::new(Etcd { client, calls: AtomicUsize::new(0) });
     let mut version = String::new();
     for site in 1..=etcd.sites() {

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::clusters::{EtcdApi, KeyPlacement, NODES, POLL_PAUSE, StoreCluster, pause};
 use super::failover_gap::NodeFault;
-use crate::etcd_client::EtcdClient;
+use crate::etcd_callers::EtcdConnections;
 use crate::fast_load::LoadConnections;
 use crate::fast_load::target_adapter::TargetConnections;
 use crate::limits::BENCH_PEER_READY_MAX;
@@ -158,7 +158,7 @@ impl StoreCluster for EtcdCluster {
 
     async fn connections(&self, _callers: u64) -> Result<Arc<dyn LoadConnections>, String> {
         Ok(match self.api {
-            EtcdApi::Grpc => Arc::new(EtcdClient::new(&self.urls, &self.env)?),
+            EtcdApi::Grpc => Arc::new(EtcdConnections::new(&self.urls, &self.env)?),
             EtcdApi::Json => Arc::new(TargetConnections(self.target())),
         })
     }
@@ -178,7 +178,7 @@ impl StoreCluster for EtcdCluster {
 
     async fn site_connections(&self) -> Result<Arc<dyn LoadConnections>, String> {
         // Always gRPC, as etcd's own client: the client of the gateway has a fixed time limit.
-        Ok(Arc::new(EtcdClient::new(&self.urls, &self.env)?))
+        Ok(Arc::new(EtcdConnections::new(&self.urls, &self.env)?))
     }
 
     async fn placement(&self, victim: u64, _key: &str) -> Result<KeyPlacement, String> {

@@ -1,4 +1,4 @@
-//! Tests of the client with a member that gives prepared responses.
+//! Tests of a caller with a member that gives prepared responses.
 
 use std::vec::IntoIter;
 
@@ -31,7 +31,7 @@ async fn member(replies: &[Reply]) -> (EtcdCaller, UnboundedReceiver<Call>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let (env, (calls, received)) = (Env::tokio(), unbounded_channel());
-    let caller = EtcdClient::new(&[url], &env).unwrap().caller(0, 0);
+    let caller = EtcdConnections::new(&[url], &env).unwrap().caller(0, 0);
     let mut replies = Vec::from(replies).into_iter();
     let tasks = env.tasks.clone();
     env.tasks.spawn("member", async move {
@@ -60,7 +60,7 @@ async fn serve(
 }
 
 async fn answer(
-    request: Request<RecvStream>,
+    request: hyper::Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     reply: Reply,
     calls: UnboundedSender<Call>,
@@ -74,15 +74,14 @@ async fn answer(
     let mut response = Response::new(());
     let Reply::Message(message) = reply else {
         let Reply::Status(status) = reply else { return };
-        response.headers_mut().insert(STATUS, status.parse().unwrap());
+        response.headers_mut().insert("grpc-status", status.parse().unwrap());
         response.headers_mut().insert("grpc-message", "too%20large".parse().unwrap());
         respond.send_response(response, true).unwrap();
         return;
     };
     let mut stream = respond.send_response(response, false).unwrap();
     stream.send_data(framed(message).into(), false).unwrap();
-    let status = (header::HeaderName::from_static(STATUS), "0".parse().unwrap());
-    stream.send_trailers(HeaderMap::from_iter([status])).unwrap();
+    stream.send_trailers(Status::success()).unwrap();
 }
 
 fn framed(message: &[u8]) -> Vec<u8> {
@@ -96,12 +95,12 @@ async fn calls_send_etcd_messages_and_parse_responses() {
     let replies = [WRITTEN, found, WRITTEN, succeeded, WRITTEN];
     let (mut caller, mut calls) = member(&replies).await;
     assert_eq!(caller.put(b"k", b"v").await, Ok(5));
-    assert_eq!(caller.get(b"k").await, Ok(Some(KeyValue { mod_revision: 4, value: b"v" })));
+    let read = caller.get(b"k").await.unwrap().unwrap();
+    assert_eq!((read.mod_revision, read.value), (4, Bytes::from("v")));
     assert_eq!(caller.get(b"x").await, Ok(None));
-    let mut batch = BytesMut::new();
-    messages::write_txn_put(&mut batch, b"a", b"1");
-    messages::write_txn_put(&mut batch, b"b", b"2");
-    assert_eq!(caller.put_all(&batch).await, Ok(5));
+    let success = vec![put_request(b"a", b"1").into(), put_request(b"b", b"2").into()];
+    let batch = TxnRequest { success, ..TxnRequest::default() };
+    assert_eq!(caller.write(&batch).await, Ok(5));
     assert_eq!(caller.put_if_unchanged(b"k", b"v", 4).await, Err(OperationError::ConditionFailed));
     for (path, message) in [
         ("KV/Put", &b"\x0a\x01k\x12\x01v"[..]),
@@ -126,4 +125,22 @@ async fn only_refusals_are_certain_and_caller_reconnects() {
     assert!(matches!(caller.get(b"k").await, Err(OperationError::NotApplied(_))));
     assert!(matches!(caller.put(b"k", b"v").await, Err(OperationError::Unknown(_))));
     assert_eq!(caller.put(b"k", b"v").await, Ok(5));
+}
+
+#[tokio::test]
+async fn malformed_response_leaves_the_outcome_unknown() {
+    for message in [&b""[..], b"\x0a\x02\x18"] {
+        let (mut caller, _calls) = member(&[Reply::Message(message)]).await;
+        assert!(matches!(caller.put(b"k", b"v").await, Err(OperationError::Unknown(_))));
+    }
+}
+
+#[tokio::test]
+async fn status_says_whether_the_member_leads() {
+    let leader = Reply::Message(b"\x0a\x02\x10\x02\x12\x033.4\x20\x02");
+    let (mut caller, _calls) = member(&[leader, Reply::Message(b"\x0a\x02\x10\x02")]).await;
+    let status = caller.status().await.unwrap();
+    assert_eq!((status.version.as_str(), status.leads, status.led), ("3.4", true, true));
+    let alone = caller.status().await.unwrap();
+    assert!(!alone.leads && !alone.led);
 }
