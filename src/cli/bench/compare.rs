@@ -10,6 +10,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::super::{CommandError, print};
+use super::flags::ReportFormat;
 use super::progress::RunProgressBar;
 use super::{command_line, duration, fail_on_invalid_runs, note_debug_build, stopped, table};
 use crate::limits;
@@ -74,9 +75,8 @@ pub(super) struct RunListArgs {
     /// Prints the list of runs with an estimated duration, and measures nothing.
     #[arg(long)]
     plan: bool,
-    /// Prints the report as JSON.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: ReportFormat,
 }
 
 pub(crate) async fn run(args: CompareArgs, env: &Env) -> Result<(), CommandError> {
@@ -114,9 +114,9 @@ pub(super) async fn run_or_list(
         list(&runs);
         return Ok(());
     }
-    let RunListArgs { nodes, groups, seed, json, .. } = args;
+    let RunListArgs { nodes, groups, seed, format, .. } = args;
     let settings = Settings { runs, nodes, groups, out, seed, command: command_line(), remarks };
-    execute(settings, json, env).await
+    execute(settings, format.json, env).await
 }
 
 /// Rejects an empty or invalid list of runs.

@@ -11,6 +11,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use serde_json::json;
 
 use super::super::{CommandError, print};
+use super::flags::ReportFormat;
 use super::progress::RunProgressBar;
 use super::{command_line, duration, fail_on_wrong_reads, finish, note_debug_build};
 use tetrarch_bench::limits::BENCH_CONNECTIONS_MAX;
@@ -32,9 +33,8 @@ pub(crate) struct ElectionsArgs {
     /// The data directory of the nodes: use the disk to be measured.
     #[arg(long, default_value = "./bench-elections", value_name = "DIR")]
     data: PathBuf,
-    /// Prints the report as JSON.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: ReportFormat,
 }
 
 /// Parses the name of a condition.
@@ -55,7 +55,7 @@ pub(crate) async fn run(args: ElectionsArgs, env: &Env) -> Result<(), CommandErr
     };
     let progress_bar = RunProgressBar::new();
     let report = finish(measure(&settings, env, &progress_bar), &progress_bar).await?;
-    if args.json {
+    if args.format.json {
         print::json(&json!(report));
     } else {
         show(&report);

@@ -12,6 +12,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use serde_json::json;
 
 use super::super::{CommandError, print};
+use super::flags::ReportFormat;
 use super::progress::RunProgressBar;
 use super::{command_line, duration, fail_on_wrong_reads, finish, note_debug_build};
 use tetrarch_bench::limits;
@@ -42,9 +43,8 @@ pub(crate) struct GrowthArgs {
     /// The data directory of the nodes: use the disk to be measured.
     #[arg(long, default_value = "./bench-growth", value_name = "DIR")]
     data: PathBuf,
-    /// Prints the report as JSON.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: ReportFormat,
 }
 
 /// Parses the name of a dimension.
@@ -84,7 +84,7 @@ pub(crate) async fn run(mut args: GrowthArgs, env: &Env) -> Result<(), CommandEr
     };
     let progress_bar = RunProgressBar::new();
     let report = finish(measure(&settings, env, &progress_bar), &progress_bar).await?;
-    if args.json {
+    if args.format.json {
         print::json(&json!(report));
     } else {
         show(&report);
@@ -103,7 +103,7 @@ async fn run_storage(args: GrowthArgs, parts: Vec<Part>, env: &Env) -> Result<()
     };
     let progress_bar = RunProgressBar::new();
     let report = finish(storage::measure(&settings, env, &progress_bar), &progress_bar).await?;
-    if args.json {
+    if args.format.json {
         print::json(&json!(report));
     } else {
         let mut table = Table::new();

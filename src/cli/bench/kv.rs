@@ -16,7 +16,8 @@ use clap::{ArgAction, Args};
 use serde_json::{Value, json};
 
 use super::super::{CommandError, ConnectionArgs, print};
-use super::{duration, note_debug_build, value_size};
+use super::flags::ValueSize;
+use super::{duration, note_debug_build};
 use tetrarch_bench::fast_load::driver::{Load, PhaseResult, check, phase};
 use tetrarch_bench::fast_load::expected_values::{ExpectedValues, STAMP_BYTES};
 use tetrarch_bench::fast_load::tetrarch::{ClientBehaviour, TetrarchConnections};
@@ -49,9 +50,8 @@ pub(crate) struct KvArgs {
     /// The duration of a round.
     #[arg(long, default_value = "10s", value_parser = duration)]
     duration: Duration,
-    /// The size of a value: bytes, or with a unit such as 4KiB.
-    #[arg(long, default_value_t = 128, value_parser = value_size)]
-    value_size: usize,
+    #[command(flatten)]
+    values: ValueSize,
     /// The number of keys.
     #[arg(long, default_value_t = 10_000)]
     keys: u64,
@@ -86,7 +86,7 @@ pub(crate) async fn run(args: KvArgs, env: &Env) -> Result<(), CommandError> {
     let behaviour = ClientBehaviour { pinned, idempotency_keys, http2 };
     // Keys contain a random number of the run, so that runs do not share keys.
     let prefix = format!("bench/{:016x}/", env.rng.next());
-    let expected = ExpectedValues::new(&prefix, args.keys, args.value_size);
+    let expected = ExpectedValues::new(&prefix, args.keys, args.values.value_size);
     let namespace = namespace(&client).await?;
     let credentials = args.connection.credentials()?;
     let (client, credentials) = (&client, &credentials);
@@ -192,7 +192,9 @@ fn check_args(args: &KvArgs) -> Result<(), CommandError> {
         return Err(CommandError::usage(text));
     }
     let least = args.connections.iter().max().copied().unwrap_or(1);
-    if !(least..=limits::BENCH_KEYS_MAX).contains(&args.keys) || args.value_size < STAMP_BYTES {
+    if !(least..=limits::BENCH_KEYS_MAX).contains(&args.keys)
+        || args.values.value_size < STAMP_BYTES
+    {
         let max = limits::BENCH_KEYS_MAX;
         let text =
             format!("--keys must be from {least} to {max}, --value-size at least {STAMP_BYTES}");

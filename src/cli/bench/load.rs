@@ -10,8 +10,9 @@ use serde_json::json;
 
 use super::super::connection::CredentialArgs;
 use super::super::{CommandError, print};
+use super::flags::{ReportFormat, ValueSize};
 use super::progress::RunProgressBar;
-use super::{command_line, duration, fail_on_invalid_runs, note_debug_build, table, value_size};
+use super::{command_line, duration, fail_on_invalid_runs, note_debug_build, table};
 use tetrarch_bench::load::workload::Workload;
 use tetrarch_bench::mode::Mode;
 use tetrarch_bench::results::Load;
@@ -47,9 +48,8 @@ pub(crate) struct LoadArgs {
     /// The number of keys [default: by workload].
     #[arg(long)]
     keys: Option<u64>,
-    /// The size of a value: bytes, or with a unit such as 4KiB.
-    #[arg(long, default_value_t = 128, value_parser = value_size)]
-    value_size: usize,
+    #[command(flatten)]
+    values: ValueSize,
     /// The share of reads, from 0 to 1 [default: by workload].
     #[arg(long)]
     reads: Option<f64>,
@@ -66,9 +66,8 @@ pub(crate) struct LoadArgs {
     /// The seed of all random choices [default: random].
     #[arg(long)]
     seed: Option<u64>,
-    /// Prints the report as JSON.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: ReportFormat,
 }
 
 pub(crate) async fn run(args: LoadArgs, env: &Env) -> Result<(), CommandError> {
@@ -80,7 +79,7 @@ pub(crate) async fn run(args: LoadArgs, env: &Env) -> Result<(), CommandError> {
     let spec = RunSpec {
         rtt: Duration::from_millis(args.rtt_ms),
         keys: args.keys.unwrap_or(defaults.keys),
-        value_bytes: args.value_size,
+        value_bytes: args.values.value_size,
         reads: args.reads.unwrap_or(defaults.reads),
         warmup: args.warmup,
         seed: args.seed.unwrap_or_else(|| env.rng.next()),
@@ -108,7 +107,7 @@ pub(crate) async fn run(args: LoadArgs, env: &Env) -> Result<(), CommandError> {
     let context = RunContext { env, clients, injector: None, progress: &progress_bar };
     report.runs.push(measure(&context, &spec).await);
     progress_bar.end();
-    if args.json {
+    if args.format.json {
         print::json(&json!(report));
     } else {
         print::lines(table::draw(&report));

@@ -6,6 +6,7 @@
 
 pub(super) mod compare;
 pub(super) mod elections;
+mod flags;
 pub(super) mod growth;
 pub(super) mod kv;
 pub(super) mod load;
@@ -25,7 +26,6 @@ use super::stopped;
 use super::{CommandError, duration, print};
 use tetrarch_bench::results::Run;
 use tetrarch_runtime::Env;
-use tetrarch_units::{UnitError, parse_size};
 
 /// The kinds of measurement.
 #[derive(Debug, Subcommand)]
@@ -73,11 +73,6 @@ pub(super) async fn run(command: BenchCommand, env: &Env) -> Result<(), CommandE
         BenchCommand::Replay(args) => replay::run(args, env).await,
         BenchCommand::Report(args) => report::run(&args),
     }
-}
-
-/// Parses the size of a value; each command checks its range.
-fn value_size(text: &str) -> Result<usize, UnitError> {
-    usize::try_from(parse_size(text)?).map_err(|_too_large| UnitError::Size)
 }
 
 /// Tells the user when this program was built without optimization. Called before a measurement.
@@ -151,7 +146,7 @@ mod tests {
     /// Returns the parsed arguments as text.
     fn parse(line: &str) -> Option<String> {
         let line = Line::try_parse_from(["bench"].into_iter().chain(line.split(' '))).ok()?;
-        Some(format!("{:?}", line.command))
+        Some(format!("{:#?}", line.command))
     }
 
     #[test]

@@ -12,8 +12,9 @@ use comfy_table::{CellAlignment, Table, presets};
 use serde_json::json;
 
 use super::super::{CommandError, print};
+use super::flags::{EtcdProgram, ReportFormat, ValueSize};
 use super::progress::RunProgressBar;
-use super::{command_line, duration, finish, note_debug_build, stopped, value_size};
+use super::{command_line, duration, finish, note_debug_build, stopped};
 use tetrarch_bench::fast_load::tetrarch::HTTP2_BY_DEFAULT;
 use tetrarch_bench::limits;
 use tetrarch_bench::results::FILE;
@@ -35,9 +36,8 @@ pub(crate) enum PeerCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct ApiArgs {
-    /// The path of etcd.
-    #[arg(long, default_value = "etcd", value_name = "PATH")]
-    etcd: PathBuf,
+    #[command(flatten)]
+    program: EtcdProgram,
     /// The layouts with which Tetrarch is measured.
     #[arg(long, value_delimiter = ',', default_value = "etcd,kubernetes", value_parser = ["etcd", "kubernetes"])]
     layouts: Vec<String>,
@@ -50,17 +50,15 @@ pub(crate) struct ApiArgs {
     /// The data directory of the nodes: use the disk to be measured.
     #[arg(long, default_value = "./bench-peer/nodes", value_name = "DIR")]
     data: PathBuf,
-    /// Prints the report as JSON.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: ReportFormat,
 }
 
 /// The arguments of a comparison with etcd.
 #[derive(Debug, Args)]
 pub(crate) struct EtcdArgs {
-    /// The path of etcd.
-    #[arg(long, default_value = "etcd", value_name = "PATH")]
-    etcd: PathBuf,
+    #[command(flatten)]
+    program: EtcdProgram,
     /// Uses the JSON gateway of etcd instead of gRPC.
     #[arg(long)]
     gateway: bool,
@@ -79,9 +77,8 @@ pub(crate) struct EtcdArgs {
     /// The keys in each store at the end [default: 1000000; 20000 with --quick].
     #[arg(long)]
     keys: Option<u64>,
-    /// The size of a value: bytes, or with a unit such as 4KiB.
-    #[arg(long, default_value_t = 128, value_parser = value_size)]
-    value_size: usize,
+    #[command(flatten)]
+    values: ValueSize,
     /// The groups of the Tetrarch cluster; the default is that of the server, one a node.
     #[arg(long, default_value_t = GROUPS)]
     groups: u64,
@@ -107,9 +104,8 @@ pub(crate) struct EtcdArgs {
     /// The data directory of the nodes: use the disk to be measured [default: `nodes` in --out].
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Prints the report as JSON.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: ReportFormat,
 }
 
 pub(crate) async fn run(command: PeerCommand, env: &Env) -> Result<(), CommandError> {
@@ -121,12 +117,12 @@ pub(crate) async fn run(command: PeerCommand, env: &Env) -> Result<(), CommandEr
 
 async fn api(args: ApiArgs, env: &Env) -> Result<(), CommandError> {
     note_debug_build();
-    let ApiArgs { etcd, layouts, rounds, duration, data, json } = args;
+    let ApiArgs { program: EtcdProgram { etcd }, layouts, rounds, duration, data, format } = args;
     let settings =
         etcd_api::Settings { etcd, layouts, rounds: rounds.into(), duration, root: data };
     let progress_bar = RunProgressBar::new();
     let report = finish(etcd_api::measure(&settings, env, &progress_bar), &progress_bar).await?;
-    if json {
+    if format.json {
         print::json(&json!(report));
         return Ok(());
     }
@@ -209,7 +205,7 @@ fn settings(args: EtcdArgs) -> Result<(Settings, bool), CommandError> {
         return Err(CommandError::usage("--pairs, --rate and --groups must be above 0"));
     }
     let (least, max) = (32, limits::BENCH_VALUE_BYTES_MAX);
-    if !(least..=max).contains(&args.value_size) {
+    if !(least..=max).contains(&args.values.value_size) {
         return Err(CommandError::usage(format!("--value-size must be from {least} to {max}")));
     }
     let seconds = if args.quick { 3 } else { 15 };
@@ -219,7 +215,7 @@ fn settings(args: EtcdArgs) -> Result<(Settings, bool), CommandError> {
         duration: args.duration.unwrap_or(Duration::from_secs(seconds)),
         rate: args.rate,
         keys,
-        value_bytes: args.value_size,
+        value_bytes: args.values.value_size,
         groups: args.groups,
         many_groups,
         pinned: args.pinned,
@@ -227,14 +223,14 @@ fn settings(args: EtcdArgs) -> Result<(Settings, bool), CommandError> {
         phases: ComparisonPhase::ALL.into_iter().filter(chosen).collect(),
     };
     let settings = Settings {
-        program: args.etcd,
+        program: args.program.etcd,
         pairs,
         conditions,
         root: args.data.unwrap_or_else(|| args.out.join("nodes")),
         out: args.out,
         command: command_line(),
     };
-    Ok((settings, args.json))
+    Ok((settings, args.format.json))
 }
 
 fn show(report: &PeerReport) {

@@ -11,6 +11,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use serde_json::json;
 
 use super::super::{CommandError, print};
+use super::flags::{EtcdProgram, ReportFormat};
 use super::progress::RunProgressBar;
 use super::{command_line, duration, fail_on_wrong_reads, finish, note_debug_build};
 use tetrarch_bench::report::scale_page;
@@ -19,9 +20,8 @@ use tetrarch_runtime::Env;
 
 #[derive(Debug, Args)]
 pub(crate) struct ScaleArgs {
-    /// The path of etcd.
-    #[arg(long, default_value = "etcd", value_name = "PATH")]
-    etcd: PathBuf,
+    #[command(flatten)]
+    program: EtcdProgram,
     /// Measures Tetrarch alone.
     #[arg(long, conflicts_with = "etcd")]
     no_etcd: bool,
@@ -38,16 +38,15 @@ pub(crate) struct ScaleArgs {
     /// The directory of the page and of the nodes: use the disk to be measured.
     #[arg(long, default_value = "./bench-scale", value_name = "DIR")]
     out: PathBuf,
-    /// Prints the report as JSON.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: ReportFormat,
 }
 
 #[allow(clippy::disallowed_methods, reason = "a report for people, not a node's data")]
 pub(crate) async fn run(args: ScaleArgs, env: &Env) -> Result<(), CommandError> {
     note_debug_build();
     let settings = Settings {
-        etcd: (!args.no_etcd).then_some(args.etcd),
+        etcd: (!args.no_etcd).then_some(args.program.etcd),
         nodes: args.nodes,
         rounds: args.rounds.into(),
         duration: args.duration,
@@ -56,7 +55,7 @@ pub(crate) async fn run(args: ScaleArgs, env: &Env) -> Result<(), CommandError> 
     };
     let progress_bar = RunProgressBar::new();
     let report = finish(measure(&settings, env, &progress_bar), &progress_bar).await?;
-    if args.json {
+    if args.format.json {
         print::json(&json!(report));
     } else {
         show(&report);

@@ -11,8 +11,9 @@ use comfy_table::{CellAlignment, Table, presets};
 use serde_json::json;
 
 use super::super::{CommandError, print};
+use super::flags::{ReportFormat, ValueSize};
 use super::progress::RunProgressBar;
-use super::{command_line, duration, fail_on_wrong_reads, finish, note_debug_build, value_size};
+use super::{command_line, duration, fail_on_wrong_reads, finish, note_debug_build};
 use tetrarch_bench::fast_load::expected_values::STAMP_BYTES;
 use tetrarch_bench::fast_load::tetrarch::HTTP2_BY_DEFAULT;
 use tetrarch_bench::limits;
@@ -37,9 +38,8 @@ pub(crate) struct SecurityArgs {
     /// The number of keys.
     #[arg(long, default_value_t = 100_000)]
     keys: u64,
-    /// The size of a value: bytes, or with a unit such as 4KiB.
-    #[arg(long, default_value_t = 128, value_parser = value_size)]
-    value_size: usize,
+    #[command(flatten)]
+    values: ValueSize,
     /// Uses HTTP/2, with few connections that the callers share, or HTTP/1.1 with one for each.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_value_t = HTTP2_BY_DEFAULT, default_missing_value = "true", action = ArgAction::Set)]
@@ -47,9 +47,8 @@ pub(crate) struct SecurityArgs {
     /// The data directory of the nodes: use the disk to be measured.
     #[arg(long, default_value = "./bench-security", value_name = "DIR")]
     data: PathBuf,
-    /// Prints the report as JSON.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: ReportFormat,
 }
 
 pub(crate) async fn run(args: SecurityArgs, env: &Env) -> Result<(), CommandError> {
@@ -63,7 +62,7 @@ pub(crate) async fn run(args: SecurityArgs, env: &Env) -> Result<(), CommandErro
         return Err(CommandError::usage(format!("--keys must be from {least} to {max}")));
     }
     let max = limits::BENCH_VALUE_BYTES_MAX;
-    if !(STAMP_BYTES..=max).contains(&args.value_size) {
+    if !(STAMP_BYTES..=max).contains(&args.values.value_size) {
         let text = format!("--value-size must be from {STAMP_BYTES} to {max}");
         return Err(CommandError::usage(text));
     }
@@ -73,14 +72,14 @@ pub(crate) async fn run(args: SecurityArgs, env: &Env) -> Result<(), CommandErro
         seconds: args.duration,
         connections: args.connections,
         keys: args.keys,
-        value_bytes: args.value_size,
+        value_bytes: args.values.value_size,
         http2: args.http2,
         root: args.data,
         command: command_line(),
     };
     let progress_bar = RunProgressBar::new();
     let report = finish(measure(&settings, env, &progress_bar), &progress_bar).await?;
-    if args.json {
+    if args.format.json {
         print::json(&json!(report));
     } else {
         show(&report);
