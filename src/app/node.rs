@@ -291,11 +291,6 @@ impl Node {
         &self.shards
     }
 
-    /// Returns the streams that replicate the shards between nodes.
-    pub fn streams(&self) -> &Arc<Streams> {
-        &self.streams
-    }
-
     /// Stops the groups and the shards, and flushes the log and the state.
     pub(super) async fn close(self) -> Result<(), AppError> {
         self.groups.stop().await;

@@ -3,7 +3,7 @@
 //! Promises: only objects with exact names (`names`) are listed. In a directory, no other folder is entered, and
 //! each object says whether a symbolic link leads to it: such an object is read, but never removed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path as FilePath;
 
@@ -11,7 +11,6 @@ use futures_util::TryStreamExt;
 use object_store::path::Path;
 
 use super::error::BackupError;
-use super::id::is_of_future;
 use super::manifest::Manifest;
 use super::names::{self, BACKUPS, POINTS};
 use super::place::Place;
@@ -92,54 +91,6 @@ impl Repository {
         Ok(backups)
     }
 
-    /// Returns the backups of a cluster, the oldest first. `None` stands for backups without a cluster id.
-    /// Damaged manifests are left out, since their cluster is not known.
-    ///
-    /// # Errors
-    ///
-    /// When the place or a manifest cannot be read.
-    pub async fn backups_of(&self, cluster: Option<&str>) -> Result<Vec<Manifest>, BackupError> {
-        let mut backups = Vec::new();
-        for name in self.names().await?.values() {
-            let backup = self.undamaged(name).await?;
-            backups.extend(backup.filter(|backup| backup.cluster.as_deref() == cluster));
-        }
-        Ok(backups)
-    }
-
-    /// Returns the newest backup of a cluster that is not dated in the future. Reads no older manifest.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::backups_of`].
-    pub async fn newest_of(
-        &self,
-        cluster: Option<&str>,
-        now_ms: u64,
-    ) -> Result<Option<Manifest>, BackupError> {
-        let names = self.names().await?;
-        for (_, name) in names.into_iter().rev().filter(|(id, _)| !is_of_future(id, now_ms)) {
-            let backup = self.undamaged(&name).await?;
-            if backup.as_ref().is_some_and(|backup| backup.cluster.as_deref() == cluster) {
-                return Ok(backup);
-            }
-        }
-        Ok(None)
-    }
-
-    /// Returns the ids of the clusters that have backups here.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::backups_of`].
-    pub async fn clusters(&self) -> Result<BTreeSet<Option<String>>, BackupError> {
-        let mut clusters = BTreeSet::new();
-        for name in self.names().await?.values() {
-            clusters.extend(self.undamaged(name).await?.map(|backup| backup.cluster));
-        }
-        Ok(clusters)
-    }
-
     /// Returns a backup, or the one with the highest id of all clusters.
     ///
     /// # Errors
@@ -154,14 +105,6 @@ impl Repository {
         match name {
             Some(name) => self.manifest(name).await,
             None => Err(BackupError::Missing(id.unwrap_or("here").to_owned())),
-        }
-    }
-
-    /// Reads a manifest; returns `None` if it is damaged, or was removed since it was listed.
-    async fn undamaged(&self, name: &Path) -> Result<Option<Manifest>, BackupError> {
-        match self.manifest(name).await {
-            Err(error) if is_lost(&error) => Ok(None),
-            read => read.map(Some),
         }
     }
 }

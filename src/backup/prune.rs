@@ -139,31 +139,6 @@ fn removable(objects: &[&Object]) -> Vec<Path> {
 }
 
 impl Repository {
-    /// Removes the backups of one cluster that its newest `keep` supersede, and the chunks that no backup needs.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::plan_prune`] and [`Self::carry_out`].
-    pub async fn prune_cluster(
-        &self,
-        cluster: &str,
-        keep: usize,
-        now_ms: u64,
-    ) -> Result<Pruned, BackupError> {
-        let removal = Removal::Superseded { keep, cluster: Some(cluster.to_owned()) };
-        self.carry_out(&self.plan_prune(&removal, now_ms).await?).await
-    }
-
-    /// Does what [`Self::prune_cluster`] does for each cluster.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::plan_prune`] and [`Self::carry_out`].
-    pub async fn prune(&self, keep: usize, now_ms: u64) -> Result<Pruned, BackupError> {
-        let removal = Removal::Superseded { keep, cluster: None };
-        self.carry_out(&self.plan_prune(&removal, now_ms).await?).await
-    }
-
     /// Returns what a clean-up would remove. Changes nothing.
     ///
     /// # Errors

@@ -52,7 +52,7 @@ use super::rows::OWNED_KEY;
 use tetrarch_runtime::Effect;
 use tetrarch_runtime::planted::{self, Bug};
 
-pub use maintenance::{leases, namespace_has_rows};
+pub use maintenance::leases;
 pub use metadata_cache::MetadataCache;
 pub use prefetch::rows_to_prefetch;
 

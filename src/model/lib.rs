@@ -38,7 +38,7 @@ pub mod zone;
 
 pub use apply::{
     ApplyError, CHANGE_DELETE, CHANGE_EXPIRE, CHANGE_PUT, MetadataCache, Outcome, View, ViewError,
-    apply, idempotency, inherited, leases, namespace_has_rows, records, rows_to_prefetch,
+    apply, idempotency, inherited, leases, records, rows_to_prefetch,
 };
 pub use codec::CodecError;
 pub use command::{

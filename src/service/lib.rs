@@ -66,7 +66,7 @@ mod tests;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
 use crate::limits::FOLLOWER_READS;
 use tetrarch_model::{GroupId, NodeId};
@@ -271,12 +271,6 @@ impl Service {
             etcd: etcd::EtcdState::default(),
         };
         Self { coordinator: Arc::new(coordinator), query_context }
-    }
-
-    /// Sets whether followers on this node serve linearizable reads themselves from now on, or
-    /// forward them to the leader: for measuring both in turn.
-    pub fn read_by_followers(&self, on: bool) {
-        self.coordinator.follower_reads.store(on, Ordering::Relaxed);
     }
 
     /// Returns the memory budget of this node.

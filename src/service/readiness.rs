@@ -31,11 +31,6 @@ pub struct Readiness {
 }
 
 impl Service {
-    /// Returns the reasons why this node cannot serve everything; empty when it can.
-    pub fn not_ready_reasons(&self) -> Vec<String> {
-        self.readiness().obstacles
-    }
-
     /// Returns what this node can serve at this moment.
     pub fn readiness(&self) -> Readiness {
         let coordinator = &*self.coordinator;

@@ -71,7 +71,7 @@ async fn leader_executes_requests_locally() {
 async fn follower_forwards_once_to_the_leader() {
     let world = World::new();
     let (_leader, service) = (world.service(1, true), world.service(2, true));
-    service.read_by_followers(false);
+    service.coordinator.follower_reads.store(false, std::sync::atomic::Ordering::Relaxed);
     let written = put(&service, 1_000).await.unwrap();
     assert_eq!(written.leader, Some(NodeId(1)));
     let got = get(&service, ReadMode::Linearizable, 1_000).await.unwrap();
@@ -277,7 +277,7 @@ async fn request_waits_for_the_first_catalog() {
     let world = World::new();
     let service = world.service(1, true);
     let catalog = world.catalog.send_replace(None);
-    assert!(service.not_ready_reasons().iter().any(|o| o.contains("catalog")));
+    assert!(service.readiness().obstacles.iter().any(|o| o.contains("catalog")));
     assert_eq!(put(&service, 100).await.unwrap_err().code(), "unavailable");
     let publish = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -285,5 +285,5 @@ async fn request_waits_for_the_first_catalog() {
     };
     let (written, ()) = tokio::join!(put(&service, 10_000), publish);
     assert!(written.is_ok());
-    assert_eq!(service.not_ready_reasons(), [] as [String; 0]);
+    assert_eq!(service.readiness().obstacles, [] as [String; 0]);
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tetrarch::client::{Client, ClientOptions};
-use tetrarch_backup::{Archive, Archived, CutPolicy, Source, create};
+use tetrarch_backup::{Archive, Archived, CutPolicy, Removal, Source, create};
 use tetrarch_runtime::{Clock, Env, Moment};
 
 use super::support::cluster::{Cluster, Shape};
@@ -256,10 +256,10 @@ impl Model {
         let (env, fault) = self.conditions(true);
         let (repository, store) = self.place.open(fault, &env).await;
         let now_ms = env.clock.wall_ms();
-        let ended = match only {
-            Some(id) => store.run(repository.prune_cluster(id, keep, now_ms)).await,
-            None => store.run(repository.prune(keep, now_ms)).await,
-        };
+        let removal = Removal::Superseded { keep, cluster: only.map(str::to_owned) };
+        let prune =
+            async { repository.carry_out(&repository.plan_prune(&removal, now_ms).await?).await };
+        let ended = store.run(prune).await;
         self.place.check_foreign().await;
         let removed = self.expected.pruned(&self.place.reader(), only, keep).await;
         if let Some(Ok(pruned)) = &ended {
@@ -299,7 +299,9 @@ impl Model {
             create(&repository, member.source(CutPolicy::No), &env).await.unwrap();
             self.expected.note(&repository, &member.id, &member.keys).await;
         }
-        repository.prune(1, env.clock.wall_ms()).await.unwrap();
+        let removal = Removal::Superseded { keep: 1, cluster: None };
+        let plan = repository.plan_prune(&removal, env.clock.wall_ms()).await.unwrap();
+        repository.carry_out(&plan).await.unwrap();
         self.expected.pruned(&repository, None, 1).await;
         self.expected.check(&repository).await;
         self.place.check_foreign().await;

@@ -138,16 +138,16 @@ async fn each_cluster_keeps_its_newest_backups() {
     let place = Fixture::with(&[(1, "a"), (2, "a"), (3, "b"), (4, "b"), (5, "b")]).await;
     place.add(6, None, 1).await;
     place.add(7, None, 2).await;
-    let pruned = place.repository.prune_cluster("b", 1, NOW_MS).await.unwrap();
+    let older_of =
+        |cluster: &str| Removal::Superseded { keep: 1, cluster: Some(cluster.to_owned()) };
+    let pruned = place.prune(&older_of("b")).await.unwrap();
     assert_eq!(
         (pruned, place.days().await),
         (Pruned { backups: 2, chunks: 2 }, vec![1, 2, 5, 6, 7])
     );
     place.prune(&keep(1)).await.unwrap();
     assert_eq!(place.days().await, [2, 5, 6, 7]);
-    let newest = place.repository.newest_of(Some("a"), NOW_MS).await.unwrap();
-    assert_eq!(newest.unwrap().id, id(2));
-    let unknown = place.repository.prune_cluster("c", 1, NOW_MS).await.unwrap_err();
+    let unknown = place.prune(&older_of("c")).await.unwrap_err();
     assert!(matches!(unknown, BackupError::Prune(PruneError::NoCluster(_))), "{unknown}");
 }
 

@@ -113,7 +113,8 @@ impl NamespaceExport {
     }
 
     /// Returns whether the file contains rows.
-    pub const fn is_rows(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) const fn is_rows(&self) -> bool {
         matches!(
             self.remaining,
             Some(RemainingExport::AllRows { .. } | RemainingExport::Rows { .. })

@@ -165,13 +165,15 @@ impl StreamMetrics {
     }
 
     /// Returns the bytes sent so far for operations, vectors and rows.
-    pub fn bytes_sent(&self) -> [u64; 3] {
+    #[cfg(test)]
+    pub(crate) fn bytes_sent(&self) -> [u64; 3] {
         ["ops", "vectors", "rows"]
             .map(|kind| self.bytes_sent.get_or_create(&KindLabel { kind }).get())
     }
 
     /// Returns how many received operations were already known, and how many were new.
-    pub fn redundant_and_new(&self) -> (u64, u64) {
+    #[cfg(test)]
+    pub(crate) fn redundant_and_new(&self) -> (u64, u64) {
         (self.redundant.get(), self.received.get())
     }
 }

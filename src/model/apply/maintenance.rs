@@ -23,7 +23,7 @@ use crate::reply::MaintenanceReply;
 use crate::row::Row;
 use crate::rows::{
     DATA, ETCD_EVENT, ETCD_LEASE, ETCD_PARTITION, ETCD_PAST, IDEMPOTENCY, LARGE_REPLY, LEASE, LOCK,
-    RECORD, kind_rows, namespace_rows, purged_to_key, split_data_key, split_lease_key, usage_key,
+    RECORD, kind_rows, namespace_rows, purged_to_key, split_data_key, split_lease_key,
 };
 use crate::usage::NamespaceUsage;
 
@@ -178,26 +178,25 @@ fn remove(
     Ok(())
 }
 
-fn has_keyed_rows(view: &dyn View, namespace: NamespaceId) -> Result<bool, ApplyError> {
-    for kind in KINDS {
-        let (from, to) = namespace_rows(kind, namespace);
-        if !view.scan(&from, &to, 1)?.is_empty() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
 /// Returns whether the group has any row of a namespace: if so, a deleted one is not completely
 /// removed.
 ///
 /// # Errors
 ///
 /// When the rows cannot be read.
-pub fn namespace_has_rows(view: &dyn View, namespace: NamespaceId) -> Result<bool, ApplyError> {
-    Ok(view.get(&usage_key(namespace))?.is_some()
-        || view.get(&purged_to_key(namespace))?.is_some()
-        || has_keyed_rows(view, namespace)?)
+#[cfg(test)]
+pub(crate) fn namespace_has_rows(
+    view: &dyn View,
+    namespace: NamespaceId,
+) -> Result<bool, ApplyError> {
+    for kind in KINDS {
+        let (from, to) = namespace_rows(kind, namespace);
+        if !view.scan(&from, &to, 1)?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(view.get(&crate::rows::usage_key(namespace))?.is_some()
+        || view.get(&purged_to_key(namespace))?.is_some())
 }
 
 /// Leases that one scan of the rows returns.

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::maintenance::namespace_has_rows;
 use super::*;
 use crate::lease::{LeaseId, LeaseState};
 use crate::op::{KeyExpiry, KeyOp, NamespaceSpec, Precondition, ReturnRow, WriteOp};

@@ -376,7 +376,7 @@ fn elements(text: &[u8]) -> Result<Vec<Bytes>, OpRejection> {
 }
 
 /// Returns the texts in an array; `None` if it has other items.
-pub(super) fn texts(listed: &Json) -> Option<Vec<Bytes>> {
+fn texts(listed: &Json) -> Option<Vec<Bytes>> {
     let Json::Array(items) = listed else { return None };
     let text = |item: &Json| match item {
         Json::Text(text) => Some(Bytes::from(text.clone())),

@@ -28,7 +28,6 @@ pub mod limits;
 pub mod make_op;
 pub mod merge;
 pub mod op;
-mod parse;
 pub mod read;
 pub mod record;
 mod renaming;

@@ -249,27 +249,31 @@ fn field_concurrent_with_delete_survives_as_partial() {
     );
 }
 
+/// Returns a change of fields, whose paths are separated by dots.
+fn field_edits(edits: &[(&'static str, FieldEdit)]) -> KeyChange {
+    let changes = edits
+        .iter()
+        .cloned()
+        .map(|(path, edit)| FieldChange { path: path.split('.').map(Bytes::from).collect(), edit });
+    KeyChange::Fields(changes.collect())
+}
+
 #[test]
 fn fields_may_be_counters_and_sets_and_keep_their_kind() {
     let mut a = Replica::new(1);
-    let parse = |text: &str| KeyChange::parse(text.as_bytes()).unwrap();
-    a.write(DataType::Map, parse("{\"fields\":{\"a.n\":{\"add\":2},\"t\":{\"set_add\":[\"x\"]}}}"))
-        .unwrap();
-    a.write(DataType::Map, parse("{\"fields\":{\"a.n\":{\"add\":3},\"t\":{\"set_add\":[\"w\"]}}}"))
-        .unwrap();
-    assert_eq!(a.shown(DataType::Map), "{\"a\":{\"n\":5},\"t\":[\"w\",\"x\"]}");
-    for wrong in ["{\"t\":{\"add\":1}}", "{\"a\":{\"add\":1}}", "{\"t.x\":{\"put\":1}}"] {
-        let text = format!("{{\"fields\":{wrong}}}");
-        assert_eq!(
-            a.write(DataType::Map, parse(&text)).unwrap_err().code(),
-            "patch_conflict",
-            "{wrong}"
-        );
+    let (add, put) = (FieldEdit::Add, |text: &'static str| FieldEdit::Put(text.into()));
+    for (by, element) in [(2, "x"), (3, "w")] {
+        let insert = FieldEdit::SetEdit { add: vec![element.into()], remove: Vec::new() };
+        a.write(DataType::Map, field_edits(&[("a.n", add(by)), ("t", insert)])).unwrap();
     }
-    let twice = parse("{\"fields\":{\"a\":{\"put\":1},\"a.n\":{\"add\":1}}}");
+    assert_eq!(a.shown(DataType::Map), "{\"a\":{\"n\":5},\"t\":[\"w\",\"x\"]}");
+    for (path, wrong) in [("t", add(1)), ("a", add(1)), ("t.x", put("1"))] {
+        let refused = a.write(DataType::Map, field_edits(&[(path, wrong)])).unwrap_err();
+        assert_eq!(refused.code(), "patch_conflict", "{path}");
+    }
+    let twice = field_edits(&[("a", put("1")), ("a.n", add(1))]);
     assert_eq!(a.write(DataType::Map, twice).unwrap_err().code(), "patch_invalid");
-    a.write(DataType::Map, parse("{\"fields\":{\"a\":{\"put\":7},\"t\":{\"delete\":true}}}"))
-        .unwrap();
+    a.write(DataType::Map, field_edits(&[("a", put("7")), ("t", FieldEdit::Delete)])).unwrap();
     assert_eq!(a.shown(DataType::Map), "{\"a\":7}");
 }
 

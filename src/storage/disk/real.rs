@@ -30,11 +30,6 @@ impl RealDisk {
     pub(super) fn existing(root: PathBuf) -> Self {
         Self { root }
     }
-
-    /// Returns the root directory.
-    pub fn root(&self) -> &Path {
-        &self.root
-    }
 }
 
 impl Disk for RealDisk {

@@ -27,10 +27,7 @@ use super::{Disk, DiskFile, OpenMode};
 #[derive(Clone, Default)]
 pub struct SimDisk {
     inner: Arc<Mutex<Inner>>,
-    before_sync: Arc<Mutex<Option<SyncHook>>>,
 }
-
-type SyncHook = Arc<dyn Fn(u64) + Send + Sync>;
 
 #[derive(Default)]
 struct Inner {
@@ -119,11 +116,6 @@ impl SimDisk {
         self.inner.lock().uncached_reads
     }
 
-    /// Sets a hook that runs before every sync, with its number. It may block, like a slow disk.
-    pub fn on_sync(&self, hook: impl Fn(u64) + Send + Sync + 'static) {
-        *self.before_sync.lock() = Some(Arc::new(hook));
-    }
-
     /// Loses the unsynced changes, except for a part chosen by `seed`, and removes all faults.
     pub fn power_cut(&self, seed: u64) {
         let mut rng = fastrand::Rng::with_seed(seed);
@@ -168,11 +160,6 @@ impl SimDisk {
     }
 
     fn begin_sync(&self) -> io::Result<parking_lot::MutexGuard<'_, Inner>> {
-        let hook = self.before_sync.lock().clone();
-        if let Some(hook) = hook {
-            let number = self.inner.lock().syncs + 1;
-            hook(number);
-        }
         let mut inner = self.inner.lock();
         inner.check()?;
         inner.operate()?;

@@ -158,11 +158,8 @@ fn injected_faults_occur_as_requested() {
     file.write_at(0, &[0; 10]).unwrap();
     let error = file.write_at(5, &[0; 10]).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
-    let seen = Arc::new(std::sync::atomic::AtomicU64::new(0));
-    let hook = Arc::clone(&seen);
-    disk.on_sync(move |n| hook.store(n, std::sync::atomic::Ordering::SeqCst));
     file.sync().unwrap();
-    assert_eq!(seen.load(std::sync::atomic::Ordering::SeqCst), 3);
+    assert_eq!(disk.syncs(), 3);
     disk.die_at_sync(4);
     assert!(file.sync().is_err() && file.len().is_err());
     disk.power_cut(1);

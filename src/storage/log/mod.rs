@@ -283,11 +283,6 @@ impl Log {
         self.shared.recovered
     }
 
-    /// Returns the bytes that wait for the writer.
-    pub fn queue_bytes(&self) -> usize {
-        self.shared.queue.lock().queue_bytes
-    }
-
     /// Returns whether callers should refuse new work: the queue is too long, the disk has no room
     /// for the next segment, or the log is poisoned.
     pub fn is_overloaded(&self) -> bool {

@@ -20,7 +20,6 @@ use bytes::Bytes;
 
 use super::group::{Group, Layers};
 use super::history::{Change, Chunk, Overlay};
-use super::options::Read;
 use super::stored_history::add_to_overlay;
 use super::{Inner, State};
 use crate::changed_row::Layered;
@@ -144,38 +143,6 @@ impl State {
                 return done(builder, step.at, true);
             }
         }
-    }
-
-    /// Returns the value of a key at the given index, or at the applied index if that is lower. The
-    /// result names the index that it reflects.
-    ///
-    /// # Errors
-    ///
-    /// [`HistoryTrimmed`] when the history no longer covers the index.
-    pub fn get_at(
-        &self,
-        group: GroupId,
-        key: &[u8],
-        at: u64,
-    ) -> Result<Result<Read, HistoryTrimmed>, StorageError> {
-        let inner = &*self.0.inner;
-        let Some(found) = inner.find(group) else { return Ok(Ok(Read { value: None, index: 0 })) };
-        let mut window = Window { from: Bytes::copy_from_slice(key), to: None, reverse: false };
-        window.end_with(key);
-        let (value, at, changes) = {
-            let layers = found.layers.read();
-            let (applied, floor) = (layers.index(), layers.history_floor(&window));
-            let at = at.min(applied);
-            if at < floor {
-                return Ok(Err(HistoryTrimmed { floor }));
-            }
-            let value = layers.get(&*inner.engine, group, key)?;
-            (value, at, (at < applied).then(|| Changed::of(&layers, at, &window)))
-        };
-        let before = changes.map(|changes| changes.overlay(at, 1, window)).transpose()?;
-        let before = before.and_then(|(mut before, _)| before.pop_first());
-        let value = before.map_or(value, |(_, before)| before);
-        Ok(Ok(Read { value, index: at }))
     }
 }
 

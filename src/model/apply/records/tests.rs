@@ -1,6 +1,7 @@
 //! Tests of idempotency records of version 2, and of the size of results.
 
 use super::*;
+use crate::apply::maintenance::namespace_has_rows;
 use crate::apply::tests::{Group, on, own, put, request, request_once, slot, spread};
 use crate::limits::{
     IDEMPOTENCY_RECORDS_MAX, LARGE_REPLIES_BYTES_MAX, RECORD_LISTS_AT_ONCE, RESULT_BYTES_MAX,
@@ -8,7 +9,7 @@ use crate::limits::{
 use crate::rows::{LARGE_REPLY, RECORD, RECORD_COUNTS, RECORD_LIST};
 use crate::{
     Action, KeyOp, Maintenance, MaintenanceReply, NamespaceId, NamespaceSpec, NumberOp, Patch,
-    Precondition, Txn, TxnOp, WriteOp, apply, namespace_has_rows,
+    Precondition, Txn, TxnOp, WriteOp, apply,
 };
 
 const MIB: usize = 1024 * 1024;

@@ -45,7 +45,7 @@ fn change(ty: DataType, choice: u8) -> KeyChange {
         (DataType::Map, 2) => patch("{\"a\":2}"),
         (DataType::Map, 3) => patch("{\"a\":{\"c\":3}}"),
         (DataType::Map, 4) => patch("{\"a\":null}"),
-        (DataType::Map, _) => KeyChange::parse(b"{\"fields\":{\"n\":{\"add\":1}}}").unwrap(),
+        (DataType::Map, _) => field_edits(&[("n", FieldEdit::Add(1))]),
     }
 }
 

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use crate::checkpoint::{Applied, Checkpoint, CheckpointReceiver};
 use crate::disk::RealDisk;
-use crate::state::{State, StateMetrics, StateOptions};
-use crate::{Disk, Effect, StorageError};
+use crate::state::{HistoryTrimmed, Page, State, StateMetrics, StateOptions};
+use crate::{Disk, Effect, GroupId, StorageError};
 use tetrarch_runtime::Env;
 use tetrarch_runtime::metrics::Metrics;
 
@@ -125,4 +125,23 @@ pub(super) fn send(checkpoint: &Checkpoint, to: &State) {
     let group = checkpoint.group();
     let received = transfer(checkpoint, to.receive(group).unwrap()).unwrap();
     to.install(group, received).unwrap();
+}
+
+/// Returns the value of a key at an index, from a page of that key alone.
+pub(super) fn value_at(
+    state: &State,
+    group: GroupId,
+    key: &[u8],
+    at: u64,
+) -> Result<Option<Bytes>, HistoryTrimmed> {
+    let page = Page {
+        from: Bytes::copy_from_slice(key),
+        to: Some([key, &[0]].concat().into()),
+        reverse: false,
+        at: Some(at),
+        limit: 1,
+        bytes_max: usize::MAX,
+        keys_only: false,
+    };
+    Ok(state.page(group, page).unwrap()?.rows.pop().map(|(_, value)| value))
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::fixture::{Fixture, applied, flush_all, merge, send};
+use super::fixture::{Fixture, applied, flush_all, merge, send, value_at};
 use crate::state::page::PageLimits;
 use crate::state::{Change, HistoryTrimmed, Page, State, StateMetrics, StateOptions};
 use crate::{Effect, Recorded};
@@ -179,7 +179,7 @@ fn compare(state: &State, model: &Model) {
             assert_eq!(all, Err(HistoryTrimmed { floor }));
             let page = Page { at: Some(at), ..pages()[0].clone() };
             assert_eq!(state.page(GROUP, page).unwrap(), Err(HistoryTrimmed { floor }));
-            assert_eq!(state.get_at(GROUP, b"a/01", at).unwrap(), Err(HistoryTrimmed { floor }));
+            assert_eq!(value_at(state, GROUP, b"a/01", at), Err(HistoryTrimmed { floor }));
             continue;
         }
         for page in pages() {
@@ -193,12 +193,8 @@ fn compare(state: &State, model: &Model) {
             assert_eq!(found.at, at);
         }
         for number in 0..24 {
-            let found = state.get_at(GROUP, &key(number), at).unwrap().unwrap();
-            assert_eq!(
-                found.value.as_ref(),
-                model.at(at).get(&key(number)),
-                "key {number} at {at}"
-            );
+            let found = value_at(state, GROUP, &key(number), at).unwrap();
+            assert_eq!(found.as_ref(), model.at(at).get(&key(number)), "key {number} at {at}");
         }
         let after = |prefix: &'static [u8]| {
             let changes = model.changes.iter();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::fixture::{Fixture, applied, flush_all, put, send};
+use super::fixture::{Fixture, applied, flush_all, put, send, value_at};
 use super::increments::{flip, open_with};
 use crate::disk::SimDisk;
 use crate::limits::{GARBAGE_CHECK_EVERY, HISTORY_CLOCK_MARGIN_MS, HISTORY_EXPIRED_BYTES_MAX};
@@ -91,8 +91,8 @@ fn one_partition_does_not_end_the_history_of_another() {
         let changes = state.changes(1, u64::from(index) - 1, SHORT.as_bytes(), 1).unwrap().unwrap();
         let change = &changes.changes[0];
         assert!((&change.before, &change.after) == (&value(index - 1), &value(index)), "{index}");
-        let earlier = state.get_at(1, &change.key, u64::from(index) - 1).unwrap().unwrap();
-        assert!(earlier.value == value(index - 1), "{index}");
+        let earlier = value_at(&state, 1, &change.key, u64::from(index) - 1).unwrap();
+        assert!(earlier == value(index - 1), "{index}");
     }
     state.expire_history(1, BTreeMap::from([(1_000, last)]));
     state.compact().unwrap();
@@ -103,8 +103,8 @@ fn one_partition_does_not_end_the_history_of_another() {
     disk.power_cut(1);
     for state in [open(&disk), elsewhere] {
         assert_eq!(indexes(&state, LONG, 0).as_ref(), Ok(&long));
-        let first = state.get_at(1, format!("{LONG}key").as_bytes(), long[1] - 1).unwrap().unwrap();
-        assert_eq!(first.value.unwrap(), vec![5; 10]);
+        let first = value_at(&state, 1, format!("{LONG}key").as_bytes(), long[1] - 1).unwrap();
+        assert_eq!(first.unwrap(), vec![5; 10]);
         let HistoryTrimmed { floor } = indexes(&state, SHORT, 0).unwrap_err();
         assert_eq!(indexes(&state, "", 0), Err(HistoryTrimmed { floor }));
         let no_key = (SHORT.as_bytes(), Some(SHORT.as_bytes()));
