@@ -1,6 +1,6 @@
-//! A backup that release 0.2.0 has made verifies and restores.
+//! The backup of every release from 0.2.0 on verifies and restores.
 //!
-//! `tests/released/backups/` has the backup, and beside it what the released cluster answered for each
+//! `tests/released/backups/` has each backup, and beside it what the released cluster answered for each
 //! `NAMESPACE KEY`: status, SHA-256, media type and ETag, or status and value in an eventual namespace.
 
 use std::collections::BTreeMap;
@@ -11,29 +11,37 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::released_data::{archives, unpack};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{tetrarch, tool};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_backup_verifies_and_restores() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/backups");
+    for archive in archives("tests/released/backups") {
+        println!("  {}", archive.display());
+        verify_and_restore(&archive).await;
+    }
+}
+
+async fn verify_and_restore(archive: &Path) {
     let dir = TempDir::with_prefix("tetrarch-released-").unwrap();
     let place = dir.path().join("place");
     fs::create_dir(&place).unwrap();
-    let tar = dir.path().join("backup.tar");
-    let packed = fs::File::open(folder.join("0.2.0.tar.zst")).unwrap();
-    fs::write(&tar, zstd::decode_all(packed).unwrap()).unwrap();
-    let (tar, place) = (tar.to_str().unwrap(), place.to_str().unwrap());
-    tool("tar", &["-xf", tar, "-C", place]).unwrap();
+    unpack(archive, &place);
+    // Without its id, a machine whose clock is before the backup's time would refuse it.
+    let manifest =
+        fs::read_dir(place.join("backups")).unwrap().next().unwrap().unwrap().file_name();
+    let (id, _hash) = manifest.to_str().unwrap().rsplit_once('-').unwrap();
+    let place = place.to_str().unwrap();
 
-    let verified = tetrarch(&["backup", "verify", place]).await;
+    let verified = tetrarch(&["backup", "verify", place, id]).await;
     assert!(verified.success, "{}{}", verified.stdout, verified.stderr);
     let cluster = Cluster::start(&Shape { groups: Some(2), ..Shape::one_node() }).await;
     let url = cluster.url(1);
-    let restored = tetrarch(&["backup", "restore", "--endpoint", &url, place]).await;
+    let restored = tetrarch(&["backup", "restore", "--endpoint", &url, place, id]).await;
     assert!(restored.success, "{}{}", restored.stdout, restored.stderr);
 
-    let expected = fs::read(folder.join("0.2.0.json")).unwrap();
+    let expected = fs::read(archive.with_extension("").with_extension("json")).unwrap();
     let expected: BTreeMap<String, Value> = serde_json::from_slice(&expected).unwrap();
     let (mut counts, mut sums) = (BTreeMap::<&str, u64>::new(), Vec::new());
     for (at, (name, was)) in expected.iter().enumerate() {
@@ -42,9 +50,12 @@ async fn released_backup_verifies_and_restores() {
         let answer = cluster.api.get_path(&url, &format!("/v1/ns/{namespace}/keys/{key}")).await;
         let answer = answer.unwrap();
         assert_eq!(was[0], answer.status, "{name}: {}", answer.text());
+        if answer.status != 200 {
+            continue;
+        }
         if namespace.starts_with("e-") {
             assert_eq!(was[1], answer.text(), "{name}");
-        } else if answer.status == 200 {
+        } else {
             assert_eq!(was[2], json!(answer.header("content-type")), "{name}");
             assert_ne!(was[3], answer.etag().unwrap(), "{name}: an old ETag never matches");
             let file = dir.path().join(at.to_string());

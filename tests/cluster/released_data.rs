@@ -9,48 +9,33 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 
 use crate::support::api::Answer;
 use crate::support::cluster::{Cluster, Shape};
-use crate::support::command::tetrarch;
+use crate::support::command::{tetrarch, tool};
 use crate::support::wait::wait_until;
 
 /// The archives whose catalog has format 1, which allows no change of the settings.
 const OLDER_CATALOGS: [&str; 1] = ["0.1.0.tar.zst"];
 
-/// The block size of a tar archive.
-const BLOCK: usize = 512;
-
-/// Returns the archives of all released versions.
-fn archives() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
+/// Returns the archives of the released versions in a folder of the repository.
+pub(super) fn archives(folder: &str) -> Vec<PathBuf> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
     let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let mut archives: Vec<PathBuf> =
         files.filter(|path| path.extension().is_some_and(|end| end == "zst")).collect();
     archives.sort();
-    assert!(!archives.is_empty(), "there is an archive of 0.1.0");
+    assert!(!archives.is_empty(), "the folder has no archive");
     archives
 }
 
-/// Unpacks a tar archive of files with short names, compressed with zstd.
-fn unpack(archive: &Path, into: &Path) {
-    let tar = zstd::decode_all(fs::File::open(archive).unwrap()).unwrap();
-    let mut rest = &tar[..];
-    while let Some((header, body)) = rest.split_at_checked(BLOCK).filter(|(head, _)| head[0] != 0) {
-        let field = |from: usize, to: usize| {
-            let text = std::str::from_utf8(&header[from..to]).unwrap();
-            text.trim_end_matches(['\0', ' ']).to_owned()
-        };
-        let size = usize::from_str_radix(&field(124, 136), 8).unwrap();
-        let path = into.join(field(0, 100));
-        if header[156] == b'5' {
-            fs::create_dir_all(path).unwrap();
-        } else {
-            fs::write(path, &body[..size]).unwrap();
-        }
-        rest = &body[size.next_multiple_of(BLOCK)..];
-    }
+/// Unpacks a tar archive that is compressed with zstd. Its hard links stay links.
+pub(super) fn unpack(archive: &Path, into: &Path) {
+    let tar = NamedTempFile::new().unwrap();
+    zstd::stream::copy_decode(fs::File::open(archive).unwrap(), tar.as_file()).unwrap();
+    let (from, into) = (tar.path().to_str().unwrap(), into.to_str().unwrap());
+    tool("tar", &["--no-same-owner", "-xf", from, "-C", into]).unwrap();
 }
 
 /// Returns where a JSON value lacks something that is expected. It may have more.
@@ -112,7 +97,7 @@ async fn compare(cluster: &Cluster, expected: &[Value]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_data_directories_open_whole() {
-    for archive in archives() {
+    for archive in archives("tests/released") {
         println!("  {}", archive.display());
         let dir = TempDir::with_prefix("tetrarch-released-").unwrap();
         unpack(&archive, dir.path());

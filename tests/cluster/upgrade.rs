@@ -1,5 +1,5 @@
 //! Nodes of an older release are upgraded one after the other, go back, and are upgraded again, and
-//! no request fails. Finalizing the upgrade takes away the way back.
+//! no request fails. Finalizing an upgrade to a newer format takes away the way back.
 //!
 //! `tests/older_binary.sh` builds the older releases from git.
 
@@ -10,12 +10,14 @@ mod merged;
 
 use std::path::{Path, PathBuf};
 
+use serde_json::Value;
 use tetrarch::wire::UpgradeView;
 use tetrarch_testkit::prerequisite;
 
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{ProgramOutput, tetrarch, tool};
 use crate::support::wait::wait_until;
+use crate::transactions::Bank;
 use clients::Clients;
 use keyed_additions::KeyedAdditions;
 
@@ -24,6 +26,9 @@ const RELEASE_0_1_0: &str = "f397150";
 
 /// The commit of release 0.2.0.
 const RELEASE_0_2_0: &str = "c439987";
+
+/// The commit of release 0.3.0.
+const RELEASE_0_3_0: &str = "393ef2cd";
 
 /// The rounds that every client completes between two restarts.
 const ROUNDS: u64 = 20;
@@ -76,8 +81,57 @@ async fn wait_upgrade(cluster: &Cluster, what: &str, check: impl Fn(Option<&Upgr
     .await;
 }
 
+/// Returns the sum of the accounts of a [`Bank`], at one moment.
+async fn sum_of_accounts(cluster: &Cluster) -> i64 {
+    let path = "/v1/ns/default/keys?prefix=accounts/&limit=1000&snapshot=1";
+    wait_until("the accounts are read", async || {
+        let answer = cluster.api.get_path(&cluster.url(1), path).await;
+        let answer = answer.map_err(|no_response| format!("{no_response:?}"))?;
+        let page: Value = serde_json::from_slice(&answer.body).unwrap();
+        let items = page["items"].as_array().ok_or_else(|| page.to_string())?;
+        assert!(!items.is_empty(), "there are no accounts");
+        let balance = |item: &Value| item["value"].as_str().unwrap().parse::<i64>().unwrap();
+        Ok(items.iter().map(balance).sum::<i64>())
+    })
+    .await
+}
+
+/// Release 0.3.0 has the formats of this build. So no upgrade is ever pending, a mixed cluster can
+/// do everything, and a node can go back even after `cluster finalize`.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds release 0.2.0; .ci/run runs it"]
+#[ignore = "builds release 0.3.0; .ci/run runs it"]
+async fn rolling_upgrade_from_0_3_0_fails_no_request() {
+    let Some(older) = older_binary(RELEASE_0_3_0) else { return };
+    let mut cluster = start(&older).await;
+    wait_upgrade(&cluster, "the new cluster has its format", |upgrade| upgrade.is_none()).await;
+    let clients = Clients::start(&cluster).await;
+    drop(Bank::open(&cluster).await);
+    let total = sum_of_accounts(&cluster).await;
+    let mut additions = KeyedAdditions::default();
+    clients.progress(ROUNDS).await;
+    additions.add_and_repeat(&cluster).await;
+    for (direction, to) in [("upgraded", None), ("back", Some(&*older)), ("upgraded again", None)] {
+        for node in cluster.ids() {
+            change(&mut cluster, node, to).await;
+            clients.progress(ROUNDS).await;
+            Bank::resume(&cluster).goes_on().await;
+            additions.add_and_repeat(&cluster).await;
+            println!("  node {node} is {direction}");
+            let status = cluster.api.cluster_status(&cluster.url(node)).await.unwrap();
+            assert_eq!(status.upgrade, None);
+            if to.is_some() && node == 1 {
+                crate::resharding::reshard(&cluster, 4).await;
+            }
+        }
+        accepted(&cluster, &["finalize"]).await;
+    }
+    clients.progress(ROUNDS).await;
+    assert_eq!(sum_of_accounts(&cluster).await, total, "a transfer is incomplete");
+    clients.stop_and_check(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: builds release 0.2.0"]
 async fn rolling_upgrade_from_0_2_0_fails_no_request() {
     let Some(older) = older_binary(RELEASE_0_2_0) else { return };
     let mut cluster = start(&older).await;
@@ -109,7 +163,7 @@ async fn rolling_upgrade_from_0_2_0_fails_no_request() {
     clients.progress(ROUNDS).await;
     crate::resharding::reshard(&cluster, 3).await;
     additions.add_and_repeat(&cluster).await;
-    crate::transactions::Bank::open(&cluster).await.goes_on().await;
+    Bank::open(&cluster).await.goes_on().await;
     clients.progress(ROUNDS).await;
     clients.stop_and_check(&cluster).await;
 }

@@ -1,14 +1,15 @@
 #!/usr/bin/env python3
-"""Makes a small cluster with a released binary, and packs its data directories for the tests.
+"""Makes a small cluster with a released binary, and packs its data directories and a backup for the tests.
 
-    tests/released/make.py BINARY NAME      writes tests/released/NAME.tar.zst and NAME.json
+    tests/released/make.py BINARY NAME      writes NAME.tar.zst and NAME.json in tests/released and its backups/
 
 The JSON file has the requests that a later release must answer as the released one did: what differs
 between two nodes, or before and after a restart, is left out. Nodes 1 and 2 are stopped cleanly, node
-3 is killed. Needs the program zstd.
+3 is killed. Needs the program zstd, and release 0.3.0 or later.
 """
 
 import base64
+import hashlib
 import json
 import pathlib
 import signal
@@ -55,11 +56,11 @@ class Cluster:
     """Three nodes with small logs, so that the archive is small and has checkpoints."""
 
     def __init__(self, binary, folder):
-        with socket.socket() as first, socket.socket() as second, socket.socket() as third:
-            sockets = (first, second, third)
-            for one in sockets:
-                one.bind(("127.0.0.1", 0))
-            self.ports = dict(zip(NODES, (one.getsockname()[1] for one in sockets)))
+        sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(len(NODES) + 1)]
+        self.etcd_port, *ports = (one.getsockname()[1] for one in sockets)
+        for one in sockets:
+            one.close()
+        self.ports = dict(zip(NODES, ports))
         self.binary, self.folder, self.running = binary, folder, {}
 
     def url(self, node):
@@ -78,8 +79,14 @@ class Cluster:
             command += ["--listen", f"127.0.0.1:{port}", "--groups", "4", "--segment-mib", "9"]
             command += ["--checkpoint-after-mib", "1", "--log-keep-entries", "16"]
             command += ["--data-dir", str(self.folder / f"node-{node}"), "--log-level", "error"]
+            if node == 1:
+                command += ["--etcd-listen", f"etcd=127.0.0.1:{self.etcd_port}"]
             self.running[node] = subprocess.Popen(command)
         until("all nodes are ready", lambda: all(self.is_ready(node) for node in NODES))
+
+    def run(self, *arguments: str) -> None:
+        """Runs a command of the released binary against node 1."""
+        subprocess.run([self.binary, *arguments, "--endpoint", self.url(1)], check=True)
 
     def stop(self, how):
         for node, process in self.running.items():
@@ -158,6 +165,59 @@ def write_eventual(one, two):
     return paths
 
 
+def write_commands_2(cluster: Cluster) -> list[str]:
+    """Uses the commands of catalog format 3, and incremental checkpoints; returns what can be read back."""
+    one = cluster.url(1)
+    cluster.run("cluster", "set", "--name", "released")
+    cluster.run("cluster", "set", "--groups", "5")
+    split = {"groups": 5, "state": "done"}.items()
+    until("a group is split", lambda: split <= json.loads(done(one, "GET", "/v1/cluster/resharding")[1]).items())
+    cluster.run("ns", "create", "etcd", "--layout", "etcd")
+    accounts = [f"account/{n}" for n in range(8)]
+    # The first rounds end up in checkpoints, the last one only in the log.
+    for step in range(3):
+        for n in range(32 if step else 0):
+            done(one, "PUT", key("default", f"large/{n}"), f"large {n} ".encode() * 8000)
+            done(one, "DELETE", key("default", f"large/{n}"))
+        txn = {
+            "if": [{"key": "counter", "op": "ge", "value": 15}],
+            "then": [{"patch": account, "add": n} for n, account in enumerate(accounts)],
+        }
+        answer = done(one, "POST", "/v1/ns/default/txn", json.dumps(txn).encode(), {"Idempotency-Key": f"txn-{step}"})
+        assert json.loads(answer[1])["succeeded"]
+        done(one, "PUT", key("default", "keyed"), b"%d" % step, {"Idempotency-Key": f"put-{step}"})
+        put = {"key": base64.b64encode(b"greeting").decode(), "value": base64.b64encode(b"%d" % step).decode()}
+        done(f"http://127.0.0.1:{cluster.etcd_port}", "POST", "/v3/kv/put", json.dumps(put).encode())
+    paths = [key("default", name) for name in (*accounts, "keyed", "large/0")]
+    return paths + ["/v1/namespaces/etcd", key("etcd", "greeting")]
+
+
+def pack(folder: pathlib.Path, names: list[str], archive: pathlib.Path) -> None:
+    """Writes these entries of a folder into a compressed archive."""
+    with tempfile.NamedTemporaryFile() as plain:
+        subprocess.run(["tar", "--format=ustar", "--sort=name", "-cf", plain.name, "-C", folder, *names], check=True)
+        archive.write_bytes(subprocess.check_output(["zstd", "-q", "-c", "-19", "--long=27", plain.name]))
+
+
+def back_up(cluster: Cluster, paths: list[str], name: str) -> None:
+    """Packs a backup, and records the keys among these paths as tests/cluster/released_backup.rs reads them."""
+    place = cluster.folder / "backup"
+    cluster.run("backup", "create", str(place))
+    pack(place, ["."], HERE / "backups" / f"{name}.tar.zst")
+    lines = []
+    for path in sorted(path for path in paths if "/keys/" in path):
+        ns, quoted = path.removeprefix("/v1/ns/").split("/keys/")
+        status, head, body = send(cluster.url(1), "GET", path)
+        if status != 200:
+            record = [status]
+        elif ns.startswith("e-"):
+            record = [status, body.decode()]
+        else:
+            record = [status, hashlib.sha256(body).hexdigest(), head.get("content-type"), head["etag"]]
+        lines.append(f"{json.dumps(f'{ns} {urllib.parse.unquote(quoted)}')}: {json.dumps(record)}")
+    (HERE / "backups" / f"{name}.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
+
+
 def converged(cluster):
     kinds = ("lww", "mv", "counter", "set", "map")
     states = (send(cluster.url(1), "GET", f"/v1/ns/e-{kind}/convergence")[2] for kind in kinds)
@@ -185,6 +245,8 @@ def read(base, path):
         record["value"] = base64.urlsafe_b64encode(body).decode().rstrip("=")
     else:
         record["json"] = json.loads(body)
+        # The history expires while the archive waits for its test.
+        record["json"].pop("history_bytes", None)
         if status >= 400:
             # Texts for people may change.
             record["json"] = {"code": record["json"]["code"]}
@@ -199,8 +261,9 @@ def main():
         try:
             cluster.start()
             one, two = cluster.url(1), cluster.url(2)
-            paths = write_linearizable(one, two) + write_eventual(one, two)
+            paths = write_linearizable(one, two) + write_eventual(one, two) + write_commands_2(cluster)
             until("all nodes have the same", lambda: converged(cluster))
+            back_up(cluster, paths, name)
             before = [read(one, path) for path in paths]
             cluster.stop({})
             cluster.start()
@@ -215,10 +278,9 @@ def main():
         (HERE / f"{name}.json").write_text(f"[\n{lines}\n]\n")
         for lock in folder.glob("*/LOCK"):
             lock.unlink()
-        plain = folder / "all.tar"
-        nodes = [f"node-{node}" for node in NODES]
-        subprocess.run(["tar", "--format=ustar", "--sort=name", "-cf", plain, "-C", folder, *nodes], check=True)
-        subprocess.run(["zstd", "-q", "-f", "-19", "--long=27", plain, "-o", HERE / f"{name}.tar.zst"], check=True)
+        for pattern in ("manifest", "*.rows", "*.history"):
+            assert any(folder.glob(f"*/checkpoints/*/{pattern}")), f"no checkpoint has {pattern}"
+        pack(folder, [f"node-{node}" for node in NODES], HERE / f"{name}.tar.zst")
 
 
 if __name__ == "__main__":
