@@ -75,7 +75,7 @@ spec:
                 labelSelector: {matchLabels: {app: tetrarch}}
       containers:
         - name: tetrarch
-          image: YOUR-REGISTRY/tetrarch:0.3.0 # upgrading from 0.2.0? See the top of this file
+          image: YOUR-REGISTRY/tetrarch:0.4.0 # upgrading from 0.2.0? See the top of this file
           # A pod reads these when it starts, so a change restarts no pod. The later one takes precedence.
           envFrom:
             - configMapRef: {name: tetrarch-defaults}

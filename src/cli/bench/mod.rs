@@ -80,7 +80,7 @@ fn note_debug_build() {
     if cfg!(debug_assertions) {
         print::note(
             "This program was built without optimization, so its figures say nothing: measure with one \
-             that was built by `cargo build --profile dist`.",
+             that was built by `cargo build --release --workspace`.",
         );
     }
 }
