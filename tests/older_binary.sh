@@ -2,8 +2,13 @@
 # Builds the server of a git commit, and prints the path of the binary: an older release for the tests of
 # upgrades. The binary stays in ~/.cache/tetrarch, and is used again.
 #
-#   tests/older_binary.sh c439987
+#   tests/older_binary.sh 393ef2cd
 set -euo pipefail
+
+# sections 1|0 MANIFEST: prints the profiles of a manifest, or all but them.
+sections() {
+  awk -v wanted="$1" '/^\[/ { is_profile = /^\[profile\./ } is_profile == wanted' "$2"
+}
 
 [ $# -eq 1 ] || { sed -n '2,5s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -19,11 +24,13 @@ if [ ! -x "$binary" ]; then
   source=$(mktemp -d)
   trap 'rm -rf "$source"' EXIT
   git -C "$root" archive "$commit" | tar -x -m -C "$source"
-  # The build uses the dependencies that `cargo test --workspace` has built here: it has their directory and
-  # profile, and `--test` selects their features. The wrapper changes only the file names of the commit's own
-  # packages, so that they replace nothing.
+  { sections 0 "$source/Cargo.toml" && sections 1 "$root/Cargo.toml"; } >"$source/Cargo.new"
+  mv "$source/Cargo.new" "$source/Cargo.toml"
+  # The build uses the dependencies that `cargo test --workspace` has built here: it has their directory, profiles
+  # and configuration, and `--test` selects their features. The wrapper changes only the file names of the commit's
+  # own packages, so that they replace nothing.
   (cd "$source" && CARGO_BUILD_BUILD_DIR=$root/target CARGO_TARGET_DIR=$source/target RUSTC_WORKSPACE_WRAPPER=env \
-    CARGO_INCREMENTAL=0 cargo build --config 'profile.dev.package."*".debug=false' --locked --workspace \
+    CARGO_INCREMENTAL=0 cargo build --config "$root/.cargo/config.toml" --profile test --locked --workspace \
     --bin tetrarch --test tidy >&2)
   cp "$source/target/debug/tetrarch" "$binary.new"
   mv "$binary.new" "$binary"
