@@ -28,17 +28,13 @@ async fn verify_and_restore(archive: &Path) {
     let place = dir.path().join("place");
     fs::create_dir(&place).unwrap();
     unpack(archive, &place);
-    // Without its id, a machine whose clock is before the backup's time would refuse it.
-    let manifest =
-        fs::read_dir(place.join("backups")).unwrap().next().unwrap().unwrap().file_name();
-    let (id, _hash) = manifest.to_str().unwrap().rsplit_once('-').unwrap();
     let place = place.to_str().unwrap();
 
-    let verified = tetrarch(&["backup", "verify", place, id]).await;
+    let verified = tetrarch(&["backup", "verify", place]).await;
     assert!(verified.success, "{}{}", verified.stdout, verified.stderr);
     let cluster = Cluster::start(&Shape { groups: Some(2), ..Shape::one_node() }).await;
     let url = cluster.url(1);
-    let restored = tetrarch(&["backup", "restore", "--endpoint", &url, place, id]).await;
+    let restored = tetrarch(&["backup", "restore", "--endpoint", &url, place]).await;
     assert!(restored.success, "{}{}", restored.stdout, restored.stderr);
 
     let expected = fs::read(archive.with_extension("").with_extension("json")).unwrap();
