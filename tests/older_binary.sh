@@ -26,11 +26,13 @@ if [ ! -x "$binary" ]; then
   git -C "$root" archive "$commit" | tar -x -m -C "$source"
   { sections 0 "$source/Cargo.toml" && sections 1 "$root/Cargo.toml"; } >"$source/Cargo.new"
   mv "$source/Cargo.new" "$source/Cargo.toml"
+  # Cargo keeps the present version of each dependency that the commit's manifests allow.
+  cp "$root/Cargo.lock" "$source"
   # The build uses the dependencies that `cargo test --workspace` has built here: it has their directory, profiles
   # and configuration, and `--test` selects their features. The wrapper changes only the file names of the commit's
   # own packages, so that they replace nothing.
   (cd "$source" && CARGO_BUILD_BUILD_DIR=$root/target CARGO_TARGET_DIR=$source/target RUSTC_WORKSPACE_WRAPPER=env \
-    CARGO_INCREMENTAL=0 cargo build --config "$root/.cargo/config.toml" --profile test --locked --workspace \
+    CARGO_INCREMENTAL=0 cargo build --config "$root/.cargo/config.toml" --profile test --workspace \
     --bin tetrarch --test tidy >&2)
   cp "$source/target/debug/tetrarch" "$binary.new"
   mv "$binary.new" "$binary"
