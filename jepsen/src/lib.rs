@@ -20,6 +20,7 @@ pub mod generator;
 pub mod history;
 pub mod http_client;
 pub mod isolation;
+pub mod jobs;
 pub mod nemesis;
 pub mod node_urls;
 pub mod pacing;

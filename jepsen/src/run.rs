@@ -285,6 +285,9 @@ async fn prepare(
     known.extend(Failovers::run(options, &plan.names(), cluster, &probes).await?.verdict());
     let isolation = isolate(options, plan, cluster, &probes).await?;
     known.extend(isolation.verdict());
+    if options.stops_early && known.iter().any(|verdict| verdict.validity == Validity::Invalid) {
+        return Err(RunError::StoppedEarly);
+    }
     let recorder = Arc::new(Recorder::new(Clock::default()));
     Ok(Prepared { api, probes, voters, isolation, recorder })
 }

@@ -8,20 +8,25 @@
 //!
 //! Promises: a bug counts as found only by an anomaly of a checker, never by `unknown` or an error;
 //! a case that does not find its bug is tried again with other seeds until its time is over.
+//! Timing-sensitive cases run alone, after the others.
 
 pub mod cases;
 pub mod table;
 
+use std::cmp::Reverse;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use serde::Serialize;
+use futures_util::StreamExt as _;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::checker::Budget;
 use crate::checker::verdict::{Validity, Verdict};
 use crate::cluster::Backend;
+use crate::jobs::{self, JobError, Pool};
 use crate::progress::Progress;
 use crate::run::{self, Finished, Target, TestOptions};
 pub use cases::SelfTestCase;
@@ -36,6 +41,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const RECOVERY: Duration = Duration::from_secs(30);
 /// The number of client threads.
 const CONCURRENCY: u64 = 20;
+/// The file with the results so far.
+const RESULTS: &str = "self-test.json";
 
 /// The settings of a self-test.
 #[derive(Clone, Debug)]
@@ -58,6 +65,8 @@ pub struct SelfTest {
     pub store: PathBuf,
     /// Whether the clusters require TLS and tokens.
     pub secure: bool,
+    /// Whether the cases that have passed according to the directory for results are omitted.
+    pub resumes: bool,
 }
 
 /// Why the self-test could not run.
@@ -86,10 +95,30 @@ pub enum SelfTestError {
     /// There is no bug with this name.
     #[error("there is no bug {0}; there are {1}")]
     Unknown(String, String),
+    /// A case did not reach its end.
+    #[error(transparent)]
+    Job(#[from] JobError),
+    /// The results could not be read or written.
+    #[error("the store: {0}")]
+    Store(#[from] std::io::Error),
+}
+
+/// A case with the verdict that it must have.
+#[derive(Clone, Copy, Debug)]
+struct Trial {
+    case: SelfTestCase,
+    expected: Validity,
+}
+
+impl Trial {
+    fn has_result(&self, result: &CaseResult) -> bool {
+        let SelfTestCase { bug, workload, nemesis, .. } = self.case;
+        result.bug == bug && result.workload == workload && result.nemesis == nemesis
+    }
 }
 
 /// The result of a case.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CaseResult {
     /// The bug; empty for a control.
     pub bug: String,
@@ -164,28 +193,55 @@ impl SelfTest {
     ///
     /// # Errors
     ///
-    /// When the binary or a name is not valid; nothing has been run then.
+    /// See [`SelfTestError`].
     pub async fn run(
         &self,
-        progress: &Progress,
+        pool: Pool,
         mut report: impl FnMut(&CaseResult),
     ) -> Result<Vec<CaseResult>, SelfTestError> {
         check_binary(&self.binary).await?;
-        let selected = chosen(&self.only)?;
-        let mut trials: Vec<(SelfTestCase, Validity)> =
-            selected.iter().map(|case| (*case, Validity::Invalid)).collect();
-        if self.controls {
-            trials
-                .extend(cases::controls(&selected).into_iter().map(|case| (case, Validity::Valid)));
-            trials.push((cases::WEAK_READS, Validity::Invalid));
-        }
-        let mut results = Vec::new();
-        for (case, expected) in trials {
-            let result = self.search(&case, expected, progress).await;
-            report(&result);
-            results.push(result);
+        let (trials, path) = (self.trials()?, self.store.join(RESULTS));
+        let position = |result: &CaseResult| trials.iter().position(|it| it.has_result(result));
+        let mut results: Vec<CaseResult> =
+            if self.resumes { jobs::load(&path)? } else { Vec::new() };
+        results.retain(|result| result.is_passed() && position(result).is_some());
+        results.iter().for_each(&mut report);
+        let mut open = trials.clone();
+        open.retain(|trial| !results.iter().any(|result| trial.has_result(result)));
+        // The longest begin first. A bug may need several tries, and a control needs one.
+        open.sort_by_key(|Trial { case, .. }| {
+            (case.bug.is_empty(), Reverse(case.seconds + case.waits))
+        });
+        let (alone, together): (Vec<_>, Vec<_>) =
+            open.into_iter().partition(|trial| trial.case.is_timing_sensitive);
+        for (trials, pool) in [(together, pool), (alone, Pool { jobs: NonZeroUsize::MIN, ..pool })]
+        {
+            let test = self.clone();
+            let mut running = pool.run(trials, async move |trial: &Trial, progress: &Progress| {
+                test.search(&trial.case, trial.expected, progress).await
+            });
+            while let Some((_, result)) = running.next().await {
+                let result = result?;
+                report(&result);
+                results.push(result);
+                results.sort_by_key(position);
+                jobs::save(&path, &results)?;
+            }
         }
         Ok(results)
+    }
+
+    /// Returns the chosen cases and their controls, in the order of the table.
+    fn trials(&self) -> Result<Vec<Trial>, SelfTestError> {
+        let selected = chosen(&self.only)?;
+        let expecting = |expected| move |case| Trial { case, expected };
+        let mut trials: Vec<_> =
+            selected.iter().copied().map(expecting(Validity::Invalid)).collect();
+        if self.controls {
+            trials.extend(cases::controls(&selected).into_iter().map(expecting(Validity::Valid)));
+            trials.push(Trial { case: cases::WEAK_READS, expected: Validity::Invalid });
+        }
+        Ok(trials)
     }
 
     /// Repeats a case until it has the expected verdict or its time is over.
@@ -221,7 +277,8 @@ impl SelfTest {
                     #[allow(clippy::cast_precision_loss, reason = "seconds of a test are few")]
                     let whole = case.seconds as f64;
                     if result.said == Some(Validity::Invalid) {
-                        result.found_after = Some(tested + at.unwrap_or(whole));
+                        result.found_after =
+                            Some(tested + at.unwrap_or(whole.min(finished.summary.seconds)));
                     }
                     tested += whole;
                 }
@@ -263,7 +320,8 @@ impl SelfTest {
             concurrency: CONCURRENCY,
             rate: f64::from(case.rate),
             seed,
-            store: self.store.clone(),
+            // Concurrent runs may differ in nothing but their bug.
+            store: self.store.join(case.bug),
             request_timeout: REQUEST_TIMEOUT,
             interval: Duration::from_secs(case.interval),
             recovery: RECOVERY,
@@ -271,6 +329,7 @@ impl SelfTest {
             keep_data: false,
             steady: false,
             http2: false,
+            stops_early: true,
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Runs the harness on real clusters, through its command line.
 //!
 //! Why it exists: harness and store must work together at every commit. The short tests are one run
-//! with a fault, one through etcd's API, and one control; the other workloads are long tests.
+//! with a fault, one through etcd's API, and one control. The long ones add controls and secure clusters
+//! to the matrix of `tests/long.sh`.
 //!
 //! Promises: no run is repeated. A run ends when it has done its work, counted in operations
 //! (`--until-ok`), so that a slow machine takes longer and has the same verdict.
@@ -12,10 +13,10 @@
     reason = "what the runs say belongs to the test's output"
 )]
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use parking_lot::Mutex;
 use serde_json::Value as Json;
 
 /// The time limit of a run that does not complete its work.
@@ -26,8 +27,13 @@ const SHORT: u64 = 200;
 /// wait for a node that does not answer, and only about four operations a second count.
 const LONG: u64 = 400;
 
-/// Lets one cluster run at a time, since each keeps two cores busy.
-static CLUSTER: Mutex<()> = Mutex::new(());
+/// Waits until no other test of this file runs a cluster, in any process: with an unoptimized server
+/// each keeps two cores busy. Dropping the file releases the lock.
+fn lock_cluster() -> File {
+    let file = File::open(env!("CARGO_BIN_EXE_tetrarch-jepsen")).expect("the harness is readable");
+    file.lock().expect("the harness can be locked");
+    file
+}
 
 /// The expected result of a run.
 #[derive(Clone, Copy)]
@@ -48,7 +54,7 @@ fn server() -> PathBuf {
 
 /// Runs the harness until so many operations were `ok` during faults, and checks its verdict.
 fn run(workload: &str, nemesis: &str, operations: u64, flags: &[&str], expected: Expected) {
-    let _cluster = CLUSTER.lock();
+    let _cluster = lock_cluster();
     let store = tempfile::tempdir().expect("a directory for the run");
     let output = Command::new(env!("CARGO_BIN_EXE_tetrarch-jepsen"))
         .args(["test", "-w", workload, "-n", nemesis, "--nodes", "3", "--json"])
@@ -142,6 +148,26 @@ fn jobs_run_at_the_same_time() {
 }
 
 #[test]
+fn resumed_self_test_runs_only_the_other_cases() {
+    let store = tempfile::tempdir().unwrap();
+    let commands = "echo PLANTED BUGS; echo 'thread main panicked at src/main.rs:1:1' >&2; exit 1";
+    let binary = script(store.path(), commands);
+    let run_dirs = |bugs: &str, seed: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tetrarch-jepsen"));
+        command.args(["self-test", "--json", "--resume", "--no-controls", "--jobs=2", "--nodes=1"]);
+        command.args(["--only", bugs, "--seed", seed]).arg("--binary").arg(&binary);
+        let output = command.arg("--store").arg(store.path()).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let result: Json = serde_json::from_slice(&output.stdout).unwrap();
+        Vec::from_iter(result["lines"].as_array().unwrap().iter().map(|line| line["dir"].clone()))
+    };
+    let first = run_dirs("stale-read,cas-old-value", "1");
+    assert_ne!(first[0], first[1], "two runs of one workload share a directory");
+    let second = run_dirs("stale-read,cas-old-value,shorter-log-campaigns", "2");
+    assert_eq!((&second[..2], second.len()), (&first[..], 3));
+}
+
+#[test]
 fn panic_at_the_start_is_invalid_and_a_refusal_is_not() {
     let refusal = r#"{"level":"ERROR","message":"unknown setting"}"#;
     for (message, expected) in [("thread main panicked at src/main.rs:1:1", 1), (refusal, 3)] {
@@ -159,48 +185,10 @@ fn optional_tls_is_invalid() {
     run("set", "none", SHORT, &flags, Expected::Invalid("access"));
 }
 
-// Each workload has the nemesis that is most likely to violate its guarantee.
-
-#[test]
-#[ignore = "long: the workload register under partition,kill"]
-fn register_is_valid_under_partition_and_kill() {
-    run("register", "partition,kill", LONG, &[], Expected::Valid);
-}
-
-#[test]
-#[ignore = "long: the workload append under pause,kill"]
-fn append_is_valid_under_pause_and_kill() {
-    run("append", "pause,kill", LONG, &[], Expected::Valid);
-}
-
-#[test]
-#[ignore = "long: the workload counter under kill"]
-fn counter_is_valid_under_kill() {
-    run("counter", "kill", LONG, &[], Expected::Valid);
-}
-
-#[test]
-#[ignore = "long: the workload namespace under partition,pause"]
-fn namespace_is_valid_under_partition_and_pause() {
-    run("namespace", "partition,pause", LONG, &[], Expected::Valid);
-}
-
 #[test]
 #[ignore = "long: the workload api under partition,pause,kill in a secure cluster"]
 fn whole_api_is_valid_under_partition_pause_and_kill() {
     run("api", "partition,pause,kill", LONG, &["--secure"], Expected::Valid);
-}
-
-#[test]
-#[ignore = "long: the workload converge under partition"]
-fn converge_is_valid_under_partition() {
-    run("converge", "partition", LONG, &[], Expected::Valid);
-}
-
-#[test]
-#[ignore = "long: the workload loss under partition"]
-fn loss_is_valid_under_partition() {
-    run("loss", "partition", LONG, &[], Expected::Valid);
 }
 
 #[test]
@@ -209,10 +197,6 @@ fn secure_bank_is_valid_under_partition_and_kill() {
     run("bank", "partition,kill", LONG, &["--secure"], Expected::Valid);
 }
 
-// Through etcd's API, all workloads have the same faults: a resharding moves whole partitions.
-
-const ETCD_FAULTS: &str = "partition,kill,reshard";
-
 #[test]
 #[ignore = "long: a control, whose reads through etcd's API are serializable"]
 fn serializable_reads_are_invalid() {
@@ -220,49 +204,7 @@ fn serializable_reads_are_invalid() {
 }
 
 #[test]
-#[ignore = "long: the workload etcd-register under partition,kill,reshard"]
-fn etcd_register_is_valid_under_faults() {
-    run("etcd-register", ETCD_FAULTS, LONG, &["--http2"], Expected::Valid);
-}
-
-#[test]
-#[ignore = "long: the workload etcd-append under partition,kill,reshard"]
-fn etcd_append_is_valid_under_faults() {
-    run("etcd-append", ETCD_FAULTS, LONG, &[], Expected::Valid);
-}
-
-#[test]
-#[ignore = "long: the workload etcd-watch under partition,kill,reshard"]
+#[ignore = "long: the workload etcd-watch under partition,kill,reshard in a secure cluster"]
 fn etcd_watch_is_valid_under_faults() {
-    run("etcd-watch", ETCD_FAULTS, LONG, &["--secure"], Expected::Valid);
-}
-
-#[test]
-#[ignore = "long: the workload etcd-lease under partition,kill,reshard"]
-fn etcd_lease_is_valid_under_faults() {
-    run("etcd-lease", ETCD_FAULTS, LONG, &[], Expected::Valid);
-}
-
-#[test]
-#[ignore = "long: the workload kubernetes-register under partition,kill,reshard"]
-fn kubernetes_register_is_valid_under_faults() {
-    run("kubernetes-register", ETCD_FAULTS, LONG, &["--http2"], Expected::Valid);
-}
-
-#[test]
-#[ignore = "long: the workload kubernetes-append under partition,kill,reshard"]
-fn kubernetes_append_is_valid_under_faults() {
-    run("kubernetes-append", ETCD_FAULTS, LONG, &[], Expected::Valid);
-}
-
-#[test]
-#[ignore = "long: the workload kubernetes-watch under partition,kill,reshard"]
-fn kubernetes_watch_is_valid_under_faults() {
-    run("kubernetes-watch", ETCD_FAULTS, LONG, &[], Expected::Valid);
-}
-
-#[test]
-#[ignore = "long: the workload kubernetes-lease under partition,kill,reshard"]
-fn kubernetes_lease_is_valid_under_faults() {
-    run("kubernetes-lease", ETCD_FAULTS, LONG, &[], Expected::Valid);
+    run("etcd-watch", "partition,kill,reshard", LONG, &["--secure"], Expected::Valid);
 }

@@ -154,6 +154,7 @@ impl RunArgs {
             keep_data: self.keep_data,
             steady: self.steady,
             http2: self.http2,
+            stops_early: false,
         }
     }
 

@@ -10,13 +10,13 @@ mod self_test;
 mod test;
 mod test_all;
 
-use std::future::Future;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
 use crate::checker::Checker;
 use crate::checker::verdict::Validity;
+use crate::jobs::on_a_runtime;
 use crate::workload;
 
 /// The exit code when the harness failed.
@@ -64,7 +64,7 @@ pub fn main() -> ExitCode {
             return ExitCode::from(checked.unwrap_or(FAILED));
         }
     };
-    match done {
+    match done.unwrap_or_else(|error| Err(error.to_string())) {
         Ok(validity) => ExitCode::from(code(validity)),
         Err(why) => {
             print::complain(&why);
@@ -85,19 +85,6 @@ fn code(validity: Validity) -> u8 {
         Validity::Invalid => 1,
         Validity::Unknown => 2,
     }
-}
-
-/// Runs a future to its end, or until the process is interrupted: it is then dropped, which ends
-/// everything that it has started.
-fn on_a_runtime<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| format!("the runtime cannot start: {error}"))?;
-    runtime.block_on(async {
-        tokio::select! {
-            done = work => done,
-            _ = tokio::signal::ctrl_c() => Err("interrupted".to_owned()),
-        }
-    })
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! Promises: `valid` only when every bug was found and every control had the expected verdict;
 //! `invalid` otherwise. Relies on [`crate::selftest`].
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use tetrarch_units::parse_duration;
 use super::print;
 use crate::checker::verdict::Validity;
 use crate::cluster::Backend;
-use crate::progress::Progress;
+use crate::jobs::Pool;
 use crate::selftest::{CaseResult, SelfTest, table};
 
 /// The arguments of `self-test`.
@@ -31,6 +32,12 @@ pub(super) struct SelfTestArgs {
     /// Number of nodes of each cluster
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=7))]
     nodes: u32,
+    /// Number of runs at a time; timing-sensitive cases always run alone
+    #[arg(short, long, default_value_t = NonZeroUsize::MIN)]
+    jobs: NonZeroUsize,
+    /// Do not repeat the cases that passed in the last self-test with this --store
+    #[arg(long)]
+    resume: bool,
     /// Omit the same tests without bugs
     #[arg(long)]
     no_controls: bool,
@@ -64,10 +71,10 @@ pub(super) async fn self_test(args: SelfTestArgs) -> Result<Validity, String> {
         seed: args.seed,
         store: args.store,
         secure: args.secure,
+        resumes: args.resume,
     };
-    let progress = Progress::new(!args.json);
-    let results = test.run(&progress, |result| print::complain(result_line(result))).await;
-    progress.done();
+    let pool = Pool { jobs: args.jobs, shows_progress: !args.json };
+    let results = test.run(pool, |result| print::complain(result_line(result))).await;
     let results = results.map_err(|error| error.to_string())?;
     if let Some(path) = &args.markdown {
         std::fs::write(path, table::markdown(&results))

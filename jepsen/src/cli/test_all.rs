@@ -1,14 +1,15 @@
 //! `test-all`: runs every workload with every nemesis, `--jobs` at a time, and shows one table.
 //!
 //! Promises: it continues after failures; tests that this machine does not support are skipped and
-//! named with the reason; the table is written after each run, as `matrix.md`, `matrix.json` and
-//! `matrix.html` in the directory for results.
+//! named with the reason, which is a failure if the variable `CI` is set; the table is written after
+//! each run, as `matrix.md`, `matrix.json` and `matrix.html` in the directory for results.
 
 use std::num::NonZeroUsize;
 use std::path::Path;
 
 use clap::Args;
-use futures_util::{StreamExt as _, stream};
+use futures_util::StreamExt as _;
+use serde::Deserialize;
 use serde_json::json;
 
 use super::args::RunArgs;
@@ -16,13 +17,18 @@ use super::print;
 use super::test::{known_nemesis, known_workload};
 use crate::checker::verdict::Validity;
 use crate::history::History;
-use crate::progress::Progress;
+use crate::jobs::{self, Pool};
 use crate::report::{RunSummary, matrix};
-use crate::run::{self, Finished, RunError, TestOptions};
+use crate::run::{self, RunError, TestOptions};
 use crate::{nemesis, workload};
 
 /// How many times longer than `--time-limit` the run of a workload with cases may take.
 const CASES_TIME_FACTOR: u32 = 20;
+
+/// The number of nodes with which a replica can move.
+const COVERING_NODES_MIN: u32 = 4;
+/// The file with the results so far.
+const RESULTS: &str = "matrix.json";
 
 /// Combined plans that are tested besides each single fault.
 const COMPOSED: &[&str] = &[
@@ -45,6 +51,13 @@ pub(super) struct TestAllArgs {
     /// some combinations, and all
     #[arg(short, long, value_parser = known_nemesis)]
     nemesis: Vec<String>,
+    /// Let each workload meet each fault in few runs: the seed divides the faults into four plans.
+    /// Needs at least four nodes
+    #[arg(long, conflicts_with_all = ["nemesis", "attach"], requires = "until_ok")]
+    covering: bool,
+    /// Do not repeat the valid runs of the same command that the table in --store has
+    #[arg(long, requires = "seed")]
+    resume: bool,
     /// Number of runs at a time, each with a cluster of its own
     #[arg(short, long, default_value_t = NonZeroUsize::MIN, conflicts_with = "attach")]
     jobs: NonZeroUsize,
@@ -63,15 +76,63 @@ struct MissingCell {
 }
 
 /// The results so far.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Deserialize)]
 struct Found {
     runs: Vec<RunSummary>,
+    #[serde(skip)]
     without: Vec<MissingCell>,
 }
 
 /// Runs all tests, and prints the table.
 pub(super) async fn test_all(args: TestAllArgs) -> Result<Validity, String> {
     args.run.check()?;
+    let mut tests = planned_runs(&args);
+    if args.covering && tests.iter().any(|test| test.target.nodes() < COVERING_NODES_MIN) {
+        return Err(format!(
+            "--covering moves replicas: give --nodes {COVERING_NODES_MIN} or more"
+        ));
+    }
+    let (all, mut found) = (tests.len(), Found::default());
+    let of_store = |error| format!("the store: {error}");
+    if args.resume {
+        found = jobs::load(&args.run.store().join(RESULTS)).map_err(of_store)?;
+        found.resume(&mut tests);
+    }
+    // The longest runs begin first, so that none is left to run alone at the end.
+    tests.sort_by_key(|test| !has_cases(test));
+    let pool = Pool { jobs: args.jobs, shows_progress: !args.run.json };
+    let mut running = pool.run(tests, run::run);
+    while let Some((TestOptions { workload, nemesis, seed, .. }, done)) = running.next().await {
+        match done.unwrap_or_else(|error| Err(error.into())) {
+            Ok(finished) => {
+                if !args.run.json {
+                    print::finished(&finished);
+                }
+                found.runs.push(finished.summary);
+            }
+            Err(RunError::Unavailable(why)) => {
+                print::complain(format!("LEFT OUT: {workload} under {nemesis}: {why}"));
+                found.lacks(&workload, &nemesis, why, true);
+            }
+            Err(error) => {
+                print::complain(format!("{workload} under {nemesis}: {error} (seed {seed})"));
+                found.lacks(&workload, &nemesis, error.to_string(), false);
+            }
+        }
+        if !args.run.json {
+            let done = found.runs.len() + found.without.len();
+            print::line(format!("{done} of {all} runs are done"));
+        }
+        // The table has the order of the arguments, which is that of the seeds.
+        found.runs.sort_by_key(|run| run.seed);
+        found.keep(args.run.store()).map_err(of_store)?;
+    }
+    found.show(args.run.json);
+    found.validity(std::env::var_os("CI").is_some_and(|value| !value.is_empty()))
+}
+
+/// Returns the options of all runs, with consecutive seeds.
+fn planned_runs(args: &TestAllArgs) -> Vec<TestOptions> {
     let workloads = if args.workloads.is_empty() {
         let has_etcd = !args.run.is_attached() && !args.run.has_older_binary();
         let all = workload::all().into_iter().filter(|it| has_etcd || it.etcd_layout().is_none());
@@ -79,82 +140,47 @@ pub(super) async fn test_all(args: TestAllArgs) -> Result<Validity, String> {
     } else {
         args.workloads.clone()
     };
-    let nemeses = nemeses(&args);
-    let pairs = workloads.iter().flat_map(|workload| nemeses.iter().map(move |it| (workload, it)));
-    let seeds = std::iter::successors(Some(args.run.seed()), |seed| Some(seed.wrapping_add(1)));
-    let tests = pairs.zip(seeds).map(|((workload, nemesis), seed)| {
-        with_all_cases(args.run.options(workload, nemesis, seed))
+    let first = args.run.seed();
+    let pairs = workloads.iter().flat_map(|workload| {
+        nemeses(args, workload, first).into_iter().map(move |nemesis| (workload, nemesis))
     });
-    // The lines of concurrent runs would overwrite each other.
-    let shows_progress = !args.run.json && args.jobs == NonZeroUsize::MIN;
-    let running = stream::iter(tests).map(|options| run_alone(options, shows_progress));
-    let mut running = running.buffer_unordered(args.jobs.get());
-    let mut found = Found::default();
-    while let Some(ended) = running.next().await {
-        let (TestOptions { workload, nemesis, seed, .. }, done) = ended?;
-        match done {
-            Ok(finished) => {
-                if !args.run.json {
-                    print::finished(&finished);
-                }
-                found.runs.push(finished.summary);
-            }
-            Err(RunError::Unavailable(why)) => found.lacks(&workload, &nemesis, why, true),
-            Err(error) => {
-                print::complain(format!("{workload} under {nemesis}: {error} (seed {seed})"));
-                found.lacks(&workload, &nemesis, error.to_string(), false);
-            }
-        }
-        if !args.run.json {
-            let (done, all) =
-                (found.runs.len() + found.without.len(), workloads.len() * nemeses.len());
-            print::line(format!("{done} of {all} runs are done"));
-        }
-        // The table has the order in which the runs began, which is that of their seeds.
-        found.runs.sort_by_key(|run| run.seed);
-        found.keep(args.run.store()).map_err(|error| format!("the store: {error}"))?;
-    }
-    found.show(args.run.json);
-    found.validity()
+    let runs = pairs.zip(0..).map(|((workload, nemesis), offset)| {
+        with_all_cases(args.run.options(workload, &nemesis, first.wrapping_add(offset)))
+    });
+    runs.collect()
 }
 
-/// Runs a test on threads of its own, so that its file operations and checks do not delay the clients and
-/// proxies of other runs.
-async fn run_alone(
-    options: TestOptions,
-    shows_progress: bool,
-) -> Result<(TestOptions, Result<Finished, RunError>), String> {
-    let of_run = options.clone();
-    let running = tokio::task::spawn_blocking(move || {
-        super::on_a_runtime(async { Ok(run::run(&of_run, &Progress::new(shows_progress)).await) })
-    });
-    match running.await {
-        Ok(done) => Ok((options, done?)),
-        Err(panic) => Ok((options, Err(RunError::Panicked(panic.to_string())))),
-    }
-}
-
-/// Lets the run of a workload with cases go on until it has had all of them, which a fixed time
-/// does not ensure. The same holds for a node that must miss enough writes beside a resharding.
-fn with_all_cases(mut options: TestOptions) -> TestOptions {
-    let has_cases = workload::by_name(&options.workload).is_some_and(|it| {
+/// Returns whether a run needs events that a fixed time does not ensure: the cases of its workload, or
+/// a node that misses enough writes beside a resharding.
+fn has_cases(options: &TestOptions) -> bool {
+    workload::by_name(&options.workload).is_some_and(|it| {
         !it.cases(&History::default()).is_empty()
             || it.crosses_groups()
             || it.needs_absent_node() && options.nemesis.contains(nemesis::RESHARD)
-    });
-    if options.until_ok.is_none() && has_cases {
+    })
+}
+
+/// Lets a run with cases go on until it has had all of them.
+fn with_all_cases(mut options: TestOptions) -> TestOptions {
+    if options.until_ok.is_none() && has_cases(&options) {
         options.until_ok = Some(1);
         options.time_limit = options.time_limit.saturating_mul(CASES_TIME_FACTOR);
     }
     options
 }
 
-fn nemeses(args: &TestAllArgs) -> Vec<String> {
+fn nemeses(args: &TestAllArgs, workload: &str, seed: u64) -> Vec<String> {
     if !args.nemesis.is_empty() {
         return args.nemesis.clone();
     }
     if args.run.is_attached() {
         return vec!["none".to_owned()];
+    }
+    if args.covering {
+        let moves_apart = workload::by_name(workload).is_some_and(|it| it.needs_fixed_replicas());
+        let mut plans = nemesis::covering_plans(seed, moves_apart);
+        plans.extend(args.run.has_older_binary().then(|| nemesis::UPGRADE.to_owned()));
+        return plans;
     }
     let possible =
         |kind: &&nemesis::FaultKind| kind.name != nemesis::UPGRADE || args.run.has_older_binary();
@@ -164,6 +190,14 @@ fn nemeses(args: &TestAllArgs) -> Vec<String> {
 }
 
 impl Found {
+    /// Keeps only the valid runs that are among `tests`, and removes them from `tests`.
+    fn resume(&mut self, tests: &mut Vec<TestOptions>) {
+        self.runs.retain(|run| {
+            run.validity == Validity::Valid && tests.iter().any(|test| test.replay() == run.replay)
+        });
+        tests.retain(|test| self.runs.iter().all(|run| run.replay != test.replay()));
+    }
+
     fn lacks(&mut self, workload: &str, nemesis: &str, why: String, skipped: bool) {
         let (workload, nemesis) = (workload.to_owned(), nemesis.to_owned());
         self.without.push(MissingCell { workload, nemesis, why, skipped });
@@ -172,7 +206,7 @@ impl Found {
     fn keep(&self, store: &Path) -> std::io::Result<()> {
         std::fs::write(store.join("matrix.md"), self.markdown())?;
         std::fs::write(store.join("matrix.html"), matrix::html(&self.runs))?;
-        std::fs::write(store.join("matrix.json"), format!("{:#}\n", self.json()))
+        jobs::save(&store.join(RESULTS), &self.json())
     }
 
     fn markdown(&self) -> String {
@@ -217,10 +251,11 @@ impl Found {
         print::line(matrix::sentence(&self.runs));
     }
 
-    /// The worst result: an anomaly, then a failure of the harness, then an unknown verdict.
-    fn validity(&self) -> Result<Validity, String> {
+    /// The worst result: an anomaly, then a failure of the harness, then an unknown verdict. With
+    /// `needs_all`, a skipped run is a failure.
+    fn validity(&self, needs_all: bool) -> Result<Validity, String> {
         let worst = matrix::validity(&self.runs);
-        let failed = self.without.iter().filter(|cell| !cell.skipped).count();
+        let failed = self.without.iter().filter(|cell| needs_all || !cell.skipped).count();
         if worst != Validity::Invalid && failed > 0 {
             return Err(format!("{failed} runs have no verdict"));
         }
@@ -230,7 +265,54 @@ impl Found {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        args: TestAllArgs,
+    }
+
+    fn covering(seed: &str) -> Vec<TestOptions> {
+        let words = ["test-all", "--covering", "--until-ok=1", "--seed", seed];
+        planned_runs(&Command::try_parse_from(words).unwrap().args)
+    }
+
+    #[test]
+    fn covering_runs_meet_each_pair_once() {
+        let runs = covering("5");
+        for workload in workload::all() {
+            let own = runs.iter().filter(|run| run.workload == workload.name());
+            let met: Vec<_> = own.flat_map(|run| run.nemesis.split(',')).collect();
+            for kind in nemesis::faults().iter().filter(|kind| kind.name != nemesis::UPGRADE) {
+                let count = met.iter().filter(|name| **name == kind.name).count();
+                assert_eq!(count, 1, "{} under {}", workload.name(), kind.name);
+            }
+        }
+    }
+
+    #[test]
+    fn resuming_omits_only_valid_runs_of_the_same_command() {
+        let (mut tests, store) = (covering("5"), tempfile::tempdir().unwrap());
+        let run = |test: &TestOptions, validity| RunSummary {
+            replay: test.replay(),
+            validity,
+            ..RunSummary::default()
+        };
+        let runs = vec![
+            run(&tests[0], Validity::Valid),
+            run(&tests[1], Validity::Unknown),
+            run(&tests[2], Validity::Invalid),
+            run(&covering("6")[3], Validity::Valid),
+        ];
+        Found { runs, without: Vec::new() }.keep(store.path()).unwrap();
+        let mut found: Found = jobs::load(&store.path().join(RESULTS)).unwrap();
+        let all = tests.len();
+        found.resume(&mut tests);
+        assert_eq!((found.runs.len(), tests.len(), tests[0].seed), (1, all - 1, 6));
+    }
 
     fn found(validity: Validity) -> Found {
         let run = RunSummary { workload: "set".into(), validity, ..RunSummary::default() };
@@ -241,12 +323,13 @@ mod tests {
     fn anomaly_outranks_a_failed_run() {
         let mut good = found(Validity::Valid);
         good.lacks("bank", "namespaces", "root is needed".into(), true);
-        assert_eq!(good.validity(), Ok(Validity::Valid));
+        assert_eq!(good.validity(false), Ok(Validity::Valid));
+        assert!(good.validity(true).is_err(), "CI accepts a skipped run");
         good.lacks("bank", "kill", "the cluster did not start".into(), false);
-        assert!(good.validity().is_err());
+        assert!(good.validity(false).is_err());
         let mut bad = found(Validity::Invalid);
         bad.lacks("bank", "kill", "the cluster did not start".into(), false);
-        assert_eq!(bad.validity(), Ok(Validity::Invalid));
+        assert_eq!(bad.validity(false), Ok(Validity::Invalid));
         assert!(bad.markdown().contains("bank under kill: failed"));
     }
 }

@@ -10,6 +10,7 @@
 //! `partition:one-way,kill:all`.
 
 mod clocks;
+mod covering;
 mod disks;
 mod membership;
 mod packet;
@@ -32,6 +33,7 @@ use crate::clock::Clock;
 use crate::cluster::{Cluster, InjectError};
 use crate::history::{Event, Kind, Process, Value};
 
+pub use covering::covering_plans;
 pub use membership::MOVING;
 pub use registry::{FaultKind, FaultRequirements, faults, parse};
 pub use reshard::{RESHARD, RESHARD_ISOLATED};

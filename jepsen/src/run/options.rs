@@ -8,6 +8,7 @@ use crate::api::ApiError;
 use crate::checker::Budget;
 use crate::cluster::{Backend, ClusterError};
 use crate::generator::Crashed;
+use crate::jobs::JobError;
 
 /// The cluster under test.
 #[derive(Clone, Debug)]
@@ -62,7 +63,7 @@ impl Target {
     }
 
     /// Returns the number of nodes at the start of a run.
-    pub(super) fn nodes(&self) -> u32 {
+    pub(crate) fn nodes(&self) -> u32 {
         match self {
             Self::Start { nodes, .. } => *nodes,
             Self::Attach(urls) => u32::try_from(urls.len()).unwrap_or(u32::MAX),
@@ -107,6 +108,8 @@ pub struct TestOptions {
     pub steady: bool,
     /// Whether clients send their requests over HTTP/2.
     pub http2: bool,
+    /// Whether the run ends before its workload if a fixed schedule has shown a violation.
+    pub stops_early: bool,
 }
 
 /// Why a run has no verdict.
@@ -124,9 +127,12 @@ pub enum RunError {
     /// The harness has a bug.
     #[error(transparent)]
     Crashed(#[from] Crashed),
-    /// The harness has a bug outside its clients.
-    #[error("the harness panicked: {0}")]
-    Panicked(String),
+    /// The job of the run did not reach its end.
+    #[error(transparent)]
+    Job(#[from] JobError),
+    /// The workload was not run: see [`TestOptions::stops_early`].
+    #[error("a fixed schedule has shown a violation")]
+    StoppedEarly,
     /// The results could not be written.
     #[error("the store: {0}")]
     Store(#[from] std::io::Error),
@@ -275,6 +281,7 @@ mod tests {
             keep_data: false,
             steady: true,
             http2: true,
+            stops_early: false,
         };
         assert_eq!(
             options.replay(),

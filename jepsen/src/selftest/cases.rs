@@ -3,9 +3,8 @@
 //! Why it exists: a bug that has an effect only on a lagging follower, or only after a power
 //! failure, needs a test that causes that.
 //!
-//! Promises: every planted bug of the server is listed here, except the two of quiesced groups
-//! (`quiet-…`), which violate no guarantee to clients and which the server's own tests find. The
-//! server defines the names of the bugs, this crate those of workloads and faults.
+//! The server defines the names of the bugs, this crate those of workloads and faults. The simulation or
+//! a unit test finds the bugs that are not listed here; `tests/long.sh planted` checks that none is left.
 
 /// A case: a test that must find a bug, or must find nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +25,10 @@ pub struct SelfTestCase {
     pub seconds: u64,
     /// Seconds of a period of the nemesis.
     pub interval: u64,
+    /// About how many seconds a try then waits for the cluster that the bug has damaged.
+    pub waits: u64,
+    /// Whether other runs on the machine could change the verdict.
+    pub is_timing_sensitive: bool,
 }
 
 impl SelfTestCase {
@@ -39,6 +42,8 @@ impl SelfTestCase {
             rate: 300,
             seconds: 12,
             interval: 4,
+            waits: 0,
+            is_timing_sensitive: false,
         }
     }
 
@@ -62,6 +67,14 @@ impl SelfTestCase {
         Self { interval, ..self }
     }
 
+    const fn waits(self, waits: u64) -> Self {
+        Self { waits, ..self }
+    }
+
+    const fn timing_sensitive(self) -> Self {
+        Self { is_timing_sensitive: true, ..self }
+    }
+
     /// Sets periods that are longer than an election.
     const fn slowly(self) -> Self {
         Self { seconds: 30, interval: 10, ..self }
@@ -69,7 +82,7 @@ impl SelfTestCase {
 
     /// Returns the same test without the bug.
     pub const fn control(self) -> Self {
-        Self { bug: "", what: "no bug", ..self }
+        Self { bug: "", what: "no bug", waits: 0, ..self }
     }
 }
 
@@ -104,12 +117,14 @@ pub const CASES: &[SelfTestCase] = &[
     .rate(1500)
     // One thread stalls while the other answers. With one thread or four, the bug did not show.
     .flags(&["--groups", "1", "--worker-threads", "2"])
+    .timing_sensitive()
     .seconds(30),
     SelfTestCase::new("cas-old-value", "a condition is compared with a value of just before, too"),
     SelfTestCase::new("swapped-answers", "requests of a batch get each other's answers")
         .rate(3000)
         .flags(ONE_GROUP),
-    SelfTestCase::new("removed-row-reappears", "where a row was removed the checkpoint's is shown"),
+    SelfTestCase::new("removed-row-reappears", "where a row was removed the checkpoint's is shown")
+        .waits(60),
     // An isolated leader steps down before the others elect a new one, which hides this bug; a
     // paused leader answers the waiting requests as soon as it continues.
     SelfTestCase::new(
@@ -140,7 +155,8 @@ pub const CASES: &[SelfTestCase] = &[
         "an entry counts as stored at a follower once it is sent",
     )
     .by("register", "partition:leaders")
-    .slowly(),
+    .slowly()
+    .waits(240),
     SelfTestCase::new("ack-before-flush", "the log says that a batch is durable without a sync")
         .by("register", "power:all,kill:one")
         .seconds(25),
@@ -157,13 +173,16 @@ pub const CASES: &[SelfTestCase] = &[
         .seconds(20),
     SelfTestCase::new("skip-vote-fsync", "votes never reach the disk")
         .by("terms", "kill:all,kill:one")
-        .seconds(20),
+        .seconds(20)
+        .waits(60),
     SelfTestCase::new("forget-vote", "the vote is not read at a start")
         .by("terms", "kill:all,kill:one")
-        .seconds(20),
+        .seconds(20)
+        .waits(60),
     SelfTestCase::new("snapshot-misses-last", "a checkpoint names entries that are not in it")
         .by("register", "kill:all,kill:one")
-        .seconds(25),
+        .seconds(25)
+        .waits(60),
     SelfTestCase::new("apply-twice", "entries are applied twice after a start")
         .by("append", "kill:one")
         .seconds(15),
@@ -182,7 +201,8 @@ pub const CASES: &[SelfTestCase] = &[
         .by("idempotency", "kill:leaders")
         .seconds(20),
     SelfTestCase::new("once-not-in-snapshots", "checkpoints leave out remembered results")
-        .by("idempotency", "none"),
+        .by("idempotency", "none")
+        .waits(60),
     SelfTestCase::new("counter-doubled", "a repeated addition is done again")
         .by("counter", "kill:leaders")
         .seconds(20),
@@ -209,13 +229,16 @@ pub const CASES: &[SelfTestCase] = &[
         .by("stale", "packet:delay"),
     SelfTestCase::new("takeover-without-poll", "a voter takes over without asking the others")
         .by("failover", "partition:bridge")
-        .flags(LATE_TIMERS),
+        .flags(LATE_TIMERS)
+        .timing_sensitive(),
     SelfTestCase::new("shorter-log-campaigns", "the voter with the shortest log campaigns")
         .by("failover", "kill:leaders")
-        .flags(LATE_TIMERS),
+        .flags(LATE_TIMERS)
+        .timing_sensitive(),
     SelfTestCase::new("forward-never-released", "a forwarded request waits for a replaced leader")
         .by("failover", "pause:leaders")
-        .flags(LATE_TIMERS),
+        .flags(LATE_TIMERS)
+        .timing_sensitive(),
     SelfTestCase::new(
         "old-epoch-route",
         "groups accept requests that were routed by an old catalog",
@@ -227,7 +250,8 @@ pub const CASES: &[SelfTestCase] = &[
     SelfTestCase::new("voter-forgotten", "a joint membership change forgets a voter that stays")
         .by("register", "join")
         .flags(MANY_GROUPS)
-        .seconds(20),
+        .seconds(20)
+        .waits(300),
     // A new replica waits for its data until others of the same leader have theirs, so that the move
     // takes long enough to be seen.
     SelfTestCase::new("learner-counted", "a node gets a vote while its replica is catching up")
@@ -256,7 +280,8 @@ pub const CASES: &[SelfTestCase] = &[
     .by("loss", "none"),
     SelfTestCase::new("eventual-final-early", "a loss is final by what one node alone has heard")
         .by("loss", "partition")
-        .seconds(15),
+        .seconds(15)
+        .waits(140),
     SelfTestCase::new(
         "eventual-sync-union",
         "a state sync brings back what was removed at its reader",
@@ -282,6 +307,8 @@ pub const WEAK_READS: SelfTestCase = SelfTestCase {
     rate: 300,
     seconds: 20,
     interval: 4,
+    waits: 0,
+    is_timing_sensitive: false,
 };
 
 /// Returns each different test of the cases without its bug: it must find nothing.

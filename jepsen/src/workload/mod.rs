@@ -78,6 +78,11 @@ pub trait Workload: Send + Sync {
         false
     }
 
+    /// Returns whether its checkers ignore what happens after a replica has moved.
+    fn needs_fixed_replicas(&self) -> bool {
+        false
+    }
+
     /// Creates the namespaces and initial values that the clients need. Called before any fault.
     ///
     /// # Errors

@@ -60,6 +60,10 @@ impl Workload for Terms {
         if self.is_failover { FAILOVER } else { "terms" }
     }
 
+    fn needs_fixed_replicas(&self) -> bool {
+        true
+    }
+
     async fn prepare(&self, _: &Api) -> Result<(), ApiError> {
         Ok(())
     }
