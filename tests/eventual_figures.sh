@@ -4,6 +4,7 @@
 # on. The figures are in docs/benchmarks.md.
 #   tests/eventual_figures.sh [keys [writes]]
 # `keys`: of each namespace whose memory and disk are measured; `writes`: missed by the node that was away.
+# Fails if a request, or the convergence of a namespace, takes more than LIMIT seconds (600).
 set -euo pipefail
 cd "$(dirname "$0")/.."
 keys=${1:-200000}
@@ -13,8 +14,10 @@ binary=${TETRARCH_BINARY:-target/release/tetrarch}
 binary=$(realpath "$binary")
 work=$(mktemp -d)
 port=${PORT:-7501}
+limit=${LIMIT:-600}
 trap 'stop; [ -n "${KEEP:-}" ] || rm -rf "$work"' EXIT
 
+curl() { command curl --max-time "$limit" "$@"; }
 at() { echo "http://127.0.0.1:$((port + $1 - 1))"; }
 node() { pgrep -f "serve .*--listen 127.0.0.1:$((port + $1 - 1))( |\$)" | head -1; }
 rss() { awk '$1 == "VmRSS:" { print $2 * 1024 }' "/proc/$(node "$1")/status"; }
@@ -32,6 +35,9 @@ start() { # nodes
   for i in $(seq "$1"); do ready "$i"; done
 }
 stop() {
+  # A stopped node would not end.
+  [ -z "${pid:-}" ] || kill -CONT "$pid" 2>/dev/null || true
+  pid=
   [ -z "${dev:-}" ] || { kill "$dev" 2>/dev/null && wait "$dev" 2>/dev/null || true; }
   dev=
 }
@@ -41,7 +47,13 @@ make() { # name, type, more of the JSON
 converged() { # namespace; whether all nodes have the same
   curl -fs "$(at 1)/v1/ns/$1/convergence" | grep -v '"reachable":false' | grep -q '"state":"converged"'
 }
-settle() { until converged "$1"; do sleep 0.2; done; }
+settle() { # namespace
+  local deadline=$((SECONDS + limit))
+  until converged "$1"; do
+    [ "$SECONDS" -lt "$deadline" ] || { echo "$1 has not converged within $limit s" >&2; exit 1; }
+    sleep 0.2
+  done
+}
 puts() { # from, to: NDJSON with values of 128 bytes
   awk -v a="$1" -v n="$2" 'BEGIN { v = sprintf("%128s", ""); gsub(/ /, "v", v); for (i = a; i < n; i++) printf "{\"put\":\"key-%08d\",\"value\":\"%s\"}\n", i, v }'
 }
