@@ -1,16 +1,24 @@
 # shellcheck shell=bash
-# Runs the steps of .ci/run and tests/long.sh: each runs although an earlier one failed, a test that hangs is
-# ended, and the summary names every failure. Source it in the root of the repository.
+# Runs the steps of .ci/run and tests/long.sh: each runs although an earlier one failed, and the summary
+# names every failure. Source it in the root of the repository.
 
 command -v cargo >/dev/null || { echo "no cargo: install Rust 1.90 or newer (https://rustup.rs)"; exit 1; }
-host=$(rustc -vV | sed -n 's/^host: //p' | tr 'a-z.-' 'A-Z__')
-export "CARGO_TARGET_${host}_RUNNER=$PWD/.ci/watchdog"
 
 # A missing prerequisite fails its test, unless CI is set to the empty text.
 export CI=${CI-true}
+# A test that is left out says so in its output, which nextest would hide.
+[ -n "$CI" ] || export NEXTEST_SUCCESS_OUTPUT=immediate
 # Where .ci/run puts programs that it does not install.
 tools=${XDG_CACHE_HOME:-$HOME/.cache}/tetrarch/tools
 export PATH=$PATH:$tools/usr/bin
+
+# The lines that the summary repeats: those of cargo test, of nextest, of the harness, and of tests and scripts.
+readonly NOTABLE=(
+  '^test .* \.\.\. FAILED'
+  '^ +(FAIL|FAIL \+ LEAK|LEAK-FAIL|TIMEOUT|ABORT|SIG[A-Z]+) \[.*'
+  '^(INVALID|unknown) [^ ]+ under .*|^[^ ]+ under [^ ]+: failed, .*|MISSED .*'
+  'LEFT OUT: .*|^(MISSING|RESULT): .*'
+)
 
 summary=()
 failures=0
@@ -27,8 +35,10 @@ step() {
     failures=$((failures + 1))
   fi
   summary+=("$(printf '%-7s %5s s  %s' "$result" $((SECONDS - began)) "$name")")
+  echo "== ${summary[-1]}"
   mapfile -t -O "${#summary[@]}" summary < <(
-    grep -aoE '^test .* \.\.\. (FAILED|HUNG).*|LEFT OUT: .*' "$log" | sort -u | sed 's/^/                   /'
+    grep -aoE "${NOTABLE[@]/#/--regexp=}" "$log" | sed -E 's/^ +([^[]+) \[[^]]*\]( \([^)]*\))?/\1/' |
+      sort -u | sed 's/^/                   /'
   )
   rm -f "$log"
   [ "$result" = ok ]
@@ -41,13 +51,18 @@ finish() {
   exit $((failures > 0))
 }
 
-# named_test TARGET NAME: runs one ignored test. It fails if there is no such test, which cargo would accept.
+# Installs cargo-nextest if it is missing: conda-forge's build where micromamba exists, since compiling it takes long.
+install_nextest() {
+  cargo nextest --version 2>/dev/null && return
+  mkdir -p "$tools/usr/bin" || return 1
+  if command -v micromamba >/dev/null && micromamba create -qy -p "$tools/nextest" -c conda-forge cargo-nextest; then
+    ln -sf "$tools/nextest/bin/cargo-nextest" "$tools/usr/bin/"
+  else
+    cargo install --locked --root "$tools/usr" cargo-nextest
+  fi
+}
+
+# named_test TARGET NAME: runs one ignored test. It fails if there is no such test.
 named_test() {
-  local log status
-  log=$(mktemp)
-  cargo test --workspace --locked --test "$1" -- --ignored --exact "$2" | tee "$log"
-  [ "${PIPESTATUS[0]}" = 0 ] && grep -q '^test result: ok\. 1 passed' "$log"
-  status=$?
-  rm -f "$log"
-  return "$status"
+  cargo nextest run --workspace --locked --test "$1" --run-ignored only --no-tests fail -E "test(=$2)"
 }

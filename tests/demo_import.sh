@@ -63,7 +63,7 @@ fi
 log "$records records, $(wc -c <"$input") bytes"
 
 # ---- cluster --------------------------------------------------------------------------------
-base=$((20000 + RANDOM % 10000))
+base=${PORT:-$((20000 + RANDOM % 10000))}
 "$binary" dev --data-dir "$work/cluster" --base-port "$base" --json \
   >"$work/dev.json" 2>"$work/dev.err" &
 dev=$!

@@ -1,161 +1,317 @@
 #!/usr/bin/env bash
-# Runs the long tests, with a new seed. They must pass before a release.
+# Runs the long tests. They must pass before a release, and so must the part `release`.
 #
-#   tests/long.sh [PART...]               all parts, or these
-#   TETRARCH_SEED=N tests/long.sh PART    repeats the random choices of a run
+#   tests/long.sh [PART...]                   these parts, or all but `release`
+#   tests/long.sh --resume [PART...]          continues the last run, although the source has changed
+#   tests/long.sh --soak DURATION [PART...]   large sizes with new seeds; no step begins after 90m, 8h or 2d
 #
-#   unit        rustdoc; the client built alone; all unit tests, with their long forms; each fault of the harness
-#   processes   the tests with real processes, with their long forms; power cuts; the page
-#   upgrades    rolling upgrades from each release
-#   packages    the installation of the packages, the tutorial with installed programs, and the manifest for Kubernetes
-#   simulation  all tests of the simulation and of the model, and sweeps over many seeds
-#   harness     each workload of tetrarch-jepsen under each fault
+# A run has a new seed, or TETRARCH_SEED. After a failure or an interruption, the same command continues the run
+# with its seed and omits what has passed, unless the source has changed. target/long-tests has state and logs.
+#
+#   build       only the builds; each other part begins with those that it needs
+#   harness     each workload of tetrarch-jepsen under each fault; the tests of the harness
 #   planted     the planted bugs, which simulation, unit tests and harness must find
-#   scripts     anomalies, an import with a crash, a million keys, fuzzing of the API, and measurements
+#   processes   the long tests with real processes; kills and power cuts; the page during outages
+#   upgrades    rolling upgrades from each release; the workloads under the nemesis `upgrade`
 #   etcd        etcd's API: etcdctl, a comparison with etcd, Kubernetes and Patroni while nodes die
-#   clients     Python and TypeScript clients that are generated from /openapi.json
-# shellcheck disable=SC2317 # `step` and the loop at the end call the functions.
+#   scripts     anomalies, an import with a crash, and fuzzing of the API
+#   simulation  the long tests of the simulation and of the model, and sweeps over seeds
+#   unit        the long unit tests
+#   release     rustdoc, crates built alone, the packages, generated clients, and measurements
+# shellcheck disable=SC2317 # `step` and `spawn` call the functions.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
-readonly PARTS=(unit processes upgrades packages simulation harness planted scripts etcd clients)
-[ $# -gt 0 ] || set -- "${PARTS[@]}"
-for part in "$@"; do
-  [[ " ${PARTS[*]} " = *" $part "* ]] || { sed -n '2,16s/^# \{0,1\}//p' "$0" >&2; exit 2; }
+readonly DEFAULT_PARTS=(harness planted processes upgrades etcd scripts simulation unit)
+# The last one is the older release of the nemesis `upgrade`.
+readonly RELEASES=(0.1.0:f397150 0.2.0:c439987 0.3.0:393ef2cd)
+readonly OPTIMIZED=$PWD/target/long
+readonly SERVER=$OPTIMIZED/tetrarch HARNESS=$OPTIMIZED/tetrarch-jepsen
+
+# Filters of nextest. The costly requests of MEMORY_TEST reach their deadline beside other tests.
+readonly MEMORY_TEST='test(=memory::a_node_of_1_gib_survives_64_of_each_costly_request)'
+readonly HARNESS_TESTS='package(tetrarch-jepsen) & (binary(matrix) | test(/^cluster::/))'
+readonly REAL_TIME_TESTS="($HARNESS_TESTS) | package(tetrarch-backup)"
+# The unit tests that must fail with a planted bug.
+declare -rA UNIT_DETECTORS=(
+  [quiesce::]="quiet-lagging quiet-forgotten"
+  [reshard::]="fence-unseals"
+  [state::tests::with_log::]="increment-loses-deletions purged-before-sync"
+  [transactions::tests::simulation]="participant-aborts forget-too-early commit-after-abort finish-takes-any-intent
+    read-ignores-lock lock-checked-after-read compared-keys-unlocked"
+)
+
+usage() {
+  sed -n '2,/^#   release/s/^# \{0,1\}//p' tests/long.sh >&2
+  exit 2
+}
+
+parts=() resumes="" soak=""
+while [ $# -gt 0 ]; do
+  case $1 in
+    --resume) resumes=yes ;;
+    --soak)
+      shift
+      [[ ${1-} =~ ^([1-9][0-9]*)([smhd])$ ]] || usage
+      declare -A seconds=([s]=1 [m]=60 [h]=3600 [d]=86400)
+      soak=$((BASH_REMATCH[1] * ${seconds[${BASH_REMATCH[2]}]}))
+      ;;
+    *)
+      [[ " build ${DEFAULT_PARTS[*]} release " = *" $1 "* ]] || usage
+      parts+=("$1")
+      ;;
+  esac
+  shift
 done
+[ "${#parts[@]}" -gt 0 ] || parts=("${DEFAULT_PARTS[@]}")
+state=$PWD/target/long-tests${soak:+-soak}
 # shellcheck source=.ci/steps.sh
 . .ci/steps.sh
+# shellcheck source=tests/long_steps.sh
+. tests/long_steps.sh
 
-seed=${TETRARCH_SEED:-$((RANDOM * 32768 + RANDOM))}
-export TETRARCH_SEED=$seed PROPTEST_RNG_SEED=$seed TETRARCH_TEST_LIMIT=${TETRARCH_TEST_LIMIT:-900}
-summary+=("TETRARCH_SEED=$seed")
-echo "TETRARCH_SEED=$seed"
-programs=$PWD/target/long
-
-# all_tests ARGUMENT... -- FILTER...: runs the selected test programs, with their ignored tests.
-all_tests() {
-  cargo test --workspace --locked --no-fail-fast "$@" --include-ignored
+# size DEFAULT SOAK: prints the one that applies.
+size() {
+  if [ -z "$soak" ]; then echo "$1"; else echo "$2"; fi
 }
 
-# build NAME ARGUMENT...: builds an optimized server as target/long/NAME, where no other build replaces it.
+export TETRARCH_BINARY=$SERVER
+# With this variable, each run of the harness would mix two releases.
+unset TETRARCH_OLDER_BINARY
+# Runs of the harness at a time. Each takes a quarter of a core, and more on a machine that is overloaded.
+jobs=${TETRARCH_JOBS:-$((7 * $(nproc) / 2))}
+# A soak also repeats the short tests with its seeds.
+ignored=--run-ignored=$(size only all)
+# The script reads the output of nextest.
+export NEXTEST_PROFILE=long CARGO_TERM_COLOR=never
+
+# wants PART...: succeeds if the run has one of these parts.
+wants() {
+  local part
+  for part in "$@"; do [[ " ${parts[*]} " != *" $part "* ]] || return 0; done
+  return 1
+}
+
+# Names everything that the parts need and the machine lacks.
+check_prerequisites() {
+  local programs=(git gcc curl python3) missing=() program
+  wants harness planted processes && programs+=(mkfs.ext4 losetup)
+  wants harness && programs+=(ip nsenter)
+  wants planted && programs+=(jq)
+  wants processes && programs+=(promtool "${TETRARCH_CHROMIUM:-chromium}" "${TETRARCH_CHROMEDRIVER:-chromedriver}")
+  wants processes && [ -n "$soak" ] && programs+=(nginx haproxy)
+  wants etcd && programs+=(etcd etcdctl kube-apiserver openssl patroni initdb pg_basebackup pg_ctl postgres psql)
+  wants scripts && programs+=(apt-cache)
+  wants release && programs+=(dpkg adduser systemd-analyze kube-{apiserver,controller-manager} kubectl npm ip jq /usr/bin/time)
+  for program in "${programs[@]}"; do command -v "$program" >/dev/null || missing+=("$program"); done
+  wants harness planted processes release && [ "$EUID" != 0 ] && missing+=(root)
+  wants harness && [ ! -e /dev/net/tun ] && missing+=(/dev/net/tun)
+  [ "${#missing[@]}" -gt 0 ] || return 0
+  echo "MISSING: ${missing[*]}"
+  echo "docs/testing.md says where to get them. With CI set to the empty text, the run begins without them."
+  [ -z "$CI" ]
+}
+
+# build_tests NAME ARGUMENT...: builds test programs, and records them for `run_tests`.
+build_tests() {
+  mkdir -p "$OPTIMIZED" &&
+    cargo nextest list --locked --list-type binaries-only --message-format json "${@:2}" >"$OPTIMIZED/tests-$1.json"
+}
+
+# run_tests NAME FILTER ARGUMENT...: runs tests of such a build. Nothing is compiled, even if the source has changed.
+run_tests() {
+  "${time_limit[@]}" cargo nextest run --binaries-metadata "$OPTIMIZED/tests-$1.json" --status-level pass -E "$2" "${@:3}"
+}
+time_limit=()
+
+build_optimized() {
+  local flags=(--workspace --features planted-bugs --test sim)
+  cargo build --profile long --locked --bins "${flags[@]}" && build_tests optimized --cargo-profile long "${flags[@]}"
+}
+
 build() {
-  local name=$1
-  shift
-  mkdir -p "$programs" && cargo build --release --locked --bin tetrarch "$@" &&
-    cp --remove-destination target/release/tetrarch "$programs/$name"
-}
-
-jepsen() {
-  cargo run --release --locked --package tetrarch-jepsen -- "$@"
-}
-
-part_unit() {
-  step "docs of the code" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
-  step "client alone" cargo clippy --locked --package tetrarch-client -- -D warnings
-  step "tests of storage, built alone" cargo test --locked --package tetrarch-storage --no-run
-  step "unit tests" all_tests --lib --test scripts --
-}
-
-part_processes() {
-  # This test needs all processors: beside others, its costly requests reach their deadline.
-  local alone=memory::a_node_of_1_gib_survives_64_of_each_costly_request
-  TETRARCH_ROUNDS=${TETRARCH_ROUNDS:-20} TETRARCH_POWER_ROUNDS=${TETRARCH_POWER_ROUNDS:-10} \
-    step "real processes" all_tests --test cluster --test api --test power_cut --test ui -- \
-    --skip upgrade:: --skip "$alone"
-  step "a node of 1 GiB" named_test cluster "$alone"
-}
-
-part_upgrades() {
-  step "build of release 0.1.0" tests/older_binary.sh f397150 &&
-    step "build of release 0.2.0" tests/older_binary.sh c439987 &&
-    step "upgrades" all_tests --test cluster -- upgrade::
-}
-
-part_packages() {
-  step "packages" all_tests --test packages --
-  step "tutorial with the Debian package" tests/packages/tutorial.sh deb
-  step "tutorial with cargo install" tests/packages/tutorial.sh cargo
-  step "optimized server" build tetrarch &&
-    step "manifest for Kubernetes" tests/etcd/statefulset.py "$programs/tetrarch"
-}
-
-part_simulation() {
-  local many=(transactions_pass_with_many_seeds reshardings_pass_with_many_seeds each_scenario_passes_with_more_seeds)
-  step "tests of simulation and model" all_tests --test sim --test model -- "${many[@]/#/--skip=}"
-  # These tests end each seed that hangs, and so need no limit on their whole time. Unoptimized, they take hours.
-  TETRARCH_TEST_LIMIT=86400 step "scenarios with many seeds" \
-    cargo test --release --locked --no-fail-fast --test sim -- --ignored "${many[@]}"
-  step "sweep of the simulation" cargo run --release --locked --example sim -- --from "$seed" --seeds 200
-  step "sweep with dead nodes" cargo run --release --locked --example sim -- --dead-nodes --from "$seed" --seeds 200
-  step "sweep of the model" cargo run --release --locked --example model -- 20000
-}
-
-part_harness() {
-  # A node can leave, and a replica move, only with more nodes than replicas. Each run lasts until it has
-  # covered its faults, which a fixed time does not ensure.
-  local flags=(--http2 --nodes 4 --rate 200 --concurrency 5n --until-ok 400 --time-limit 10m)
-  flags+=(--jobs "${TETRARCH_JOBS:-$((4 * $(nproc)))}")
-  # Cargo builds the server only if a test of its package is selected too.
-  step "short runs of the harness" all_tests --test matrix --test tidy --
-  step "optimized server" build tetrarch &&
-    step "matrix" jepsen test-all --binary "$programs/tetrarch" "${flags[@]}" --seed "$seed"
-}
-
-part_planted() {
-  step "planted bugs in the simulation" cargo test --workspace --locked --features planted-bugs --test sim planted
-  local bug
-  for bug in quiet-lagging quiet-forgotten; do
-    step "planted bug $bug" is_found_by "$bug" --lib quiesce::
+  local release
+  step "nextest" install_nextest || return
+  wants build "${DEFAULT_PARTS[@]}" && step "optimized build" build_optimized
+  wants build harness planted processes upgrades unit release && step "build of the tests" build_tests plain --workspace
+  wants build planted && step "build of unit tests with planted bugs" build_tests planted --lib \
+    --package=tetrarch-{consensus,model,service,storage} --features tetrarch-storage/planted-bugs
+  for release in "${RELEASES[@]}"; do
+    wants build upgrades && step "build of release ${release%:*}" tests/older_binary.sh "${release#*:}"
   done
-  for bug in participant-aborts forget-too-early commit-after-abort finish-takes-any-intent read-ignores-lock \
-    lock-checked-after-read compared-keys-unlocked; do
-    step "planted bug $bug" is_found_by "$bug" --lib transactions::tests::simulation
-  done
-  step "planted bug fence-unseals" is_found_by fence-unseals --lib reshard::
-  for bug in increment-loses-deletions purged-before-sync; do
-    step "planted bug $bug, crash tests" is_found_by "$bug" --lib state::tests::with_log::
-    step "planted bug $bug, power cuts" is_found_by "$bug" --test power_cut survive_a_power_cut
-  done
-  step "server with planted bugs" build tetrarch-planted --features planted-bugs &&
-    step "planted bugs in the harness" jepsen self-test --binary "$programs/tetrarch-planted"
+  wants release && step "build for users" cargo build --release --locked
+  [ "$failures" = 0 ]
 }
 
-# is_found_by BUG ARGUMENT...: succeeds if one of the selected tests fails with this bug.
+# cluster_tests FILTER ARGUMENT...: runs tests with real processes, except those that have passed in this step before.
+cluster_tests() {
+  local passed
+  passed=$(sed -nE 's/^ +PASS \[.* tetrarch::cluster ([^ ]+)$/ - test(=\1)/p' "$step_log" | tr -d '\n')
+  run_tests plain "(binary(cluster) & ($1))$passed" "${@:2}" ${passed:+--no-tests=pass}
+}
+
+# matrix NAME ARGUMENT...: runs each workload until it has covered its faults, which a fixed time does not ensure.
+matrix() {
+  "$HARNESS" test-all --store "$state/$1" --resume --seed "$seed" --rate 200 --concurrency 5n \
+    --until-ok "$(size 200 400)" --interval "$(size 4s 5s)" --time-limit 15m "${@:2}"
+}
+
+# is_found_by BUG BUILD FILTER: succeeds if one of these tests fails with the bug. Not every seed exposes a bug.
 is_found_by() {
   local output
-  # A failure with a planted bug is no regression to record.
-  local -x PROPTEST_DISABLE_FAILURE_PERSISTENCE=1
-  output=$(TETRARCH_PLANTED_BUG=$1 cargo test --locked --features planted-bugs --workspace "${@:2}")
-  grep -E '^test .* FAILED$' <<<"$output" | sed -E 's/^test (.*) \.\.\. FAILED$/found by \1/'
+  # A failure with a planted bug is no regression to shrink or to record.
+  output=$(PROPTEST_DISABLE_FAILURE_PERSISTENCE=1 PROPTEST_MAX_SHRINK_ITERS=0 PROPTEST_RNG_SEED=1 TETRARCH_SEED=1 \
+    TETRARCH_TXN_SEEDS=1000 TETRARCH_POWER_ROUNDS=10 TETRARCH_PLANTED_BUG=$1 run_tests "$2" "$3" --fail-fast 2>&1)
+  sed -nE 's/^ +FAIL \[.* ([^ ]+)$/found by \1/p' <<<"$output" | sort -u | grep . && return
+  echo "$output"
+  return 1
 }
 
-part_scripts() {
-  step "optimized server" build tetrarch || return
-  local -x TETRARCH_BINARY=$programs/tetrarch TETRARCH_BIN=$programs/tetrarch
-  step "anomalies" tests/anomalies.sh
-  step "import with a crash" tests/demo_import.sh
-  step "a million keys" tests/million.sh
-  step "backup and restore of a million keys" tests/backup_figures.sh
-  step "fuzzing of the API" tests/fuzz_api.sh 120 "$seed"
-  step "failover when packets are dropped" tests/dropped_packets.sh
-  step "simulated and real delay" tests/outside_delay.py --binary "$TETRARCH_BINARY"
-  step "cost of eventual namespaces" tests/eventual_figures.sh
+# Fails unless this run has found each bug of the enum `Bug`, whose names are those of its variants in kebab case.
+all_bugs_are_found() {
+  local bugs bug missed=()
+  mapfile -t bugs < <(sed -nE '/^pub enum Bug /,/^}/s/^    (\w+),$/\1/p' src/runtime/planted.rs |
+    sed -E 's/\B[A-Z]/-&/g; s/.*/\L&/')
+  for bug in "${bugs[@]}"; do
+    has_passed "planted bug $bug" ||
+      { has_passed "planted bugs in the simulation" && grep -qF "\"$bug\"" tests/sim/planted.rs; } ||
+      jq -e --arg bug "$bug" 'any(.bug == $bug and .said == "invalid")' "$state/self-test/self-test.json" >/dev/null ||
+      missed+=("$bug")
+  done
+  echo "RESULT: $((${#bugs[@]} - ${#missed[@]})) of ${#bugs[@]} planted bugs were found${missed:+; not ${missed[*]}}"
+  [ "${#bugs[@]}" -gt 0 ] && [ "${#missed[@]}" = 0 ]
 }
 
-part_etcd() {
-  step "optimized server" build tetrarch || return
-  step "etcdctl" tests/etcd/etcdctl.sh "$programs/tetrarch"
-  step "comparison with etcd, and a copy" tests/etcd/compare.py "$programs/tetrarch"
-  step "Kubernetes with kills and splits" tests/etcd/kubernetes.py "$programs/tetrarch"
-  step "Patroni with kills" tests/etcd/patroni.py "$programs/tetrarch"
+# The steps whose results do not depend on time. They use the processors while the other steps wait.
+deterministic_steps() {
+  local tests bug
+  renice -n 19 -p "$BASHPID" >/dev/null
+  # At this priority a test may hardly run for many minutes, so only a whole step has a limit.
+  NEXTEST_PROFILE=soak time_limit=(timeout --foreground --verbose "$(size 1h 1d)")
+  if wants planted; then
+    once "planted bugs in the simulation" run_tests optimized 'test(/^planted::/)'
+    for tests in "${!UNIT_DETECTORS[@]}"; do
+      once "$tests without planted bugs" run_tests planted "test($tests)" || continue
+      for bug in ${UNIT_DETECTORS[$tests]}; do once "planted bug $bug" is_found_by "$bug" planted "test($tests)"; done
+    done
+  fi
+  if wants simulation; then
+    local others='not test(/^planted::/) & not test(=sweeps::replay)'
+    sweep sweeps::random_runs TETRARCH_SIM_SEEDS 12 200
+    sweep sweeps::runs_with_dead_nodes TETRARCH_SIM_SEEDS 12 200
+    sweep scenarios::transactions_pass_with_many_seeds TETRARCH_TXN_SEEDS 50 1000
+    sweep scenarios::reshardings_pass_with_many_seeds TETRARCH_RESHARD_SEEDS 20 1000
+    sweep scenarios::each_scenario_passes_with_more_seeds TETRARCH_SIM_SCENARIO_SEEDS 1 3
+    # A broken rule may need thousands of histories. A short test finds each, and only a soak counts their errors.
+    TETRARCH_MODEL_BROKEN_HISTORIES=$(size 0 4000) sweep model::sweep_of_histories TETRARCH_MODEL_HISTORIES 5000 20000
+    once "other tests of simulation and model" run_tests optimized "$others" "$ignored"
+  fi
+  if wants unit; then
+    TETRARCH_TXN_SEEDS=${TETRARCH_TXN_SEEDS:-$(size 100 1000)} \
+      once "long unit tests" run_tests plain "kind(lib) - ($REAL_TIME_TESTS)" --run-ignored=only
+  fi
 }
 
-part_clients() {
-  step "optimized server" build tetrarch &&
-    step "generated clients" tests/clients/run.sh "$programs/tetrarch"
+# sweep TEST VARIABLE DEFAULT SOAK: runs a test of the simulation in a size, and removes it from the filter `others`.
+sweep() {
+  local -x "$2=${!2:-$(size "$3" "$4")}"
+  others+=" & not test(=$1)"
+  once "$1 (${!2})" run_tests optimized "test(=$1)" --run-ignored=all --success-output immediate
 }
 
-for part in "$@"; do
-  "part_$part"
-done
-finish
+# The steps that run as many clusters at a time as the machine can.
+cluster_steps() {
+  local plans=(--covering)
+  [ -z "$soak" ] || plans=()
+  # A node can leave, and a replica move, only with more nodes than replicas.
+  wants harness && once "matrix" matrix matrix "${plans[@]}" --http2 --nodes 4 --jobs "$jobs"
+  wants planted && once "planted bugs in the harness" "$HARNESS" self-test --binary "$SERVER" \
+    --store "$state/self-test" --resume --seed "$seed" --jobs "$jobs" --time-limit 10m
+  if wants processes; then
+    local apart="test(/^(upgrade|packages)::/) | $MEMORY_TEST"
+    # .ci/run has these, and a seed does not change them.
+    [ -n "$soak" ] || apart+=' | (test(/^ui::/) - test(/^ui::outages::/))'
+    local -x TETRARCH_ROUNDS=${TETRARCH_ROUNDS:-$(size 4 20)} TETRARCH_POWER_ROUNDS=${TETRARCH_POWER_ROUNDS:-$(size 3 10)}
+    once "real processes" cluster_tests "not ($apart)" "$ignored" --test-threads 4
+    [ -n "$soak" ] || once "kills and power cuts" cluster_tests 'test(/^(everyone_dies|leader_dies|power_cut)::/)'
+  fi
+  if wants upgrades; then
+    once "upgrades" cluster_tests 'test(/^upgrade::/)' --run-ignored=all
+    # The older release is not optimized. This is also the plan whose clients use HTTP/1.1.
+    once "matrix during upgrades" matrix upgrade --nemesis upgrade --nodes 3 --jobs $(((jobs + 1) / 2)) \
+      --older-binary "$(tests/older_binary.sh "${RELEASES[-1]#*:}")"
+  fi
+  wants unit && [ -n "$soak" ] && once "short unit tests" run_tests plain "kind(lib) - ($HARNESS_TESTS)"
+}
+
+# These steps and `script_steps` have few clusters at a time, and so run beside each other.
+small_steps() {
+  local bug
+  wants harness && once "tests of the harness" run_tests plain "$HARNESS_TESTS" "$ignored"
+  wants unit && once "long unit tests in real time" \
+    run_tests plain "($REAL_TIME_TESTS) - ($HARNESS_TESTS)" --run-ignored=only
+  for bug in increment-loses-deletions purged-before-sync; do
+    wants planted && once "planted bug $bug, power cuts" \
+      is_found_by "$bug" plain 'binary(cluster) & test(/^power_cut::.*survive_a_power_cut/)'
+  done
+}
+
+script_steps() {
+  # Below the ports that the other tests choose from.
+  local -x TETRARCH_TEST_PORT=${TETRARCH_TEST_PORT:-7800}
+  if wants etcd; then
+    once "etcdctl" tests/etcd/etcdctl.sh "$SERVER"
+    once "comparison with etcd, and a copy" tests/etcd/compare.py "$SERVER"
+    once "Patroni with kills" tests/etcd/patroni.py "$SERVER"
+    once "Kubernetes with kills and splits" tests/etcd/kubernetes.py "$SERVER" --rounds "$(size 3 10)"
+  fi
+  if wants scripts; then
+    once "anomalies" tests/anomalies.sh
+    once "import with a crash" env PORT=7900 TETRARCH_BIN="$SERVER" tests/demo_import.sh
+    once "fuzzing of the API" tests/fuzz_api.sh "$(size 45 120)" "$seed"
+  fi
+}
+
+# The steps that need the whole machine, or the results of the others.
+last_steps() {
+  wants processes && once "a node of 1 GiB" cluster_tests "$MEMORY_TEST" --run-ignored=all
+  wants planted && once "each planted bug" all_bugs_are_found
+  wants release || return
+  once "docs of the code" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
+  once "client alone" cargo clippy --locked --package tetrarch-client -- -D warnings
+  once "tests of storage, built alone" cargo test --locked --package tetrarch-storage --no-run
+  TETRARCH_BINARY=$PWD/target/release/tetrarch
+  once "packages" cluster_tests 'test(/^packages::/)' --run-ignored=all
+  once "tutorial with the Debian package" tests/packages/tutorial.sh deb
+  once "tutorial with cargo install" tests/packages/tutorial.sh cargo
+  once "manifest for Kubernetes" tests/etcd/statefulset.py "$TETRARCH_BINARY"
+  once "generated clients" tests/clients/run.sh "$TETRARCH_BINARY"
+  once "a million keys" tests/million.sh
+  once "backup and restore of a million keys" tests/backup_figures.sh
+  once "failover when packets are dropped" tests/dropped_packets.sh
+  once "simulated and real delay" tests/outside_delay.py --binary "$TETRARCH_BINARY"
+  once "cost of eventual namespaces" tests/eventual_figures.sh
+}
+
+main() {
+  local built source
+  source=$(source_digest)
+  if ! step "prerequisites" check_prerequisites || ! build || [ "${parts[*]}" = build ]; then finish; fi
+  built=$SECONDS deadline=${soak:+$((SECONDS + soak))}
+  while :; do
+    begin_run "$source"
+    spawn deterministic_steps quietly
+    spawn cluster_steps && await cluster_steps
+    spawn script_steps quietly
+    spawn small_steps && await small_steps script_steps deterministic_steps
+    spawn last_steps && await last_steps
+    end_run
+    if [ -z "$soak" ] || [ "$failures" != 0 ] || must_stop; then break; fi
+    unset TETRARCH_SEED
+    resumes=""
+  done
+  summary+=("$((SECONDS - built)) s after the builds; the logs are in $state/steps")
+  finish
+}
+
+main
