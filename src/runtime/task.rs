@@ -7,12 +7,18 @@
 //! A node stops in steps: first the tasks end that only wait for an event, then those that retry
 //! requests, then all others. Each step includes the steps before it.
 //!
+//! Work is boxed before it is spawned. Otherwise tokio's code for a task, some hundred functions, is
+//! compiled again for each caller.
+//!
 //! Promises: `stopping` resolves for every caller once the node stops. Relies on: tokio.
 
+use std::any::Any;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::Progress;
@@ -48,8 +54,12 @@ impl Tasks {
     }
 
     /// Runs a future until it ends or the node stops.
-    #[allow(clippy::disallowed_methods, reason = "this is the one place that spawns")]
     pub fn spawn(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(name, Box::pin(future));
+    }
+
+    #[allow(clippy::disallowed_methods, reason = "this is the one place that spawns")]
+    fn spawn_boxed(&self, name: &'static str, future: BoxFuture<'static, ()>) {
         let tasks = self.clone();
         tokio::spawn(async move {
             let stop = tasks.stop.clone();
@@ -66,12 +76,20 @@ impl Tasks {
     }
 
     /// Runs a future to its end, even when the node stops; the future watches `stopping` itself.
-    #[allow(clippy::disallowed_methods, reason = "this is the one place that spawns")]
     pub fn spawn_to_end(
         &self,
         name: &'static str,
         future: impl Future<Output = ()> + Send + 'static,
-    ) -> tokio::task::JoinHandle<()> {
+    ) -> JoinHandle<()> {
+        self.spawn_boxed_to_end(name, Box::pin(future))
+    }
+
+    #[allow(clippy::disallowed_methods, reason = "this is the one place that spawns")]
+    fn spawn_boxed_to_end(
+        &self,
+        name: &'static str,
+        future: BoxFuture<'static, ()>,
+    ) -> JoinHandle<()> {
         let tasks = self.clone();
         tokio::spawn(async move {
             if let Err(panic) = AssertUnwindSafe(future).catch_unwind().await {
@@ -81,11 +99,19 @@ impl Tasks {
     }
 
     /// Runs blocking work to its end on a separate thread.
-    #[allow(clippy::disallowed_methods, reason = "this is the one place that spawns threads")]
     pub fn thread(
         &self,
         name: &'static str,
         work: impl FnOnce() + Send + 'static,
+    ) -> std::thread::JoinHandle<()> {
+        self.thread_boxed(name, Box::new(work))
+    }
+
+    #[allow(clippy::disallowed_methods, reason = "this is the one place that spawns threads")]
+    fn thread_boxed(
+        &self,
+        name: &'static str,
+        work: Box<dyn FnOnce() + Send>,
     ) -> std::thread::JoinHandle<()> {
         let tasks = self.clone();
         std::thread::Builder::new()
@@ -104,7 +130,6 @@ impl Tasks {
     /// # Panics
     ///
     /// When the work panics.
-    #[allow(clippy::disallowed_methods, reason = "this is the one place that spawns")]
     pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -112,8 +137,8 @@ impl Tasks {
         if self.inline {
             return work();
         }
-        match tokio::task::spawn_blocking(work).await {
-            Ok(value) => value,
+        match spawn_blocking(Box::new(|| Box::new(work()))).await {
+            Ok(value) => *value.downcast().expect("the work returns a `T`"),
             Err(error) => std::panic::resume_unwind(error.into_panic()),
         }
     }
@@ -177,8 +202,16 @@ impl Tasks {
     }
 }
 
+/// The result of blocking work.
+type AnyResult = Box<dyn Any + Send>;
+
+#[allow(clippy::disallowed_methods, reason = "this is the one place that spawns")]
+fn spawn_blocking(work: Box<dyn FnOnce() -> AnyResult + Send>) -> JoinHandle<AnyResult> {
+    tokio::task::spawn_blocking(work)
+}
+
 /// Returns the message of a panic.
-pub fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
+pub fn panic_text(panic: &(dyn Any + Send)) -> String {
     panic
         .downcast_ref::<&str>()
         .map(|s| (*s).to_owned())
